@@ -6,33 +6,34 @@
 use std::hint::black_box;
 use std::sync::Arc;
 
-use common::value::RowBatch;
+use common::row::batch::RowBatch;
+use connector_mysql::load::infile_encoder;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use futures::StreamExt;
-use worker::bench::{Encoder, Field, Shape, decode_row, infile};
+use worker::bench::{CopyCodec, CopyField, TextCopyEncoder, decode_row};
 
 /// Size of one chunk sent to the server, in bytes.
-const PIECE: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 criterion_group!(codec, copy, load_data);
 criterion_main!(codec);
 
 /// Returns sysbench-like rows in COPY text format.
-fn lines() -> Vec<String> {
+fn sysbench_lines() -> Vec<String> {
     let (c, pad) = ("c".repeat(120), "p".repeat(60));
     let line = |n: u32| format!("{n}\t{}\t{c}\t{pad}", n ^ 77);
     (0..5_000).map(line).collect()
 }
 
-fn fields(shape: Shape) -> Vec<Field> {
-    let field = |name: &str| Field {
+fn sysbench_fields(shape: CopyCodec) -> Vec<CopyField> {
+    let field = |name: &str| CopyField {
         name: name.to_owned(),
         shape,
     };
     ["id", "k", "c", "pad"].map(field).into()
 }
 
-fn decoded(lines: &[String], fields: &[Field]) -> RowBatch {
+fn decode_lines(lines: &[String], fields: &[CopyField]) -> RowBatch {
     let mut batch = RowBatch::new(fields.len());
     for line in lines {
         decode_row("t", fields, line.as_bytes(), &mut batch).expect("rows of COPY");
@@ -41,22 +42,24 @@ fn decoded(lines: &[String], fields: &[Field]) -> RowBatch {
 }
 
 fn copy(criterion: &mut Criterion) {
-    let lines = lines();
+    let lines = sysbench_lines();
     let mut group = criterion.benchmark_group("copy");
     group.throughput(Throughput::Elements(lines.len() as u64));
-    for (name, shape) in [("as it is", Shape::Escaped), ("text", Shape::Text)] {
-        let fields = fields(shape);
+    for (name, shape) in [("as it is", CopyCodec::Escaped), ("text", CopyCodec::Text)] {
+        let fields = sysbench_fields(shape);
         group.bench_function(format!("decode, {name}"), |b| {
-            b.iter(|| black_box(decoded(&lines, &fields)));
+            b.iter(|| black_box(decode_lines(&lines, &fields)));
         });
-        let batch = decoded(&lines, &fields);
+        let batch = decode_lines(&lines, &fields);
         group.bench_function(format!("encode, {name}"), |b| {
             b.iter(|| {
-                let mut encoder = Encoder::new("t", &fields, &batch);
+                let mut encoder = TextCopyEncoder::new("t", &fields, &batch);
                 let mut piece = Vec::new();
                 loop {
                     piece.clear();
-                    encoder.fill(&mut piece, PIECE).expect("the cells can be encoded");
+                    encoder
+                        .fill(&mut piece, CHUNK_BYTES)
+                        .expect("the cells can be encoded");
                     if black_box(&piece).is_empty() {
                         break;
                     }
@@ -68,13 +71,13 @@ fn copy(criterion: &mut Criterion) {
 }
 
 fn load_data(criterion: &mut Criterion) {
-    let lines = lines();
-    let batch = Arc::new(decoded(&lines, &fields(Shape::Text)));
+    let lines = sysbench_lines();
+    let batch = Arc::new(decode_lines(&lines, &sysbench_fields(CopyCodec::Text)));
     let mut group = criterion.benchmark_group("load data");
     group.throughput(Throughput::Elements(lines.len() as u64));
     group.bench_function("encode", |b| {
         b.iter(|| {
-            let pieces = infile::stream(Arc::clone(&batch)).collect::<Vec<_>>();
+            let pieces = infile_encoder::stream(Arc::clone(&batch)).collect::<Vec<_>>();
             black_box(futures::executor::block_on(pieces)).len()
         });
     });

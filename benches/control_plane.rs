@@ -6,6 +6,9 @@
 //!
 //! `cargo bench --bench control_plane -- [PARTITIONS] [WORKERS] [VOTERS]`
 
+mod fake_worker;
+mod fixture;
+
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -13,22 +16,19 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use common::id::JobId;
-use common::job::{Endpoint, JobSpec};
-use common::limits::MESSAGE_BYTES_MAX;
+use common::base::id::JobId;
+use common::base::limits::MESSAGE_BYTES_MAX;
+use common::spec::job::{Endpoint, JobSpec};
 use common::status::JobStatus;
 use proto::v1::admin_client::AdminClient;
 use proto::{from_json, to_json, v1};
 
-mod fixture;
-mod simulated;
-
 const SLOTS: u32 = 4;
 /// Period over which the CPU usage of the idle leader is measured.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_PERIOD: Duration = Duration::from_secs(10);
 
 fn main() {
-    if !fixture::is_wanted() {
+    if !fixture::is_bench_run() {
         return;
     }
     let numbers: Vec<u32> = std::env::args()
@@ -42,13 +42,13 @@ fn main() {
 }
 
 /// One coordinator process.
-struct Member {
+struct CoordinatorProcess {
     process: Child,
     address: String,
     http: String,
 }
 
-impl Drop for Member {
+impl Drop for CoordinatorProcess {
     fn drop(&mut self) {
         // The process may already have exited.
         let _ = self.process.kill();
@@ -56,8 +56,8 @@ impl Drop for Member {
     }
 }
 
-impl Member {
-    fn start(n: u32, voters: u32, folder: &Path, addresses: &[String]) -> Member {
+impl CoordinatorProcess {
+    fn start(n: u32, voters: u32, folder: &Path, addresses: &[String]) -> CoordinatorProcess {
         let http = format!("127.0.0.1:{}", free_port());
         let mut command = Command::new(env!("CARGO_BIN_EXE_sterna"));
         command
@@ -69,7 +69,7 @@ impl Member {
             .arg(folder.join(format!("c{n}")))
             .stdout(Stdio::null())
             .stderr(Stdio::null());
-        Member {
+        CoordinatorProcess {
             process: command.spawn().expect("a coordinator"),
             address: addresses[n as usize].clone(),
             http,
@@ -78,7 +78,7 @@ impl Member {
 
     /// Returns the coordinator's metrics by name, or an empty map if it does not respond.
     fn metrics(&self) -> BTreeMap<String, f64> {
-        let text = get(&self.http, "/metrics").unwrap_or_default();
+        let text = http_get(&self.http, "/metrics").unwrap_or_default();
         let sample = |line: &str| {
             let (name, value) = line.rsplit_once(' ')?;
             Some((name.trim_end_matches("{}").to_owned(), value.parse().ok()?))
@@ -90,12 +90,12 @@ impl Member {
         self.metrics().get(name).copied().unwrap_or(0.0)
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.metric("sterna_raft_is_leader") > 0.0
     }
 
     /// Returns the peak resident memory in MiB.
-    fn memory_mib(&self) -> u64 {
+    fn peak_memory_mib(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.id()));
         let status = status.unwrap_or_default();
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
@@ -104,7 +104,7 @@ impl Member {
     }
 
     /// Returns the user and system CPU time consumed so far, in seconds.
-    fn cpu(&self) -> f64 {
+    fn cpu_seconds(&self) -> f64 {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.process.id()));
         let stat = stat.unwrap_or_default();
         let fields: Vec<&str> = stat
@@ -136,13 +136,13 @@ impl Member {
         bounds.fold(f64::INFINITY, f64::min) * 1e3
     }
 
-    fn show(&self, when: &str) {
+    fn print_stats(&self, when: &str) {
         println!(
             "{when} {}: tick p99 {:.1} ms, peak memory {} MiB, snapshot {:.1} MiB, log {:.1} MiB, \
              longest fsync {:.0} ms",
             self.address,
             self.tick_p99_ms(),
-            self.memory_mib(),
+            self.peak_memory_mib(),
             self.metric("sterna_raft_snapshot_bytes") / f64::from(1 << 20),
             self.metric("sterna_raft_log_bytes") / f64::from(1 << 20),
             self.metric("sterna_raft_fsync_seconds_max") * 1e3,
@@ -152,28 +152,28 @@ impl Member {
 
 async fn run(partitions: u32, workers: u32, voters: u32) {
     println!("{partitions} partitions, {workers} workers x {SLOTS} slots, {voters} voters");
-    simulated::catalog(partitions);
+    fake_worker::catalog(partitions);
     let folder = tempfile::tempdir().expect("a folder");
     let addresses: Vec<String> = (0..voters)
         .map(|_| format!("127.0.0.1:{}", free_port()))
         .collect();
-    let mut members: Vec<Member> = (0..voters)
-        .map(|n| Member::start(n, voters, folder.path(), &addresses))
+    let mut members: Vec<CoordinatorProcess> = (0..voters)
+        .map(|n| CoordinatorProcess::start(n, voters, folder.path(), &addresses))
         .collect();
     let mut tasks = tokio::task::JoinSet::new();
     for n in 0..workers {
-        tasks.spawn(simulated::work(n, addresses.clone(), partitions));
+        tasks.spawn(fake_worker::run_worker(n, addresses.clone(), partitions));
     }
     report_idle(&members, workers).await;
     let submitted = Instant::now();
     submit(&addresses).await;
-    let copying = wait_for(&addresses, |status| status.partitions.committed > 0).await;
+    let copying = wait_for_status(&addresses, |status| status.partitions.committed > 0).await;
     let planned = submitted.elapsed();
     println!("planning and assignment: {planned:.1?} to the first commit");
     let (started, entries) = (Instant::now(), commit_index(&members));
     let before = copying.partitions.committed;
     let half = partitions / 2;
-    let middle = wait_for(&addresses, |status| status.partitions.committed >= half).await;
+    let middle = wait_for_status(&addresses, |status| status.partitions.committed >= half).await;
     let seconds = started.elapsed().as_secs_f64();
     let rate = f64::from(middle.partitions.committed - before) / seconds;
     let entries = (commit_index(&members) - entries) / seconds;
@@ -182,7 +182,7 @@ async fn run(partitions: u32, workers: u32, voters: u32) {
         report_failover(&mut members).await;
     }
     let rest: Vec<String> = members.iter().map(|m| m.address.clone()).collect();
-    let end = wait_for(&rest, |status| status.phase.is_ended()).await;
+    let end = wait_for_status(&rest, |status| status.phase.is_ended()).await;
     println!(
         "ended {} after {:.1?}, {} redone",
         end.phase,
@@ -190,7 +190,7 @@ async fn run(partitions: u32, workers: u32, voters: u32) {
         end.partitions.redone
     );
     for member in &members {
-        member.show("at the end");
+        member.print_stats("at the end");
         let snapshot = member.metric("sterna_raft_snapshot_bytes");
         println!(
             "  {:.0} snapshot bytes per partition, including plan and bounds",
@@ -201,11 +201,11 @@ async fn run(partitions: u32, workers: u32, voters: u32) {
 }
 
 /// Prints the leader's CPU usage for processing worker heartbeats while no job runs.
-async fn report_idle(members: &[Member], workers: u32) {
+async fn report_idle(members: &[CoordinatorProcess], workers: u32) {
     let deadline = Instant::now() + Duration::from_secs(60);
-    let attached = |member: &Member| {
+    let attached = |member: &CoordinatorProcess| {
         let count = member.metric("sterna_workers{state=\"live\"}");
-        member.leads() && count as u32 >= workers
+        member.is_leader() && count as u32 >= workers
     };
     let leader = loop {
         if let Some(leader) = members.iter().find(|member| attached(member)) {
@@ -214,13 +214,13 @@ async fn report_idle(members: &[Member], workers: u32) {
         assert!(Instant::now() < deadline, "the workers did not join");
         tokio::time::sleep(Duration::from_millis(100)).await;
     };
-    let before = leader.cpu();
-    tokio::time::sleep(IDLE).await;
-    let share = (leader.cpu() - before) / IDLE.as_secs_f64();
+    let before = leader.cpu_seconds();
+    tokio::time::sleep(IDLE_PERIOD).await;
+    let share = (leader.cpu_seconds() - before) / IDLE_PERIOD.as_secs_f64();
     println!("idle: the leader uses {share:.2} cores for the heartbeats of {workers} workers");
 }
 
-fn commit_index(members: &[Member]) -> f64 {
+fn commit_index(members: &[CoordinatorProcess]) -> f64 {
     let indexes = members
         .iter()
         .map(|member| member.metric("sterna_raft_commit_index"));
@@ -228,17 +228,17 @@ fn commit_index(members: &[Member]) -> f64 {
 }
 
 /// Kills the leader and prints the time until the next partition is committed.
-async fn report_failover(members: &mut Vec<Member>) {
-    let Some(leader) = members.iter().position(Member::leads) else {
+async fn report_failover(members: &mut Vec<CoordinatorProcess>) {
+    let Some(leader) = members.iter().position(CoordinatorProcess::is_leader) else {
         return println!("failover: no leader to kill");
     };
-    members[leader].show("leader, before it is killed,");
+    members[leader].print_stats("leader, before it is killed,");
     let at = Instant::now();
     drop(members.remove(leader));
     let rest: Vec<String> = members.iter().map(|m| m.address.clone()).collect();
-    let first = wait_for(&rest, |_| true).await.partitions.committed;
+    let first = wait_for_status(&rest, |_| true).await.partitions.committed;
     let elected = at.elapsed();
-    wait_for(&rest, |status| {
+    wait_for_status(&rest, |status| {
         status.partitions.committed > first || status.phase.is_ended()
     })
     .await;
@@ -253,7 +253,7 @@ fn free_port() -> u16 {
     listener.local_addr().expect("bound").port()
 }
 
-fn get(address: &str, path: &str) -> std::io::Result<String> {
+fn http_get(address: &str, path: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
     write!(
@@ -274,7 +274,7 @@ async fn submit(addresses: &[String]) {
     spec.partition_bytes = fixture::PARTITION_BYTES;
     let request = v1::SubmitJobRequest {
         spec: to_json(&spec),
-        uid: simulated::UID.to_owned(),
+        uid: fake_worker::UID.to_owned(),
     };
     for attempt in 0.. {
         let address = &addresses[attempt % addresses.len()];
@@ -288,7 +288,7 @@ async fn submit(addresses: &[String]) {
     }
 }
 
-async fn wait_for(addresses: &[String], done: impl Fn(&JobStatus) -> bool) -> JobStatus {
+async fn wait_for_status(addresses: &[String], done: impl Fn(&JobStatus) -> bool) -> JobStatus {
     let request = v1::GetJobRequest {
         job: "bench".to_owned(),
     };
@@ -313,7 +313,7 @@ async fn wait_for(addresses: &[String], done: impl Fn(&JobStatus) -> bool) -> Jo
 }
 
 /// Returns the job UID and target URL that identify the simulated job's transactions.
-fn job_of(_: JobId) -> (common::id::JobUid, String) {
-    let uid = common::id::JobUid::parse(simulated::UID).expect("32 hex digits");
+fn job_identity(_: JobId) -> (common::base::id::JobUid, String) {
+    let uid = common::base::id::JobUid::parse(fake_worker::UID).expect("32 hex digits");
     (uid, "mysql://b/b".to_owned())
 }

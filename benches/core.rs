@@ -3,26 +3,28 @@
 //!
 //! `cargo bench --workspace --bench core [FILTER]`
 
+mod fixture;
+
 use std::hint::black_box;
 
-use common::digest::{Digest, RowHasher};
-use common::directive::{Ack, Outcome, Report, directives, outline};
-use common::epoch::{Epoch, Lease, Unit};
-use common::id::{JobId, Millis, PartitionNo, WorkerId};
-use common::limits::Limits;
-use common::plan::Loaded;
-use common::schedule::schedule;
+use common::base::id::{JobId, Millis, PartitionNo, WorkerId};
+use common::base::limits::Limits;
+use common::control::scheduler::schedule;
+use common::control::two_phase_commit::commands_from_report;
+use common::plan::LoadSummary;
+use common::protocol::lease::{Epoch, Lease, WorkUnit};
+use common::protocol::messages::{
+    Ack, WorkUnitOutcome, WorkerReport, directive_summary, worker_directives,
+};
+use common::row::batch::{DigestColumn, RowBatch};
+use common::row::digest::{Digest, RowHasher};
 use common::schema::{CanonicalType, CellForm};
 use common::state::{Command, Entry, State};
-use common::two_phase::intake;
-use common::value::{DigestColumn, RowBatch};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-
-mod fixture;
 
 const WORKERS: u32 = 1_000;
 const SLOTS: u32 = 4;
-const SIZES: [u32; 2] = [10_000, 1_000_000];
+const PARTITION_COUNTS: [u32; 2] = [10_000, 1_000_000];
 
 criterion_group!(core, rows, steps);
 criterion_main!(core);
@@ -71,20 +73,20 @@ fn rows(criterion: &mut Criterion) {
 }
 
 /// Returns the lease of a partition's first epoch.
-fn lease(no: u32) -> Lease {
+fn first_lease(no: u32) -> Lease {
     Lease {
         job: JobId(1),
-        unit: Unit::Partition(PartitionNo(no)),
+        unit: WorkUnit::Partition(PartitionNo(no)),
         epoch: Epoch(1),
     }
 }
 
-fn loaded(no: u32) -> Loaded {
+fn load_result(no: u32) -> LoadSummary {
     let digest = Digest {
         rows: 300_000,
         sum: u128::from(no) << 90,
     };
-    Loaded {
+    LoadSummary {
         bytes: fixture::PARTITION_BYTES,
         digest,
     }
@@ -92,7 +94,7 @@ fn loaded(no: u32) -> Loaded {
 
 /// Returns the commands that take `count` partitions, starting at `first`, from unassigned to
 /// committed.
-fn whole_way(first: u32, count: u32) -> Vec<Command> {
+fn lifecycle_commands(first: u32, count: u32) -> Vec<Command> {
     let mut commands = Vec::new();
     for no in first..first + count {
         let (job, partition, epoch) = (JobId(1), PartitionNo(no), Epoch(1));
@@ -102,7 +104,7 @@ fn whole_way(first: u32, count: u32) -> Vec<Command> {
             partition,
             worker,
         });
-        let (lease, loaded) = (lease(no), loaded(no));
+        let (lease, loaded) = (first_lease(no), load_result(no));
         commands.push(Command::RecordPrepared { lease, loaded });
         let decision = common::state::Decision::Commit;
         commands.push(Command::Decide {
@@ -122,8 +124,8 @@ fn whole_way(first: u32, count: u32) -> Vec<Command> {
 fn steps(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("steps");
     group.sample_size(20);
-    for size in SIZES {
-        let (mut state, view) = fixture::copying(size, WORKERS, SLOTS);
+    for size in PARTITION_COUNTS {
+        let (mut state, view) = fixture::copying_state(size, WORKERS, SLOTS);
         let limits = Limits {
             partitions_in_flight_max: u32::MAX,
             ..Limits::default()
@@ -140,28 +142,28 @@ fn steps(criterion: &mut Criterion) {
         group.bench_function(format!("directives of all workers, {size}"), |b| {
             b.iter(|| {
                 for (worker, _) in state.workers() {
-                    black_box(directives(&state, worker));
+                    black_box(worker_directives(&state, worker));
                 }
             });
         });
         group.bench_function(format!("outlines of all workers, {size}"), |b| {
             b.iter(|| {
                 for (worker, _) in state.workers() {
-                    black_box(outline(&state, worker));
+                    black_box(directive_summary(&state, worker));
                 }
             });
         });
-        let reports: Vec<Report> = (0..WORKERS).map(|n| report(n, &state)).collect();
+        let reports: Vec<WorkerReport> = (0..WORKERS).map(|n| prepared_report(n, &state)).collect();
         group.bench_function(format!("intake of all workers, {size}"), |b| {
             b.iter(|| {
                 for report in &reports {
-                    black_box(intake(&state, report));
+                    black_box(commands_from_report(&state, report));
                 }
             });
         });
         group.throughput(Throughput::Elements(1_000));
         group.bench_function(format!("apply, {size}: assigned to committed, 1000"), |b| {
-            let commands = whole_way(size - 1_001, 1_000);
+            let commands = lifecycle_commands(size - 1_001, 1_000);
             b.iter_batched(
                 || (state.clone(), commands.clone()),
                 |(mut state, commands)| {
@@ -178,16 +180,16 @@ fn steps(criterion: &mut Criterion) {
 }
 
 /// Returns the report of a worker that has prepared all its assigned partitions.
-fn report(n: u32, state: &State) -> Report {
-    let hello = fixture::hello(n, SLOTS);
+fn prepared_report(n: u32, state: &State) -> WorkerReport {
+    let hello = fixture::worker_hello(n, SLOTS);
     let worker = state.worker_of(&hello).expect("registered");
     let job = state.job(JobId(1)).expect("submitted");
     let held = job.partitions_of_worker(worker);
     let acks = held.map(|(no, _)| Ack {
-        lease: lease(no.0),
-        outcome: Outcome::Prepared(loaded(no.0)),
+        lease: first_lease(no.0),
+        outcome: WorkUnitOutcome::Prepared(load_result(no.0)),
     });
-    Report {
+    WorkerReport {
         acks: acks.collect(),
         hello,
         draining: false,

@@ -2,24 +2,24 @@
 
 #![allow(dead_code)]
 
-use common::detect::Health;
-use common::id::{JobId, JobUid, Millis};
-use common::job::{Endpoint, JobSpec};
-use common::limits::Limits;
-use common::plan::thin;
-use common::schedule::schedule;
+use common::base::id::{JobId, JobUid, Millis};
+use common::base::limits::Limits;
+use common::control::cluster_view::{ClusterView, WorkerView};
+use common::control::failure_detector::WorkerHealth;
+use common::control::scheduler::schedule;
+use common::control::two_phase_commit::decide_commits_and_plans;
+use common::plan::thin_bounds;
+use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::{
     CanonicalType, Catalog, Column, EndpointFacts, Engine, InspectedTable, KeyBound, KeySample,
-    SourceMark, TableSchema,
+    TableSchema, WriteCounters,
 };
+use common::spec::job::{Endpoint, JobSpec};
 use common::state::{Applied, Command, Entry, State, WorkerHello};
-use common::task::{TaskKind, TaskResult};
-use common::two_phase::decide;
-use common::view::{ClusterView, WorkerView};
 
 /// Returns true if the binary was started by `cargo bench` to measure. `cargo test` and `--list`
 /// also start benchmark binaries.
-pub fn is_wanted() -> bool {
+pub fn is_bench_run() -> bool {
     let has = |wanted: &str| std::env::args().any(|arg| arg == wanted);
     let wanted = has("--bench") && !has("--list");
     if !wanted {
@@ -64,13 +64,13 @@ pub fn catalog(partitions: u32) -> Catalog {
         bounds: bounds.collect(),
     };
     let mut tables = vec![InspectedTable { schema, key }];
-    thin(&mut tables);
+    thin_bounds(&mut tables);
     Catalog {
         source: facts.clone(),
         target: facts,
         tables,
         objects: Vec::new(),
-        mark: Some(SourceMark("1".to_owned())),
+        mark: Some(WriteCounters("1".to_owned())),
         log: None,
         there: None,
         notes: Vec::new(),
@@ -80,16 +80,16 @@ pub fn catalog(partitions: u32) -> Catalog {
 
 /// Returns a state with a job in the Copying phase, `workers` live workers and no partition
 /// assigned yet.
-pub fn copying(partitions: u32, workers: u32, slots: u32) -> (State, ClusterView) {
+pub fn copying_state(partitions: u32, workers: u32, slots: u32) -> (State, ClusterView) {
     let mut state = State::default();
     let mut view = ClusterView::default();
     for n in 0..workers {
-        let hello = hello(n, slots);
+        let hello = worker_hello(n, slots);
         let worker = match apply(&mut state, Command::RegisterWorker(hello)) {
             Applied::Worker(worker) => worker,
             other => panic!("registering: {other:?}"),
         };
-        let seen = WorkerView::new(Health::Live);
+        let seen = WorkerView::new(WorkerHealth::Live);
         view.workers.insert(worker, seen);
     }
     let endpoint = |url: &str| Endpoint {
@@ -110,14 +110,14 @@ pub fn copying(partitions: u32, workers: u32, slots: u32) -> (State, ClusterView
         || state.job(JobId(1)).expect("submitted").committed() == 0 && next_is_task(&state, &view)
     {
         let mut commands = schedule(&state, &view, &Limits::default());
-        commands.extend(decide(&state, 1));
+        commands.extend(decide_commits_and_plans(&state, 1));
         for command in commands {
             if let Command::AssignTask { task, .. } = &command {
                 let kind = { state.job(JobId(1)).and_then(|job| job.task(*task)) }
                     .map(|task| task.kind.clone())
                     .expect("it waits");
                 if let Applied::Lease(lease) = apply(&mut state, command) {
-                    let result = answer(&kind, partitions);
+                    let result = task_result(&kind, partitions);
                     apply(&mut state, Command::RecordTask { lease, result });
                 }
             } else if !matches!(command, Command::AssignPartition { .. }) {
@@ -135,7 +135,7 @@ fn next_is_task(state: &State, view: &ClusterView) -> bool {
         .any(|command| matches!(command, Command::AssignTask { .. }))
 }
 
-fn answer(kind: &TaskKind, partitions: u32) -> TaskResult {
+fn task_result(kind: &TaskKind, partitions: u32) -> TaskResult {
     match kind {
         TaskKind::Inspect { .. } => TaskResult::Inspected(Box::new(catalog(partitions))),
         _ => TaskResult::Done,
@@ -143,7 +143,7 @@ fn answer(kind: &TaskKind, partitions: u32) -> TaskResult {
 }
 
 /// Returns the registration message of worker `n`.
-pub fn hello(n: u32, slots: u32) -> WorkerHello {
+pub fn worker_hello(n: u32, slots: u32) -> WorkerHello {
     WorkerHello {
         name: format!("w{n}"),
         incarnation: 1,

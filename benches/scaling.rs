@@ -10,27 +10,26 @@
 //! The default rates were measured on two cores with 190-byte rows. Pass the rates of your own
 //! system.
 
+mod fixture;
+
 use std::collections::BTreeMap;
 
-use common::digest::Digest;
-use common::epoch::Lease;
-use common::epoch::Unit;
-use common::id::{JobId, PartitionNo, WorkerId};
-use common::limits::Limits;
-use common::plan::Loaded;
-use common::schedule::schedule;
+use common::base::id::{JobId, PartitionNo, WorkerId};
+use common::base::limits::Limits;
+use common::control::scheduler::schedule;
+use common::control::two_phase_commit::decide_commits_and_plans;
+use common::plan::LoadSummary;
+use common::protocol::lease::{Lease, WorkUnit};
+use common::row::digest::Digest;
 use common::state::{Applied, Command, State};
-use common::two_phase::decide;
-
-mod fixture;
 
 const SLOTS: u32 = 4;
 /// Seconds from the last row of a partition, through its commit, to the first row of the next
 /// partition: two Raft log entries, two fsyncs on the target and one round trip.
-const BETWEEN: f64 = 0.03;
+const COMMIT_SECONDS: f64 = 0.03;
 
 /// Throughput limits, in MB/s.
-struct Rates {
+struct ThroughputLimits {
     source: f64,
     target: f64,
     stream: f64,
@@ -38,16 +37,16 @@ struct Rates {
 }
 
 /// A partition that is being copied.
-struct Stream {
+struct CopyStream {
     lease: Lease,
     worker: WorkerId,
     /// Remaining megabytes while copying, or remaining seconds while committing.
-    left: f64,
-    between: bool,
+    remaining: f64,
+    committing: bool,
 }
 
 fn main() {
-    if !fixture::is_wanted() {
+    if !fixture::is_bench_run() {
         return;
     }
     let numbers: Vec<f64> = { std::env::args() }
@@ -55,7 +54,7 @@ fn main() {
         .collect();
     let given = |at: usize, otherwise: f64| numbers.get(at).copied().unwrap_or(otherwise);
     let gib = given(0, 256.0);
-    let rates = Rates {
+    let rates = ThroughputLimits {
         source: given(1, 1_000.0),
         target: given(2, 400.0),
         stream: given(3, 40.0),
@@ -69,7 +68,7 @@ fn main() {
     println!("workers  seconds    MB/s  speed-up  efficiency  limited by");
     let mut alone = 0.0;
     for workers in [1, 2, 4, 8, 16, 32, 64, 128, 256] {
-        let (seconds, limit) = copy(partitions, workers, &rates);
+        let (seconds, limit) = simulate_copy(partitions, workers, &rates);
         if workers == 1 {
             alone = seconds;
         }
@@ -84,34 +83,39 @@ fn main() {
 
 /// Returns the seconds needed to copy all partitions, and the bottleneck that limited the streams
 /// for the longest time.
-fn copy(partitions: u32, workers: u32, rates: &Rates) -> (f64, &'static str) {
-    let (mut state, view) = fixture::copying(partitions, workers, SLOTS);
-    let (mut streams, mut now): (Vec<Stream>, f64) = (Vec::new(), 0.0);
+fn simulate_copy(partitions: u32, workers: u32, rates: &ThroughputLimits) -> (f64, &'static str) {
+    let (mut state, view) = fixture::copying_state(partitions, workers, SLOTS);
+    let (mut streams, mut now): (Vec<CopyStream>, f64) = (Vec::new(), 0.0);
     let mut waited: BTreeMap<&'static str, f64> = BTreeMap::new();
     while state.job(JobId(1)).expect("submitted").committed() < partitions {
         for command in schedule(&state, &view, &Limits::default()) {
-            streams.extend(begin(&mut state, command));
+            streams.extend(start_stream(&mut state, command));
         }
         let mut moving: BTreeMap<WorkerId, f64> = BTreeMap::new();
-        for stream in streams.iter().filter(|stream| !stream.between) {
+        for stream in streams.iter().filter(|stream| !stream.committing) {
             *moving.entry(stream.worker).or_default() += 1.0;
         }
-        let shares = streams.iter().map(|stream| share(stream, &moving, rates));
+        let shares = streams
+            .iter()
+            .map(|stream| stream_rate(stream, &moving, rates));
         let shares: Vec<(f64, &str)> = shares.collect();
         let to_go = streams
             .iter()
             .zip(&shares)
-            .map(|(stream, (rate, _))| stream.left / rate);
+            .map(|(stream, (rate, _))| stream.remaining / rate);
         let step = to_go.fold(f64::INFINITY, f64::min);
-        assert!(step.is_finite(), "no stream is running, but some partitions are not committed");
+        assert!(
+            step.is_finite(),
+            "no stream is running, but some partitions are not committed"
+        );
         now += step;
         for (stream, (rate, limit)) in streams.iter_mut().zip(&shares) {
-            stream.left -= step * rate;
+            stream.remaining -= step * rate;
             *waited.entry(limit).or_default() += step;
         }
         streams = streams
             .into_iter()
-            .filter_map(|stream| go_on(&mut state, stream))
+            .filter_map(|stream| advance_stream(&mut state, stream))
             .collect();
     }
     let most = waited.into_iter().max_by(|a, b| a.1.total_cmp(&b.1));
@@ -121,8 +125,12 @@ fn copy(partitions: u32, workers: u32, rates: &Rates) -> (f64, &'static str) {
 /// Returns the rate of a stream in MB/s and its bottleneck. A committing stream has rate 1, since
 /// its remainder is in seconds. `moving` is the number of streams per worker that are transferring
 /// rows.
-fn share(stream: &Stream, moving: &BTreeMap<WorkerId, f64>, rates: &Rates) -> (f64, &'static str) {
-    if stream.between {
+fn stream_rate(
+    stream: &CopyStream,
+    moving: &BTreeMap<WorkerId, f64>,
+    rates: &ThroughputLimits,
+) -> (f64, &'static str) {
+    if stream.committing {
         return (1.0, "two-phase commit");
     }
     let together: f64 = moving.values().sum();
@@ -137,35 +145,35 @@ fn share(stream: &Stream, moving: &BTreeMap<WorkerId, f64>, rates: &Rates) -> (f
     least.expect("four bounds")
 }
 
-fn begin(state: &mut State, command: Command) -> Option<Stream> {
+fn start_stream(state: &mut State, command: Command) -> Option<CopyStream> {
     let Command::AssignPartition { worker, .. } = command else {
         return None;
     };
     let Applied::Lease(lease) = fixture::apply(state, command) else {
         return None;
     };
-    Some(Stream {
+    Some(CopyStream {
         lease,
         worker,
-        left: fixture::PARTITION_BYTES as f64 / 1e6,
-        between: false,
+        remaining: fixture::PARTITION_BYTES as f64 / 1e6,
+        committing: false,
     })
 }
 
 /// Prepares and decides a fully loaded partition, or commits it once the commit delay has elapsed.
 /// Returns `None` after the commit.
-fn go_on(state: &mut State, mut stream: Stream) -> Option<Stream> {
-    if stream.left > 1e-9 {
+fn advance_stream(state: &mut State, mut stream: CopyStream) -> Option<CopyStream> {
+    if stream.remaining > 1e-9 {
         return Some(stream);
     }
     let lease = stream.lease;
-    if !stream.between {
-        let loaded = loaded(lease.unit);
+    if !stream.committing {
+        let loaded = load_result(lease.unit);
         fixture::apply(state, Command::RecordPrepared { lease, loaded });
-        for command in decide(state, 1) {
+        for command in decide_commits_and_plans(state, 1) {
             fixture::apply(state, command);
         }
-        (stream.left, stream.between) = (BETWEEN, true);
+        (stream.remaining, stream.committing) = (COMMIT_SECONDS, true);
         return Some(stream);
     }
     let committed = lease.epoch;
@@ -173,15 +181,15 @@ fn go_on(state: &mut State, mut stream: Stream) -> Option<Stream> {
     None
 }
 
-fn loaded(unit: Unit) -> Loaded {
-    let Unit::Partition(PartitionNo(no)) = unit else {
+fn load_result(unit: WorkUnit) -> LoadSummary {
+    let WorkUnit::Partition(PartitionNo(no)) = unit else {
         panic!("only partitions are modelled");
     };
     let digest = Digest {
         rows: 300_000,
         sum: u128::from(no),
     };
-    Loaded {
+    LoadSummary {
         bytes: fixture::PARTITION_BYTES,
         digest,
     }

@@ -3,48 +3,36 @@
 
 mod allocator;
 mod cli;
-mod client;
+mod cluster_client;
 mod commands;
+mod config;
 mod embedded;
-mod endpoint;
-mod error;
-mod files;
-mod following;
-mod hint;
-mod html;
-mod job;
-mod notes;
+mod logging;
 mod output;
-mod progress;
-mod prove;
-mod repair_plan;
-mod report;
-mod run;
-mod settings;
 mod signals;
-mod state_dir;
-mod surroundings;
-mod telemetry;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use common::code::{Code, Failure};
+use common::base::error_code::{Code, Failure};
+
+use self::config::endpoint_url;
+use self::output::{command_hints, error};
 
 fn main() -> ExitCode {
-    allocator::settle();
-    let cli = match endpoint::parse_args() {
+    allocator::reexec_with_malloc_settings();
+    let cli = match endpoint_url::parse_args() {
         Ok(cli) => cli,
         Err(status) => return ExitCode::from(status),
     };
-    telemetry::start(&cli.global, &cli.command);
-    hint::reach(hint::named(&cli.global));
-    let (output, color) = (cli.global.output, telemetry::color(&cli.global));
+    logging::init(&cli.global, &cli.command);
+    command_hints::set_cluster_address(command_hints::explicit_cluster_address(&cli.global));
+    let (output, color) = (cli.global.output, logging::use_color(&cli.global));
     let status = match run(cli) {
         Ok(status) => status,
         Err(failure) => {
             let status = failure.code.exit();
-            error::report(&failure, status, output, color);
+            error::report_failure(&failure, status, output, color);
             status
         }
     };
@@ -55,10 +43,10 @@ fn run(cli: cli::Cli) -> error::Result<u8> {
     let failed = |error: std::io::Error| Failure::new(Code::Internal, error.to_string());
     let runtime = tokio::runtime::Runtime::new().map_err(failed)?;
     let result = runtime.block_on(async {
-        let (listener, signals) = signals::listen().map_err(failed)?;
+        let (listener, signals) = signals::install_handlers().map_err(failed)?;
         tokio::select! {
             result = Box::pin(commands::run(cli, signals)) => result,
-            stop = listener.second() => Ok(stop.exit()),
+            stop = listener.wait_for_second() => Ok(stop.exit_code()),
         }
     });
     // Threads blocked in a system call must not keep the process alive.

@@ -8,17 +8,17 @@ use tokio::sync::watch;
 
 /// The signal that asked the process to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stop {
+pub enum StopSignal {
     Interrupt,
     Terminate,
 }
 
-impl Stop {
+impl StopSignal {
     /// Returns the conventional exit status for this signal.
-    pub fn exit(self) -> u8 {
+    pub fn exit_code(self) -> u8 {
         match self {
-            Stop::Interrupt => 130,
-            Stop::Terminate => 143,
+            StopSignal::Interrupt => 130,
+            StopSignal::Terminate => 143,
         }
     }
 }
@@ -26,12 +26,12 @@ impl Stop {
 /// A handle with which a command waits for the first stop signal.
 #[derive(Clone)]
 pub struct Signals {
-    first: watch::Receiver<Option<Stop>>,
+    first: watch::Receiver<Option<StopSignal>>,
 }
 
 impl Signals {
     /// Waits for the first SIGINT or SIGTERM.
-    pub async fn stop(&mut self) -> Stop {
+    pub async fn wait_for_stop(&mut self) -> StopSignal {
         match self.first.wait_for(Option::is_some).await.map(|stop| *stop) {
             Ok(Some(stop)) => stop,
             // The listener is dropped only when the process exits.
@@ -43,15 +43,15 @@ impl Signals {
     /// status.
     pub async fn stop_or_stdin(&mut self, with_stdin: bool) -> u8 {
         tokio::select! {
-            stop = self.stop() => stop.exit(),
-            () = stdin_ends(), if with_stdin => 0,
+            stop = self.wait_for_stop() => stop.exit_code(),
+            () = wait_for_stdin_eof(), if with_stdin => 0,
         }
     }
 }
 
 /// Waits until stdin is closed. With a pipe, this detects the exit of the parent process, even by
 /// kill -9.
-async fn stdin_ends() {
+async fn wait_for_stdin_eof() {
     let (ended, wait) = tokio::sync::oneshot::channel();
     // Use a detached thread, so that a blocked read does not delay the runtime's shutdown.
     std::thread::spawn(move || {
@@ -64,16 +64,16 @@ async fn stdin_ends() {
 }
 
 /// Receives SIGINT and SIGTERM from the operating system. Owned and polled by `main`.
-pub struct Listener {
+pub struct SignalListener {
     interrupt: Signal,
     terminate: Signal,
-    first: watch::Sender<Option<Stop>>,
+    first: watch::Sender<Option<StopSignal>>,
 }
 
 /// Installs the handlers for SIGINT and SIGTERM.
-pub fn listen() -> io::Result<(Listener, Signals)> {
+pub fn install_handlers() -> io::Result<(SignalListener, Signals)> {
     let (sender, receiver) = watch::channel(None);
-    let listener = Listener {
+    let listener = SignalListener {
         interrupt: signal(SignalKind::interrupt())?,
         terminate: signal(SignalKind::terminate())?,
         first: sender,
@@ -81,18 +81,18 @@ pub fn listen() -> io::Result<(Listener, Signals)> {
     Ok((listener, Signals { first: receiver }))
 }
 
-impl Listener {
+impl SignalListener {
     /// Passes the first signal to the running command, and returns when a second signal arrives.
-    pub async fn second(mut self) -> Stop {
+    pub async fn wait_for_second(mut self) -> StopSignal {
         let first = self.next().await;
         self.first.send_replace(Some(first));
         self.next().await
     }
 
-    async fn next(&mut self) -> Stop {
+    async fn next(&mut self) -> StopSignal {
         tokio::select! {
-            _ = self.interrupt.recv() => Stop::Interrupt,
-            _ = self.terminate.recv() => Stop::Terminate,
+            _ = self.interrupt.recv() => StopSignal::Interrupt,
+            _ = self.terminate.recv() => StopSignal::Terminate,
         }
     }
 }

@@ -3,23 +3,24 @@
 
 mod model;
 
-use common::change::{FollowMode, LogFacts};
-use common::code::{Code, ErrorClass, Failure};
-use common::detect::Health;
-use common::epoch::{Epoch, Lease, Unit};
-use common::id::{PartitionNo, WorkerId};
-use common::job::{JobSpec, Purpose, TargetMode};
-use common::schedule::schedule;
-use common::state::{Command, Entry, Intent, Phase, Stage, State, TaskStage};
-use common::task::TaskKind;
-use common::turn::{due, turn};
+use common::base::error_code::{Code, ErrorClass, Failure};
+use common::base::id::{PartitionNo, WorkerId};
+use common::cdc::{CdcAvailability, FollowMode};
+use common::control::failure_detector::WorkerHealth;
+use common::control::leader_tick::{build_proposal, due_commands};
+use common::control::scheduler::schedule;
+use common::protocol::lease::{Epoch, Lease, WorkUnit};
+use common::protocol::task::TaskKind;
+use common::spec::job::{JobPurpose, JobSpec, TargetMode};
+use common::state::{Command, Entry, Intent, PartitionStage, Phase, State, TaskStage};
 use common::verify::{RepairOptions, TableRange, VerifyOptions};
-use model::{JOB, Model};
 use proptest::prelude::*;
+
+use self::model::{ClusterModel, JOB};
 
 /// A randomly generated event in the cluster.
 #[derive(Clone, Debug)]
-enum Happening {
+enum ClusterEvent {
     Turn,
     Join,
     Silence(usize),
@@ -39,68 +40,74 @@ enum Happening {
     Cut(usize, u32),
 }
 
-fn happening() -> impl Strategy<Value = Happening> {
+fn any_event() -> impl Strategy<Value = ClusterEvent> {
     prop_oneof![
-        6 => Just(Happening::Turn),
-        1 => Just(Happening::Join),
-        1 => (0usize..8).prop_map(Happening::Silence),
-        1 => (0u64..3_000).prop_map(Happening::Pass),
-        4 => (0usize..8).prop_map(Happening::Prepared),
-        4 => (0usize..8).prop_map(Happening::Committed),
-        1 => (0usize..8).prop_map(|n| Happening::Failed(n, ErrorClass::Transient)),
-        1 => (0usize..8).prop_map(|n| Happening::Failed(n, ErrorClass::Fenced)),
-        1 => (0usize..8).prop_map(Happening::Released),
-        4 => (0usize..8, any::<bool>()).prop_map(|(n, unmoved)| Happening::TaskDone(n, unmoved)),
-        1 => (0usize..8).prop_map(Happening::TaskFailed),
-        2 => (0usize..8, 0u32..3).prop_map(|(n, back)| Happening::Stale(n, back)),
-        1 => any::<bool>().prop_map(Happening::Intent),
-        1 => Just(Happening::Complete),
-        1 => (0u32..2).prop_map(Happening::Written),
-        1 => (0u32..30).prop_map(|bits| Happening::Pace(1 << bits)),
-        1 => (0usize..8, 0u32..4).prop_map(|(n, kept)| Happening::Cut(n, kept)),
+        6 => Just(ClusterEvent::Turn),
+        1 => Just(ClusterEvent::Join),
+        1 => (0usize..8).prop_map(ClusterEvent::Silence),
+        1 => (0u64..3_000).prop_map(ClusterEvent::Pass),
+        4 => (0usize..8).prop_map(ClusterEvent::Prepared),
+        4 => (0usize..8).prop_map(ClusterEvent::Committed),
+        1 => (0usize..8).prop_map(|n| ClusterEvent::Failed(n, ErrorClass::Transient)),
+        1 => (0usize..8).prop_map(|n| ClusterEvent::Failed(n, ErrorClass::Fenced)),
+        1 => (0usize..8).prop_map(ClusterEvent::Released),
+        4 => (0usize..8, any::<bool>()).prop_map(|(n, unmoved)| ClusterEvent::TaskDone(n, unmoved)),
+        1 => (0usize..8).prop_map(ClusterEvent::TaskFailed),
+        2 => (0usize..8, 0u32..3).prop_map(|(n, back)| ClusterEvent::Stale(n, back)),
+        1 => any::<bool>().prop_map(ClusterEvent::Intent),
+        1 => Just(ClusterEvent::Complete),
+        1 => (0u32..2).prop_map(ClusterEvent::Written),
+        1 => (0u32..30).prop_map(|bits| ClusterEvent::Pace(1 << bits)),
+        1 => (0usize..8, 0u32..4).prop_map(|(n, kept)| ClusterEvent::Cut(n, kept)),
     ]
 }
 
 /// Generates job variants: copy only, CDC until the copy ends, continuous CDC, CDC from a given
 /// position, verify and repair.
-fn following() -> impl Strategy<Value = fn(Model) -> Model> {
+fn any_job_variant() -> impl Strategy<Value = fn(ClusterModel) -> ClusterModel> {
     prop_oneof![
-        Just((|model| model) as fn(Model) -> Model),
-        Just((|model| follows(model, |_| {})) as fn(Model) -> Model),
+        Just((|model| model) as fn(ClusterModel) -> ClusterModel),
+        Just((|model| with_cdc(model, |_| {})) as fn(ClusterModel) -> ClusterModel),
         Just(
-            (|model| Model {
-                asked: in_one_piece,
+            (|model| ClusterModel {
+                configure: use_single_partition,
                 ..model
-            }) as fn(Model) -> Model
+            }) as fn(ClusterModel) -> ClusterModel
         ),
-        Just((|model| follows(model, |spec| spec.follow = FollowMode::Live)) as fn(Model) -> Model),
         Just(
-            (|model| follows(model, |spec| {
+            (|model| with_cdc(model, |spec| spec.follow = FollowMode::Live))
+                as fn(ClusterModel) -> ClusterModel
+        ),
+        Just(
+            (|model| with_cdc(model, |spec| {
                 spec.follow = FollowMode::Live;
                 spec.from = Some("log:1".to_owned());
-            })) as fn(Model) -> Model
+            })) as fn(ClusterModel) -> ClusterModel
         ),
         Just(
-            (|model| proves(model, |spec| {
-                spec.purpose = Purpose::Verify(VerifyOptions::default());
-            })) as fn(Model) -> Model
+            (|model| with_spec(model, |spec| {
+                spec.purpose = JobPurpose::Verify(VerifyOptions::default());
+            })) as fn(ClusterModel) -> ClusterModel
         ),
-        Just((|model| proves(model, repairs)) as fn(Model) -> Model),
+        Just((|model| with_spec(model, configure_repair)) as fn(ClusterModel) -> ClusterModel),
     ]
 }
 
 /// Raises the partition size so that, with one slot, the larger table is a single splittable
 /// partition of three buckets.
-fn in_one_piece(spec: &mut JobSpec) {
+fn use_single_partition(spec: &mut JobSpec) {
     spec.partition_bytes = 1 << 40;
 }
 
 /// Configures a verify or repair job, which must terminate just like a copy job.
-fn proves(model: Model, asked: fn(&mut JobSpec)) -> Model {
-    Model { asked, ..model }
+fn with_spec(model: ClusterModel, asked: fn(&mut JobSpec)) -> ClusterModel {
+    ClusterModel {
+        configure: asked,
+        ..model
+    }
 }
 
-fn repairs(spec: &mut JobSpec) {
+fn configure_repair(spec: &mut JobSpec) {
     let range = |table: &str| TableRange {
         table: table.to_owned(),
         columns: Vec::new(),
@@ -108,18 +115,18 @@ fn repairs(spec: &mut JobSpec) {
         keys: Vec::new(),
     };
     spec.target_mode = TargetMode::Append;
-    spec.purpose = Purpose::Repair(RepairOptions {
+    spec.purpose = JobPurpose::Repair(RepairOptions {
         dry_run: false,
         only: Vec::new(),
         ranges: vec![range("orders"), range("users")],
     });
 }
 
-fn follows(model: Model, asked: fn(&mut JobSpec)) -> Model {
-    let log = Some(LogFacts::Usable);
-    Model {
+fn with_cdc(model: ClusterModel, asked: fn(&mut JobSpec)) -> ClusterModel {
+    let log = Some(CdcAvailability::Usable);
+    ClusterModel {
         log,
-        asked,
+        configure: asked,
         ..model
     }
 }
@@ -128,31 +135,31 @@ fn pick<T: Clone>(items: &[T], n: usize) -> Option<T> {
     (!items.is_empty()).then(|| items[n % items.len()].clone())
 }
 
-fn happen(model: &mut Model, what: Happening) {
+fn apply_event(model: &mut ClusterModel, what: ClusterEvent) {
     let command = match what {
-        Happening::Turn => return drop(model.turn()),
-        Happening::Join => {
-            model.join("again", 2);
+        ClusterEvent::Turn => return drop(model.tick()),
+        ClusterEvent::Join => {
+            model.add_worker("again", 2);
             return;
         }
-        Happening::Silence(n) => {
+        ClusterEvent::Silence(n) => {
             let workers: Vec<WorkerId> = model.view.workers.keys().copied().collect();
             if let Some(worker) = pick(&workers, n) {
-                model.set_health(worker, Health::Lost);
+                model.set_health(worker, WorkerHealth::Lost);
             }
             return;
         }
-        Happening::Written(table) => {
+        ClusterEvent::Written(table) => {
             model.log_end += 1;
-            return model.touched.push(table);
+            return model.changed_tables.push(table);
         }
-        Happening::Pace(pace) => {
+        ClusterEvent::Pace(pace) => {
             model.view.paces.insert(JOB, pace);
             return;
         }
-        Happening::Pass(ms) => return model.view.now = model.view.now.plus(ms),
-        Happening::Stale(n, back) => return a_stale_word_changes_nothing(model, n, back),
-        said => said_by_somebody(model, said),
+        ClusterEvent::Pass(ms) => return model.view.now = model.view.now.plus(ms),
+        ClusterEvent::Stale(n, back) => return assert_stale_acks_ignored(model, n, back),
+        said => command_for_event(model, said),
     };
     // The invariants are checked whether the command is accepted or rejected.
     if let Some(command) = command {
@@ -160,24 +167,24 @@ fn happen(model: &mut Model, what: Happening) {
     }
 }
 
-fn said_by_somebody(model: &Model, what: Happening) -> Option<Command> {
+fn command_for_event(model: &ClusterModel, what: ClusterEvent) -> Option<Command> {
     let failure = Failure::new(Code::TargetRejected, "no");
     Some(match what {
-        Happening::Prepared(n) => {
-            let (lease, _) = pick(&model.held(), n)?;
-            let Unit::Partition(no) = lease.unit else {
+        ClusterEvent::Prepared(n) => {
+            let (lease, _) = pick(&model.leased_partitions(), n)?;
+            let WorkUnit::Partition(no) = lease.unit else {
                 return None;
             };
             Command::RecordPrepared {
                 lease,
-                loaded: Model::loaded(no),
+                loaded: ClusterModel::load_result(no),
             }
         }
-        Happening::Committed(n) => {
-            let (lease, stage) = pick(&model.held(), n)?;
+        ClusterEvent::Committed(n) => {
+            let (lease, stage) = pick(&model.leased_partitions(), n)?;
             let committed = match stage {
-                Stage::Committing { decided, .. }
-                | Stage::Leased {
+                PartitionStage::Committing { decided, .. }
+                | PartitionStage::Leased {
                     decided: Some(decided),
                     ..
                 } => decided.txn,
@@ -185,25 +192,25 @@ fn said_by_somebody(model: &Model, what: Happening) -> Option<Command> {
             };
             Command::RecordCommitted { lease, committed }
         }
-        Happening::Failed(n, class) => {
-            let (lease, _) = pick(&model.held(), n)?;
+        ClusterEvent::Failed(n, class) => {
+            let (lease, _) = pick(&model.leased_partitions(), n)?;
             Command::RecordFailed {
                 lease,
                 class,
                 failure,
             }
         }
-        Happening::Released(n) => Command::Release {
-            lease: pick(&model.held(), n)?.0,
+        ClusterEvent::Released(n) => Command::Release {
+            lease: pick(&model.leased_partitions(), n)?.0,
         },
-        Happening::TaskDone(n, unmoved) => {
+        ClusterEvent::TaskDone(n, unmoved) => {
             let (lease, kind) = pick(&model.running_tasks(), n)?;
             Command::RecordTask {
                 lease,
-                result: model.honest(&kind, unmoved),
+                result: model.task_result(&kind, unmoved),
             }
         }
-        Happening::TaskFailed(n) => {
+        ClusterEvent::TaskFailed(n) => {
             let (lease, _) = pick(&model.running_tasks(), n)?;
             Command::RecordFailed {
                 lease,
@@ -211,8 +218,8 @@ fn said_by_somebody(model: &Model, what: Happening) -> Option<Command> {
                 failure,
             }
         }
-        Happening::Complete => model::complete(),
-        Happening::Cut(n, kept) => {
+        ClusterEvent::Complete => model::complete_command(),
+        ClusterEvent::Cut(n, kept) => {
             let count = model.state.job(JOB)?.partitions().len();
             let all: Vec<u32> = (0..count as u32).collect();
             Command::CutPartition {
@@ -221,7 +228,7 @@ fn said_by_somebody(model: &Model, what: Happening) -> Option<Command> {
                 kept,
             }
         }
-        Happening::Intent(run) => {
+        ClusterEvent::Intent(run) => {
             let intent = if run { Intent::Run } else { Intent::Pause };
             Command::SetIntent { job: JOB, intent }
         }
@@ -230,12 +237,12 @@ fn said_by_somebody(model: &Model, what: Happening) -> Option<Command> {
 }
 
 /// Returns the jobs and workers of a state, excluding the clock and the event log.
-fn substance(state: &State) -> (Vec<String>, Vec<WorkerId>) {
+fn jobs_and_workers(state: &State) -> (Vec<String>, Vec<WorkerId>) {
     let jobs = state.jobs().map(|(id, job)| format!("{id} {job:?}"));
     (jobs.collect(), state.workers().map(|(id, _)| id).collect())
 }
 
-fn a_stale_word_changes_nothing(model: &mut Model, n: usize, back: u32) {
+fn assert_stale_acks_ignored(model: &mut ClusterModel, n: usize, back: u32) {
     let Some(job) = model.state.job(JOB) else {
         return;
     };
@@ -250,8 +257,8 @@ fn a_stale_word_changes_nothing(model: &mut Model, n: usize, back: u32) {
         epoch: stale,
         ..model.partition_lease(no, 0)
     };
-    let before = substance(&model.state);
-    let loaded = Model::loaded(common::id::PartitionNo(no));
+    let before = jobs_and_workers(&model.state);
+    let loaded = ClusterModel::load_result(common::base::id::PartitionNo(no));
     let failure = Failure::new(Code::Internal, "late");
     for command in [
         Command::RecordPrepared { lease, loaded },
@@ -271,11 +278,11 @@ fn a_stale_word_changes_nothing(model: &mut Model, n: usize, back: u32) {
             "{command:?}"
         );
     }
-    assert_eq!(substance(&model.state), before);
+    assert_eq!(jobs_and_workers(&model.state), before);
 }
 
 /// Continues without faults and asserts that the job completes with every row counted exactly once.
-fn heal(model: &mut Model) {
+fn run_to_completion(model: &mut ClusterModel) {
     if model
         .state
         .job(JOB)
@@ -286,11 +293,11 @@ fn heal(model: &mut Model) {
             intent: Intent::Run,
         }));
     }
-    model.join("healer", 3);
-    drop(model.apply(model::complete()));
+    model.add_worker("healer", 3);
+    drop(model.apply(model::complete_command()));
     for _ in 0..500 {
         model.view.now = model.view.now.plus(11_000);
-        model.turn();
+        model.tick();
         let job = model.state.job(JOB).expect("submitted");
         if job.phase == Phase::Failed {
             drop(model.apply(Command::SetIntent {
@@ -314,30 +321,32 @@ fn heal(model: &mut Model) {
             assert_eq!(rows, all, "every partition counted exactly once");
             return;
         }
-        for (lease, stage) in model.held() {
-            let Unit::Partition(no) = lease.unit else {
+        for (lease, stage) in model.leased_partitions() {
+            let WorkUnit::Partition(no) = lease.unit else {
                 continue;
             };
-            let loaded = Model::loaded(no);
+            let loaded = ClusterModel::load_result(no);
             let command = match stage {
-                Stage::Leased {
+                PartitionStage::Leased {
                     decided: Some(decided),
                     ..
                 } => Command::RecordCommitted {
                     lease,
                     committed: decided.txn,
                 },
-                Stage::Leased { .. } => Command::RecordPrepared { lease, loaded },
-                Stage::Committing { decided, .. } => Command::RecordCommitted {
+                PartitionStage::Leased { .. } => Command::RecordPrepared { lease, loaded },
+                PartitionStage::Committing { decided, .. } => Command::RecordCommitted {
                     lease,
                     committed: decided.txn,
                 },
                 _ => continue,
             };
-            model.apply(command).expect("a valid acknowledgement is accepted");
+            model
+                .apply(command)
+                .expect("a valid acknowledgement is accepted");
         }
         for (lease, kind) in model.running_tasks() {
-            let result = model.honest(&kind, true);
+            let result = model.task_result(&kind, true);
             model
                 .apply(Command::RecordTask { lease, result })
                 .expect("accepted");
@@ -351,27 +360,27 @@ proptest! {
 
     #[test]
     fn invariants_hold_and_every_job_ends(
-        durable: bool, follow in following(), slots in 1u32..4,
-        steps in prop::collection::vec(happening(), 0..150),
+        durable: bool, follow in any_job_variant(), slots in 1u32..4,
+        steps in prop::collection::vec(any_event(), 0..150),
     ) {
-        let mut model = follow(Model::new(durable));
+        let mut model = follow(ClusterModel::new(durable));
         model.submit("shop").expect("the first job");
-        model.join("first", slots);
+        model.add_worker("first", slots);
         for step in steps {
-            happen(&mut model, step);
+            apply_event(&mut model, step);
         }
-        heal(&mut model);
+        run_to_completion(&mut model);
     }
 
     #[test]
     fn schedule_is_stable(
-        durable: bool, follow in following(), steps in prop::collection::vec(happening(), 0..80),
+        durable: bool, follow in any_job_variant(), steps in prop::collection::vec(any_event(), 0..80),
     ) {
-        let mut model = follow(Model::new(durable));
+        let mut model = follow(ClusterModel::new(durable));
         model.submit("shop").expect("the first job");
-        model.join("first", 2);
+        model.add_worker("first", 2);
         for step in steps {
-            happen(&mut model, step);
+            apply_event(&mut model, step);
         }
         let lost = |commands: &[Command]| {
             commands.iter().any(|command| matches!(command, Command::LoseWorker { .. }))
@@ -398,17 +407,17 @@ proptest! {
     /// event precedes the entry.
     #[test]
     fn a_turn_comes_to_what_its_steps_do_one_by_one(
-        durable: bool, follow in following(), steps in prop::collection::vec(happening(), 0..80),
-        before in happening(),
+        durable: bool, follow in any_job_variant(), steps in prop::collection::vec(any_event(), 0..80),
+        before in any_event(),
     ) {
-        let mut model = follow(Model::new(durable));
+        let mut model = follow(ClusterModel::new(durable));
         model.submit("shop").expect("the first job");
-        model.join("first", 2);
+        model.add_worker("first", 2);
         for step in steps {
-            happen(&mut model, step);
+            apply_event(&mut model, step);
         }
         let said = model.running_tasks().into_iter().map(|(lease, kind)| {
-            let result = model.honest(&kind, true);
+            let result = model.task_result(&kind, true);
             Command::RecordTask { lease, result }
         });
         let said: Vec<Command> = said.collect();
@@ -416,32 +425,32 @@ proptest! {
         let settled = |mut state: State, mut commands: Vec<Command>| {
             while !commands.is_empty() {
                 state.apply_entry(Entry { at: view.now, commands });
-                commands = due(&state, view, limits, 42);
+                commands = due_commands(&state, view, limits, 42);
             }
             state
         };
-        let ahead = turn(&model.state, view, limits, 42, said.clone());
+        let ahead = build_proposal(&model.state, view, limits, 42, said.clone());
         let mut apart = said;
-        apart.extend(due(&model.state, view, limits, 42));
+        apart.extend(due_commands(&model.state, view, limits, 42));
         prop_assert!(ahead.starts_with(&apart));
         let one = settled(model.state.clone(), ahead.clone());
         prop_assert_eq!(one, settled(model.state.clone(), apart));
-        happen(&mut model, before);
+        apply_event(&mut model, before);
         ahead.into_iter().for_each(|command| drop(model.apply(command)));
-        heal(&mut model);
+        run_to_completion(&mut model);
     }
 }
 
 /// Returns a model whose job is about to copy its larger table (three buckets) as one partition.
-fn copying_in_one_piece() -> Model {
-    let mut model = Model::new(true);
-    model.asked = in_one_piece;
+fn single_partition_model() -> ClusterModel {
+    let mut model = ClusterModel::new(true);
+    model.configure = use_single_partition;
     model.submit("shop").expect("the first job");
-    model.join("first", 1);
+    model.add_worker("first", 1);
     while model.state.job(JOB).expect("there").phase != Phase::Copying {
-        model.turn();
+        model.tick();
         for (lease, kind) in model.running_tasks() {
-            let result = model.honest(&kind, true);
+            let result = model.task_result(&kind, true);
             let command = Command::RecordTask { lease, result };
             model.apply(command).expect("accepted");
         }
@@ -450,11 +459,11 @@ fn copying_in_one_piece() -> Model {
 }
 
 #[test]
-fn a_partition_that_would_take_too_long_is_cut_before_it_begins() {
-    let mut model = copying_in_one_piece();
+fn slow_partition_is_split_before_it_starts() {
+    let mut model = single_partition_model();
     // At this rate, two of the three 67 MiB buckets fit into thirty seconds.
     model.view.paces.insert(JOB, 5 << 20);
-    let said: Vec<String> = model.turn().iter().map(model::line).collect();
+    let said: Vec<String> = model.tick().iter().map(model::format_command).collect();
     assert_eq!(
         said,
         [
@@ -472,7 +481,7 @@ fn a_partition_that_would_take_too_long_is_cut_before_it_begins() {
     );
     assert_eq!(
         (
-            job.planned_of(common::id::TableNo(0)),
+            job.planned_of(common::base::id::TableNo(0)),
             job.totals[0].partitions
         ),
         ((0, 1), 2)
@@ -482,19 +491,21 @@ fn a_partition_that_would_take_too_long_is_cut_before_it_begins() {
         partition: PartitionNo(0),
         kept: 1,
     };
-    model.apply(cut).expect_err("a started partition cannot be split");
-    heal(&mut model);
+    model
+        .apply(cut)
+        .expect_err("a started partition cannot be split");
+    run_to_completion(&mut model);
 }
 
 #[test]
-fn slots_that_would_be_idle_take_a_part_of_the_last_partition() {
-    let mut model = copying_in_one_piece();
-    model.join("second", 3);
+fn last_partition_is_split_to_fill_idle_slots() {
+    let mut model = single_partition_model();
+    model.add_worker("second", 3);
     let assigned = |commands: Vec<Command>| {
         let assigns = |command: &&Command| matches!(command, Command::AssignPartition { .. });
         commands.iter().filter(assigns).count()
     };
-    let units: usize = (0..3).map(|_| assigned(model.turn())).sum();
+    let units: usize = (0..3).map(|_| assigned(model.tick())).sum();
     assert_eq!(units, 4, "three buckets and the small table");
-    heal(&mut model);
+    run_to_completion(&mut model);
 }

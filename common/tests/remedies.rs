@@ -1,8 +1,8 @@
 //! Advice depends on typed remedies, survives storage, and still works for failures stored as text.
 
-use common::code::{Code, Failure, ServerCode};
-use common::job::{Endpoint, JobSpec};
-use common::remedy::{Action, Remedy, RunMode};
+use common::base::error_code::{Code, Failure, ServerCode};
+use common::base::remedy::{Action, Remedy, RunMode};
+use common::spec::job::{Endpoint, JobSpec};
 use serde_json::json;
 
 fn backup() -> JobSpec {

@@ -4,21 +4,22 @@
 
 mod model;
 
-use common::change::{DriftMode, FollowMode};
-use common::code::{Code, ErrorClass, Failure};
-use common::detect::Health;
-use common::digest::Digest;
-use common::directive::{Order, directives};
-use common::epoch::Unit;
-use common::id::{PartitionNo, TableNo, WorkerId};
-use common::job::Purpose;
-use common::state::{Command, EventKind, Intent, Phase, Stage, State, TaskStage};
-use common::task::{TargetCut, TaskKind, TaskResult};
+use common::base::error_code::{Code, ErrorClass, Failure};
+use common::base::id::{PartitionNo, TableNo, WorkerId};
+use common::cdc::{DriftMode, FollowMode};
+use common::control::failure_detector::WorkerHealth;
+use common::protocol::lease::WorkUnit;
+use common::protocol::messages::{WorkOrder, worker_directives};
+use common::protocol::task::{TargetRangeScan, TaskKind, TaskResult};
+use common::row::digest::Digest;
+use common::spec::job::JobPurpose;
+use common::state::{Command, EventKind, Intent, PartitionStage, Phase, State, TaskStage};
 use common::verify::VerifyOptions;
-use model::{JOB, Model, line};
+
+use self::model::{ClusterModel, JOB, format_command};
 
 #[test]
-fn scripts_print_what_they_say() {
+fn scripts_produce_their_expected_output() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let mut scripts: Vec<_> = std::fs::read_dir(&folder)
         .expect("the scripts directory exists")
@@ -40,24 +41,24 @@ fn scripts_print_what_they_say() {
 /// This order leaves only small tables for the end, and builds the largest table's key while the
 /// others are copied.
 #[test]
-fn the_largest_table_goes_first() {
-    let mut model = Model::new(true);
+fn largest_table_is_scheduled_first() {
+    let mut model = ClusterModel::new(true);
     model.submit("shop").expect("submitted");
-    model.join("a", 1);
-    model.turn();
-    let lease = model.lease_of_task(0, 1);
-    let mut result = model.honest(&TaskKind::Inspect { slots: 1 }, true);
+    model.add_worker("a", 1);
+    model.tick();
+    let lease = model.task_lease(0, 1);
+    let mut result = model.task_result(&TaskKind::Inspect { slots: 1 }, true);
     if let TaskResult::Inspected(catalog) = &mut result {
         catalog.tables.reverse();
     }
     let inspected = Command::RecordTask { lease, result };
     model.apply(inspected).expect("taken");
-    while !model.turn().is_empty() {}
-    let lease = model.lease_of_task(1, 1);
-    let result = model.honest(&TaskKind::Create, true);
+    while !model.tick().is_empty() {}
+    let lease = model.task_lease(1, 1);
+    let result = model.task_result(&TaskKind::Create, true);
     let created = Command::RecordTask { lease, result };
     model.apply(created).expect("taken");
-    let next: Vec<String> = model.turn().iter().map(line).collect();
+    let next: Vec<String> = model.tick().iter().map(format_command).collect();
     assert_eq!(next, ["assign p1 to w1"]);
 }
 
@@ -65,14 +66,14 @@ fn the_largest_table_goes_first() {
 /// trips.
 #[test]
 fn an_archive_has_no_tasks_for_keys_and_indexes() {
-    let mut model = Model::new(true);
+    let mut model = ClusterModel::new(true);
     model.submit("backup").expect("submitted");
-    model.join("a", 4);
-    to_its_end(&mut model, |_, result| {
+    model.add_worker("a", 4);
+    run_to_end(&mut model, |_, result| {
         if let TaskResult::Inspected(catalog) = result {
             catalog.target.archive = Some("2026-12-18T170000Z-7f3a9c01".to_owned());
             let users = &mut catalog.tables[1].schema;
-            users.foreign_keys.push(model::key_to_orders());
+            users.foreign_keys.push(model::foreign_key_to_orders());
         }
     });
     let job = model.state.job(JOB).expect("submitted");
@@ -92,14 +93,14 @@ fn an_archive_has_no_tasks_for_keys_and_indexes() {
 
 /// Ranges chosen by the target have no individual expected digest. Only their sum can be compared.
 #[test]
-fn ranges_of_the_target_prove_a_table_by_their_sum() {
+fn table_is_verified_by_the_sum_of_target_range_digests() {
     for extra in [0, 1] {
-        let mut model = Model::new(true);
-        model.asked = |spec| (spec.partition_bytes, spec.bucket_bytes) = (40, 40);
+        let mut model = ClusterModel::new(true);
+        model.configure = |spec| (spec.partition_bytes, spec.bucket_bytes) = (40, 40);
         model.submit("restore").expect("submitted");
-        model.join("a", 4);
+        model.add_worker("a", 4);
         let mut ranges = 0;
-        to_its_end(&mut model, |kind, result| match (kind, &mut *result) {
+        run_to_end(&mut model, |kind, result| match (kind, &mut *result) {
             (_, TaskResult::Inspected(catalog)) => {
                 catalog.source.archive = Some("2026-12-18T170000Z-7f3a9c01".to_owned());
             }
@@ -113,10 +114,10 @@ fn ranges_of_the_target_prove_a_table_by_their_sum() {
             ) => {
                 let some = |rows| Digest { rows, sum: 7 };
                 match &**cut {
-                    TargetCut::Wanted(_) => {
+                    TargetRangeScan::Wanted(_) => {
                         *result = TaskResult::Cut(model::catalog(true).tables.remove(0).key)
                     }
-                    TargetCut::Range { range, .. } => {
+                    TargetRangeScan::Range { range, .. } => {
                         ranges += 1;
                         *found = match (&range.from, &range.until) {
                             (None, _) => some(1 + extra),
@@ -139,22 +140,22 @@ fn ranges_of_the_target_prove_a_table_by_their_sum() {
 }
 
 /// Runs the job to its end with workers that report success. `change` may modify each task result.
-fn to_its_end(model: &mut Model, mut change: impl FnMut(&TaskKind, &mut TaskResult)) {
+fn run_to_end(model: &mut ClusterModel, mut change: impl FnMut(&TaskKind, &mut TaskResult)) {
     for _ in 0..12 {
-        while !model.turn().is_empty() {}
+        while !model.tick().is_empty() {}
         for (lease, kind) in model.running_tasks() {
-            let mut result = model.honest(&kind, true);
+            let mut result = model.task_result(&kind, true);
             change(&kind, &mut result);
             let done = Command::RecordTask { lease, result };
             model.apply(done).expect("taken");
         }
-        for (lease, stage) in model.held() {
-            let Unit::Partition(no) = lease.unit else {
+        for (lease, stage) in model.leased_partitions() {
+            let WorkUnit::Partition(no) = lease.unit else {
                 continue;
             };
-            let (loaded, committed) = (Model::loaded(no), lease.epoch);
+            let (loaded, committed) = (ClusterModel::load_result(no), lease.epoch);
             let said = match stage {
-                Stage::Leased { .. } => Command::RecordPrepared { lease, loaded },
+                PartitionStage::Leased { .. } => Command::RecordPrepared { lease, loaded },
                 _ => Command::RecordCommitted { lease, committed },
             };
             model.apply(said).expect("taken");
@@ -164,7 +165,7 @@ fn to_its_end(model: &mut Model, mut change: impl FnMut(&TaskKind, &mut TaskResu
 
 /// Runs a script and returns it with the actual output of each block.
 fn run_script(text: &str) -> String {
-    let mut model: Option<Model> = None;
+    let mut model: Option<ClusterModel> = None;
     let mut printed = String::new();
     for block in text.split("\n\n").map(str::trim_end) {
         if !block.contains("\n----") {
@@ -174,7 +175,7 @@ fn run_script(text: &str) -> String {
         let (commands, _) = block.split_once("\n----").expect("checked above");
         printed += &format!("{commands}\n----\n");
         for command in commands.lines().filter(|line| !line.starts_with('#')) {
-            for output in run(&mut model, command) {
+            for output in run_command(&mut model, command) {
                 printed += &format!("{output}\n");
             }
         }
@@ -184,10 +185,10 @@ fn run_script(text: &str) -> String {
     printed + "\n"
 }
 
-fn run(slot: &mut Option<Model>, command: &str) -> Vec<String> {
+fn run_command(slot: &mut Option<ClusterModel>, command: &str) -> Vec<String> {
     let words: Vec<&str> = command.split_whitespace().collect();
     if words[0] == "cluster" {
-        *slot = Some(Model::new(words[1] == "durable"));
+        *slot = Some(ClusterModel::new(words[1] == "durable"));
         return Vec::new();
     }
     let model = slot
@@ -195,12 +196,12 @@ fn run(slot: &mut Option<Model>, command: &str) -> Vec<String> {
         .expect("a script begins with `cluster durable|held`");
     match words.as_slice() {
         ["log" | "follow" | "verify" | "small" | "connections", ..] => {
-            before_submit(model, words.as_slice());
+            configure_job(model, words.as_slice());
             Vec::new()
         }
         ["written", table] => {
             model.log_end += 1;
-            model.touched.push(number(table));
+            model.changed_tables.push(parse_id(table));
             Vec::new()
         }
         ["events"] => {
@@ -214,56 +215,59 @@ fn run(slot: &mut Option<Model>, command: &str) -> Vec<String> {
             };
             model.state.events_after(0).filter_map(followed).collect()
         }
-        ["submit", name] => vec![outcome(model.submit(name))],
+        ["submit", name] => vec![format_outcome(model.submit(name))],
         ["join", name, slots] => {
             vec![
                 model
-                    .join(name, slots.parse().expect("a number"))
+                    .add_worker(name, slots.parse().expect("a number"))
                     .to_string(),
             ]
         }
         ["silent", worker] => {
-            model.set_health(WorkerId(number(worker)), Health::Lost);
+            model.set_health(WorkerId(parse_id(worker)), WorkerHealth::Lost);
             Vec::new()
         }
         ["after", ms] => {
             model.view.now = model.view.now.plus(ms.parse().expect("a number"));
             Vec::new()
         }
-        ["turn"] => model.turn().iter().map(line).collect(),
+        ["turn"] => model.tick().iter().map(format_command).collect(),
         ["turns"] => {
-            let turns = std::iter::from_fn(|| Some(model.turn()).filter(|turn| !turn.is_empty()));
-            turns.flatten().map(|command| line(&command)).collect()
+            let turns = std::iter::from_fn(|| Some(model.tick()).filter(|turn| !turn.is_empty()));
+            turns
+                .flatten()
+                .map(|command| format_command(&command))
+                .collect()
         }
-        ["directives", worker] => shown_directives(&model.state, WorkerId(number(worker))),
-        ["state"] => shown_state(&model.state),
+        ["directives", worker] => format_directives(&model.state, WorkerId(parse_id(worker))),
+        ["state"] => format_state(&model.state),
         words => {
-            let command = said(model, words);
-            vec![outcome(model.apply(command))]
+            let command = parse_command(model, words);
+            vec![format_outcome(model.apply(command))]
         }
     }
 }
 
 /// Handles script commands that configure the source's change log or the spec of the next job.
-fn before_submit(model: &mut Model, words: &[&str]) {
+fn configure_job(model: &mut ClusterModel, words: &[&str]) {
     match words {
-        ["log", "usable"] => model.log = Some(common::change::LogFacts::Usable),
-        ["log", "older"] => model.older = true,
-        ["follow", "live"] => model.asked = |spec| spec.follow = FollowMode::Live,
+        ["log", "usable"] => model.log = Some(common::cdc::CdcAvailability::Usable),
+        ["log", "older"] => model.legacy_plans = true,
+        ["follow", "live"] => model.configure = |spec| spec.follow = FollowMode::Live,
         ["follow", "from"] => {
-            model.asked = |spec| {
+            model.configure = |spec| {
                 spec.follow = FollowMode::Live;
                 spec.from = Some("log:1".to_owned());
             }
         }
         ["verify"] => {
-            model.asked = |spec| spec.purpose = Purpose::Verify(VerifyOptions::default());
+            model.configure = |spec| spec.purpose = JobPurpose::Verify(VerifyOptions::default());
         }
         ["small", "partitions"] => {
-            model.asked = |spec| (spec.partition_bytes, spec.bucket_bytes) = (40, 40);
+            model.configure = |spec| (spec.partition_bytes, spec.bucket_bytes) = (40, 40);
         }
         ["connections"] => {
-            model.asked = |spec| {
+            model.configure = |spec| {
                 (spec.partition_bytes, spec.bucket_bytes) = (40, 40);
                 spec.parallel.max_source_connections = Some(3);
                 spec.parallel.max_target_connections = Some(2);
@@ -274,23 +278,23 @@ fn before_submit(model: &mut Model, words: &[&str]) {
 }
 
 /// Converts a script line for a worker report or a user request into a command.
-fn said(model: &Model, words: &[&str]) -> Command {
+fn parse_command(model: &ClusterModel, words: &[&str]) -> Command {
     match words {
         ["prepared", partition, epoch] => {
-            let lease = model.partition_lease(number(partition), number(epoch));
-            let loaded = Model::loaded(PartitionNo(number(partition)));
+            let lease = model.partition_lease(parse_id(partition), parse_id(epoch));
+            let loaded = ClusterModel::load_result(PartitionNo(parse_id(partition)));
             Command::RecordPrepared { lease, loaded }
         }
         ["committed", partition, epoch, "of", committed] => {
-            let lease = model.partition_lease(number(partition), number(epoch));
-            let committed = common::epoch::Epoch(number(committed));
+            let lease = model.partition_lease(parse_id(partition), parse_id(epoch));
+            let committed = common::protocol::lease::Epoch(parse_id(committed));
             Command::RecordCommitted { lease, committed }
         }
         ["failed", partition, epoch, class] => {
             let lease = if partition.starts_with('t') {
-                model.lease_of_task(number(partition), number(epoch))
+                model.task_lease(parse_id(partition), parse_id(epoch))
             } else {
-                model.partition_lease(number(partition), number(epoch))
+                model.partition_lease(parse_id(partition), parse_id(epoch))
             };
             let class = match *class {
                 "transient" => ErrorClass::Transient,
@@ -305,14 +309,14 @@ fn said(model: &Model, words: &[&str]) -> Command {
             }
         }
         ["task", task, epoch, word] => {
-            let lease = model.lease_of_task(number(task), number(epoch));
+            let lease = model.task_lease(parse_id(task), parse_id(epoch));
             let kind = model.state.job(JOB).and_then(|job| {
                 job.tasks()
-                    .find(|(no, _)| no.0 == number(task))
+                    .find(|(no, _)| no.0 == parse_id(task))
                     .map(|(_, task)| task.kind.clone())
             });
             let kind = kind.expect("the task exists");
-            let mut result = model.honest(&kind, *word != "moved");
+            let mut result = model.task_result(&kind, *word != "moved");
             if let (TaskResult::Compared(compared), "differs" | "busy") = (&mut result, *word) {
                 compared.at_target.rows += 1;
                 compared.counts.extra = u64::from(*word == "differs");
@@ -331,8 +335,8 @@ fn said(model: &Model, words: &[&str]) -> Command {
             }
             Command::RecordTask { lease, result }
         }
-        ["complete"] => model::complete(),
-        ["amend", what] => amended(model, what),
+        ["complete"] => model::complete_command(),
+        ["amend", what] => amend_command(model, what),
         ["intent", word] => {
             let intent = match *word {
                 "run" => Intent::Run,
@@ -346,7 +350,7 @@ fn said(model: &Model, words: &[&str]) -> Command {
 }
 
 /// Returns a command that changes one option of the job.
-fn amended(model: &Model, what: &str) -> Command {
+fn amend_command(model: &ClusterModel, what: &str) -> Command {
     let mut spec = model.state.job(JOB).expect("the job exists").spec.clone();
     match what {
         "drift" => spec.drift = DriftMode::Apply,
@@ -364,24 +368,24 @@ fn amended(model: &Model, what: &str) -> Command {
 }
 
 /// Parses the number in an id such as `p3`, `e2`, `w1` or `t0`.
-fn number(word: &str) -> u32 {
+fn parse_id(word: &str) -> u32 {
     word.trim_start_matches(|c: char| c.is_ascii_alphabetic())
         .parse()
         .expect("a number")
 }
 
-fn outcome(answer: Result<common::state::Applied, common::state::Rejected>) -> String {
+fn format_outcome(answer: Result<common::state::Applied, common::state::Rejected>) -> String {
     match answer {
         Ok(_) => "ok".to_owned(),
         Err(rejected) => format!("rejected: {rejected}"),
     }
 }
 
-fn shown_directives(state: &State, worker: WorkerId) -> Vec<String> {
-    let wanted = directives(state, worker)
+fn format_directives(state: &State, worker: WorkerId) -> Vec<String> {
+    let wanted = worker_directives(state, worker)
         .into_iter()
         .map(|directive| match directive.order {
-            Order::Prepare { spec, decided } => {
+            WorkOrder::Prepare { spec, decided } => {
                 let ranges = spec.ranges.len();
                 let decided =
                     decided.map_or(String::new(), |epoch| format!(", {epoch} was decided"));
@@ -390,13 +394,13 @@ fn shown_directives(state: &State, worker: WorkerId) -> Vec<String> {
                     directive.lease, spec.table
                 )
             }
-            Order::Commit => format!("{} commit", directive.lease),
-            Order::Run { task } => format!("{} run {}", directive.lease, task.name()),
+            WorkOrder::Commit => format!("{} commit", directive.lease),
+            WorkOrder::Run { task } => format!("{} run {}", directive.lease, task.name()),
         });
     wanted.collect()
 }
 
-fn shown_state(state: &State) -> Vec<String> {
+fn format_state(state: &State) -> Vec<String> {
     let job = state.job(JOB).expect("submitted");
     let mut lines = vec![format!(
         "{} {:?} redone {}",
@@ -410,22 +414,24 @@ fn shown_state(state: &State) -> Vec<String> {
     };
     for (no, partition) in (0u32..).zip(partitions) {
         let stage = match &partition.stage {
-            Stage::Waiting => "waiting".to_owned(),
-            Stage::Leased {
+            PartitionStage::Waiting => "waiting".to_owned(),
+            PartitionStage::Leased {
                 worker,
                 decided: None,
             } => format!("leased {worker}"),
-            Stage::Leased {
+            PartitionStage::Leased {
                 worker,
                 decided: Some(decided),
             } => {
                 format!("leased {worker}, {} is to be committed", decided.txn)
             }
-            Stage::Prepared { worker, .. } => format!("prepared {}", owner(*worker)),
-            Stage::Committing { worker, decided } => {
-                format!("committing {} by {}", decided.txn, owner(*worker))
+            PartitionStage::Prepared { worker, .. } => {
+                format!("prepared {}", format_owner(*worker))
             }
-            Stage::Committed { txn, .. } => format!("committed {txn}"),
+            PartitionStage::Committing { worker, decided } => {
+                format!("committing {} by {}", decided.txn, format_owner(*worker))
+            }
+            PartitionStage::Committed { txn, .. } => format!("committed {txn}"),
         };
         lines.push(format!("p{no} {} {stage}", partition.epoch));
     }
@@ -455,6 +461,6 @@ fn shown_state(state: &State) -> Vec<String> {
     lines
 }
 
-fn owner(worker: Option<WorkerId>) -> String {
+fn format_owner(worker: Option<WorkerId>) -> String {
     worker.map_or("nobody".to_owned(), |worker| worker.to_string())
 }

@@ -3,13 +3,21 @@
 //! This crate provides networking, timers and storage around the pure decision logic in `common`. A
 //! coordinator never connects to a source or target database and never receives a password.
 
+mod api;
+mod compat;
+mod context;
+mod fault_injection;
+mod leader;
+pub mod metrics;
+pub mod raft;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use common::code::{Code, Failure};
-use common::limits::{Limits, MESSAGE_BYTES_MAX, REPORT_INBOX_MAX};
+use common::base::error_code::{Code, Failure};
+use common::base::limits::{Limits, MESSAGE_BYTES_MAX, REPORT_INBOX_MAX};
 use common::state::State;
 use futures::StreamExt;
 use proto::v1::admin_server::AdminServer;
@@ -24,22 +32,10 @@ use tonic::service::InterceptorLayer;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
-mod admin;
-mod admission;
-mod desk;
-mod faults;
-mod http;
-mod journal;
-mod leader;
-pub mod metrics;
-mod owner;
-pub mod raft;
-mod route;
-mod sessions;
-mod shared;
-
-use raft::{Consensus, RaftConfig, Role};
-use shared::{LogClock, Shared};
+use self::api::{admin_service, http_monitoring, local_user_auth, worker_service};
+use self::context::{CoordinatorContext, LogClock};
+use self::leader::leader_state;
+use self::raft::{Consensus, RaftConfig, RaftRole};
 
 /// Maximum time to wait for each component during shutdown.
 const STOP_DEADLINE: Duration = Duration::from_secs(3);
@@ -77,7 +73,9 @@ pub enum StartError {
         address: String,
         source: std::io::Error,
     },
-    #[error("other nodes cannot connect to the wildcard address {0}: specify --advertise HOST:PORT")]
+    #[error(
+        "other nodes cannot connect to the wildcard address {0}: specify --advertise HOST:PORT"
+    )]
     NoAdvertise(String),
     #[error(transparent)]
     Raft(#[from] raft::StartError),
@@ -90,7 +88,9 @@ impl StartError {
             StartError::Listen { .. } | StartError::NoAdvertise(_) => Code::Usage,
             StartError::Raft(raft::StartError::DirBusy(_)) => Code::StateDirBusy,
             StartError::Raft(raft::StartError::Another { owner, .. }) => {
-                let fix = format!("start the coordinator with --name {owner}, or with a different --data-dir");
+                let fix = format!(
+                    "start the coordinator with --name {owner}, or with a different --data-dir"
+                );
                 return Failure::new(Code::StateDirOther, self.to_string()).fix(fix);
             }
             StartError::Raft(raft::StartError::Full(_)) => Code::StateDirFull,
@@ -104,25 +104,25 @@ impl StartError {
 
 /// A running coordinator. Dropping it without [`Coordinator::shutdown`] leaves its tasks running.
 pub struct Coordinator {
-    shared: Shared,
+    shared: CoordinatorContext,
     grpc_address: SocketAddr,
     http_address: Option<SocketAddr>,
     leader: JoinHandle<()>,
     servers: Vec<JoinHandle<()>>,
     /// Stops the gRPC and HTTP servers. Cancelled after the sessions and streams that they serve
     /// have been stopped.
-    close: CancellationToken,
+    stop_servers: CancellationToken,
 }
 
 /// Starts a coordinator. It accepts requests immediately; [`Coordinator::role`] reports when a
 /// leader is elected.
 pub async fn start(config: CoordinatorConfig) -> Result<Coordinator, StartError> {
-    let (grpc, grpc_address) = listen(&config.listen).await?;
+    let (grpc, grpc_address) = bind_listener(&config.listen).await?;
     let http = match &config.http {
-        Some(address) => Some(listen(address).await?),
+        Some(address) => Some(bind_listener(address).await?),
         None => None,
     };
-    let advertise = advertised(&config, grpc_address)?;
+    let advertise = advertise_address(&config, grpc_address)?;
     let consensus = Consensus::start(RaftConfig {
         name: config.name,
         data_dir: config.data_dir,
@@ -130,21 +130,21 @@ pub async fn start(config: CoordinatorConfig) -> Result<Coordinator, StartError>
         join: config.join,
         bootstrap_expect: config.bootstrap_expect,
         snapshot_every: config.snapshot_every,
-        ground: raft::Ground::default(),
+        ground: raft::IoHooks::default(),
     })
     .await?;
-    let shared = Shared {
+    let shared = CoordinatorContext {
         consensus,
         limits: config.limits,
         view: Arc::default(),
-        tally: Arc::default(),
+        counters: Arc::default(),
         clock: LogClock::default(),
         stop: CancellationToken::new(),
         tasks: TaskTracker::new(),
     };
     let close = CancellationToken::new();
     let (inbox, reports) = mpsc::channel(REPORT_INBOX_MAX);
-    let leader = tokio::spawn(leader::Leader::new(shared.clone(), reports).run());
+    let leader = tokio::spawn(leader::LeaderLoop::new(shared.clone(), reports).run());
     let mut servers = vec![tokio::spawn(serve_grpc(
         shared.clone(),
         grpc,
@@ -154,7 +154,7 @@ pub async fn start(config: CoordinatorConfig) -> Result<Coordinator, StartError>
     let mut http_address = None;
     if let Some((listener, address)) = http {
         http_address = Some(address);
-        let router = http::router(shared.clone());
+        let router = http_monitoring::router(shared.clone());
         servers.push(tokio::spawn(serve_http(router, listener, close.clone())));
     }
     Ok(Coordinator {
@@ -163,11 +163,11 @@ pub async fn start(config: CoordinatorConfig) -> Result<Coordinator, StartError>
         http_address,
         leader,
         servers,
-        close,
+        stop_servers: close,
     })
 }
 
-async fn listen(address: &str) -> Result<(TcpListener, SocketAddr), StartError> {
+async fn bind_listener(address: &str) -> Result<(TcpListener, SocketAddr), StartError> {
     let bind = async {
         let listener = TcpListener::bind(address).await?;
         let bound = listener.local_addr()?;
@@ -181,7 +181,7 @@ async fn listen(address: &str) -> Result<(TcpListener, SocketAddr), StartError> 
 
 /// Returns the configured advertise address, or else the listen host with the port that was
 /// actually bound.
-fn advertised(config: &CoordinatorConfig, bound: SocketAddr) -> Result<String, StartError> {
+fn advertise_address(config: &CoordinatorConfig, bound: SocketAddr) -> Result<String, StartError> {
     if let Some(advertise) = &config.advertise {
         return Ok(advertise.clone());
     }
@@ -193,20 +193,20 @@ fn advertised(config: &CoordinatorConfig, bound: SocketAddr) -> Result<String, S
 }
 
 async fn serve_grpc(
-    shared: Shared,
+    shared: CoordinatorContext,
     listener: TcpListener,
-    (inbox, owner_only): (mpsc::Sender<desk::Said>, bool),
+    (inbox, owner_only): (mpsc::Sender<leader_state::SessionEvent>, bool),
     close: CancellationToken,
 ) {
-    let owners = owner_only.then(owner::Owners::default);
+    let owners = owner_only.then(local_user_auth::AuthorizedClients::default);
     let asked = owners.clone();
     let guard = move |request: tonic::Request<()>| match &asked {
         Some(owners) => owners.check(request),
         None => Ok(request),
     };
     let raft = shared.consensus.service();
-    let sessions = WorkerServer::new(sessions::Sessions::new(shared.clone(), inbox));
-    let admin = AdminServer::new(admin::Admin::new(shared));
+    let sessions = WorkerServer::new(worker_service::WorkerService::new(shared.clone(), inbox));
+    let admin = AdminServer::new(admin_service::AdminService::new(shared));
     let router = Server::builder()
         .layer(InterceptorLayer::new(guard))
         .http2_keepalive_interval(Some(KEEPALIVE))
@@ -229,7 +229,7 @@ async fn serve_grpc(
         let owners = owners.clone();
         async move {
             if let (Some(owners), Ok(connection)) = (owners, &connection) {
-                owners.meet(connection).await;
+                owners.authorize(connection).await;
             }
             connection
         }
@@ -258,7 +258,7 @@ impl Coordinator {
     }
 
     /// Subscribes to this coordinator's view of the current leader and term.
-    pub fn role(&self) -> tokio::sync::watch::Receiver<Role> {
+    pub fn role(&self) -> tokio::sync::watch::Receiver<RaftRole> {
         self.shared.consensus.role()
     }
 
@@ -305,7 +305,7 @@ impl Coordinator {
             }
         }
         self.shared.stop.cancel();
-        finish("the leader loop", self.leader).await;
+        join_or_abort("the leader loop", self.leader).await;
         self.shared.tasks.close();
         if timeout(STOP_DEADLINE, self.shared.tasks.wait())
             .await
@@ -313,16 +313,16 @@ impl Coordinator {
         {
             tracing::warn!("timed out waiting for worker sessions to close");
         }
-        self.close.cancel();
+        self.stop_servers.cancel();
         for server in self.servers {
-            finish("a gRPC or HTTP server", server).await;
+            join_or_abort("a gRPC or HTTP server", server).await;
         }
         self.shared.consensus.shutdown().await;
     }
 }
 
 /// Waits for a task to finish, and aborts it after [`STOP_DEADLINE`].
-async fn finish(what: &str, mut task: JoinHandle<()>) {
+async fn join_or_abort(what: &str, mut task: JoinHandle<()>) {
     match timeout(STOP_DEADLINE, &mut task).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::error!(%error, "{what} failed"),

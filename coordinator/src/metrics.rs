@@ -7,8 +7,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use common::control::failure_detector::WorkerHealth;
 use common::cutover::Side;
-use common::detect::Health;
 use common::state::{Job, Phase, State};
 use common::status::{self, FollowStatus};
 use prometheus_client::collector::Collector;
@@ -18,15 +18,15 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
-use crate::raft::RaftFigures;
-use crate::shared::Shared;
+use crate::context::CoordinatorContext;
+use crate::raft::RaftStats;
 
 /// Maximum number of tables per job that get their own series. The remaining tables are summed
 /// under `other`.
 const TABLE_LABELS_MAX: usize = 500;
 
 /// Name and help text of the histogram of leader tick durations.
-const TICKS: (&str, &str) = (
+const TICK_HISTOGRAM: (&str, &str) = (
     "sterna_leader_tick_seconds",
     "Time that the leader spent computing the commands of one scheduling tick",
 );
@@ -97,36 +97,36 @@ type Labels = Vec<(&'static str, String)>;
 type Samples = Vec<(Labels, f64)>;
 
 /// The Prometheus registry. Its collector computes the values at each scrape.
-pub(crate) struct Metrics {
+pub(crate) struct CoordinatorMetrics {
     registry: Registry,
 }
 
-impl Metrics {
-    pub fn new(shared: Shared) -> Metrics {
+impl CoordinatorMetrics {
+    pub fn new(shared: CoordinatorContext) -> CoordinatorMetrics {
         let mut registry = Registry::default();
-        let ticks = shared.tally.ticks.clone();
-        registry.register(TICKS.0, TICKS.1, ticks);
-        registry.register_collector(Box::new(Scrape(Arc::new(shared))));
-        Metrics { registry }
+        let ticks = shared.counters.ticks.clone();
+        registry.register(TICK_HISTOGRAM.0, TICK_HISTOGRAM.1, ticks);
+        registry.register_collector(Box::new(StateCollector(Arc::new(shared))));
+        CoordinatorMetrics { registry }
     }
 
     /// Renders all metrics in the OpenMetrics text format.
-    pub fn text(&self) -> Result<String, fmt::Error> {
+    pub fn render(&self) -> Result<String, fmt::Error> {
         let mut text = String::new();
         text::encode(&mut text, &self.registry)?;
         Ok(text)
     }
 }
 
-struct Scrape(Arc<Shared>);
+struct StateCollector(Arc<CoordinatorContext>);
 
-impl fmt::Debug for Scrape {
+impl fmt::Debug for StateCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("StateCollector")
     }
 }
 
-impl Collector for Scrape {
+impl Collector for StateCollector {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
         let figures = self.0.consensus.figures();
         for metric in Metric::ALL {
@@ -150,9 +150,9 @@ impl Collector for Scrape {
     }
 }
 
-impl Scrape {
-    fn samples(&self, metric: Metric, raft: &RaftFigures) -> Samples {
-        let tally = &self.0.tally;
+impl StateCollector {
+    fn samples(&self, metric: Metric, raft: &RaftStats) -> Samples {
+        let tally = &self.0.counters;
         let one = |value: f64| vec![(Labels::new(), value)];
         let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed) as f64;
         match metric {
@@ -167,14 +167,17 @@ impl Scrape {
             | Metric::Partitions
             | Metric::PartitionsRedone
             | Metric::RowsCopied
-            | Metric::BytesCopied => self.0.consensus.with_state(|state| of_jobs(metric, state)),
+            | Metric::BytesCopied => self
+                .0
+                .consensus
+                .with_state(|state| job_samples(metric, state)),
             Metric::CdcLagSeconds
             | Metric::CdcLagBytes
             | Metric::CdcRows
             | Metric::CdcHeadroomBytes
-            | Metric::CdcHeadroomSeconds => self.following(metric),
-            Metric::Throttled | Metric::ThrottledSeconds => self.throttled(metric),
-            Metric::Workers => self.workers(),
+            | Metric::CdcHeadroomSeconds => self.cdc_samples(metric),
+            Metric::Throttled | Metric::ThrottledSeconds => self.throttle_samples(metric),
+            Metric::Workers => self.worker_samples(),
             Metric::LeaseExpirations => one(count(&tally.lease_expirations)),
             Metric::CommandsApplied => one(count(&tally.commands_applied)),
             Metric::CommandsRejected => one(count(&tally.commands_rejected)),
@@ -193,7 +196,7 @@ impl Scrape {
         }
     }
 
-    fn throttled(&self, metric: Metric) -> Samples {
+    fn throttle_samples(&self, metric: Metric) -> Samples {
         if !self.0.role().leading {
             return Samples::new();
         }
@@ -219,7 +222,7 @@ impl Scrape {
 
     /// Returns the samples of a CDC metric for all jobs. Empty unless this coordinator is the
     /// leader.
-    fn following(&self, metric: Metric) -> Samples {
+    fn cdc_samples(&self, metric: Metric) -> Samples {
         if !self.0.role().leading {
             return Samples::new();
         }
@@ -231,13 +234,13 @@ impl Scrape {
                     Some((job.spec.name.clone(), follow))
                 });
                 followed
-                    .flat_map(|(name, follow)| of_following(metric, &name, &follow))
+                    .flat_map(|(name, follow)| job_cdc_samples(metric, &name, &follow))
                     .collect()
             })
         })
     }
 
-    fn workers(&self) -> Samples {
+    fn worker_samples(&self) -> Samples {
         let leading = self.0.role().leading;
         let counts = self.0.consensus.with_state(|state| {
             self.0.with_view(|view| {
@@ -245,9 +248,9 @@ impl Scrape {
                 for (id, _) in state.workers() {
                     let seen = view.workers.get(&id).filter(|_| leading);
                     let slot = match seen.map(|seen| seen.health) {
-                        Some(Health::Live) => 0,
-                        Some(Health::Suspect) => 1,
-                        Some(Health::Lost) => 2,
+                        Some(WorkerHealth::Live) => 0,
+                        Some(WorkerHealth::Suspect) => 1,
+                        Some(WorkerHealth::Lost) => 2,
                         None => 3,
                     };
                     counts[slot] += 1;
@@ -263,7 +266,7 @@ impl Scrape {
     }
 }
 
-fn of_jobs(metric: Metric, state: &State) -> Samples {
+fn job_samples(metric: Metric, state: &State) -> Samples {
     let mut samples = Samples::new();
     for (_, job) in newest_of_each_name(state) {
         let name = job.spec.name.clone();
@@ -299,15 +302,15 @@ fn of_jobs(metric: Metric, state: &State) -> Samples {
             Metric::PartitionsRedone => {
                 samples.push((vec![("job", name)], job.redone as f64));
             }
-            Metric::RowsCopied => of_tables(job, &mut samples, |totals| totals.digest.rows),
-            Metric::BytesCopied => of_tables(job, &mut samples, |totals| totals.bytes),
+            Metric::RowsCopied => add_table_samples(job, &mut samples, |totals| totals.digest.rows),
+            Metric::BytesCopied => add_table_samples(job, &mut samples, |totals| totals.bytes),
             _ => {}
         }
     }
     samples
 }
 
-fn of_following(metric: Metric, name: &str, follow: &FollowStatus) -> Samples {
+fn job_cdc_samples(metric: Metric, name: &str, follow: &FollowStatus) -> Samples {
     let job = || ("job", name.to_owned());
     let one = |value: Option<f64>| value.map(|value| (vec![job()], value));
     let seconds = |ms: Option<u64>| ms.map(|ms| ms as f64 / 1_000.0);
@@ -335,7 +338,7 @@ fn of_following(metric: Metric, name: &str, follow: &FollowStatus) -> Samples {
 
 /// Returns the newest job of each name. Names can be reused after a job ends, and duplicate series
 /// would be invalid.
-fn newest_of_each_name(state: &State) -> Vec<(common::id::JobId, &Job)> {
+fn newest_of_each_name(state: &State) -> Vec<(common::base::id::JobId, &Job)> {
     let is_newest = |id, job: &Job| {
         state
             .job_named(&job.spec.name)
@@ -347,7 +350,7 @@ fn newest_of_each_name(state: &State) -> Vec<(common::id::JobId, &Job)> {
         .collect()
 }
 
-fn of_tables(
+fn add_table_samples(
     job: &Job,
     samples: &mut Samples,
     figure: impl Fn(&common::state::TableTotals) -> u64,
@@ -373,7 +376,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_follow_the_rules() {
+    fn metric_names_follow_prometheus_conventions() {
         let mut seen = std::collections::BTreeSet::new();
         for metric in Metric::ALL {
             let name = metric.as_str();

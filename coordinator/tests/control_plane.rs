@@ -2,14 +2,17 @@
 
 mod support;
 
-use common::code::Code;
+use common::base::error_code::Code;
 use common::state::Phase;
 use proto::v1;
-use support::{DEADLINE, wait_status};
-use support::{FakeWorker, Manner, admin, coordinator, events, spec, status, submit, uid};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-async fn http(address: std::net::SocketAddr, path: &str) -> String {
+use self::support::{
+    DEADLINE, FakeWorker, FakeWorkerConfig, connect_admin, events, spec, start_coordinator, status,
+    submit, uid, wait_status,
+};
+
+async fn http_get(address: std::net::SocketAddr, path: &str) -> String {
     let mut stream = tokio::net::TcpStream::connect(address)
         .await
         .expect("listens");
@@ -21,10 +24,10 @@ async fn http(address: std::net::SocketAddr, path: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_goes_all_the_way_and_its_transcript_can_be_read() {
+async fn job_completes_and_exposes_events_and_metrics() {
     let dir = tempfile::tempdir().expect("a directory");
-    let coordinator = coordinator(dir.path()).await;
-    let mut admin = admin(&coordinator).await;
+    let coordinator = start_coordinator(dir.path()).await;
+    let mut admin = connect_admin(&coordinator).await;
     let submitted = submit(&mut admin, &spec("shop"), &uid(1)).await;
     assert_eq!(submitted.phase, Phase::Checking);
     assert!(
@@ -34,10 +37,13 @@ async fn a_job_goes_all_the_way_and_its_transcript_can_be_read() {
             .contains("no worker")
     );
     let again = submit(&mut admin, &spec("shop"), &uid(1)).await;
-    assert_eq!(again.id, submitted.id, "a repeated request must return the same job");
+    assert_eq!(
+        again.id, submitted.id,
+        "a repeated request must return the same job"
+    );
 
     let address = coordinator.grpc_address().to_string();
-    let _worker = FakeWorker::start(address, Manner::new("w1"));
+    let _worker = FakeWorker::start(address, FakeWorkerConfig::new("w1"));
     let done = wait_status(&mut admin, "shop", |s| s.phase.is_ended()).await;
     assert_eq!(done.phase, Phase::Completed, "{done:#?}");
     assert_eq!(done.api_version, "v1");
@@ -67,9 +73,9 @@ async fn a_job_goes_all_the_way_and_its_transcript_can_be_read() {
     assert!(prepared["seq"].is_u64() && prepared["at_ms"].is_u64());
 
     let http_address = coordinator.http_address().expect("HTTP is on");
-    assert!(http(http_address, "/readyz").await.contains("200 OK"));
-    assert!(http(http_address, "/healthz").await.contains("200 OK"));
-    let metrics = http(http_address, "/metrics").await;
+    assert!(http_get(http_address, "/readyz").await.contains("200 OK"));
+    assert!(http_get(http_address, "/healthz").await.contains("200 OK"));
+    let metrics = http_get(http_address, "/metrics").await;
     for line in [
         "sterna_job_state{job=\"shop\",state=\"Completed\"} 1",
         "sterna_workers{state=\"live\"} 1",
@@ -84,24 +90,24 @@ async fn a_job_goes_all_the_way_and_its_transcript_can_be_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_lost_worker_held_is_done_by_another_under_a_higher_epoch() {
+async fn partitions_of_a_lost_worker_are_reassigned_with_a_higher_epoch() {
     let dir = tempfile::tempdir().expect("a directory");
-    let coordinator = coordinator(dir.path()).await;
-    let mut admin = admin(&coordinator).await;
+    let coordinator = start_coordinator(dir.path()).await;
+    let mut admin = connect_admin(&coordinator).await;
     let address = coordinator.grpc_address().to_string();
-    let stuck = Manner {
+    let stuck = FakeWorkerConfig {
         never_prepares: true,
-        ..Manner::new("w1")
+        ..FakeWorkerConfig::new("w1")
     };
     let mut first = FakeWorker::start(address.clone(), stuck);
     submit(&mut admin, &spec("shop"), &uid(1)).await;
-    let copying = first.wanted.wait_for(|wanted| wanted.len() == 4);
+    let copying = first.directives.wait_for(|wanted| wanted.len() == 4);
     let held = tokio::time::timeout(DEADLINE, copying).await;
     drop(held.expect("in time").expect("attached"));
     wait_status(&mut admin, "shop", |s| s.phase == Phase::Copying).await;
     drop(first);
 
-    let _second = FakeWorker::start(address, Manner::new("w2"));
+    let _second = FakeWorker::start(address, FakeWorkerConfig::new("w2"));
     let done = wait_status(&mut admin, "shop", |s| s.phase.is_ended()).await;
     assert_eq!(done.phase, Phase::Completed, "{done:#?}");
     assert_eq!(done.partitions.redone, 4);
@@ -120,24 +126,24 @@ async fn what_a_lost_worker_held_is_done_by_another_under_a_higher_epoch() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_process_of_one_name_waits_for_the_first_to_be_gone() {
+async fn worker_with_duplicate_name_waits_until_the_first_exits() {
     let dir = tempfile::tempdir().expect("a directory");
-    let coordinator = coordinator(dir.path()).await;
-    let mut admin = admin(&coordinator).await;
+    let coordinator = start_coordinator(dir.path()).await;
+    let mut admin = connect_admin(&coordinator).await;
     let address = coordinator.grpc_address().to_string();
-    let mut first = FakeWorker::start(address.clone(), Manner::new("w"));
-    let attached = tokio::time::timeout(DEADLINE, first.wanted.changed()).await;
+    let mut first = FakeWorker::start(address.clone(), FakeWorkerConfig::new("w"));
+    let attached = tokio::time::timeout(DEADLINE, first.directives.changed()).await;
     attached.expect("in time").expect("attached");
-    let twin = Manner {
+    let twin = FakeWorkerConfig {
         incarnation: 2,
-        ..Manner::new("w")
+        ..FakeWorkerConfig::new("w")
     };
     let mut second = FakeWorker::start(address, twin);
     let quiet = std::time::Duration::from_millis(700);
-    let none = tokio::time::timeout(quiet, second.wanted.changed()).await;
+    let none = tokio::time::timeout(quiet, second.directives.changed()).await;
     assert!(none.is_err(), "the second worker must wait");
     drop(first);
-    let attached = tokio::time::timeout(DEADLINE, second.wanted.changed()).await;
+    let attached = tokio::time::timeout(DEADLINE, second.directives.changed()).await;
     attached.expect("in time").expect("attached");
 
     let reply = admin.list_workers(v1::Empty {}).await.expect("workers");
@@ -148,10 +154,10 @@ async fn a_second_process_of_one_name_waits_for_the_first_to_be_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_requests_get_one_clear_error_each() {
+async fn invalid_requests_return_specific_errors() {
     let dir = tempfile::tempdir().expect("a directory");
-    let coordinator = coordinator(dir.path()).await;
-    let mut admin = admin(&coordinator).await;
+    let coordinator = start_coordinator(dir.path()).await;
+    let mut admin = connect_admin(&coordinator).await;
     let mut bad = spec("a b");
     bad.source.url = "oracle:x".to_owned();
     let request = v1::SubmitJobRequest {
@@ -160,7 +166,7 @@ async fn wrong_requests_get_one_clear_error_each() {
     };
     let refused = admin.submit_job(request).await.expect_err("two problems");
     assert_eq!(refused.code(), tonic::Code::InvalidArgument);
-    let failure = proto::failure_of(&refused).expect("a failure");
+    let failure = proto::failure_from_status(&refused).expect("a failure");
     assert_eq!(failure.code, Code::JobFile);
     assert!(failure.what.contains("name:") && failure.what.contains("source.url:"));
 
@@ -169,15 +175,18 @@ async fn wrong_requests_get_one_clear_error_each() {
         spec: proto::to_json(&spec("shop")),
         uid: uid(2).to_string(),
     };
-    let refused = admin.submit_job(twice).await.expect_err("the job name is already in use");
-    let failure = proto::failure_of(&refused).expect("a failure");
+    let refused = admin
+        .submit_job(twice)
+        .await
+        .expect_err("the job name is already in use");
+    let failure = proto::failure_from_status(&refused).expect("a failure");
     assert_eq!(failure.code, Code::JobExists);
 
     let nobody = v1::GetJobRequest {
         job: "nobody".to_owned(),
     };
     let refused = admin.get_job(nobody).await.expect_err("no such job");
-    let failure = proto::failure_of(&refused).expect("a failure");
+    let failure = proto::failure_from_status(&refused).expect("a failure");
     assert_eq!(failure.code, Code::NoSuchJob);
 
     let intent = |intent: &str| v1::SetIntentRequest {
@@ -192,7 +201,8 @@ async fn wrong_requests_get_one_clear_error_each() {
         (Phase::Cancelled, 7)
     );
     let refused = admin.set_intent(intent("run")).await;
-    let failure = proto::failure_of(&refused.expect_err("a cancelled job cannot be resumed"));
+    let failure =
+        proto::failure_from_status(&refused.expect_err("a cancelled job cannot be resumed"));
     assert_eq!(failure.expect("a failure").code, Code::WrongState);
     coordinator.shutdown().await;
 }

@@ -1,29 +1,30 @@
 //! Failover tests with three coordinators in one process. Any coordinator serves requests, and
 //! losing the leader loses no work.
 
-#[path = "../../tests/harness/ports.rs"]
-mod ports;
 mod support;
 
 use std::time::{Duration, Instant};
 
-use common::limits::Limits;
+use common::base::limits::Limits;
 use common::state::Phase;
 use common::status::PeersStatus;
 use coordinator::{Coordinator, CoordinatorConfig};
 use proto::v1;
-use support::{
-    DEADLINE, FakeWorker, Manner, admin, config, events, spec, submit, uid, wait_status,
+use test_support::network::ports;
+
+use self::support::{
+    DEADLINE, FakeWorker, FakeWorkerConfig, config, connect_admin, events, spec, submit, uid,
+    wait_status,
 };
 
-struct Cluster {
+struct InProcessCluster {
     _dir: tempfile::TempDir,
     members: Vec<Option<Coordinator>>,
     addresses: Vec<String>,
 }
 
-impl Cluster {
-    async fn start() -> Cluster {
+impl InProcessCluster {
+    async fn start() -> InProcessCluster {
         let dir = tempfile::tempdir().expect("a directory");
         let addresses: Vec<String> = (0..3)
             .map(|_| format!("127.0.0.1:{}", ports::free_port()))
@@ -46,7 +47,7 @@ impl Cluster {
             let started = coordinator::start(CoordinatorConfig { name, ..config }).await;
             members.push(Some(started.expect("it starts")));
         }
-        Cluster {
+        InProcessCluster {
             _dir: dir,
             members,
             addresses,
@@ -87,16 +88,16 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_goes_costs_no_copied_partition() {
-    let mut cluster = Cluster::start().await;
+async fn leader_shutdown_loses_no_copied_partition() {
+    let mut cluster = InProcessCluster::start().await;
     let leader = cluster.leader().await;
-    let mut anyone = admin(cluster.follower(leader)).await;
+    let mut anyone = connect_admin(cluster.follower(leader)).await;
     submit(&mut anyone, &spec("shop"), &uid(1)).await;
-    let manner = Manner {
+    let manner = FakeWorkerConfig {
         buckets: 400,
-        ..Manner::new("w1")
+        ..FakeWorkerConfig::new("w1")
     };
-    let _worker = FakeWorker::follow(cluster.addresses.clone(), manner);
+    let _worker = FakeWorker::start_with_failover(cluster.addresses.clone(), manner);
     wait_status(&mut anyone, "shop", |s| s.partitions.committed > 20).await;
 
     let peers = anyone.list_peers(v1::Empty {}).await.expect("peers");
@@ -113,7 +114,7 @@ async fn a_leader_that_goes_costs_no_copied_partition() {
     let next = cluster.leader().await;
     println!("shutdown and failover took {:?}", stopping.elapsed());
     assert_ne!(next, leader);
-    let mut anyone = admin(cluster.follower(next)).await;
+    let mut anyone = connect_admin(cluster.follower(next)).await;
     let done = wait_status(&mut anyone, "shop", |s| s.phase.is_ended()).await;
     assert_eq!(done.phase, Phase::Completed, "{done:#?}");
     assert_eq!(done.partitions.redone, 0);
@@ -130,15 +131,15 @@ async fn a_leader_that_goes_costs_no_copied_partition() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_moves_where_the_operator_wants_it_and_a_lost_quorum_is_said() {
-    let mut cluster = Cluster::start().await;
+async fn leadership_can_be_transferred_and_quorum_loss_is_reported() {
+    let mut cluster = InProcessCluster::start().await;
     let leader = cluster.leader().await;
     let target = cluster
         .running()
         .find(|(n, _)| *n != leader)
         .expect("a follower")
         .0;
-    let mut anyone = admin(cluster.follower(leader)).await;
+    let mut anyone = connect_admin(cluster.follower(leader)).await;
     let request = v1::PeerRequest {
         name: format!("c{}", target + 1),
     };
@@ -166,10 +167,10 @@ async fn leadership_moves_where_the_operator_wants_it_and_a_lost_quorum_is_said(
         let member = cluster.members[n].take().expect("it runs");
         member.shutdown().await;
     }
-    let mut alone = admin(cluster.members[last].as_ref().expect("it runs")).await;
+    let mut alone = connect_admin(cluster.members[last].as_ref().expect("it runs")).await;
     let refused = alone.list_jobs(v1::Empty {}).await.expect_err("no quorum");
-    let failure = proto::failure_of(&refused).expect("a failure");
-    assert_eq!(failure.code, common::code::Code::NoLeader);
+    let failure = proto::failure_from_status(&refused).expect("a failure");
+    assert_eq!(failure.code, common::base::error_code::Code::NoLeader);
     alone
         .list_peers(v1::Empty {})
         .await

@@ -3,13 +3,16 @@
 //!
 //! A missing required field is an error that names the field; it is never replaced by a default.
 
-use common::digest::Digest;
-use common::directive::{Ack, Busy, Directive, Directives, Order, Outcome, Progress, Report};
-use common::epoch::{Epoch, Lease, TxnId, Unit};
-use common::id::{JobId, JobUid, PartitionNo, TableNo, TaskNo, WorkerId};
-use common::plan::{Loaded, PartitionSpec};
+use common::base::id::{JobId, JobUid, PartitionNo, TableNo, TaskNo, WorkerId};
+use common::plan::{LoadSummary, PartitionSpec};
+use common::protocol::lease::{Epoch, Lease, TxnId, WorkUnit};
+use common::protocol::messages::{
+    Ack, Directive, Directives, UnitProgress, WaitTimes, WorkOrder, WorkUnitOutcome, WorkerReport,
+};
+use common::row::digest::Digest;
 use common::schema::{KeyBound, KeyRange};
 use common::state::WorkerHello;
+use common::throttle::{ThrottleDirectives, ThrottleReport};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -34,7 +37,8 @@ type Result<T> = std::result::Result<T, ConvertError>;
 
 /// Serializes a value as JSON, for a `bytes` field of a protobuf message.
 pub fn to_json<T: Serialize>(value: &T) -> Vec<u8> {
-    serde_json::to_vec(value).expect("protocol types have only string map keys, so they can be serialized as JSON")
+    serde_json::to_vec(value)
+        .expect("protocol types have only string map keys, so they can be serialized as JSON")
 }
 
 /// Deserializes a value from JSON. `what` names the field in the error message.
@@ -42,19 +46,19 @@ pub fn from_json<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Resul
     serde_json::from_slice(bytes).map_err(|error| ConvertError::Invalid(what, error.to_string()))
 }
 
-fn need<T>(what: &'static str, value: Option<T>) -> Result<T> {
+fn required<T>(what: &'static str, value: Option<T>) -> Result<T> {
     value.ok_or(ConvertError::Missing(what))
 }
 
-fn uid(text: &str) -> Result<JobUid> {
+fn parse_uid(text: &str) -> Result<JobUid> {
     JobUid::parse(text).ok_or_else(|| ConvertError::Invalid("job_uid", text.to_owned()))
 }
 
 impl From<Lease> for v1::Lease {
     fn from(lease: Lease) -> Self {
         let unit = match lease.unit {
-            Unit::Partition(no) => v1::lease::Unit::Partition(no.0),
-            Unit::Task(no) => v1::lease::Unit::Task(no.0),
+            WorkUnit::Partition(no) => v1::lease::Unit::Partition(no.0),
+            WorkUnit::Task(no) => v1::lease::Unit::Task(no.0),
         };
         v1::Lease {
             job: lease.job.0,
@@ -67,9 +71,9 @@ impl From<Lease> for v1::Lease {
 impl TryFrom<v1::Lease> for Lease {
     type Error = ConvertError;
     fn try_from(lease: v1::Lease) -> Result<Lease> {
-        let unit = match need("unit", lease.unit)? {
-            v1::lease::Unit::Partition(no) => Unit::Partition(PartitionNo(no)),
-            v1::lease::Unit::Task(no) => Unit::Task(TaskNo(no)),
+        let unit = match required("unit", lease.unit)? {
+            v1::lease::Unit::Partition(no) => WorkUnit::Partition(PartitionNo(no)),
+            v1::lease::Unit::Task(no) => WorkUnit::Task(TaskNo(no)),
         };
         Ok(Lease {
             job: JobId(lease.job),
@@ -80,10 +84,10 @@ impl TryFrom<v1::Lease> for Lease {
 }
 
 /// Builds the ID of the transaction that loads the lease's partition in `epoch`.
-fn txn(lease: Lease, job: &JobUid, epoch: Epoch) -> v1::TxnId {
+fn encode_txn_id(lease: Lease, job: &JobUid, epoch: Epoch) -> v1::TxnId {
     let partition = match lease.unit {
-        Unit::Partition(no) => no.0,
-        Unit::Task(_) => 0,
+        WorkUnit::Partition(no) => no.0,
+        WorkUnit::Task(_) => 0,
     };
     v1::TxnId {
         job_uid: job.to_string(),
@@ -97,22 +101,22 @@ impl TryFrom<v1::TxnId> for TxnId {
     fn try_from(t: v1::TxnId) -> Result<TxnId> {
         let (partition, epoch) = (PartitionNo(t.partition), Epoch(t.epoch));
         Ok(TxnId {
-            job: uid(&t.job_uid)?,
+            job: parse_uid(&t.job_uid)?,
             partition,
             epoch,
         })
     }
 }
 
-fn bound(bound: KeyBound) -> v1::KeyBound {
+fn encode_key_bound(bound: KeyBound) -> v1::KeyBound {
     v1::KeyBound { literals: bound.0 }
 }
 
 impl From<PartitionSpec> for v1::PartitionSpec {
     fn from(spec: PartitionSpec) -> Self {
         let range = |range: KeyRange| v1::KeyRange {
-            from: range.from.map(bound),
-            until: range.until.map(bound),
+            from: range.from.map(encode_key_bound),
+            until: range.until.map(encode_key_bound),
         };
         v1::PartitionSpec {
             partition: spec.partition.0,
@@ -142,8 +146,8 @@ impl From<v1::PartitionSpec> for PartitionSpec {
     }
 }
 
-impl From<Loaded> for v1::Loaded {
-    fn from(loaded: Loaded) -> Self {
+impl From<LoadSummary> for v1::Loaded {
+    fn from(loaded: LoadSummary) -> Self {
         v1::Loaded {
             rows: loaded.digest.rows,
             bytes: loaded.bytes,
@@ -152,9 +156,9 @@ impl From<Loaded> for v1::Loaded {
     }
 }
 
-impl TryFrom<v1::Loaded> for Loaded {
+impl TryFrom<v1::Loaded> for LoadSummary {
     type Error = ConvertError;
-    fn try_from(loaded: v1::Loaded) -> Result<Loaded> {
+    fn try_from(loaded: v1::Loaded) -> Result<LoadSummary> {
         let length = loaded.digest_sum.len();
         let sum: [u8; 16] = loaded
             .digest_sum
@@ -164,7 +168,7 @@ impl TryFrom<v1::Loaded> for Loaded {
             rows: loaded.rows,
             sum: u128::from_be_bytes(sum),
         };
-        Ok(Loaded {
+        Ok(LoadSummary {
             bytes: loaded.bytes,
             digest,
         })
@@ -173,8 +177,8 @@ impl TryFrom<v1::Loaded> for Loaded {
 
 /// Converts a directive to its protobuf form. `resource` is the job's target URL, without a
 /// password.
-pub(crate) fn directive(directive: Directive, resource: &str) -> v1::Directive {
-    use v1::directive::Order as Wire;
+pub(crate) fn encode_directive(directive: Directive, resource: &str) -> v1::Directive {
+    use crate::v1::directive::Order as Wire;
     let Directive {
         lease,
         uid,
@@ -182,14 +186,14 @@ pub(crate) fn directive(directive: Directive, resource: &str) -> v1::Directive {
         order,
     } = directive;
     let order = match order {
-        Order::Prepare { spec, decided } => Wire::Prepare(v1::Prepare {
-            t: Some(txn(lease, &uid, lease.epoch)),
+        WorkOrder::Prepare { spec, decided } => Wire::Prepare(v1::Prepare {
+            t: Some(encode_txn_id(lease, &uid, lease.epoch)),
             v: resource.to_owned(),
             x: Some(spec.into()),
             decided: decided.map(|epoch| epoch.0),
         }),
-        Order::Commit => {
-            let t = txn(lease, &uid, lease.epoch);
+        WorkOrder::Commit => {
+            let t = encode_txn_id(lease, &uid, lease.epoch);
             let x = t.partition;
             Wire::Commit(v1::Commit {
                 t: Some(t),
@@ -197,7 +201,7 @@ pub(crate) fn directive(directive: Directive, resource: &str) -> v1::Directive {
                 x,
             })
         }
-        Order::Run { task } => Wire::Run(v1::RunTask {
+        WorkOrder::Run { task } => Wire::Run(v1::RunTask {
             task: to_json(&task),
         }),
     };
@@ -214,7 +218,7 @@ impl v1::Directives {
     pub fn pack(directives: Directives, resource_of: impl Fn(JobId) -> String) -> v1::Directives {
         let wanted = directives.wanted.into_iter().map(|wanted| {
             let resource = resource_of(wanted.lease.job);
-            directive(wanted, &resource)
+            encode_directive(wanted, &resource)
         });
         v1::Directives {
             term: directives.term,
@@ -231,21 +235,21 @@ impl v1::Directives {
 impl TryFrom<v1::Directive> for Directive {
     type Error = ConvertError;
     fn try_from(directive: v1::Directive) -> Result<Directive> {
-        use v1::directive::Order as Wire;
-        let order = match need("order", directive.order)? {
-            Wire::Prepare(prepare) => Order::Prepare {
-                spec: need("x", prepare.x)?.into(),
+        use crate::v1::directive::Order as Wire;
+        let order = match required("order", directive.order)? {
+            Wire::Prepare(prepare) => WorkOrder::Prepare {
+                spec: required("x", prepare.x)?.into(),
                 decided: prepare.decided.map(Epoch),
             },
-            Wire::Commit(_) => Order::Commit,
-            Wire::Run(run) => Order::Run {
+            Wire::Commit(_) => WorkOrder::Commit,
+            Wire::Run(run) => WorkOrder::Run {
                 task: from_json("task", &run.task)?,
             },
         };
-        let lease = need("lease", directive.lease)?.try_into()?;
+        let lease = required("lease", directive.lease)?.try_into()?;
         Ok(Directive {
             lease,
-            uid: uid(&directive.job_uid)?,
+            uid: parse_uid(&directive.job_uid)?,
             revision: directive.revision,
             order,
         })
@@ -276,26 +280,26 @@ pub struct AckParts<'a> {
 
 impl From<AckParts<'_>> for v1::Ack {
     fn from(AckParts { ack, job, resource }: AckParts<'_>) -> Self {
-        use v1::ack::Outcome as Wire;
+        use crate::v1::ack::Outcome as Wire;
         let Ack { lease, outcome } = ack;
         let v = resource.to_owned();
         let outcome = match outcome {
-            Outcome::Prepared(loaded) => Wire::Prepared(v1::PrepareAck {
-                t: Some(txn(lease, job, lease.epoch)),
+            WorkUnitOutcome::Prepared(loaded) => Wire::Prepared(v1::PrepareAck {
+                t: Some(encode_txn_id(lease, job, lease.epoch)),
                 v,
                 x: Some(loaded.into()),
             }),
-            Outcome::Committed(epoch) => {
-                let t = txn(lease, job, epoch);
+            WorkUnitOutcome::Committed(epoch) => {
+                let t = encode_txn_id(lease, job, epoch);
                 let x = t.partition;
                 Wire::Committed(v1::CommitAck { t: Some(t), v, x })
             }
-            Outcome::Task(result) => Wire::Task(to_json(&result)),
-            Outcome::Failed { class, failure } => {
+            WorkUnitOutcome::Task(result) => Wire::Task(to_json(&result)),
+            WorkUnitOutcome::Failed { class, failure } => {
                 let (class, failure) = (to_json(&class), to_json(&failure));
                 Wire::Failed(v1::Failed { class, failure })
             }
-            Outcome::Released => Wire::Released(true),
+            WorkUnitOutcome::Released => Wire::Released(true),
         };
         v1::Ack {
             lease: Some(lease.into()),
@@ -307,26 +311,26 @@ impl From<AckParts<'_>> for v1::Ack {
 impl TryFrom<v1::Ack> for Ack {
     type Error = ConvertError;
     fn try_from(ack: v1::Ack) -> Result<Ack> {
-        use v1::ack::Outcome as Wire;
-        let outcome = match need("outcome", ack.outcome)? {
-            Wire::Prepared(ack) => Outcome::Prepared(need("x", ack.x)?.try_into()?),
-            Wire::Committed(ack) => Outcome::Committed(Epoch(need("t", ack.t)?.epoch)),
-            Wire::Task(result) => Outcome::Task(from_json("task result", &result)?),
-            Wire::Failed(failed) => Outcome::Failed {
+        use crate::v1::ack::Outcome as Wire;
+        let outcome = match required("outcome", ack.outcome)? {
+            Wire::Prepared(ack) => WorkUnitOutcome::Prepared(required("x", ack.x)?.try_into()?),
+            Wire::Committed(ack) => WorkUnitOutcome::Committed(Epoch(required("t", ack.t)?.epoch)),
+            Wire::Task(result) => WorkUnitOutcome::Task(from_json("task result", &result)?),
+            Wire::Failed(failed) => WorkUnitOutcome::Failed {
                 class: from_json("class", &failed.class)?,
                 failure: from_json("failure", &failed.failure)?,
             },
-            Wire::Released(_) => Outcome::Released,
+            Wire::Released(_) => WorkUnitOutcome::Released,
         };
         Ok(Ack {
-            lease: need("lease", ack.lease)?.try_into()?,
+            lease: required("lease", ack.lease)?.try_into()?,
             outcome,
         })
     }
 }
 
-impl From<Progress> for v1::Progress {
-    fn from(progress: Progress) -> Self {
+impl From<UnitProgress> for v1::Progress {
+    fn from(progress: UnitProgress) -> Self {
         v1::Progress {
             lease: Some(progress.lease.into()),
             rows: progress.rows,
@@ -340,21 +344,21 @@ impl From<Progress> for v1::Progress {
     }
 }
 
-impl TryFrom<v1::Progress> for Progress {
+impl TryFrom<v1::Progress> for UnitProgress {
     type Error = ConvertError;
-    fn try_from(progress: v1::Progress) -> Result<Progress> {
-        let busy = Busy {
+    fn try_from(progress: v1::Progress) -> Result<UnitProgress> {
+        let busy = WaitTimes {
             source_ms: progress.source_ms,
             target_ms: progress.target_ms,
             decision_ms: progress.decision_ms,
         };
-        let lease = need("lease", progress.lease)?.try_into()?;
+        let lease = required("lease", progress.lease)?.try_into()?;
         let follow = if progress.follow.is_empty() {
             None
         } else {
             Some(from_json("follow", &progress.follow)?)
         };
-        Ok(Progress {
+        Ok(UnitProgress {
             lease,
             rows: progress.rows,
             bytes: progress.bytes,
@@ -367,7 +371,7 @@ impl TryFrom<v1::Progress> for Progress {
 
 impl v1::Report {
     /// Converts a report to its protobuf form. `job_of` returns the uid and target URL of a job.
-    pub fn pack(report: Report, job_of: impl Fn(JobId) -> (JobUid, String)) -> v1::Report {
+    pub fn pack(report: WorkerReport, job_of: impl Fn(JobId) -> (JobUid, String)) -> v1::Report {
         let acks = report.acks.into_iter().map(|ack| {
             let (job, resource) = job_of(ack.lease.job);
             AckParts {
@@ -393,16 +397,16 @@ impl v1::Report {
     }
 }
 
-impl TryFrom<v1::Report> for Report {
+impl TryFrom<v1::Report> for WorkerReport {
     type Error = ConvertError;
-    fn try_from(report: v1::Report) -> Result<Report> {
+    fn try_from(report: v1::Report) -> Result<WorkerReport> {
         let hello = WorkerHello {
             name: report.name,
             incarnation: report.incarnation,
             slots: report.slots,
             version: report.version,
         };
-        Ok(Report {
+        Ok(WorkerReport {
             hello,
             draining: report.draining,
             running: report
@@ -423,5 +427,40 @@ impl TryFrom<v1::Report> for Report {
             memory_bytes: report.memory_bytes,
             seq: report.seq,
         })
+    }
+}
+
+impl v1::Directives {
+    pub fn with_orders(mut self, orders: &ThrottleDirectives) -> v1::Directives {
+        if *orders != ThrottleDirectives::default() {
+            self.throttle = to_json(orders);
+        }
+        self
+    }
+
+    /// Decodes the throttle directives. Returns no limits if the field is empty, as it is from
+    /// older leaders.
+    pub fn orders(&self) -> Result<ThrottleDirectives> {
+        if self.throttle.is_empty() {
+            Ok(ThrottleDirectives::default())
+        } else {
+            from_json("throttle", &self.throttle)
+        }
+    }
+}
+
+impl v1::Report {
+    pub fn with_obeyed(mut self, obeyed: &ThrottleReport) -> v1::Report {
+        self.throttle = to_json(obeyed);
+        self
+    }
+
+    /// Decodes the throttle report. Returns `None` for older workers, which send none.
+    pub fn obeyed(&self) -> Result<Option<ThrottleReport>> {
+        if self.throttle.is_empty() {
+            Ok(None)
+        } else {
+            from_json("throttle", &self.throttle).map(Some)
+        }
     }
 }

@@ -3,10 +3,12 @@
 //! Message types are generated from `sterna/v1/*.proto` and converted to and from the types of
 //! `common`. No other crate depends on prost.
 
+mod compat;
 mod convert;
-mod limits;
 
-pub use convert::{ConvertError, from_json, to_json};
+pub use self::convert::{ConvertError, from_json, to_json};
+#[doc(hidden)]
+pub use crate::compat::*;
 
 /// Generated messages and services.
 #[allow(missing_docs, clippy::all)]
@@ -21,8 +23,11 @@ pub const FAILURE_KEY: &str = "sterna-failure-bin";
 /// gRPC metadata key that marks a request as already forwarded, so that it is not forwarded again.
 pub const FORWARDED_KEY: &str = "sterna-forwarded";
 
-/// Builds a gRPC status that carries `failure`. Clients extract it with [`failure_of`].
-pub fn status_of(code: tonic::Code, failure: &common::code::Failure) -> tonic::Status {
+/// Builds a gRPC status that carries `failure`. Clients extract it with [`failure_from_status`].
+pub fn failure_to_status(
+    code: tonic::Code,
+    failure: &common::base::error_code::Failure,
+) -> tonic::Status {
     let mut status = tonic::Status::new(code, failure.to_string());
     let value = tonic::metadata::MetadataValue::from_bytes(&to_json(failure));
     status.metadata_mut().insert_bin(FAILURE_KEY, value);
@@ -30,7 +35,7 @@ pub fn status_of(code: tonic::Code, failure: &common::code::Failure) -> tonic::S
 }
 
 /// Extracts the failure that a gRPC status carries, if any.
-pub fn failure_of(status: &tonic::Status) -> Option<common::code::Failure> {
+pub fn failure_from_status(status: &tonic::Status) -> Option<common::base::error_code::Failure> {
     let value = status.metadata().get_bin(FAILURE_KEY)?;
     from_json("failure", &value.to_bytes().ok()?).ok()
 }

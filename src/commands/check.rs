@@ -1,83 +1,90 @@
 //! `sterna check`: runs the preflight checks on source and target in this process and prints the
 //! results. Changes nothing and stores no state.
 
-use common::check::{Check, Grade};
-use common::code::{Code, Failure};
-use common::pattern::Pattern;
+use common::base::error_code::{Code, Failure};
+use common::base::glob_pattern::Pattern;
+use common::plan::preflight_result::{Check, CheckOutcome};
 use common::status::API_VERSION;
-use worker::checks;
+use worker::preflight;
 
-use crate::cli::{CheckArgs, Global, Output};
-use crate::error::{self, Result};
-use crate::html::{self, Cell};
+use crate::cli::{CheckArgs, GlobalArgs, OutputFormat};
+use crate::config::job_builder;
+use crate::logging;
+use crate::output;
+use crate::output::error::{self, Result};
+use crate::output::html::{self, HtmlCell};
 use crate::signals::Signals;
-use crate::{job, output, telemetry};
 
-pub async fn run(args: CheckArgs, global: &Global, mut signals: Signals) -> Result<u8> {
-    let (include, skip) = (globs(&args.include)?, globs(&args.skip)?);
+pub async fn run(args: CheckArgs, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
+    let (include, skip) = (parse_patterns(&args.include)?, parse_patterns(&args.skip)?);
     if let Some(path) = &args.html {
-        html::writable(path)?;
+        html::check_writable(path)?;
     }
-    let (spec, secrets) = job::asked(&args.job)?;
-    let asking = Box::pin(checks::run(&spec, &secrets));
+    let (spec, secrets) = job_builder::build_spec(&args.job)?;
+    let asking = Box::pin(preflight::run(&spec, &secrets));
     let mut checks = tokio::select! {
         checks = asking => checks,
-        stop = signals.stop() => return Ok(stop.exit()),
+        stop = signals.wait_for_stop() => return Ok(stop.exit_code()),
     };
     let wanted = |name: &str| {
         let included = include.is_empty() || include.iter().any(|glob| glob.is_match(name));
         included && !skip.iter().any(|glob| glob.is_match(name))
     };
     checks.retain(|check| wanted(&check.name));
-    let exit = match checks::worst(&checks) {
-        Some(Grade::Failed) => Code::CheckFailed.exit(),
+    let exit = match preflight::worst_grade(&checks) {
+        Some(CheckOutcome::Failed) => Code::CheckFailed.exit(),
         _ => 0,
     };
     if let Some(path) = &args.html {
-        html::write(path, &page(&checks, &spec.source.url, &spec.target.url))?;
+        html::write_atomically(
+            path,
+            &render_html(&checks, &spec.source.url, &spec.target.url),
+        )?;
     }
     match global.output {
-        Output::Json => output::json(&serde_json::json!({
+        OutputFormat::Json => output::print_json(&serde_json::json!({
             "api_version": API_VERSION,
             "source": spec.source.url,
             "target": spec.target.url,
             "checks": checks,
-            "passed": count(&checks, Grade::Passed),
-            "warnings": count(&checks, Grade::Warning),
-            "failed": count(&checks, Grade::Failed),
+            "passed": count_grade(&checks, CheckOutcome::Passed),
+            "warnings": count_grade(&checks, CheckOutcome::Warning),
+            "failed": count_grade(&checks, CheckOutcome::Failed),
             "exit_code": exit,
         }))?,
-        Output::Table => output::line(&text(&checks))?,
+        OutputFormat::Table => output::print_line(&render_text(&checks))?,
     }
     if exit != 0 {
-        let named = checks.iter().filter(|check| check.grade == Grade::Failed);
+        let named = checks
+            .iter()
+            .filter(|check| check.grade == CheckOutcome::Failed);
         let names: Vec<&str> = named.map(|check| check.name.as_str()).collect();
         let failure = Failure::new(Code::CheckFailed, names.join(", "));
-        error::lines(&failure, telemetry::color(global));
+        error::print_to_stderr(&failure, logging::use_color(global));
     }
     Ok(exit)
 }
 
-fn globs(patterns: &[String]) -> Result<Vec<Pattern<'_>>> {
+fn parse_patterns(patterns: &[String]) -> Result<Vec<Pattern<'_>>> {
     let compiled = patterns.iter().map(|pattern| {
         Pattern::parse(pattern).map_err(|error| Failure::new(Code::Usage, error.to_string()))
     });
     compiled.collect()
 }
 
-fn count(checks: &[Check], grade: Grade) -> usize {
+fn count_grade(checks: &[Check], grade: CheckOutcome) -> usize {
     checks.iter().filter(|check| check.grade == grade).count()
 }
 
-fn word(grade: Grade) -> &'static str {
+fn grade_label(grade: CheckOutcome) -> &'static str {
     match grade {
-        Grade::Passed => "passed",
-        Grade::Warning => "warning",
-        Grade::Failed => "FAILED",
+        CheckOutcome::Passed => "passed",
+        CheckOutcome::Warning => "warning",
+        CheckOutcome::Failed => "FAILED",
     }
 }
 
-fn text(checks: &[Check]) -> String {
+fn render_text(checks: &[Check]) -> String {
     let mut text = String::new();
     let width = checks
         .iter()
@@ -85,7 +92,7 @@ fn text(checks: &[Check]) -> String {
         .max()
         .unwrap_or(0);
     for check in checks {
-        let (of, said, name) = (check.end.word(), word(check.grade), &check.name);
+        let (of, said, name) = (check.end.word(), grade_label(check.grade), &check.name);
         text.push_str(&format!(
             "{said:<8} {of:<7} {name:<width$}  {}\n",
             check.found
@@ -97,82 +104,91 @@ fn text(checks: &[Check]) -> String {
             text.push_str(&format!("{:10}fix    {fix}\n", ""));
         }
     }
-    text.push_str(&format!("\n{}", numbers(checks)));
+    text.push_str(&format!("\n{}", summary_line(checks)));
     text
 }
 
-fn numbers(checks: &[Check]) -> String {
+fn summary_line(checks: &[Check]) -> String {
     format!(
         "{} passed, {} warnings, {} failed",
-        count(checks, Grade::Passed),
-        count(checks, Grade::Warning),
-        count(checks, Grade::Failed)
+        count_grade(checks, CheckOutcome::Passed),
+        count_grade(checks, CheckOutcome::Warning),
+        count_grade(checks, CheckOutcome::Failed)
     )
 }
 
-fn page(checks: &[Check], source: &str, target: &str) -> String {
-    let counts = html::counts(&[
-        ("passed", count(checks, Grade::Passed).to_string(), "good"),
+fn render_html(checks: &[Check], source: &str, target: &str) -> String {
+    let counts = html::render_counts(&[
+        (
+            "passed",
+            count_grade(checks, CheckOutcome::Passed).to_string(),
+            "good",
+        ),
         (
             "warnings",
-            count(checks, Grade::Warning).to_string(),
+            count_grade(checks, CheckOutcome::Warning).to_string(),
             "warn",
         ),
-        ("failed", count(checks, Grade::Failed).to_string(), "bad"),
+        (
+            "failed",
+            count_grade(checks, CheckOutcome::Failed).to_string(),
+            "bad",
+        ),
     ]);
     let row = |check: &Check| {
         vec![
-            Cell::Text(check.name.clone()),
-            Cell::Text(check.end.word().to_owned()),
-            Cell::Text(word(check.grade).to_owned()),
-            Cell::Text(check.found.clone()),
-            Cell::Text(check.means.clone()),
-            Cell::Value(Some(check.fixes.join("\n"))),
+            HtmlCell::Text(check.name.clone()),
+            HtmlCell::Text(check.end.word().to_owned()),
+            HtmlCell::Text(grade_label(check.grade).to_owned()),
+            HtmlCell::Text(check.found.clone()),
+            HtmlCell::Text(check.means.clone()),
+            HtmlCell::Value(Some(check.fixes.join("\n"))),
         ]
     };
-    let rows: Vec<Vec<Cell>> = checks.iter().map(row).collect();
-    let headers = [
-        "check",
-        "side",
-        "result",
-        "found",
-        "impact",
-        "fix",
-    ];
-    let table = html::table("checks", &headers, &rows);
+    let rows: Vec<Vec<HtmlCell>> = checks.iter().map(row).collect();
+    let headers = ["check", "side", "result", "found", "impact", "fix"];
+    let table = html::render_table("checks", &headers, &rows);
     let ends = format!(
         "<p>{} → {}</p>\n",
         html::escape(source),
         html::escape(target)
     );
-    html::page("sterna check", &format!("{ends}{counts}{table}"))
+    html::render_page("sterna check", &format!("{ends}{counts}{table}"))
 }
 
 #[cfg(test)]
 mod tests {
-    use common::check::End;
+    use common::plan::preflight_result::CheckScope;
 
     use super::*;
 
     #[test]
-    fn a_failed_check_is_told_with_what_mends_it() {
+    fn failed_check_is_shown_with_its_fix() {
         let checks = [
-            Check::passed("version", End::Source, "10.11"),
-            Check::failed("log", End::Source, Code::LogUnusable, "log_bin is <OFF>")
-                .means("changes can't be followed")
-                .fix("SET GLOBAL x = 1"),
+            Check::passed("version", CheckScope::Source, "10.11"),
+            Check::failed(
+                "log",
+                CheckScope::Source,
+                Code::LogUnusable,
+                "log_bin is <OFF>",
+            )
+            .means("changes can't be followed")
+            .fix("SET GLOBAL x = 1"),
         ];
-        let text = text(&checks);
+        let text = render_text(&checks);
         assert!(text.contains("FAILED   source  log"), "{text}");
         assert!(text.contains("fix    SET GLOBAL x = 1"), "{text}");
         assert!(text.ends_with("1 passed, 0 warnings, 1 failed"), "{text}");
-        let page = page(&checks, "sqlite:a", "sqlite:b");
+        let page = render_html(&checks, "sqlite:a", "sqlite:b");
         assert!(page.contains("log_bin is &lt;OFF&gt;"), "{page}");
     }
 
     #[test]
-    fn a_wrong_pattern_is_refused() {
-        assert!(globs(&["[".to_owned()]).is_err());
-        assert_eq!(globs(&["clock*".to_owned()]).expect("valid").len(), 1);
+    fn invalid_pattern_is_rejected() {
+        assert!(parse_patterns(&["[".to_owned()]).is_err());
+        assert_eq!(
+            parse_patterns(&["clock*".to_owned()]).expect("valid").len(),
+            1
+        );
     }
 }

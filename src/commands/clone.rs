@@ -2,43 +2,44 @@
 //! and print its report.
 
 use common::archive::is_archive;
-use common::change::FollowMode;
-use common::code::{Code, Failure};
-use common::job::{JobSpec, TargetMode, VerifyMode};
-use common::remedy::RunMode;
+use common::base::error_code::{Code, Failure};
+use common::base::remedy::RunMode;
+use common::cdc::FollowMode;
+use common::spec::job::{JobSpec, TargetMode, VerifyMode};
 use common::status::{JobStatus, TableStatus};
-use worker::secret::Secrets;
+use connector_base::shared::connection::secrets::Secrets;
 
-use super::backup::made_by;
-use super::backup::since::{self, Told};
-use crate::cli::{CloneArgs, Global, Output};
-use crate::error::Result;
-use crate::run::{self, Ask, End};
+use super::backup::find_job_backup;
+use super::backup::incremental::{self, IncrementalReport};
+use crate::cli::{CloneArgs, GlobalArgs, OutputFormat};
+use crate::config::job_builder;
+use crate::embedded::{self, RunOptions, RunOutcome};
+use crate::output::error::Result;
+use crate::output::{self, cdc_status, migration_report};
 use crate::signals::Signals;
-use crate::{following, job, output, report};
 
 pub async fn run(
     args: CloneArgs,
     from: Option<&str>,
-    global: &Global,
+    global: &GlobalArgs,
     signals: Signals,
 ) -> Result<u8> {
-    let asked = job::asked_from(&args.job, from)?;
-    copy(args, asked, global, signals).await
+    let asked = job_builder::build_spec_from_position(&args.job, from)?;
+    run_spec(args, asked, global, signals).await
 }
 
 /// Runs or cancels a job that was already built from the arguments, and prints the result.
-pub async fn copy(
+pub async fn run_spec(
     args: CloneArgs,
     (spec, secrets): (JobSpec, Secrets),
-    global: &Global,
+    global: &GlobalArgs,
     signals: Signals,
 ) -> Result<u8> {
     if args.complete && spec.follow != FollowMode::Live {
         let what = "--complete applies only to a CDC job: add --follow";
         return Err(Failure::new(Code::Usage, what));
     }
-    let ask = Ask {
+    let ask = RunOptions {
         spec: &spec,
         secrets: secrets.clone(),
         workers: args.job.workers,
@@ -50,8 +51,8 @@ pub async fn copy(
         reload: &args.reload,
     };
     if args.cancel {
-        let ended = run::give_up(ask, global, signals).await?;
-        output::line(if ended {
+        let ended = embedded::cancel_job(ask, global, signals).await?;
+        output::print_line(if ended {
             "cancelled: committed rows remain on the target, and the job's resources on the \
              source were released"
         } else {
@@ -59,23 +60,23 @@ pub async fn copy(
         })?;
         return Ok(0);
     }
-    match run::run(ask, global, signals).await? {
-        End::Stopped(stop, held) => {
+    match embedded::run_job(ask, global, signals).await? {
+        RunOutcome::Stopped(stop, held) => {
             let kept = "committed rows are kept";
-            Ok(run::stopped(stop, kept, held, global))
+            Ok(embedded::report_stopped(stop, kept, held, global))
         }
-        End::Done(ended) => {
+        RunOutcome::Done(ended) => {
             let made = if is_archive(&spec.target.url) {
-                made_by(&spec.target, &secrets, &ended.status.uid).await
+                find_job_backup(&spec.target, &secrets, &ended.status.uid).await
             } else {
                 None
             };
             let since = match &made {
-                Some(made) => since::told(&spec, &secrets, made).await,
+                Some(made) => incremental::incremental_report(&spec, &secrets, made).await,
                 None => None,
             };
-            let exit = finished(&ended.status, &spec, (made.as_deref(), since), global)?;
-            ended.told();
+            let exit = report_result(&ended.status, &spec, (made.as_deref(), since), global)?;
+            ended.mark_reported();
             Ok(exit)
         }
     }
@@ -83,15 +84,15 @@ pub async fn copy(
 
 /// Prints the final report and returns the exit status. For a copy into an archive, the tuple holds
 /// the backup's name and, if it is incremental, its summary.
-fn finished(
+fn report_result(
     status: &JobStatus,
     spec: &JobSpec,
-    (made, since): (Option<&str>, Option<Told>),
-    global: &Global,
+    (made, since): (Option<&str>, Option<IncrementalReport>),
+    global: &GlobalArgs,
 ) -> Result<u8> {
-    run::completed(status).map_err(|mut failure| {
+    embedded::require_completed(status).map_err(|mut failure| {
         failure.set_remedies(failure.remedies(), RunMode::Embedded);
-        if let Some(kept) = following::kept(status, spec) {
+        if let Some(kept) = cdc_status::retained_resources_hint(status, spec) {
             if failure.fixes.is_empty() {
                 failure.set_remedies(vec![failure.code.remedy()], RunMode::Embedded);
             }
@@ -109,26 +110,26 @@ fn finished(
         if spec.target_mode != TargetMode::Append {
             return Err(Failure::new(Code::NotVerified, names));
         }
-        return Err(report::unverified_append(status));
+        return Err(migration_report::unverified_append(status));
     }
     match global.output {
-        Output::Json => {
-            let mut report = report::json(status, spec.verify);
+        OutputFormat::Json => {
+            let mut report = migration_report::render_json(status, spec.verify);
             if let Some(backup) = made {
                 report["report"]["backup"] = backup.into();
             }
             if let Some(since) = since {
                 report["report"]["changes"] = since.json;
             }
-            output::json(&report)?;
+            output::print_json(&report)?;
         }
-        Output::Table => {
+        OutputFormat::Table => {
             let backup = made.map(|backup| format!("\nbackup    {backup}"));
             let report = match since {
                 Some(since) => since.text,
-                None => report::text(status, spec.verify),
+                None => migration_report::render_text(status, spec.verify),
             };
-            output::line(&format!("{report}{}", backup.unwrap_or_default()))?;
+            output::print_line(&format!("{report}{}", backup.unwrap_or_default()))?;
         }
     }
     Ok(status.exit_code)

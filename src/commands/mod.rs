@@ -1,44 +1,36 @@
 //! Implementations of the CLI commands, grouped by task, and the dispatcher that runs them.
 
-mod apply;
 mod backup;
 mod check;
 mod clone;
-mod complete;
-mod completions;
-mod coordinator;
-mod cutover;
+mod cluster;
 mod demo;
-mod docs;
-mod events;
-mod explain;
-mod intent;
-mod jobs;
-mod node;
-mod operator;
+mod help;
+mod job;
 mod plan;
-mod reload;
 mod repair;
+mod replication_slots;
 mod restore;
-mod set;
-mod slot;
-mod status;
 mod verify;
-mod wait;
-mod worker;
 
 use common::cutover::Side;
 
+use self::cluster::{node, operator, run_coordinator, run_worker};
+use self::help::{completions, explain, generate_docs};
+use self::job::{
+    apply, complete, cutover, events, list_jobs, pause_resume_cancel, reload, set_throttle, status,
+    wait,
+};
 use crate::cli::{Cli, Command, EXIT_CODES, OperatorCommand};
-use crate::client::Client;
-use crate::error::Result;
+use crate::cluster_client::ClusterClient;
 use crate::output;
+use crate::output::error::Result;
 use crate::signals::Signals;
 
 /// Runs the parsed command and returns its exit status.
 pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
     let Cli { global, command } = cli;
-    let client = || Client::new(&global.cluster);
+    let client = || ClusterClient::new(&global.cluster);
     match command {
         Command::Clone(args) => Box::pin(clone::run(args, None, &global, signals)).await,
         Command::Follow(args) => {
@@ -52,44 +44,54 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
         Command::Backup(command) => Box::pin(backup::run(command, &global, signals)).await,
         Command::Restore(args) => Box::pin(restore::run(*args, &global, signals)).await,
         Command::Demo(args) => Box::pin(demo::run(args, &global, signals)).await,
-        Command::Coordinator(args) => Box::pin(coordinator::run(args, signals)).await,
-        Command::Worker(args) => Box::pin(worker::run(args, signals)).await,
+        Command::Coordinator(args) => Box::pin(run_coordinator::run(args, signals)).await,
+        Command::Worker(args) => Box::pin(run_worker::run(args, signals)).await,
         Command::Apply(args) => apply::run(args, &client()?, &global, signals).await,
-        Command::Jobs => jobs::run(&client()?, &global).await,
+        Command::Jobs => list_jobs::run(&client()?, &global).await,
         Command::Status(args) => status::run(args, &client()?, &global, signals).await,
         Command::Wait(args) => wait::run(args, &client()?, &global, signals).await,
         Command::Events(args) => events::run(args, &client()?, &global, signals).await,
-        Command::Pause(arg) => intent::run(&arg.job, "pause", &client()?, &global).await,
-        Command::Resume(arg) => intent::run(&arg.job, "run", &client()?, &global).await,
-        Command::Set(args) => set::run(&args, &client()?, &global).await,
+        Command::Pause(arg) => {
+            pause_resume_cancel::run(&arg.job, "pause", &client()?, &global).await
+        }
+        Command::Resume(arg) => {
+            pause_resume_cancel::run(&arg.job, "run", &client()?, &global).await
+        }
+        Command::Set(args) => set_throttle::run(&args, &client()?, &global).await,
         Command::Reload(args) => reload::run(&args, &client()?, &global).await,
         Command::Complete(args) => complete::run(args, &client()?, &global).await,
         Command::Cutover(args) => cutover::run(args, &client()?, &global, signals).await,
         Command::Reverse(args) => {
             let to = Side::Source;
-            cutover::lead(&args.job.job, to, &args.how, &client()?, &global, signals).await
+            cutover::switch_to(&args.job.job, to, &args.how, &client()?, &global, signals).await
         }
-        Command::Cancel(arg) => intent::run(&arg.job, "cancel", &client()?, &global).await,
-        Command::Operator(OperatorCommand::Slot(command)) => slot::run(command, &global).await,
+        Command::Cancel(arg) => {
+            pause_resume_cancel::run(&arg.job, "cancel", &client()?, &global).await
+        }
+        Command::Operator(OperatorCommand::Slot(command)) => {
+            replication_slots::run(command, &global).await
+        }
         Command::Operator(command) => operator::run(command, &client()?, &global).await,
         Command::Node(command) => node::run(command, &client()?, &global).await,
         Command::Explain(args) => explain::run(args.code.as_deref(), &global),
-        Command::Completions { shell } => completions::script(shell),
+        Command::Completions { shell } => completions::print_completions(shell),
         Command::Man { dir } => completions::man(dir.as_deref()),
-        Command::Version => version(&global),
-        Command::ExitCodes => output::line(EXIT_CODES).map(|()| 0),
-        Command::Docs(args) => docs::run(&args),
+        Command::Version => print_version(&global),
+        Command::ExitCodes => output::print_line(EXIT_CODES).map(|()| 0),
+        Command::Docs(args) => generate_docs::run(&args),
     }
 }
 
-fn version(global: &crate::cli::Global) -> Result<u8> {
+fn print_version(global: &crate::cli::GlobalArgs) -> Result<u8> {
     let version = env!("CARGO_PKG_VERSION");
     let api = common::status::API_VERSION;
     match global.output {
-        crate::cli::Output::Json => {
-            output::json(&serde_json::json!({"api_version": api, "version": version}))?;
+        crate::cli::OutputFormat::Json => {
+            output::print_json(&serde_json::json!({"api_version": api, "version": version}))?;
         }
-        crate::cli::Output::Table => output::line(&format!("sterna {version} (api {api})"))?,
+        crate::cli::OutputFormat::Table => {
+            output::print_line(&format!("sterna {version} (api {api})"))?
+        }
     }
     Ok(0)
 }

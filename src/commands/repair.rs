@@ -1,29 +1,33 @@
 //! `sterna repair`: makes the target match the source in the key ranges where `sterna verify` found
 //! differences.
 
-use common::code::{Code, Failure};
-use common::job::{JobSpec, Purpose, SecretRef, TargetMode};
+use common::base::error_code::{Code, Failure};
+use common::spec::job::{JobPurpose, JobSpec, SecretRef, TargetMode};
 use common::status::{API_VERSION, JobStatus, VerifyStatus};
-use common::verify::{Class, RepairOptions};
-use worker::secret::Secrets;
+use common::verify::{DifferenceKind, RepairOptions};
+use connector_base::shared::connection::secrets::Secrets;
 
-use crate::cli::{Global, Output, RepairArgs};
-use crate::error::{self, Result};
-use crate::prove::total;
-use crate::repair_plan::{self, RepairPlan};
-use crate::run::{self, Ask, End};
+use crate::cli::{GlobalArgs, OutputFormat, RepairArgs};
+use crate::config::endpoint_url;
+use crate::config::repair_plan::{self, RepairPlan};
+use crate::embedded::{self, RunOptions, RunOutcome};
+use crate::output;
+use crate::output::error::{self, Result};
+use crate::output::verify_report::total_counts;
 use crate::signals::Signals;
-use crate::{endpoint, output};
 
-pub async fn run(args: RepairArgs, global: &Global, signals: Signals) -> Result<u8> {
+pub async fn run(args: RepairArgs, global: &GlobalArgs, signals: Signals) -> Result<u8> {
     let plan = repair_plan::read(&args.plan)?;
     if plan.ranges.is_empty() {
-        output::note(global.quiet, "the repair plan lists no differences: nothing to do");
+        output::print_note(
+            global.quiet,
+            "the repair plan lists no differences: nothing to do",
+        );
         return Ok(0);
     }
-    let spec = as_repair(plan, &args);
-    let secrets = secrets(&spec)?;
-    let ask = Ask {
+    let spec = repair_spec(plan, &args);
+    let secrets = resolve_passwords(&spec)?;
+    let ask = RunOptions {
         spec: &spec,
         secrets,
         workers: args.workers,
@@ -34,29 +38,29 @@ pub async fn run(args: RepairArgs, global: &Global, signals: Signals) -> Result<
         yes: true,
         reload: &[],
     };
-    match run::run(ask, global, signals).await? {
-        End::Stopped(stop, held) => {
+    match embedded::run_job(ask, global, signals).await? {
+        RunOutcome::Stopped(stop, held) => {
             let kept = "repairs made so far are kept";
-            Ok(run::stopped(stop, kept, held, global))
+            Ok(embedded::report_stopped(stop, kept, held, global))
         }
-        End::Done(ended) => {
-            run::completed(&ended.status)?;
-            let exit = finished(&ended.status, &args, global)?;
-            ended.told();
+        RunOutcome::Done(ended) => {
+            embedded::require_completed(&ended.status)?;
+            let exit = report_result(&ended.status, &args, global)?;
+            ended.mark_reported();
             Ok(exit)
         }
     }
 }
 
-fn as_repair(plan: RepairPlan, args: &RepairArgs) -> JobSpec {
-    let named = |class: &&Class| args.only.iter().any(|name| name == class.name());
+fn repair_spec(plan: RepairPlan, args: &RepairArgs) -> JobSpec {
+    let named = |class: &&DifferenceKind| args.only.iter().any(|name| name == class.name());
     let options = RepairOptions {
         dry_run: args.dry_run,
-        only: Class::ALL.iter().filter(named).copied().collect(),
+        only: DifferenceKind::ALL.iter().filter(named).copied().collect(),
         ranges: plan.ranges.into_iter().map(|range| range.range).collect(),
     };
     JobSpec {
-        purpose: Purpose::Repair(options),
+        purpose: JobPurpose::Repair(options),
         // The target tables already exist and must be kept.
         target_mode: TargetMode::Append,
         ..plan.spec
@@ -65,52 +69,54 @@ fn as_repair(plan: RepairPlan, args: &RepairArgs) -> JobSpec {
 
 /// Looks up the passwords again, because a repair plan does not store those that were given to
 /// `sterna verify`.
-fn secrets(spec: &JobSpec) -> Result<Secrets> {
+fn resolve_passwords(spec: &JobSpec) -> Result<Secrets> {
     let mut secrets = Secrets::default();
     for end in [&spec.source, &spec.target] {
         let Some(SecretRef::Session(role)) = &end.password else {
             continue;
         };
-        let Some(password) = endpoint::password_of(role, &end.url) else {
-            let variable = endpoint::password_variable(role);
-            let what = format!("the {role} password is required, because repair plans do not store passwords");
+        let Some(password) = endpoint_url::find_password(role, &end.url) else {
+            let variable = endpoint_url::password_variable(role);
+            let what = format!(
+                "the {role} password is required, because repair plans do not store passwords"
+            );
             let fix = format!("export {variable}=… and run the same command again");
             return Err(Failure::new(Code::AccessDenied, what).fix(fix));
         };
-        endpoint::track_password(&mut secrets, role, &end.url, password);
+        endpoint_url::track_password(&mut secrets, role, &end.url, password);
     }
     Ok(secrets)
 }
 
-fn finished(status: &JobStatus, args: &RepairArgs, global: &Global) -> Result<u8> {
+fn report_result(status: &JobStatus, args: &RepairArgs, global: &GlobalArgs) -> Result<u8> {
     let missing = || Failure::new(Code::Internal, "the repair job returned no result");
     let verify = status.verify.as_deref().ok_or_else(missing)?;
-    let left = total(verify).differing();
+    let left = total_counts(verify).differing();
     let exit = match (args.dry_run, left) {
         (true, _) | (false, 0) => 0,
         _ => Code::RepairFailed.exit(),
     };
     match global.output {
-        Output::Json => output::json(&serde_json::json!({
+        OutputFormat::Json => output::print_json(&serde_json::json!({
             "api_version": API_VERSION,
             "dry_run": args.dry_run,
-            "tables": tables(status, verify),
+            "tables": tables_json(status, verify),
             "left": left,
             "exit_code": exit,
         }))?,
-        Output::Table => output::line(&text(status, verify, args.dry_run))?,
+        OutputFormat::Table => output::print_line(&render_text(status, verify, args.dry_run))?,
     }
     if exit != 0 && args.only.is_empty() {
         let what = format!("{left} rows");
-        error::lines(
+        error::print_to_stderr(
             &Failure::new(Code::RepairFailed, what),
-            crate::telemetry::color(global),
+            crate::logging::use_color(global),
         );
     }
     Ok(exit)
 }
 
-fn tables(status: &JobStatus, verify: &VerifyStatus) -> Vec<serde_json::Value> {
+fn tables_json(status: &JobStatus, verify: &VerifyStatus) -> Vec<serde_json::Value> {
     let pairs = status.tables.iter().zip(&verify.tables);
     let told = pairs.filter(|(_, found)| found.ranges > 0);
     told.map(|(table, found)| {
@@ -125,23 +131,26 @@ fn tables(status: &JobStatus, verify: &VerifyStatus) -> Vec<serde_json::Value> {
     .collect()
 }
 
-fn text(status: &JobStatus, verify: &VerifyStatus, dry_run: bool) -> String {
+fn render_text(status: &JobStatus, verify: &VerifyStatus, dry_run: bool) -> String {
     let pairs = status.tables.iter().zip(&verify.tables);
     let told = pairs.filter(|(_, found)| found.ranges > 0);
     let rows = told.map(|(table, found)| {
         let left = found.counts.differing();
         let mut row = vec![table.name.clone()];
-        row.extend([found.inserted, found.updated, found.deleted, left].map(output::count));
+        row.extend([found.inserted, found.updated, found.deleted, left].map(output::format_count));
         row
     });
     let headers = ["TABLE", "#INSERTED", "#UPDATED", "#DELETED", "#LEFT"];
-    let closing = match (dry_run, total(verify).differing()) {
+    let closing = match (dry_run, total_counts(verify).differing()) {
         (true, _) => "dry run: nothing was changed".to_owned(),
-        (false, 0) => match crate::report::uncompared(status) {
+        (false, 0) => match crate::output::migration_report::describe_uncompared(status) {
             Some(left_out) => format!("repaired: the compared columns are equal; {left_out}"),
             None => "repaired: source and target now match for all rows in the plan".to_owned(),
         },
         (false, left) => format!("{left} rows still differ"),
     };
-    format!("{}\n\n{closing}", output::table(&headers, rows.collect()))
+    format!(
+        "{}\n\n{closing}",
+        output::render_table(&headers, rows.collect())
+    )
 }

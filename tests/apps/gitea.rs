@@ -3,8 +3,8 @@
 //! from either program. Booleans are integers in SQLite, and timestamps are seconds since the Unix
 //! epoch.
 
-use super::Step::{Done, Refused, Yes};
-use super::{App, all};
+use super::AppStep::{Done, Refused, Yes};
+use super::{App, portable_sql};
 
 pub const APP: App = App {
     schema: [
@@ -58,26 +58,26 @@ pub const APP: App = App {
             "SELECT count(*) = 1 FROM repository WHERE owner_id = 1 AND lower_name = 'tern' AND is_private = false",
             "SELECT count(*) = 1 FROM repository WHERE owner_id = 1 AND lower_name = 'tern' AND is_private = 0",
         ]),
-        Yes(all(
+        Yes(portable_sql(
             "SELECT name = 'Tern' AND size > 4294967296 FROM repository WHERE topics LIKE '%\"sea\"%'",
         )),
-        Yes(all(
+        Yes(portable_sql(
             "SELECT owner_id = 2 FROM repository ORDER BY created_unix DESC LIMIT 1",
         )),
-        Yes(all(
+        Yes(portable_sql(
             "SELECT count(*) = 1 FROM external_login_user WHERE external_id = '0001' AND login_source_id = 3 AND \
              expires_at < '2024-03-01 00:00:00'",
         )),
-        Done(all(
+        Done(portable_sql(
             "INSERT INTO repository (owner_id, lower_name, name) VALUES (1, 'gull', 'Gull')",
         )),
-        Yes(all(
+        Yes(portable_sql(
             "SELECT id = 3 AND size = 0 FROM repository WHERE lower_name = 'gull'",
         )),
-        Refused(all(
+        Refused(portable_sql(
             "INSERT INTO repository (owner_id, lower_name, name) VALUES (1, 'gull', 'GULL')",
         )),
-        Refused(all(
+        Refused(portable_sql(
             "INSERT INTO external_login_user (external_id, user_id, login_source_id) VALUES ('0001', 2, 3)",
         )),
     ],

@@ -7,28 +7,28 @@
 //! applications share one database, because starting and finishing a job takes longer than copying
 //! their rows.
 
+pub(crate) mod app_session;
 mod gitea;
 mod nextcloud;
-mod recorded;
-pub mod session;
-
-use crate::archived::archive;
-use crate::harness::lab::{Database, Kind, Lab};
-use session::{Answer, Session};
+mod recorded_frameworks;
 
 use Kind::{Mariadb, Mysql9, Postgres, Sqlite};
+use test_support::test_env::{Database, Kind, TestEnv};
+
+use self::app_session::{AppSession, StatementOutcome};
+use crate::backup::restore::round_trip::local_archive;
 
 /// One statement in the PostgreSQL, MySQL and SQLite dialects, in that order.
-type Words = [&'static str; 3];
+type SqlByDialect = [&'static str; 3];
 
 /// A statement that an application runs, with its expected outcome.
 #[derive(Clone, Copy)]
-pub enum Step {
+pub enum AppStep {
     /// A query that must return true.
-    Yes(Words),
-    Done(Words),
+    Yes(SqlByDialect),
+    Done(SqlByDialect),
     /// A statement that the database must reject.
-    Refused(Words),
+    Refused(SqlByDialect),
 }
 
 const APPS: [&App; 2] = [&gitea::APP, &nextcloud::APP];
@@ -39,15 +39,15 @@ pub struct App {
     pub schema: [&'static [&'static str]; 3],
     /// Statements that insert the initial rows.
     pub rows: &'static [&'static str],
-    pub steps: &'static [Step],
+    pub steps: &'static [AppStep],
 }
 
 /// Uses the same statement for every dialect.
-pub const fn all(sql: &'static str) -> Words {
+pub const fn portable_sql(sql: &'static str) -> SqlByDialect {
     [sql; 3]
 }
 
-fn place(kind: Kind) -> usize {
+fn dialect_index(kind: Kind) -> usize {
     match kind {
         Postgres => 0,
         Mariadb | Mysql9 => 1,
@@ -56,87 +56,95 @@ fn place(kind: Kind) -> usize {
 }
 
 /// Runs the steps in the dialect of the given database and asserts their outcomes.
-pub async fn works(steps: &[Step], at: &Database, title: &str) {
-    let mut session = Session::open(at).await;
+pub async fn assert_steps(steps: &[AppStep], at: &Database, title: &str) {
+    let mut session = AppSession::open(at).await;
     for step in steps {
         let (words, expected) = match step {
-            Step::Yes(words) => (words, Answer::Yes),
-            Step::Done(words) => (words, Answer::Done),
-            Step::Refused(words) => (words, Answer::Refused),
+            AppStep::Yes(words) => (words, StatementOutcome::Yes),
+            AppStep::Done(words) => (words, StatementOutcome::Done),
+            AppStep::Refused(words) => (words, StatementOutcome::Refused),
         };
-        let sql = words[place(at.kind)];
-        assert_eq!(session.send(sql).await, expected, "{title}: {sql}");
+        let sql = words[dialect_index(at.kind)];
+        assert_eq!(session.execute(sql).await, expected, "{title}: {sql}");
     }
     session.close().await;
 }
 
 /// Returns the steps whose SQL is identical in all dialects. The other steps depend on details of
 /// the application's own tables, such as booleans stored as integers.
-fn common(app: &App) -> Vec<Step> {
+fn portable_steps(app: &App) -> Vec<AppStep> {
     let steps = app.steps.iter();
-    let same = |words: &Words| words[0] == words[1] && words[1] == words[2];
+    let same = |words: &SqlByDialect| words[0] == words[1] && words[1] == words[2];
     let kept = steps.filter(|step| {
-        let (Step::Yes(words) | Step::Done(words) | Step::Refused(words)) = step;
+        let (AppStep::Yes(words) | AppStep::Done(words) | AppStep::Refused(words)) = step;
         same(words)
     });
     kept.copied().collect()
 }
 
 /// Creates a database and runs the schema migrations of all five applications in it.
-async fn migrated(lab: &Lab, kind: Kind, name: &str) -> Database {
+async fn create_app_database(lab: &TestEnv, kind: Kind, name: &str) -> Database {
     let database = lab.database(kind, name).await;
-    recorded::run("schema", &database).await;
+    recorded_frameworks::run_section("schema", &database).await;
     for app in APPS {
-        database.exec(app.schema[place(kind)]).await;
+        database.exec(app.schema[dialect_index(kind)]).await;
     }
     database
 }
 
-async fn all_work(at: &Database, title: &str) {
-    recorded::works(at, &[], title).await;
+async fn assert_all_apps_work(at: &Database, title: &str) {
+    recorded_frameworks::assert_recorded_steps(at, &[], title).await;
     for app in APPS {
-        works(app.steps, at, title).await;
+        assert_steps(app.steps, at, title).await;
     }
 }
 
 /// Copies the application database to each of `targets`, then runs the applications against each
 /// copy and finally against the source.
 async fn moves(from: Kind, targets: &[Kind]) {
-    let Some(lab) = Lab::new(&[&[from], targets].concat()).await else {
+    let Some(lab) = TestEnv::new(&[&[from], targets].concat()).await else {
         return;
     };
-    let source = migrated(&lab, from, "src").await;
-    recorded::run("rows", &source).await;
+    let source = create_app_database(&lab, from, "src").await;
+    recorded_frameworks::run_section("rows", &source).await;
     for app in APPS {
         source.exec(app.rows).await;
     }
     for &to in targets {
         let title = format!("{from:?} to {to:?}");
         let made = lab.database(to, "made").await;
-        lab.copy(&source, &made, casts(from, to)).await;
+        lab.copy(&source, &made, cast_args(from, to)).await;
         if to == from {
-            all_work(&made, &title).await;
-            let (kept, restored) = (archive(&lab, from), lab.database(to, "restored").await);
+            assert_all_apps_work(&made, &title).await;
+            let (kept, restored) = (
+                local_archive(&lab, from),
+                lab.database(to, "restored").await,
+            );
             lab.clone(&source, &kept, &[]).ok().await;
             lab.copy(&kept, &restored, &[]).await;
-            all_work(&restored, &format!("{title}, through an archive")).await;
+            assert_all_apps_work(&restored, &format!("{title}, through an archive")).await;
             continue;
         }
         let made_title = format!("{title}, tables made");
-        recorded::works(&made, &differences(from, to), &made_title).await;
+        recorded_frameworks::assert_recorded_steps(
+            &made,
+            &expected_differences(from, to),
+            &made_title,
+        )
+        .await;
         for app in APPS {
-            works(&common(app), &made, &made_title).await;
+            assert_steps(&portable_steps(app), &made, &made_title).await;
         }
-        let own = migrated(&lab, to, "own").await;
-        let args = [&["--target-mode", "truncate"], needed(from)].concat();
+        let own = create_app_database(&lab, to, "own").await;
+        let args = [&["--target-mode", "truncate"], accept_args(from)].concat();
         lab.copy(&source, &own, &args).await;
-        all_work(&own, &title).await;
+        assert_all_apps_work(&own, &title).await;
     }
-    all_work(&source, "on the source").await;
+    assert_all_apps_work(&source, "on the source").await;
 }
 
 /// Returns the `--cast` options that a user familiar with the applications would pass.
-fn casts(from: Kind, to: Kind) -> &'static [&'static str] {
+fn cast_args(from: Kind, to: Kind) -> &'static [&'static str] {
     match (from, to) {
         (Mariadb | Mysql9 | Sqlite, Postgres) => &["--cast", "tinyint(1)=boolean"],
         _ => &[],
@@ -145,7 +153,7 @@ fn casts(from: Kind, to: Kind) -> &'static [&'static str] {
 
 /// Returns the `--accept` options required to copy into the applications' own tables. Their SQLite
 /// schemas store JSON as text.
-fn needed(from: Kind) -> &'static [&'static str] {
+fn accept_args(from: Kind) -> &'static [&'static str] {
     match from {
         Sqlite => &[
             "--accept=type-cast:shop_order.extra",
@@ -157,7 +165,7 @@ fn needed(from: Kind) -> &'static [&'static str] {
 
 /// Returns the recorded steps that depend on the application's own tables and have a different
 /// outcome on tables created by Sterna.
-fn differences(from: Kind, to: Kind) -> Vec<&'static str> {
+fn expected_differences(from: Kind, to: Kind) -> Vec<&'static str> {
     let mut steps = Vec::new();
     // The frameworks rely on MySQL's case-insensitive collation, but Sterna chooses a binary
     // collation.

@@ -2,8 +2,8 @@
 //! service written in PHP. The definitions are shortened and imitate the DDL of Doctrine; they were
 //! not recorded from either program.
 
-use super::Step::{Done, Refused, Yes};
-use super::{App, all};
+use super::AppStep::{Done, Refused, Yes};
+use super::{App, portable_sql};
 
 pub const APP: App = App {
     schema: [
@@ -62,30 +62,32 @@ pub const APP: App = App {
          ('ann', 'core', 'timezone', NULL)",
     ],
     steps: &[
-        Yes(all(
+        Yes(portable_sql(
             "SELECT name = 'Möwe 🐦.jpg' AND size = 9000000000 FROM oc_filecache WHERE storage = 1 AND path_hash = 'a1'",
         )),
-        Yes(all(
+        Yes(portable_sql(
             "SELECT count(*) = 1 FROM oc_filecache WHERE parent = -1 AND path = '' AND size = -1",
         )),
-        Yes(all(
+        Yes(portable_sql(
             "SELECT count(*) = 1 FROM oc_share WHERE token = 'xYz' AND expiration > '2024-02-28 00:00:00'",
         )),
         // Share tokens are case-sensitive.
-        Yes(all("SELECT count(*) = 0 FROM oc_share WHERE token = 'xyz'")),
-        Yes(all(
+        Yes(portable_sql(
+            "SELECT count(*) = 0 FROM oc_share WHERE token = 'xyz'",
+        )),
+        Yes(portable_sql(
             "SELECT count(*) = 1 FROM oc_preferences WHERE userid = 'ann' AND configvalue IS NULL",
         )),
-        Done(all(
+        Done(portable_sql(
             "INSERT INTO oc_filecache (storage, path, path_hash) VALUES (1, 'files/new', 'b2')",
         )),
-        Yes(all(
+        Yes(portable_sql(
             "SELECT fileid = 3 AND size = 0 AND parent = 0 AND name IS NULL FROM oc_filecache WHERE path_hash = 'b2'",
         )),
-        Refused(all(
+        Refused(portable_sql(
             "INSERT INTO oc_filecache (storage, path, path_hash) VALUES (1, 'files/new', 'b2')",
         )),
-        Refused(all(
+        Refused(portable_sql(
             "INSERT INTO oc_preferences (userid, appid, configkey) VALUES ('ann', 'core', 'lang')",
         )),
     ],

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 
 use serde_json::Value;
+use test_support::oracle::assert_equal;
+use test_support::wait::{secs, until};
 
-use super::Scene;
-use crate::harness::oracle::assert_equal;
-use crate::harness::wait::{secs, until};
+use super::BackupFixture;
 
 /// Returns the data files of `table` in `backup`.
-pub fn files_of(scene: &Scene, backup: &str, table: &str) -> Vec<PathBuf> {
+pub fn table_data_files(scene: &BackupFixture, backup: &str, table: &str) -> Vec<PathBuf> {
     let data = PathBuf::from(scene.dir.file("archive"))
         .join(backup)
         .join("data");
@@ -20,18 +20,22 @@ pub fn files_of(scene: &Scene, backup: &str, table: &str) -> Vec<PathBuf> {
         name.is_some_and(|name| name.starts_with(&format!("{table}-")))
     };
     let folder = { folders.flatten() }.map(|entry| entry.path()).find(own);
-    let files = std::fs::read_dir(folder.expect("the table has a folder")).expect("the table's folder is readable");
+    let files = std::fs::read_dir(folder.expect("the table has a folder"))
+        .expect("the table's folder is readable");
     files.flatten().map(|entry| entry.path()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_is_made_listed_and_restored() {
-    let scene = Scene::new().await;
+async fn backup_is_created_listed_and_restored() {
+    let scene = BackupFixture::new().await;
     let empty = scene
         .sterna(&["backup", "list", &scene.archive])
         .run()
         .await;
-    assert_eq!(empty.code, 8, "the archive folder does not exist yet: {empty}");
+    assert_eq!(
+        empty.code, 8,
+        "the archive folder does not exist yet: {empty}"
+    );
     let name = scene.back_up().await;
     let list = ["backup", "list", &scene.archive, "-o", "json"];
     let listed = scene.sterna(&list).ok().await.json();
@@ -46,7 +50,10 @@ async fn a_backup_is_made_listed_and_restored() {
         assert!(shown.stdout.contains(word), "{word}: {shown}");
     }
     let copy = format!("sqlite:{}", scene.dir.file("copy.db"));
-    scene.copy(&["restore", &scene.archive, &copy]).ok().await;
+    scene
+        .sterna_json(&["restore", &scene.archive, &copy])
+        .ok()
+        .await;
     assert_equal(&scene.source, &copy).await;
     let none = [
         "restore",
@@ -55,13 +62,13 @@ async fn a_backup_is_made_listed_and_restored() {
         "--backup",
         "2026-12-18T170000Z-00000000",
     ];
-    let none = scene.copy(&none).run().await;
+    let none = scene.sterna_json(&none).run().await;
     assert_eq!(none.code, 6, "{none}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_is_named_with_what_is_left() {
-    let scene = Scene::new().await;
+async fn check_reports_damaged_and_restorable_tables() {
+    let scene = BackupFixture::new().await;
     let name = scene.back_up().await;
     let check = |more: &[&str]| {
         let words = ["backup", "check", &scene.archive, "-o", "json"];
@@ -70,7 +77,7 @@ async fn damage_is_named_with_what_is_left() {
     let whole = check(&["--read-data", "100%"]).await;
     assert_eq!(whole.code, 0, "{whole}");
     // Flip one bit, so that the file size stays correct.
-    let file = files_of(&scene, &name, "orders")
+    let file = table_data_files(&scene, &name, "orders")
         .pop()
         .expect("the table has a data file");
     let mut data = std::fs::read(&file).expect("readable");
@@ -92,11 +99,14 @@ async fn damage_is_named_with_what_is_left() {
     );
     // Only the intact table can be restored.
     let copy = format!("sqlite:{}", scene.dir.file("copy.db"));
-    let all = scene.copy(&["restore", &scene.archive, &copy]).run().await;
+    let all = scene
+        .sterna_json(&["restore", &scene.archive, &copy])
+        .run()
+        .await;
     assert!(all.code == 12 && all.stderr.contains("orders"), "{all}");
     let rest = format!("sqlite:{}", scene.dir.file("rest.db"));
     scene
-        .copy(&["restore", &scene.archive, &rest, "-x", "orders"])
+        .sterna_json(&["restore", &scene.archive, &rest, "-x", "orders"])
         .ok()
         .await;
     // For a manifest in a newer format, only the version that wrote it is reported.
@@ -112,8 +122,8 @@ async fn damage_is_named_with_what_is_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn old_backups_go_by_rules_and_unfinished_ones_when_nobody_needs_them() {
-    let scene = Scene::new().await;
+async fn prune_removes_expired_and_abandoned_backups() {
+    let scene = BackupFixture::new().await;
     let older = scene.back_up().await;
     // Backups started in the same second have no defined order.
     let second = || UNIX_EPOCH.elapsed().expect("a clock").as_secs();
@@ -152,6 +162,9 @@ async fn old_backups_go_by_rules_and_unfinished_ones_when_nobody_needs_them() {
     assert!(!scene.dir.path().join("archive").join(&names[0]).exists());
     assert!(!unfinished.join("job/open").exists());
     let copy = format!("sqlite:{}", scene.dir.file("copy.db"));
-    scene.copy(&["restore", &scene.archive, &copy]).ok().await;
+    scene
+        .sterna_json(&["restore", &scene.archive, &copy])
+        .ok()
+        .await;
     assert_equal(&scene.source, &copy).await;
 }

@@ -1,15 +1,15 @@
 //! Seeded mutation fuzzing of the manifest parser. `STERNA_FUZZ_SEED=N` replays one case.
 
 use common::archive::{FILE_BYTES_MAX, Manifest, is_backup_name, sha256};
-use common::code::Code;
-use common::digest::Digest;
+use common::base::error_code::Code;
+use common::row::digest::Digest;
 use serde_json::{Value, json};
 
-use crate::random::Random;
+use crate::types::random_values::Random;
 
 const CASES: u64 = 3_000;
 
-fn valid() -> Value {
+fn valid_manifest() -> Value {
     let file = |path: &str| json!({"path": path, "bytes": 9, "sha256": sha256(b""), "rows": 2, "digest": Digest::default()});
     json!({
         "format": 2, "sterna": "0.1.0", "kind": "incremental", "parent": "2026-12-18T170000Z-7f3a9c01",
@@ -26,41 +26,46 @@ fn valid() -> Value {
     })
 }
 
-fn below(random: &mut Random, end: usize) -> usize {
+fn random_below(random: &mut Random, end: usize) -> usize {
     (random.next() % end as u64) as usize
 }
 
 /// Replaces one value, usually a leaf, with a boundary value.
 fn mutate(value: &mut Value, random: &mut Random) {
     let texts = ["", "..", "../x", "/x", "a/0", "full", "ä\0", "9999-12-31"];
-    let descend = below(random, 10) > 0;
+    let descend = random_below(random, 10) > 0;
     match value {
         Value::Object(fields) if descend && !fields.is_empty() => {
-            let at = below(random, fields.len());
+            let at = random_below(random, fields.len());
             mutate(fields.values_mut().nth(at).expect("in range"), random);
         }
         Value::Array(items) if descend && !items.is_empty() => {
-            let at = below(random, items.len());
+            let at = random_below(random, items.len());
             mutate(&mut items[at], random);
         }
         Value::Array(items) => items.extend(items.clone()),
-        Value::Number(_) if descend => *value = json!([0, 3, 1 << 40, u64::MAX][below(random, 4)]),
-        Value::String(_) if descend => *value = json!(texts[below(random, texts.len())]),
-        _ => *value = [json!(null), json!(-1), json!("é".repeat(9_000))][below(random, 3)].clone(),
+        Value::Number(_) if descend => {
+            *value = json!([0, 3, 1 << 40, u64::MAX][random_below(random, 4)])
+        }
+        Value::String(_) if descend => *value = json!(texts[random_below(random, texts.len())]),
+        _ => {
+            *value =
+                [json!(null), json!(-1), json!("é".repeat(9_000))][random_below(random, 3)].clone()
+        }
     }
 }
 
 /// Returns a mutated manifest with a correct checksum, so that the mutation reaches validation.
 fn generate(seed: u64) -> Vec<u8> {
-    let (mut random, mut value) = (Random(seed), valid());
-    for _ in 0..=below(&mut random, 2) {
+    let (mut random, mut value) = (Random(seed), valid_manifest());
+    for _ in 0..=random_below(&mut random, 2) {
         mutate(&mut value, &mut random);
     }
     let mut text = value.to_string().into_bytes();
     text.pop();
     text.extend(b",\n");
-    let at = below(&mut random, text.len());
-    match below(&mut random, 10) {
+    let at = random_below(&mut random, text.len());
+    match random_below(&mut random, 10) {
         0 => text[at] = random.next() as u8,
         1 => text.truncate(at),
         2 => drop(text.splice(at..at, [b'['; 2_000])),

@@ -1,25 +1,21 @@
 //! End-to-end tests of `sterna backup` and `sterna restore`, with archives in a local folder or an
 //! S3 bucket, and of reading archives without Sterna.
 
-mod bucket;
-mod chain;
 mod commands;
-mod damaged;
-mod encrypted;
-mod increments;
-mod living;
-mod lost;
+mod concurrent_writes;
+mod damaged_archives;
+mod encryption;
+mod external_readers;
+mod incremental;
 mod manifest_fuzz;
-mod moved;
-mod others;
-mod read_back;
-mod replay;
-mod ruled;
-mod series;
-mod some;
+mod mixed_archives;
+mod restart;
+pub(crate) mod restore;
+mod s3_faults;
+mod transform_rules;
 
-use crate::harness::dataset::sqlite_exec;
-use crate::harness::process::{Dir, Sterna};
+use test_support::data::dataset::sqlite_exec;
+use test_support::processes::sterna_command::{Sterna, TestDir};
 
 /// Two independent tables, each stored as a few files in a backup.
 const TABLES: &str = "
@@ -31,18 +27,18 @@ INSERT INTO items SELECT id, id * 0.5, randomblob(30) FROM orders;
 ";
 
 /// A SQLite source database and an archive in the same temporary directory.
-struct Scene {
-    dir: Dir,
+struct BackupFixture {
+    dir: TestDir,
     source: String,
     archive: String,
 }
 
-impl Scene {
-    async fn new() -> Scene {
-        let dir = Dir::new();
+impl BackupFixture {
+    async fn new() -> BackupFixture {
+        let dir = TestDir::new();
         let file = dir.file("shop.db");
         sqlite_exec(&file, TABLES).await;
-        Scene {
+        BackupFixture {
             source: format!("sqlite:{file}"),
             archive: format!("file://{}", dir.file("archive")),
             dir,
@@ -57,14 +53,14 @@ impl Scene {
             .env("AWS_SECRET_ACCESS_KEY", "secret")
     }
 
-    fn copy(&self, words: &[&str]) -> Sterna {
+    fn sterna_json(&self, words: &[&str]) -> Sterna {
         self.sterna(words)
             .args(&["--progress", "none", "-o", "json"])
     }
 
     /// Makes a backup of `source` and renames it to `day` of January 2020, which fixes the order of names.
     async fn back_up_on(&self, day: u32, source: &str, options: &[&str]) -> String {
-        let create = self.copy(&["backup", "create", source, &self.archive]);
+        let create = self.sterna_json(&["backup", "create", source, &self.archive]);
         let made = create.args(options).ok().await.json();
         let made = made["report"]["backup"].as_str().expect("a name");
         let name = format!("2020-01-{day:02}T000000Z-00000001");
@@ -78,7 +74,7 @@ impl Scene {
     }
 
     /// Runs `prune` with these options and returns the names of the removed backups.
-    async fn pruned(&self, options: &[&str]) -> Vec<String> {
+    async fn prune(&self, options: &[&str]) -> Vec<String> {
         let prune = self.sterna(&["backup", "prune", &self.archive, "-o", "json"]);
         let report = prune.args(options).ok().await.json();
         let backups = report["backups"].as_array().expect("a list").iter();
@@ -91,7 +87,7 @@ impl Scene {
     /// Creates a backup and returns its name.
     async fn back_up(&self) -> String {
         let made = self
-            .copy(&["backup", "create", &self.source, &self.archive])
+            .sterna_json(&["backup", "create", &self.source, &self.archive])
             .ok()
             .await;
         let name = made.json()["report"]["backup"].as_str().map(str::to_owned);

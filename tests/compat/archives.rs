@@ -6,9 +6,10 @@
 use std::fs::{File, read_to_string};
 use std::process::Command;
 
+use test_support::processes::sterna_command::{Sterna, TestDir};
+use test_support::servers::{mariadb, postgres};
+
 use super::unpack_fixture;
-use crate::harness::process::{Dir, Sterna};
-use crate::harness::{postgres, server};
 
 /// Returns the name and the `restore` options of each restore point.
 fn restore_points(full_backup: &str) -> [(&str, Vec<&str>); 3] {
@@ -19,7 +20,7 @@ fn restore_points(full_backup: &str) -> [(&str, Vec<&str>); 3] {
     ]
 }
 
-async fn restore(dir: &Dir, engine: &str, target: &str, options: &[&str]) {
+async fn restore(dir: &TestDir, engine: &str, target: &str, options: &[&str]) {
     let archive = format!("file://{}", dir.file(engine));
     Sterna::new(dir.path(), &["restore", &archive, target])
         .env("XDG_STATE_HOME", &dir.file("state"))
@@ -28,14 +29,14 @@ async fn restore(dir: &Dir, engine: &str, target: &str, options: &[&str]) {
         .await;
 }
 
-fn read_expected(dir: &Dir, name: &str) -> String {
+fn read_expected(dir: &TestDir, name: &str) -> String {
     read_to_string(dir.path().join("expected").join(name)).expect("the fixture has the file")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn f66aab4_postgres_archive_restores_to_each_point() {
     let dir = unpack_fixture("f66aab4-archive");
-    let server = postgres::Server::start(&[]);
+    let server = postgres::PgServer::start(&[]);
     for (point, options) in restore_points("2026-12-30T003855Z-2f651aef") {
         let database = format!("restored_{point}");
         server.create(&database);
@@ -49,7 +50,7 @@ async fn f66aab4_postgres_archive_restores_to_each_point() {
 #[tokio::test(flavor = "multi_thread")]
 async fn f66aab4_mariadb_archive_restores_to_each_point() {
     let dir = unpack_fixture("f66aab4-archive");
-    let server = server::lend().await;
+    let server = mariadb::acquire().await;
     for (point, options) in restore_points("2026-12-30T003855Z-9fa6db3c") {
         let database = format!("restored_{point}");
         restore(&dir, "mariadb", &server.create(&database).await, &options).await;

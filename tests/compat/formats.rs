@@ -1,29 +1,29 @@
 //! Checks the serialized formats of `common` against the files in `golden/`.
 //!
-//! Other crates check their private formats in unit tests. [`test_support::golden`] has the rules.
+//! Other crates check their private formats in unit tests. [`golden`] has the rules.
 
-use common::archive::{DataObject, GivenUp, Manifest, Stored};
-use common::change::{FollowProgress, Mark, Op};
-use common::check::Check;
-use common::code::{Code, Failure};
-use common::cut::Cut;
-use common::cutover::{HookCall, Number, Side, Stop};
-use common::digest::Digest;
-use common::directive::{Directives, JobContext, Report};
-use common::epoch::TxnId;
-use common::fidelity::Loss;
-use common::job::{Dropped, JobSpec, Problem, Purpose};
-use common::limits::Limits;
-use common::partition::Split;
+use common::archive::{AbandonedMarker, DataObject, Manifest, StoredObject};
+use common::base::error_code::{Code, Failure};
+use common::base::limits::Limits;
+use common::cdc::{ChangeOp, Checkpoint, FollowProgress};
+use common::cutover::{HookCall, SequenceValue, Side, WriteBlockMethod};
 use common::plan::Plan;
+use common::plan::data_loss::Loss;
+use common::plan::partitioner::TableSplit;
+use common::plan::preflight_result::Check;
+use common::plan::table_summary::SplitSummary;
+use common::protocol::lease::TxnId;
+use common::protocol::messages::{Directives, JobContext, WorkerReport};
+use common::protocol::task::{TaskKind, TaskResult};
+use common::row::digest::Digest;
 use common::schema::{CanonicalType, TableSchema};
-use common::state::{Applied, Entry, EventKind, Phase, Rejected, State, Step};
+use common::spec::job::{DroppedTablePolicy, JobPurpose, JobSpec, SpecProblem};
+use common::state::{Applied, CutoverStep, Entry, EventKind, Phase, Rejected, State};
 use common::status::{
-    DifferingStatus, JobStatus, JobsStatus, PeersStatus, SpecStatus, TransactionsStatus,
+    DifferingRangeStatus, JobStatus, JobsStatus, PeersStatus, SpecStatus, TransactionsStatus,
     WorkersStatus,
 };
-use common::task::{TaskKind, TaskResult};
-use common::throttle::{Obeyed, Orders};
+use common::throttle::{ThrottleDirectives, ThrottleReport};
 use common::verify::TableRange;
 use test_support::golden::GoldenFiles;
 
@@ -32,25 +32,25 @@ fn serialized_formats_match_golden_files() {
     GoldenFiles::default()
         .json::<Code>("values/error_code")
         .json::<Loss>("values/loss_code")
-        .json::<Dropped>("values/dropped_mode")
-        .json::<Purpose>("values/job_purpose")
+        .json::<DroppedTablePolicy>("values/dropped_mode")
+        .json::<JobPurpose>("values/job_purpose")
         .json::<Side>("values/cutover_side")
-        .json::<Stop>("values/write_block")
+        .json::<WriteBlockMethod>("values/write_block")
         .json::<Phase>("values/job_phase")
-        .json::<Step>("values/cutover_step")
+        .json::<CutoverStep>("values/cutover_step")
         .tagged::<CanonicalType>("values/column_type", "type")
-        .tagged::<Cut>("values/partitioning", "kind")
-        .tagged::<Split>("values/table_split", "kind")
+        .tagged::<SplitSummary>("values/partitioning", "kind")
+        .tagged::<TableSplit>("values/table_split", "kind")
         .json::<TableSchema>("values/table_schema")
         .json::<TableRange>("values/table_range")
         .json::<JobSpec>("values/job_spec")
         .json::<Plan>("values/plan")
         .json::<Limits>("values/limits")
-        .json::<Op>("values/change_operation")
-        .json::<Number>("values/sequence_value")
+        .json::<ChangeOp>("values/change_operation")
+        .json::<SequenceValue>("values/sequence_value")
         .json::<TxnId>("values/transaction_id")
-        .json::<Problem>("values/job_problem")
-        .json::<Mark>("database/checkpoint")
+        .json::<SpecProblem>("values/job_problem")
+        .json::<Checkpoint>("database/checkpoint")
         .json::<Check>("output/check")
         .json::<EventKind>("output/event")
         .json::<Failure>("protocol/failure")
@@ -58,18 +58,18 @@ fn serialized_formats_match_golden_files() {
         .message_pack::<TaskResult>("protocol/task_result")
         .json::<JobContext>("protocol/job_context")
         .json::<FollowProgress>("protocol/cdc_progress")
-        .json::<Orders>("protocol/throttle_directives")
-        .json::<Obeyed>("protocol/throttle_report")
+        .json::<ThrottleDirectives>("protocol/throttle_directives")
+        .json::<ThrottleReport>("protocol/throttle_report")
         .json::<Directives>("protocol/directives")
-        .json::<Report>("protocol/worker_report")
+        .json::<WorkerReport>("protocol/worker_report")
         .json::<HookCall>("protocol/hook_call")
         .message_pack::<Entry>("raft/commands")
         .message_pack::<State>("raft/state")
         .message_pack::<Applied>("raft/command_result")
         .message_pack::<Rejected>("raft/command_rejection")
-        .json::<Stored>("archive/object")
+        .json::<StoredObject>("archive/object")
         .json::<Manifest>("archive/manifest")
-        .json::<GivenUp>("archive/aborted_backup")
+        .json::<AbandonedMarker>("archive/aborted_backup")
         .json::<JobStatus>("output/job_status")
         .json::<JobsStatus>("output/jobs")
         .json::<WorkersStatus>("output/workers")
@@ -93,14 +93,14 @@ fn message_pack_stores_a_digest_as_16_big_endian_bytes() {
 
 // Serde cannot list the fields of these types. When a new field breaks one of the patterns, add
 // the field to the golden files too.
-const _: fn(DataObject, DifferingStatus, SpecStatus) = |object, differing, spec| {
+const _: fn(DataObject, DifferingRangeStatus, SpecStatus) = |object, differing, spec| {
     let DataObject {
         stored: _,
         rows: _,
         digest: _,
         exact: _,
     } = object;
-    let DifferingStatus {
+    let DifferingRangeStatus {
         range: _,
         counts: _,
         listed: _,
@@ -110,13 +110,16 @@ const _: fn(DataObject, DifferingStatus, SpecStatus) = |object, differing, spec|
         declared_throttle: _,
     } = spec;
 };
-const _: fn(Cut, Split, CanonicalType) = |cut, split, column_type| {
+const _: fn(SplitSummary, TableSplit, CanonicalType) = |cut, split, column_type| {
     use CanonicalType::*;
 
-    let (Cut::ByKey { columns: _ } | Cut::Small | Cut::NoKey | Cut::Elsewhere) = cut;
-    let (Split::Whole
-    | Split::Elsewhere
-    | Split::Bucketed {
+    let (SplitSummary::ByKey { columns: _ }
+    | SplitSummary::Small
+    | SplitSummary::NoKey
+    | SplitSummary::Elsewhere) = cut;
+    let (TableSplit::Whole
+    | TableSplit::Elsewhere
+    | TableSplit::Bucketed {
         columns: _,
         bounds: _,
         n: _,

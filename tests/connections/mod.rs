@@ -1,27 +1,30 @@
 //! TLS, authentication and client configuration, on SQL sessions, bulk reads and CDC streams. The tests administer
 //! private servers and use administrator accounts, because privileges play no part in opening a connection.
 
+mod bulk_reader;
+mod client_certificates;
+mod client_compat;
 mod mysql;
 mod postgres;
+mod test_accounts;
 
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use common::code::Code;
-
-use crate::harness::lab::{Database, Kind, Lab};
-use crate::harness::process::{Running, Sterna, soon};
-use crate::harness::wait::until;
+use common::base::error_code::Code;
+use test_support::processes::sterna_command::{Sterna, SternaProcess, short_wait};
+use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::wait::until;
 
 const TABLE: &str = "CREATE TABLE item (id int PRIMARY KEY); INSERT INTO item VALUES (1)";
 const TLS_FAILED: Option<Code> = Some(Code::TlsFailed);
 
 /// A directory with the files of `certificates.sh`, which is also the home and working directory of each command.
-struct Client(Lab);
+struct Client(TestEnv);
 
 impl Client {
     async fn new() -> Client {
-        let lab = Lab::new(&[]).await.expect("needs no server");
+        let lab = TestEnv::new(&[]).await.expect("needs no server");
         let script = include_str!("certificates.sh");
         let output = Command::new("sh")
             .args(["-c", script])
@@ -67,20 +70,22 @@ impl Client {
     }
 
     /// Starts CDC into SQLite, and waits until the initial copy is done.
-    async fn follow(&self, url: &str) -> (Running, Database) {
+    async fn follow(&self, url: &str) -> (SternaProcess, Database) {
         let target = self.0.database(Kind::Sqlite, "copy").await;
         let mut job = self
             .sterna(&["clone", url, &target.url, "--follow", "--progress", "plain"])
             .spawn();
-        job.says("in sync", soon()).await;
+        job.wait_output("in sync", short_wait()).await;
         (job, target)
     }
 }
 
-async fn wait_for_second_row(job: &mut Running, target: &Database) {
-    until("the second row", soon(), || {
+async fn wait_for_second_row(job: &mut SternaProcess, target: &Database) {
+    until("the second row", short_wait(), || {
         assert!(job.is_running(), "{}", job.err());
-        async move { (target.says("SELECT count(*) = 2 FROM item").await == Ok(true)).then_some(()) }
+        async move {
+            (target.query_bool("SELECT count(*) = 2 FROM item").await == Ok(true)).then_some(())
+        }
     })
     .await;
 }

@@ -1,19 +1,19 @@
 //! Connections to MySQL and MariaDB.
 
-use common::code::Code;
-use common::engine::theirs;
+use common::base::error_code::Code;
+use common::engine::url_compat;
+use test_support::processes::sterna_command::short_wait;
+use test_support::servers::mariadb::MariadbServer;
+use test_support::test_env::{Kind, TestEnv, mysql_exec};
 
 use super::{Client, TABLE, TLS_FAILED, wait_for_second_row};
-use crate::harness::lab::{Kind, Lab, mysql_exec};
-use crate::harness::process::soon;
-use crate::harness::server::Server;
 
 /// Starts a server whose X.509 version 1 certificate does not match the host name. Returns it with
 /// the URL of its user `app`.
-async fn start(client: &Client) -> (Server, String) {
+async fn start(client: &Client) -> (MariadbServer, String) {
     let certificate = format!("--ssl-cert={}", client.path("version-1.crt"));
     let key = format!("--ssl-key={}", client.path("server.key"));
-    let server = Server::start(&[&certificate, &key, "--userstat"]).await;
+    let server = MariadbServer::start(&[&certificate, &key, "--userstat"]).await;
     server.create("shop").await;
     let user = "CREATE USER app IDENTIFIED BY 'first'; GRANT ALL ON *.* TO app";
     server.exec("shop", &[TABLE, user]).await;
@@ -64,7 +64,7 @@ async fn cdc_uses_verify_ca_and_a_rotated_password() {
     let mut job = client
         .sterna(&["clone", "-f", "job.toml", "--progress", "plain"])
         .spawn();
-    job.says("in sync", soon()).await;
+    job.wait_output("in sync", short_wait()).await;
     // The job must not connect while the account and the file disagree.
     job.signal("STOP");
     client.write("password", "second");
@@ -82,7 +82,7 @@ async fn cdc_uses_verify_ca_and_a_rotated_password() {
 /// The first connection performs full authentication, and the others use the server's cache.
 #[tokio::test(flavor = "multi_thread")]
 async fn caching_sha2_password_works_over_tls() {
-    let Some(lab) = Lab::new(&[Kind::Mysql9]).await else {
+    let Some(lab) = TestEnv::new(&[Kind::Mysql9]).await else {
         return;
     };
     let source = lab.database(Kind::Mysql9, "sha2").await;
@@ -103,7 +103,7 @@ async fn caching_sha2_password_works_over_tls() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_without_tls_is_rejected_only_if_tls_is_required() {
     let client = Client::new().await;
-    let server = Server::start(&["--skip-ssl"]).await;
+    let server = MariadbServer::start(&["--skip-ssl"]).await;
     server.create("shop").await;
     server.exec("shop", &[TABLE]).await;
     for (scheme, error) in [("mariadb", TLS_FAILED), ("mysql", None)] {
@@ -132,7 +132,7 @@ fn tls_options_of_other_drivers_keep_their_strength() {
         ),
         ("mysql", "ssl=true", "REQUIRED"),
     ] {
-        let url = theirs::ours(&format!("{scheme}://u@h/d?{options}"));
+        let url = url_compat::normalize_url(&format!("{scheme}://u@h/d?{options}"));
         assert!(url.ends_with(&format!("/d?ssl-mode={mode}")), "{url}");
     }
 }

@@ -2,29 +2,29 @@
 
 use std::process::Command;
 
-use common::code::Code;
+use common::base::error_code::Code;
+use test_support::processes::sterna_command::short_wait;
+use test_support::servers::postgres::PgServer;
+use test_support::wait::until;
 
 use super::{Client, TABLE, TLS_FAILED, wait_for_second_row};
-use crate::harness::postgres::Server;
-use crate::harness::process::soon;
-use crate::harness::wait::until;
 
 /// Starts a server with the database `shop`. Returns it with the URL of its user `app`.
-fn start() -> (Server, String) {
-    let server = Server::start(&[]);
+fn start() -> (PgServer, String) {
+    let server = PgServer::start(&[]);
     server.create("shop");
     server.sql(
         "shop",
         &format!("{TABLE}; CREATE USER app SUPERUSER PASSWORD 'e=mc²'"),
     );
-    server.take_only_tls();
+    server.require_tls();
     let url = format!("postgres://app@localhost:{}/shop", server.port);
     (server, url)
 }
 
 /// Installs a server certificate and the `pg_hba.conf` rule for `app`, and waits until they apply.
 async fn configure(
-    server: &Server,
+    server: &PgServer,
     client: &Client,
     certificate: &str,
     transport: &str,
@@ -40,7 +40,7 @@ async fn configure(
     let loaded_at = || server.sql("shop", "SELECT pg_conf_load_time()");
     let before = loaded_at();
     server.sql("shop", "SELECT pg_reload_conf()");
-    until("the reload", soon(), || async {
+    until("the reload", short_wait(), || async {
         (loaded_at() != before).then_some(())
     })
     .await;
@@ -190,7 +190,7 @@ async fn cdc_uses_saslprep_channel_binding_keepalive_and_a_rotated_password() {
         .follow(&format!("{url}?channel_binding=require"))
         .await;
     let filter = format!("dport = :{}", server.port);
-    until("keepalive on every socket", soon(), || async {
+    until("keepalive on every socket", short_wait(), || async {
         let output = Command::new("ss")
             .args(["-Htno", "state", "established", &filter])
             .output();

@@ -10,54 +10,54 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use common::limits::Limits;
+use common::base::limits::Limits;
 use mysql_async::prelude::Queryable;
 use serde_json::Value;
-
-use crate::harness::cluster::{Cluster, unhurried};
-use crate::harness::skip::skipped;
-use crate::harness::wait::{secs, until};
-use crate::harness::{dataset, server};
+use test_support::data::dataset;
+use test_support::processes::cluster::{Cluster, slow_partitions};
+use test_support::servers::mariadb;
+use test_support::skip::report_skip;
+use test_support::wait::{secs, until};
 
 /// Limits that are looser than the goals (2 s for a leader, the lease plus 1 s for a worker),
 /// because the machine may be three times slower and busy with other tests.
-const LEADER_MAX: Duration = Duration::from_secs(12);
+const LEADER_FAILOVER_MAX: Duration = Duration::from_secs(12);
 const WORKER_GRACE: Duration = Duration::from_secs(10);
-const DONE: Duration = Duration::from_secs(600);
+const JOB_TIMEOUT: Duration = Duration::from_secs(600);
 const ROWS: u64 = 150_000;
 /// Settings for a few hundred partitions. With a delay in each, they give a steady stream of
 /// commits for several seconds.
 const CHUNKS: &str = "[chunk]\npartition_bytes = \"64KiB\"\nbucket_bytes = \"32KiB\"\n\
                       split_bytes_min = \"64KiB\"\n";
-const PAUSE: Duration = Duration::from_millis(700);
+const PARTITION_DELAY: Duration = Duration::from_millis(700);
 
 /// Returns the number of measurements per failover, or `None` if the test is skipped.
-fn runs() -> Option<usize> {
+fn requested_runs() -> Option<usize> {
     let Ok(text) = std::env::var("STERNA_FAILOVER_RUNS") else {
-        skipped("STERNA_FAILOVER_RUNS is not set, so failover was not measured");
+        report_skip("STERNA_FAILOVER_RUNS is not set, so failover was not measured");
         return None;
     };
     Some(text.parse().expect("a number of runs"))
 }
 
 /// A cluster and a source table that is copied once per measurement.
-struct Bench {
-    server: server::Lent,
+struct FailoverBench {
+    server: mariadb::PooledMariadb,
     cluster: Cluster,
     source: String,
 }
 
 /// The job and target database of one measurement.
-struct Job {
+struct BenchJob {
     name: String,
     database: String,
 }
 
-impl Bench {
-    async fn new() -> Bench {
-        let server = server::lend().await;
-        let source = dataset::narrow(&server, "big", ROWS).await;
-        let mut bench = Bench {
+impl FailoverBench {
+    async fn new() -> FailoverBench {
+        let server = mariadb::acquire().await;
+        let source = dataset::narrow_table(&server, "big", ROWS).await;
+        let mut bench = FailoverBench {
             server,
             cluster: Cluster::start(3, 0).await,
             source,
@@ -65,19 +65,19 @@ impl Bench {
         for name in ["w1", "w2", "w3"] {
             bench.start_worker(name);
         }
-        bench.cluster.until_workers(3).await;
+        bench.cluster.wait_workers(3).await;
         bench
     }
 
     fn start_worker(&mut self, name: &str) {
-        let pauses = unhurried(PAUSE);
+        let pauses = slow_partitions(PARTITION_DELAY);
         self.cluster.workers.retain(|worker| worker.name != name);
         self.cluster
             .start_worker(name, &[("STERNA_FAULT", &pauses)]);
     }
 
     /// Starts a job and waits until it commits steadily.
-    async fn steady(&self, name: String) -> Job {
+    async fn start_steady_job(&self, name: String) -> BenchJob {
         let database = format!("copy_{}", name.replace('-', "_"));
         let target = self.server.create(&database).await;
         self.cluster
@@ -86,20 +86,18 @@ impl Bench {
             .expect_ok();
         let under_way = "some partitions to be committed";
         let enough = |status: &Value| status["partitions"]["committed"].as_u64() >= Some(12);
-        let reached = self
-            .cluster
-            .until_status(&name, under_way, secs(60), enough);
+        let reached = self.cluster.wait_status(&name, under_way, secs(60), enough);
         let status = reached.await;
         assert_eq!(
             status["phase"], "Copying",
             "copying finished before the fault could be injected: {status}"
         );
-        Job { name, database }
+        BenchJob { name, database }
     }
 
     /// Waits for the job to complete, asserts that it was verified, and drops its target.
-    async fn finish(&self, job: &Job) {
-        let finished = self.cluster.wait_completed(&job.name, DONE).await;
+    async fn finish(&self, job: &BenchJob) {
+        let finished = self.cluster.wait_completed(&job.name, JOB_TIMEOUT).await;
         assert_eq!(finished.code, 0, "{finished}");
         let status = self.cluster.status(&job.name).await;
         assert_eq!(status["verified"], true, "{status}");
@@ -113,14 +111,14 @@ pub fn now_ms() -> u64 {
     since.expect("the clock is set").as_millis() as u64
 }
 
-pub fn at_ms(event: &Value) -> u64 {
+pub fn event_time_ms(event: &Value) -> u64 {
     event["at"]
         .as_u64()
         .or(event["at_ms"].as_u64())
         .expect("a time")
 }
 
-fn summary(what: &str, mut took: Vec<Duration>) {
+fn print_summary(what: &str, mut took: Vec<Duration>) {
     took.sort();
     let (median, worst) = (took[took.len() / 2], took[took.len() - 1]);
     println!(
@@ -131,23 +129,28 @@ fn summary(what: &str, mut took: Vec<Duration>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commits_go_on_after_the_leader_s_death() {
-    let Some(runs) = runs() else { return };
-    let mut bench = Box::pin(Bench::new()).await;
+async fn commits_resume_after_the_leader_is_killed() {
+    let Some(runs) = requested_runs() else { return };
+    let mut bench = Box::pin(FailoverBench::new()).await;
     let mut took = Vec::new();
     for run in 0..runs {
-        let job = bench.steady(format!("leader-{run}")).await;
+        let job = bench.start_steady_job(format!("leader-{run}")).await;
         let leader = bench.cluster.leader().await;
-        let index = bench.cluster.index_of(&leader).expect("the leader is a known coordinator");
+        let index = bench
+            .cluster
+            .index_of(&leader)
+            .expect("the leader is a known coordinator");
         let process = bench.cluster.coordinators[index].process.take();
         let mut process = process.expect("it runs");
         process.kill().await;
         // The process has exited, so any later event was recorded by a new leader.
         let killed = now_ms();
         let next = until("a commit under the new leader", secs(30), || async {
-            let events = events_of(&bench.cluster, &job.name).await?;
+            let events = job_events(&bench.cluster, &job.name).await?;
             let mut commits = { events.iter() }.filter(|event| event["event"] == "committed");
-            commits.find(|event| at_ms(event) >= killed).map(at_ms)
+            commits
+                .find(|event| event_time_ms(event) >= killed)
+                .map(event_time_ms)
         })
         .await;
         took.push(Duration::from_millis(next - killed));
@@ -156,28 +159,28 @@ async fn commits_go_on_after_the_leader_s_death() {
         let follows = |peer: &Value| peer["state"] == "leader" || peer["state"] == "follower";
         let what = "the old leader to rejoin";
         let all = |peers: &[Value]| peers.iter().all(follows);
-        bench.cluster.until_peers(what, all).await;
+        bench.cluster.wait_peers(what, all).await;
     }
-    summary("leader killed, next partition committed", took.clone());
+    print_summary("leader killed, next partition committed", took.clone());
     let worst = took.into_iter().max().expect("at least one measurement");
-    assert!(worst < LEADER_MAX, "{worst:?}");
+    assert!(worst < LEADER_FAILOVER_MAX, "{worst:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_worker_s_partitions_run_elsewhere() {
-    let Some(runs) = runs() else { return };
-    let mut bench = Box::pin(Bench::new()).await;
+async fn partitions_of_a_killed_worker_are_reassigned() {
+    let Some(runs) = requested_runs() else { return };
+    let mut bench = Box::pin(FailoverBench::new()).await;
     let mut took = Vec::new();
     for run in 0..runs {
-        let job = bench.steady(format!("worker-{run}")).await;
+        let job = bench.start_steady_job(format!("worker-{run}")).await;
         bench.cluster.worker("w2").kill().await;
         let killed = now_ms();
-        took.push(elsewhere(&bench, &job, killed).await);
+        took.push(reassignment_time(&bench, &job, killed).await);
         bench.finish(&job).await;
         bench.start_worker("w2");
-        bench.cluster.until_workers(3).await;
+        bench.cluster.wait_workers(3).await;
     }
-    summary("worker killed, last of its partitions begun", took.clone());
+    print_summary("worker killed, last of its partitions begun", took.clone());
     let worst = took.into_iter().max().expect("at least one measurement");
     let lease = Duration::from_millis(Limits::default().lease_ms);
     assert!(worst < lease + WORKER_GRACE, "{worst:?}");
@@ -185,31 +188,35 @@ async fn a_dead_worker_s_partitions_run_elsewhere() {
 
 /// Returns the time from `killed` until every partition that w2 held has started under a higher
 /// epoch.
-async fn elsewhere(bench: &Bench, job: &Job, killed: u64) -> Duration {
+async fn reassignment_time(bench: &FailoverBench, job: &BenchJob, killed: u64) -> Duration {
     let dead = worker_id(&bench.cluster, "w2", killed).await;
     let held = until("the events before the kill", secs(30), || async {
-        let events = events_of(&bench.cluster, &job.name).await?;
-        Some(held_by(&events, &dead, killed))
+        let events = job_events(&bench.cluster, &job.name).await?;
+        Some(partitions_held_by(&events, &dead, killed))
     })
     .await;
     assert!(!held.is_empty(), "w2 held nothing when it was killed");
     let mut conn = bench.server.connect("").await;
     let conn = tokio::sync::Mutex::new(&mut conn);
-    let begun = until("the partitions of w2 to start on other workers", secs(60), || async {
-        let rows: Vec<(String, u64)> = { conn.lock().await }
-            .query("SELECT unit, epoch FROM sterna.fence")
-            .await
-            .ok()?;
-        let fences: BTreeMap<String, u64> = rows.into_iter().collect();
-        let higher = |(no, epoch): (&u64, &u64)| fences.get(&format!("p{no}")) > Some(epoch);
-        held.iter().all(higher).then(now_ms)
-    })
+    let begun = until(
+        "the partitions of w2 to start on other workers",
+        secs(60),
+        || async {
+            let rows: Vec<(String, u64)> = { conn.lock().await }
+                .query("SELECT unit, epoch FROM sterna.fence")
+                .await
+                .ok()?;
+            let fences: BTreeMap<String, u64> = rows.into_iter().collect();
+            let higher = |(no, epoch): (&u64, &u64)| fences.get(&format!("p{no}")) > Some(epoch);
+            held.iter().all(higher).then(now_ms)
+        },
+    )
     .await;
     Duration::from_millis(begun - killed)
 }
 
 /// Returns the job's events, or `None` if no coordinator answered.
-async fn events_of(cluster: &Cluster, job: &str) -> Option<Vec<Value>> {
+async fn job_events(cluster: &Cluster, job: &str) -> Option<Vec<Value>> {
     let args = ["events", "-j", job, "-o", "json"];
     let finished = cluster.sterna(&args).run().await;
     let lines = finished.stdout.lines();
@@ -224,7 +231,7 @@ pub async fn worker_id(cluster: &Cluster, name: &str, before: u64) -> Value {
     let finished = cluster.sterna(&["events", "-o", "json"]).ok().await;
     let events = { finished.stdout.lines() }.filter_map(|line| serde_json::from_str(line).ok());
     let mut joined = events.filter(|event: &Value| {
-        event["event"] == "worker_joined" && event["name"] == name && at_ms(event) < before
+        event["event"] == "worker_joined" && event["name"] == name && event_time_ms(event) < before
     });
     let last = joined.next_back().expect("it joined");
     last["worker"].clone()
@@ -232,9 +239,9 @@ pub async fn worker_id(cluster: &Cluster, name: &str, before: u64) -> Value {
 
 /// Returns the partitions, with their epochs, that were assigned to `worker` and uncommitted at
 /// `moment`.
-pub fn held_by(events: &[Value], worker: &Value, moment: u64) -> BTreeMap<u64, u64> {
+pub fn partitions_held_by(events: &[Value], worker: &Value, moment: u64) -> BTreeMap<u64, u64> {
     let mut held = BTreeMap::new();
-    for event in events.iter().filter(|event| at_ms(event) < moment) {
+    for event in events.iter().filter(|event| event_time_ms(event) < moment) {
         let Some(partition) = event["partition"].as_u64() else {
             continue;
         };

@@ -17,31 +17,31 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use super::kinds::{self, Fault};
-use super::phase::Phase;
-use super::pool::Engine;
-use super::scene::Archive;
-use super::tally::{Outcome, Tally};
+use super::fixture::Archive;
+use super::fixture::phase::Phase;
+use super::fixture::server_pool::Engine;
+use super::injection::registry::{self, MatrixFault};
+use super::matrix_summary::{CellOutcome, MatrixSummary};
 
 /// Time after which a cell is considered hung.
 const CELL_DEADLINE: Duration = Duration::from_secs(900);
 
-const ENDS: [Option<Archive>; 3] = [None, Some(Archive::Target), Some(Archive::Source)];
+const ARCHIVE_SIDES: [Option<Archive>; 3] = [None, Some(Archive::Target), Some(Archive::Source)];
 
 #[derive(Clone, Copy)]
-pub struct Cell {
+pub struct MatrixCell {
     pub engine: Engine,
     /// The endpoint that is an archive, if any.
     pub archive: Option<Archive>,
     pub phase: Phase,
-    pub fault: Fault,
+    pub fault: MatrixFault,
     pub nth: u32,
     pub seed: u64,
 }
 
-impl Cell {
+impl MatrixCell {
     /// Returns the engine name, with a suffix if an endpoint is an archive.
-    pub fn ends(&self) -> String {
+    pub fn endpoints_name(&self) -> String {
         let engine = self.engine.name();
         match self.archive {
             None => engine.to_owned(),
@@ -51,49 +51,49 @@ impl Cell {
     }
 
     /// Returns the command line that replays this cell.
-    pub fn again(&self) -> String {
+    pub fn replay_command(&self) -> String {
         format!(
             "STERNA_CRASH=all STERNA_CRASH_ENGINE={} STERNA_CRASH_PHASE={} STERNA_CRASH_FAULT={} \
              STERNA_CRASH_SEED={} cargo test --profile ci --test integration -- faults::matrix",
-            self.ends(),
+            self.endpoints_name(),
             self.phase.name(),
             self.fault.name(),
             self.seed
         )
     }
 
-    async fn run(self) -> Outcome {
+    async fn run(self) -> CellOutcome {
         let run = self
             .fault
             .run((self.engine, self.archive), self.phase, self.nth);
         let run = tokio::spawn(tokio::time::timeout(CELL_DEADLINE, run));
         match run.await {
-            Ok(Ok(Some(report))) => Outcome::Done(report),
-            Ok(Ok(None)) => Outcome::Skipped,
-            Ok(Err(_)) => Outcome::Violated(format!("not done after {CELL_DEADLINE:?}")),
-            Err(error) => Outcome::Violated(said_by(error)),
+            Ok(Ok(Some(report))) => CellOutcome::Done(report),
+            Ok(Ok(None)) => CellOutcome::Skipped,
+            Ok(Err(_)) => CellOutcome::Violated(format!("not done after {CELL_DEADLINE:?}")),
+            Err(error) => CellOutcome::Violated(join_error_message(error)),
         }
     }
 }
 
 /// Returns the panic message of a failed task.
-pub fn said_by(error: tokio::task::JoinError) -> String {
+pub fn join_error_message(error: tokio::task::JoinError) -> String {
     match error.try_into_panic() {
-        Ok(panic) => said(panic.as_ref()),
+        Ok(panic) => panic_message(panic.as_ref()),
         Err(error) => error.to_string(),
     }
 }
 
-fn said(panic: &(dyn std::any::Any + Send)) -> String {
+fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
     text.unwrap_or_else(|| "a panic without a message".to_owned())
 }
 
 /// A seeded pseudo-random number generator.
-struct Dice(u64);
+struct SplitMix(u64);
 
-impl Dice {
+impl SplitMix {
     fn below(&mut self, n: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -103,16 +103,16 @@ impl Dice {
 }
 
 /// Settings read from the `STERNA_CRASH*` environment variables.
-struct Asked {
+struct MatrixSettings {
     all: bool,
     each: bool,
     seed: u64,
     minutes: Option<u64>,
-    at_once: usize,
+    concurrency: usize,
 }
 
-impl Asked {
-    fn read() -> Asked {
+impl MatrixSettings {
+    fn from_env() -> MatrixSettings {
         let number = |name: &str| -> Option<u64> {
             let text = std::env::var(name).ok()?;
             Some(
@@ -121,60 +121,60 @@ impl Asked {
             )
         };
         let crash = std::env::var("STERNA_CRASH").unwrap_or_default();
-        Asked {
+        MatrixSettings {
             all: crash == "all",
             each: crash == "each" || std::env::var_os("STERNA_CRASH_FAULT").is_some(),
             seed: number("STERNA_CRASH_SEED").unwrap_or(1),
             minutes: number("STERNA_CRASH_MINUTES"),
-            at_once: number("STERNA_CRASH_AT_ONCE").map_or(2, |n| n.max(1) as usize),
+            concurrency: number("STERNA_CRASH_AT_ONCE").map_or(2, |n| n.max(1) as usize),
         }
     }
 }
 
-fn is_chosen(variable: &str, name: &str) -> bool {
+fn matches_env_filter(variable: &str, name: &str) -> bool {
     std::env::var(variable).map_or(true, |wanted| name.contains(&wanted))
 }
 
 /// Returns every applicable cell that matches the filters, shuffled by `seed`.
-fn every(seed: u64) -> Vec<Cell> {
+fn all_cells(seed: u64) -> Vec<MatrixCell> {
     let mut cells = Vec::new();
-    for fault in kinds::all() {
+    for fault in registry::all_faults() {
         for (engine, archive) in Engine::ALL
             .into_iter()
-            .flat_map(|engine| ENDS.map(|end| (engine, end)))
+            .flat_map(|engine| ARCHIVE_SIDES.map(|end| (engine, end)))
         {
             for phase in Phase::ALL {
-                let cell = Cell {
+                let cell = MatrixCell {
                     archive,
-                    ..cell(engine, phase, fault, seed)
+                    ..new_cell(engine, phase, fault, seed)
                 };
-                let chosen = is_chosen("STERNA_CRASH_ENGINE", &cell.ends())
-                    && is_chosen("STERNA_CRASH_PHASE", &phase.name())
-                    && is_chosen("STERNA_CRASH_FAULT", fault.name());
+                let chosen = matches_env_filter("STERNA_CRASH_ENGINE", &cell.endpoints_name())
+                    && matches_env_filter("STERNA_CRASH_PHASE", &phase.name())
+                    && matches_env_filter("STERNA_CRASH_FAULT", fault.name());
                 if chosen && fault.applies((engine, archive), phase) {
                     cells.push(cell);
                 }
             }
         }
     }
-    let mut dice = Dice(seed);
+    let mut dice = SplitMix(seed);
     for i in (1..cells.len()).rev() {
         cells.swap(i, dice.below(i + 1));
     }
     cells
 }
 
-fn cell(engine: Engine, phase: Phase, fault: Fault, seed: u64) -> Cell {
+fn new_cell(engine: Engine, phase: Phase, fault: MatrixFault, seed: u64) -> MatrixCell {
     let own = format!("{}{}{}", engine.name(), phase.name(), fault.name());
     let own = own.bytes().fold(seed, |sum, byte| {
         sum.wrapping_mul(0x0100_0000_01B3) ^ u64::from(byte)
     });
     let nth = if phase.is_copying() {
-        1 + Dice(own).below(3) as u32
+        1 + SplitMix(own).below(3) as u32
     } else {
         1
     };
-    Cell {
+    MatrixCell {
         engine,
         archive: None,
         phase,
@@ -186,13 +186,13 @@ fn cell(engine: Engine, phase: Phase, fault: Fault, seed: u64) -> Cell {
 
 /// Returns one cell per fault, choosing the least used engine and phase. Archive cells have their
 /// own tests and are included only if the filters select nothing else.
-fn representative(seed: u64) -> Vec<Cell> {
-    let mut all = every(seed);
+fn one_cell_per_fault(seed: u64) -> Vec<MatrixCell> {
+    let mut all = all_cells(seed);
     if all.iter().any(|cell| cell.archive.is_none()) {
         all.retain(|cell| cell.archive.is_none());
     }
-    let mut chosen: Vec<Cell> = Vec::new();
-    for fault in kinds::all() {
+    let mut chosen: Vec<MatrixCell> = Vec::new();
+    for fault in registry::all_faults() {
         let mine = all.iter().filter(|cell| cell.fault.name() == fault.name());
         let seldom = mine.min_by_key(|cell| {
             let same_phase = chosen.iter().filter(|c| c.phase == cell.phase).count();
@@ -206,9 +206,9 @@ fn representative(seed: u64) -> Vec<Cell> {
 
 /// Returns the default cells: every second fault, since adjacent faults are similar, plus enough
 /// cells to cover every phase.
-fn usual(seed: u64) -> Vec<Cell> {
-    let each = representative(seed);
-    let mut chosen: Vec<Cell> = each.iter().skip(1).step_by(2).copied().collect();
+fn default_cells(seed: u64) -> Vec<MatrixCell> {
+    let each = one_cell_per_fault(seed);
+    let mut chosen: Vec<MatrixCell> = each.iter().skip(1).step_by(2).copied().collect();
     for cell in each {
         if chosen.iter().all(|other| other.phase != cell.phase) {
             chosen.push(cell);
@@ -219,18 +219,18 @@ fn usual(seed: u64) -> Vec<Cell> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn matrix() {
-    let asked = Asked::read();
+    let asked = MatrixSettings::from_env();
     let deadline = asked
         .minutes
         .map(|n| Instant::now() + Duration::from_secs(60 * n));
     let is_over = || deadline.is_some_and(|end| Instant::now() >= end);
-    let mut tally = Tally::default();
+    let mut tally = MatrixSummary::default();
     let mut running = JoinSet::new();
     for round in 0.. {
         let cells = match (asked.all, asked.each) {
-            (true, _) => every(asked.seed + round),
-            (_, true) => representative(asked.seed),
-            _ => usual(asked.seed),
+            (true, _) => all_cells(asked.seed + round),
+            (_, true) => one_cell_per_fault(asked.seed),
+            _ => default_cells(asked.seed),
         };
         assert!(!cells.is_empty(), "no cell matches the filters");
         println!(
@@ -239,8 +239,8 @@ async fn matrix() {
             asked.seed + round
         );
         for cell in cells {
-            while running.len() >= asked.at_once {
-                note(&mut running, &mut tally).await;
+            while running.len() >= asked.concurrency {
+                record_next_outcome(&mut running, &mut tally).await;
             }
             if is_over() {
                 break;
@@ -255,7 +255,7 @@ async fn matrix() {
         }
     }
     while !running.is_empty() {
-        note(&mut running, &mut tally).await;
+        record_next_outcome(&mut running, &mut tally).await;
     }
     println!("{tally}");
     if let Ok(path) = std::env::var("STERNA_CRASH_REPORT") {
@@ -266,14 +266,17 @@ async fn matrix() {
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
-async fn note(running: &mut JoinSet<(Cell, Outcome, Duration)>, tally: &mut Tally) {
+async fn record_next_outcome(
+    running: &mut JoinSet<(MatrixCell, CellOutcome, Duration)>,
+    tally: &mut MatrixSummary,
+) {
     let Some(ended) = running.join_next().await else {
         return;
     };
     let (cell, outcome, took) = ended.expect("a panic in a cell is caught as its outcome");
     println!(
         "{} {} {}: {outcome} ({:.1} s)",
-        cell.ends(),
+        cell.endpoints_name(),
         cell.phase.name(),
         cell.fault.name(),
         took.as_secs_f64()
@@ -282,8 +285,8 @@ async fn note(running: &mut JoinSet<(Cell, Outcome, Duration)>, tally: &mut Tall
 }
 
 #[test]
-fn the_representative_part_has_every_engine_phase_and_fault() {
-    let cells = usual(1);
+fn cell_selection_covers_every_engine_phase_and_fault() {
+    let cells = default_cells(1);
     for engine in Engine::ALL {
         assert!(
             cells.iter().any(|c| c.engine == engine),
@@ -294,8 +297,8 @@ fn the_representative_part_has_every_engine_phase_and_fault() {
     for phase in Phase::ALL {
         assert!(cells.iter().any(|c| c.phase == phase), "{}", phase.name());
     }
-    let cells = representative(1);
-    for fault in kinds::all() {
+    let cells = one_cell_per_fault(1);
+    for fault in registry::all_faults() {
         let name = fault.name();
         assert!(cells.iter().any(|c| c.fault.name() == name), "{name}");
     }

@@ -1,43 +1,29 @@
 //! Fault injection with real processes and database servers, for every engine and job phase, during
 //! bulk copy, CDC and cutover. The tests in this file check the fixture without faults.
 
-mod archived;
-mod catchup;
-pub mod cutover;
-mod dataset;
-mod embedded;
+mod backup_restore;
+pub(crate) mod cdc;
+pub(crate) mod cutover;
 mod failover;
-pub mod hands;
-mod judge;
-mod kinds;
-mod large;
-mod living;
+pub(crate) mod fixture;
+pub(crate) mod injection;
+mod large_table;
 mod matrix;
-pub mod matter;
-mod network;
-mod outside;
-mod phase;
+mod matrix_summary;
 mod points;
-pub mod pool;
-mod processes;
-mod props;
-mod resources;
-mod rogue;
-mod scene;
-mod servers;
-mod staging;
-pub mod statements;
-mod tally;
+mod stale_create_task;
 
-use phase::Phase;
-use scene::{Engine, Scene};
+use test_support::processes::fault_hold::FaultHold;
 
-use crate::harness::hold::Hold;
+use self::fixture::phase::Phase;
+use self::fixture::{Engine, FaultFixture};
 
 /// Runs a job without faults, as the baseline for the matrix.
-async fn undisturbed(engine: Engine) {
+async fn run_baseline(engine: Engine) {
     let started = std::time::Instant::now();
-    let scene = Scene::builder(engine).coordinators(1).patient();
+    let scene = FaultFixture::builder(engine)
+        .coordinators(1)
+        .with_default_lease();
     let Some(scene) = scene.start().await else {
         return;
     };
@@ -52,43 +38,43 @@ async fn undisturbed(engine: Engine) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn undisturbed_mariadb() {
-    undisturbed(Engine::Mariadb).await;
+async fn baseline_on_mariadb() {
+    run_baseline(Engine::Mariadb).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn undisturbed_mysql9() {
-    undisturbed(Engine::Mysql9).await;
+async fn baseline_on_mysql9() {
+    run_baseline(Engine::Mysql9).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn undisturbed_postgres_prepared() {
-    undisturbed(Engine::PostgresPrepared).await;
+async fn baseline_on_postgres_prepared() {
+    run_baseline(Engine::PostgresPrepared).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn undisturbed_postgres_held() {
-    undisturbed(Engine::PostgresHeld).await;
+async fn baseline_on_postgres_held() {
+    run_baseline(Engine::PostgresHeld).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn undisturbed_sqlite() {
-    undisturbed(Engine::Sqlite).await;
+async fn baseline_on_sqlite() {
+    run_baseline(Engine::Sqlite).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_stands_at_the_point() {
-    let scene = Scene::builder(Engine::Sqlite).hold(Phase::Load, 0);
+async fn worker_pauses_at_the_fault_point() {
+    let scene = FaultFixture::builder(Engine::Sqlite).hold(Phase::Load, 0);
     let mut scene = scene
-        .until_let_go(Hold::at)
+        .hold_until_released(FaultHold::at)
         .coordinators(1)
         .start()
         .await
         .expect("SQLite is always available");
-    let worker = scene.reached().await;
+    let worker = scene.until_paused().await;
     assert!(["w1", "w2"].contains(&worker.as_str()), "{worker}");
-    scene.mark_strike();
-    scene.go_on();
+    scene.record_fault_time();
+    scene.release_hold();
     let report = scene.finish().await;
     assert!(report.recovery.is_some());
 }

@@ -1,15 +1,16 @@
 //! Round-trip tests for the types of a MariaDB source, including those shared with MySQL.
 
-use super::{Column, column, round_trip};
-use crate::harness::lab::Kind::{Mariadb, Mysql9, Postgres, Sqlite};
-use crate::random::Values::{
+use test_support::test_env::Kind::{Mariadb, Mysql9, Postgres, Sqlite};
+
+use super::random_values::ValueGenerator::{
     Bits, Bytes, Date, Decimal, Float32, Float64, Inet4, Inet6, Instant, Int, Json, Latin, Moment,
     One, Text, Time, Uuid,
 };
+use super::{TypeColumn, column, round_trip};
 
 const I64: (i128, i128) = (i64::MIN as i128, i64::MAX as i128);
 
-pub const SHARED: &[Column] = &[
+pub const SHARED_COLUMNS: &[TypeColumn] = &[
     column("TINYINT", Int(-128, 127), &["-128", "127"]),
     column("TINYINT UNSIGNED", Int(0, 255), &["0", "255"]),
     column("TINYINT(1)", Int(-128, 127), &["0", "1", "2", "-128"]),
@@ -171,7 +172,7 @@ pub const SHARED: &[Column] = &[
     ),
 ];
 
-const OWN: &[Column] = &[
+const MARIADB_COLUMNS: &[TypeColumn] = &[
     column(
         "UUID",
         Uuid,
@@ -194,20 +195,20 @@ const OWN: &[Column] = &[
 
 #[tokio::test(flavor = "multi_thread")]
 async fn to_sqlite() {
-    round_trip(Mariadb, Sqlite, &[], &[SHARED, OWN]).await;
+    round_trip(Mariadb, Sqlite, &[], &[SHARED_COLUMNS, MARIADB_COLUMNS]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn to_mariadb() {
-    round_trip(Mariadb, Mariadb, &[], &[SHARED, OWN]).await;
+    round_trip(Mariadb, Mariadb, &[], &[SHARED_COLUMNS, MARIADB_COLUMNS]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn to_mysql9() {
-    round_trip(Mariadb, Mysql9, &[], &[SHARED, OWN]).await;
+    round_trip(Mariadb, Mysql9, &[], &[SHARED_COLUMNS, MARIADB_COLUMNS]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn to_postgres() {
-    round_trip(Mariadb, Postgres, &[], &[SHARED, OWN]).await;
+    round_trip(Mariadb, Postgres, &[], &[SHARED_COLUMNS, MARIADB_COLUMNS]).await;
 }

@@ -3,31 +3,38 @@
 //! target and back, and the test oracle compares every value. The coercion tests cover values that
 //! a target rejects.
 
+mod coercion;
 mod mariadb;
 mod mysql9;
 mod postgres;
+pub(crate) mod random_values;
 mod sqlite;
 
-use crate::archived::archive;
-use crate::harness::lab::{Database, Kind, Lab};
-use crate::harness::literal;
-use crate::harness::oracle::values::{self, View};
-use crate::prove::ask;
-use crate::random::{Random, Values};
+use test_support::data::sql_literal;
+use test_support::oracle::row_diff::{self, CompareMode};
+use test_support::test_env::{Database, Kind, TestEnv};
+
+use self::random_values::{Random, ValueGenerator};
+use crate::backup::restore::round_trip::local_archive;
+use crate::verify::assertions;
 
 /// A column of the wide table.
-struct Column {
+struct TypeColumn {
     /// The column type in the source engine's syntax.
     declared: &'static str,
-    values: Values,
+    values: ValueGenerator,
     /// Literals that are always among the values.
     edges: &'static [&'static str],
     /// Targets for which the column is omitted, because they cannot represent all of its values.
     except: &'static [Kind],
 }
 
-const fn column(declared: &'static str, values: Values, edges: &'static [&'static str]) -> Column {
-    Column {
+const fn column(
+    declared: &'static str,
+    values: ValueGenerator,
+    edges: &'static [&'static str],
+) -> TypeColumn {
+    TypeColumn {
         declared,
         values,
         edges,
@@ -35,9 +42,9 @@ const fn column(declared: &'static str, values: Values, edges: &'static [&'stati
     }
 }
 
-impl Column {
-    const fn except(self, except: &'static [Kind]) -> Column {
-        Column { except, ..self }
+impl TypeColumn {
+    const fn except(self, except: &'static [Kind]) -> TypeColumn {
+        TypeColumn { except, ..self }
     }
 }
 
@@ -52,9 +59,10 @@ fn seed() -> u64 {
         .unwrap_or(20_261_122)
 }
 
-async fn fill(database: &Database, columns: &[&Column]) {
+async fn create_wide_table(database: &Database, columns: &[&TypeColumn]) {
     let kind = database.kind;
-    let name = |i: usize| literal::name(kind, &format!("c{i:02} {}", columns[i].declared));
+    let name =
+        |i: usize| sql_literal::identifier(kind, &format!("c{i:02} {}", columns[i].declared));
     let declared: Vec<String> = { 0..columns.len() }
         .map(|i| {
             let null = if kind.is_mysql() { " NULL" } else { "" };
@@ -87,32 +95,35 @@ async fn fill(database: &Database, columns: &[&Column]) {
 
 /// Copies a table of `from`'s types to `to`, both directly and through an archive, then copies it
 /// back. Compares the values after each copy.
-async fn round_trip(from: Kind, to: Kind, before: &[&str], columns: &[&[Column]]) {
-    let Some(lab) = Lab::new(&[from, to]).await else {
+async fn round_trip(from: Kind, to: Kind, before: &[&str], columns: &[&[TypeColumn]]) {
+    let Some(lab) = TestEnv::new(&[from, to]).await else {
         return;
     };
     println!("STERNA_TEST_SEED={}", seed());
     let all = columns.iter().copied().flatten();
-    let columns: Vec<&Column> = all.filter(|column| !column.except.contains(&to)).collect();
+    let columns: Vec<&TypeColumn> = all.filter(|column| !column.except.contains(&to)).collect();
     let source = lab.database(from, "types").await;
     source.exec(before).await;
-    fill(&source, &columns).await;
+    create_wide_table(&source, &columns).await;
     let target = lab.database(to, "copy").await;
     lab.copy(&source, &target, &[]).await;
-    ask::assert_equal(&lab, &source, &target, &[]).await;
-    values::assert_same(&source, &target, &[]).await;
-    let (kept, restored) = (archive(&lab, from), lab.database(to, "restored").await);
+    assertions::assert_verifies_equal(&lab, &source, &target, &[]).await;
+    row_diff::assert_same(&source, &target, &[]).await;
+    let (kept, restored) = (
+        local_archive(&lab, from),
+        lab.database(to, "restored").await,
+    );
     lab.clone(&source, &kept, &[]).ok().await;
     lab.copy(&kept, &restored, &[]).await;
-    values::assert_same(&source, &restored, &[]).await;
+    row_diff::assert_same(&source, &restored, &[]).await;
     let back = lab.database(from, "back").await;
     lab.copy(&target, &back, &[]).await;
     let view = if from.same_engine(to) {
-        View::Exact
+        CompareMode::Exact
     } else {
-        View::Meaning
+        CompareMode::Meaning
     };
-    let found = values::compare(&source, &back, &[], view).await;
+    let found = row_diff::compare(&source, &back, &[], view).await;
     assert!(
         found.is_empty(),
         "{from:?}, {to:?} and back:\n{}",

@@ -1,24 +1,25 @@
 //! Round-trip tests for the types of a PostgreSQL source.
 
-use super::{Column, column, round_trip};
-use crate::harness::lab::Kind::{self, Mariadb, Mysql9, Postgres, Sqlite};
-use crate::random::Values::{
+use test_support::test_env::Kind::{self, Mariadb, Mysql9, Postgres, Sqlite};
+
+use super::random_values::ValueGenerator::{
     Bits, Bytes, Date, Decimal, Float32, Float64, Inet4, Inet6, Int, Json, Moment, One, Text, Time,
     Uuid,
 };
+use super::{TypeColumn, column, round_trip};
 
 const I64: (i128, i128) = (i64::MIN as i128, i64::MAX as i128);
 /// Targets without NaN, infinite dates or more than 65 decimal digits. The coercion tests cover
 /// those values.
-const MYSQLS: &[Kind] = &[Mariadb, Mysql9];
+const MYSQL_FLAVORS: &[Kind] = &[Mariadb, Mysql9];
 
-const TYPES: &[&str] = &[
+const CREATE_TYPES: &[&str] = &[
     "CREATE TYPE mood AS ENUM ('sad', 'ok', 'it''s, \"q\"')",
     "CREATE DOMAIN posint AS int CHECK (VALUE > 0)",
     "CREATE TYPE comp AS (a int, b text)",
 ];
 
-const COLUMNS: &[Column] = &[
+const COLUMNS: &[TypeColumn] = &[
     column("boolean", One(&["true", "false"]), &["true", "false"]),
     column("smallint", Int(-32768, 32767), &["-32768", "32767"]),
     column(
@@ -73,7 +74,7 @@ const COLUMNS: &[Column] = &[
         },
         &["'NaN'", "'Infinity'", "'-Infinity'"],
     )
-    .except(MYSQLS),
+    .except(MYSQL_FLAVORS),
     column(
         "numeric(1000,500)",
         Decimal {
@@ -83,7 +84,7 @@ const COLUMNS: &[Column] = &[
         },
         &["0"],
     )
-    .except(MYSQLS),
+    .except(MYSQL_FLAVORS),
     column(
         "numeric(10,2)",
         Decimal {
@@ -105,7 +106,7 @@ const COLUMNS: &[Column] = &[
         Float64,
         &["'NaN'", "'Infinity'", "'-Infinity'"],
     )
-    .except(MYSQLS),
+    .except(MYSQL_FLAVORS),
     // SQLite and MariaDB do not preserve negative zero.
     column("double precision", Float64, &["'-0'"]).except(&[Mariadb, Mysql9, Sqlite]),
     column(
@@ -142,7 +143,7 @@ const COLUMNS: &[Column] = &[
             "'5874897-12-31'",
         ],
     )
-    .except(MYSQLS),
+    .except(MYSQL_FLAVORS),
     column("timestamp", Moment(6), &["'1900-01-01 00:00:00'"]),
     column("timestamp(0)", Moment(0), &["'2024-02-29 23:59:59'"]),
     column(
@@ -150,7 +151,7 @@ const COLUMNS: &[Column] = &[
         Moment(6),
         &["'infinity'", "'-infinity'", "'4713-01-01 00:00:00 BC'"],
     )
-    .except(MYSQLS),
+    .except(MYSQL_FLAVORS),
     column(
         "timestamptz",
         Moment(6),
@@ -161,7 +162,7 @@ const COLUMNS: &[Column] = &[
         Moment(3),
         &["'infinity'", "'294276-12-31 23:59:59.999999+00'"],
     )
-    .except(MYSQLS),
+    .except(MYSQL_FLAVORS),
     column(
         "time",
         Time {
@@ -243,20 +244,20 @@ const COLUMNS: &[Column] = &[
 
 #[tokio::test(flavor = "multi_thread")]
 async fn to_sqlite() {
-    round_trip(Postgres, Sqlite, TYPES, &[COLUMNS]).await;
+    round_trip(Postgres, Sqlite, CREATE_TYPES, &[COLUMNS]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn to_mariadb() {
-    round_trip(Postgres, Mariadb, TYPES, &[COLUMNS]).await;
+    round_trip(Postgres, Mariadb, CREATE_TYPES, &[COLUMNS]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn to_mysql9() {
-    round_trip(Postgres, Mysql9, TYPES, &[COLUMNS]).await;
+    round_trip(Postgres, Mysql9, CREATE_TYPES, &[COLUMNS]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn to_postgres() {
-    round_trip(Postgres, Postgres, TYPES, &[COLUMNS]).await;
+    round_trip(Postgres, Postgres, CREATE_TYPES, &[COLUMNS]).await;
 }

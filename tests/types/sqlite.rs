@@ -2,13 +2,16 @@
 //! Mismatched storage classes are covered by the coercion tests and, for SQLite targets, by the
 //! edge-case database.
 
-use super::{Column, column, round_trip};
-use crate::harness::lab::Kind::{Mariadb, Mysql9, Postgres, Sqlite};
-use crate::random::Values::{Bytes, Date, Decimal, Float64, Int, Json, Moment, One, Text, Time};
+use test_support::test_env::Kind::{Mariadb, Mysql9, Postgres, Sqlite};
+
+use super::random_values::ValueGenerator::{
+    Bytes, Date, Decimal, Float64, Int, Json, Moment, One, Text, Time,
+};
+use super::{TypeColumn, column, round_trip};
 
 const I64: (i128, i128) = (i64::MIN as i128, i64::MAX as i128);
 
-const COLUMNS: &[Column] = &[
+const COLUMNS: &[TypeColumn] = &[
     column("BOOLEAN", One(&["0", "1"]), &["0", "1", "NULL"]),
     column("TINYINT", Int(-128, 127), &["-128", "127", "0"]),
     column("SMALLINT", Int(-32768, 32767), &["-32768", "32767"]),

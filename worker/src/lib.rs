@@ -4,63 +4,50 @@
 //! A worker runs in its own process (`sterna worker`) or inside `sterna clone`. The caller handles
 //! signals and installs the log subscriber.
 
-mod attend;
-pub mod checks;
+mod compat;
 pub mod connector;
-mod context;
-mod dial;
-#[cfg(test)]
-#[path = "../tests/support/fake.rs"]
-mod fake;
-mod faults;
-mod fresh;
-pub mod hook;
-mod lag;
-mod meter;
-mod metrics;
-mod pace;
-mod pins;
-pub mod preview;
-mod runner;
-pub mod secret;
-mod session;
-#[cfg(test)]
-mod session_tests;
-pub mod slots;
-mod snapshots;
-mod task;
-mod unit;
-mod waits;
-mod watching;
-mod word;
-
-/// Internal codecs, exported for benchmarks.
-#[doc(hidden)]
-pub mod bench {
-    pub use crate::connector::mysql::infile;
-    pub use crate::connector::postgres::copytext::{Encoder, Field, decode_row};
-    pub use crate::connector::postgres::types::Shape;
-}
+pub mod preflight;
+pub mod replication_slots;
+mod runtime;
+pub mod task;
+mod throttle;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use common::id::WorkerId;
-use common::limits;
+use common::base::id::WorkerId;
+use common::base::limits;
 use common::state::WorkerHello;
+use connector_base::shared::connection::secrets::Secrets;
+use connector_base::shared::fault_injection;
+use connector_base::shared::lease_validity::LeaseValidity;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 
-use crate::attend::Attending;
-use crate::context::Contexts;
-use crate::fresh::Freshness;
-use crate::metrics::Metrics;
-use crate::pace::Paces;
-use crate::runner::{RunUnit, Runner};
-use crate::secret::Secrets;
-use crate::session::{Parts, Session};
-use crate::unit::Shared;
-use crate::watching::Watching;
+use self::runtime::job_cache::JobContextCache;
+use self::runtime::leader_session::{LeaderSession, SessionParts};
+use self::runtime::metrics::{self, WorkerMetrics};
+use self::runtime::source_presence::SourcePresence;
+use self::runtime::unit_context::WorkerServices;
+use self::runtime::unit_runner::{RunUnit, UnitRunner};
+use self::runtime::{leader_discovery, snapshot_registry};
+use self::throttle::load_monitor::LoadMonitor;
+use self::throttle::rate_limiter::JobThrottles;
+#[doc(hidden)]
+pub use crate::compat::*;
+
+/// Internal codecs, exported for benchmarks.
+#[doc(hidden)]
+pub mod bench {
+    pub use connector_mysql::load::infile_encoder;
+    pub use connector_postgres::connection::copy_format::column_codec::CopyCodec;
+    pub use connector_postgres::connection::copy_format::text_copy::{
+        CopyField, TextCopyEncoder, decode_row,
+    };
+
+    #[doc(hidden)]
+    pub use crate::compat::bench::*;
+}
 
 /// The configuration of a worker.
 #[derive(Clone)]
@@ -75,12 +62,12 @@ pub struct WorkerConfig {
     pub secrets: Secrets,
     /// Time in milliseconds that running work units get to finish when the worker is drained.
     pub drain_ms: u64,
-    pub asks: Asks,
+    pub asks: WorkerPermissions,
 }
 
 /// The optional actions that this worker may perform for jobs.
 #[derive(Clone, Copy, Debug)]
-pub struct Asks {
+pub struct WorkerPermissions {
     /// Whether to measure the latency of small reads on sources, for automatic throttling.
     pub reads: bool,
     /// Whether to run throttle commands and hook programs specified by jobs. If true, anyone who
@@ -88,9 +75,9 @@ pub struct Asks {
     pub commands: bool,
 }
 
-impl Default for Asks {
-    fn default() -> Asks {
-        Asks {
+impl Default for WorkerPermissions {
+    fn default() -> WorkerPermissions {
+        WorkerPermissions {
             reads: true,
             commands: false,
         }
@@ -106,7 +93,7 @@ impl WorkerConfig {
             slots,
             secrets: Secrets::default(),
             drain_ms: limits::DRAIN_MS,
-            asks: Asks::default(),
+            asks: WorkerPermissions::default(),
         }
     }
 }
@@ -126,7 +113,7 @@ pub enum StartError {
 
 /// A worker's current connection state and statistics.
 #[derive(Clone, Debug, Default)]
-pub struct Figures {
+pub struct WorkerStats {
     /// The id assigned by the leader, or `None` before registration.
     pub worker: Option<WorkerId>,
     /// Address of the leader to which the worker is connected.
@@ -145,7 +132,7 @@ pub struct Figures {
 /// The state requested through the worker's handle. It only advances, from running to draining to
 /// stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Wish {
+pub(crate) enum RequestedState {
     Run,
     Drain,
     Stop,
@@ -154,9 +141,9 @@ pub(crate) enum Wish {
 /// A running worker. Dropping the handle stops it without waiting.
 pub struct WorkerHandle {
     name: String,
-    wish: watch::Sender<Wish>,
-    figures: watch::Receiver<Figures>,
-    shared: Arc<Shared>,
+    requested: watch::Sender<RequestedState>,
+    stats: watch::Receiver<WorkerStats>,
+    shared: Arc<WorkerServices>,
     session: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -167,23 +154,23 @@ pub async fn start(config: WorkerConfig) -> Result<WorkerHandle, StartError> {
 }
 
 async fn start_with(config: WorkerConfig, run: RunUnit) -> Result<WorkerHandle, StartError> {
-    check(&config)?;
-    faults::arm_from_environment().map_err(|reason| StartError::BadFault { reason })?;
+    validate_config(&config)?;
+    fault_injection::enable_from_environment().map_err(|reason| StartError::BadFault { reason })?;
     let (leader, leader_seen) = watch::channel(None);
-    let (wish, wish_seen) = watch::channel(Wish::Run);
-    let (figures, mut figures_seen) = watch::channel(Figures::default());
-    let shared = Arc::new(Shared {
-        contexts: Contexts::new(leader_seen),
+    let (wish, wish_seen) = watch::channel(RequestedState::Run);
+    let (figures, mut figures_seen) = watch::channel(WorkerStats::default());
+    let shared = Arc::new(WorkerServices {
+        contexts: JobContextCache::new(leader_seen),
         secrets: config.secrets,
-        metrics: Metrics::new(),
-        fresh: Freshness::new(),
-        attending: Attending::default(),
-        snapshots: snapshots::Snapshots::default(),
-        paces: Paces::default(),
-        watching: Watching::new(config.asks),
+        metrics: WorkerMetrics::new(),
+        lease_validity: LeaseValidity::new(),
+        presence: SourcePresence::default(),
+        snapshots: snapshot_registry::SnapshotRegistry::default(),
+        throttles: JobThrottles::default(),
+        load_monitor: LoadMonitor::new(config.asks),
         exec_hooks: config.asks.commands,
     });
-    let session = Session::new(Parts {
+    let session = LeaderSession::new(SessionParts {
         hello: WorkerHello {
             name: config.name.clone(),
             incarnation: incarnation(),
@@ -191,33 +178,33 @@ async fn start_with(config: WorkerConfig, run: RunUnit) -> Result<WorkerHandle, 
             version: env!("CARGO_PKG_VERSION").to_owned(),
         },
         coordinators: config.coordinators,
-        runner: Runner::new(Arc::clone(&shared), run),
+        runner: UnitRunner::new(Arc::clone(&shared), run),
         shared: Arc::clone(&shared),
         leader,
-        wish: wish_seen,
-        figures,
-        drain: Duration::from_millis(config.drain_ms),
+        requested: wish_seen,
+        stats: figures,
+        drain_timeout: Duration::from_millis(config.drain_ms),
     });
     let session = tokio::spawn(session.run());
     // An error means that the worker has already stopped, which `finished` reports.
     let _ = figures_seen.wait_for(|figures| figures.started).await;
     Ok(WorkerHandle {
         name: config.name,
-        wish,
-        figures: figures_seen,
+        requested: wish,
+        stats: figures_seen,
         shared,
         session: Mutex::new(Some(session)),
     })
 }
 
-fn check(config: &WorkerConfig) -> Result<(), StartError> {
+fn validate_config(config: &WorkerConfig) -> Result<(), StartError> {
     if config.coordinators.is_empty() {
         return Err(StartError::NoCoordinator);
     }
     if let Some(address) = config
         .coordinators
         .iter()
-        .find(|address| !dial::is_address(address))
+        .find(|address| !leader_discovery::is_address(address))
     {
         return Err(StartError::BadAddress {
             address: address.clone(),
@@ -243,14 +230,14 @@ impl WorkerHandle {
 
     /// Returns the id assigned by the leader, or `None` before registration.
     pub fn id(&self) -> Option<WorkerId> {
-        self.figures.borrow().worker
+        self.stats.borrow().worker
     }
 
-    pub fn figures(&self) -> Figures {
-        Figures {
+    pub fn figures(&self) -> WorkerStats {
+        WorkerStats {
             rows_written: self.shared.metrics.rows_written(),
             memory_bytes: metrics::resident_bytes(),
-            ..self.figures.borrow().clone()
+            ..self.stats.borrow().clone()
         }
     }
 
@@ -262,30 +249,33 @@ impl WorkerHandle {
     /// Stops accepting work, waits for running work units, and shuts down. Units that still run
     /// after `drain_ms` are released. [`WorkerHandle::stop`] may be called meanwhile.
     pub async fn drain(&self) {
-        self.wish_for(Wish::Drain);
+        self.request_state(RequestedState::Drain);
         self.finished().await;
     }
 
     /// Shuts down immediately: rolls back undecided transactions, releases all work units, and
     /// waits for the leader's acknowledgement.
     pub async fn stop(&self) {
-        self.wish_for(Wish::Stop);
+        self.request_state(RequestedState::Stop);
         self.finished().await;
     }
 
     /// Waits until the worker has ended, for whatever reason.
     pub async fn finished(&self) {
-        let mut figures = self.figures.clone();
+        let mut figures = self.stats.clone();
         while figures.changed().await.is_ok() {}
         if let Some(session) = self.session.lock().await.take()
             && session.await.is_err()
         {
-            tracing::error!(worker = self.name, "the worker's main loop panicked or was cancelled");
+            tracing::error!(
+                worker = self.name,
+                "the worker's main loop panicked or was cancelled"
+            );
         }
     }
 
-    fn wish_for(&self, wish: Wish) {
-        self.wish.send_if_modified(|now| {
+    fn request_state(&self, wish: RequestedState) {
+        self.requested.send_if_modified(|now| {
             let grows = wish > *now;
             *now = wish.max(*now);
             grows

@@ -10,20 +10,21 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    FILE_BYTES_MAX, METADATA_BYTES_MAX, Moment, Scope, Selection, excerpt, is_backup_name, sha256,
+    ArchiveTimestamp, BackupScope, BackupSelection, FILE_BYTES_MAX, METADATA_BYTES_MAX, excerpt,
+    is_backup_name, sha256,
 };
-use crate::change::Position;
-use crate::code::{Code, Failure};
-use crate::digest::Digest;
-use crate::limits::MESSAGE_BYTES_MAX;
+use crate::base::error_code::{Code, Failure};
+use crate::base::limits::MESSAGE_BYTES_MAX;
+use crate::cdc::Position;
+use crate::row::digest::Digest;
 use crate::schema::Engine;
 
 /// The newest manifest format that this version can read. The format written depends on
-/// [`Kind::format`].
-pub const FORMAT: u32 = 2;
+/// [`BackupKind::format`].
+pub const MANIFEST_FORMAT: u32 = 2;
 
 /// Start of the line that holds the manifest's own checksum.
-const SEAL: &str = "  \"sha256\": \"";
+const CHECKSUM_LINE_PREFIX: &str = "  \"sha256\": \"";
 
 /// The longest job id, version, server identity or file path.
 const FIELD_BYTES_MAX: usize = 4_096;
@@ -34,15 +35,15 @@ pub struct Manifest {
     pub format: u32,
     /// The Sterna version that wrote the backup.
     pub sterna: String,
-    pub kind: Kind,
+    pub kind: BackupKind,
     /// The backup that this incremental backup is based on; `None` for a full backup.
     #[serde(default)]
     pub parent: Option<String>,
     /// The `JobUid` of the job that created the backup.
     pub job: String,
-    pub began: Moment,
-    pub ended: Moment,
-    pub source: Source,
+    pub began: ArchiveTimestamp,
+    pub ended: ArchiveTimestamp,
+    pub source: BackupSource,
     /// The change log position after which the changes of an incremental backup begin.
     #[serde(default)]
     pub from: Option<Position>,
@@ -53,9 +54,9 @@ pub struct Manifest {
     /// The backup's recovery point (see [`Manifest::until`]); `None` if the change log was not
     /// read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub until: Option<Moment>,
-    pub schema: Stored,
-    pub tables: Vec<Table>,
+    pub until: Option<ArchiveTimestamp>,
+    pub schema: StoredObject,
+    pub tables: Vec<ManifestTable>,
     /// For an incremental backup, the files that list the source transactions to which its changes
     /// belong.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -67,27 +68,27 @@ pub struct Manifest {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Kind {
+pub enum BackupKind {
     /// A backup of all rows.
     Full,
     /// A backup of the changes since the parent backup.
     Incremental,
 }
 
-impl Kind {
+impl BackupKind {
     /// Returns the manifest format to write. Incremental backups use format 2, because a format 1
     /// reader would mistake their changes for rows.
     pub fn format(self) -> u32 {
         match self {
-            Kind::Full => 1,
-            Kind::Incremental => 2,
+            BackupKind::Full => 1,
+            BackupKind::Incremental => 2,
         }
     }
 }
 
 /// The database that a backup was taken from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Source {
+pub struct BackupSource {
     pub engine: Engine,
     /// The version string reported by the server.
     pub version: String,
@@ -100,25 +101,25 @@ pub struct Source {
     /// The source location and table selection; `None` if written by a Sterna version that did not
     /// record them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub scope: Option<Scope>,
+    pub scope: Option<BackupScope>,
 }
 
-impl Source {
+impl BackupSource {
     /// Returns the backup's table selection, or `None` if it was not recorded.
-    pub fn selection(&self) -> Option<&Selection> {
+    pub fn selection(&self) -> Option<&BackupSelection> {
         self.scope.as_ref().map(|scope| &scope.selection)
     }
 
     /// Whether the backup is known to have been made with table patterns or rules.
     pub fn is_partial(&self) -> bool {
-        self.selection().is_some_and(Selection::is_partial)
+        self.selection().is_some_and(BackupSelection::is_partial)
     }
 }
 
 /// The data files of one table: its rows in a full backup, or its changes in log order in an
 /// incremental backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Table {
+pub struct ManifestTable {
     /// The table name, as returned by `TableSchema::full_name`.
     pub name: String,
     pub rows: u64,
@@ -129,7 +130,7 @@ pub struct Table {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataObject {
     #[serde(flatten)]
-    pub stored: Stored,
+    pub stored: StoredObject,
     pub rows: u64,
     /// Digest of the rows, independent of the file's encoding. Verification compares it.
     pub digest: Digest,
@@ -141,17 +142,17 @@ pub struct DataObject {
 
 /// The path, size and checksum of an archive object as stored, that is, after any encryption.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stored {
+pub struct StoredObject {
     /// Path relative to the backup's folder.
     pub path: String,
     pub bytes: u64,
     pub sha256: String,
 }
 
-impl Stored {
+impl StoredObject {
     /// Computes the manifest entry for an object at `path` that contains `data`.
-    pub fn of(path: impl Into<String>, data: &[u8]) -> Stored {
-        Stored {
+    pub fn of(path: impl Into<String>, data: &[u8]) -> StoredObject {
+        StoredObject {
             path: path.into(),
             bytes: data.len() as u64,
             sha256: sha256(data),
@@ -162,20 +163,20 @@ impl Stored {
 /// The marker that `prune` writes in place of the manifest of an abandoned backup. Only the first
 /// writer can create that object, so a job cannot complete a backup that is being deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GivenUp {
-    pub given_up: Moment,
+pub struct AbandonedMarker {
+    pub given_up: ArchiveTimestamp,
 }
 
 /// Parses `text` as the marker of an abandoned backup. Returns `None` for anything else, such as a
 /// manifest.
-pub fn given_up(text: &[u8]) -> Option<GivenUp> {
+pub fn parse_abandoned_marker(text: &[u8]) -> Option<AbandonedMarker> {
     serde_json::from_slice(text).ok()
 }
 
 /// The version fields of a manifest. They are parsed first, because a newer format may change all
 /// other fields.
 #[derive(Deserialize)]
-struct Head {
+struct ManifestHeader {
     format: u32,
     #[serde(default)]
     sterna: String,
@@ -189,7 +190,7 @@ impl Manifest {
         let body = text.strip_suffix("\n}").unwrap_or(&text);
         let body = format!("{body},\n");
         let seal = sha256(body.as_bytes());
-        format!("{body}{SEAL}{seal}\"\n}}\n")
+        format!("{body}{CHECKSUM_LINE_PREFIX}{seal}\"\n}}\n")
     }
 
     /// Parses the manifest of backup `name` and validates its format version, checksum and
@@ -204,30 +205,32 @@ impl Manifest {
                 "is larger than {METADATA_BYTES_MAX} bytes"
             )));
         }
-        if let Some(given_up) = given_up(text) {
+        if let Some(given_up) = parse_abandoned_marker(text) {
             let what = format!(
                 "backup {name} was never completed and was marked as abandoned on {}",
                 given_up.given_up
             );
             return Err(Failure::new(Code::NoSuchBackup, what));
         }
-        let head: Head = serde_json::from_slice(text)
+        let head: ManifestHeader = serde_json::from_slice(text)
             .map_err(|error| damaged(format!("cannot be parsed: {error}")))?;
-        if head.format > FORMAT {
+        if head.format > MANIFEST_FORMAT {
             let what = format!(
                 "backup {name} has format {}, written by sterna {}; this version supports \
-                 formats up to {FORMAT}",
+                 formats up to {MANIFEST_FORMAT}",
                 head.format,
                 excerpt(&head.sterna)
             );
             return Err(Failure::new(Code::ArchiveNewer, what));
         }
         let whole = std::str::from_utf8(text).map_err(|error| damaged(error.to_string()))?;
-        let sealed = whole.rfind(SEAL).map(|at| whole.split_at(at));
+        let sealed = whole
+            .rfind(CHECKSUM_LINE_PREFIX)
+            .map(|at| whole.split_at(at));
         let Some((body, seal)) = sealed else {
             return Err(damaged("has no checksum".to_owned()));
         };
-        let seal = seal[SEAL.len()..].split('"').next();
+        let seal = seal[CHECKSUM_LINE_PREFIX.len()..].split('"').next();
         if seal != Some(sha256(body.as_bytes()).as_str()) {
             return Err(damaged(
                 "is corrupt or was modified: its checksum does not match".to_owned(),
@@ -243,8 +246,8 @@ impl Manifest {
     /// accidental damage, not a crafted manifest.
     fn validate(&self) -> Result<(), String> {
         match (self.kind, self.parent.as_deref()) {
-            (Kind::Full, None) => {}
-            (Kind::Incremental, Some(parent)) if is_backup_name(parent) => {}
+            (BackupKind::Full, None) => {}
+            (BackupKind::Incremental, Some(parent)) if is_backup_name(parent) => {}
             _ => return Err("has an invalid parent".to_owned()),
         }
         let fields = [&self.sterna, &self.job, &self.source.version].into_iter();
@@ -259,17 +262,22 @@ impl Manifest {
             return Err("has an oversized field".to_owned());
         }
         if self.schema.bytes > METADATA_BYTES_MAX {
-            return Err(format!("lists a schema file of {} bytes, but the limit is {METADATA_BYTES_MAX}", self.schema.bytes));
+            return Err(format!(
+                "lists a schema file of {} bytes, but the limit is {METADATA_BYTES_MAX}",
+                self.schema.bytes
+            ));
         }
         let mut paths = BTreeSet::new();
-        for Stored { path, bytes, .. } in self.objects() {
+        for StoredObject { path, bytes, .. } in self.objects() {
             let escapes = path.split('/').any(|part| matches!(part, "" | "." | ".."));
             if escapes || path.len() > FIELD_BYTES_MAX || !paths.insert(path) {
                 return Err(format!("has an invalid or repeated path: {path:?}"));
             }
             if *bytes > FILE_BYTES_MAX {
-                return Err(format!("lists the file {path:?} with {bytes} bytes, but the limit is \
-                     {FILE_BYTES_MAX}"));
+                return Err(format!(
+                    "lists the file {path:?} with {bytes} bytes, but the limit is \
+                     {FILE_BYTES_MAX}"
+                ));
             }
         }
         let rows =
@@ -285,13 +293,15 @@ impl Manifest {
             }
         }
         if i64::try_from(total).is_err() {
-            return Err(format!("lists {total} rows, which exceeds the supported maximum"));
+            return Err(format!(
+                "lists {total} rows, which exceeds the supported maximum"
+            ));
         }
         Ok(())
     }
 
     /// Returns every object of the backup except the manifest.
-    pub fn objects(&self) -> impl Iterator<Item = &Stored> {
+    pub fn objects(&self) -> impl Iterator<Item = &StoredObject> {
         let data = self.tables.iter().flat_map(|table| &table.objects);
         let data = data.chain(&self.transactions);
         std::iter::once(&self.schema).chain(data.map(|object| &object.stored))
@@ -300,11 +310,11 @@ impl Manifest {
     /// Returns the backup's recovery point, according to the commit times in the source's change
     /// log. The backup contains every transaction committed by then; a full backup contains no
     /// later one.
-    pub fn until(&self) -> Moment {
+    pub fn until(&self) -> ArchiveTimestamp {
         self.until.unwrap_or(match self.kind {
-            Kind::Full => self.ended,
+            BackupKind::Full => self.ended,
             // The end position of the change log was queried after the backup began.
-            Kind::Incremental => self.began,
+            BackupKind::Incremental => self.began,
         })
     }
 
@@ -315,7 +325,10 @@ impl Manifest {
             of.tables.iter().map(|table| table.name.clone()).collect()
         };
         let wrong = [
-            (self.kind == Kind::Full, "is not an incremental backup"),
+            (
+                self.kind == BackupKind::Full,
+                "is not an incremental backup",
+            ),
             (
                 self.source.identity != parent.source.identity,
                 "was taken from the change log of a different server",
@@ -324,7 +337,10 @@ impl Manifest {
                 self.from.is_none() || self.from != parent.to,
                 "does not start at the change log position where its parent backup ends",
             ),
-            (names(self) != names(parent), "contains different tables than its parent backup"),
+            (
+                names(self) != names(parent),
+                "contains different tables than its parent backup",
+            ),
         ];
         wrong.into_iter().find(|(is, _)| *is).map(|(_, why)| why)
     }
@@ -342,24 +358,24 @@ impl Manifest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::change::LogOrder;
+    use crate::cdc::LogOrder;
 
     fn manifest() -> Manifest {
         let object = DataObject {
-            stored: Stored::of("data/0000-orders/00000-e1.parquet", b"PAR1"),
+            stored: StoredObject::of("data/0000-orders/00000-e1.parquet", b"PAR1"),
             rows: 2,
             digest: Digest { rows: 2, sum: 7 },
             exact: 0,
         };
         Manifest {
-            format: Kind::Full.format(),
+            format: BackupKind::Full.format(),
             sterna: "0.1.0".to_owned(),
-            kind: Kind::Full,
+            kind: BackupKind::Full,
             parent: None,
             job: "7f3a9c01aaaaaaaaaaaaaaaaaaaaaaaa".to_owned(),
-            began: Moment::default(),
-            ended: Moment::default(),
-            source: Source {
+            began: ArchiveTimestamp::default(),
+            ended: ArchiveTimestamp::default(),
+            source: BackupSource {
                 engine: Engine::Mysql,
                 version: "10.11.19-MariaDB".to_owned(),
                 identity: None,
@@ -372,8 +388,8 @@ mod tests {
                 text: "bin.000003:4711".to_owned(),
             }),
             until: None,
-            schema: Stored::of("schema.json", b"{}"),
-            tables: vec![Table {
+            schema: StoredObject::of("schema.json", b"{}"),
+            tables: vec![ManifestTable {
                 name: "orders \"a\"\nb".to_owned(),
                 rows: 2,
                 objects: vec![object],
@@ -384,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_comes_back_as_it_was_written() {
+    fn manifest_round_trips() {
         let (manifest, text) = (manifest(), manifest().to_text());
         assert_eq!(Manifest::parse("b", text.as_bytes()), Ok(manifest.clone()));
         assert_eq!(manifest.rows(), 2);
@@ -396,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn every_damage_of_a_manifest_is_seen() {
+    fn any_manifest_corruption_is_detected() {
         let text = manifest().to_text().into_bytes();
         for at in 0..text.len() - 2 {
             let mut flipped = text.clone();
@@ -407,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_manifest_is_named_whatever_else_is_in_it() {
+    fn newer_format_is_reported_regardless_of_other_fields() {
         let text = br#"{"format": 9, "sterna": "3.1.0", "tables": 7}"#;
         let failure = Manifest::parse("b", text).expect_err("the format is newer");
         assert_eq!(failure.code, Code::ArchiveNewer);
@@ -415,12 +431,12 @@ mod tests {
     }
 
     #[test]
-    fn an_incremental_one_is_no_whole_one_to_older_versions() {
+    fn incremental_backup_uses_a_format_that_older_versions_reject() {
         let full = manifest();
         let text = full.to_text();
         assert!(text.contains("\"format\": 1") && !text.contains("transactions"));
         let mut next = full.clone();
-        next.kind = Kind::Incremental;
+        next.kind = BackupKind::Incremental;
         next.format = next.kind.format();
         next.parent = Some("2026-12-18T170000Z-7f3a9c01".to_owned());
         next.transactions.clone_from(&next.tables[0].objects);
@@ -436,19 +452,25 @@ mod tests {
         next.from.clone_from(&full.to);
         assert_eq!(next.misfit(&full), None);
         next.tables.clear();
-        assert_eq!(next.misfit(&full), Some("contains different tables than its parent backup"));
+        assert_eq!(
+            next.misfit(&full),
+            Some("contains different tables than its parent backup")
+        );
         assert!(full.misfit(&full).is_some());
     }
 
     #[test]
-    fn a_backup_that_was_given_up_has_no_manifest() {
-        let note = GivenUp {
-            given_up: Moment::default(),
+    fn abandoned_backup_has_no_manifest() {
+        let note = AbandonedMarker {
+            given_up: ArchiveTimestamp::default(),
         };
         let text = serde_json::to_vec(&note).expect("the marker serializes");
-        assert_eq!(given_up(&text), Some(note));
+        assert_eq!(parse_abandoned_marker(&text), Some(note));
         let failure = Manifest::parse("b", &text).expect_err("the marker is not a manifest");
         assert_eq!(failure.code, Code::NoSuchBackup);
-        assert_eq!(given_up(manifest().to_text().as_bytes()), None);
+        assert_eq!(
+            parse_abandoned_marker(manifest().to_text().as_bytes()),
+            None
+        );
     }
 }

@@ -3,25 +3,25 @@
 
 use std::collections::BTreeMap;
 
-use super::catalogue::Entries;
-use super::facts::Facts;
-use super::spelling::{Spelled, is_texty};
-use super::theirs::{Said, Theirs};
-use crate::code::Failure;
-use crate::fidelity::Loss;
+use super::capabilities::EngineFacts;
+use super::mapping::type_list::TypeEntries;
+use super::type_name_parser::{ParsedTypeName, is_text_type_name};
+use super::url_compat::{OptionTranslation, RawUrlOption};
+use crate::base::error_code::Failure;
+use crate::plan::data_loss::Loss;
 use crate::schema::{
     CanonicalType, Column, EndpointFacts, Engine, Index, SchemaObject, TableSchema,
 };
 
 /// Engine-specific knowledge of types, identifiers and DDL, as needed for planning.
 pub trait Dialect: Sync {
-    fn facts(&self) -> &'static Facts;
+    fn facts(&self) -> &'static EngineFacts;
 
     /// Returns every native data type with its canonical type.
-    fn catalogue(&self) -> Entries;
+    fn catalogue(&self) -> TypeEntries;
 
     /// Returns the canonical type for a parsed type name, or `None` if the type is unknown.
-    fn read(&self, spelled: &Spelled) -> Option<CanonicalType>;
+    fn read(&self, spelled: &ParsedTypeName) -> Option<CanonicalType>;
 
     /// Chooses the canonical and native type for a column from another engine, or `None` if no type
     /// fits. `table` is the source table, and `referring` are the tables with a foreign key to it.
@@ -38,8 +38,8 @@ pub trait Dialect: Sync {
         &self,
         sources: &[&TableSchema],
         tables: &mut [TableSchema],
-        ends: &Ends<'_>,
-        mapping: &mut Mapping,
+        ends: &MappingContext<'_>,
+        mapping: &mut MappingDiagnostics,
     );
 
     /// Returns whether a source column can contain the special values that `loss` describes, such
@@ -54,7 +54,7 @@ pub trait Dialect: Sync {
     fn default_schema(&self, url: &str) -> Option<String>;
 
     /// Adds notes for the features in a table's native DDL that are not migrated to other engines.
-    fn left_out(&self, table: &TableSchema, mapping: &mut Mapping) {
+    fn left_out(&self, table: &TableSchema, mapping: &mut MappingDiagnostics) {
         let _ = (table, mapping);
     }
 
@@ -65,9 +65,9 @@ pub trait Dialect: Sync {
     }
 
     /// Translates a URL option of another driver or framework into Sterna's equivalent.
-    fn url_option(&self, option: &Theirs<'_>) -> Said {
+    fn url_option(&self, option: &RawUrlOption<'_>) -> OptionTranslation {
         let _ = option;
-        Said::Unknown
+        OptionTranslation::Unknown
     }
 
     /// Returns the type of the values that a column declared as `canonical` can actually store.
@@ -95,7 +95,7 @@ pub trait Dialect: Sync {
         tables: &mut [TableSchema],
         source: &EndpointFacts,
         target: &EndpointFacts,
-        mapping: &mut Mapping,
+        mapping: &mut MappingDiagnostics,
     ) {
         let _ = (tables, source, target, mapping);
     }
@@ -120,7 +120,7 @@ pub trait Dialect: Sync {
     /// Returns whether the column's native type name denotes text, regardless of its canonical
     /// type.
     fn is_called_text(&self, column: &Column) -> bool {
-        is_texty(&column.native_type)
+        is_text_type_name(&column.native_type)
     }
 
     /// Returns the type to which a numeric column from another engine must be cast in a condition,
@@ -273,9 +273,9 @@ pub trait Dialect: Sync {
         &self,
         object: &mut SchemaObject,
         moves: &BTreeMap<String, String>,
-    ) -> Renamed {
+    ) -> RenameOutcome {
         let _ = (object, moves);
-        Renamed::Whole
+        RenameOutcome::Whole
     }
 
     /// Renames schemas in a non-table object when only the name of the default schema differs.
@@ -283,9 +283,9 @@ pub trait Dialect: Sync {
         &self,
         object: &mut SchemaObject,
         moves: &BTreeMap<String, String>,
-    ) -> Renamed {
+    ) -> RenameOutcome {
         let _ = (object, moves);
-        Renamed::Whole
+        RenameOutcome::Whole
     }
 
     /// Rewrites planned DDL so that it has the same meaning on a target of this `version` as on the
@@ -313,7 +313,7 @@ pub trait Dialect: Sync {
 
     /// Returns a table's parents and partition bounds from its native DDL. Returns `None` if the
     /// table has no native DDL or the engine has no table hierarchies.
-    fn kin<'a>(&self, table: &'a TableSchema) -> Option<Kin<'a>> {
+    fn kin<'a>(&self, table: &'a TableSchema) -> Option<TableInheritance<'a>> {
         let _ = table;
         None
     }
@@ -346,7 +346,7 @@ pub trait Dialect: Sync {
 
 /// A table's position in an inheritance or partition hierarchy. Names are quoted as in SQL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kin<'a> {
+pub struct TableInheritance<'a> {
     pub name: &'a str,
     /// The parent tables, in declaration order.
     pub parents: Vec<&'a str>,
@@ -356,7 +356,7 @@ pub struct Kin<'a> {
 
 /// The result of renaming schemas in an object's definition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Renamed {
+pub enum RenameOutcome {
     Whole,
     /// The function body, which is never rewritten, still contains an old schema name.
     ButTheBody,
@@ -366,7 +366,7 @@ pub enum Renamed {
 
 /// The properties of source and target that affect type mapping.
 #[derive(Clone, Copy, Debug)]
-pub struct Ends<'a> {
+pub struct MappingContext<'a> {
     pub from: Engine,
     pub to: Engine,
     /// The version string reported by the target server.
@@ -379,7 +379,7 @@ pub struct Ends<'a> {
 
 /// The errors, remedies and notes collected while tables are mapped.
 #[derive(Debug, Default)]
-pub struct Mapping {
+pub struct MappingDiagnostics {
     /// Errors about columns without a suitable target type and about invalid casts.
     pub types: Vec<String>,
     /// Errors about tables that cannot be created and about invalid names.
@@ -394,7 +394,7 @@ pub struct Mapping {
     pub notes: Vec<String>,
 }
 
-impl Mapping {
+impl MappingDiagnostics {
     /// Records that the table cannot be created on the target and suggests excluding it. `why`
     /// completes a sentence that starts with the table name.
     pub fn refuse_table(&mut self, table: &str, why: &str) {

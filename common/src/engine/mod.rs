@@ -1,29 +1,33 @@
 //! Engine-specific planning logic, with one submodule per engine. All other code uses [`Dialect`]
-//! and must not name an engine or inspect its native types or SQL; `tests/tidy.rs` enforces this.
+//! and must not name an engine or inspect its native types or SQL; `tests/tidy/main.rs` enforces this.
 //!
-//! Simple capabilities are fields of [`Facts`], and behavior is in the methods of [`Dialect`]. This
-//! module does not depend on jobs, plans or connections.
+//! Simple capabilities are fields of [`EngineFacts`], and behavior is in the methods of
+//! [`Dialect`]. This module does not depend on jobs, plans or connections.
 
 pub mod archive;
-pub mod catalogue;
-pub(crate) mod defaults;
+mod capabilities;
 mod dialect;
-mod facts;
-pub mod keys;
+pub mod identifiers;
+pub mod mapping;
 mod mysql;
-pub mod names;
 mod postgres;
-pub mod spelling;
 mod sqlite;
-pub mod theirs;
-pub mod url;
-mod widths;
+pub mod type_name_parser;
+pub mod url_compat;
+pub mod url_encoding;
 
 use std::fmt;
 
-pub use self::dialect::{Dialect, Ends, Kin, Mapping, Renamed};
-pub use self::facts::{Comments, Facts, Flavour, Fold, Keys, Lexis, Longest, Names, Objects};
+pub use self::capabilities::{
+    CaseFolding, CommentSupport, ConstraintSupport, EngineFacts, IdentifierLimit, IdentifierRules,
+    ObjectBehavior, ServerFlavor, SyntaxRules,
+};
+pub use self::dialect::{
+    Dialect, MappingContext, MappingDiagnostics, RenameOutcome, TableInheritance,
+};
 pub use self::sqlite::HIDDEN_ROWID;
+#[doc(hidden)]
+pub use crate::compat::engine::*;
 use crate::schema::{EndpointFacts, Engine};
 use crate::sql::lexer::{CommentStyle, Syntax};
 
@@ -31,9 +35,9 @@ impl Engine {
     /// Returns the engine's [`Dialect`] implementation.
     pub fn dialect(self) -> &'static dyn Dialect {
         match self {
-            Engine::Sqlite => &sqlite::Sqlite,
-            Engine::Mysql => &mysql::Mysql,
-            Engine::Postgres => &postgres::Postgres,
+            Engine::Sqlite => &sqlite::SqliteDialect,
+            Engine::Mysql => &mysql::MysqlDialect,
+            Engine::Postgres => &postgres::PostgresDialect,
         }
     }
 
@@ -41,14 +45,14 @@ impl Engine {
     /// recorded in it by planning.
     pub fn of_url(url: &str) -> Option<Engine> {
         if crate::archive::is_archive(url) {
-            return archive::planned(url).map(|planned| planned.engine);
+            return archive::parse_planned_url(url).map(|planned| planned.engine);
         }
         let (scheme, _) = url.split_once(':')?;
         let known = |engine: &Engine| engine.facts().schemes.contains(&scheme);
         Engine::ALL.into_iter().find(known)
     }
 
-    pub fn facts(self) -> &'static Facts {
+    pub fn facts(self) -> &'static EngineFacts {
         self.dialect().facts()
     }
 
@@ -79,7 +83,7 @@ impl Engine {
 
 /// Returns whether source and target are different flavors of one engine, such as MySQL and
 /// MariaDB.
-pub fn other_flavour(source: &EndpointFacts, target: &EndpointFacts) -> bool {
+pub fn flavors_differ(source: &EndpointFacts, target: &EndpointFacts) -> bool {
     let flavour = |facts: &EndpointFacts| facts.engine.dialect().flavour(&facts.version);
     source.engine == target.engine && flavour(source) != flavour(target)
 }
@@ -91,7 +95,11 @@ impl fmt::Display for EndpointFacts {
         match self.archive.as_deref() {
             None => write!(f, "{title} {version}"),
             Some("") => f.write_str("an archive"),
-            Some(backup) => write!(f, "{} of {title} {version}", archive::shown(backup)),
+            Some(backup) => write!(
+                f,
+                "{} of {title} {version}",
+                archive::describe_backup_ref(backup)
+            ),
         }
     }
 }

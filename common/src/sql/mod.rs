@@ -1,3 +1,4 @@
 //! Engine-independent handling of SQL text.
 
+pub mod condition;
 pub mod lexer;

@@ -3,15 +3,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::code::{ErrorClass, Failure};
+use crate::base::error_code::{ErrorClass, Failure};
+use crate::base::id::{JobId, JobUid, Millis, PartitionNo, TaskNo, WorkerId};
 use crate::cutover::Side;
-use crate::epoch::{Epoch, Lease};
-use crate::id::{JobId, JobUid, Millis, PartitionNo, TaskNo, WorkerId};
-use crate::job::JobSpec;
-use crate::plan::{Loaded, Plan};
+use crate::plan::{LoadSummary, Plan};
+use crate::protocol::lease::{Epoch, Lease};
+use crate::protocol::task::TaskResult;
 use crate::schema::Catalog;
-use crate::task::TaskResult;
-use crate::throttle::Reason;
+use crate::spec::job::JobSpec;
+use crate::throttle::ThrottleReason;
 
 /// One entry of the Raft log. Its timestamp is the state's only source of time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -74,7 +74,7 @@ pub enum Command {
     /// has ended.
     NoteThrottled {
         job: JobId,
-        reasons: Vec<Reason>,
+        reasons: Vec<ThrottleReason>,
     },
     /// Complete a CDC job: apply the remaining changes, verify the target, and release resources on
     /// the source.
@@ -155,7 +155,7 @@ pub enum Command {
     /// any crash or, if it is only held open, while its session lasts.
     RecordPrepared {
         lease: Lease,
-        loaded: Loaded,
+        loaded: LoadSummary,
     },
     /// Record the decision for a prepared transaction. This is **the commit point**, and is logged
     /// before any worker is told to commit.

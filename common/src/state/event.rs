@@ -3,12 +3,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::code::Failure;
+use super::{CutoverStep, Decision, Intent, Phase};
+use crate::base::error_code::Failure;
+use crate::base::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
 use crate::cutover::Side;
-use crate::digest::Digest;
-use crate::epoch::Epoch;
-use crate::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
-use crate::state::{Decision, Intent, Phase, Step};
+use crate::protocol::lease::Epoch;
+use crate::row::digest::Digest;
 use crate::throttle::Kind;
 
 /// One entry of the event log.
@@ -67,7 +67,7 @@ pub enum EventKind {
     },
     CutoverStep {
         round: u32,
-        step: Step,
+        step: CutoverStep,
     },
     /// A cutover reached its commit point and switched the active side.
     AuthorityChanged {

@@ -4,55 +4,35 @@
 //! command changes nothing, and no command panics. Time comes from the entry. There are no side
 //! effects to lose, because all pending work is derived from the state.
 
+mod cdc;
+mod command;
+mod copy;
+mod cutover;
+mod event;
+mod invariants;
+mod job;
+mod verify;
+mod worker_membership;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
-use crate::limits::EVENTS_MAX;
-
-mod amend;
-mod answer;
-mod aside;
-mod check;
-mod command;
-mod cut;
-mod cutover;
-mod dropped;
-mod ending;
-mod event;
-mod extent;
-mod following;
-mod job;
-mod last_proof;
-mod lifecycle;
-mod partition;
-mod phase;
-mod proving;
-mod reload;
-mod retention;
-mod round;
-mod row_count;
-mod servers;
-mod snapshot;
-mod snapshot_state;
-mod stage;
-mod task;
-mod tasks;
-mod throttled;
-mod worker;
-
-pub use check::Violation;
-pub use command::{Applied, Command, Decision, Entry, Intent, Rejected, WorkerHello};
-pub use cutover::{refusal, too_long};
-pub use event::{Event, EventKind};
-pub use job::{Job, SourceProof, TableTotals};
-pub use phase::{Ending, Phase};
-pub use retention::RetiredJob;
-pub use round::{Cutover, Step};
-pub use stage::{Decided, Partition, Stage};
-pub use task::{Task, TaskStage};
-pub use worker::Worker;
+pub use self::command::{Applied, Command, Decision, Entry, Intent, Rejected, WorkerHello};
+pub use self::copy::partition_state::{DecidedTransaction, Partition, PartitionStage};
+pub use self::cutover::attempt::{CutoverAttempt, CutoverStep};
+pub use self::cutover::{cutover_refusal, downtime_exceeded};
+pub use self::event::{Event, EventKind};
+pub use self::invariants::Violation;
+pub use self::job::phase::{Ending, Phase};
+pub use self::job::retention::RetiredJob;
+pub use self::job::task_state::{Task, TaskStage};
+pub use self::job::{CopyConsistency, Job, TableTotals};
+pub use self::worker_membership::Worker;
+use crate::base::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
+use crate::base::limits::EVENTS_MAX;
+#[doc(hidden)]
+pub use crate::compat::state::*;
 
 /// Maximum total number of partitions, ranges, tables and workers at which the state can be cloned
 /// in well under a millisecond.
@@ -93,22 +73,22 @@ impl State {
         match command {
             Command::SubmitJob { uid, spec } => self.submit_job(uid, *spec),
             Command::AmendJob { job, spec, before } => self.amend(job, *spec, before.as_deref()),
-            Command::NoteThrottled { job, reasons } => self.note_throttled(job, reasons),
+            Command::NoteThrottled { job, reasons } => self.record_throttling(job, reasons),
             Command::SetIntent { job, intent } => {
-                self.refuse_intent(job, intent)?;
+                self.check_intent_allowed(job, intent)?;
                 self.set_intent(job, intent)
             }
-            Command::Complete { job, lift } => self.complete(job, lift),
-            Command::CutOver { job, to, dry_run } => self.cut_over(job, to, dry_run),
-            Command::StoppedByHand { job } => self.stopped_by_hand(job),
+            Command::Complete { job, lift } => self.request_completion(job, lift),
+            Command::CutOver { job, to, dry_run } => self.start_cutover(job, to, dry_run),
+            Command::StoppedByHand { job } => self.confirm_manual_stop(job),
             Command::StopWrites { job, round } => self.stop_writes(job, round),
-            Command::SwitchAuthority { job, round } => self.switch_authority(job, round),
+            Command::SwitchAuthority { job, round } => self.switch_active_side(job, round),
             Command::AbortCutover {
                 job,
                 round,
                 failure,
             } => self.abort_cutover(job, round, failure),
-            Command::Reload { job, tables } => self.reload(job, tables),
+            Command::Reload { job, tables } => self.request_reload(job, tables),
             Command::RegisterWorker(hello) => self.register_worker(hello),
             Command::LoseWorker { worker, reason } => self.lose_worker(worker, reason),
             Command::DrainWorker { worker, drain } => self.drain_worker(worker, drain),
@@ -121,7 +101,7 @@ impl State {
                 job,
                 partition,
                 kept,
-            } => self.cut_partition(job, partition, kept),
+            } => self.split_partition(job, partition, kept),
             Command::AssignTask { job, task, worker } => self.assign_task(job, task, worker),
             Command::RecordPrepared { lease, loaded } => self.record_prepared(lease, loaded),
             Command::Decide {
@@ -175,10 +155,10 @@ impl State {
     /// Rebuilds the in-memory indexes. Call this after deserializing a snapshot.
     pub fn reindex(&mut self) {
         self.jobs.values_mut().for_each(Job::reindex);
-        self.names = self.names_of_workers();
+        self.names = self.index_worker_names();
     }
 
-    fn names_of_workers(&self) -> BTreeMap<String, WorkerId> {
+    fn index_worker_names(&self) -> BTreeMap<String, WorkerId> {
         let named = |(id, worker): (WorkerId, &Worker)| (worker.hello.name.clone(), id);
         self.workers().map(named).collect()
     }

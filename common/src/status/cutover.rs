@@ -3,16 +3,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::check::Check;
-use crate::code::Failure;
-use crate::cutover::{Side, estimated_stop_ms, lag};
-use crate::id::{JobId, Millis};
-use crate::state::{Cutover, Ending, Job, Phase, State, Step};
-use crate::status::follow_status;
-use crate::task::TaskKind;
-use crate::view::ClusterView;
+use super::follow_status;
+use crate::base::error_code::Failure;
+use crate::base::id::{JobId, Millis};
+use crate::control::cluster_view::ClusterView;
+use crate::cutover::{Side, check_lag, estimate_downtime_ms};
+use crate::plan::preflight_result::Check;
+use crate::protocol::task::TaskKind;
+use crate::state::{CutoverAttempt, CutoverStep, Ending, Job, Phase, State};
 
-/// The cutover section of a [`JobStatus`]. Present once a cutover has been requested.
+/// The cutover section of a `JobStatus`. Present once a cutover has been requested.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CutoverStatus {
     /// The active side, to which applications write.
@@ -21,10 +21,10 @@ pub struct CutoverStatus {
     pub round: u32,
     pub to: Side,
     pub dry_run: bool,
-    pub step: Step,
+    pub step: CutoverStep,
     pub step_since_ms: Millis,
     /// Durations of the finished steps.
-    pub took: Vec<StepTook>,
+    pub took: Vec<StepDuration>,
     /// Results of the pre-cutover checks, with their measured values.
     pub checks: Vec<Check>,
     /// Estimated write downtime. `None` if it cannot be estimated at present.
@@ -46,8 +46,8 @@ pub struct CutoverStatus {
 
 /// Duration of a finished cutover step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StepTook {
-    pub step: Step,
+pub struct StepDuration {
+    pub step: CutoverStep,
     pub ms: u64,
 }
 
@@ -73,21 +73,21 @@ pub fn cutover_status(
     view: Option<&ClusterView>,
 ) -> Option<CutoverStatus> {
     let cutover = job.cutover.as_deref()?;
-    Some(round(state, id, (job, cutover), view))
+    Some(attempt_status(state, id, (job, cutover), view))
 }
 
-fn round(
+fn attempt_status(
     state: &State,
     id: JobId,
-    (job, cutover): (&Job, &Cutover),
+    (job, cutover): (&Job, &CutoverAttempt),
     view: Option<&ClusterView>,
 ) -> CutoverStatus {
     let mut checks = Vec::new();
-    if let Some(view) = view.filter(|_| cutover.dry_run && cutover.step == Step::Done) {
-        checks.push(lag(state, view, (id, job)));
+    if let Some(view) = view.filter(|_| cutover.dry_run && cutover.step == CutoverStep::Done) {
+        checks.push(check_lag(state, view, (id, job)));
     }
     checks.extend(cutover.found.iter().cloned());
-    let took = { cutover.took.iter() }.map(|(step, ms)| StepTook {
+    let took = { cutover.took.iter() }.map(|(step, ms)| StepDuration {
         step: *step,
         ms: *ms,
     });
@@ -101,19 +101,19 @@ fn round(
         step_since_ms: cutover.step_since,
         took: took.collect(),
         checks,
-        estimated_stop_ms: view.and_then(|view| estimated_stop_ms(state, view, id)),
+        estimated_stop_ms: view.and_then(|view| estimate_downtime_ms(state, view, id)),
         stopped_ms: cutover.stood_ms,
         failure: cutover.failure.clone(),
-        tried_again: tried_again(job, cutover),
+        tried_again: retried_failure(job, cutover),
         by_hand: job.by_hand(),
-        reverse: reverse(state, id, job, view),
-        last: last.map(|last| Box::new(round(state, id, (job, last), view))),
+        reverse: reverse_status(state, id, job, view),
+        last: last.map(|last| Box::new(attempt_status(state, id, (job, last), view))),
     }
 }
 
 /// Returns the error of the cutover step that is being retried. Adds a remedy if the new active
 /// side may be permanently unavailable.
-fn tried_again(job: &Job, cutover: &Cutover) -> Option<Failure> {
+fn retried_failure(job: &Job, cutover: &CutoverAttempt) -> Option<Failure> {
     if !job.is_cutting_over() && !job.complete {
         return None;
     }
@@ -143,7 +143,7 @@ fn tried_again(job: &Job, cutover: &Cutover) -> Option<Failure> {
     Some(failure)
 }
 
-fn reverse(
+fn reverse_status(
     state: &State,
     id: JobId,
     job: &Job,

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{JobId, Millis};
-use crate::job_file::{flat, tree};
+use crate::base::id::{JobId, Millis};
+use crate::control::cluster_view::ClusterView;
+use crate::spec::job_file::{flatten_tree, throttle_to_tree};
 use crate::state::{Intent, Job, State};
-use crate::throttle::{Ahead, Gate, Reason, ahead};
-use crate::view::ClusterView;
+use crate::throttle::{ScheduledLimit, SchedulingLimits, ThrottleReason, forecast_limits};
 
-/// The throttling section of a [`JobStatus`].
+/// The throttling section of a `JobStatus`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ThrottleStatus {
     /// Current reasons for throttling, most severe first.
-    pub reasons: Vec<Reason>,
+    pub reasons: Vec<ThrottleReason>,
     /// Percentage of full speed that load limits and checks allow. Does not reflect rate limits,
     /// which are in `settings`.
     pub speed_percent: u32,
@@ -23,7 +23,7 @@ pub struct ThrottleStatus {
     pub follow_percent: u32,
     /// Rate limits and pauses that `max_rate` and the time windows impose during the next week.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ahead: Vec<Ahead>,
+    pub ahead: Vec<ScheduledLimit>,
     /// Throttling settings, by job-file key.
     pub settings: BTreeMap<String, String>,
 }
@@ -48,7 +48,7 @@ pub fn throttle_status(
             let known = job.throttled.as_ref();
             (
                 known.map_or_else(Vec::new, |known| known.reasons.clone()),
-                Gate::default(),
+                SchedulingLimits::default(),
             )
         }
     };
@@ -60,14 +60,14 @@ pub fn throttle_status(
         reasons,
         speed_percent: gate.open.div_ceil(10),
         follow_percent: gate.follow / 10,
-        ahead: ahead(&job.spec.throttle, now),
-        settings: flat(&tree(&job.spec.throttle)),
+        ahead: forecast_limits(&job.spec.throttle, now),
+        settings: flatten_tree(&throttle_to_tree(&job.spec.throttle)),
     })
 }
 
 /// Describes in one sentence why the job is throttled, for how long, and to what percentage of full
 /// speed.
-pub fn held_back(
+pub fn describe_throttling(
     state: &State,
     job: &Job,
     throttle: Option<&ThrottleStatus>,

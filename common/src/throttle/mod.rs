@@ -3,40 +3,38 @@
 //! This module defines the user's settings. One worker per job measures the load, the leader
 //! computes limits for the whole job, and every worker receives its share of them.
 
-mod ahead;
-mod amount;
-mod around;
-mod control;
-mod elsewhere;
-mod gate;
-mod governor;
-mod harm;
-mod note;
-mod pressure;
-mod problems;
-mod share;
-mod throttles;
-mod valve;
-mod week;
-mod word;
+mod forecast;
+mod leader;
+mod rates_and_durations;
+mod reasons;
+mod scheduling_limits;
+mod time_windows;
+mod validation;
+mod worker_messages;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::ahead::{Ahead, ahead, time_left};
-pub use self::amount::{
-    Level, bytes_rate, parse_bytes_rate, parse_rows_rate, parse_time, rows_rate, time,
+pub use self::forecast::{ScheduledLimit, estimate_remaining_ms, forecast_limits};
+pub use self::leader::ClusterThrottle;
+pub use self::leader::rate_shares::{FULL_SHARE, RateShares, SHARE_VALIDITY_MS, ShareHolder};
+pub use self::rates_and_durations::{
+    MetricValue, format_bytes_rate, format_duration_ms, format_rows_rate, parse_bytes_rate,
+    parse_duration_ms, parse_rows_rate,
 };
-pub use self::gate::{Gate, Obeys, obeys};
-pub use self::note::{Kind, Reason, Throttled};
-pub use self::share::{KEEP_MS, Place, Shares, WHOLE};
-pub use self::throttles::Throttles;
-pub use self::week::{Clock, Days, Window, is_zone};
-pub use self::word::{Answer, Held, Obeyed, Orders, Pace, Probe, Seen, Subject, Watch};
-use crate::endpoint::Endpoint;
+pub use self::reasons::{Kind, ThrottleReason, ThrottleRecord};
+pub use self::scheduling_limits::{SchedulingLimits, ThrottleClass, throttle_class};
+pub use self::time_windows::{TimeOfDay, TimeWindow, Weekdays, is_time_zone};
+pub use self::worker_messages::{
+    HeldShare, LatencyProbe, LoadMeasurements, MonitorAssignment, PollResult, ThrottleCheck,
+    ThrottleDirectives, ThrottleReport, WorkerAllowance,
+};
+#[doc(hidden)]
+pub use crate::compat::throttle::*;
 use crate::schema::Engine;
+use crate::spec::endpoint::Endpoint;
 
 /// Maximum number of metrics and checks per job. Each is polled once per second.
 const CHECKS_MAX: usize = 32;
@@ -46,20 +44,20 @@ const RECHECK_MS: u64 = 2_500;
 /// The database, source or target, on which a metric is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum End {
+pub enum MonitoredSide {
     Source,
     Target,
 }
 
-impl End {
-    pub const ALL: [End; 2] = [End::Source, End::Target];
+impl MonitoredSide {
+    pub const ALL: [MonitoredSide; 2] = [MonitoredSide::Source, MonitoredSide::Target];
 }
 
-impl fmt::Display for End {
+impl fmt::Display for MonitoredSide {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            End::Source => "source",
-            End::Target => "target",
+            MonitoredSide::Source => "source",
+            MonitoredSide::Target => "target",
         })
     }
 }
@@ -67,49 +65,52 @@ impl fmt::Display for End {
 /// A limit on rows and on bytes of column data per second, for source and target alike. `None`
 /// means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rate {
+pub struct RateLimit {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
 }
 
-impl Rate {
+impl RateLimit {
     pub fn is_free(&self) -> bool {
-        *self == Rate::default()
+        *self == RateLimit::default()
     }
 
     /// Combines two rate limits, taking the lower row limit and the lower byte limit.
-    pub fn and(self, other: Rate) -> Rate {
+    pub fn and(self, other: RateLimit) -> RateLimit {
         let stricter = |one: Option<u64>, two: Option<u64>| one.into_iter().chain(two).min();
-        Rate {
+        RateLimit {
             rows: stricter(self.rows, other.rows),
             bytes: stricter(self.bytes, other.bytes),
         }
     }
 
     /// Returns `share` millionths of this rate limit.
-    pub fn part(self, share: u32) -> Rate {
-        let part = |whole: u64| (u128::from(whole) * u128::from(share) / u128::from(WHOLE)) as u64;
-        Rate {
+    pub fn part(self, share: u32) -> RateLimit {
+        let part =
+            |whole: u64| (u128::from(whole) * u128::from(share) / u128::from(FULL_SHARE)) as u64;
+        RateLimit {
             rows: self.rows.map(part),
             bytes: self.bytes.map(part),
         }
     }
 }
 
-impl fmt::Display for Rate {
+impl fmt::Display for RateLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.rows, self.bytes) {
             (None, None) => f.write_str("no limit"),
-            (Some(rows), None) => write!(f, "{} rows/s", amount::short(rows)),
-            (None, Some(bytes)) => f.write_str(&bytes_rate(bytes)),
+            (Some(rows), None) => {
+                write!(f, "{} rows/s", rates_and_durations::abbreviate_count(rows))
+            }
+            (None, Some(bytes)) => f.write_str(&format_bytes_rate(bytes)),
             (Some(rows), Some(bytes)) => {
                 write!(
                     f,
                     "{} rows/s and {}",
-                    amount::short(rows),
-                    bytes_rate(bytes)
+                    rates_and_durations::abbreviate_count(rows),
+                    format_bytes_rate(bytes)
                 )
             }
         }
@@ -118,30 +119,31 @@ impl fmt::Display for Rate {
 
 /// Limits on load metrics of the source and target servers, keyed by metric name or SQL query.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Loads {
+pub struct LoadLimits {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub source: BTreeMap<String, Level>,
+    pub source: BTreeMap<String, MetricValue>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub target: BTreeMap<String, Level>,
+    pub target: BTreeMap<String, MetricValue>,
 }
 
-impl Loads {
+impl LoadLimits {
     fn is_empty(&self) -> bool {
         self.source.is_empty() && self.target.is_empty()
     }
 
-    pub fn of(&self, end: End) -> &BTreeMap<String, Level> {
+    pub fn of(&self, end: MonitoredSide) -> &BTreeMap<String, MetricValue> {
         match end {
-            End::Source => &self.source,
-            End::Target => &self.target,
+            MonitoredSide::Source => &self.source,
+            MonitoredSide::Target => &self.target,
         }
     }
 
     /// Returns the side, name and limit of every metric.
-    pub fn all(&self) -> impl Iterator<Item = (End, &str, Level)> {
-        let of =
-            |end: End| { self.of(end).iter() }.map(move |(name, most)| (end, name.as_str(), *most));
-        End::ALL.into_iter().flat_map(of)
+    pub fn all(&self) -> impl Iterator<Item = (MonitoredSide, &str, MetricValue)> {
+        let of = |end: MonitoredSide| {
+            { self.of(end).iter() }.map(move |(name, most)| (end, name.as_str(), *most))
+        };
+        MonitoredSide::ALL.into_iter().flat_map(of)
     }
 }
 
@@ -152,7 +154,7 @@ pub enum Replica {
     /// A replica whose lag is queried by connecting to it directly.
     At(Endpoint),
     /// A physical or logical replica whose lag the source or target server reports under this name.
-    Listed { end: End, name: String },
+    Listed { end: MonitoredSide, name: String },
 }
 
 impl fmt::Display for Replica {
@@ -167,15 +169,15 @@ impl fmt::Display for Replica {
 /// The `[throttle]` and `[windows]` settings of a job. They can be changed while the job runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Throttle {
-    #[serde(skip_serializing_if = "Rate::is_free")]
-    pub max_rate: Rate,
+pub struct ThrottleSettings {
+    #[serde(skip_serializing_if = "RateLimit::is_free")]
+    pub max_rate: RateLimit,
     /// Load limits above which the job slows down.
-    #[serde(skip_serializing_if = "Loads::is_empty")]
-    pub max_load: Loads,
+    #[serde(skip_serializing_if = "LoadLimits::is_empty")]
+    pub max_load: LoadLimits,
     /// Load limits at which the job pauses.
-    #[serde(skip_serializing_if = "Loads::is_empty")]
-    pub critical_load: Loads,
+    #[serde(skip_serializing_if = "LoadLimits::is_empty")]
+    pub critical_load: LoadLimits,
     pub recheck_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_replica_lag_ms: Option<u64>,
@@ -190,15 +192,15 @@ pub struct Throttle {
     /// Enables automatic throttling, which slows the job when read latency on the source rises.
     pub governor: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub windows: Vec<Window>,
+    pub windows: Vec<TimeWindow>,
 }
 
-impl Default for Throttle {
-    fn default() -> Throttle {
-        Throttle {
-            max_rate: Rate::default(),
-            max_load: Loads::default(),
-            critical_load: Loads::default(),
+impl Default for ThrottleSettings {
+    fn default() -> ThrottleSettings {
+        ThrottleSettings {
+            max_rate: RateLimit::default(),
+            max_load: LoadLimits::default(),
+            critical_load: LoadLimits::default(),
             recheck_ms: RECHECK_MS,
             max_replica_lag_ms: None,
             replicas: Vec::new(),
@@ -210,24 +212,25 @@ impl Default for Throttle {
     }
 }
 
-impl Throttle {
+impl ThrottleSettings {
     pub fn is_default(&self) -> bool {
-        *self == Throttle::default()
+        *self == ThrottleSettings::default()
     }
 
     /// Returns all metrics and checks that these settings require a worker to poll.
-    pub fn subjects(&self) -> Vec<Subject> {
+    pub fn subjects(&self) -> Vec<ThrottleCheck> {
         let loads = self.max_load.all().chain(self.critical_load.all());
-        let loads = loads.map(|(end, name, _)| Subject::Load {
+        let loads = loads.map(|(end, name, _)| ThrottleCheck::Load {
             end,
             name: name.to_owned(),
         });
-        let replicas = self.replicas.iter().map(|replica| Subject::Lag {
+        let replicas = self.replicas.iter().map(|replica| ThrottleCheck::Lag {
             replica: replica.to_string(),
         });
-        let http = self.http.iter().map(|_| Subject::Http);
-        let command = self.command.iter().map(|_| Subject::Command);
-        let mut all: Vec<Subject> = loads.chain(replicas).chain(http).chain(command).collect();
+        let http = self.http.iter().map(|_| ThrottleCheck::Http);
+        let command = self.command.iter().map(|_| ThrottleCheck::Command);
+        let mut all: Vec<ThrottleCheck> =
+            loads.chain(replicas).chain(http).chain(command).collect();
         all.sort();
         all.dedup();
         all
@@ -235,7 +238,7 @@ impl Throttle {
 
     /// Returns true if a load or replica lag limit is set. These limits slow the job gradually
     /// instead of pausing it.
-    fn has_levels(&self) -> bool {
+    fn has_gradual_limits(&self) -> bool {
         !self.max_load.is_empty() || !self.replicas.is_empty()
     }
 
@@ -248,15 +251,15 @@ impl Throttle {
         for replica in &mut self.replicas {
             if let Replica::Listed { end, .. } = replica {
                 *end = match *end {
-                    End::Source => End::Target,
-                    End::Target => End::Source,
+                    MonitoredSide::Source => MonitoredSide::Target,
+                    MonitoredSide::Target => MonitoredSide::Source,
                 };
             }
         }
     }
 }
 
-pub(crate) fn is_file(url: &str) -> bool {
+pub(crate) fn is_file_database(url: &str) -> bool {
     Engine::of_url(url).is_some_and(|engine| engine.facts().is_file)
 }
 
@@ -265,15 +268,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_in_parts_is_never_more_than_the_whole() {
-        let rate = Rate {
+    fn rate_shares_never_exceed_the_total() {
+        let rate = RateLimit {
             rows: Some(10),
             bytes: None,
         };
-        assert_eq!(rate.part(WHOLE / 3).rows, Some(3));
-        assert_eq!(rate.part(WHOLE), rate);
+        assert_eq!(rate.part(FULL_SHARE / 3).rows, Some(3));
+        assert_eq!(rate.part(FULL_SHARE), rate);
         assert_eq!(
-            rate.and(Rate {
+            rate.and(RateLimit {
                 rows: Some(7),
                 bytes: Some(9)
             })
@@ -283,20 +286,20 @@ mod tests {
     }
 
     #[test]
-    fn limits_go_where_their_server_goes() {
-        let mut throttle = Throttle::default();
-        let most = "60".parse::<Level>().expect("a number");
+    fn limits_stay_with_their_server_when_sides_swap() {
+        let mut throttle = ThrottleSettings::default();
+        let most = "60".parse::<MetricValue>().expect("a number");
         throttle
             .max_load
             .source
             .insert("Threads_running".to_owned(), most);
         throttle.replicas.push(Replica::Listed {
-            end: End::Source,
+            end: MonitoredSide::Source,
             name: "r1".to_owned(),
         });
         throttle.exchange();
-        let ends: Vec<End> = throttle.max_load.all().map(|(end, ..)| end).collect();
-        assert_eq!(ends, [End::Target]);
+        let ends: Vec<MonitoredSide> = throttle.max_load.all().map(|(end, ..)| end).collect();
+        assert_eq!(ends, [MonitoredSide::Target]);
         assert_eq!(throttle.replicas[0].to_string(), "target:r1");
     }
 }

@@ -4,30 +4,33 @@
 //! Each input row yields at most one output row. Error messages never include the value of a masked
 //! column.
 
-mod change;
-mod guard;
-mod refusal;
-pub mod uuid;
-
+mod column_rule;
+pub mod expression;
+pub mod table_schema;
 #[cfg(test)]
 mod tests;
+pub mod uuid_format;
+mod value_check;
+mod value_errors;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use cel::Value;
 
-use self::change::Change;
-use self::guard::{Fit, Guard};
-pub use self::refusal::Freed;
-use crate::change::net::Row;
-use crate::code::{Code, Failure};
-use crate::expression::{Expression, computed};
-use crate::fidelity::Loss;
-use crate::limits;
+use self::column_rule::ValueRule;
+use self::expression::{Expression, computed_column};
+use self::value_check::{ValueCheck, ValueFit};
+pub use self::value_errors::NotNullRemedy;
+use crate::base::error_code::{Code, Failure};
+use crate::base::limits;
+use crate::cdc::net_changes::OwnedRow;
+#[doc(hidden)]
+pub use crate::compat::transform::*;
 use crate::plan::TablePlan;
+use crate::plan::data_loss::Loss;
+use crate::row::batch::RowBatch;
 use crate::schema::{CanonicalType, CellForm, Column};
-use crate::value::RowBatch;
 
 /// The compiled rules and value checks for the rows of one table.
 #[derive(Debug)]
@@ -37,23 +40,23 @@ pub struct Transform {
     /// Number of source columns in each input row.
     columns: usize,
     filter: Option<Expression>,
-    outputs: Vec<Output>,
+    outputs: Vec<OutputColumn>,
     key: Vec<KeyColumn>,
     /// Whether there are only value checks, so that a batch in which every value fits is passed on
     /// without copying.
-    only_looks: bool,
-    freed: Freed,
-    left_out: u64,
+    checks_only: bool,
+    null_remedy: NotNullRemedy,
+    filtered_rows: u64,
 }
 
 /// The transformation of one output column.
 #[derive(Debug)]
-struct Output {
+struct OutputColumn {
     /// The name of the source or computed column, as used in `--accept`.
     name: String,
-    from: From,
-    uuid: Option<uuid::Spelling>,
-    guards: Vec<Guard>,
+    from: OutputOrigin,
+    uuid: Option<uuid_format::UuidFormat>,
+    value_checks: Vec<ValueCheck>,
     /// Whether the target column is NOT NULL.
     required: bool,
     /// Whether the column is part of the target's primary key.
@@ -63,9 +66,9 @@ struct Output {
 }
 
 #[derive(Debug)]
-enum From {
+enum OutputOrigin {
     /// The source column at this index, with its optional rule.
-    Source(usize, Option<Change>),
+    Source(usize, Option<ValueRule>),
     Computed(Expression, CanonicalType),
 }
 
@@ -73,7 +76,7 @@ enum From {
 #[derive(Debug)]
 struct KeyColumn {
     name: String,
-    place: usize,
+    index: usize,
 }
 
 impl Transform {
@@ -102,15 +105,15 @@ impl Transform {
                 let what = format!("the plan has no target column for {}", row.name);
                 return Err(Failure::new(Code::Internal, what));
             };
-            outputs.push(output(table, no, row, target, salts)?);
+            outputs.push(compile_column(table, no, row, target, salts)?);
         }
-        let kept = |(no, output): (usize, &Output)| {
-            let as_read = matches!(output.from, From::Source(place, None) if place == no);
+        let kept = |(no, output): (usize, &OutputColumn)| {
+            let as_read = matches!(output.from, OutputOrigin::Source(place, None) if place == no);
             as_read && output.uuid.is_none()
         };
         let only_looks =
             filter.is_none() && outputs.len() == columns && outputs.iter().enumerate().all(kept);
-        if only_looks && outputs.iter().all(|output| output.guards.is_empty()) {
+        if only_looks && outputs.iter().all(|output| output.value_checks.is_empty()) {
             return Ok(None);
         }
         Ok(Some(Transform {
@@ -119,20 +122,24 @@ impl Transform {
             filter,
             key: key_columns(table, &outputs),
             outputs,
-            only_looks,
-            freed: Freed::Anew,
-            left_out: 0,
+            checks_only: only_looks,
+            null_remedy: NotNullRemedy::Anew,
+            filtered_rows: 0,
         }))
     }
 
-    /// Sets the remedy that errors suggest for a NOT NULL column. The default is [`Freed::Anew`].
-    pub fn freed(self, freed: Freed) -> Transform {
-        Transform { freed, ..self }
+    /// Sets the remedy that errors suggest for a NOT NULL column. The default is
+    /// [`NotNullRemedy::Anew`].
+    pub fn freed(self, freed: NotNullRemedy) -> Transform {
+        Transform {
+            null_remedy: freed,
+            ..self
+        }
     }
 
     /// Returns the number of rows that the filter has removed so far.
     pub fn left_out(&self) -> u64 {
-        self.left_out
+        self.filtered_rows
     }
 
     /// Transforms a batch. The result may have fewer rows, or none.
@@ -146,7 +153,7 @@ impl Transform {
             );
             return Err(Failure::new(Code::Internal, what));
         }
-        if self.only_looks && self.all_fit(&batch) {
+        if self.checks_only && self.all_fit(&batch) {
             return Ok(batch);
         }
         let mut out = RowBatch::new(self.outputs.len());
@@ -155,12 +162,12 @@ impl Transform {
         for _ in 0..batch.rows() {
             row.clear();
             row.extend(cells.by_ref().take(self.columns));
-            if !self.keeps(&row)? {
-                self.left_out += 1;
+            if !self.passes_filter(&row)? {
+                self.filtered_rows += 1;
                 continue;
             }
             for output in &self.outputs {
-                self.write(output, &row, &mut out)?;
+                self.write_cell(output, &row, &mut out)?;
             }
         }
         Ok(out)
@@ -174,31 +181,31 @@ impl Transform {
     /// Returns whether the transformation needs complete rows, because it has a filter or a
     /// computed column.
     pub fn looks_at_rows(&self) -> bool {
-        let computed = |output: &Output| matches!(output.from, From::Computed(..));
+        let computed = |output: &OutputColumn| matches!(output.from, OutputOrigin::Computed(..));
         self.filter.is_some() || self.outputs.iter().any(computed)
     }
 
     /// Transforms one row, or returns `None` if the filter removes it.
-    pub fn one(&mut self, row: &Row) -> Result<Option<Row>, Failure> {
+    pub fn one(&mut self, row: &OwnedRow) -> Result<Option<OwnedRow>, Failure> {
         let row: Vec<Option<&[u8]>> = row.iter().map(Option::as_deref).collect();
-        if !self.keeps(&row)? {
+        if !self.passes_filter(&row)? {
             return Ok(None);
         }
         let mut out = RowBatch::new(self.outputs.len());
         for output in &self.outputs {
-            self.write(output, &row, &mut out)?;
+            self.write_cell(output, &row, &mut out)?;
         }
         Ok(Some(out.cells().map(|cell| cell.map(Box::from)).collect()))
     }
 
     /// Transforms only the output columns at `places`, for a row of which just the key is known.
     /// All other cells are NULL.
-    pub fn key(&self, row: &Row, places: &[usize]) -> Result<Row, Failure> {
+    pub fn key(&self, row: &OwnedRow, places: &[usize]) -> Result<OwnedRow, Failure> {
         let row: Vec<Option<&[u8]>> = row.iter().map(Option::as_deref).collect();
         let mut out = RowBatch::new(self.outputs.len());
         for (place, output) in self.outputs.iter().enumerate() {
             if places.contains(&place) {
-                self.write(output, &row, &mut out)?
+                self.write_cell(output, &row, &mut out)?
             } else {
                 out.push_null()
             }
@@ -208,64 +215,74 @@ impl Transform {
 
     /// Returns the output index of the source column at `place`, or `None` if it is dropped.
     pub fn place_of(&self, place: u32) -> Option<u32> {
-        let of =
-            |output: &Output| matches!(output.from, From::Source(at, _) if at == place as usize);
+        let of = |output: &OutputColumn| matches!(output.from, OutputOrigin::Source(at, _) if at == place as usize);
         self.outputs.iter().position(of).map(|at| at as u32)
     }
 
     fn all_fit(&self, batch: &RowBatch) -> bool {
-        let guards = self.outputs.iter().map(|output| &output.guards).cycle();
+        let guards = self
+            .outputs
+            .iter()
+            .map(|output| &output.value_checks)
+            .cycle();
         batch.cells().zip(guards).all(|(cell, guards)| match cell {
-            Some(cell) => guards.iter().all(|guard| guard.look(cell) == Fit::Fits),
+            Some(cell) => guards
+                .iter()
+                .all(|guard| guard.look(cell) == ValueFit::Fits),
             None => true,
         })
     }
 
-    fn keeps(&self, row: &[Option<&[u8]>]) -> Result<bool, Failure> {
+    fn passes_filter(&self, row: &[Option<&[u8]>]) -> Result<bool, Failure> {
         let Some(filter) = &self.filter else {
             return Ok(true);
         };
         let what = match filter.eval(row) {
             Ok(Value::Bool(keep)) => return Ok(keep),
-            Ok(other) => format!("must return true or false, but returned type {}", other.type_of()),
+            Ok(other) => format!(
+                "must return true or false, but returned type {}",
+                other.type_of()
+            ),
             Err(what) => what,
         };
-        let what = format!("{}: filter: {what}{}", self.table, self.named(row));
+        let what = format!("{}: filter: {what}{}", self.table, self.describe_row(row));
         Err(Failure::new(Code::RuleFailed, what))
     }
 
     /// Computes one output cell and appends it to `out`.
-    fn write(
+    fn write_cell(
         &self,
-        output: &Output,
+        output: &OutputColumn,
         row: &[Option<&[u8]>],
         out: &mut RowBatch,
     ) -> Result<(), Failure> {
         let cell = match &output.from {
-            From::Source(place, change) => match (row.get(*place).copied().flatten(), change) {
-                (None, _) => None,
-                (Some(cell), None) => Some(Cow::Borrowed(cell)),
-                (Some(cell), Some(change)) => change.of(cell),
-            },
-            From::Computed(expression, ty) => {
+            OutputOrigin::Source(place, change) => {
+                match (row.get(*place).copied().flatten(), change) {
+                    (None, _) => None,
+                    (Some(cell), None) => Some(Cow::Borrowed(cell)),
+                    (Some(cell), Some(change)) => change.of(cell),
+                }
+            }
+            OutputOrigin::Computed(expression, ty) => {
                 let mut text = Vec::new();
                 let written = expression
                     .eval(row)
-                    .and_then(|value| computed::write(&value, ty, &mut text));
+                    .and_then(|value| computed_column::write_computed_value(&value, ty, &mut text));
                 match written {
                     Ok(true) => Some(Cow::Owned(text)),
                     Ok(false) => None,
                     Err(what) => {
                         let (table, name) = (&self.table, &output.name);
-                        let what = format!("{table}.{name}: {what}{}", self.named(row));
+                        let what = format!("{table}.{name}: {what}{}", self.describe_row(row));
                         return Err(Failure::new(Code::RuleFailed, what));
                     }
                 }
             }
         };
         let Some(cell) = cell else {
-            if output.required && !matches!(output.from, From::Source(_, None)) {
-                return Err(self.null(output, row, "the rule produces NULL"));
+            if output.required && !matches!(output.from, OutputOrigin::Source(_, None)) {
+                return Err(self.not_null_error(output, row, "the rule produces NULL"));
             }
             out.push_null();
             return Ok(());
@@ -274,10 +291,10 @@ impl Transform {
             Some(spelling) => spelling.of(cell),
             None => cell,
         };
-        if output.guards.is_empty() {
+        if output.value_checks.is_empty() {
             return self.push(output, &cell, out);
         }
-        match self.guarded(output, cell, row)? {
+        match self.check_value(output, cell, row)? {
             Some(cell) => self.push(output, &cell, out),
             None => {
                 out.push_null();
@@ -287,33 +304,40 @@ impl Transform {
     }
 
     /// Runs the column's value checks and returns the value to write; `None` means NULL.
-    fn guarded<'a>(
+    fn check_value<'a>(
         &self,
-        output: &Output,
+        output: &OutputColumn,
         mut cell: Cow<'a, [u8]>,
         row: &[Option<&[u8]>],
     ) -> Result<Option<Cow<'a, [u8]>>, Failure> {
-        for guard in &output.guards {
+        for guard in &output.value_checks {
             let becomes = match guard.look(&cell) {
-                Fit::Fits => continue,
-                Fit::Is(same) => Some(same.into_owned()),
-                Fit::Becomes(becomes) if guard.accepted => becomes.map(Cow::into_owned),
-                Fit::Becomes(_) => return Err(self.unfit(output, guard, &cell, row, true)),
-                Fit::Never => return Err(self.unfit(output, guard, &cell, row, false)),
+                ValueFit::Fits => continue,
+                ValueFit::Is(same) => Some(same.into_owned()),
+                ValueFit::Becomes(becomes) if guard.accepted => becomes.map(Cow::into_owned),
+                ValueFit::Becomes(_) => {
+                    return Err(self.unfit_value_error(output, guard, &cell, row, true));
+                }
+                ValueFit::Never => {
+                    return Err(self.unfit_value_error(output, guard, &cell, row, false));
+                }
             };
             match becomes {
                 Some(changed) => cell = Cow::Owned(changed),
-                None if output.required => return Err(self.accepted_late(output, &cell, row)),
+                None if output.required => {
+                    return Err(self.late_acceptance_error(output, &cell, row));
+                }
                 None => return Ok(None),
             }
         }
         Ok(Some(cell))
     }
 
-    fn push(&self, output: &Output, cell: &[u8], out: &mut RowBatch) -> Result<(), Failure> {
+    fn push(&self, output: &OutputColumn, cell: &[u8], out: &mut RowBatch) -> Result<(), Failure> {
         if cell.len() > limits::CELL_BYTES_MAX {
             let (table, name, length) = (&self.table, &output.name, cell.len());
-            let what = format!("{table}.{name}: a value of {length} bytes exceeds the limit of 1 GiB");
+            let what =
+                format!("{table}.{name}: a value of {length} bytes exceeds the limit of 1 GiB");
             return Err(Failure::new(Code::NotRepresentable, what));
         }
         out.push(cell);
@@ -321,13 +345,13 @@ impl Transform {
     }
 }
 
-fn output(
+fn compile_column(
     table: &TablePlan,
     no: usize,
     row: &Column,
     target: &Column,
     salts: &BTreeMap<String, Vec<u8>>,
-) -> Result<Output, Failure> {
+) -> Result<OutputColumn, Failure> {
     let rule = table.rule.as_ref();
     let invalid = |name: &str, what: String| {
         let what = format!("{}.{name}: {what}", table.source.full_name());
@@ -335,8 +359,8 @@ fn output(
     };
     let losses = table.columns.get(no).map(|verdict| &verdict.losses);
     let guards = losses.into_iter().flatten();
-    let guards = guards.filter_map(|loss| Guard::new(loss.loss, loss.accepted, row, target));
-    let mut guards: Vec<Guard> = guards.collect();
+    let guards = guards.filter_map(|loss| ValueCheck::new(loss.loss, loss.accepted, row, target));
+    let mut guards: Vec<ValueCheck> = guards.collect();
     // Repair invalid text first, since that can change its length.
     guards.sort_by_key(|guard| guard.loss != Loss::InvalidText);
     let required = !target.nullable;
@@ -350,12 +374,12 @@ fn output(
             column.and_then(of).is_some()
         };
         let hidden = expression.uses().any(masked);
-        return Ok(Output {
+        return Ok(OutputColumn {
             hidden,
             name: row.name.clone(),
-            from: From::Computed(expression, row.canonical.clone()),
-            uuid: uuid::Spelling::new(row, target),
-            guards,
+            from: OutputOrigin::Computed(expression, row.canonical.clone()),
+            uuid: uuid_format::UuidFormat::new(row, target),
+            value_checks: guards,
             required,
             in_key,
         });
@@ -369,16 +393,16 @@ fn output(
     let change = match column {
         Some(rule) => {
             let salt = salts.get(name).map(Vec::as_slice);
-            Change::new(rule, &source.canonical, salt).map_err(|what| invalid(name, what))?
+            ValueRule::new(rule, &source.canonical, salt).map_err(|what| invalid(name, what))?
         }
         None => None,
     };
-    Ok(Output {
+    Ok(OutputColumn {
         name: name.clone(),
-        hidden: change.as_ref().is_some_and(Change::hides),
-        from: From::Source(place, change),
-        uuid: uuid::Spelling::new(row, target),
-        guards,
+        hidden: change.as_ref().is_some_and(ValueRule::hides),
+        from: OutputOrigin::Source(place, change),
+        uuid: uuid_format::UuidFormat::new(row, target),
+        value_checks: guards,
         required,
         in_key,
     })
@@ -386,7 +410,7 @@ fn output(
 
 /// Returns the primary key columns that may appear in messages: those that are neither masked nor
 /// dropped.
-fn key_columns(table: &TablePlan, outputs: &[Output]) -> Vec<KeyColumn> {
+fn key_columns(table: &TablePlan, outputs: &[OutputColumn]) -> Vec<KeyColumn> {
     let shown = |name: &str| outputs.iter().any(|o| !o.hidden && o.name == name);
     let columns = table.source.copied_columns().enumerate();
     columns
@@ -394,7 +418,7 @@ fn key_columns(table: &TablePlan, outputs: &[Output]) -> Vec<KeyColumn> {
         .filter(|(_, column)| shown(&column.name))
         .map(|(place, column)| KeyColumn {
             name: column.name.clone(),
-            place,
+            index: place,
         })
         .collect()
 }

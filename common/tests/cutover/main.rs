@@ -9,48 +9,56 @@
 //! (`one_authority`). At the end, both sides must contain every row exactly once. Injected bugs
 //! prove that both checks detect violations.
 
+mod database_model;
 #[path = "../model/mod.rs"]
 mod model;
-mod sides;
-mod story;
-mod world;
+mod random_run;
+mod simulation;
 
-use common::cutover::{Hook, HookRun, Stop};
-use common::state::Step;
-use world::{Bug, World};
+use common::cutover::{Hook, HookRun, WriteBlockMethod};
+use common::state::CutoverStep;
+
+use self::simulation::{CutoverWorld, InjectedBug};
 
 /// Number of seeds that CI runs. `SEEDS=n` overrides it.
 const SEEDS: u64 = 12;
 /// Maximum number of seeds within which an injected bug must be detected.
 const SEEDS_PER_BUG: u64 = 200;
 
-fn number(variable: &str) -> Option<u64> {
+fn env_number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
 /// Runs the seeds lazily and yields each failing seed with its violation.
-fn wrong(seeds: std::ops::Range<u64>, bug: Bug, stop: Stop) -> impl Iterator<Item = (u64, String)> {
+fn failing_seeds(
+    seeds: std::ops::Range<u64>,
+    bug: InjectedBug,
+    stop: WriteBlockMethod,
+) -> impl Iterator<Item = (u64, String)> {
     seeds.filter_map(move |seed| {
-        let world = World::new(seed, bug);
+        let world = CutoverWorld::new(seed, bug);
         let mut world = match stop {
-            Stop::Triggers => world,
-            _ => world.stopped_by(&stop),
+            WriteBlockMethod::Triggers => world,
+            _ => world.with_write_block(&stop),
         };
         Some((seed, world.run()?))
     })
 }
 
 #[test]
-fn one_side_takes_writes_whatever_dies() {
-    let seeds = match number("SEED") {
+fn only_one_side_accepts_writes_under_faults() {
+    let seeds = match env_number("SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("SEEDS").unwrap_or(SEEDS),
+        None => 0..env_number("SEEDS").unwrap_or(SEEDS),
     };
-    assert_eq!(wrong(seeds, Bug::None, Stop::Triggers).next(), None);
+    assert_eq!(
+        failing_seeds(seeds, InjectedBug::None, WriteBlockMethod::Triggers).next(),
+        None
+    );
 }
 
-fn by_hook() -> Stop {
-    Stop::Hook(Hook {
+fn hook_write_block() -> WriteBlockMethod {
+    WriteBlockMethod::Hook(Hook {
         run: HookRun::Http("http://stop.example".to_owned()),
         timeout_ms: 1_000,
     })
@@ -58,33 +66,43 @@ fn by_hook() -> Stop {
 
 /// Write blocks other than triggers can be bypassed by some clients.
 #[test]
-fn one_side_takes_writes_however_they_are_stopped() {
-    let seeds = match number("SEED") {
+fn only_one_side_accepts_writes_with_every_write_block_method() {
+    let seeds = match env_number("SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("SEEDS").unwrap_or(SEEDS / 3),
+        None => 0..env_number("SEEDS").unwrap_or(SEEDS / 3),
     };
-    for stop in [Stop::ReadOnly, Stop::ByHand, by_hook()] {
-        let found = wrong(seeds.clone(), Bug::None, stop.clone()).next();
+    for stop in [
+        WriteBlockMethod::ReadOnly,
+        WriteBlockMethod::ByHand,
+        hook_write_block(),
+    ] {
+        let found = failing_seeds(seeds.clone(), InjectedBug::None, stop.clone()).next();
         assert_eq!(found, None, "{stop:?}");
     }
 }
 
 #[test]
-fn how_writers_are_stopped_is_fixed_while_they_are() {
-    let taken = World::new(1, Bug::None).exchange_stop();
+fn write_block_method_cannot_change_while_writes_are_blocked() {
+    let taken = CutoverWorld::new(1, InjectedBug::None).try_change_write_block();
     assert_eq!(taken, (true, false));
 }
 
 #[test]
-fn a_server_that_is_gone_holds_no_job_for_ever() {
-    assert_eq!(World::new(1, Bug::None).lose_target(), None);
-    assert_eq!(World::new(1, Bug::None).lose_authority(), None);
+fn permanently_lost_server_does_not_block_the_job() {
+    assert_eq!(CutoverWorld::new(1, InjectedBug::None).lose_target(), None);
+    assert_eq!(
+        CutoverWorld::new(1, InjectedBug::None).lose_active_side(),
+        None
+    );
 }
 
 #[test]
-fn a_new_side_that_is_gone_before_it_took_a_write_gives_the_authority_back() {
-    assert_eq!(World::new(1, Bug::None).lose_new_side(), None);
-    let left = World::new(1, Bug::None).leave_new_side();
+fn failback_succeeds_if_new_side_is_lost_before_its_first_write() {
+    assert_eq!(
+        CutoverWorld::new(1, InjectedBug::None).lose_new_side(),
+        None
+    );
+    let left = CutoverWorld::new(1, InjectedBug::None).abandon_new_side();
     assert!(
         left.contains("the gate at the target is left as it is"),
         "{left}"
@@ -92,69 +110,101 @@ fn a_new_side_that_is_gone_before_it_took_a_write_gives_the_authority_back() {
 }
 
 #[test]
-fn both_sides_may_be_gone_for_a_while_behind_the_commit_point() {
-    assert_eq!(World::new(1, Bug::None).lose_both_sides(), None);
+fn cutover_survives_outage_of_both_sides_after_the_commit_point() {
+    assert_eq!(
+        CutoverWorld::new(1, InjectedBug::None).lose_both_sides(),
+        None
+    );
 }
 
 #[test]
-fn a_seal_whose_answer_is_lost_is_put_anew() {
-    assert_eq!(World::new(1, Bug::None).lose_seal(), Some(Step::Done));
+fn sealing_is_retried_if_its_result_is_lost() {
+    assert_eq!(
+        CutoverWorld::new(1, InjectedBug::None).lose_seal_result(),
+        Some(CutoverStep::Done)
+    );
 }
 
 #[test]
-fn writers_go_on_though_a_lost_worker_s_program_stops_them_late() {
-    let mut world = World::new(1, Bug::None).stopped_by(&by_hook());
-    assert!(world.close_late());
+fn writes_resume_after_late_close_hook_of_lost_worker() {
+    let mut world = CutoverWorld::new(1, InjectedBug::None).with_write_block(&hook_write_block());
+    assert!(world.run_late_close_hook());
 }
 
 #[test]
-fn clients_go_on_though_a_lost_worker_s_program_holds_them_late() {
-    let ended = World::new(1, Bug::None).hold_late();
-    assert_eq!(ended, (Some(Step::Done), false));
+fn clients_are_released_after_late_hold_hook_of_lost_worker() {
+    let ended = CutoverWorld::new(1, InjectedBug::None).run_late_hold_hook();
+    assert_eq!(ended, (Some(CutoverStep::Done), false));
 }
 
 #[test]
-fn who_writes_before_a_late_commit_point_is_noticed() {
-    let mut world = World::new(1, Bug::None).stopped_by(&Stop::ReadOnly);
-    let why = world.switch_late();
+fn write_before_delayed_commit_point_is_detected() {
+    let mut world =
+        CutoverWorld::new(1, InjectedBug::None).with_write_block(&WriteBlockMethod::ReadOnly);
+    let why = world.write_before_late_commit();
     assert!(why.contains("somebody got past"), "{why}");
 }
 
 #[test]
-fn a_target_that_is_far_behind_is_refused_and_one_that_is_nearly_there_waited_for() {
-    let (step, why) = World::new(1, Bug::None).ask_behind(90_000);
-    assert_eq!(step, Step::Undone, "{why}");
+fn cutover_is_refused_at_high_lag_and_waits_at_moderate_lag() {
+    let (step, why) = CutoverWorld::new(1, InjectedBug::None).cut_over_with_lag(90_000);
+    assert_eq!(step, CutoverStep::Undone, "{why}");
     assert!(why.contains("lag: 90000 ms"), "{why}");
-    assert_eq!(World::new(1, Bug::None).ask_behind(9_000).0, Step::Nearing);
+    assert_eq!(
+        CutoverWorld::new(1, InjectedBug::None)
+            .cut_over_with_lag(9_000)
+            .0,
+        CutoverStep::Nearing
+    );
 }
 
 #[test]
-fn guards_are_counted_before_anybody_is_held() {
-    let told = |hold_first| World::new(1, Bug::None).closes_held(hold_first);
+fn write_blocking_triggers_are_counted_before_clients_are_held() {
+    let told =
+        |hold_first| CutoverWorld::new(1, InjectedBug::None).close_task_held_flag(hold_first);
     assert_eq!((told(true), told(false)), (Some(true), Some(false)));
 }
 
 #[test]
-fn a_way_back_that_can_t_be_made_ends_its_round_at_once() {
-    let (step, why) = World::new(1, Bug::None).ask_for_way_back();
-    assert_eq!(step, Step::Undone, "{why}");
+fn unsupported_reverse_replication_aborts_cutover_immediately() {
+    let (step, why) = CutoverWorld::new(1, InjectedBug::None).enable_reverse_replication();
+    assert_eq!(step, CutoverStep::Undone, "{why}");
     assert!(why.contains("users has a filter"), "{why}");
 }
 
 #[test]
-fn clients_are_released_also_when_the_hook_that_held_them_is_gone() {
-    assert_eq!(World::new(1, Bug::None).forget_who_held(), (true, false));
+fn clients_are_released_after_the_hold_hook_is_removed() {
+    assert_eq!(
+        CutoverWorld::new(1, InjectedBug::None).remove_hold_hook_and_abort(),
+        (true, false)
+    );
 }
 
 #[test]
-fn planted_bugs_are_found() {
+fn injected_bugs_are_detected() {
     for (bug, stop, by) in [
-        (Bug::NoTurn, Stop::Triggers, "one_authority"),
-        (Bug::NoSeal, Stop::Triggers, "exactly_once"),
-        (Bug::OldPlace, Stop::Triggers, "exactly_once"),
-        (Bug::NoLook, Stop::ReadOnly, "exactly_once"),
+        (
+            InjectedBug::NoTurn,
+            WriteBlockMethod::Triggers,
+            "one_authority",
+        ),
+        (
+            InjectedBug::NoSeal,
+            WriteBlockMethod::Triggers,
+            "exactly_once",
+        ),
+        (
+            InjectedBug::OldPlace,
+            WriteBlockMethod::Triggers,
+            "exactly_once",
+        ),
+        (
+            InjectedBug::NoLook,
+            WriteBlockMethod::ReadOnly,
+            "exactly_once",
+        ),
     ] {
-        let mut found = wrong(0..SEEDS_PER_BUG, bug, stop);
+        let mut found = failing_seeds(0..SEEDS_PER_BUG, bug, stop);
         let seen = found.find(|(_, what)| what.starts_with(by));
         assert!(seen.is_some(), "{bug:?} isn't noticed by {by}");
     }

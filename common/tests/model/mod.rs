@@ -3,29 +3,31 @@
 
 #![allow(dead_code)]
 
-use common::change::{LogFacts, LogOrder, Mark, Position, Secured};
-use common::cutover::Act;
-use common::detect::Health;
-use common::digest::Digest;
-use common::epoch::{Epoch, Lease, Unit};
-use common::id::{JobId, JobUid, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
-use common::job::{Endpoint, JobSpec};
-use common::limits::Limits;
-use common::plan::Loaded;
-use common::schedule::schedule;
+use common::base::id::{JobId, JobUid, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
+use common::base::limits::Limits;
+use common::cdc::{CdcAvailability, Checkpoint, LogOrder, Position, StartPosition};
+use common::control::cluster_view::{ClusterView, WorkerView};
+use common::control::failure_detector::WorkerHealth;
+use common::control::scheduler::schedule;
+use common::control::two_phase_commit::decide_commits_and_plans;
+use common::cutover::CutoverOperation;
+use common::plan::LoadSummary;
+use common::protocol::lease::{Epoch, Lease, WorkUnit};
+use common::protocol::task::{
+    CompareResult, SchemaCheckResult, TableSwapTask, TaskKind, TaskResult, WriteDetectionResult,
+};
+use common::row::digest::Digest;
 use common::schema::{
-    CanonicalType, Catalog, Column, EndpointFacts, Engine, ForeignKey, InspectedTable, KeyBound,
-    KeySample, SourceMark, TableSchema, There,
+    CanonicalType, Catalog, Column, EndpointFacts, Engine, ExistingObjects, ForeignKey,
+    InspectedTable, KeyBound, KeySample, TableSchema, WriteCounters,
 };
+use common::spec::job::{Endpoint, JobSpec};
 use common::state::{
-    Applied, Command, Decision, Entry, Rejected, Stage, State, TaskStage, WorkerHello,
+    Applied, Command, Decision, Entry, PartitionStage, Rejected, State, TaskStage, WorkerHello,
 };
-use common::task::{Compared, Join, Settled, Survey, TaskKind, TaskResult};
-use common::two_phase::decide;
-use common::view::{ClusterView, WorkerView};
 
 /// The replicated state, the leader's view and clock, and the behavior of the modeled databases.
-pub struct Model {
+pub struct ClusterModel {
     pub state: State,
     pub view: ClusterView,
     pub limits: Limits,
@@ -33,54 +35,57 @@ pub struct Model {
     pub durable: bool,
     /// Whether the source's change log is usable for CDC. The job spec determines whether CDC is
     /// used.
-    pub log: Option<LogFacts>,
+    pub log: Option<CdcAvailability>,
     /// Adjusts the default spec of the next submitted job.
-    pub asked: fn(&mut JobSpec),
+    pub configure: fn(&mut JobSpec),
     /// End position of the source's change log.
     pub log_end: u64,
     /// Tables that have changed on the source.
-    pub touched: Vec<u32>,
+    pub changed_tables: Vec<u32>,
     /// Whether plans are created as an older Sterna version would create them.
-    pub older: bool,
+    pub legacy_plans: bool,
 }
 
 pub const JOB: JobId = JobId(1);
 
-impl Model {
-    pub fn new(durable: bool) -> Model {
+impl ClusterModel {
+    pub fn new(durable: bool) -> ClusterModel {
         let view = ClusterView {
             now: Millis(1_000),
             ..ClusterView::default()
         };
-        Model {
+        ClusterModel {
             state: State::default(),
             view,
             limits: Limits::default(),
             durable,
             log: None,
-            asked: |_| {},
+            configure: |_| {},
             log_end: 1,
-            touched: Vec::new(),
-            older: false,
+            changed_tables: Vec::new(),
+            legacy_plans: false,
         }
     }
 
     /// Returns a checkpoint at the end of the change log.
-    fn mark(&self) -> Mark {
-        Mark {
+    fn checkpoint(&self) -> Checkpoint {
+        Checkpoint {
             position: position(self.log_end),
-            touched: self.touched.iter().copied().map(TableNo).collect(),
-            ..Mark::default()
+            touched: self.changed_tables.iter().copied().map(TableNo).collect(),
+            ..Checkpoint::default()
         }
     }
 
     /// Returns a checkpoint at the end of the change log after the tables of a reload job were
     /// swapped in.
-    fn joined(&self, join: &Join) -> Mark {
+    fn checkpoint_after_swap(&self, join: &TableSwapTask) -> Checkpoint {
         let plan = |job| self.state.job(job).and_then(|job| job.plan.clone());
         let known = plan(JOB).expect("it follows").tables.clone();
-        let copied = plan(join.job).expect("the reload job has a plan").tables.clone();
-        let mut mark = self.mark();
+        let copied = plan(join.job)
+            .expect("the reload job has a plan")
+            .tables
+            .clone();
+        let mut mark = self.checkpoint();
         mark.apart.clone_from(&join.apart);
         let mut next = known.len() as u32;
         for table in copied {
@@ -113,13 +118,13 @@ impl Model {
 
     pub fn submit(&mut self, name: &str) -> Result<Applied, Rejected> {
         let mut spec = JobSpec::new(name, endpoint("sqlite:a"), endpoint("sqlite:b"));
-        (self.asked)(&mut spec);
+        (self.configure)(&mut spec);
         let uid = JobUid::parse("00000000000000000000000000000001").expect("32 hex digits");
         let spec = Box::new(spec);
         self.apply(Command::SubmitJob { uid, spec })
     }
 
-    pub fn join(&mut self, name: &str, slots: u32) -> WorkerId {
+    pub fn add_worker(&mut self, name: &str, slots: u32) -> WorkerId {
         let incarnation = self.view.now.0 + self.view.workers.len() as u64;
         let hello = WorkerHello {
             name: name.to_owned(),
@@ -129,23 +134,23 @@ impl Model {
         };
         match self.apply(Command::RegisterWorker(hello)) {
             Ok(Applied::Worker(worker)) => {
-                self.set_health(worker, Health::Live);
+                self.set_health(worker, WorkerHealth::Live);
                 worker
             }
             other => panic!("registering {name}: {other:?}"),
         }
     }
 
-    pub fn set_health(&mut self, worker: WorkerId, health: Health) {
+    pub fn set_health(&mut self, worker: WorkerId, health: WorkerHealth) {
         let seen = WorkerView::new(health);
         self.view.workers.insert(worker, seen);
     }
 
     /// Runs one leader tick, applies the proposed commands and returns them.
-    pub fn turn(&mut self) -> Vec<Command> {
+    pub fn tick(&mut self) -> Vec<Command> {
         let mut commands = schedule(&self.state, &self.view, &self.limits);
-        commands.extend(decide(&self.state, 42));
-        for command in commands.iter_mut().filter(|_| self.older) {
+        commands.extend(decide_commits_and_plans(&self.state, 42));
+        for command in commands.iter_mut().filter(|_| self.legacy_plans) {
             if let Command::AdoptPlan { plan, .. } = command {
                 plan.surveyed = false;
             }
@@ -169,13 +174,13 @@ impl Model {
     pub fn partition_lease(&self, no: u32, epoch: u32) -> Lease {
         Lease {
             job: JOB,
-            unit: Unit::Partition(PartitionNo(no)),
+            unit: WorkUnit::Partition(PartitionNo(no)),
             epoch: Epoch(epoch),
         }
     }
 
     /// Returns the lease and stage of each partition that is assigned to a worker.
-    pub fn held(&self) -> Vec<(Lease, Stage)> {
+    pub fn leased_partitions(&self) -> Vec<(Lease, PartitionStage)> {
         let Some(job) = self.state.job(JOB) else {
             return Vec::new();
         };
@@ -202,7 +207,7 @@ impl Model {
                 (
                     Lease {
                         job: JOB,
-                        unit: Unit::Task(no),
+                        unit: WorkUnit::Task(no),
                         epoch: task.epoch,
                     },
                     task.kind.clone(),
@@ -212,50 +217,56 @@ impl Model {
     }
 
     /// Returns the result that a correct worker would report for a task.
-    pub fn honest(&self, kind: &TaskKind, unmoved: bool) -> TaskResult {
+    pub fn task_result(&self, kind: &TaskKind, unmoved: bool) -> TaskResult {
         match kind {
             TaskKind::Inspect { .. } => {
                 let mut catalog = catalog(self.durable);
                 catalog.log = self.log.clone();
                 let mut spec = JobSpec::new("asked", endpoint("sqlite:a"), endpoint("sqlite:b"));
-                (self.asked)(&mut spec);
+                (self.configure)(&mut spec);
                 if !spec.purpose.is_migration() {
                     // The target's tables match those of the source.
                     let tables = catalog.tables.iter();
-                    catalog.there = Some(Box::new(There {
+                    catalog.there = Some(Box::new(ExistingObjects {
                         tables: tables.map(|table| table.schema.clone()).collect(),
                         objects: Vec::new(),
                     }));
                 }
                 TaskResult::Inspected(Box::new(catalog))
             }
-            TaskKind::Settle { .. } if unmoved => TaskResult::Settled(Settled::Unmoved),
-            TaskKind::Settle { .. } => TaskResult::Settled(Settled::Unknown),
+            TaskKind::Settle { .. } if unmoved => {
+                TaskResult::Settled(WriteDetectionResult::Unmoved)
+            }
+            TaskKind::Settle { .. } => TaskResult::Settled(WriteDetectionResult::Unknown),
             TaskKind::Verify { expected, .. } => TaskResult::Digested(*expected),
             TaskKind::Resolve { .. } => TaskResult::Resolved {
                 committed: 0,
                 rolled_back: 0,
             },
-            TaskKind::Secure => TaskResult::SecuredAt(secured(), Some(SourceMark("2".to_owned()))),
+            TaskKind::Secure => {
+                TaskResult::SecuredAt(start_position(), Some(WriteCounters("2".to_owned())))
+            }
             TaskKind::Follow { apart, .. } => {
-                let mut mark = self.mark();
+                let mut mark = self.checkpoint();
                 mark.apart.clone_from(apart);
                 TaskResult::Followed(Box::new(mark))
             }
-            TaskKind::Drain(_) => TaskResult::Followed(Box::new(self.mark())),
+            TaskKind::Drain(_) => TaskResult::Followed(Box::new(self.checkpoint())),
             TaskKind::Cutover(step) => match step.act {
-                Act::Look => TaskResult::Checked(Vec::new()),
-                Act::Settle => TaskResult::Placed(self.mark().position),
+                CutoverOperation::Look => TaskResult::Checked(Vec::new()),
+                CutoverOperation::Settle => TaskResult::Placed(self.checkpoint().position),
                 _ => TaskResult::Done,
             },
-            TaskKind::Join(join) => TaskResult::Followed(Box::new(self.joined(join))),
-            TaskKind::Compare { .. } => TaskResult::Compared(Compared::default()),
+            TaskKind::Join(join) => {
+                TaskResult::Followed(Box::new(self.checkpoint_after_swap(join)))
+            }
+            TaskKind::Compare { .. } => TaskResult::Compared(CompareResult::default()),
             TaskKind::Catalogue { mark } => {
                 let asked = mark.iter().flat_map(|_| [0, 1]);
-                let unmoved = asked.filter(|table| !self.touched.contains(table));
-                TaskResult::Surveyed(Survey {
+                let unmoved = asked.filter(|table| !self.changed_tables.contains(table));
+                TaskResult::Surveyed(SchemaCheckResult {
                     unmoved: unmoved.map(TableNo).collect(),
-                    ..Survey::default()
+                    ..SchemaCheckResult::default()
                 })
             }
             TaskKind::CountRows(_) => TaskResult::Done,
@@ -276,26 +287,26 @@ impl Model {
 
     /// Returns the load result of a partition. It depends only on the partition number, so every
     /// epoch loads the same rows.
-    pub fn loaded(no: PartitionNo) -> Loaded {
+    pub fn load_result(no: PartitionNo) -> LoadSummary {
         let rows = u64::from(no.0) + 1;
         let sum = u128::from(no.0 + 1) << 64;
-        Loaded {
+        LoadSummary {
             bytes: rows * 10,
             digest: Digest { rows, sum },
         }
     }
 
-    pub fn lease_of_task(&self, no: u32, epoch: u32) -> Lease {
+    pub fn task_lease(&self, no: u32, epoch: u32) -> Lease {
         Lease {
             job: JOB,
-            unit: Unit::Task(TaskNo(no)),
+            unit: WorkUnit::Task(TaskNo(no)),
             epoch: Epoch(epoch),
         }
     }
 }
 
 /// Returns the command with which a user completes a CDC job.
-pub fn complete() -> Command {
+pub fn complete_command() -> Command {
     Command::Complete {
         job: JOB,
         lift: false,
@@ -310,8 +321,8 @@ pub fn position(at: u64) -> Position {
 }
 
 /// Returns the CDC start position of the modeled source.
-pub fn secured() -> Secured {
-    Secured {
+pub fn start_position() -> StartPosition {
+    StartPosition {
         position: position(1),
         identity: "source".to_owned(),
     }
@@ -350,7 +361,7 @@ pub fn catalog(durable: bool) -> Catalog {
             table("users", KeySample::default(), 1 << 10),
         ],
         objects: Vec::new(),
-        mark: Some(SourceMark("1".to_owned())),
+        mark: Some(WriteCounters("1".to_owned())),
         log: None,
         there: None,
         notes: Vec::new(),
@@ -403,7 +414,7 @@ pub fn schema(name: &str, bytes: u64) -> TableSchema {
 }
 
 /// Returns a foreign key from `users` to `orders`.
-pub fn key_to_orders() -> ForeignKey {
+pub fn foreign_key_to_orders() -> ForeignKey {
     ForeignKey {
         name: "users_orders".to_owned(),
         columns: vec!["id".to_owned()],
@@ -418,7 +429,7 @@ pub fn key_to_orders() -> ForeignKey {
 }
 
 /// Formats a command as one transcript line.
-pub fn line(command: &Command) -> String {
+pub fn format_command(command: &Command) -> String {
     match command {
         Command::AssignPartition {
             partition, worker, ..

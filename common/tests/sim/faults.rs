@@ -2,7 +2,7 @@
 
 use common::state::Intent;
 
-use crate::world::World;
+use crate::event_loop::Simulation;
 
 macro_rules! faults {
     ($( $name:ident $text:literal; )*) => {
@@ -59,7 +59,7 @@ faults! {
 
 /// Injects a fault. Returns the index of the affected worker or node, which is needed to clear the
 /// fault, or `None` if the fault is not applicable.
-pub fn begin(world: &mut World, fault: Fault) -> Option<usize> {
+pub fn inject_fault(world: &mut Simulation, fault: Fault) -> Option<usize> {
     let worker = pick_worker(world);
     let node = world.rng.below(world.cluster.nodes.len() as u64) as usize;
     let leader = world.cluster.leader;
@@ -69,20 +69,20 @@ pub fn begin(world: &mut World, fault: Fault) -> Option<usize> {
         | Fault::PauseWorker
         | Fault::CutWorker
         | Fault::CutReports
-        | Fault::CutDirectives => return at_worker(world, fault, worker),
-        Fault::Loss => world.links.lost = 333,
-        Fault::Duplicates => world.links.doubled = 500,
-        Fault::Delays => world.links.late_ms = 2_500,
+        | Fault::CutDirectives => return inject_worker_fault(world, fault, worker),
+        Fault::Loss => world.links.loss_per_mille = 333,
+        Fault::Duplicates => world.links.duplicate_per_mille = 500,
+        Fault::Delays => world.links.delay_ms = 2_500,
         Fault::AddWorker => return world.add_worker(),
         Fault::ClockDrift => {
             for process in &mut world.processes {
-                process.rate = 300 + world.rng.below(3_000);
+                process.clock_rate = 300 + world.rng.below(3_000);
             }
         }
-        Fault::PauseJob => world.intent(Intent::Pause),
+        Fault::PauseJob => world.set_intent(Intent::Pause),
         Fault::CancelJob => {
             world.cancelled = true;
-            world.intent(Intent::Cancel);
+            world.set_intent(Intent::Cancel);
         }
         Fault::ClockForward => world.cluster.nodes[node].offset_ms += 3_600_000,
         Fault::ClockBack => world.cluster.nodes[node].offset_ms -= 3_600_000,
@@ -91,7 +91,10 @@ pub fn begin(world: &mut World, fault: Fault) -> Option<usize> {
         }
         Fault::CutPair => {
             let other = (node + 1) % world.cluster.nodes.len();
-            world.cluster.cuts.extend([(node, other), (other, node)]);
+            world
+                .cluster
+                .blocked_links
+                .extend([(node, other), (other, node)]);
         }
         Fault::WipedNode => {
             world.kill_node(node);
@@ -102,7 +105,7 @@ pub fn begin(world: &mut World, fault: Fault) -> Option<usize> {
         Fault::ReplaceNode => {
             world.remove_node(node)?;
             world.kill_node(node);
-            world.cluster.nodes[node].gone = true;
+            world.cluster.nodes[node].decommissioned = true;
             return world.add_node();
         }
         Fault::KillLeader
@@ -111,8 +114,8 @@ pub fn begin(world: &mut World, fault: Fault) -> Option<usize> {
         | Fault::LeaderMute
         | Fault::LeaderDeaf
         | Fault::SlowDisk
-        | Fault::FullDisk => return at_leader(world, fault, leader?),
-        _ => at_ends(world, fault, worker),
+        | Fault::FullDisk => return inject_leader_fault(world, fault, leader?),
+        _ => inject_database_fault(world, fault, worker),
     }
     let at_node = [
         Fault::ClockForward,
@@ -128,7 +131,7 @@ pub fn begin(world: &mut World, fault: Fault) -> Option<usize> {
 }
 
 /// Picks a random worker, preferring a busy one.
-fn pick_worker(world: &mut World) -> usize {
+fn pick_worker(world: &mut Simulation) -> usize {
     let works = |at: &usize| world.processes[*at].units.values().any(|unit| unit.running);
     let busy: Vec<usize> = (0..world.processes.len()).filter(works).collect();
     match world.rng.chance(800) {
@@ -137,7 +140,7 @@ fn pick_worker(world: &mut World) -> usize {
     }
 }
 
-fn at_worker(world: &mut World, fault: Fault, worker: usize) -> Option<usize> {
+fn inject_worker_fault(world: &mut Simulation, fault: Fault, worker: usize) -> Option<usize> {
     let now = world.now;
     let (process, links) = (&mut world.processes[worker], &mut world.links);
     match fault {
@@ -157,7 +160,7 @@ fn at_worker(world: &mut World, fault: Fault, worker: usize) -> Option<usize> {
     Some(worker)
 }
 
-fn at_leader(world: &mut World, fault: Fault, leader: usize) -> Option<usize> {
+fn inject_leader_fault(world: &mut Simulation, fault: Fault, leader: usize) -> Option<usize> {
     match fault {
         Fault::KillLeader => world.kill_node(leader),
         Fault::PauseLeader => world.cluster.nodes[leader].paused = true,
@@ -165,16 +168,16 @@ fn at_leader(world: &mut World, fault: Fault, leader: usize) -> Option<usize> {
         Fault::LeaderMute => world.cluster.isolate(leader, true, false),
         Fault::LeaderDeaf => world.cluster.isolate(leader, false, true),
         Fault::SlowDisk => world.cluster.nodes[leader].disk_ms = 1_200,
-        _ => world.cluster.nodes[leader].full = true,
+        _ => world.cluster.nodes[leader].disk_full = true,
     }
     Some(leader)
 }
 
 /// Injects a fault into the source, the target or the connections to them.
-fn at_ends(world: &mut World, fault: Fault, worker: usize) {
-    let weather = &mut world.weather;
+fn inject_database_fault(world: &mut Simulation, fault: Fault, worker: usize) {
+    let weather = &mut world.connection_faults;
     match fault {
-        Fault::CutTarget => weather[worker].cut = true,
+        Fault::CutTarget => weather[worker].unreachable = true,
         Fault::LostAnswers => weather.iter_mut().for_each(|weather| {
             weather.lost_after = 120;
             weather.lost_before = 60;
@@ -187,17 +190,17 @@ fn at_ends(world: &mut World, fault: Fault, worker: usize) {
         Fault::Warnings => weather.iter_mut().for_each(|w| w.statement_warns = 300),
         Fault::SlowRollback => world.target.rollback_factor = 10,
         Fault::TargetCrash => world.target.crash(),
-        Fault::TargetFull => world.target.full = true,
+        Fault::TargetFull => world.target.disk_full = true,
         Fault::SourceCrash => world.source_up = false,
         other => unreachable!("{other:?} is not a database fault"),
     }
 }
 
 /// Clears a previously injected fault.
-pub fn end(world: &mut World, fault: Fault, hit: usize) {
+pub fn clear_fault(world: &mut Simulation, fault: Fault, hit: usize) {
     match fault {
         Fault::KillWorker => world.start_worker(hit),
-        Fault::StopWorker => world.start_again(hit),
+        Fault::StopWorker => world.restart_worker(hit),
         Fault::PauseWorker => world.resume_worker(hit),
         Fault::KillLeader | Fault::WipedNode => world.start_node(hit),
         Fault::PauseLeader => world.cluster.nodes[hit].paused = false,
@@ -206,7 +209,7 @@ pub fn end(world: &mut World, fault: Fault, hit: usize) {
         }
         Fault::LeaderAlone | Fault::LeaderMute | Fault::LeaderDeaf | Fault::CutPair => {
             let others = |(from, to): &(usize, usize)| *from != hit && *to != hit;
-            world.cluster.cuts.retain(others);
+            world.cluster.blocked_links.retain(others);
         }
         Fault::CutWorker => {
             world.links.reports_cut.remove(&hit);
@@ -214,14 +217,14 @@ pub fn end(world: &mut World, fault: Fault, hit: usize) {
         }
         Fault::CutReports => drop(world.links.reports_cut.remove(&hit)),
         Fault::CutDirectives => drop(world.links.directives_cut.remove(&hit)),
-        Fault::Loss => world.links.lost = 0,
-        Fault::Duplicates => world.links.doubled = 0,
-        Fault::Delays => world.links.late_ms = 0,
-        Fault::CutTarget => world.weather[hit].cut = false,
+        Fault::Loss => world.links.loss_per_mille = 0,
+        Fault::Duplicates => world.links.duplicate_per_mille = 0,
+        Fault::Delays => world.links.delay_ms = 0,
+        Fault::CutTarget => world.connection_faults[hit].unreachable = false,
         Fault::LostAnswers | Fault::HalfOpen | Fault::FailingStatements | Fault::Warnings => {
-            for weather in &mut world.weather {
-                *weather = crate::wire::Weather {
-                    cut: weather.cut,
+            for weather in &mut world.connection_faults {
+                *weather = crate::databases::faulty_connection::ConnectionFaults {
+                    unreachable: weather.unreachable,
                     ..Default::default()
                 };
             }
@@ -232,21 +235,21 @@ pub fn end(world: &mut World, fault: Fault, hit: usize) {
                 world.target.restart();
             }
         }
-        Fault::TargetFull => world.target.full = false,
+        Fault::TargetFull => world.target.disk_full = false,
         Fault::SourceCrash => world.source_up = true,
         Fault::ClockForward | Fault::ClockBack => world.cluster.nodes[hit].offset_ms = 0,
         Fault::ClockDrift => world
             .processes
             .iter_mut()
-            .for_each(|process| process.rate = 1_000),
+            .for_each(|process| process.clock_rate = 1_000),
         Fault::SlowDisk => world.cluster.nodes[hit].disk_ms = 4,
-        Fault::FullDisk => world.cluster.nodes[hit].full = false,
+        Fault::FullDisk => world.cluster.nodes[hit].disk_full = false,
         Fault::RemoveNode => {
             world.restore_from_snapshot();
             world.cluster.nodes[hit].member = true;
         }
         Fault::AddWorker | Fault::AddNode | Fault::ReplaceNode => {}
-        Fault::CancelJob => world.intent(Intent::Cancel),
-        Fault::PauseJob => world.intent(Intent::Run),
+        Fault::CancelJob => world.set_intent(Intent::Cancel),
+        Fault::PauseJob => world.set_intent(Intent::Run),
     }
 }

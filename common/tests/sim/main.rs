@@ -4,9 +4,9 @@
 //! `SEEDS=n` runs n seeds (`just sim` runs 10,000), `SEED=n` replays one, and `TRACE=1` prints its
 //! events.
 //!
-//! **Production code**: `State::apply`, `State::check`, `plan`, `schedule`, `decide`, `intake`,
-//! `directives`, `reconcile`, the failure detector, the retry policy, partition ranges and all
-//! limits.
+//! **Production code**: `BranchState::apply`, `BranchState::check`, `plan`, `schedule`, `decide`,
+//! `intake`, `directives`, `reconcile`, the failure detector, the retry policy, partition ranges
+//! and all limits.
 //!
 //! **Modeled**, one statement at a time: workers (processes, work units, signals, numbered reports
 //! and their acknowledgement, revoked leases); each direction of the links between workers and
@@ -24,42 +24,31 @@
 //! data; concurrent jobs. For CDC, the change log, start position, checkpoints and fence are
 //! modeled, but rows and keys are not.
 
-mod changes;
-mod chase;
-mod checkers;
-mod cluster;
-mod coverage;
-mod delivery;
-mod dialect;
-mod errand;
+mod coordinators;
+mod databases;
+mod decision_history;
+mod event_loop;
+mod fault_coverage;
 mod faults;
-mod leader;
-mod log;
-mod members;
-mod memory;
-mod moment;
-mod plant;
-mod process;
+mod injected_bugs;
+mod invariants;
+mod job_fixture;
+mod job_stages;
+mod message_delivery;
 mod rng;
-mod rows;
-mod scene;
-mod target;
-mod unit;
-mod wire;
-mod work;
-mod world;
+mod workers;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use coverage::Coverage;
-use plant::{Bugs, LAYERS, PLANTS};
-use world::World;
+use self::event_loop::Simulation;
+use self::fault_coverage::FaultCoverage;
+use self::injected_bugs::{BUG_CASES, BugSet, REDUNDANT_SAFEGUARDS};
 
 /// Default number of seeds, as run by CI. Debug builds run fewer.
 const SEEDS: u64 = if cfg!(debug_assertions) { 500 } else { 3_000 };
 /// Number of seeds that reliably covers every fault in every job stage.
-const SEEDS_FOR_ALL_CELLS: u64 = 10_000;
+const SEEDS_FOR_FULL_COVERAGE: u64 = 10_000;
 /// Maximum number of seeds within which an injected bug must be detected.
 const SEEDS_PER_BUG: u64 = 20_000;
 /// Default and maximum number of seeds for testing a redundant safeguard. These runs are slow,
@@ -68,24 +57,28 @@ const SEEDS_PER_LAYER: (u64, u64) = (40, 2_000);
 /// Seeds that once revealed a bug. They always run first.
 const REGRESSIONS: &str = include_str!("regressions.txt");
 
-fn number(variable: &str) -> Option<u64> {
+fn env_number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
-fn run(seed: u64, bugs: Bugs, only: Option<&'static str>) -> (Result<(), world::Wrong>, Coverage) {
-    let mut world = World::new(seed, bugs, only);
+fn run_seed(
+    seed: u64,
+    bugs: BugSet,
+    only: Option<&'static str>,
+) -> (Result<(), event_loop::RunFailure>, FaultCoverage) {
+    let mut world = Simulation::new(seed, bugs, only);
     let verdict = world.run();
     (verdict, world.coverage)
 }
 
 /// Runs `seeds` on all cores. Returns the fault coverage and the smallest failing seed, if any.
-fn sweep(
+fn run_seeds(
     seeds: std::ops::Range<u64>,
-    bugs: Bugs,
+    bugs: BugSet,
     only: Option<&'static str>,
-) -> (Coverage, Option<(u64, world::Wrong)>) {
+) -> (FaultCoverage, Option<(u64, event_loop::RunFailure)>) {
     let next = AtomicU64::new(seeds.start);
-    let found: Mutex<(Coverage, Option<(u64, world::Wrong)>)> = Mutex::default();
+    let found: Mutex<(FaultCoverage, Option<(u64, event_loop::RunFailure)>)> = Mutex::default();
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {
@@ -101,9 +94,9 @@ fn sweep(
                     if seed >= seeds.end || over {
                         return;
                     }
-                    let (verdict, coverage) = run(seed, bugs, only);
+                    let (verdict, coverage) = run_seed(seed, bugs, only);
                     let mut found = found.lock().expect("not poisoned");
-                    found.0.add(&coverage);
+                    found.0.merge(&coverage);
                     if let Err(wrong) = verdict
                         && found.1.as_ref().is_none_or(|(known, _)| seed < *known)
                     {
@@ -116,20 +109,20 @@ fn sweep(
     found.into_inner().expect("not poisoned")
 }
 
-fn report(seed: u64, wrong: &world::Wrong) -> String {
+fn describe_failure(seed: u64, wrong: &event_loop::RunFailure) -> String {
     format!(
         "seed {seed} failed at {} ms: {:#?}\nreplay with: SEED={seed} cargo test --release \
          --workspace --test sim seeds",
-        wrong.at, wrong.what
+        wrong.at, wrong.violations
     )
 }
 
 #[test]
 fn seeds() {
-    if let Some(seed) = number("SEED") {
-        let (verdict, _) = run(seed, Bugs::default(), None);
+    if let Some(seed) = env_number("SEED") {
+        let (verdict, _) = run_seed(seed, BugSet::default(), None);
         if let Err(wrong) = verdict {
-            panic!("{}", report(seed, &wrong));
+            panic!("{}", describe_failure(seed, &wrong));
         }
         return;
     }
@@ -139,19 +132,19 @@ fn seeds() {
             .next()
             .and_then(|word| word.parse().ok());
         let Some(seed) = seed else { continue };
-        if let (Err(wrong), _) = run(seed, Bugs::default(), None) {
-            panic!("{line}: {}", report(seed, &wrong));
+        if let (Err(wrong), _) = run_seed(seed, BugSet::default(), None) {
+            panic!("{line}: {}", describe_failure(seed, &wrong));
         }
     }
-    let count = number("SEEDS").unwrap_or(SEEDS);
-    let (coverage, wrong) = sweep(0..count, Bugs::default(), None);
+    let count = env_number("SEEDS").unwrap_or(SEEDS);
+    let (coverage, wrong) = run_seeds(0..count, BugSet::default(), None);
     println!("{coverage}");
     if let Some((seed, wrong)) = wrong {
-        panic!("{}", report(seed, &wrong));
+        panic!("{}", describe_failure(seed, &wrong));
     }
-    if count >= SEEDS_FOR_ALL_CELLS {
+    if count >= SEEDS_FOR_FULL_COVERAGE {
         assert_eq!(
-            coverage.empty(),
+            coverage.uncovered(),
             Vec::<String>::new(),
             "combinations of fault and job stage that no seed reached"
         );
@@ -159,11 +152,11 @@ fn seeds() {
 }
 
 #[test]
-fn a_seed_repeats_itself() {
+fn same_seed_reproduces_the_same_run() {
     for seed in 0..5 {
         let (mut first, mut second) = (
-            World::new(seed, Bugs::default(), None),
-            World::new(seed, Bugs::default(), None),
+            Simulation::new(seed, BugSet::default(), None),
+            Simulation::new(seed, BugSet::default(), None),
         );
         assert_eq!(first.run().is_ok(), second.run().is_ok());
         assert_eq!(
@@ -174,21 +167,21 @@ fn a_seed_repeats_itself() {
 }
 
 #[test]
-fn every_planted_bug_is_found() {
+fn every_injected_bug_is_detected() {
     let mut unnoticed = Vec::new();
     // `PLANT=KeepsLog` selects the cases whose bug names contain that text.
     let wanted = std::env::var("PLANT").unwrap_or_default();
-    for plant in PLANTS {
+    for plant in BUG_CASES {
         let bugs = format!("{:?}", plant.bugs);
         if !bugs.contains(&wanted) {
             continue;
         }
         for (checker, known) in plant.noticed_by {
-            let noticed = |seeds| sweep(seeds, Bugs::of(plant.bugs), Some(checker)).1;
+            let noticed = |seeds| run_seeds(seeds, BugSet::from_slice(plant.bugs), Some(checker)).1;
             // Search other seeds only if a model change has made the recorded seed pass.
             match noticed(*known..known + 1).or_else(|| noticed(0..SEEDS_PER_BUG)) {
                 Some((seed, wrong)) => {
-                    let what = wrong.what.first().map_or("", |what| what.as_str());
+                    let what = wrong.violations.first().map_or("", |what| what.as_str());
                     let what: String = what.chars().take(100).collect();
                     println!("{bugs:50} seed {seed:4}: {what}");
                 }
@@ -196,22 +189,26 @@ fn every_planted_bug_is_found() {
             }
         }
     }
-    assert_eq!(unnoticed, Vec::<String>::new(), "injected bugs that were not detected");
+    assert_eq!(
+        unnoticed,
+        Vec::<String>::new(),
+        "injected bugs that were not detected"
+    );
 }
 
 /// Each of several redundant safeguards must prevent violations on its own.
 #[test]
-fn what_is_covered_by_another_layer_is_not_noticed() {
+fn each_redundant_safeguard_is_sufficient_alone() {
     let (few, most) = SEEDS_PER_LAYER;
-    let count = number("SEEDS").map_or(few, |seeds| (seeds / 5).min(most));
+    let count = env_number("SEEDS").map_or(few, |seeds| (seeds / 5).min(most));
     let mut noticed = Vec::new();
-    for layer in LAYERS {
+    for layer in REDUNDANT_SAFEGUARDS {
         let asked = Some(layer.asked).filter(|asked| !asked.is_empty());
-        let (_, wrong) = sweep(0..count, Bugs::of(layer.without), asked);
+        let (_, wrong) = run_seeds(0..count, BugSet::from_slice(layer.without), asked);
         let without = format!("{:?}", layer.without);
         println!("without {without:45} covered by {}", layer.covered_by);
         if let Some((seed, wrong)) = wrong {
-            noticed.push(format!("{without}, seed {seed}: {:?}", wrong.what));
+            noticed.push(format!("{without}, seed {seed}: {:?}", wrong.violations));
         }
     }
     assert_eq!(

@@ -10,30 +10,30 @@ use futures::future::join_all;
 use openraft::error::{InitializeError, RaftError};
 use proto::v1::IdentifyReply;
 
-use super::disk::{DiskError, Poison};
-use super::network::Links;
-use super::service::Franchise;
-use super::timing::IDENTIFY_INTERVAL;
-use super::types::{Peer, Raft, id_of};
+use super::rpc_client::PeerNetwork;
+use super::rpc_server::VoteEligibility;
+use super::storage::redb_file::{DiskError, FatalDiskError};
+use super::timeouts::IDENTIFY_INTERVAL;
+use super::types::{Peer, Raft, node_id_from_name};
 
 /// Number of discovery attempts between log messages, about five seconds.
-const LOOKS_PER_LINE: u32 = 20;
+const ATTEMPTS_PER_LOG_LINE: u32 = 20;
 
 pub(crate) struct Bootstrap {
     pub(crate) raft: Raft,
-    pub(crate) links: Links,
-    pub(crate) franchise: Arc<Franchise>,
+    pub(crate) network: PeerNetwork,
+    pub(crate) eligibility: Arc<VoteEligibility>,
     pub(crate) join: Vec<String>,
     pub(crate) expect: usize,
-    pub(crate) poison: Poison,
+    pub(crate) fatal_error: FatalDiskError,
 }
 
 /// The result of contacting the coordinators listed in `--join`.
-enum Look {
+enum PeerDiscovery {
     /// At least one coordinator already belongs to a cluster.
-    Cluster,
+    ExistingCluster,
     /// All initial members responded, and none belongs to a cluster.
-    Founders(BTreeMap<u64, Peer>),
+    InitialMembers(BTreeMap<u64, Peer>),
     /// Some initial members did not respond, or this coordinator is not one of them. Contains the
     /// number of coordinators seen.
     Incomplete(usize),
@@ -45,26 +45,28 @@ impl Bootstrap {
     pub(crate) async fn run(self) {
         // Use the state on disk: openraft does not report its log right after startup, and a member
         // that is wrongly assumed to have lost its directory could not vote.
-        if !self.franchise.is_unsettled() {
-            return self.find_own_cluster().await;
+        if !self.eligibility.is_undetermined() {
+            return self.verify_cluster_id().await;
         }
         let mut founding = false;
         for look in 0u32.. {
-            if self.has_begun() {
+            if self.is_initialized() {
                 return;
             }
-            let done = match self.look().await {
-                Look::Cluster if !founding => self.franchise.rejoining().await,
-                Look::Founders(founders) => {
-                    founding = true;
-                    self.found(founders).await
+            let done = match self.discover_peers().await {
+                PeerDiscovery::ExistingCluster if !founding => {
+                    self.eligibility.mark_rejoining().await
                 }
-                Look::Incomplete(seen) if look % LOOKS_PER_LINE == 0 => {
+                PeerDiscovery::InitialMembers(founders) => {
+                    founding = true;
+                    self.initialize_cluster(founders).await
+                }
+                PeerDiscovery::Incomplete(seen) if look % ATTEMPTS_PER_LOG_LINE == 0 => {
                     let expected = self.expect;
                     tracing::info!(seen, expected, "waiting for the other coordinators");
                     Ok(())
                 }
-                Look::Cluster | Look::Incomplete(_) => Ok(()),
+                PeerDiscovery::ExistingCluster | PeerDiscovery::Incomplete(_) => Ok(()),
             };
             if let Err(error) = done {
                 tracing::error!(%error, "cluster bootstrap failed");
@@ -77,13 +79,13 @@ impl Bootstrap {
     /// Waits until another member of the same cluster responds. Stops this coordinator if most
     /// `--join` peers belong to a different cluster, which means that it has the wrong state
     /// directory.
-    async fn find_own_cluster(self) {
-        let me = self.links.me();
+    async fn verify_cluster_id(self) {
+        let me = self.network.local_peer();
         let others: BTreeSet<&String> = self.join.iter().filter(|a| **a != me.address).collect();
         while others.len() > 1 {
-            let asked = others.iter().map(|address| self.links.identify(address));
+            let asked = others.iter().map(|address| self.network.identify(address));
             let replies = join_all(asked).await.into_iter().flatten();
-            let own = self.links.cluster();
+            let own = self.network.cluster_id();
             let (ours, theirs): (Vec<_>, Vec<_>) = replies
                 .filter(|reply| !reply.cluster.is_empty())
                 .partition(|reply| reply.cluster == own);
@@ -92,7 +94,7 @@ impl Bootstrap {
             }
             if theirs.len() > others.len().div_ceil(2) {
                 let names: Vec<&str> = theirs.iter().map(|reply| reply.name.as_str()).collect();
-                self.poison.set(&DiskError::Damaged(format!(
+                self.fatal_error.set(&DiskError::Damaged(format!(
                     "the state directory belongs to cluster {own}, but coordinators {} belong \
                      to another cluster",
                     names.join(", ")
@@ -103,7 +105,7 @@ impl Bootstrap {
         }
     }
 
-    fn has_begun(&self) -> bool {
+    fn is_initialized(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         metrics.last_log_index.is_some() || metrics.running_state.is_err()
@@ -111,51 +113,51 @@ impl Bootstrap {
 
     /// Contacts all `--join` addresses. The initial members are the first `expect` addresses in
     /// sorted order, so all coordinators derive the same list regardless of response order.
-    async fn look(&self) -> Look {
-        let me = self.links.me();
+    async fn discover_peers(&self) -> PeerDiscovery {
+        let me = self.network.local_peer();
         let others: BTreeSet<&String> = self.join.iter().filter(|a| **a != me.address).collect();
         let asked = others
             .iter()
-            .map(|address| async move { (address.as_str(), self.links.identify(address).await) });
+            .map(|address| async move { (address.as_str(), self.network.identify(address).await) });
         let mut replies = BTreeMap::from_iter(join_all(asked).await);
         replies.retain(|_, reply| reply.as_ref().is_none_or(|reply| reply.name != me.name));
         if replies.values().flatten().any(|reply| reply.initialized) {
-            return Look::Cluster;
+            return PeerDiscovery::ExistingCluster;
         }
         let seen = 1 + replies.values().flatten().count();
         replies.insert(&me.address, None);
         let first = replies.into_iter().take(self.expect);
         let founders = first.filter_map(|(address, reply)| match reply {
-            _ if address == me.address => Some((self.links.id(), me.clone())),
+            _ if address == me.address => Some((self.network.id(), me.clone())),
             Some(reply) => {
                 let IdentifyReply { name, address, .. } = reply;
-                Some((id_of(&name), Peer { name, address }))
+                Some((node_id_from_name(&name), Peer { name, address }))
             }
             None => None,
         });
         let founders: BTreeMap<u64, Peer> = founders.collect();
-        if founders.len() == self.expect && founders.contains_key(&self.links.id()) {
-            Look::Founders(founders)
+        if founders.len() == self.expect && founders.contains_key(&self.network.id()) {
+            PeerDiscovery::InitialMembers(founders)
         } else {
-            Look::Incomplete(seen)
+            PeerDiscovery::Incomplete(seen)
         }
     }
 
-    async fn found(&self, founders: BTreeMap<u64, Peer>) -> Result<(), DiskError> {
-        self.franchise.founding();
-        let me = self.links.me();
+    async fn initialize_cluster(&self, founders: BTreeMap<u64, Peer>) -> Result<(), DiskError> {
+        self.eligibility.mark_determined();
+        let me = self.network.local_peer();
         if founders.values().any(|founder| founder.name < me.name) {
             return Ok(());
         }
-        if self.links.cluster().is_empty() {
+        if self.network.cluster_id().is_empty() {
             let cluster = uuid::Uuid::now_v7().simple().to_string();
-            self.links.join_cluster(&cluster).await?;
+            self.network.join_cluster(&cluster).await?;
         }
         let members = founders.len();
         match self.raft.initialize(founders).await {
             Ok(()) => tracing::info!(
                 members,
-                cluster = self.links.cluster(),
+                cluster = self.network.cluster_id(),
                 "cluster initialized"
             ),
             // The cluster was initialized concurrently.

@@ -9,15 +9,17 @@ use openraft::{ChangeMembers, ServerState};
 use proto::v1::{IdentifyReply, IdentifyRequest};
 use serde::{Deserialize, Serialize};
 
-use super::network::within;
-use super::timing::{ASK_DEADLINE, CATCH_UP_DEADLINE, MEMBERSHIP_DEADLINE, TRANSFER_DEADLINE};
-use super::types::{Metrics, Peer, Raft, id_of};
+use super::rpc_client::with_deadline;
+use super::timeouts::{
+    CATCH_UP_DEADLINE, IDENTIFY_DEADLINE, MEMBERSHIP_DEADLINE, TRANSFER_DEADLINE,
+};
+use super::types::{Metrics, Peer, Raft, node_id_from_name};
 use super::{Consensus, ProposeError};
 
 /// Maximum number of entries by which a new member may lag when it is promoted to voter.
 const PROMOTE_LAG_MAX: u64 = 50;
 /// Interval between checks while waiting for a member to catch up.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A member of the cluster, as `sterna operator raft list-peers` shows it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -46,7 +48,7 @@ pub(crate) fn state_text(state: ServerState) -> &'static str {
 }
 
 /// Waits up to `time` for this member to become the leader. Returns true if it does.
-pub(crate) async fn leads_within(raft: &Raft, time: Duration) -> bool {
+pub(crate) async fn wait_for_leadership(raft: &Raft, time: Duration) -> bool {
     let leads = |metrics: &Metrics| metrics.state == ServerState::Leader;
     raft.wait(Some(time))
         .metrics(leads, "leading")
@@ -70,16 +72,19 @@ impl Consensus {
             .map(|(id, peer)| (*id, peer.clone()))
             .collect();
         if members.is_empty() {
-            members.push((self.inner.links.id(), self.inner.links.me().clone()));
+            members.push((
+                self.inner.network.id(),
+                self.inner.network.local_peer().clone(),
+            ));
         }
         members.sort_by(|(_, a), (_, b)| a.name.cmp(&b.name));
         let asked = members.into_iter().map(|(id, peer)| {
             let (metrics, voter) = (&metrics, voters.contains(&id));
             async move {
-                if id == self.inner.links.id() {
+                if id == self.inner.network.id() {
                     self.own_status(peer, voter, metrics)
                 } else {
-                    self.ask_status(id, peer, voter, metrics).await
+                    self.query_status(id, peer, voter, metrics).await
                 }
             }
         });
@@ -100,16 +105,25 @@ impl Consensus {
         }
     }
 
-    async fn ask_status(&self, id: u64, peer: Peer, voter: bool, metrics: &Metrics) -> PeerStatus {
-        let reply = self.ask(&peer).await.filter(|reply| reply.id == id);
+    async fn query_status(
+        &self,
+        id: u64,
+        peer: Peer,
+        voter: bool,
+        metrics: &Metrics,
+    ) -> PeerStatus {
+        let reply = self
+            .identify_peer(&peer)
+            .await
+            .filter(|reply| reply.id == id);
         if reply.is_some() {
-            self.inner.links.heard(id);
+            self.inner.network.record_contact(id);
         }
         let replicated = metrics
             .replication
             .as_ref()
             .and_then(|matched| *matched.get(&id)?);
-        let silence = self.inner.links.silence(id);
+        let silence = self.inner.network.since_last_contact(id);
         let matched = replicated
             .map(|id| id.index)
             .or(reply.as_ref().map(|reply| reply.applied));
@@ -130,38 +144,42 @@ impl Consensus {
         }
     }
 
-    async fn ask(&self, peer: &Peer) -> Option<IdentifyReply> {
-        let me = self.inner.links.me();
+    async fn identify_peer(&self, peer: &Peer) -> Option<IdentifyReply> {
+        let me = self.inner.network.local_peer();
         let request = IdentifyRequest {
             name: me.name.clone(),
             address: me.address.clone(),
         };
-        let mut client = self.inner.links.client(&peer.address).ok()?;
-        let reply = within(ASK_DEADLINE, client.identify(request)).await;
+        let mut client = self.inner.network.client(&peer.address).ok()?;
+        let reply = with_deadline(IDENTIFY_DEADLINE, client.identify(request)).await;
         Some(reply.ok()?.into_inner())
     }
 
     /// Adds a member and, unless `learner` is set, promotes it to voter once it has caught up.
     /// Adding an existing member has no effect.
     pub async fn add_peer(&self, peer: Peer, learner: bool) -> Result<(), ProposeError> {
-        self.must_lead()?;
-        let id = id_of(&peer.name);
+        self.require_leader()?;
+        let id = node_id_from_name(&peer.name);
         let metrics = self.metrics();
         let membership = metrics.membership_config.membership();
         let voter = membership.voter_ids().any(|voter| voter == id);
         match membership.get_node(&id) {
             Some(held) if held.address != peer.address => {
-                return Err(refused(format!("coordinator {held} is already a member with a different address; remove \
-                     it first")));
+                return Err(refused(format!(
+                    "coordinator {held} is already a member with a different address; remove \
+                     it first"
+                )));
             }
             Some(_) if voter && learner => {
-                return Err(refused(format!("coordinator {peer} is already a voter; remove it before adding it as a \
-                     learner")));
+                return Err(refused(format!(
+                    "coordinator {peer} is already a voter; remove it before adding it as a \
+                     learner"
+                )));
             }
             Some(_) if voter => return Ok(()),
             _ => {}
         }
-        let found = self.ask(&peer).await;
+        let found = self.identify_peer(&peer).await;
         match found {
             None => return Err(refused(format!("coordinator {peer} does not respond"))),
             Some(reply) if reply.name != peer.name => {
@@ -173,12 +191,12 @@ impl Consensus {
             Some(_) => {}
         }
         let name = peer.name.clone();
-        self.change(ChangeMembers::AddNodes([(id, peer)].into()))
+        self.change_membership(ChangeMembers::AddNodes([(id, peer)].into()))
             .await?;
         if learner {
             return Ok(());
         }
-        self.caught_up(id, PROMOTE_LAG_MAX, CATCH_UP_DEADLINE)
+        self.wait_for_catch_up(id, PROMOTE_LAG_MAX, CATCH_UP_DEADLINE)
             .await
             .map_err(|error| match error {
                 ProposeError::Refused(_) => refused(format!(
@@ -187,32 +205,40 @@ impl Consensus {
                 )),
                 other => other,
             })?;
-        self.change(ChangeMembers::AddVoterIds([id].into())).await
+        self.change_membership(ChangeMembers::AddVoterIds([id].into()))
+            .await
     }
 
     /// Removes a member. To remove itself, the leader transfers leadership and returns `NotLeader`,
     /// so that the request is retried on its successor.
     pub async fn remove_peer(&self, name: &str) -> Result<(), ProposeError> {
-        self.must_lead()?;
-        let id = id_of(name);
+        self.require_leader()?;
+        let id = node_id_from_name(name);
         let metrics = self.metrics();
         let membership = metrics.membership_config.membership();
         if membership.get_node(&id).is_none() {
-            return Err(refused(format!("coordinator {name:?} is not a member of this cluster")));
+            return Err(refused(format!(
+                "coordinator {name:?} is not a member of this cluster"
+            )));
         }
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         if !voters.contains(&id) {
-            return self.change(ChangeMembers::RemoveNodes([id].into())).await;
+            return self
+                .change_membership(ChangeMembers::RemoveNodes([id].into()))
+                .await;
         }
         if voters.len() == 1 {
-            return Err(refused(format!("cannot remove coordinator {name}: it is the only voter")));
+            return Err(refused(format!(
+                "cannot remove coordinator {name}: it is the only voter"
+            )));
         }
         self.check_quorum_without(name).await?;
-        if id == self.inner.links.id() {
+        if id == self.inner.network.id() {
             self.transfer_leader(None).await?;
             return Err(ProposeError::NotLeader(self.role().borrow().leader.clone()));
         }
-        self.change(ChangeMembers::RemoveVoters([id].into())).await
+        self.change_membership(ChangeMembers::RemoveVoters([id].into()))
+            .await
     }
 
     /// Checks that the reachable voters still form a quorum after `name` is removed. Without a
@@ -236,10 +262,13 @@ impl Consensus {
         )))
     }
 
-    async fn change(&self, change: ChangeMembers<u64, Peer>) -> Result<(), ProposeError> {
+    async fn change_membership(
+        &self,
+        change: ChangeMembers<u64, Peer>,
+    ) -> Result<(), ProposeError> {
         let call = Box::pin(self.inner.raft.change_membership(change, false));
         match tokio::time::timeout(MEMBERSHIP_DEADLINE, call).await {
-            Ok(done) => done.map(drop).map_err(|error| self.write_error(error)),
+            Ok(done) => done.map(drop).map_err(|error| self.map_write_error(error)),
             Err(_) => Err(refused(
                 "the membership change timed out waiting for a quorum; see `sterna operator \
                  raft list-peers`",
@@ -248,10 +277,15 @@ impl Consensus {
     }
 
     /// Waits until member `id` is at most `lag` entries behind this leader.
-    async fn caught_up(&self, id: u64, lag: u64, deadline: Duration) -> Result<(), ProposeError> {
+    async fn wait_for_catch_up(
+        &self,
+        id: u64,
+        lag: u64,
+        deadline: Duration,
+    ) -> Result<(), ProposeError> {
         let until = tokio::time::Instant::now() + deadline;
         loop {
-            let metrics = self.must_lead()?;
+            let metrics = self.require_leader()?;
             let matched = metrics
                 .replication
                 .as_ref()
@@ -261,34 +295,42 @@ impl Consensus {
                 return Ok(());
             }
             if tokio::time::Instant::now() > until {
-                return Err(refused("timed out waiting for the coordinator to catch up with the leader's Raft \
-                     log"));
+                return Err(refused(
+                    "timed out waiting for the coordinator to catch up with the leader's Raft \
+                     log",
+                ));
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Transfers leadership to the named voter or, by default, to the most up-to-date one.
     pub async fn transfer_leader(&self, to: Option<&str>) -> Result<(), ProposeError> {
-        let metrics = self.must_lead()?;
-        let (id, peer) = self.successor(&metrics, to)?;
-        if id == self.inner.links.id() {
+        let metrics = self.require_leader()?;
+        let (id, peer) = self.choose_successor(&metrics, to)?;
+        if id == self.inner.network.id() {
             return Ok(());
         }
-        if self.inner.handing_over.swap(true, Ordering::AcqRel) {
+        if self.inner.transferring.swap(true, Ordering::AcqRel) {
             return Err(refused("a leadership transfer is already in progress"));
         }
-        let done = self.hand_over(id, &peer).await;
-        self.inner.handing_over.store(false, Ordering::Release);
+        let done = self.transfer_to(id, &peer).await;
+        self.inner.transferring.store(false, Ordering::Release);
         done
     }
 
-    fn successor(&self, metrics: &Metrics, to: Option<&str>) -> Result<(u64, Peer), ProposeError> {
+    fn choose_successor(
+        &self,
+        metrics: &Metrics,
+        to: Option<&str>,
+    ) -> Result<(u64, Peer), ProposeError> {
         let membership = metrics.membership_config.membership();
-        let me = self.inner.links.id();
+        let me = self.inner.network.id();
         let matched = |id: &u64| metrics.replication.as_ref().and_then(|all| *all.get(id)?);
         let chosen = match to {
-            Some(name) => membership.voter_ids().find(|id| *id == id_of(name)),
+            Some(name) => membership
+                .voter_ids()
+                .find(|id| *id == node_id_from_name(name)),
             None => membership
                 .voter_ids()
                 .filter(|id| *id != me)
@@ -303,31 +345,33 @@ impl Consensus {
 
     /// Waits for the successor to catch up while new proposals are refused, then asks it to start
     /// an election. No leader lease withholds this member's own vote, so the successor can win.
-    async fn hand_over(&self, id: u64, peer: &Peer) -> Result<(), ProposeError> {
-        self.caught_up(id, 0, TRANSFER_DEADLINE).await?;
+    async fn transfer_to(&self, id: u64, peer: &Peer) -> Result<(), ProposeError> {
+        self.wait_for_catch_up(id, 0, TRANSFER_DEADLINE).await?;
         let mut client = self
             .inner
-            .links
+            .network
             .client(&peer.address)
             .map_err(|status| refused(status.message()))?;
-        let message = self.inner.links.message(id, &());
-        let asked = within(TRANSFER_DEADLINE, client.take_lead(message)).await;
+        let message = self.inner.network.message(id, &());
+        let asked = with_deadline(TRANSFER_DEADLINE, client.take_lead(message)).await;
         let leads = |metrics: &Metrics| metrics.current_leader == Some(id);
         let wait = self.inner.raft.wait(Some(TRANSFER_DEADLINE));
         match asked {
             Ok(_) if wait.metrics(leads, "handed over").await.is_ok() => Ok(()),
-            Ok(_) => Err(refused(format!("coordinator {peer} did not become the leader in time"))),
+            Ok(_) => Err(refused(format!(
+                "coordinator {peer} did not become the leader in time"
+            ))),
             Err(status) => Err(refused(format!("{peer}: {}", status.message()))),
         }
     }
 
     /// Returns the Raft metrics, or an error if this member is not the leader.
-    fn must_lead(&self) -> Result<Metrics, ProposeError> {
+    fn require_leader(&self) -> Result<Metrics, ProposeError> {
         self.check_running()?;
         let metrics = self.metrics();
         match metrics.state {
             ServerState::Leader => Ok(metrics),
-            _ => Err(ProposeError::NotLeader(self.leader_of(&metrics))),
+            _ => Err(ProposeError::NotLeader(self.current_leader(&metrics))),
         }
     }
 }

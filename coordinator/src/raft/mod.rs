@@ -4,12 +4,25 @@
 //! coordinator whose disk fails stops responding rather than acknowledge data that may not be
 //! durable. This is the only module that uses openraft, and it contains no job logic.
 
+mod bootstrap;
+mod error;
+mod io_hooks;
+mod membership;
+mod rpc_client;
+mod rpc_server;
+mod storage;
+#[cfg(test)]
+mod tests;
+mod timeouts;
+mod types;
+mod watchdog;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use common::id::Millis;
-use common::limits::MESSAGE_BYTES_MAX;
+use common::base::id::Millis;
+use common::base::limits::MESSAGE_BYTES_MAX;
 use common::state::{Applied, Command, Entry, Rejected, State};
 use openraft::StorageHelper;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
@@ -18,38 +31,23 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-mod bootstrap;
-mod disk;
-mod errors;
-mod ground;
-mod log_store;
-mod membership;
-mod network;
-mod recent;
-mod service;
-mod state_machine;
-#[cfg(test)]
-mod tests;
-mod timing;
-mod types;
-mod watch_over;
-
-pub use errors::{ProposeError, StartError};
-pub use ground::{Connect, Ground, OpenFile, Strike};
-pub use membership::PeerStatus;
-pub use service::RaftService;
-pub use types::Peer;
-
-use disk::{DiskError, Poison};
-use errors::start_error;
-use log_store::LogStore;
-use network::Links;
-use service::Franchise;
-use state_machine::Machine;
-use types::{Metrics, Raft};
+use self::error::start_error;
+pub use self::error::{ProposeError, StartError};
+pub use self::io_hooks::{ConnectHook, FaultHook, IoHooks, OpenFileHook};
+pub use self::membership::PeerStatus;
+use self::rpc_client::PeerNetwork;
+pub use self::rpc_server::RaftService;
+use self::rpc_server::VoteEligibility;
+use self::storage::log_store::{self, LogStore};
+use self::storage::redb_file::{self, DiskError, FatalDiskError};
+use self::storage::state_machine::StateMachine;
+pub use self::types::Peer;
+use self::types::{Metrics, Raft};
+#[doc(hidden)]
+pub use crate::compat::raft::*;
 
 /// Metadata key for the name of the coordinator that owns the state directory.
-const NAME: &str = "name";
+const NAME_KEY: &str = "name";
 /// Bytes reserved for the rest of a message that carries one entry of the maximum size.
 const ENVELOPE_BYTES: usize = 64 << 10;
 
@@ -69,12 +67,12 @@ pub struct RaftConfig {
     /// Number of entries between snapshots, which bounds the size of the log.
     pub snapshot_every: u64,
     /// I/O overrides for tests. Production uses the default.
-    pub ground: Ground,
+    pub ground: IoHooks,
 }
 
 /// The current leader and term, as known to this coordinator.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Role {
+pub struct RaftRole {
     pub term: u64,
     /// True if this coordinator is the leader, has recently reached a quorum, and has applied every
     /// entry that may have been acknowledged by earlier leaders or before its own restart.
@@ -84,7 +82,7 @@ pub struct Role {
 
 /// Raft statistics exported as metrics.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct RaftFigures {
+pub struct RaftStats {
     pub term: u64,
     pub is_leader: bool,
     pub commit_index: u64,
@@ -102,19 +100,19 @@ pub struct RaftFigures {
 /// Handle to a running Raft member. Clones share the same member.
 #[derive(Clone)]
 pub struct Consensus {
-    inner: Arc<Inner>,
+    inner: Arc<ConsensusInner>,
 }
 
-struct Inner {
+struct ConsensusInner {
     raft: Raft,
-    links: Links,
+    network: PeerNetwork,
     log: LogStore,
-    machine: Machine,
-    franchise: Arc<Franchise>,
-    poison: Poison,
-    role: watch::Sender<Role>,
+    machine: StateMachine,
+    eligibility: Arc<VoteEligibility>,
+    fatal_error: FatalDiskError,
+    role: watch::Sender<RaftRole>,
     leader_changes: AtomicU64,
-    handing_over: AtomicBool,
+    transferring: AtomicBool,
     /// Index of the last entry on disk when this process started. Any entry up to it may have been
     /// acknowledged.
     last_at_start: u64,
@@ -123,19 +121,19 @@ struct Inner {
 }
 
 /// The components that are loaded from the state directory.
-struct Stores {
+struct RaftStores {
     log: LogStore,
-    machine: Machine,
-    links: Links,
-    poison: Poison,
+    machine: StateMachine,
+    network: PeerNetwork,
+    fatal_error: FatalDiskError,
 }
 
-fn open(config: &RaftConfig) -> Result<Stores, DiskError> {
+fn open_stores(config: &RaftConfig) -> Result<RaftStores, DiskError> {
     let io = |error| DiskError::from(redb::Error::Io(error));
     std::fs::create_dir_all(&config.data_dir).map_err(io)?;
-    let (poison, ground) = (Poison::default(), &config.ground);
+    let (poison, ground) = (FatalDiskError::default(), &config.ground);
     let log = LogStore::open(&config.data_dir.join("log.redb"), poison.clone(), ground)?;
-    let machine = Machine::open(
+    let machine = StateMachine::open(
         &config.data_dir.join("snapshot.redb"),
         poison.clone(),
         ground,
@@ -144,14 +142,14 @@ fn open(config: &RaftConfig) -> Result<Stores, DiskError> {
         name: config.name.clone(),
         address: config.advertise.clone(),
     };
-    log_store::check(&log, machine.last_applied())?;
-    log.keep_until_covered(machine.covered());
-    let links = Links::new(me, log.clone(), ground.clone())?;
-    Ok(Stores {
+    log_store::check_integrity(&log, machine.last_applied())?;
+    log.keep_until_covered(machine.snapshot_index());
+    let links = PeerNetwork::new(me, log.clone(), ground.clone())?;
+    Ok(RaftStores {
         log,
         machine,
-        links,
-        poison,
+        network: links,
+        fatal_error: poison,
     })
 }
 
@@ -160,10 +158,10 @@ impl Consensus {
     /// continues in the background.
     pub async fn start(config: RaftConfig) -> Result<Consensus, StartError> {
         let opened = config.clone();
-        let stores = disk::blocking(move || open(&opened)).await;
+        let stores = redb_file::run_blocking(move || open_stores(&opened)).await;
         let mut stores = stores.map_err(|error| start_error(&config, error))?;
-        let poison = stores.poison.clone();
-        let started = Box::pin(Consensus::join_in(&config, &mut stores)).await;
+        let poison = stores.fatal_error.clone();
+        let started = Box::pin(Consensus::start_node(&config, &mut stores)).await;
         let inner = started.map_err(|error| {
             stores.log.disk().close();
             stores.machine.disk().close();
@@ -174,59 +172,62 @@ impl Consensus {
         let consensus = Consensus {
             inner: Arc::new(inner),
         };
-        consensus.watch_over(config).await;
+        consensus.spawn_background_tasks(config).await;
         Ok(consensus)
     }
 
-    async fn join_in(config: &RaftConfig, stores: &mut Stores) -> Result<Inner, DiskError> {
-        let name: Option<String> = stores.log.meta(NAME)?;
+    async fn start_node(
+        config: &RaftConfig,
+        stores: &mut RaftStores,
+    ) -> Result<ConsensusInner, DiskError> {
+        let name: Option<String> = stores.log.meta(NAME_KEY)?;
         match name {
-            None => stores.log.set_meta(NAME, &config.name).await?,
+            None => stores.log.set_meta(NAME_KEY, &config.name).await?,
             Some(name) if name != config.name => {
-                return Err(DiskError::Another(name));
+                return Err(DiskError::WrongOwner(name));
             }
             Some(_) => {}
         }
         let library = |error: types::StorageError| DiskError::Io(error.to_string());
         let mut helper = StorageHelper::new(&mut stores.log, &mut stores.machine);
         let known = helper.get_initial_state().await.map_err(library)?;
-        let last = stores.log.last()?;
+        let last = stores.log.last_log_id()?;
         let empty = last.is_none() && *known.vote_ref() == types::Vote::default();
         let membership = known.membership_state.effective().membership().clone();
         let names = membership.nodes().map(|(_, peer)| peer.name.as_str());
         let rank = if empty {
-            timing::rank(&config.advertise, config.join.iter().map(String::as_str))
+            timeouts::rank(&config.advertise, config.join.iter().map(String::as_str))
         } else {
-            timing::rank(&config.name, names)
+            timeouts::rank(&config.name, names)
         };
-        let franchise = Arc::new(Franchise::new(
+        let franchise = Arc::new(VoteEligibility::new(
             stores.log.clone(),
             empty,
             &config.join,
             &config.advertise,
         )?);
-        let mut settings = timing::config(rank, config.snapshot_every);
+        let mut settings = timeouts::openraft_config(rank, config.snapshot_every);
         settings.enable_elect = franchise.may_vote();
         let raft = Raft::new(
-            stores.links.id(),
+            stores.network.id(),
             Arc::new(settings),
-            stores.links.clone(),
+            stores.network.clone(),
             stores.log.clone(),
             stores.machine.clone(),
         );
         let raft = raft
             .await
             .map_err(|error| DiskError::Io(error.to_string()))?;
-        Ok(Inner {
+        Ok(ConsensusInner {
             raft,
-            links: stores.links.clone(),
+            network: stores.network.clone(),
             log: stores.log.clone(),
             machine: stores.machine.clone(),
-            franchise,
-            poison: stores.poison.clone(),
-            role: watch::Sender::new(Role::default()),
+            eligibility: franchise,
+            fatal_error: stores.fatal_error.clone(),
+            role: watch::Sender::new(RaftRole::default()),
             leader_changes: AtomicU64::new(0),
-            handing_over: AtomicBool::new(false),
+            transferring: AtomicBool::new(false),
             last_at_start: last.map_or(0, |id| id.index),
             stop: CancellationToken::new(),
             tasks: Mutex::default(),
@@ -238,8 +239,8 @@ impl Consensus {
     pub fn service(&self) -> RaftServer<RaftService> {
         let service = RaftService {
             raft: self.inner.raft.clone(),
-            links: self.inner.links.clone(),
-            franchise: self.inner.franchise.clone(),
+            network: self.inner.network.clone(),
+            eligibility: self.inner.eligibility.clone(),
         };
         RaftServer::new(service)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -254,7 +255,7 @@ impl Consensus {
         at: Millis,
     ) -> Result<Vec<Result<Applied, Rejected>>, ProposeError> {
         self.check_running()?;
-        if self.inner.handing_over.load(Ordering::Acquire) {
+        if self.inner.transferring.load(Ordering::Acquire) {
             return Err(ProposeError::NotLeader(None));
         }
         let large = |command: &Command| {
@@ -273,10 +274,10 @@ impl Consensus {
             }
         }
         let call = Box::pin(self.inner.raft.client_write(entry));
-        match tokio::time::timeout(timing::PROPOSE_DEADLINE, call).await {
+        match tokio::time::timeout(timeouts::PROPOSE_DEADLINE, call).await {
             Ok(done) => done
                 .map(|done| done.data)
-                .map_err(|error| self.write_error(error)),
+                .map_err(|error| self.map_write_error(error)),
             // No quorum responded. The entry may or may not be applied later.
             Err(_) => Err(ProposeError::NotLeader(None)),
         }
@@ -304,7 +305,7 @@ impl Consensus {
         self.inner.machine.applied()
     }
 
-    pub fn role(&self) -> watch::Receiver<Role> {
+    pub fn role(&self) -> watch::Receiver<RaftRole> {
         self.inner.role.subscribe()
     }
 
@@ -314,27 +315,27 @@ impl Consensus {
         let confirm = async {
             loop {
                 match self.inner.raft.ensure_linearizable().await {
-                    Ok(_) => return self.replayed().await,
+                    Ok(_) => return self.wait_for_replay().await,
                     Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(to))) => {
                         return Err(ProposeError::NotLeader(to.leader_node));
                     }
                     // On a busy machine, a response can take longer than one heartbeat.
                     Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {
-                        tokio::time::sleep(timing::CONFIRM_PAUSE).await;
+                        tokio::time::sleep(timeouts::CONFIRM_PAUSE).await;
                     }
-                    Err(RaftError::Fatal(error)) => return Err(self.fatal(&error)),
+                    Err(RaftError::Fatal(error)) => return Err(self.map_fatal_error(&error)),
                 }
             }
         };
         self.check_running()?;
-        let confirmed = tokio::time::timeout(timing::CONFIRM_DEADLINE, Box::pin(confirm)).await;
+        let confirmed = tokio::time::timeout(timeouts::CONFIRM_DEADLINE, Box::pin(confirm)).await;
         confirmed.unwrap_or(Err(ProposeError::NotLeader(None)))
     }
 
     /// Waits until all entries that were on disk at startup are applied. A leader that restarts
     /// within its lease resumes its old term, but the stored commit index lags, so it cannot know
     /// which entries it acknowledged.
-    async fn replayed(&self) -> Result<(), ProposeError> {
+    async fn wait_for_replay(&self) -> Result<(), ProposeError> {
         let mut applied = self.applied();
         let enough = applied.wait_for(|index| *index >= self.inner.last_at_start);
         match enough.await {
@@ -343,16 +344,16 @@ impl Consensus {
         }
     }
 
-    pub fn figures(&self) -> RaftFigures {
+    pub fn figures(&self) -> RaftStats {
         let metrics = self.metrics();
         let (fsync_count, fsync_seconds_sum, fsync_seconds_max) =
-            self.inner.log.disk().fsyncs.figures();
-        RaftFigures {
+            self.inner.log.disk().fsyncs.totals();
+        RaftStats {
             term: metrics.current_term,
             is_leader: self.inner.role.borrow().leading,
             commit_index: self.inner.log.commit_index(),
             applied_index: *self.applied().borrow(),
-            log_entries: self.inner.log.entries(),
+            log_entries: self.inner.log.entry_count(),
             log_bytes: self.inner.log.disk().file_bytes(),
             snapshot_bytes: self.inner.machine.snapshot_bytes(),
             leader_changes: self.inner.leader_changes.load(Ordering::Relaxed),
@@ -367,11 +368,15 @@ impl Consensus {
     pub async fn shutdown(&self) {
         if self.metrics().state == openraft::ServerState::Leader {
             let handing = Box::pin(self.transfer_leader(None));
-            match tokio::time::timeout(timing::TRANSFER_DEADLINE, handing).await {
+            match tokio::time::timeout(timeouts::TRANSFER_DEADLINE, handing).await {
                 Ok(Ok(())) => tracing::info!("leadership transferred"),
-                Ok(Err(error)) => tracing::info!(%error, "stopping without transferring leadership"),
-                Err(_) => tracing::warn!("stopping without transferring leadership: no other coordinator responded \
-                     in time"),
+                Ok(Err(error)) => {
+                    tracing::info!(%error, "stopping without transferring leadership")
+                }
+                Err(_) => tracing::warn!(
+                    "stopping without transferring leadership: no other coordinator responded \
+                     in time"
+                ),
             }
         }
         self.halt().await;
@@ -388,7 +393,7 @@ impl Consensus {
         drop(tasks);
         self.inner.role.send_modify(|role| role.leading = false);
         let (log, machine) = (self.inner.log.clone(), self.inner.machine.clone());
-        let closed = disk::blocking(move || {
+        let closed = redb_file::run_blocking(move || {
             log.disk().close();
             machine.disk().close();
             Ok(())
@@ -402,7 +407,7 @@ impl Consensus {
         self.inner.raft.metrics().borrow().clone()
     }
 
-    fn leader_of(&self, metrics: &Metrics) -> Option<Peer> {
+    fn current_leader(&self, metrics: &Metrics) -> Option<Peer> {
         let membership = metrics.membership_config.membership();
         membership.get_node(&metrics.current_leader?).cloned()
     }
@@ -410,17 +415,17 @@ impl Consensus {
     /// Returns an error if this member has stopped, which is permanent. A disk error counts
     /// immediately, even before openraft's task has exited.
     pub fn check_running(&self) -> Result<(), ProposeError> {
-        match self.inner.poison.get() {
+        match self.inner.fatal_error.get() {
             Some(DiskError::Full(what)) => Err(ProposeError::StorageFull(what.clone())),
             Some(error) => Err(ProposeError::Stopped(error.to_string())),
             None if self.inner.stop.is_cancelled() => {
                 Err(ProposeError::Stopped("it was shut down".to_owned()))
             }
-            None => self.check_library(),
+            None => self.check_raft_task(),
         }
     }
 
-    fn check_library(&self) -> Result<(), ProposeError> {
+    fn check_raft_task(&self) -> Result<(), ProposeError> {
         let metrics = self.inner.raft.metrics();
         if let Err(error) = &metrics.borrow().running_state {
             return Err(ProposeError::Stopped(error.to_string()));
@@ -432,12 +437,12 @@ impl Consensus {
             .map_err(|_| ProposeError::Stopped("the Raft task panicked".to_owned()))
     }
 
-    fn fatal(&self, error: &openraft::error::Fatal<u64>) -> ProposeError {
+    fn map_fatal_error(&self, error: &openraft::error::Fatal<u64>) -> ProposeError {
         let stopped = || ProposeError::Stopped(error.to_string());
         self.check_running().err().unwrap_or_else(stopped)
     }
 
-    fn write_error(&self, error: RaftError<u64, ClientWriteError<u64, Peer>>) -> ProposeError {
+    fn map_write_error(&self, error: RaftError<u64, ClientWriteError<u64, Peer>>) -> ProposeError {
         match error {
             RaftError::APIError(ClientWriteError::ForwardToLeader(to)) => {
                 ProposeError::NotLeader(to.leader_node)
@@ -445,7 +450,7 @@ impl Consensus {
             RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
                 ProposeError::Refused(error.to_string())
             }
-            RaftError::Fatal(error) => self.fatal(&error),
+            RaftError::Fatal(error) => self.map_fatal_error(&error),
         }
     }
 }

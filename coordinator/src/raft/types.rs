@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Results of applying one log entry: one for each command, in order.
-pub(crate) type Answers = Vec<Result<Applied, Rejected>>;
+pub(crate) type CommandResults = Vec<Result<Applied, Rejected>>;
 
 /// The name and address of a coordinator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ openraft::declare_raft_types!(
     /// The entry, response, node and snapshot types that openraft uses.
     pub(crate) TypeConfig:
         D = Entry,
-        R = Answers,
+        R = CommandResults,
         NodeId = u64,
         Node = Peer,
         SnapshotData = Vec<u8>,
@@ -48,15 +48,14 @@ pub(crate) type Result<T, E = StorageError> = std::result::Result<T, E>;
 
 /// Derives a member's Raft node ID from its unique name, so that no leader is needed to assign IDs.
 /// Never returns 0, which means "none".
-pub(crate) fn id_of(name: &str) -> u64 {
+pub(crate) fn node_id_from_name(name: &str) -> u64 {
     xxhash_rust::xxh3::xxh3_64(name.as_bytes()).max(1)
 }
 
 /// Encodes a value as MessagePack with named fields, so that newer versions can read data written
 /// by older ones.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    rmp_serde::to_vec_named(value)
-        .expect("Raft types can always be encoded as MessagePack")
+    rmp_serde::to_vec_named(value).expect("Raft types can always be encoded as MessagePack")
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
@@ -65,8 +64,8 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::
 
 /// Returns the length of the output of [`encode`] without allocating it.
 pub(crate) fn encoded_bytes<T: Serialize>(value: &T) -> usize {
-    struct Counter(usize);
-    impl std::io::Write for Counter {
+    struct ByteCounter(usize);
+    impl std::io::Write for ByteCounter {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
             self.0 += bytes.len();
             Ok(bytes.len())
@@ -75,7 +74,7 @@ pub(crate) fn encoded_bytes<T: Serialize>(value: &T) -> usize {
             Ok(())
         }
     }
-    let mut counter = Counter(0);
+    let mut counter = ByteCounter(0);
     rmp_serde::encode::write_named(&mut counter, value)
         .expect("Raft types can always be encoded as MessagePack");
     counter.0
@@ -83,6 +82,6 @@ pub(crate) fn encoded_bytes<T: Serialize>(value: &T) -> usize {
 
 /// Checks at compile time that the state machine matches the type configuration.
 const _: fn() = || {
-    fn fits<T: RaftStateMachine<TypeConfig>>() {}
-    fits::<super::state_machine::Machine>();
+    fn assert_state_machine<T: RaftStateMachine<TypeConfig>>() {}
+    assert_state_machine::<super::storage::state_machine::StateMachine>();
 };

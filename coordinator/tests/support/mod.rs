@@ -1,23 +1,26 @@
 //! Test support: an in-process coordinator, and fake workers that report every directive as
 //! completed immediately without copying rows.
+
 #![allow(dead_code)]
 
 use std::time::Duration;
 
-use common::digest::Digest;
-use common::directive::{Ack, Directive, Directives, Order, Outcome, Report};
-use common::epoch::Unit;
-use common::id::{JobId, JobUid};
-use common::job::{Endpoint, JobSpec};
-use common::limits::Limits;
-use common::plan::Loaded;
+use common::base::id::{JobId, JobUid};
+use common::base::limits::Limits;
+use common::plan::LoadSummary;
+use common::protocol::lease::WorkUnit;
+use common::protocol::messages::{
+    Ack, Directive, Directives, WorkOrder, WorkUnitOutcome, WorkerReport,
+};
+use common::protocol::task::{SchemaCheckResult, TaskKind, TaskResult, WriteDetectionResult};
+use common::row::digest::Digest;
 use common::schema::{
     CanonicalType, Catalog, Column, EndpointFacts, Engine, InspectedTable, KeyBound, KeySample,
-    SourceMark, TableSchema,
+    TableSchema, WriteCounters,
 };
+use common::spec::job::{Endpoint, JobSpec};
 use common::state::WorkerHello;
 use common::status::JobStatus;
-use common::task::{Settled, Survey, TaskKind, TaskResult};
 use coordinator::{Coordinator, CoordinatorConfig};
 use proto::v1;
 use proto::v1::admin_client::AdminClient;
@@ -53,16 +56,17 @@ pub fn config(dir: &std::path::Path) -> CoordinatorConfig {
     }
 }
 
-pub async fn coordinator(dir: &std::path::Path) -> Coordinator {
+pub async fn start_coordinator(dir: &std::path::Path) -> Coordinator {
     let coordinator = coordinator::start(config(dir)).await.expect("it starts");
     let mut role = coordinator.role();
     let leads = role.wait_for(|role| role.leading);
     let led = tokio::time::timeout(DEADLINE, leads).await;
-    led.expect("the coordinator becomes leader before the deadline").expect("the role channel is open");
+    led.expect("the coordinator becomes leader before the deadline")
+        .expect("the role channel is open");
     coordinator
 }
 
-pub async fn admin(coordinator: &Coordinator) -> AdminClient<Channel> {
+pub async fn connect_admin(coordinator: &Coordinator) -> AdminClient<Channel> {
     let address = format!("http://{}", coordinator.grpc_address());
     AdminClient::connect(address).await.expect("it listens")
 }
@@ -175,7 +179,7 @@ pub fn catalog(buckets: u32) -> Catalog {
             checks: Vec::new(),
             comment: String::new(),
             rows_estimate: u64::from(buckets) * 10,
-            bytes_estimate: u64::from(buckets) * common::limits::PARTITION_BYTES,
+            bytes_estimate: u64::from(buckets) * common::base::limits::PARTITION_BYTES,
         },
         key: KeySample {
             columns: vec!["id".to_owned()],
@@ -189,7 +193,7 @@ pub fn catalog(buckets: u32) -> Catalog {
         target: facts,
         tables: vec![table("orders", buckets), table("users", 1)],
         objects: Vec::new(),
-        mark: Some(SourceMark("1".to_owned())),
+        mark: Some(WriteCounters("1".to_owned())),
         log: None,
         there: None,
         notes: Vec::new(),
@@ -199,7 +203,7 @@ pub fn catalog(buckets: u32) -> Catalog {
 
 /// The configuration of a fake worker.
 #[derive(Clone)]
-pub struct Manner {
+pub struct FakeWorkerConfig {
     pub name: String,
     pub incarnation: u64,
     pub slots: u32,
@@ -208,9 +212,9 @@ pub struct Manner {
     pub never_prepares: bool,
 }
 
-impl Manner {
-    pub fn new(name: &str) -> Manner {
-        Manner {
+impl FakeWorkerConfig {
+    pub fn new(name: &str) -> FakeWorkerConfig {
+        FakeWorkerConfig {
             name: name.to_owned(),
             incarnation: 1,
             slots: 4,
@@ -222,7 +226,7 @@ impl Manner {
 
 /// A fake worker. Dropping it closes its stream abruptly, as a crash would.
 pub struct FakeWorker {
-    pub wanted: watch::Receiver<Vec<Directive>>,
+    pub directives: watch::Receiver<Vec<Directive>>,
     task: JoinHandle<()>,
 }
 
@@ -235,26 +239,33 @@ impl Drop for FakeWorker {
 impl FakeWorker {
     /// Starts a worker that connects to one coordinator, and reconnects if that coordinator
     /// temporarily loses leadership.
-    pub fn start(address: String, manner: Manner) -> FakeWorker {
-        FakeWorker::follow(vec![address], manner)
+    pub fn start(address: String, manner: FakeWorkerConfig) -> FakeWorker {
+        FakeWorker::start_with_failover(vec![address], manner)
     }
 
     /// Starts a worker that connects to whichever coordinator is the leader.
-    pub fn follow(addresses: Vec<String>, manner: Manner) -> FakeWorker {
+    pub fn start_with_failover(addresses: Vec<String>, manner: FakeWorkerConfig) -> FakeWorker {
         let (tell, wanted) = watch::channel(Vec::new());
         let task = tokio::spawn(async move {
             loop {
                 for address in &addresses {
-                    attend(address, &manner, &tell).await;
+                    run_session(address, &manner, &tell).await;
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             }
         });
-        FakeWorker { wanted, task }
+        FakeWorker {
+            directives: wanted,
+            task,
+        }
     }
 }
 
-async fn attend(address: &str, manner: &Manner, tell: &watch::Sender<Vec<Directive>>) {
+async fn run_session(
+    address: &str,
+    manner: &FakeWorkerConfig,
+    tell: &watch::Sender<Vec<Directive>>,
+) {
     let Ok(mut client) = WorkerClient::connect(format!("http://{address}")).await else {
         return;
     };
@@ -282,7 +293,7 @@ async fn attend(address: &str, manner: &Manner, tell: &watch::Sender<Vec<Directi
     }
 }
 
-fn report(manner: &Manner, wanted: &[Directive]) -> v1::Report {
+fn report(manner: &FakeWorkerConfig, wanted: &[Directive]) -> v1::Report {
     let hello = WorkerHello {
         name: manner.name.clone(),
         incarnation: manner.incarnation,
@@ -295,7 +306,7 @@ fn report(manner: &Manner, wanted: &[Directive]) -> v1::Report {
             outcome: outcome(manner, directive)?,
         })
     });
-    let report = Report {
+    let report = WorkerReport {
         hello,
         draining: false,
         running: wanted.iter().map(|directive| directive.lease).collect(),
@@ -307,12 +318,12 @@ fn report(manner: &Manner, wanted: &[Directive]) -> v1::Report {
     v1::Report::pack(report, |_: JobId| (uid(1), "sqlite:t.db".to_owned()))
 }
 
-fn outcome(manner: &Manner, directive: &Directive) -> Option<Outcome> {
+fn outcome(manner: &FakeWorkerConfig, directive: &Directive) -> Option<WorkUnitOutcome> {
     Some(match &directive.order {
-        Order::Prepare { .. } if manner.never_prepares => return None,
-        Order::Prepare { .. } => Outcome::Prepared(loaded(directive.lease.unit)),
-        Order::Commit => Outcome::Committed(directive.lease.epoch),
-        Order::Run { task } => Outcome::Task(match task {
+        WorkOrder::Prepare { .. } if manner.never_prepares => return None,
+        WorkOrder::Prepare { .. } => WorkUnitOutcome::Prepared(load_result(directive.lease.unit)),
+        WorkOrder::Commit => WorkUnitOutcome::Committed(directive.lease.epoch),
+        WorkOrder::Run { task } => WorkUnitOutcome::Task(match task {
             TaskKind::Secure
             | TaskKind::Follow { .. }
             | TaskKind::Join(_)
@@ -325,12 +336,15 @@ fn outcome(manner: &Manner, directive: &Directive) -> Option<Outcome> {
                 unreachable!("jobs of fake workers use neither CDC nor comparison")
             }
             TaskKind::Release => TaskResult::Done,
-            TaskKind::Catalogue { .. } => TaskResult::Surveyed(Survey::default()),
+            TaskKind::Catalogue { .. } => TaskResult::Surveyed(SchemaCheckResult::default()),
             TaskKind::Inspect { slots } => {
-                assert!(*slots > 0, "the inspect task must carry the cluster's slot count");
+                assert!(
+                    *slots > 0,
+                    "the inspect task must carry the cluster's slot count"
+                );
                 TaskResult::Inspected(Box::new(catalog(manner.buckets)))
             }
-            TaskKind::Settle { .. } => TaskResult::Settled(Settled::Unmoved),
+            TaskKind::Settle { .. } => TaskResult::Settled(WriteDetectionResult::Unmoved),
             TaskKind::Verify { expected, .. } => TaskResult::Digested(*expected),
             TaskKind::Resolve { .. } => TaskResult::Resolved {
                 committed: 0,
@@ -350,11 +364,11 @@ fn outcome(manner: &Manner, directive: &Directive) -> Option<Outcome> {
 }
 
 /// Returns a load result with ten rows and a digest that is unique to the partition.
-fn loaded(unit: Unit) -> Loaded {
-    let Unit::Partition(no) = unit else {
-        return Loaded::default();
+fn load_result(unit: WorkUnit) -> LoadSummary {
+    let WorkUnit::Partition(no) = unit else {
+        return LoadSummary::default();
     };
-    Loaded {
+    LoadSummary {
         bytes: 1_000,
         digest: Digest {
             rows: 10,

@@ -6,25 +6,25 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use common::id::{Millis, WorkerId};
+use common::base::id::{Millis, WorkerId};
 use common::state::{Applied, Command, WorkerHello};
 
-use crate::member::{World, lock};
+use crate::raft_member::{SharedState, lock};
 use crate::rng::Rng;
 
 /// An acknowledged proposal, which must never be lost.
 #[derive(Clone, Debug)]
-pub struct Ack {
+pub struct AckedProposal {
     pub name: String,
     pub worker: WorkerId,
     /// Simulated time of the request.
-    pub asked: Duration,
-    pub answered: Duration,
+    pub proposed_at: Duration,
+    pub acked_at: Duration,
 }
 
 #[derive(Default)]
-pub struct History {
-    pub acks: Mutex<Vec<Ack>>,
+pub struct ClientHistory {
+    pub acks: Mutex<Vec<AckedProposal>>,
     next: AtomicU64,
     pub reads: AtomicU64,
     pub unanswered: AtomicU64,
@@ -33,7 +33,7 @@ pub struct History {
 
 /// Returns commands that register a uniquely named worker, then drain and undrain the first worker.
 /// The two drain events recur on every application, which exposes duplicates.
-fn entry(name: &str) -> Vec<Command> {
+fn unique_entry(name: &str) -> Vec<Command> {
     let drain = |drain| Command::DrainWorker {
         worker: WorkerId(1),
         drain,
@@ -49,24 +49,24 @@ fn entry(name: &str) -> Vec<Command> {
 
 /// Runs a client until it is stopped. It mostly proposes to the leader and occasionally reads from
 /// a random member.
-pub async fn run(world: Arc<World>, history: Arc<History>, mut rng: Rng) {
+pub async fn run(world: Arc<SharedState>, history: Arc<ClientHistory>, mut rng: Rng) {
     while !history.stop.load(Ordering::Relaxed) {
         tokio::time::sleep(rng.ms(40, 160)).await;
         match rng.below(4) {
-            0 => read(&world, &history, &mut rng).await,
+            0 => check_read(&world, &history, &mut rng).await,
             _ => propose(&world, &history).await,
         }
     }
 }
 
-async fn propose(world: &World, history: &History) {
-    let Some((_, member)) = world.leading() else {
+async fn propose(world: &SharedState, history: &ClientHistory) {
+    let Some((_, member)) = world.current_leader() else {
         return;
     };
     let number = history.next.fetch_add(1, Ordering::Relaxed);
     let name = format!("w{number}");
     let asked = turmoil::elapsed();
-    let (commands, consensus) = (entry(&name), member.consensus.clone());
+    let (commands, consensus) = (unique_entry(&name), member.consensus.clone());
     let asking = member
         .handle
         .spawn(async move { Box::pin(consensus.propose(commands, Millis(number))).await });
@@ -77,18 +77,18 @@ async fn propose(world: &World, history: &History) {
         return;
     };
     match answers.first() {
-        Some(Ok(Applied::Worker(worker))) => lock(&history.acks).push(Ack {
+        Some(Ok(Applied::Worker(worker))) => lock(&history.acks).push(AckedProposal {
             name,
             worker: *worker,
-            asked,
-            answered: turmoil::elapsed(),
+            proposed_at: asked,
+            acked_at: turmoil::elapsed(),
         }),
-        other => world.violation(format!("the proposal of {name} returned {other:?}")),
+        other => world.record_violation(format!("the proposal of {name} returned {other:?}")),
     }
 }
 
 /// Checks that a quorum-confirmed read contains every entry acknowledged before the read started.
-async fn read(world: &World, history: &History, rng: &mut Rng) {
+async fn check_read(world: &SharedState, history: &ClientHistory, rng: &mut Rng) {
     let before: Vec<String> = {
         let acks = lock(&history.acks);
         acks.iter().map(|ack| ack.name.clone()).collect()
@@ -116,7 +116,7 @@ async fn read(world: &World, history: &History, rng: &mut Rng) {
     history.reads.fetch_add(1, Ordering::Relaxed);
     for name in before {
         if !seen.contains(&name) {
-            world.violation(format!("{who} confirmed a read that lacks {name}"));
+            world.record_violation(format!("{who} confirmed a read that lacks {name}"));
         }
     }
 }

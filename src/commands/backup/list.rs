@@ -2,129 +2,137 @@
 //! of one backup.
 
 use common::status::API_VERSION;
+use connector_archive::backup::backup_catalog::{
+    self, BackupState, BackupSummary, IncompleteBackup, ListedBackup,
+};
+use connector_base::Role;
 use serde_json::{Value, json};
-use worker::connector::Role;
-use worker::connector::archive::shelf::{self, Remnant, Shelved, State, Summary};
 
-use super::{choose, open};
-use crate::cli::{ArchiveArgs, BackupArgs, Global, Output};
-use crate::error::Result;
+use super::{open_archive, select_backup};
+use crate::cli::{ArchiveArgs, BackupShowArgs, GlobalArgs, OutputFormat};
 use crate::output;
+use crate::output::error::Result;
 
-pub async fn list(args: ArchiveArgs, global: &Global) -> Result<u8> {
-    let archive = open(&args.archive)?;
+pub async fn list(args: ArchiveArgs, global: &GlobalArgs) -> Result<u8> {
+    let archive = open_archive(&args.archive)?;
     let found = async {
         archive.reach(Role::Source).await?;
-        shelf::backups(&archive).await
+        backup_catalog::list_backups(&archive).await
     };
     let found = found.await.map_err(|error| error.failure)?;
-    if global.output == Output::Json {
-        let backups: Vec<Value> = found.iter().map(line).collect();
-        output::json(&json!({
+    if global.output == OutputFormat::Json {
+        let backups: Vec<Value> = found.iter().map(backup_to_json).collect();
+        output::print_json(&json!({
             "api_version": API_VERSION, "archive": archive.url(), "backups": backups,
         }))?;
         return Ok(0);
     }
     if found.is_empty() {
-        output::note(global.quiet, &format!("archive {} contains no backups", archive.url()));
+        output::print_note(
+            global.quiet,
+            &format!("archive {} contains no backups", archive.url()),
+        );
         return Ok(0);
     }
     let mut headers = vec![
         "BACKUP", "STATE", "SOURCE", "#TABLES", "#ROWS", "#SIZE", "POSITION",
     ];
-    let mut rows: Vec<Vec<String>> = found.iter().map(row).collect();
-    if found.iter().any(|found| parent(found).is_some()) {
+    let mut rows: Vec<Vec<String>> = found.iter().map(table_row).collect();
+    if found.iter().any(|found| parent_name(found).is_some()) {
         headers.push("GOES ON FROM");
         for (row, found) in rows.iter_mut().zip(&found) {
-            row.push(parent(found).unwrap_or("-").to_owned());
+            row.push(parent_name(found).unwrap_or("-").to_owned());
         }
     }
-    let is_partial =
-        |found: &Shelved| matches!(&found.state, State::Whole(one) if one.source.is_partial());
+    let is_partial = |found: &ListedBackup| matches!(&found.state, BackupState::Whole(one) if one.source.is_partial());
     if found.iter().any(is_partial) {
         headers.push("PARTIAL");
         for (row, found) in rows.iter_mut().zip(&found) {
             row.push(if is_partial(found) { "yes" } else { "-" }.to_owned());
         }
     }
-    output::line(&output::table(&headers, rows))?;
+    output::print_line(&output::render_table(&headers, rows))?;
     Ok(0)
 }
 
-fn parent(found: &Shelved) -> Option<&str> {
+fn parent_name(found: &ListedBackup) -> Option<&str> {
     match &found.state {
-        State::Whole(summary) => summary.parent.as_deref(),
-        State::Unfinished(rest) => rest.parent.as_deref(),
+        BackupState::Whole(summary) => summary.parent.as_deref(),
+        BackupState::Unfinished(rest) => rest.parent.as_deref(),
         _ => None,
     }
 }
 
-fn row(found: &Shelved) -> Vec<String> {
+fn table_row(found: &ListedBackup) -> Vec<String> {
     let dash = || "-".to_owned();
-    let remnant = |state: &str, remnant: &Remnant| {
-        let size = output::bytes(remnant.bytes);
+    let remnant = |state: &str, remnant: &IncompleteBackup| {
+        let size = output::format_bytes(remnant.bytes);
         vec![state.to_owned(), dash(), dash(), dash(), size, dash()]
     };
     let mut cells = match &found.state {
-        State::Whole(summary) => vec![
-            state(&found.state).to_owned(),
-            source(summary),
+        BackupState::Whole(summary) => vec![
+            state_name(&found.state).to_owned(),
+            describe_source(summary),
             summary.tables.to_string(),
-            output::count(summary.rows),
-            output::bytes(summary.bytes),
+            output::format_count(summary.rows),
+            output::format_bytes(summary.bytes),
             summary
                 .to
                 .as_ref()
                 .map_or_else(dash, |to| to.shown().to_owned()),
         ],
-        State::Unfinished(rest) | State::GivenUp(_, rest) => remnant(state(&found.state), rest),
-        State::Unreadable(_) => remnant(state(&found.state), &Remnant::default()),
+        BackupState::Unfinished(rest) | BackupState::GivenUp(_, rest) => {
+            remnant(state_name(&found.state), rest)
+        }
+        BackupState::Unreadable(_) => {
+            remnant(state_name(&found.state), &IncompleteBackup::default())
+        }
     };
     cells.insert(0, found.name.clone());
     cells
 }
 
 /// Returns the name of a backup's state, as used in table and JSON output.
-fn state(state: &State) -> &'static str {
+fn state_name(state: &BackupState) -> &'static str {
     match state {
-        State::Whole(summary) if summary.parent.is_some() => "incremental",
-        State::Whole(_) => "full",
-        State::Unfinished(_) => "unfinished",
-        State::GivenUp(..) => "given-up",
-        State::Unreadable(_) => "unreadable",
+        BackupState::Whole(summary) if summary.parent.is_some() => "incremental",
+        BackupState::Whole(_) => "full",
+        BackupState::Unfinished(_) => "unfinished",
+        BackupState::GivenUp(..) => "given-up",
+        BackupState::Unreadable(_) => "unreadable",
     }
 }
 
-fn source(summary: &Summary) -> String {
+fn describe_source(summary: &BackupSummary) -> String {
     let source = &summary.source;
     format!("{} {}", source.engine.title(), source.version)
 }
 
-fn line(found: &Shelved) -> Value {
+fn backup_to_json(found: &ListedBackup) -> Value {
     let mut line = match &found.state {
-        State::Whole(summary) => json!({
+        BackupState::Whole(summary) => json!({
             "parent": summary.parent, "began": summary.began, "ended": summary.ended,
             "engine": summary.source.engine, "version": summary.source.version,
             "position": summary.to.as_ref().map(|to| to.shown()),
             "scope": summary.source.scope,
             "tables": summary.tables, "rows": summary.rows, "bytes": summary.bytes,
         }),
-        State::Unfinished(rest) | State::GivenUp(_, rest) => json!({
+        BackupState::Unfinished(rest) | BackupState::GivenUp(_, rest) => json!({
             "parent": rest.parent, "objects": rest.objects, "bytes": rest.bytes,
-            "written": rest.written.map(common::archive::Moment),
+            "written": rest.written.map(common::archive::ArchiveTimestamp),
         }),
-        State::Unreadable(failure) => json!({"error": failure}),
+        BackupState::Unreadable(failure) => json!({"error": failure}),
     };
     line["backup"] = json!(found.name);
-    line["state"] = json!(state(&found.state));
+    line["state"] = json!(state_name(&found.state));
     line
 }
 
-pub async fn show(args: BackupArgs, global: &Global) -> Result<u8> {
-    let archive = open(&args.archive)?;
-    let (_, name, manifest) = choose(&archive, args.backup.as_deref()).await?;
-    if global.output == Output::Json {
-        output::json(&json!({
+pub async fn show(args: BackupShowArgs, global: &GlobalArgs) -> Result<u8> {
+    let archive = open_archive(&args.archive)?;
+    let (_, name, manifest) = select_backup(&archive, args.backup.as_deref()).await?;
+    if global.output == OutputFormat::Json {
+        output::print_json(&json!({
             "api_version": API_VERSION, "backup": name, "manifest": manifest,
         }))?;
         return Ok(0);
@@ -133,9 +141,9 @@ pub async fn show(args: BackupArgs, global: &Global) -> Result<u8> {
         let bytes = table.objects.iter().map(|object| object.stored.bytes).sum();
         vec![
             table.name.clone(),
-            output::count(table.rows),
+            output::format_count(table.rows),
             table.objects.len().to_string(),
-            output::bytes(bytes),
+            output::format_bytes(bytes),
         ]
     });
     let (counted, unit) = match manifest.parent {
@@ -143,20 +151,23 @@ pub async fn show(args: BackupArgs, global: &Global) -> Result<u8> {
         None => ("#ROWS", "rows"),
     };
     let headers = ["TABLE", counted, "#OBJECTS", "#SIZE"];
-    let mut lines = vec![output::table(&headers, rows.collect()), String::new()];
-    let summary = Summary::of(&manifest);
+    let mut lines = vec![
+        output::render_table(&headers, rows.collect()),
+        String::new(),
+    ];
+    let summary = BackupSummary::of(&manifest);
     lines.push(format!(
         "backup    {name}: {}, {} {unit}, {}",
         output::plural(summary.tables as u64, "table"),
-        output::count(summary.rows),
-        output::bytes(summary.bytes)
+        output::format_count(summary.rows),
+        output::format_bytes(summary.bytes)
     ));
-    lines.push(format!("source    {}", source(&summary)));
+    lines.push(format!("source    {}", describe_source(&summary)));
     if let Some(to) = &manifest.to {
         lines.push(format!("position  the source as of {to}"));
     }
     if manifest.parent.is_some() {
-        let chain = shelf::chain(&archive, &name).await;
+        let chain = backup_catalog::load_chain(&archive, &name).await;
         lines.push(match &chain {
             Ok(chain) => {
                 let names = chain.iter().rev().skip(1).map(|link| link.name.as_str());
@@ -180,6 +191,6 @@ pub async fn show(args: BackupArgs, global: &Global) -> Result<u8> {
             .iter()
             .map(|note| format!("note      {note}")),
     );
-    output::line(&lines.join("\n"))?;
+    output::print_line(&lines.join("\n"))?;
     Ok(0)
 }

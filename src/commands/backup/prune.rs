@@ -6,73 +6,75 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use common::archive::retain::Keep;
-use common::archive::{is_of_job, taken_at};
-use common::id::{JobUid, Millis};
+use common::archive::retention::RetentionPolicy;
+use common::archive::{backup_start_time, is_backup_of_job};
+use common::base::id::{JobUid, Millis};
 use common::state::Phase;
 use common::status::API_VERSION;
+use connector_archive::StoreFolder;
+use connector_archive::backup::backup_catalog::{
+    self, BackupState, IncompleteBackup, ListedBackup,
+};
+use connector_base::Role;
 use serde_json::{Value, json};
-use worker::connector::Role;
-use worker::connector::archive::shelf::{Remnant, Shelved, State};
-use worker::connector::archive::{Bucket, shelf};
 
-use super::open;
-use super::retention::{Inventory, Reasons};
-use crate::cli::{CLUSTER, Global, Output, PruneArgs};
-use crate::client::Client;
-use crate::error::Result;
-use crate::run::consent;
-use crate::{output, state_dir};
+use super::open_archive;
+use super::retention::{BackupInventory, RetentionReasons};
+use crate::cli::{DEFAULT_CLUSTER, GlobalArgs, OutputFormat, PruneArgs};
+use crate::cluster_client::ClusterClient;
+use crate::embedded::state_dir;
+use crate::output::error::Result;
+use crate::output::{self, confirmation};
 
 /// Time for which the marker of an abandoned backup is kept, in case its job still tries to resume.
-const NOTE_KEPT: Duration = Duration::from_secs(30 * 86_400);
+const ABANDONED_MARKER_TTL: Duration = Duration::from_secs(30 * 86_400);
 
 /// The action that pruning takes for one backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
-    Stays,
+enum PruneAction {
+    Retain,
     /// Delete a complete backup, or the expired marker of an abandoned one.
-    Goes,
+    Delete,
     /// Mark an unfinished backup as abandoned, so that no job can finish it, and delete its files.
-    GivenUp,
+    Abandon,
     /// Delete the remaining files of a backup that was abandoned earlier.
-    Swept,
+    DeleteLeftovers,
 }
 
-struct Decided {
+struct PruneDecision {
     name: String,
-    fate: Fate,
-    why: String,
+    action: PruneAction,
+    reason: String,
     bytes: u64,
     /// Files to delete from a retained backup's directory because its manifest does not list them.
     strays: Vec<String>,
 }
 
-pub async fn run(args: PruneArgs, global: &Global) -> Result<u8> {
-    let archive = open(&args.archive)?;
+pub async fn run(args: PruneArgs, global: &GlobalArgs) -> Result<u8> {
+    let archive = open_archive(&args.archive)?;
     archive
         .reach(Role::Source)
         .await
         .map_err(|error| error.failure)?;
-    let found = shelf::backups(&archive)
+    let found = backup_catalog::list_backups(&archive)
         .await
         .map_err(|error| error.failure)?;
-    let owners = owners(&found, global).await?;
+    let owners = find_resumable_jobs(&found, global).await?;
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
     let now = Millis(u64::try_from(now.as_millis()).unwrap_or(u64::MAX));
-    let (keep, mut inventory) = (keep(&args), Inventory::new(&found));
+    let (keep, mut inventory) = (retention_rules(&args), BackupInventory::new(&found));
     if !keep.is_empty() {
         inventory.inspect(&archive, &keep, args.verify_all).await?;
     }
     for name in inventory.unrestorable() {
-        output::note(
+        output::print_note(
             false,
             &format!("warning: backup {name} is damaged; see `sterna backup check`"),
         );
     }
-    let mut decided = decide(
+    let mut decided = plan_prune(
         &found,
         &keep,
         &inventory.reasons(&keep),
@@ -81,7 +83,7 @@ pub async fn run(args: PruneArgs, global: &Global) -> Result<u8> {
         args.unfinished_after,
     );
     for (found, one) in found.iter().zip(&mut decided) {
-        if one.fate == Fate::Stays && matches!(found.state, State::Whole(_)) {
+        if one.action == PruneAction::Retain && matches!(found.state, BackupState::Whole(_)) {
             find_strays(&archive, one, now, args.unfinished_after).await?;
         }
     }
@@ -89,15 +91,15 @@ pub async fn run(args: PruneArgs, global: &Global) -> Result<u8> {
     if !args.dry_run {
         // Process the newest backup first. Newly abandoned backups keep their marker.
         for one in decided.iter().rev() {
-            act(&archive, one, now).await?;
+            apply_decision(&archive, one, now).await?;
         }
     }
-    tell(&decided, &archive, &args, global)?;
+    print_decisions(&decided, &archive, &args, global)?;
     Ok(0)
 }
 
 /// Warns that `6m` means minutes, and asks at a terminal before that removes a backup.
-async fn confirm_minutes(args: &PruneArgs, decided: &[Decided]) -> Result<()> {
+async fn confirm_minutes(args: &PruneArgs, decided: &[PruneDecision]) -> Result<()> {
     let Some(within) = args.keep_within.filter(|within| within.is_ambiguous) else {
         return Ok(());
     };
@@ -105,21 +107,24 @@ async fn confirm_minutes(args: &PruneArgs, decided: &[Decided]) -> Result<()> {
         "warning: --keep-within keeps {} minutes: `m` means minutes, not months. Write `months` or `min` to be explicit",
         within.duration.as_secs() / 60
     );
-    output::note(false, &warning);
-    let removed = decided.iter().filter(|one| one.fate == Fate::Goes).count();
+    output::print_note(false, &warning);
+    let removed = decided
+        .iter()
+        .filter(|one| one.action == PruneAction::Delete)
+        .count();
     if args.dry_run || removed == 0 {
         return Ok(());
     }
-    consent::agreed(&format!(
+    confirmation::ask_confirmation(&format!(
         "Remove {removed} of {} backups? Type yes:",
         decided.len()
     ))
     .await
 }
 
-fn keep(args: &PruneArgs) -> Keep {
+fn retention_rules(args: &PruneArgs) -> RetentionPolicy {
     let within = args.keep_within.unwrap_or_default().duration.as_millis();
-    Keep {
+    RetentionPolicy {
         last: args.keep_last,
         hourly: args.keep_hourly,
         daily: args.keep_daily,
@@ -131,8 +136,11 @@ fn keep(args: &PruneArgs) -> Keep {
 }
 
 /// Describes the jobs that can still resume an unfinished backup, keyed by backup name.
-async fn owners(found: &[Shelved], global: &Global) -> Result<BTreeMap<String, String>> {
-    let is_open = |found: &&Shelved| matches!(found.state, State::Unfinished(_));
+async fn find_resumable_jobs(
+    found: &[ListedBackup],
+    global: &GlobalArgs,
+) -> Result<BTreeMap<String, String>> {
+    let is_open = |found: &&ListedBackup| matches!(found.state, BackupState::Unfinished(_));
     let open: Vec<&str> = found
         .iter()
         .filter(is_open)
@@ -143,26 +151,27 @@ async fn owners(found: &[Shelved], global: &Global) -> Result<BTreeMap<String, S
         return Ok(owners);
     }
     for name in &open {
-        let is_its = |uid: &str| is_of_job(name, &JobUid(uid.to_owned()));
-        if let Some(known) = state_dir::unfinished(is_its) {
+        let is_its = |uid: &str| is_backup_of_job(name, &JobUid(uid.to_owned()));
+        if let Some(known) = state_dir::find_unfinished(is_its) {
             let (source, target) = (known.source, known.target);
-            let way =
-                format!("resume it with `sterna clone {source} {target}`, or add --cancel to \
-                     abandon it");
+            let way = format!(
+                "resume it with `sterna clone {source} {target}`, or add --cancel to \
+                     abandon it"
+            );
             owners.insert((*name).to_owned(), way);
         }
     }
-    if global.cluster == [CLUSTER] {
+    if global.cluster == [DEFAULT_CLUSTER] {
         // The user did not specify a cluster.
         return Ok(owners);
     }
-    let client = Client::new(&global.cluster)?;
+    let client = ClusterClient::new(&global.cluster)?;
     for line in client.jobs().await?.jobs {
         if matches!(line.phase, Phase::Completed | Phase::Cancelled) {
             continue;
         }
-        let job = JobUid(client.job(&line.job).await?.uid);
-        if let Some(name) = open.iter().find(|name| is_of_job(name, &job)) {
+        let job = JobUid(client.job_status(&line.job).await?.uid);
+        if let Some(name) = open.iter().find(|name| is_backup_of_job(name, &job)) {
             owners.insert(
                 (*name).to_owned(),
                 format!("cluster job {} is creating it", line.job),
@@ -172,58 +181,75 @@ async fn owners(found: &[Shelved], global: &Global) -> Result<BTreeMap<String, S
     Ok(owners)
 }
 
-fn decide(
-    found: &[Shelved],
-    keep: &Keep,
-    reasons: &Reasons,
+fn plan_prune(
+    found: &[ListedBackup],
+    keep: &RetentionPolicy,
+    reasons: &RetentionReasons,
     owners: &BTreeMap<String, String>,
     now: Millis,
     unfinished_after: Duration,
-) -> Vec<Decided> {
+) -> Vec<PruneDecision> {
     // A backup with an unreadable manifest may be based on any older backup.
-    let is_unreadable = |found: &&Shelved| matches!(found.state, State::Unreadable(_));
+    let is_unreadable = |found: &&ListedBackup| matches!(found.state, BackupState::Unreadable(_));
     let unreadable = found
         .iter()
         .filter(is_unreadable)
         .map(|found| &found.name)
         .max();
     let patience = u64::try_from(unfinished_after.as_millis()).unwrap_or(u64::MAX);
-    let one = |found: &Shelved| {
+    let one = |found: &ListedBackup| {
         let (fate, why, bytes) = match &found.state {
-            State::Whole(summary) => {
+            BackupState::Whole(summary) => {
                 let based = unreadable.filter(|other| *other > &found.name);
                 let (fate, why) = match (reasons.get(&found.name), based) {
-                    _ if keep.is_empty() => (Fate::Stays, "no retention rule was specified".to_owned()),
-                    (Some(why), _) => (Fate::Stays, why.join(", ")),
+                    _ if keep.is_empty() => (
+                        PruneAction::Retain,
+                        "no retention rule was specified".to_owned(),
+                    ),
+                    (Some(why), _) => (PruneAction::Retain, why.join(", ")),
                     (None, Some(other)) => (
-                        Fate::Stays,
+                        PruneAction::Retain,
                         format!("backup {other} is unreadable and may be based on this one"),
                     ),
-                    (None, None) => (Fate::Goes, "no retention rule keeps it".to_owned()),
+                    (None, None) => (PruneAction::Delete, "no retention rule keeps it".to_owned()),
                 };
                 (fate, why, summary.bytes)
             }
-            State::Unreadable(failure) => (Fate::Stays, failure.code.title().to_owned(), 0),
-            State::Unfinished(rest) => {
+            BackupState::Unreadable(failure) => {
+                (PruneAction::Retain, failure.code.title().to_owned(), 0)
+            }
+            BackupState::Unfinished(rest) => {
                 let (fate, why) = match owners.get(&found.name) {
-                    Some(owner) => (Fate::Stays, format!("unfinished: {owner}")),
-                    None => unfinished(&found.name, rest, now, patience),
+                    Some(owner) => (PruneAction::Retain, format!("unfinished: {owner}")),
+                    None => classify_unfinished(&found.name, rest, now, patience),
                 };
                 (fate, why, rest.bytes)
             }
-            State::GivenUp(at, rest) => {
-                let is_old = now.since(at.0) > NOTE_KEPT.as_millis() as u64;
+            BackupState::GivenUp(at, rest) => {
+                let is_old = now.since(at.0) > ABANDONED_MARKER_TTL.as_millis() as u64;
                 match (rest.objects, is_old) {
-                    (0, false) => (Fate::Stays, "marker of an abandoned backup".to_owned(), 0),
-                    (0, true) => (Fate::Goes, "expired marker of an abandoned backup".to_owned(), 0),
-                    _ => (Fate::Swept, "leftover files of an abandoned backup".to_owned(), rest.bytes),
+                    (0, false) => (
+                        PruneAction::Retain,
+                        "marker of an abandoned backup".to_owned(),
+                        0,
+                    ),
+                    (0, true) => (
+                        PruneAction::Delete,
+                        "expired marker of an abandoned backup".to_owned(),
+                        0,
+                    ),
+                    _ => (
+                        PruneAction::DeleteLeftovers,
+                        "leftover files of an abandoned backup".to_owned(),
+                        rest.bytes,
+                    ),
                 }
             }
         };
-        Decided {
+        PruneDecision {
             name: found.name.clone(),
-            fate,
-            why,
+            action: fate,
+            reason: why,
             bytes,
             strays: Vec::new(),
         }
@@ -233,18 +259,26 @@ fn decide(
 
 /// Chooses the action for an unfinished backup without a known job, from the time of its last
 /// write.
-fn unfinished(name: &str, rest: &Remnant, now: Millis, patience_ms: u64) -> (Fate, String) {
-    let written = rest.written.or_else(|| taken_at(name)).unwrap_or(now);
+fn classify_unfinished(
+    name: &str,
+    rest: &IncompleteBackup,
+    now: Millis,
+    patience_ms: u64,
+) -> (PruneAction, String) {
+    let written = rest
+        .written
+        .or_else(|| backup_start_time(name))
+        .unwrap_or(now);
     let still = Duration::from_millis(now.since(written));
-    let ago = output::duration(still);
+    let ago = output::format_duration(still);
     if now.since(written) > patience_ms {
         (
-            Fate::GivenUp,
+            PruneAction::Abandon,
             format!("unfinished, last written to {ago} ago"),
         )
     } else {
         (
-            Fate::Stays,
+            PruneAction::Retain,
             format!("unfinished, last written to {ago} ago: a job may still be running"),
         )
     }
@@ -253,15 +287,15 @@ fn unfinished(name: &str, rest: &Remnant, now: Millis, patience_ms: u64) -> (Fat
 /// Finds files in a complete backup's directory that its manifest does not list. Skips recent
 /// files, which another process may still be writing or cleaning up.
 async fn find_strays(
-    archive: &Bucket,
-    one: &mut Decided,
+    archive: &StoreFolder,
+    one: &mut PruneDecision,
     now: Millis,
     unfinished_after: Duration,
 ) -> Result<()> {
     let folder = archive.within(&one.name);
     let found = async {
-        match shelf::finished(&folder).await? {
-            Some(manifest) => shelf::strays(&folder, &manifest).await,
+        match backup_catalog::find_manifest(&folder).await? {
+            Some(manifest) => backup_catalog::list_orphan_files(&folder, &manifest).await,
             None => Ok(Vec::new()),
         }
     };
@@ -271,27 +305,29 @@ async fn find_strays(
         return Ok(());
     }
     let bytes: u64 = strays.iter().map(|entry| entry.bytes).sum();
-    let (count, size) = (strays.len(), output::bytes(bytes));
-    one.why = format!(
+    let (count, size) = (strays.len(), output::format_bytes(bytes));
+    one.reason = format!(
         "{}; pruning {count} stray files ({size}) that are not in its manifest",
-        one.why
+        one.reason
     );
     one.strays = strays.into_iter().map(|entry| entry.path).collect();
     Ok(())
 }
 
-async fn act(archive: &Bucket, one: &Decided, now: Millis) -> Result<()> {
+async fn apply_decision(archive: &StoreFolder, one: &PruneDecision, now: Millis) -> Result<()> {
     let name = &one.name;
     let done = async {
-        match one.fate {
-            Fate::Stays if one.strays.is_empty() => Ok(()),
-            Fate::Stays => archive.within(name).remove(one.strays.clone()).await,
-            Fate::Goes => shelf::delete(archive, name).await,
-            Fate::Swept => shelf::sweep(archive, name).await,
+        match one.action {
+            PruneAction::Retain if one.strays.is_empty() => Ok(()),
+            PruneAction::Retain => archive.within(name).remove(one.strays.clone()).await,
+            PruneAction::Delete => backup_catalog::delete_backup(archive, name).await,
+            PruneAction::DeleteLeftovers => {
+                backup_catalog::delete_abandoned_files(archive, name).await
+            }
             // If a job finishes the backup concurrently, the backup is kept.
-            Fate::GivenUp => {
-                if shelf::give_up(archive, name, now).await? {
-                    shelf::sweep(archive, name).await
+            PruneAction::Abandon => {
+                if backup_catalog::abandon_backup(archive, name, now).await? {
+                    backup_catalog::delete_abandoned_files(archive, name).await
                 } else {
                     Ok(())
                 }
@@ -301,24 +337,29 @@ async fn act(archive: &Bucket, one: &Decided, now: Millis) -> Result<()> {
     done.await.map_err(|error| error.failure)
 }
 
-fn tell(decided: &[Decided], archive: &Bucket, args: &PruneArgs, global: &Global) -> Result<()> {
-    let goes = |one: &&Decided| one.fate != Fate::Stays;
-    let gone: Vec<&Decided> = decided.iter().filter(goes).collect();
+fn print_decisions(
+    decided: &[PruneDecision],
+    archive: &StoreFolder,
+    args: &PruneArgs,
+    global: &GlobalArgs,
+) -> Result<()> {
+    let goes = |one: &&PruneDecision| one.action != PruneAction::Retain;
+    let gone: Vec<&PruneDecision> = decided.iter().filter(goes).collect();
     let bytes = gone.iter().map(|one| one.bytes).sum();
-    if global.output == Output::Json {
-        let line = |one: &Decided| {
+    if global.output == OutputFormat::Json {
+        let line = |one: &PruneDecision| {
             json!({
-                "backup": one.name, "removed": one.fate != Fate::Stays, "why": one.why,
+                "backup": one.name, "removed": one.action != PruneAction::Retain, "why": one.reason,
                 "bytes": one.bytes,
             })
         };
-        return output::json(&json!({
+        return output::print_json(&json!({
             "api_version": API_VERSION, "archive": archive.url(), "dry_run": args.dry_run,
             "backups": decided.iter().map(line).collect::<Vec<Value>>(), "bytes_removed": bytes,
         }));
     }
-    let word = |one: &Decided| match (one.fate, args.dry_run) {
-        (Fate::Stays, _) => "kept",
+    let word = |one: &PruneDecision| match (one.action, args.dry_run) {
+        (PruneAction::Retain, _) => "kept",
         (_, true) => "would be removed",
         (_, false) => "removed",
     };
@@ -326,42 +367,42 @@ fn tell(decided: &[Decided], archive: &Bucket, args: &PruneArgs, global: &Global
         vec![
             one.name.clone(),
             word(one).to_owned(),
-            output::bytes(one.bytes),
-            one.why.clone(),
+            output::format_bytes(one.bytes),
+            one.reason.clone(),
         ]
     });
-    let table = output::table(&["BACKUP", "", "#SIZE", "WHY"], rows.collect());
-    let (count, size) = (gone.len(), output::bytes(bytes));
+    let table = output::render_table(&["BACKUP", "", "#SIZE", "WHY"], rows.collect());
+    let (count, size) = (gone.len(), output::format_bytes(bytes));
     let sum = if args.dry_run {
         format!("dry run: {count} would be removed, {size}; nothing was removed")
     } else {
         format!("{count} removed, {size}")
     };
-    output::line(&format!("{table}\n\n{sum}"))
+    output::print_line(&format!("{table}\n\n{sum}"))
 }
 
 #[cfg(test)]
 mod tests {
-    use common::archive::{Kind, Moment, Source};
-    use common::code::{Code, Failure};
+    use common::archive::{ArchiveTimestamp, BackupKind, BackupSource};
+    use common::base::error_code::{Code, Failure};
     use common::schema::Engine;
-    use worker::connector::archive::shelf::Summary;
+    use connector_archive::backup::backup_catalog::BackupSummary;
 
     use super::*;
 
-    fn name(day: u32) -> String {
+    fn name_for_day(day: u32) -> String {
         format!("2026-12-{day:02}T020000Z-00000001")
     }
 
-    fn whole(day: u32) -> Shelved {
-        let summary = Summary {
-            kind: Kind::Full,
+    fn full_backup(day: u32) -> ListedBackup {
+        let summary = BackupSummary {
+            kind: BackupKind::Full,
             parent: None,
             job: JobUid("1".to_owned()),
-            began: Moment::default(),
-            ended: Moment::default(),
-            until: Moment::default(),
-            source: Source {
+            began: ArchiveTimestamp::default(),
+            ended: ArchiveTimestamp::default(),
+            until: ArchiveTimestamp::default(),
+            source: BackupSource {
                 engine: Engine::Sqlite,
                 version: "3".to_owned(),
                 identity: None,
@@ -373,106 +414,137 @@ mod tests {
             rows: 1,
             bytes: 10,
         };
-        Shelved {
-            name: name(day),
-            state: State::Whole(Box::new(summary)),
+        ListedBackup {
+            name: name_for_day(day),
+            state: BackupState::Whole(Box::new(summary)),
         }
     }
 
-    fn fates(found: &[Shelved], keep: &Keep, owners: &[String]) -> Vec<Fate> {
-        let now: Moment = "2026-12-20".parse().expect("a day");
+    fn planned_actions(
+        found: &[ListedBackup],
+        keep: &RetentionPolicy,
+        owners: &[String],
+    ) -> Vec<PruneAction> {
+        let now: ArchiveTimestamp = "2026-12-20".parse().expect("a day");
         let owners = owners
             .iter()
             .map(|name| (name.clone(), "somebody".to_owned()))
             .collect();
         let day = Duration::from_secs(86_400);
-        let decided = decide(
+        let decided = plan_prune(
             found,
             keep,
-            &Inventory::new(found).reasons(keep),
+            &BackupInventory::new(found).reasons(keep),
             &owners,
             now.0,
             day,
         );
-        decided.iter().map(|one| one.fate).collect()
+        decided.iter().map(|one| one.action).collect()
     }
 
     #[test]
-    fn without_a_rule_no_whole_backup_goes() {
-        let found = [whole(1), whole(2)];
-        let none = Keep::default();
-        assert_eq!(fates(&found, &none, &[]), [Fate::Stays, Fate::Stays]);
-        let last = Keep {
-            last: 1,
-            ..Keep::default()
-        };
-        assert_eq!(fates(&found, &last, &[]), [Fate::Goes, Fate::Stays]);
-    }
-
-    #[test]
-    fn what_would_be_restored_stays_however_early_it_began() {
-        let mut found = [whole(1), whole(2), whole(3)];
-        if let State::Whole(summary) = &mut found[1].state {
-            summary.until = Moment(Millis(7));
-        }
-        let last = Keep {
-            last: 1,
-            ..Keep::default()
-        };
-        let fates = fates(&found, &last, &[]);
-        assert_eq!(fates, [Fate::Goes, Fate::Stays, Fate::Stays]);
-    }
-
-    #[test]
-    fn what_an_unfinished_one_goes_on_from_stays() {
-        let rest = Remnant {
-            parent: Some(name(1)),
-            ..Remnant::default()
-        };
-        let unfinished = Shelved {
-            name: name(4),
-            state: State::Unfinished(rest),
-        };
-        let found = [whole(1), whole(2), whole(3), unfinished];
-        let last = Keep {
-            last: 1,
-            ..Keep::default()
-        };
-        let fates = fates(&found, &last, &[name(4)]);
-        assert_eq!(fates, [Fate::Stays, Fate::Goes, Fate::Stays, Fate::Stays]);
-    }
-
-    #[test]
-    fn one_that_can_t_be_read_holds_what_it_may_be_based_on() {
-        let newer = Shelved {
-            name: name(3),
-            state: State::Unreadable(Failure::new(Code::ArchiveNewer, "format 2")),
-        };
-        let found = [whole(1), whole(2), newer, whole(4), whole(5)];
-        let last = Keep {
-            last: 1,
-            ..Keep::default()
-        };
-        use Fate::{Goes, Stays};
+    fn complete_backups_are_kept_without_a_rule() {
+        let found = [full_backup(1), full_backup(2)];
+        let none = RetentionPolicy::default();
         assert_eq!(
-            fates(&found, &last, &[]),
-            [Stays, Stays, Stays, Goes, Stays]
+            planned_actions(&found, &none, &[]),
+            [PruneAction::Retain, PruneAction::Retain]
+        );
+        let last = RetentionPolicy {
+            last: 1,
+            ..RetentionPolicy::default()
+        };
+        assert_eq!(
+            planned_actions(&found, &last, &[]),
+            [PruneAction::Delete, PruneAction::Retain]
         );
     }
 
     #[test]
-    fn an_unfinished_one_goes_only_if_nobody_is_at_work() {
+    fn backup_with_latest_changes_is_kept_regardless_of_start_time() {
+        let mut found = [full_backup(1), full_backup(2), full_backup(3)];
+        if let BackupState::Whole(summary) = &mut found[1].state {
+            summary.until = ArchiveTimestamp(Millis(7));
+        }
+        let last = RetentionPolicy {
+            last: 1,
+            ..RetentionPolicy::default()
+        };
+        let fates = planned_actions(&found, &last, &[]);
+        assert_eq!(
+            fates,
+            [
+                PruneAction::Delete,
+                PruneAction::Retain,
+                PruneAction::Retain
+            ]
+        );
+    }
+
+    #[test]
+    fn parent_of_unfinished_backup_is_kept() {
+        let rest = IncompleteBackup {
+            parent: Some(name_for_day(1)),
+            ..IncompleteBackup::default()
+        };
+        let unfinished = ListedBackup {
+            name: name_for_day(4),
+            state: BackupState::Unfinished(rest),
+        };
+        let found = [full_backup(1), full_backup(2), full_backup(3), unfinished];
+        let last = RetentionPolicy {
+            last: 1,
+            ..RetentionPolicy::default()
+        };
+        let fates = planned_actions(&found, &last, &[name_for_day(4)]);
+        assert_eq!(
+            fates,
+            [
+                PruneAction::Retain,
+                PruneAction::Delete,
+                PruneAction::Retain,
+                PruneAction::Retain
+            ]
+        );
+    }
+
+    #[test]
+    fn possible_parents_of_unreadable_backup_are_kept() {
+        let newer = ListedBackup {
+            name: name_for_day(3),
+            state: BackupState::Unreadable(Failure::new(Code::ArchiveNewer, "format 2")),
+        };
+        let found = [
+            full_backup(1),
+            full_backup(2),
+            newer,
+            full_backup(4),
+            full_backup(5),
+        ];
+        let last = RetentionPolicy {
+            last: 1,
+            ..RetentionPolicy::default()
+        };
+        use PruneAction::{Delete, Retain};
+        assert_eq!(
+            planned_actions(&found, &last, &[]),
+            [Retain, Retain, Retain, Delete, Retain]
+        );
+    }
+
+    #[test]
+    fn unfinished_backup_is_removed_only_if_inactive() {
         let unfinished = |day: u32, written: &str| {
-            let at: Moment = written.parse().expect("a time");
-            let rest = Remnant {
+            let at: ArchiveTimestamp = written.parse().expect("a time");
+            let rest = IncompleteBackup {
                 objects: 3,
                 bytes: 30,
                 written: Some(at.0),
                 parent: None,
             };
-            Shelved {
-                name: name(day),
-                state: State::Unfinished(rest),
+            ListedBackup {
+                name: name_for_day(day),
+                state: BackupState::Unfinished(rest),
             }
         };
         let found = [
@@ -480,7 +552,14 @@ mod tests {
             unfinished(2, "2026-12-19 23:00"),
             unfinished(3, "2026-12-04"),
         ];
-        let fates = fates(&found, &Keep::default(), &[name(3)]);
-        assert_eq!(fates, [Fate::GivenUp, Fate::Stays, Fate::Stays]);
+        let fates = planned_actions(&found, &RetentionPolicy::default(), &[name_for_day(3)]);
+        assert_eq!(
+            fates,
+            [
+                PruneAction::Abandon,
+                PruneAction::Retain,
+                PruneAction::Retain
+            ]
+        );
     }
 }

@@ -5,43 +5,45 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::archive::retain::{Candidate, Keep, hold, kept};
-use common::archive::{Manifest, Scope, taken_at};
-use common::code::Code;
-use worker::connector::archive::Bucket;
-use worker::connector::archive::check::{Level, require_intact};
-use worker::connector::archive::shelf::{self, Shelved, State, Summary};
+use common::archive::retention::{
+    RetentionCandidate, RetentionPolicy, retain_with_ancestors, select_retained,
+};
+use common::archive::{BackupScope, Manifest, backup_start_time};
+use common::base::error_code::Code;
+use connector_archive::StoreFolder;
+use connector_archive::backup::backup_catalog::{self, BackupState, BackupSummary, ListedBackup};
+use connector_archive::restore::integrity_check::{IntegrityLevel, require_intact};
 
-use crate::error::Result;
+use crate::output::error::Result;
 
 /// The reasons for keeping each retained backup, by backup name.
-pub type Reasons = BTreeMap<String, Vec<String>>;
+pub type RetentionReasons = BTreeMap<String, Vec<String>>;
 
 /// A group of backups of the same source and tables, in which newer backups replace older ones.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Series<'a> {
-    Scoped(&'a Scope),
+enum BackupSeries<'a> {
+    Scoped(&'a BackupScope),
     /// Backups that record no scope are grouped by database and table names.
     Unscoped(&'a Option<String>, Option<&'a BTreeSet<String>>),
 }
 
 /// The backups in an archive, with the results of their integrity checks.
-pub struct Inventory<'a> {
-    all: &'a [Shelved],
-    finished: BTreeMap<&'a str, &'a Summary>,
+pub struct BackupInventory<'a> {
+    all: &'a [ListedBackup],
+    finished: BTreeMap<&'a str, &'a BackupSummary>,
     /// Table names; loaded only if some backup records no scope.
     tables: BTreeMap<&'a str, BTreeSet<String>>,
     /// Backups with damaged files of their own.
     damaged: BTreeSet<&'a str>,
 }
 
-impl<'a> Inventory<'a> {
-    pub fn new(all: &'a [Shelved]) -> Inventory<'a> {
+impl<'a> BackupInventory<'a> {
+    pub fn new(all: &'a [ListedBackup]) -> BackupInventory<'a> {
         let finished = all.iter().filter_map(|one| match &one.state {
-            State::Whole(summary) => Some((one.name.as_str(), &**summary)),
+            BackupState::Whole(summary) => Some((one.name.as_str(), &**summary)),
             _ => None,
         });
-        Inventory {
+        BackupInventory {
             all,
             finished: finished.collect(),
             tables: BTreeMap::new(),
@@ -50,10 +52,15 @@ impl<'a> Inventory<'a> {
     }
 
     /// Checks the file sizes of every backup, then the checksums of those that replace a removed one.
-    pub async fn inspect(&mut self, archive: &Bucket, keep: &Keep, verify_all: bool) -> Result<()> {
+    pub async fn inspect(
+        &mut self,
+        archive: &StoreFolder,
+        keep: &RetentionPolicy,
+        verify_all: bool,
+    ) -> Result<()> {
         let needs_tables = self.finished.values().any(|one| one.source.scope.is_none());
         for name in self.finished.clone().into_keys() {
-            let manifest = self.check(archive, name, Level::Sizes).await?;
+            let manifest = self.check(archive, name, IntegrityLevel::Sizes).await?;
             if needs_tables {
                 let tables = manifest.tables.into_iter().map(|table| table.name);
                 self.tables.insert(name, tables.collect());
@@ -67,14 +74,19 @@ impl<'a> Inventory<'a> {
                 return Ok(());
             }
             for name in pending {
-                self.check(archive, name, Level::Checksums).await?;
+                self.check(archive, name, IntegrityLevel::Checksums).await?;
                 verified.insert(name);
             }
         }
     }
 
-    async fn check(&mut self, archive: &Bucket, name: &'a str, level: Level) -> Result<Manifest> {
-        let manifest = shelf::manifest(archive, name)
+    async fn check(
+        &mut self,
+        archive: &StoreFolder,
+        name: &'a str,
+        level: IntegrityLevel,
+    ) -> Result<Manifest> {
+        let manifest = backup_catalog::require_manifest(archive, name)
             .await
             .map_err(|error| error.failure)?;
         let files = manifest.objects().cloned().collect();
@@ -98,10 +110,10 @@ impl<'a> Inventory<'a> {
             .collect()
     }
 
-    pub fn reasons(&self, keep: &Keep) -> Reasons {
-        let mut reasons = Reasons::new();
+    pub fn reasons(&self, keep: &RetentionPolicy) -> RetentionReasons {
+        let mut reasons = RetentionReasons::new();
         for (series, members) in self.series() {
-            let mut rivals = self.rivals(&series);
+            let mut rivals = self.candidates_for(&series);
             // A damaged backup may be partly restorable, so it stays as long as an intact one would.
             let mut unexpired = self.apply_rules(&rivals, keep);
             rivals.retain(|name| self.is_intact(name));
@@ -111,14 +123,15 @@ impl<'a> Inventory<'a> {
                     counted.remove(name)
                 } else {
                     let is_replaced = rivals.last().is_some_and(|last| *last > name);
-                    (unexpired.remove(name).is_some() || !is_replaced)
-                        .then(|| vec!["damaged; does not count towards a retention rule".to_owned()])
+                    (unexpired.remove(name).is_some() || !is_replaced).then(|| {
+                        vec!["damaged; does not count towards a retention rule".to_owned()]
+                    })
                 };
                 reasons.extend(why.map(|why| (name.to_owned(), why)));
             }
         }
         for unfinished in self.all {
-            if let State::Unfinished(rest) = &unfinished.state
+            if let BackupState::Unfinished(rest) = &unfinished.state
                 && let Some(parent) = &rest.parent
             {
                 let why = format!("unfinished backup {} is based on it", unfinished.name);
@@ -138,34 +151,34 @@ impl<'a> Inventory<'a> {
         reasons
     }
 
-    fn apply_rules(&self, names: &[&'a str], keep: &Keep) -> Reasons {
+    fn apply_rules(&self, names: &[&'a str], keep: &RetentionPolicy) -> RetentionReasons {
         let backups = names.iter().map(|name| (*name, self.finished[name]));
-        let candidates: Vec<Candidate> = backups
+        let candidates: Vec<RetentionCandidate> = backups
             .clone()
-            .map(|(name, summary)| Candidate {
+            .map(|(name, summary)| RetentionCandidate {
                 name: name.to_owned(),
-                at: taken_at(name).unwrap_or(summary.began.0),
+                at: backup_start_time(name).unwrap_or(summary.began.0),
                 parent: summary.parent.clone(),
             })
             .collect();
-        let mut reasons = kept(&candidates, keep);
+        let mut reasons = select_retained(&candidates, keep);
         // Rules use the start time, but a backup may have ended after one that started later.
-        if let Some(newest) = shelf::latest(backups)
+        if let Some(newest) = backup_catalog::latest_backup(backups)
             && !reasons.contains_key(newest)
         {
             let why = "it has the latest changes".to_owned();
-            hold(&candidates, &mut reasons, (newest, why));
+            retain_with_ancestors(&candidates, &mut reasons, (newest, why));
         }
         reasons
     }
 
     /// Returns the backups to verify before pruning: for each backup to be removed, the chains of
     /// the next and the latest kept backup, or of every kept backup if `all` is set.
-    fn replacements(&self, keep: &Keep, all: bool) -> BTreeSet<&'a str> {
+    fn replacements(&self, keep: &RetentionPolicy, all: bool) -> BTreeSet<&'a str> {
         let reasons = self.reasons(keep);
         let mut replacements: BTreeSet<&'a str> = BTreeSet::new();
         for (series, members) in self.series() {
-            let mut kept = self.rivals(&series);
+            let mut kept = self.candidates_for(&series);
             kept.retain(|name| reasons.contains_key(*name) && self.is_intact(name));
             for removed in members
                 .into_iter()
@@ -184,12 +197,12 @@ impl<'a> Inventory<'a> {
             .collect()
     }
 
-    fn series(&self) -> BTreeMap<Series<'_>, Vec<&'a str>> {
+    fn series(&self) -> BTreeMap<BackupSeries<'_>, Vec<&'a str>> {
         let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (name, summary) in &self.finished {
             let series = match &summary.source.scope {
-                Some(scope) => Series::Scoped(scope),
-                None => Series::Unscoped(&summary.source.database, self.tables.get(name)),
+                Some(scope) => BackupSeries::Scoped(scope),
+                None => BackupSeries::Unscoped(&summary.source.database, self.tables.get(name)),
             };
             all.entry(series).or_default().push(*name);
         }
@@ -198,12 +211,12 @@ impl<'a> Inventory<'a> {
 
     /// Returns the backups that may displace a member of `series`, oldest first. Includes the
     /// members.
-    fn rivals(&self, series: &Series<'_>) -> Vec<&'a str> {
+    fn candidates_for(&self, series: &BackupSeries<'_>) -> Vec<&'a str> {
         let covers = |name: &&str| {
             let source = &self.finished[name].source;
             match series {
-                Series::Scoped(scope) => source.scope.as_ref() == Some(*scope),
-                Series::Unscoped(database, tables) => {
+                BackupSeries::Scoped(scope) => source.scope.as_ref() == Some(*scope),
+                BackupSeries::Unscoped(database, tables) => {
                     source.database == **database
                         && source.selection().is_none_or(|own| own.rules.is_none())
                         && tables

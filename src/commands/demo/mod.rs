@@ -4,51 +4,52 @@
 //! The result is verified by code that is independent of the copy code. The exit status is 0 only
 //! if source and target match.
 
-mod cluster;
+mod local_cluster;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use common::code::{Code, Failure};
-use common::job::{Endpoint, JobSpec};
+use common::base::error_code::{Code, Failure};
+use common::spec::job::{Endpoint, JobSpec};
 use common::state::Phase;
 use common::status::JobStatus;
+use connector_sqlite::demo::{DemoTableChecksum, checksum_tables, create_demo_database};
 use proto::v1;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
-use worker::connector::demo::{TableProof, create, proof};
 
-use crate::cli::{DemoArgs, Global, Output};
-use crate::client::{Admin, Client, new_uid};
-use crate::error::{Result, io};
+use self::local_cluster::DemoCluster;
+use crate::cli::{DemoArgs, GlobalArgs, OutputFormat};
+use crate::cluster_client::{AdminStub, ClusterClient, new_uid};
 use crate::output;
+use crate::output::error::{Result, io_failure};
 use crate::signals::Signals;
-use cluster::Cluster;
 
 const JOB: &str = "demo";
-const POLL: Duration = Duration::from_millis(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 const DEADLINE: Duration = Duration::from_secs(600);
 /// Percentage of committed partitions at which the worker and the leader are killed.
 const KILL_WORKER_AT: u32 = 15;
 const KILL_LEADER_AT: u32 = 45;
 /// Exit status when source and target differ.
-const NOT_EQUAL: u8 = 22;
+const EXIT_MISMATCH: u8 = 22;
 
-pub async fn run(args: DemoArgs, global: &Global, mut signals: Signals) -> Result<u8> {
+pub async fn run(args: DemoArgs, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
     let dir = std::env::temp_dir().join(format!("sterna-demo-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).map_err(|error| io(Code::Internal, dir.display(), &error))?;
+    std::fs::create_dir_all(&dir)
+        .map_err(|error| io_failure(Code::Internal, dir.display(), &error))?;
     let demo = Demo {
         dir: dir.clone(),
         started: Instant::now(),
         quiet: global.quiet,
     };
     let result = tokio::select! {
-        result = demo.play(&args, global) => result,
-        stop = signals.stop() => Ok(stop.exit()),
+        result = demo.run_scenario(&args, global) => result,
+        stop = signals.wait_for_stop() => Ok(stop.exit_code()),
     };
-    let keep = args.keep || matches!(&result, Err(_) | Ok(NOT_EQUAL));
+    let keep = args.keep || matches!(&result, Err(_) | Ok(EXIT_MISMATCH));
     if keep {
-        output::note(
+        output::print_note(
             false,
             &format!("databases and logs are in {}", dir.display()),
         );
@@ -67,45 +68,47 @@ struct Demo {
 
 /// The processes that the demo killed, and the time that the leader failover took.
 #[derive(Default)]
-struct Story {
+struct InjectedFailures {
     worker: Option<String>,
     leader: Option<String>,
     failover: Option<Duration>,
 }
 
 impl Demo {
-    fn say(&self, text: &str) {
+    fn log_step(&self, text: &str) {
         let at = self.started.elapsed().as_secs_f64();
-        output::note(self.quiet, &format!("{at:6.1} s  {text}"));
+        output::print_note(self.quiet, &format!("{at:6.1} s  {text}"));
     }
 
-    async fn play(&self, args: &DemoArgs, global: &Global) -> Result<u8> {
+    async fn run_scenario(&self, args: &DemoArgs, global: &GlobalArgs) -> Result<u8> {
         let (source, target) = (self.dir.join("source.db"), self.dir.join("target.db"));
-        self.say(&format!(
+        self.log_step(&format!(
             "generating {} rows of sample data",
-            output::count(args.rows.into())
+            output::format_count(args.rows.into())
         ));
-        create(&source, args.rows).await.map_err(internal)?;
-        self.say("starting 3 coordinator and 3 worker processes");
-        let mut cluster = Cluster::start(&self.dir).await?;
+        create_demo_database(&source, args.rows)
+            .await
+            .map_err(internal_error)?;
+        self.log_step("starting 3 coordinator and 3 worker processes");
+        let mut cluster = DemoCluster::start(&self.dir).await?;
         let played = self.migrate(&mut cluster, &source, &target).await;
-        cluster.end().await;
+        cluster.kill_all().await;
         let (status, story) = played?;
-        self.say("comparing both databases with an independent verifier");
-        let before = proof(&source).await.map_err(internal)?;
-        let after = proof(&target).await.map_err(internal)?;
-        self.verdict(&before, &after, &status, &story, global)
+        self.log_step("comparing both databases with an independent verifier");
+        let before = checksum_tables(&source).await.map_err(internal_error)?;
+        let after = checksum_tables(&target).await.map_err(internal_error)?;
+        self.report_result(&before, &after, &status, &story, global)
     }
 
     async fn migrate(
         &self,
-        cluster: &mut Cluster,
+        cluster: &mut DemoCluster,
         source: &Path,
         target: &Path,
-    ) -> Result<(JobStatus, Story)> {
-        let client = Client::new(&cluster.addresses)?;
-        let leader = leader(&client, None).await?;
-        self.say(&format!("{leader} is the leader"));
+    ) -> Result<(JobStatus, InjectedFailures)> {
+        let client = ClusterClient::new(&cluster.addresses)?;
+        let leader = wait_for_leader(&client, None).await?;
+        self.log_step(&format!("{leader} is the leader"));
         let endpoint = |path: &Path| Endpoint {
             url: format!("sqlite:{}", path.display()),
             password: None,
@@ -116,13 +119,13 @@ impl Demo {
         spec.bucket_bytes = 64 << 10;
         spec.split_bytes_min = 128 << 10;
         client.submit(&spec, &new_uid()).await?;
-        let mut story = Story::default();
+        let mut story = InjectedFailures::default();
         let mut phase = None;
         let deadline = Instant::now() + DEADLINE;
         while Instant::now() < deadline {
-            let status = client.job(JOB).await?;
+            let status = client.job_status(JOB).await?;
             if phase.replace(status.phase) != Some(status.phase) {
-                self.say(&phase_line(&status));
+                self.log_step(&phase_line(&status));
             }
             match status.phase {
                 Phase::Completed => return Ok((status, story)),
@@ -131,22 +134,28 @@ impl Demo {
                     let unknown = Failure::new(Code::Internal, what);
                     return Err(status.failure.unwrap_or(unknown));
                 }
-                Phase::Copying => self.disturb(&client, cluster, &status, &mut story).await?,
+                Phase::Copying => {
+                    self.inject_failure(&client, cluster, &status, &mut story)
+                        .await?
+                }
                 _ => {}
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
-        let what = format!("the job did not finish within {}", output::duration(DEADLINE));
+        let what = format!(
+            "the job did not finish within {}",
+            output::format_duration(DEADLINE)
+        );
         Err(Failure::new(Code::TimedOut, what))
     }
 
     /// Kills a busy worker or the leader once the copy has progressed far enough.
-    async fn disturb(
+    async fn inject_failure(
         &self,
-        client: &Client,
-        cluster: &mut Cluster,
+        client: &ClusterClient,
+        cluster: &mut DemoCluster,
         status: &JobStatus,
-        story: &mut Story,
+        story: &mut InjectedFailures,
     ) -> Result<()> {
         let counts = status.partitions;
         let percent = counts.committed * 100 / counts.total.max(1);
@@ -155,38 +164,41 @@ impl Demo {
                 return Ok(());
             };
             cluster.kill(&busy).await?;
-            self.say(&format!(
+            self.log_step(&format!(
                 "kill -9 {busy}, a worker that is copying a partition ({} of {} committed)",
                 counts.committed, counts.total
             ));
             story.worker = Some(busy);
         } else if story.leader.is_none() && percent >= KILL_LEADER_AT {
-            let old = leader(client, None).await?;
+            let old = wait_for_leader(client, None).await?;
             cluster.kill(&old).await?;
             let killed = Instant::now();
-            self.say(&format!(
+            self.log_step(&format!(
                 "kill -9 {old}, the leader ({} of {} committed)",
                 counts.committed, counts.total
             ));
-            let new = leader(client, Some(&old)).await?;
+            let new = wait_for_leader(client, Some(&old)).await?;
             let failover = killed.elapsed();
-            self.say(&format!("{new} became the leader after {}", output::duration(failover)));
+            self.log_step(&format!(
+                "{new} became the leader after {}",
+                output::format_duration(failover)
+            ));
             (story.leader, story.failover) = (Some(old), Some(failover));
         }
         Ok(())
     }
 
-    fn verdict(
+    fn report_result(
         &self,
-        before: &[TableProof],
-        after: &[TableProof],
+        before: &[DemoTableChecksum],
+        after: &[DemoTableChecksum],
         status: &JobStatus,
-        story: &Story,
-        global: &Global,
+        story: &InjectedFailures,
+        global: &GlobalArgs,
     ) -> Result<u8> {
         let equal = before == after && !before.is_empty();
-        let exit = if equal { 0 } else { NOT_EQUAL };
-        if global.output == Output::Json {
+        let exit = if equal { 0 } else { EXIT_MISMATCH };
+        if global.output == OutputFormat::Json {
             let answer = json!({
                 "api_version": common::status::API_VERSION,
                 "equal": equal,
@@ -197,22 +209,28 @@ impl Demo {
                 "partitions": status.partitions,
                 "exit_code": exit,
             });
-            output::json(&answer)?;
+            output::print_json(&answer)?;
             return Ok(exit);
         }
-        let rows = before.iter().map(|table| compared(table, after)).collect();
-        output::line(&output::table(&["TABLE", "#ROWS", "PROOF"], rows)).map(|()| exit)?;
+        let rows = before
+            .iter()
+            .map(|table| comparison_row(table, after))
+            .collect();
+        output::print_line(&output::render_table(&["TABLE", "#ROWS", "PROOF"], rows))
+            .map(|()| exit)?;
         for extra in after
             .iter()
             .filter(|t| !before.iter().any(|b| b.table == t.table))
         {
-            output::line(&format!("table {} exists only on the target", extra.table))?;
+            output::print_line(&format!("table {} exists only on the target", extra.table))?;
         }
         if story.worker.is_none() || story.leader.is_none() {
-            self.say("the copy finished before both processes could be killed: increase --rows");
+            self.log_step(
+                "the copy finished before both processes could be killed: increase --rows",
+            );
         }
         let redone = status.partitions.redone;
-        output::line(&if equal {
+        output::print_line(&if equal {
             format!("\nsource = target. {redone} partitions were copied again.")
         } else {
             "\nsource and target DIFFER.".to_owned()
@@ -221,14 +239,14 @@ impl Demo {
     }
 }
 
-fn compared(table: &TableProof, after: &[TableProof]) -> Vec<String> {
+fn comparison_row(table: &DemoTableChecksum, after: &[DemoTableChecksum]) -> Vec<String> {
     let copy = after.iter().find(|copy| copy.table == table.table);
     let proof = match copy {
         None => "missing on the target".to_owned(),
         Some(copy) if copy == table => format!("source = target ({:016x})", table.hash),
         Some(copy) => format!("DIFFERENT: {} rows on the target", copy.rows),
     };
-    vec![table.table.clone(), output::count(table.rows), proof]
+    vec![table.table.clone(), output::format_count(table.rows), proof]
 }
 
 fn phase_line(status: &JobStatus) -> String {
@@ -240,7 +258,7 @@ fn phase_line(status: &JobStatus) -> String {
         ),
         Phase::Completed => format!(
             "Completed: {} rows, {} partitions retried",
-            output::count(status.rows_copied),
+            output::format_count(status.rows_copied),
             status.partitions.redone
         ),
         phase => phase.to_string(),
@@ -249,11 +267,11 @@ fn phase_line(status: &JobStatus) -> String {
 
 /// Waits for a leader and returns its name. Ignores the killed coordinator `dead`, which may still
 /// be listed as the leader.
-async fn leader(client: &Client, dead: Option<&str>) -> Result<String> {
+async fn wait_for_leader(client: &ClusterClient, dead: Option<&str>) -> Result<String> {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
         let answer: Value = client
-            .call(async |mut admin: Admin| admin.list_peers(v1::Empty {}).await)
+            .call(async |mut admin: AdminStub| admin.list_peers(v1::Empty {}).await)
             .await?;
         let peers = answer["peers"].as_array().into_iter().flatten();
         let mut leaders = peers.filter(|peer| peer["state"] == "leader");
@@ -261,16 +279,19 @@ async fn leader(client: &Client, dead: Option<&str>) -> Result<String> {
         match name {
             Some(name) if Some(name) != dead => return Ok(name.to_owned()),
             _ if Instant::now() > deadline => {
-                return Err(Failure::new(Code::NoLeader, "no leader was elected within 30 s"));
+                return Err(Failure::new(
+                    Code::NoLeader,
+                    "no leader was elected within 30 s",
+                ));
             }
-            _ => sleep(POLL).await,
+            _ => sleep(POLL_INTERVAL).await,
         }
     }
 }
 
-async fn busy_worker(client: &Client) -> Result<Option<String>> {
+async fn busy_worker(client: &ClusterClient) -> Result<Option<String>> {
     let answer: Value = client
-        .call(async |mut admin: Admin| admin.list_workers(v1::Empty {}).await)
+        .call(async |mut admin: AdminStub| admin.list_workers(v1::Empty {}).await)
         .await?;
     let workers = answer["workers"].as_array().into_iter().flatten();
     let mut busy = workers.filter(|worker| worker["slots_busy"].as_u64() > Some(0));
@@ -278,6 +299,6 @@ async fn busy_worker(client: &Client) -> Result<Option<String>> {
     Ok(name.map(str::to_owned))
 }
 
-fn internal(error: impl std::fmt::Display) -> Failure {
+fn internal_error(error: impl std::fmt::Display) -> Failure {
     Failure::new(Code::Internal, error.to_string())
 }

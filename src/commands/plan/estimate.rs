@@ -9,14 +9,14 @@ use crate::output;
 /// Lowest and highest end-to-end throughput, including indexing and verification. Measured on a
 /// busy two-core machine that also ran both databases: 44-byte rows between MariaDB servers, and 4
 /// kB rows between SQLite files (release build, 22 November 2026).
-const SLOW_BYTES: f64 = 3e6;
-const FAST_BYTES: f64 = 50e6;
+const SLOW_BYTES_PER_SEC: f64 = 3e6;
+const FAST_BYTES_PER_SEC: f64 = 50e6;
 /// Fixed overhead of connecting, inspecting and creating, per job and per table.
 const START_SECONDS: f64 = 0.5;
 const TABLE_SECONDS: f64 = 0.02;
 
 /// The estimated size of a job and the range of its expected duration.
-pub struct Estimate {
+pub struct JobEstimate {
     pub rows: u64,
     pub bytes: u64,
     pub partitions: u32,
@@ -24,20 +24,20 @@ pub struct Estimate {
     pub slowest: Duration,
 }
 
-impl Estimate {
-    pub fn of(plan: &Plan) -> Estimate {
+impl JobEstimate {
+    pub fn from_plan(plan: &Plan) -> JobEstimate {
         let tables = plan.tables.iter();
         let bytes = tables.map(|table| table.source.bytes_estimate).sum();
         let fixed = START_SECONDS + TABLE_SECONDS * plan.tables.len() as f64;
         let at = |rate: f64| Duration::from_secs_f64(fixed + bytes as f64 / rate);
-        Estimate {
+        JobEstimate {
             rows: { plan.tables.iter() }
                 .map(|table| table.source.rows_estimate)
                 .sum(),
             bytes,
             partitions: plan.partitions().len() as u32,
-            fastest: at(FAST_BYTES),
-            slowest: at(SLOW_BYTES),
+            fastest: at(FAST_BYTES_PER_SEC),
+            slowest: at(SLOW_BYTES_PER_SEC),
         }
     }
 
@@ -47,8 +47,8 @@ impl Estimate {
             "rough estimate: assumes {} to {} per second, as measured with narrow and wide \
              rows on a two-core machine that also ran both databases; sizes are the source's \
              estimates",
-            output::bytes(SLOW_BYTES as u64),
-            output::bytes(FAST_BYTES as u64),
+            output::format_bytes(SLOW_BYTES_PER_SEC as u64),
+            output::format_bytes(FAST_BYTES_PER_SEC as u64),
         )
     }
 }

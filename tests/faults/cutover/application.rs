@@ -1,24 +1,25 @@
 //! A simulated application that keeps writing to one side, whether or not that side is active. The
 //! tests rely only on its record of accepted and rejected writes and their times.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use test_support::test_env::Database;
+use test_support::wait::{pause, secs, until};
 use tokio::task::JoinHandle;
 
-use crate::faults::hands::Holder;
-use crate::harness::lab::Database;
-use crate::harness::wait::{pause, secs, until};
+use crate::faults::fixture::server_control::HeldSession;
 
-const PACE: Duration = Duration::from_millis(15);
+const WRITE_INTERVAL: Duration = Duration::from_millis(15);
 /// Text of the error that a write block raises.
-const REFUSAL: &str = "Sterna moves this database";
+const WRITE_BLOCK_ERROR: &str = "Sterna moves this database";
 
 /// Current activity of a simulated application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Does {
+pub enum WriteMode {
     Nothing,
     /// Writes and rolls back, because only Sterna may change a target that has no write block yet.
     Tries,
@@ -27,35 +28,35 @@ pub enum Does {
 
 /// Timing of an accepted write transaction, whether committed or rolled back.
 #[derive(Clone, Copy, Debug)]
-pub struct Written {
+pub struct AcceptedWrite {
     /// Time when the first write was accepted.
-    pub allowed: Instant,
+    pub accepted_at: Instant,
     /// Time when COMMIT or ROLLBACK was requested. The write was pending at least until then.
-    pub ending: Instant,
+    pub end_requested_at: Instant,
 }
 
 #[derive(Default)]
-struct Seen {
-    written: Vec<Written>,
+struct WriteHistory {
+    written: Vec<AcceptedWrite>,
     /// Start times of the transactions that the write block rejected.
     refused: Vec<Instant>,
     /// Sequence numbers of the committed rows.
     rows: Vec<u64>,
     /// Errors that a cutover must never cause.
-    wrong: Vec<String>,
+    unexpected_errors: Vec<String>,
 }
 
-struct Shared {
-    does: AtomicU8,
+struct ApplicationState {
+    mode: AtomicU8,
     /// Whether the application is idle, with no open transaction.
-    rests: AtomicBool,
-    next: AtomicU64,
-    seen: Mutex<Seen>,
+    is_idle: AtomicBool,
+    next_row: AtomicU64,
+    history: Mutex<WriteHistory>,
 }
 
 /// Handle to a background task that writes to one database.
 pub struct Application {
-    shared: Arc<Shared>,
+    shared: Arc<ApplicationState>,
     task: JoinHandle<()>,
 }
 
@@ -69,30 +70,30 @@ impl Application {
     /// Starts an idle application. `side` tags its rows to distinguish them from the other
     /// application's.
     pub fn start(side: char, database: &Database) -> Application {
-        let shared = Arc::new(Shared {
-            does: AtomicU8::new(Does::Nothing as u8),
-            rests: AtomicBool::new(false),
-            next: AtomicU64::new(1),
-            seen: Mutex::default(),
+        let shared = Arc::new(ApplicationState {
+            mode: AtomicU8::new(WriteMode::Nothing as u8),
+            is_idle: AtomicBool::new(false),
+            next_row: AtomicU64::new(1),
+            history: Mutex::default(),
         });
-        let task = tokio::spawn(work(side, database.clone(), shared.clone()));
+        let task = tokio::spawn(write_loop(side, database.clone(), shared.clone()));
         Application { shared, task }
     }
 
     /// Changes the write mode. For `Nothing`, waits until the application is idle.
-    pub async fn set(&self, does: Does) {
-        self.shared.rests.store(false, SeqCst);
-        self.shared.does.store(does as u8, SeqCst);
-        if does == Does::Nothing {
+    pub async fn set_mode(&self, does: WriteMode) {
+        self.shared.is_idle.store(false, SeqCst);
+        self.shared.mode.store(does as u8, SeqCst);
+        if does == WriteMode::Nothing {
             until("the application to become idle", secs(60), || async {
-                self.shared.rests.load(SeqCst).then_some(())
+                self.shared.is_idle.load(SeqCst).then_some(())
             })
             .await;
         }
     }
 
     /// Waits for a new write to be accepted (if `may` is true) or rejected (if it is false).
-    pub async fn until_told(&self, may: bool) {
+    pub async fn until_write_result(&self, may: bool) {
         let now = Instant::now();
         let what = if may {
             "an accepted write on the active side"
@@ -100,9 +101,13 @@ impl Application {
             "a rejected write on the inactive side"
         };
         until(what, secs(60), || async {
-            let seen = self.shared.seen.lock().expect("never held across a panic");
+            let seen = self
+                .shared
+                .history
+                .lock()
+                .expect("never held across a panic");
             let told = if may {
-                seen.written.iter().any(|one| one.allowed > now)
+                seen.written.iter().any(|one| one.accepted_at > now)
             } else {
                 seen.refused.iter().any(|began| *began > now)
             };
@@ -113,68 +118,85 @@ impl Application {
 
     /// Returns the writes accepted after `since`. With `guarded`, returns only those after the
     /// first rejection.
-    pub fn written_since(&self, since: Instant, guarded: bool) -> Vec<Written> {
-        let seen = self.shared.seen.lock().expect("never held across a panic");
+    pub fn written_since(&self, since: Instant, guarded: bool) -> Vec<AcceptedWrite> {
+        let seen = self
+            .shared
+            .history
+            .lock()
+            .expect("never held across a panic");
         let refused = seen.refused.iter().find(|began| **began >= since);
         let from = match (guarded, refused) {
             (false, _) => since,
             (true, Some(refused)) => *refused,
             (true, None) => return Vec::new(),
         };
-        let all = seen.written.iter().filter(|one| one.allowed > from);
+        let all = seen.written.iter().filter(|one| one.accepted_at > from);
         all.copied().collect()
     }
 
     /// Returns the numbers of the committed rows in order. Panics if an unexpected error occurred.
-    pub fn rows(&self) -> Vec<u64> {
-        let seen = self.shared.seen.lock().expect("never held across a panic");
-        assert!(seen.wrong.is_empty(), "{:#?}", seen.wrong);
+    pub fn committed_rows(&self) -> Vec<u64> {
+        let seen = self
+            .shared
+            .history
+            .lock()
+            .expect("never held across a panic");
+        assert!(
+            seen.unexpected_errors.is_empty(),
+            "{:#?}",
+            seen.unexpected_errors
+        );
         seen.rows.clone()
     }
 }
 
-async fn work(side: char, database: Database, shared: Arc<Shared>) {
-    let mut session: Option<Holder> = None;
+async fn write_loop(side: char, database: Database, shared: Arc<ApplicationState>) {
+    let mut session: Option<HeldSession> = None;
     loop {
-        pause(PACE).await;
-        let does = shared.does.load(SeqCst);
-        if does == Does::Nothing as u8 {
-            shared.rests.store(true, SeqCst);
+        pause(WRITE_INTERVAL).await;
+        let does = shared.mode.load(SeqCst);
+        if does == WriteMode::Nothing as u8 {
+            shared.is_idle.store(true, SeqCst);
             continue;
         }
         if session.is_none() {
-            session = Holder::try_of(&database).await;
+            session = HeldSession::try_connect(&database).await;
         }
         let Some(holder) = &mut session else { continue };
-        let writes = does == Does::Writes as u8;
-        let n = shared.next.fetch_add(1, SeqCst);
+        let writes = does == WriteMode::Writes as u8;
+        let n = shared.next_row.fetch_add(1, SeqCst);
         let began = Instant::now();
         let told = if writes {
-            write(holder, side, n).await
+            write_and_commit(holder, side, n).await
         } else {
-            attempt(holder, side).await
+            write_and_roll_back(holder, side).await
         };
         let row = writes.then_some(n);
-        if !shared.note(began, told, row) && holder.run("ROLLBACK").await.is_err() {
+        if !shared.record(began, told, row) && holder.run("ROLLBACK").await.is_err() {
             session = None;
         }
     }
 }
 
-impl Shared {
+impl ApplicationState {
     /// Records the result of a transaction and returns whether it succeeded.
-    fn note(&self, began: Instant, told: Result<Written, String>, row: Option<u64>) -> bool {
-        let mut seen = self.seen.lock().expect("never held across a panic");
+    fn record(
+        &self,
+        began: Instant,
+        told: Result<AcceptedWrite, String>,
+        row: Option<u64>,
+    ) -> bool {
+        let mut seen = self.history.lock().expect("never held across a panic");
         let is_written = told.is_ok();
         match told {
             Ok(written) => {
                 seen.written.push(written);
                 seen.rows.extend(row);
             }
-            Err(said) if said.contains(REFUSAL) => seen.refused.push(began),
+            Err(said) if said.contains(WRITE_BLOCK_ERROR) => seen.refused.push(began),
             // A generated id was reused, or a table is missing.
             Err(said) if said.contains("uplicate") || said.contains("exist") => {
-                seen.wrong.push(said);
+                seen.unexpected_errors.push(said);
             }
             // The server is down, or aborted the transaction in favor of another.
             Err(_) => {}
@@ -184,7 +206,11 @@ impl Shared {
 }
 
 /// Commits a transaction that inserts a row with a generated id and increments a shared counter.
-async fn write(session: &mut Holder, side: char, n: u64) -> Result<Written, String> {
+async fn write_and_commit(
+    session: &mut HeldSession,
+    side: char,
+    n: u64,
+) -> Result<AcceptedWrite, String> {
     session.run("BEGIN").await?;
     let row = format!("INSERT INTO entry (side, n) VALUES ('{side}', {n})");
     session.run(&row).await?;
@@ -194,17 +220,23 @@ async fn write(session: &mut Holder, side: char, n: u64) -> Result<Written, Stri
         .await?;
     let ending = Instant::now();
     session.run("COMMIT").await?;
-    Ok(Written { allowed, ending })
+    Ok(AcceptedWrite {
+        accepted_at: allowed,
+        end_requested_at: ending,
+    })
 }
 
-async fn attempt(session: &mut Holder, side: char) -> Result<Written, String> {
+async fn write_and_roll_back(
+    session: &mut HeldSession,
+    side: char,
+) -> Result<AcceptedWrite, String> {
     session.run("BEGIN").await?;
     let row = format!("INSERT INTO entry (id, side, n) VALUES (-1, '{side}', 0)");
     session.run(&row).await?;
     let allowed = Instant::now();
     session.run("ROLLBACK").await?;
-    Ok(Written {
-        allowed,
-        ending: allowed,
+    Ok(AcceptedWrite {
+        accepted_at: allowed,
+        end_requested_at: allowed,
     })
 }

@@ -3,12 +3,7 @@
 //! and its backend for that suite.
 
 mod conformance;
-mod cut;
-mod harness;
 mod mysql;
-mod net;
-mod page;
 mod postgres;
-mod schema;
 mod sqlite;
-mod writers;
+mod support;

@@ -1,27 +1,28 @@
 //! The dialect of MySQL and MariaDB. The two flavors differ in some types and collations.
 
-mod family;
-mod keys;
-mod tables;
+mod flavor;
+mod key_restrictions;
+mod table_mapping;
 mod types;
-mod url;
+mod url_options;
 
-use self::family::{definition, is_mariadb};
-use super::catalogue::Entries;
-use super::keys::type_name;
-use super::spelling::{Spelled, is_texty};
-use super::theirs::{Said, Theirs};
-use super::url::decoded;
+use self::flavor::{ddl_properties, is_mariadb};
+use super::mapping::indexes_and_keys::type_name;
+use super::mapping::type_list::TypeEntries;
+use super::type_name_parser::{ParsedTypeName, is_text_type_name};
+use super::url_compat::{OptionTranslation, RawUrlOption};
+use super::url_encoding::decode_component;
 use super::{
-    Comments, Dialect, Ends, Facts, Flavour, Fold, Keys, Lexis, Longest, Mapping, Names, Objects,
+    CaseFolding, CommentSupport, ConstraintSupport, Dialect, EngineFacts, IdentifierLimit,
+    IdentifierRules, MappingContext, MappingDiagnostics, ObjectBehavior, ServerFlavor, SyntaxRules,
 };
-use crate::cell::Words;
-use crate::fidelity::Loss;
+use crate::plan::data_loss::Loss;
+use crate::row::cell_encoding::CellEncoding;
 use crate::schema::{CanonicalType, Column, EndpointFacts, TableSchema};
 
-pub struct Mysql;
+pub struct MysqlDialect;
 
-const FACTS: Facts = Facts {
+const FACTS: EngineFacts = EngineFacts {
     title: "MySQL",
     schemes: &["mysql", "mariadb"],
     aliases: &["mysql2", "mysqlgis", "pymysql", "trilogy"],
@@ -29,19 +30,19 @@ const FACTS: Facts = Facts {
     is_file: false,
     page: ("MySQL and MariaDB", "mariadb", "mysql://u@h/d"),
     flavours: &[
-        Flavour {
+        ServerFlavor {
             title: "MariaDB",
             version: "10.11.0-MariaDB",
             test: "to_mariadb",
         },
-        Flavour {
+        ServerFlavor {
             title: "MySQL",
             version: "9.7.0",
             test: "to_mysql9",
         },
     ],
-    words: Words::Plain,
-    lexis: Lexis {
+    words: CellEncoding::Plain,
+    lexis: SyntaxRules {
         quote: '`',
         comments: false,
         unenforced: Some("/*!80016 NOT"),
@@ -52,10 +53,10 @@ const FACTS: Facts = Facts {
         char_length: "char_length",
         length_in_bytes: true,
     },
-    names: Names {
-        fold: Fold::Unicode,
+    names: IdentifierRules {
+        fold: CaseFolding::Unicode,
         folds_tables: false,
-        longest: Longest::Chars(64),
+        longest: IdentifierLimit::Chars(64),
         // MySQL stores identifiers as utf8mb3.
         is_narrow: true,
         may_be_empty: false,
@@ -65,7 +66,7 @@ const FACTS: Facts = Facts {
         schema: "DATABASE",
         only_schema: None,
     },
-    keys: Keys {
+    keys: ConstraintSupport {
         after_rows: false,
         entry_bytes_max: None,
         partial: false,
@@ -80,12 +81,12 @@ const FACTS: Facts = Facts {
         restrict_is_no_action: true,
         check_changing_columns: false,
     },
-    objects: Objects {
+    objects: ObjectBehavior {
         triggers_see_applied: true,
         are_needed_by_tables: true,
         get_labels_unseen: false,
     },
-    comments: Comments::UpTo(2_048, 1_024),
+    comments: CommentSupport::UpTo(2_048, 1_024),
     takes_any_value: false,
     nul_in_text: true,
     largest_decimal: Some("decimal(65,30)"),
@@ -99,14 +100,14 @@ const FACTS: Facts = Facts {
     lists_lags: false,
 };
 
-impl Dialect for Mysql {
-    fn facts(&self) -> &'static Facts {
+impl Dialect for MysqlDialect {
+    fn facts(&self) -> &'static EngineFacts {
         &FACTS
     }
 
     fn shared_names(&self, table: &TableSchema, version: &str) -> Vec<(&'static str, String)> {
         // Since MariaDB 12.1, foreign key names need only be unique per table.
-        if is_mariadb(version) && family::version(version) >= (12, 1) {
+        if is_mariadb(version) && flavor::parse_version(version) >= (12, 1) {
             return Vec::new();
         }
         let named = table.foreign_keys.iter().filter(|key| !key.name.is_empty());
@@ -115,12 +116,12 @@ impl Dialect for Mysql {
             .collect()
     }
 
-    fn catalogue(&self) -> Entries {
-        types::all()
+    fn catalogue(&self) -> TypeEntries {
+        types::all_types()
     }
 
-    fn read(&self, spelled: &Spelled) -> Option<CanonicalType> {
-        types::read(spelled)
+    fn read(&self, spelled: &ParsedTypeName) -> Option<CanonicalType> {
+        types::to_canonical(spelled)
     }
 
     fn column(
@@ -129,17 +130,17 @@ impl Dialect for Mysql {
         referring: &[&TableSchema],
         column: &Column,
     ) -> Option<(CanonicalType, String)> {
-        tables::column(table, referring, column)
+        table_mapping::map_column_type(table, referring, column)
     }
 
     fn finish(
         &self,
         sources: &[&TableSchema],
         tables: &mut [TableSchema],
-        ends: &Ends<'_>,
-        mapping: &mut Mapping,
+        ends: &MappingContext<'_>,
+        mapping: &mut MappingDiagnostics,
     ) {
-        tables::finish(sources, tables, ends, mapping);
+        table_mapping::finish_tables(sources, tables, ends, mapping);
     }
 
     fn holds(&self, loss: Loss, column: &Column) -> bool {
@@ -171,8 +172,8 @@ impl Dialect for Mysql {
         }
     }
 
-    fn left_out(&self, table: &TableSchema, mapping: &mut Mapping) {
-        definition::left_out(table, mapping);
+    fn left_out(&self, table: &TableSchema, mapping: &mut MappingDiagnostics) {
+        ddl_properties::note_omitted_clauses(table, mapping);
         let columns = table.columns.iter();
         let padded = columns.filter(|column| column.native_type.contains("zerofill"));
         for column in padded {
@@ -185,18 +186,18 @@ impl Dialect for Mysql {
     }
 
     fn jdbc_query(&self, scheme: &str, query: &str) -> String {
-        url::jdbc_query(scheme, query)
+        url_options::jdbc_query(scheme, query)
     }
 
-    fn url_option(&self, option: &Theirs<'_>) -> Said {
-        url::option(option)
+    fn url_option(&self, option: &RawUrlOption<'_>) -> OptionTranslation {
+        url_options::translate_option(option)
     }
 
     fn default_schema(&self, url: &str) -> Option<String> {
         let path = url.split('?').next().unwrap_or_default();
         let (_, rest) = path.split_once("://")?;
         let (_, database) = rest.split_once('/')?;
-        Some(decoded(database)).filter(|name| !name.is_empty())
+        Some(decode_component(database)).filter(|name| !name.is_empty())
     }
 
     fn flavour(&self, version: &str) -> &'static str {
@@ -212,9 +213,9 @@ impl Dialect for Mysql {
         tables: &mut [TableSchema],
         source: &EndpointFacts,
         target: &EndpointFacts,
-        mapping: &mut Mapping,
+        mapping: &mut MappingDiagnostics,
     ) {
-        family::translate(tables, source, target, mapping);
+        flavor::translate_flavor(tables, source, target, mapping);
     }
 
     /// The partitioning clause starts on its own line. The first line is skipped because it may
@@ -226,7 +227,7 @@ impl Dialect for Mysql {
     }
 
     fn spell_out(&self, table: &mut TableSchema) {
-        definition::spell_out(table);
+        ddl_properties::extract_ddl_properties(table);
     }
 
     fn split_collation(&self, spelled: &str) -> (String, Option<String>) {
@@ -291,7 +292,7 @@ impl Dialect for Mysql {
         matches!(
             column.canonical,
             CanonicalType::Enum { .. } | CanonicalType::Set { .. }
-        ) && !is_texty(column.native_type.split('(').next().unwrap_or_default())
+        ) && !is_text_type_name(column.native_type.split('(').next().unwrap_or_default())
     }
 
     /// All collations are PAD SPACE, including `_bin`, except the `nopad` and `0900` ones.

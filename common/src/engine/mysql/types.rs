@@ -1,13 +1,13 @@
 //! The data types of MySQL and MariaDB and their canonical types.
 
-use crate::engine::catalogue::{
-    BYTES, Entries, TEXT, binary, chars, decimal, int, unsigned, values,
+use crate::engine::mapping::type_list::{
+    BYTES, TEXT, TypeEntries, binary, chars, decimal, example_enum_values, int, unsigned,
 };
-use crate::engine::spelling::Spelled;
+use crate::engine::type_name_parser::ParsedTypeName;
 use crate::schema::CanonicalType;
 
 /// Returns the canonical type for a MySQL type name, or `None` if it is unknown.
-pub fn read(spelled: &Spelled) -> Option<CanonicalType> {
+pub fn to_canonical(spelled: &ParsedTypeName) -> Option<CanonicalType> {
     let unsigned = spelled.tail.contains("unsigned") || spelled.head.ends_with(" unsigned");
     let int = |bits| CanonicalType::Int { bits, unsigned };
     let head = spelled.head.trim_end_matches(" unsigned");
@@ -67,7 +67,7 @@ pub fn read(spelled: &Spelled) -> Option<CanonicalType> {
 }
 
 /// Lists every MySQL and MariaDB type, with related types adjacent.
-pub fn all() -> Entries {
+pub fn all_types() -> TypeEntries {
     vec![
         ("tinyint", int(8)),
         ("tinyint(1)", int(8)),
@@ -109,8 +109,18 @@ pub fn all() -> Entries {
         ("timestamp(6)", CanonicalType::Timestamp { fraction: 6 }),
         ("year", CanonicalType::Year),
         ("json", CanonicalType::Json),
-        ("enum('a','b')", CanonicalType::Enum { values: values() }),
-        ("set('a','b')", CanonicalType::Set { values: values() }),
+        (
+            "enum('a','b')",
+            CanonicalType::Enum {
+                values: example_enum_values(),
+            },
+        ),
+        (
+            "set('a','b')",
+            CanonicalType::Set {
+                values: example_enum_values(),
+            },
+        ),
         ("geometry", BYTES),
         ("point", BYTES),
         ("uuid", CanonicalType::Uuid),

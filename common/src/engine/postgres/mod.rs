@@ -1,46 +1,47 @@
 //! The PostgreSQL dialect: its capabilities, type rules and DDL handling.
 
-mod family;
-mod objects;
-mod schemas;
-mod settled;
-mod tables;
+mod alter_object;
+mod ddl_tokens;
+mod normalize_expressions;
+mod schema_rename;
+mod table_hierarchy;
+mod table_mapping;
 mod types;
-mod url;
-mod words;
+mod url_options;
 
 use std::collections::BTreeMap;
 
-use super::catalogue::Entries;
-use super::keys::type_name;
-use super::spelling::Spelled;
-use super::theirs::{Said, Theirs};
-use super::url::decoded;
+use super::mapping::indexes_and_keys::type_name;
+use super::mapping::type_list::TypeEntries;
+use super::type_name_parser::ParsedTypeName;
+use super::url_compat::{OptionTranslation, RawUrlOption};
+use super::url_encoding::decode_component;
 use super::{
-    Comments, Dialect, Ends, Facts, Flavour, Fold, Keys, Kin, Lexis, Longest, Mapping, Names,
-    Objects, Renamed,
+    CaseFolding, CommentSupport, ConstraintSupport, Dialect, EngineFacts, IdentifierLimit,
+    IdentifierRules, MappingContext, MappingDiagnostics, ObjectBehavior, RenameOutcome,
+    ServerFlavor, SyntaxRules, TableInheritance,
 };
-use crate::cell::Words;
-use crate::code::Failure;
-use crate::fidelity::Loss;
+use crate::base::error_code::Failure;
+use crate::plan::data_loss::Loss;
+use crate::row::cell_encoding::CellEncoding;
 use crate::schema::{CanonicalType, Column, Index, SchemaObject, TableSchema};
 
-pub struct Postgres;
+pub struct PostgresDialect;
 
-const FACTS: Facts = Facts {
+const FACTS: EngineFacts = EngineFacts {
     title: "PostgreSQL",
     schemes: &["postgres", "postgresql"],
     aliases: &["pgsql", "psql", "postgis"],
     url_form: "postgres://USER@HOST:PORT/DB?schema=S",
     is_file: false,
     page: ("PostgreSQL", "postgres", "postgres://u@h/d"),
-    flavours: &[Flavour {
+    flavours: &[ServerFlavor {
         title: "PostgreSQL",
         version: "15.0",
         test: "to_postgres",
     }],
-    words: Words::CopyText,
-    lexis: Lexis {
+    words: CellEncoding::CopyText,
+    lexis: SyntaxRules {
         quote: '"',
         comments: false,
         unenforced: None,
@@ -51,10 +52,10 @@ const FACTS: Facts = Facts {
         char_length: "char_length",
         length_in_bytes: false,
     },
-    names: Names {
-        fold: Fold::Exact,
+    names: IdentifierRules {
+        fold: CaseFolding::Exact,
         folds_tables: false,
-        longest: Longest::Bytes(63),
+        longest: IdentifierLimit::Bytes(63),
         is_narrow: false,
         may_be_empty: false,
         columns_max: 1_600,
@@ -63,7 +64,7 @@ const FACTS: Facts = Facts {
         schema: "SCHEMA",
         only_schema: None,
     },
-    keys: Keys {
+    keys: ConstraintSupport {
         after_rows: true,
         // A third of a page, less the entry's header.
         entry_bytes_max: Some(2_696),
@@ -79,12 +80,12 @@ const FACTS: Facts = Facts {
         restrict_is_no_action: false,
         check_changing_columns: true,
     },
-    objects: Objects {
+    objects: ObjectBehavior {
         triggers_see_applied: false,
         are_needed_by_tables: true,
         get_labels_unseen: true,
     },
-    comments: Comments::Any,
+    comments: CommentSupport::Any,
     takes_any_value: false,
     nul_in_text: false,
     largest_decimal: None,
@@ -100,7 +101,7 @@ const FACTS: Facts = Facts {
 
 /// Built-in types whose binary COPY format is the same in every version. User-defined types are
 /// excluded because their OIDs differ between databases.
-const BINARY: [&str; 18] = [
+const BINARY_COPY_TYPES: [&str; 18] = [
     "smallint",
     "integer",
     "bigint",
@@ -121,8 +122,8 @@ const BINARY: [&str; 18] = [
     "jsonb",
 ];
 
-impl Dialect for Postgres {
-    fn facts(&self) -> &'static Facts {
+impl Dialect for PostgresDialect {
+    fn facts(&self) -> &'static EngineFacts {
         &FACTS
     }
 
@@ -143,7 +144,7 @@ impl Dialect for Postgres {
     fn has_deferrable_key(&self, table: &TableSchema) -> bool {
         let statements = table.native_key.iter().chain(&table.native_ddl);
         statements
-            .flat_map(|sql| words::tokens(sql))
+            .flat_map(|sql| ddl_tokens::tokenize_ddl(sql))
             .any(|token| token.is_word(&["deferrable"]))
     }
 
@@ -162,12 +163,12 @@ impl Dialect for Postgres {
         }
     }
 
-    fn catalogue(&self) -> Entries {
-        types::all()
+    fn catalogue(&self) -> TypeEntries {
+        types::all_types()
     }
 
-    fn read(&self, spelled: &Spelled) -> Option<CanonicalType> {
-        types::read(spelled)
+    fn read(&self, spelled: &ParsedTypeName) -> Option<CanonicalType> {
+        types::to_canonical(spelled)
     }
 
     fn column(
@@ -176,17 +177,17 @@ impl Dialect for Postgres {
         _: &[&TableSchema],
         column: &Column,
     ) -> Option<(CanonicalType, String)> {
-        tables::column(column)
+        table_mapping::map_column_type(column)
     }
 
     fn finish(
         &self,
         sources: &[&TableSchema],
         tables: &mut [TableSchema],
-        ends: &Ends<'_>,
-        mapping: &mut Mapping,
+        ends: &MappingContext<'_>,
+        mapping: &mut MappingDiagnostics,
     ) {
-        tables::finish(sources, tables, ends, mapping);
+        table_mapping::finish_tables(sources, tables, ends, mapping);
     }
 
     fn holds(&self, loss: Loss, column: &Column) -> bool {
@@ -221,8 +222,8 @@ impl Dialect for Postgres {
         }
     }
 
-    fn url_option(&self, option: &Theirs<'_>) -> Said {
-        url::option(option)
+    fn url_option(&self, option: &RawUrlOption<'_>) -> OptionTranslation {
+        url_options::translate_option(option)
     }
 
     fn default_schema(&self, url: &str) -> Option<String> {
@@ -230,7 +231,7 @@ impl Dialect for Postgres {
         let named = query
             .split('&')
             .find_map(|pair| pair.strip_prefix("schema="));
-        Some(named.map_or_else(|| "public".to_owned(), decoded))
+        Some(named.map_or_else(|| "public".to_owned(), decode_component))
     }
 
     fn text_column(&self, chars: u32, _: bool) -> (String, Option<(String, String)>) {
@@ -239,7 +240,8 @@ impl Dialect for Postgres {
 
     fn is_own_kind(&self, column: &Column) -> bool {
         let kind = std::mem::discriminant::<CanonicalType>;
-        let plain = Spelled::of(&column.native_type).and_then(|spelled| types::read(&spelled));
+        let plain = ParsedTypeName::of(&column.native_type)
+            .and_then(|spelled| types::to_canonical(&spelled));
         let same = plain.is_some_and(|plain| kind(&plain) == kind(&column.canonical));
         !same && !matches!(column.canonical, CanonicalType::Enum { .. })
     }
@@ -253,9 +255,9 @@ impl Dialect for Postgres {
         use CanonicalType as T;
         let native = target.native_type.to_ascii_lowercase();
         match (&source.canonical, &target.canonical) {
-            (T::Json, T::Json) if native == "jsonb" => Some(
-                "jsonb does not preserve white space or key order",
-            ),
+            (T::Json, T::Json) if native == "jsonb" => {
+                Some("jsonb does not preserve white space or key order")
+            }
             (T::Enum { .. }, _) => Some("the enum values become a CHECK constraint"),
             (
                 T::Int {
@@ -263,7 +265,9 @@ impl Dialect for Postgres {
                     unsigned: true,
                 },
                 T::Int { .. },
-            ) if source.auto_increment => Some("mapped to bigint because a numeric column cannot auto-increment"),
+            ) if source.auto_increment => {
+                Some("mapped to bigint because a numeric column cannot auto-increment")
+            }
             (T::Time { .. }, _) if native.starts_with("interval") => {
                 Some("mapped to interval because values can exceed 24 hours")
             }
@@ -341,27 +345,27 @@ impl Dialect for Postgres {
         map: &[(String, String)],
         defaults: (&str, &str),
     ) -> Result<(), Failure> {
-        schemas::refuse(map, defaults)
+        schema_rename::validate_schema_map(map, defaults)
     }
 
     fn rename_schemas(&self, table: &mut TableSchema, moves: &BTreeMap<String, String>) {
-        schemas::of_table(table, moves);
+        schema_rename::rename_in_table(table, moves);
     }
 
     fn rename_object(
         &self,
         object: &mut SchemaObject,
         moves: &BTreeMap<String, String>,
-    ) -> Renamed {
-        schemas::of_object(object, moves)
+    ) -> RenameOutcome {
+        schema_rename::rename_in_object(object, moves)
     }
 
     fn rename_default(
         &self,
         object: &mut SchemaObject,
         moves: &BTreeMap<String, String>,
-    ) -> Renamed {
-        schemas::of_default(object, moves)
+    ) -> RenameOutcome {
+        schema_rename::rename_default_schema(object, moves)
     }
 
     fn respell(&self, version: &str, tables: Vec<&mut TableSchema>, objects: &mut [SchemaObject]) {
@@ -370,33 +374,37 @@ impl Dialect for Postgres {
             return;
         }
         for table in tables {
-            words::each_text(table, words::quote_reserved);
+            ddl_tokens::for_each_sql_fragment(table, ddl_tokens::quote_reserved);
         }
         for object in objects {
             let texts = object.statements.iter_mut().chain(&mut object.undo);
-            texts.for_each(words::quote_reserved);
+            texts.for_each(ddl_tokens::quote_reserved);
         }
     }
 
     fn is_respelled(&self, one: &str, two: &str) -> bool {
-        let (one, two) = (settled::text(one), settled::text(two));
-        words::is_said_shorter(&one, &two) || words::is_said_shorter(&two, &one)
+        let (one, two) = (
+            normalize_expressions::normalize_ddl(one),
+            normalize_expressions::normalize_ddl(two),
+        );
+        ddl_tokens::equals_without_qualifiers(&one, &two)
+            || ddl_tokens::equals_without_qualifiers(&two, &one)
     }
 
     fn settled(&self, text: String) -> String {
-        settled::text(&text)
+        normalize_expressions::normalize_ddl(&text)
     }
 
     fn parents(&self, tables: &[&TableSchema]) -> Vec<Option<usize>> {
-        family::parents(tables)
+        table_hierarchy::partition_parents(tables)
     }
 
-    fn kin<'a>(&self, table: &'a TableSchema) -> Option<Kin<'a>> {
-        family::kin(table)
+    fn kin<'a>(&self, table: &'a TableSchema) -> Option<TableInheritance<'a>> {
+        table_hierarchy::parse_inheritance(table)
     }
 
     fn change(&self, before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
-        objects::change(before, now)
+        alter_object::alter_object_statements(before, now)
     }
 
     fn is_binary(&self, column: &Column) -> bool {
@@ -409,7 +417,7 @@ impl Dialect for Postgres {
             }
             None => declared.to_owned(),
         };
-        BINARY.contains(&bare.as_str())
+        BINARY_COPY_TYPES.contains(&bare.as_str())
     }
 
     fn snapshot_cost(&self) -> &'static str {

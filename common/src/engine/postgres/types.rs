@@ -1,11 +1,13 @@
 //! The data types of PostgreSQL and their canonical types.
 
-use crate::engine::catalogue::{BYTES, Entries, TEXT, chars, decimal, int, unsigned, values};
-use crate::engine::spelling::Spelled;
+use crate::engine::mapping::type_list::{
+    BYTES, TEXT, TypeEntries, chars, decimal, example_enum_values, int, unsigned,
+};
+use crate::engine::type_name_parser::ParsedTypeName;
 use crate::schema::CanonicalType;
 
 /// Returns the canonical type for a PostgreSQL type name, or `None` if it is unknown.
-pub fn read(spelled: &Spelled) -> Option<CanonicalType> {
+pub fn to_canonical(spelled: &ParsedTypeName) -> Option<CanonicalType> {
     let int = |bits| CanonicalType::Int {
         bits,
         unsigned: false,
@@ -57,14 +59,14 @@ pub fn read(spelled: &Spelled) -> Option<CanonicalType> {
 }
 
 /// Lists every PostgreSQL type, with related types adjacent.
-pub fn all() -> Entries {
-    let mut all = shared();
-    all.extend(own());
+pub fn all_types() -> TypeEntries {
+    let mut all = portable_types();
+    all.extend(postgres_only_types());
     all
 }
 
 /// Lists the types that have an equivalent in other engines.
-fn shared() -> Entries {
+fn portable_types() -> TypeEntries {
     vec![
         ("boolean", CanonicalType::Bool),
         ("smallint", int(16)),
@@ -113,7 +115,7 @@ fn shared() -> Entries {
 }
 
 /// Lists the types specific to PostgreSQL, which are transferred in text format.
-fn own() -> Entries {
+fn postgres_only_types() -> TypeEntries {
     vec![
         ("time with time zone", TEXT),
         ("interval", TEXT),
@@ -121,7 +123,12 @@ fn own() -> Entries {
         ("macaddr8", TEXT),
         ("bit(65)", TEXT),
         ("bit varying(8)", TEXT),
-        ("an enumeration", CanonicalType::Enum { values: values() }),
+        (
+            "an enumeration",
+            CanonicalType::Enum {
+                values: example_enum_values(),
+            },
+        ),
         ("a domain over integer", int(32)),
         ("a domain over text", TEXT),
         ("a composite type", TEXT),

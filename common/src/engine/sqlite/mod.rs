@@ -1,38 +1,39 @@
 //! The SQLite dialect. A database is a file with a single writer, and columns are dynamically
 //! typed.
 
-mod tables;
+mod table_mapping;
 mod types;
 
-use super::catalogue::Entries;
-use super::spelling::{Spelled, mentions};
+use super::mapping::type_list::TypeEntries;
+use super::type_name_parser::{ParsedTypeName, contains_word};
 use super::{
-    Comments, Dialect, Ends, Facts, Flavour, Fold, Keys, Lexis, Longest, Mapping, Names, Objects,
+    CaseFolding, CommentSupport, ConstraintSupport, Dialect, EngineFacts, IdentifierLimit,
+    IdentifierRules, MappingContext, MappingDiagnostics, ObjectBehavior, ServerFlavor, SyntaxRules,
 };
-use crate::cell::Words;
-use crate::fidelity::Loss;
+use crate::plan::data_loss::Loss;
+use crate::row::cell_encoding::CellEncoding;
 use crate::schema::{CanonicalType, Column, Index, TableSchema};
 
 /// The comment that marks the synthetic column for a rowid without an alias. SQLite has no column
 /// comments, so it cannot collide with a user's comment.
 pub const HIDDEN_ROWID: &str = "the row's own number";
 
-pub struct Sqlite;
+pub struct SqliteDialect;
 
-const FACTS: Facts = Facts {
+const FACTS: EngineFacts = EngineFacts {
     title: "SQLite",
     schemes: &["sqlite"],
     aliases: &["sqlite2", "sqlite3", "spatialite"],
     url_form: "sqlite:PATH",
     is_file: true,
     page: ("SQLite", "sqlite", "sqlite:x"),
-    flavours: &[Flavour {
+    flavours: &[ServerFlavor {
         title: "SQLite",
         version: "3.40.1",
         test: "to_sqlite",
     }],
-    words: Words::Classed,
-    lexis: Lexis {
+    words: CellEncoding::Classed,
+    lexis: SyntaxRules {
         quote: '"',
         comments: true,
         unenforced: None,
@@ -43,10 +44,10 @@ const FACTS: Facts = Facts {
         char_length: "length",
         length_in_bytes: false,
     },
-    names: Names {
-        fold: Fold::Ascii,
+    names: IdentifierRules {
+        fold: CaseFolding::Ascii,
         folds_tables: true,
-        longest: Longest::Any,
+        longest: IdentifierLimit::Any,
         is_narrow: false,
         may_be_empty: true,
         columns_max: 2_000,
@@ -55,7 +56,7 @@ const FACTS: Facts = Facts {
         schema: "main",
         only_schema: Some("main"),
     },
-    keys: Keys {
+    keys: ConstraintSupport {
         after_rows: false,
         entry_bytes_max: None,
         partial: true,
@@ -70,12 +71,12 @@ const FACTS: Facts = Facts {
         restrict_is_no_action: false,
         check_changing_columns: true,
     },
-    objects: Objects {
+    objects: ObjectBehavior {
         triggers_see_applied: false,
         are_needed_by_tables: false,
         get_labels_unseen: false,
     },
-    comments: Comments::None,
+    comments: CommentSupport::None,
     takes_any_value: true,
     nul_in_text: true,
     largest_decimal: None,
@@ -89,8 +90,8 @@ const FACTS: Facts = Facts {
     lists_lags: false,
 };
 
-impl Dialect for Sqlite {
-    fn facts(&self) -> &'static Facts {
+impl Dialect for SqliteDialect {
+    fn facts(&self) -> &'static EngineFacts {
         &FACTS
     }
 
@@ -107,12 +108,12 @@ impl Dialect for Sqlite {
         self.is_called_text(column).then_some("NUMERIC")
     }
 
-    fn catalogue(&self) -> Entries {
-        types::all()
+    fn catalogue(&self) -> TypeEntries {
+        types::all_types()
     }
 
-    fn read(&self, spelled: &Spelled) -> Option<CanonicalType> {
-        types::read(spelled)
+    fn read(&self, spelled: &ParsedTypeName) -> Option<CanonicalType> {
+        types::to_canonical(spelled)
     }
 
     fn column(
@@ -121,17 +122,17 @@ impl Dialect for Sqlite {
         _: &[&TableSchema],
         column: &Column,
     ) -> Option<(CanonicalType, String)> {
-        tables::column(table, column)
+        table_mapping::map_column_type(table, column)
     }
 
     fn finish(
         &self,
         sources: &[&TableSchema],
         tables: &mut [TableSchema],
-        ends: &Ends<'_>,
-        mapping: &mut Mapping,
+        ends: &MappingContext<'_>,
+        mapping: &mut MappingDiagnostics,
     ) {
-        tables::finish(sources, tables, ends, mapping);
+        table_mapping::finish_tables(sources, tables, ends, mapping);
     }
 
     fn holds(&self, loss: Loss, column: &Column) -> bool {
@@ -269,7 +270,7 @@ impl Dialect for Sqlite {
         let once = |c| definition.matches(c).count() == 1;
         let more = ["WHERE", "COLLATE"]
             .iter()
-            .any(|word| mentions(definition, word));
+            .any(|word| contains_word(definition, word));
         once('(') && once(')') && definition.trim_end().ends_with(')') && !more
     }
 

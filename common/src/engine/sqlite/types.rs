@@ -1,11 +1,13 @@
 //! The declared column types of SQLite and their canonical types.
 
-use crate::engine::catalogue::{BYTES, Entries, TEXT, binary, chars, decimal, int, unsigned};
-use crate::engine::spelling::Spelled;
+use crate::engine::mapping::type_list::{
+    BYTES, TEXT, TypeEntries, binary, chars, decimal, int, unsigned,
+};
+use crate::engine::type_name_parser::ParsedTypeName;
 use crate::schema::CanonicalType;
 
 /// Returns the canonical type for a declared SQLite type, or `None` if it is unknown.
-pub fn read(spelled: &Spelled) -> Option<CanonicalType> {
+pub fn to_canonical(spelled: &ParsedTypeName) -> Option<CanonicalType> {
     let unsigned = spelled.tail.contains("unsigned") || spelled.head.ends_with(" unsigned");
     let int = |bits| CanonicalType::Int { bits, unsigned };
     let fraction = spelled.fraction(6);
@@ -47,7 +49,7 @@ pub fn read(spelled: &Spelled) -> Option<CanonicalType> {
 }
 
 /// Lists every recognized SQLite type, with related types adjacent.
-pub fn all() -> Entries {
+pub fn all_types() -> TypeEntries {
     vec![
         ("INTEGER", int(64)),
         ("INT", int(32)),

@@ -1,10 +1,13 @@
 //! Test support: runs a Raft cluster in one process, over real loopback connections.
 
+mod cluster;
+mod storage;
+
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use common::id::{JobUid, Millis};
-use common::job::{Endpoint, JobSpec};
+use common::base::id::{JobUid, Millis};
+use common::spec::job::{Endpoint, JobSpec};
 use common::state::{Command, WorkerHello};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -12,21 +15,18 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::CancellationToken;
 
-use super::{Consensus, Ground, Peer, ProposeError, RaftConfig};
-
-mod cluster;
-mod storage;
+use super::{Consensus, IoHooks, Peer, ProposeError, RaftConfig};
 
 /// A Raft member and its gRPC server.
-struct Node {
+struct TestNode {
     consensus: Consensus,
     config: RaftConfig,
     stop: CancellationToken,
     server: JoinHandle<()>,
 }
 
-impl Node {
-    async fn start(config: RaftConfig, listener: TcpListener) -> Node {
+impl TestNode {
+    async fn start(config: RaftConfig, listener: TcpListener) -> TestNode {
         let consensus = Consensus::start(config.clone()).await.expect("start");
         let stop = CancellationToken::new();
         let (service, stopped) = (consensus.service(), stop.clone());
@@ -37,7 +37,7 @@ impl Node {
                 .await
                 .expect("serve");
         });
-        Node {
+        TestNode {
             consensus,
             config,
             stop,
@@ -49,7 +49,7 @@ impl Node {
         &self.config.name
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.consensus.role().borrow().leading
     }
 
@@ -67,22 +67,22 @@ impl Node {
         self.config
     }
 
-    async fn restart(config: RaftConfig) -> Node {
+    async fn restart(config: RaftConfig) -> TestNode {
         let address = config.advertise.clone();
-        let bound = until("the port is free", async || {
+        let bound = wait_until("the port is free", async || {
             TcpListener::bind(&address).await.ok()
         });
-        Node::start(config, bound.await).await
+        TestNode::start(config, bound.await).await
     }
 
-    fn workers(&self) -> usize {
+    fn worker_count(&self) -> usize {
         self.consensus.with_state(|state| state.workers().count())
     }
 }
 
 /// Polls until the closure returns a value. Panics after four minutes, which allows for a busy
 /// machine.
-async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+async fn wait_until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
         if let Some(found) = look().await {
@@ -97,7 +97,7 @@ async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
 }
 
 /// Starts a new cluster of `count` members, each with a state directory under `dir`.
-async fn cluster(dir: &TempDir, count: usize, snapshot_every: u64) -> Vec<Node> {
+async fn start_cluster(dir: &TempDir, count: usize, snapshot_every: u64) -> Vec<TestNode> {
     let mut listeners = Vec::new();
     for _ in 0..count {
         listeners.push(TcpListener::bind("127.0.0.1:0").await.expect("bind"));
@@ -113,15 +113,15 @@ async fn cluster(dir: &TempDir, count: usize, snapshot_every: u64) -> Vec<Node> 
             join: join.clone(),
             bootstrap_expect: count,
             snapshot_every,
-            ground: Ground::default(),
+            ground: IoHooks::default(),
         };
-        nodes.push(Node::start(config, listener).await);
+        nodes.push(TestNode::start(config, listener).await);
     }
     nodes
 }
 
 /// Starts an additional member that finds the existing cluster and waits to be added.
-async fn newcomer(dir: &Path, name: &str, others: &[Node]) -> Node {
+async fn start_extra_node(dir: &Path, name: &str, others: &[TestNode]) -> TestNode {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let config = RaftConfig {
         name: name.to_owned(),
@@ -133,12 +133,12 @@ async fn newcomer(dir: &Path, name: &str, others: &[Node]) -> Node {
             .collect(),
         bootstrap_expect: others.len(),
         snapshot_every: others[0].config.snapshot_every,
-        ground: Ground::default(),
+        ground: IoHooks::default(),
     };
-    Node::start(config, listener).await
+    TestNode::start(config, listener).await
 }
 
-impl Node {
+impl TestNode {
     fn peer(&self) -> Peer {
         Peer {
             name: self.config.name.clone(),
@@ -147,11 +147,14 @@ impl Node {
     }
 }
 
-async fn leader(nodes: &[Node]) -> usize {
-    until("a leader", async || nodes.iter().position(Node::leads)).await
+async fn wait_for_leader(nodes: &[TestNode]) -> usize {
+    wait_until("a leader", async || {
+        nodes.iter().position(TestNode::is_leader)
+    })
+    .await
 }
 
-fn hello(no: usize) -> Command {
+fn register_command(no: usize) -> Command {
     Command::RegisterWorker(WorkerHello {
         name: format!("w{no}"),
         incarnation: no as u64,
@@ -161,21 +164,21 @@ fn hello(no: usize) -> Command {
 }
 
 /// Transfers leadership, retrying because the successor can time out on a busy machine.
-async fn hand_over(nodes: &[Node], to: Option<&str>) {
-    until("leadership is transferred", async || {
-        let leader = nodes.iter().find(|node| node.leads())?;
+async fn transfer_leadership(nodes: &[TestNode], to: Option<&str>) {
+    wait_until("leadership is transferred", async || {
+        let leader = nodes.iter().find(|node| node.is_leader())?;
         leader.consensus.transfer_leader(to).await.ok()
     })
     .await;
 }
 
 /// Proposes the registration of a worker to the current leader, retrying until it is accepted.
-async fn register(nodes: &[Node], no: usize) {
-    until("a proposal is accepted", async || {
-        for node in nodes.iter().filter(|node| node.leads()) {
+async fn register_worker(nodes: &[TestNode], no: usize) {
+    wait_until("a proposal is accepted", async || {
+        for node in nodes.iter().filter(|node| node.is_leader()) {
             match node
                 .consensus
-                .propose(vec![hello(no)], Millis(no as u64))
+                .propose(vec![register_command(no)], Millis(no as u64))
                 .await
             {
                 Ok(answers) => {
@@ -191,7 +194,7 @@ async fn register(nodes: &[Node], no: usize) {
     .await;
 }
 
-fn submit(name: &str) -> Command {
+fn submit_command(name: &str) -> Command {
     Command::SubmitJob {
         uid: JobUid("0123456789abcdef0123456789abcdef".to_owned()),
         spec: Box::new(JobSpec::new(

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use common::digest::Digest;
-use common::epoch::{Epoch, Lease, Unit};
-use common::id::{JobId, Millis, PartitionNo};
-use common::plan::Loaded;
+use common::base::id::{JobId, Millis, PartitionNo};
+use common::plan::LoadSummary;
+use common::protocol::lease::{Epoch, Lease, WorkUnit};
+use common::row::digest::Digest;
 use common::state::{Command, Entry, State};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::testing::{StoreBuilder, Suite};
@@ -16,41 +16,41 @@ use redb::backends::FileBackend;
 use redb::{Database, ReadableTable, StorageBackend, TableDefinition};
 use tempfile::TempDir;
 
-use super::super::disk::{Disk, DiskError, Poison};
-use super::super::log_store::LogStore;
-use super::super::state_machine::Machine;
-use super::super::types::{LogId, SnapshotMeta, StorageError, TypeConfig, decode, encode};
-use super::super::{Consensus, Ground, RaftConfig, StartError};
-use super::{cluster, leader, log_file, submit, until};
+use super::{log_file, start_cluster, submit_command, wait_for_leader, wait_until};
+use crate::raft::storage::log_store::LogStore;
+use crate::raft::storage::redb_file::{DiskError, FatalDiskError, RedbFile};
+use crate::raft::storage::state_machine::StateMachine;
+use crate::raft::types::{LogId, SnapshotMeta, StorageError, TypeConfig, decode, encode};
+use crate::raft::{Consensus, IoHooks, RaftConfig, StartError};
 
-struct Builder;
+struct TempStoreBuilder;
 
-impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, Machine), StorageError> {
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for TempStoreBuilder {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError> {
         let dir = TempDir::new().expect("temp dir");
         let (log, machine) = stores(&dir);
         Ok((dir, log, machine))
     }
 }
 
-fn stores(dir: &TempDir) -> (LogStore, Machine) {
-    let (poison, ground) = (Poison::default(), Ground::default());
+fn stores(dir: &TempDir) -> (LogStore, StateMachine) {
+    let (poison, ground) = (FatalDiskError::default(), IoHooks::default());
     let log = LogStore::open(&log_file(dir.path()), poison.clone(), &ground).expect("log");
-    let machine = Machine::open(&dir.path().join("snapshot.redb"), poison, &ground);
+    let machine = StateMachine::open(&dir.path().join("snapshot.redb"), poison, &ground);
     (log, machine.expect("snapshot"))
 }
 
 #[test]
-fn the_librarys_suite_passes() {
-    Suite::test_all(Builder).expect("the suite");
+fn openraft_storage_suite_passes() {
+    Suite::test_all(TempStoreBuilder).expect("the suite");
 }
 
 #[test]
-fn state_and_entries_survive_the_encoding() {
+fn state_and_entries_round_trip() {
     let mut state = State::default();
     let entry = Entry {
         at: Millis(7),
-        commands: vec![submit("shop"), super::hello(1)],
+        commands: vec![submit_command("shop"), super::register_command(1)],
     };
     let written: Entry = decode(&encode(&entry)).expect("entry");
     assert_eq!(written, entry);
@@ -63,7 +63,7 @@ fn state_and_entries_survive_the_encoding() {
 
     let lease = Lease {
         job: JobId(1),
-        unit: Unit::Partition(PartitionNo(3)),
+        unit: WorkUnit::Partition(PartitionNo(3)),
         epoch: Epoch(2),
     };
     let digest = Digest {
@@ -72,7 +72,7 @@ fn state_and_entries_survive_the_encoding() {
     };
     let command = Command::RecordPrepared {
         lease,
-        loaded: Loaded { bytes: 1, digest },
+        loaded: LoadSummary { bytes: 1, digest },
     };
     let written: Command = decode(&encode(&command)).expect("command");
     assert_eq!(written, command);
@@ -86,12 +86,12 @@ fn config(dir: &Path) -> RaftConfig {
         join: Vec::new(),
         bootstrap_expect: 1,
         snapshot_every: 100,
-        ground: Ground::default(),
+        ground: IoHooks::default(),
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_serves_one_process_and_one_name() {
+async fn state_directory_is_bound_to_one_process_and_name() {
     let dir = TempDir::new().expect("temp dir");
     let first = Consensus::start(config(dir.path())).await.expect("start");
     let second = Consensus::start(config(dir.path())).await;
@@ -111,13 +111,13 @@ async fn a_directory_serves_one_process_and_one_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_torn_record_is_named() {
+async fn corrupt_record_is_reported() {
     let dir = TempDir::new().expect("temp dir");
     let first = Consensus::start(config(dir.path())).await.expect("start");
     let mut role = first.role();
     role.wait_for(|role| role.leading).await.expect("leads");
     first
-        .propose(vec![submit("shop")], Millis(1))
+        .propose(vec![submit_command("shop")], Millis(1))
         .await
         .expect("proposed")[0]
         .as_ref()
@@ -158,7 +158,7 @@ async fn a_torn_record_is_named() {
 async fn entries_are_kept_until_the_snapshot_that_covers_them_is_on_disk() {
     let dir = TempDir::new().expect("temp dir");
     let (mut log, mut machine) = stores(&dir);
-    log.keep_until_covered(machine.covered());
+    log.keep_until_covered(machine.snapshot_index());
     let upto = LogId::new(openraft::CommittedLeaderId::new(1, 1), 7);
     let mut purging = {
         let mut log = log.clone();
@@ -182,9 +182,9 @@ async fn entries_are_kept_until_the_snapshot_that_covers_them_is_on_disk() {
 
 /// A storage backend that can simulate a full disk.
 #[derive(Debug)]
-struct Filling(FileBackend, Arc<AtomicBool>);
+struct FullDiskBackend(FileBackend, Arc<AtomicBool>);
 
-impl Filling {
+impl FullDiskBackend {
     fn check(&self) -> std::io::Result<()> {
         if self.1.load(Ordering::Relaxed) {
             Err(std::io::Error::from(std::io::ErrorKind::StorageFull))
@@ -194,7 +194,7 @@ impl Filling {
     }
 }
 
-impl StorageBackend for Filling {
+impl StorageBackend for FullDiskBackend {
     fn len(&self) -> std::io::Result<u64> {
         self.0.len()
     }
@@ -216,22 +216,22 @@ impl StorageBackend for Filling {
 }
 
 #[test]
-fn a_full_disk_poisons_all_files() {
+fn full_disk_fails_all_later_writes() {
     let dir = TempDir::new().expect("temp dir");
     let path = log_file(dir.path());
     let full = Arc::new(AtomicBool::new(false));
     let flag = full.clone();
-    let ground = Ground {
+    let ground = IoHooks {
         open_file: Some(Arc::new(move |path, builder| {
             let mut options = std::fs::File::options();
             options.read(true).write(true).create(true).truncate(false);
             let backend = FileBackend::new(options.open(path).expect("file"))?;
-            builder.create_with_backend(Filling(backend, flag.clone()))
+            builder.create_with_backend(FullDiskBackend(backend, flag.clone()))
         })),
-        ..Ground::default()
+        ..IoHooks::default()
     };
-    let poison = Poison::default();
-    let disk = Disk::open(&path, 1 << 20, poison.clone(), &ground).expect("opened");
+    let poison = FatalDiskError::default();
+    let disk = RedbFile::open(&path, 1 << 20, poison.clone(), &ground).expect("opened");
     let table: TableDefinition<u64, u64> = TableDefinition::new("t");
     let write = |value: u64| {
         disk.write(|transaction| {
@@ -253,19 +253,22 @@ fn a_full_disk_poisons_all_files() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_disk_ends_the_leadership() {
     let dir = TempDir::new().expect("temp dir");
-    let nodes = cluster(&dir, 1, 100).await;
-    let node = &nodes[leader(&nodes).await];
+    let nodes = start_cluster(&dir, 1, 100).await;
+    let node = &nodes[wait_for_leader(&nodes).await];
     node.consensus
         .inner
-        .poison
+        .fatal_error
         .set(&DiskError::Full("no space".to_owned()));
     let error = node
         .consensus
-        .propose(vec![submit("shop")], Millis(1))
+        .propose(vec![submit_command("shop")], Millis(1))
         .await;
     assert!(
-        matches!(error, Err(super::ProposeError::StorageFull(_))),
+        matches!(error, Err(crate::raft::ProposeError::StorageFull(_))),
         "{error:?}"
     );
-    until("the leader has stepped down", async || (!node.leads()).then_some(())).await;
+    wait_until("the leader has stepped down", async || {
+        (!node.is_leader()).then_some(())
+    })
+    .await;
 }

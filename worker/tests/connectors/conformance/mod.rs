@@ -2,18 +2,18 @@
 //! engine and server configuration. Connectors report their own limitations, such as a single
 //! writer or no durable prepared transactions, and the tests adjust their expectations.
 //!
-//! To add an engine, implement [`Ground`] and list its test groups at the end of this file.
+//! To add an engine, implement `TestBackend` and list its test groups at the end of this file.
 
-pub mod applying;
-pub mod case;
-pub mod follower;
-pub mod following;
-pub mod ground;
-pub mod job;
-pub mod recovering;
-pub mod travelling;
-pub mod types;
-pub mod writing;
+pub(crate) mod apply_assertions;
+pub(crate) mod backend;
+mod cdc_apply;
+mod cdc_source;
+mod database_copy;
+pub(crate) mod fixture;
+pub(crate) mod job_steps;
+mod recovery;
+pub(crate) mod test_replicator;
+mod two_phase_commit;
 
 macro_rules! cases {
     ($ground:path: $($part:ident::$case:ident,)*) => { $(
@@ -28,26 +28,26 @@ macro_rules! cases {
 macro_rules! writes {
     ($ground:path) => {
         cases! { $ground:
-            travelling::a_create_task_is_repeated_and_its_zombie_fenced,
-            travelling::a_database_travels_there_and_back,
-            travelling::tables_that_are_there_are_treated_as_the_mode_says,
-            travelling::what_is_only_looked_at_stays_as_it_is,
-            writing::a_dropped_load_leaves_no_rows_and_no_lock,
-            writing::a_live_owner_is_followed_by_one,
-            writing::a_lost_owner_s_transaction_ends_by_the_decision,
-            writing::a_row_that_is_there_already_poisons_the_transaction,
-            writing::a_zombie_that_was_not_killed_can_not_prepare,
-            writing::an_owner_that_was_complete_commits_nothing_late,
-            writing::another_worker_commits_what_was_prepared,
-            writing::rolling_back_leaves_nothing,
-            writing::rows_and_ledger_come_together_or_not_at_all,
-            writing::rows_that_did_not_arrive_are_noticed,
-            recovering::a_commit_by_decision_cut_off_anywhere_is_repeated,
-            recovering::a_commit_cut_off_anywhere_is_whole_or_nothing,
-            recovering::a_late_resolver_leaves_newer_owners_alone,
-            recovering::a_take_over_cut_off_anywhere_is_repeated,
-            recovering::bookkeeping_that_is_gone_is_named,
-            recovering::resolving_leaves_nothing_behind,
+            database_copy::create_task_is_idempotent_and_fenced,
+            database_copy::database_round_trip_preserves_rows,
+            database_copy::existing_tables_follow_the_target_mode,
+            database_copy::inspection_and_reads_leave_nothing_behind,
+            two_phase_commit::a_dropped_load_leaves_no_rows_and_no_lock,
+            two_phase_commit::new_owner_takes_over_from_a_connected_owner,
+            two_phase_commit::orphaned_transaction_follows_the_recorded_decision,
+            two_phase_commit::duplicate_key_fails_the_transaction,
+            two_phase_commit::a_zombie_that_was_not_killed_can_not_prepare,
+            two_phase_commit::superseded_prepared_owner_cannot_commit,
+            two_phase_commit::another_worker_commits_what_was_prepared,
+            two_phase_commit::rolling_back_leaves_nothing,
+            two_phase_commit::rows_and_ledger_commit_atomically,
+            two_phase_commit::row_count_mismatch_fails_prepare,
+            recovery::interrupted_recovery_commit_can_be_retried,
+            recovery::interrupted_commit_is_atomic,
+            recovery::a_late_resolver_leaves_newer_owners_alone,
+            recovery::interrupted_takeover_can_be_retried,
+            recovery::missing_metadata_is_a_permanent_error,
+            recovery::resolving_leaves_nothing_behind,
         }
     };
 }
@@ -56,8 +56,8 @@ macro_rules! writes {
 macro_rules! prepares {
     ($ground:path) => {
         cases! { $ground:
-            recovering::the_end_of_a_job_waits_for_no_other,
-            writing::it_says_that_it_keeps_what_is_prepared,
+            recovery::job_cleanup_does_not_wait_for_other_jobs,
+            two_phase_commit::engine_reports_durable_prepare,
         }
     };
 }
@@ -66,11 +66,11 @@ macro_rules! prepares {
 macro_rules! applies {
     ($ground:path) => {
         cases! { $ground:
-            applying::a_zombie_commits_nothing_and_its_successor_reads_the_truth,
-            applying::changes_whose_commit_is_cut_off_are_whole_or_nothing,
-            applying::random_sets_leave_what_the_model_has,
-            applying::two_lanes_have_marks_of_their_own,
-            applying::what_does_not_fit_is_named_where_counts_are_strict,
+            cdc_apply::stale_applier_cannot_commit_changes_or_checkpoint,
+            cdc_apply::interrupted_apply_commit_is_atomic,
+            cdc_apply::random_change_sets_match_the_model,
+            cdc_apply::lanes_have_separate_checkpoints,
+            cdc_apply::strict_apply_reports_mismatched_rows,
         }
     };
 }
@@ -79,7 +79,7 @@ macro_rules! applies {
 macro_rules! guards {
     ($ground:path) => {
         cases! { $ground:
-            applying::a_stranger_s_rows_are_told_from_the_job_s,
+            cdc_apply::external_writes_are_distinguished_from_job_writes,
         }
     };
 }
@@ -88,11 +88,11 @@ macro_rules! guards {
 macro_rules! follows {
     ($ground:path) => {
         cases! { $ground:
-            following::a_second_follower_fences_the_first_and_a_missing_row_is_named,
-            following::a_source_that_is_written_to_is_followed_exactly,
-            following::an_altered_table_stops_the_stream_by_name,
-            following::any_position_goes_on_with_what_comes_after_it,
-            following::securing_is_repeated_and_taken_back,
+            cdc_source::second_applier_fences_the_first_and_missing_row_is_reported,
+            cdc_source::concurrent_writes_are_replicated_exactly,
+            cdc_source::altered_table_stops_the_stream_with_schema_drift,
+            cdc_source::stream_resumes_from_any_position,
+            cdc_source::cdc_setup_and_release_are_idempotent,
         }
     };
 }
@@ -106,11 +106,11 @@ macro_rules! engines {
 }
 
 engines! {
-    mariadb: crate::mysql::ground::MARIADB, writes prepares applies guards follows;
-    mysql9: crate::mysql::ground::MYSQL9, writes prepares applies guards follows;
-    postgres: crate::postgres::ground::PREPARING, writes prepares applies guards follows;
+    mariadb: crate::mysql::conformance_backend::MARIADB, writes prepares applies guards follows;
+    mysql9: crate::mysql::conformance_backend::MYSQL9, writes prepares applies guards follows;
+    postgres: crate::postgres::conformance_backend::PREPARING, writes prepares applies guards follows;
     // CDC does not use prepared transactions, so its tests need not be repeated for this
     // configuration.
-    postgres_holding: crate::postgres::ground::HOLDING, writes;
-    sqlite: crate::sqlite::ground::OnFiles, writes applies guards follows;
+    postgres_holding: crate::postgres::conformance_backend::HOLDING, writes;
+    sqlite: crate::sqlite::conformance_backend::SqliteBackend, writes applies guards follows;
 }

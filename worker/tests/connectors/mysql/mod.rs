@@ -2,25 +2,12 @@
 //! differences between the two flavors.
 
 mod apply;
-mod check;
-mod coercion;
-mod compare;
-mod follow;
-mod follow_open;
-mod follow_refused;
-mod follow_server;
-mod gate;
-mod gate_waits;
-mod gauge;
-pub mod ground;
-mod keys;
-mod read_only;
-mod recovery;
-mod roundtrip;
-mod rowimage;
-mod schema;
-mod server;
-mod statements;
-mod statements_page;
-mod torture;
-mod two_phase;
+mod cdc;
+pub(crate) mod conformance_backend;
+mod cutover;
+mod database_comparison;
+mod load;
+mod load_probe;
+mod preflight;
+mod schema_and_key_ranges;
+mod support;

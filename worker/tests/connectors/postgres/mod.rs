@@ -2,24 +2,13 @@
 //! user-defined types.
 
 mod apply;
-mod apply_types;
-mod check;
-mod check_settings;
-mod follow;
-mod follow_source;
-mod follow_values;
-mod gate;
-mod gauge;
-mod generated;
-pub mod ground;
-mod looks;
-mod packed;
-mod read_only;
-mod recovery;
-mod resting;
-mod roundtrip;
-mod sampling;
-mod statements;
+mod cdc;
+pub(crate) mod conformance_backend;
+mod connection_pool;
+mod cutover;
+mod ddl;
+mod load;
+mod preflight;
+mod sampling_and_write_detection;
 mod support;
-mod torture;
-mod two_phase;
+mod throttling;

@@ -4,34 +4,33 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use common::digest::{Digest, RowHasher};
-use common::epoch::{Epoch, TxnId};
-use common::id::{JobUid, PartitionNo};
-use common::job::Endpoint;
-use common::partition::Split;
-use common::plan::{Loaded, TablePlan};
+use common::base::id::{JobUid, PartitionNo};
+use common::plan::partitioner::TableSplit;
+use common::plan::{LoadSummary, TablePlan};
+use common::protocol::lease::{Epoch, TxnId};
+use common::row::batch::{DigestColumn, RowBatch};
+use common::row::digest::{Digest, RowHasher};
 use common::schema::{CanonicalType, CellForm, Column, TableSchema};
-use common::value::{DigestColumn, RowBatch};
-use worker::connector::postgres::Postgres;
-use worker::connector::{Connector, Error, ReadRequest, TargetWriter, Writable};
-use worker::secret::Secrets;
-
-use crate::harness::postgres::Server;
+use common::spec::job::Endpoint;
+use connector_base::shared::connection::secrets::Secrets;
+use connector_base::{Connector, Error, ReadRequest, TargetConnector, TargetWriter};
+use connector_postgres::Postgres;
+use test_support::servers::postgres::PgServer;
 
 /// Returns the shared server that supports prepared transactions.
-pub fn server() -> &'static Server {
-    static SERVER: OnceLock<Server> = OnceLock::new();
-    SERVER.get_or_init(|| Server::start_shared(&[]))
+pub fn server() -> &'static PgServer {
+    static SERVER: OnceLock<PgServer> = OnceLock::new();
+    SERVER.get_or_init(|| PgServer::start_shared(&[]))
 }
 
 /// Returns the shared server on which prepared transactions are disabled.
-pub fn held_server() -> &'static Server {
-    static SERVER: OnceLock<Server> = OnceLock::new();
-    SERVER.get_or_init(|| Server::start_shared(&["max_prepared_transactions=0"]))
+pub fn server_without_prepare() -> &'static PgServer {
+    static SERVER: OnceLock<PgServer> = OnceLock::new();
+    SERVER.get_or_init(|| PgServer::start_shared(&["max_prepared_transactions=0"]))
 }
 
 /// Creates an empty database and returns its connector.
-pub fn database(server: &Server, name: &str) -> Postgres {
+pub fn database(server: &PgServer, name: &str) -> Postgres {
     server.create(name);
     connector(&server.url(name))
 }
@@ -48,7 +47,7 @@ pub fn endpoint(url: &str) -> Endpoint {
 }
 
 /// Creates the metadata tables and fence row that a create task would create.
-pub fn books(server: &Server, database: &str, job: &JobUid) {
+pub fn create_metadata(server: &PgServer, database: &str, job: &JobUid) {
     server.sql(
         database,
         &format!(
@@ -65,7 +64,7 @@ pub fn books(server: &Server, database: &str, job: &JobUid) {
 }
 
 /// Returns a unique job ID.
-pub fn job() -> JobUid {
+pub fn new_job_id() -> JobUid {
     static NEXT: AtomicU32 = AtomicU32::new(1);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     JobUid::parse(&format!("{:016x}{number:016x}", std::process::id())).expect("32 hex digits")
@@ -128,7 +127,7 @@ pub fn plan(schema: &TableSchema, form: CellForm) -> TablePlan {
         shaped: None,
         target: schema.clone(),
         form,
-        split: Split::Whole,
+        split: TableSplit::Whole,
         columns: Vec::new(),
         rule: None,
     }
@@ -159,12 +158,16 @@ pub fn digest_columns(request: &ReadRequest) -> Vec<DigestColumn> {
 
 /// Reads the planned table from the source and loads it into `writer`. The caller must prepare the
 /// transaction.
-pub async fn load(source: &Postgres, plan: &TablePlan, writer: &mut dyn TargetWriter) -> Loaded {
+pub async fn load(
+    source: &Postgres,
+    plan: &TablePlan,
+    writer: &mut dyn TargetWriter,
+) -> LoadSummary {
     let mut request = ReadRequest::source(plan, Vec::new(), Vec::new());
     request.binary = plan.binary;
     let columns = digest_columns(&request);
     let mut reader = source.read(request).await.expect("opened");
-    let (mut hasher, mut loaded) = (RowHasher::default(), Loaded::default());
+    let (mut hasher, mut loaded) = (RowHasher::default(), LoadSummary::default());
     while let Some(batch) = reader.next().await.expect("read") {
         batch.digest_into(&columns, &mut hasher, &mut loaded.digest);
         loaded.bytes += batch.bytes() as u64;
@@ -175,7 +178,11 @@ pub async fn load(source: &Postgres, plan: &TablePlan, writer: &mut dyn TargetWr
 
 /// Loads a batch that the server must reject and returns the error, which may be deferred until the
 /// COPY ends. `before` holds the totals of earlier batches.
-pub async fn refusal(writer: &mut dyn TargetWriter, batch: RowBatch, before: Loaded) -> Error {
+pub async fn load_error(
+    writer: &mut dyn TargetWriter,
+    batch: RowBatch,
+    before: LoadSummary,
+) -> Error {
     let mut loaded = before;
     loaded.digest.rows += batch.rows() as u64;
     match writer.load(batch).await {
@@ -185,7 +192,12 @@ pub async fn refusal(writer: &mut dyn TargetWriter, batch: RowBatch, before: Loa
 }
 
 /// Copies the plan's table as one partition.
-pub async fn copy(source: &Postgres, target: &Postgres, plan: &TablePlan, txn: TxnId) -> Loaded {
+pub async fn copy(
+    source: &Postgres,
+    target: &Postgres,
+    plan: &TablePlan,
+    txn: TxnId,
+) -> LoadSummary {
     let mut writer = target.writer(txn, plan.clone()).await.expect("opened");
     writer.begin(None).await.expect("begun");
     let loaded = load(source, plan, writer.as_mut()).await;

@@ -1,16 +1,11 @@
 //! Connector tests specific to SQLite: dynamic typing, rowids and trigger-based change capture.
 
-mod canonical;
-mod check;
-mod copy;
-mod follow;
-mod follower;
-mod gate;
-pub mod ground;
-mod partitions;
-mod rules;
-mod statements;
-mod strays;
-pub mod support;
-mod two_phase;
-mod values;
+mod cdc;
+pub(crate) mod conformance_backend;
+mod key_ranges;
+mod load;
+mod preflight;
+mod schema_preservation;
+pub(crate) mod support;
+mod type_inference;
+mod write_block;

@@ -3,21 +3,22 @@
 
 use std::path::{Path, PathBuf};
 
-use common::digest::{Digest, RowHasher};
-use common::epoch::{Epoch, TxnId};
-use common::id::{JobUid, PartitionNo, TableNo, TaskNo};
-use common::job::{Endpoint, JobSpec, TargetMode};
-use common::partition::Split;
-use common::plan::{Loaded, TablePlan};
+use common::base::id::{JobUid, PartitionNo, TableNo, TaskNo};
+use common::plan::partitioner::TableSplit;
+use common::plan::{LoadSummary, TablePlan};
+use common::protocol::lease::{Epoch, TxnId};
+use common::protocol::task::TaskKind;
+use common::row::batch::DigestColumn;
+use common::row::digest::{Digest, RowHasher};
 use common::schema::{CellForm, TableSchema};
-use common::task::TaskKind;
-use common::value::DigestColumn;
+use common::spec::job::{Endpoint, JobSpec, TargetMode};
+use connector_base::{
+    Connector, DdlRequest, Inspection, ReadRequest, RecoveryOutcome, Result, Role, TargetConnector,
+    TargetWriter,
+};
+use connector_sqlite::SqliteConnector;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use sqlx::{AssertSqlSafe, ConnectOptions, Row};
-use worker::connector::sqlite::Sqlite;
-use worker::connector::{
-    Connector, DefineWork, Inspection, ReadRequest, Recovered, Result, Role, TargetWriter, Writable,
-};
 
 pub const UID: &str = "0123456789abcdef0123456789abcdef";
 
@@ -32,8 +33,8 @@ pub fn endpoint(path: &Path) -> Endpoint {
     }
 }
 
-pub fn connector(path: &Path) -> Sqlite {
-    Sqlite::new(&endpoint(path)).expect("a path")
+pub fn connector(path: &Path) -> SqliteConnector {
+    SqliteConnector::new(&endpoint(path)).expect("a path")
 }
 
 pub fn txn(partition: u32, epoch: u32) -> TxnId {
@@ -59,7 +60,7 @@ pub async fn connect(path: &Path) -> SqliteConnection {
 }
 
 /// Runs a script of statements.
-pub async fn script(path: &Path, sql: &str) {
+pub async fn run_script(path: &Path, sql: &str) {
     let mut conn = connect(path).await;
     sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
         .execute(&mut conn)
@@ -69,7 +70,7 @@ pub async fn script(path: &Path, sql: &str) {
 }
 
 /// Runs a query and returns the first value of each row as text.
-pub async fn texts(path: &Path, sql: &str) -> Vec<String> {
+pub async fn query_column(path: &Path, sql: &str) -> Vec<String> {
     let mut conn = connect(path).await;
     let rows = sqlx::query(AssertSqlSafe(sql.to_owned()))
         .fetch_all(&mut conn)
@@ -99,12 +100,12 @@ pub async fn dump(path: &Path, table: &TableSchema) -> Vec<String> {
         cells.join(" || ',' || "),
         quote(&table.name)
     );
-    texts(path, &sql).await
+    query_column(path, &sql).await
 }
 
 /// Returns the sorted schema statements, excluding Sterna's own objects.
 pub async fn schema(path: &Path) -> Vec<String> {
-    texts(
+    query_column(
         path,
         "SELECT type || ' ' || name || ': ' || ifnull(sql, '') FROM sqlite_master \
          WHERE name NOT LIKE 'sterna_%' AND tbl_name NOT LIKE 'sterna_%' \
@@ -121,7 +122,7 @@ pub fn plan(source: &TableSchema, target: &TableSchema, form: CellForm) -> Table
         shaped: None,
         target: target.clone(),
         form,
-        split: Split::Whole,
+        split: TableSplit::Whole,
         columns: Vec::new(),
         rule: None,
     }
@@ -140,7 +141,7 @@ pub fn spec(from: &Path, target: &str) -> JobSpec {
     )
 }
 
-pub fn whole(table: &TableSchema, form: CellForm) -> ReadRequest {
+pub fn full_scan(table: &TableSchema, form: CellForm) -> ReadRequest {
     ReadRequest {
         binary: false,
         table: table.clone(),
@@ -157,7 +158,7 @@ pub fn whole(table: &TableSchema, form: CellForm) -> ReadRequest {
 }
 
 /// Computes the digest of the rows that `request` reads.
-pub async fn digest(connector: &Sqlite, request: ReadRequest) -> Result<Digest> {
+pub async fn digest(connector: &SqliteConnector, request: ReadRequest) -> Result<Digest> {
     let columns: Vec<DigestColumn> = request
         .canonical
         .copied_columns()
@@ -175,17 +176,17 @@ pub async fn digest(connector: &Sqlite, request: ReadRequest) -> Result<Digest> 
 
 /// Loads everything `request` reads into the open transaction of `writer`.
 pub async fn load(
-    source: &Sqlite,
+    source: &SqliteConnector,
     request: ReadRequest,
     writer: &mut dyn TargetWriter,
-) -> Result<Loaded> {
+) -> Result<LoadSummary> {
     let columns: Vec<DigestColumn> = request
         .canonical
         .copied_columns()
         .map(|column| DigestColumn::new(&column.canonical, request.form))
         .collect();
     let mut hasher = RowHasher::default();
-    let mut loaded = Loaded::default();
+    let mut loaded = LoadSummary::default();
     let mut reader = source.read(request).await?;
     while let Some(batch) = reader.next().await? {
         batch.digest_into(&columns, &mut hasher, &mut loaded.digest);
@@ -195,12 +196,12 @@ pub async fn load(
     Ok(loaded)
 }
 
-pub fn work(kind: TaskKind, task: u32, plans: &[TablePlan]) -> DefineWork {
+pub fn ddl_work(kind: TaskKind, task: u32, plans: &[TablePlan]) -> DdlRequest {
     let spec = JobSpec {
         target_mode: TargetMode::RequireEmpty,
         ..JobSpec::new("test", endpoint(Path::new("/s")), endpoint(Path::new("/t")))
     };
-    DefineWork {
+    DdlRequest {
         job: uid(),
         task: TaskNo(task),
         epoch: Epoch(1),
@@ -208,7 +209,7 @@ pub fn work(kind: TaskKind, task: u32, plans: &[TablePlan]) -> DefineWork {
         spec,
         tables: plans.to_vec(),
         objects: Vec::new(),
-        current: worker::connector::Current::always(),
+        current: connector_base::LeaseCheck::always(),
     }
 }
 
@@ -221,11 +222,11 @@ pub async fn copy(from: &Path, to: &Path) -> Result<Inspection> {
     target.inspect(Role::Target, &spec).await?;
     let form = CellForm::Native;
     let plans: Vec<TablePlan> = inspection.tables.iter().map(|t| plan(t, t, form)).collect();
-    target.define(work(TaskKind::Create, 0, &plans)).await?;
+    target.define(ddl_work(TaskKind::Create, 0, &plans)).await?;
     for (no, table) in (0u32..).zip(&plans) {
         let mut writer = target.writer(txn(no, 1), table.clone()).await?;
-        assert_eq!(writer.begin(None).await?, Recovered::Absent);
-        let request = whole(&table.source, form);
+        assert_eq!(writer.begin(None).await?, RecoveryOutcome::Absent);
+        let request = full_scan(&table.source, form);
         let loaded = load(&source, request.clone(), &mut *writer).await?;
         writer.prepare(loaded).await?;
         writer.commit().await?;
@@ -234,16 +235,16 @@ pub async fn copy(from: &Path, to: &Path) -> Result<Inspection> {
     }
     for no in 0..plans.len() as u32 {
         let kind = TaskKind::Index { table: TableNo(no) };
-        target.define(work(kind, no + 1, &plans)).await?;
+        target.define(ddl_work(kind, no + 1, &plans)).await?;
     }
-    let objects = DefineWork {
+    let objects = DdlRequest {
         objects: inspection.objects.clone(),
-        current: worker::connector::Current::always(),
-        ..work(TaskKind::Objects, plans.len() as u32 + 1, &plans)
+        current: connector_base::LeaseCheck::always(),
+        ..ddl_work(TaskKind::Objects, plans.len() as u32 + 1, &plans)
     };
     target.define(objects.clone()).await?;
     // Repeat the task, as a second worker would.
-    let again = DefineWork {
+    let again = DdlRequest {
         task: TaskNo(10_000),
         ..objects
     };
@@ -252,7 +253,7 @@ pub async fn copy(from: &Path, to: &Path) -> Result<Inspection> {
 }
 
 /// Returns the specification of a job between two placeholder SQLite paths.
-pub fn any_spec() -> JobSpec {
+pub fn dummy_spec() -> JobSpec {
     spec(Path::new("/s"), "sqlite:/t")
 }
 
@@ -265,7 +266,7 @@ pub async fn inspect_for(from: &Path, target: &str) -> Inspection {
 }
 
 /// Creates a temporary directory and returns it with a source path and a target path inside it.
-pub fn files() -> (tempfile::TempDir, PathBuf, PathBuf) {
+pub fn temp_paths() -> (tempfile::TempDir, PathBuf, PathBuf) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (from, to) = (directory.path().join("s.db"), directory.path().join("t.db"));
     (directory, from, to)

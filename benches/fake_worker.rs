@@ -1,0 +1,154 @@
+//! A simulated worker without a database. It connects to the leader and acknowledges every
+//! directive immediately.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use common::base::id::PartitionNo;
+use common::base::limits::MESSAGE_BYTES_MAX;
+use common::plan::LoadSummary;
+use common::protocol::messages::{
+    Ack, Directive, Directives, WorkOrder, WorkUnitOutcome, WorkerReport,
+};
+use common::protocol::task::{SchemaCheckResult, TaskKind, TaskResult, WriteDetectionResult};
+use common::row::digest::Digest;
+use common::schema::Catalog;
+use common::state::WorkerHello;
+use proto::v1;
+use proto::v1::worker_client::WorkerClient;
+use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::{SLOTS, fixture, job_identity};
+
+pub const UID: &str = "0123456789abcdef0123456789abcdef";
+
+/// Returns the catalog that the inspect task reports. It is built once, before the workers start,
+/// because building takes seconds during which a simulated worker would send no heartbeats.
+pub fn catalog(partitions: u32) -> &'static Catalog {
+    static CATALOG: OnceLock<Catalog> = OnceLock::new();
+    CATALOG.get_or_init(|| fixture::catalog(partitions))
+}
+
+/// Runs worker `n` forever, reconnecting whenever the leader changes.
+pub async fn run_worker(n: u32, addresses: Vec<String>, partitions: u32) {
+    for turn in 0usize.. {
+        let address = &addresses[(turn + n as usize) % addresses.len()];
+        run_session(n, address, partitions).await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+async fn run_session(n: u32, address: &str, partitions: u32) {
+    let Ok(client) = WorkerClient::connect(format!("http://{address}")).await else {
+        return;
+    };
+    let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let (reports, queue) = mpsc::channel(8);
+    let mut report = initial_report(n);
+    if reports.send(pack(report.clone())).await.is_err() {
+        return;
+    }
+    let Ok(stream) = client.attend(ReceiverStream::new(queue)).await else {
+        return;
+    };
+    let mut stream = stream.into_inner();
+    loop {
+        let beat = tokio::time::timeout(Duration::from_millis(250), stream.next()).await;
+        match beat {
+            Ok(Some(Ok(message))) => {
+                let directives = Directives::try_from(message).expect("a leader's message");
+                let answers = directives.wanted.iter().map(|d| acknowledge(d, partitions));
+                report.acks = answers.collect();
+            }
+            Ok(_) => return,
+            Err(_) => {}
+        }
+        report.seq += 1;
+        if reports.send(pack(report.clone())).await.is_err() {
+            return;
+        }
+    }
+}
+
+fn initial_report(n: u32) -> WorkerReport {
+    let hello = WorkerHello {
+        name: format!("sim{n}"),
+        incarnation: 1,
+        slots: SLOTS,
+        version: "bench".to_owned(),
+    };
+    WorkerReport {
+        hello,
+        draining: false,
+        running: Vec::new(),
+        acks: Vec::new(),
+        progress: Vec::new(),
+        memory_bytes: 0,
+        seq: 0,
+    }
+}
+
+fn pack(report: WorkerReport) -> v1::Report {
+    v1::Report::pack(report, job_identity)
+}
+
+fn acknowledge(directive: &Directive, partitions: u32) -> Ack {
+    let lease = directive.lease;
+    let outcome = match &directive.order {
+        WorkOrder::Prepare {
+            decided: Some(epoch),
+            ..
+        } => WorkUnitOutcome::Committed(*epoch),
+        WorkOrder::Prepare { spec, .. } => WorkUnitOutcome::Prepared(load_result(spec.partition)),
+        WorkOrder::Commit => WorkUnitOutcome::Committed(lease.epoch),
+        WorkOrder::Run { task } => WorkUnitOutcome::Task(task_result(task, partitions)),
+    };
+    Ack { lease, outcome }
+}
+
+fn load_result(no: PartitionNo) -> LoadSummary {
+    let digest = Digest {
+        rows: 300_000,
+        sum: u128::from(no.0) << 90,
+    };
+    LoadSummary {
+        bytes: fixture::PARTITION_BYTES,
+        digest,
+    }
+}
+
+fn task_result(task: &TaskKind, partitions: u32) -> TaskResult {
+    match task {
+        TaskKind::Secure
+        | TaskKind::Follow { .. }
+        | TaskKind::Join(_)
+        | TaskKind::Cutover(_)
+        | TaskKind::Drain(_)
+        | TaskKind::Compare { .. }
+        | TaskKind::CountRows(_)
+        | TaskKind::Examine { .. }
+        | TaskKind::Repair { .. } => {
+            unreachable!("the benchmark job uses neither CDC nor comparison")
+        }
+        TaskKind::Release => TaskResult::Done,
+        TaskKind::Catalogue { .. } => TaskResult::Surveyed(SchemaCheckResult::default()),
+        TaskKind::Inspect { .. } => TaskResult::Inspected(Box::new(catalog(partitions).clone())),
+        TaskKind::Settle { .. } => TaskResult::Settled(WriteDetectionResult::Unmoved),
+        TaskKind::Verify { expected, .. } => TaskResult::Digested(*expected),
+        TaskKind::Resolve { .. } => TaskResult::Resolved {
+            committed: 0,
+            rolled_back: 0,
+        },
+        TaskKind::Create
+        | TaskKind::Key { .. }
+        | TaskKind::Index { .. }
+        | TaskKind::ForeignKeys { .. }
+        | TaskKind::Drop { .. }
+        | TaskKind::LargeObjects { .. }
+        | TaskKind::TakeBack
+        | TaskKind::Snapshot(_)
+        | TaskKind::Objects => TaskResult::Done,
+    }
+}

@@ -1,0 +1,66 @@
+//! Interprets remedies, notes and throttle reasons that earlier versions stored as plain text.
+//!
+//! Every string here is part of a stored format and must not be reworded. No other module may
+//! inspect the wording of Sterna's own messages.
+
+use std::str::FromStr;
+
+use super::remedy::{Action, Remedy, StepKind};
+
+/// Classifies a fix that was stored without its [`Remedy`].
+pub(crate) fn remedy(fix: &str) -> Remedy {
+    let reload = fix.strip_prefix("sterna reload -j ");
+    if let Some((job, rest)) = reload.and_then(|rest| rest.split_once(" -t ")) {
+        // A quoted name may contain the separator, so the effect stays attached to the tables.
+        let (job, tables) = (job.to_owned(), rest.to_owned());
+        return Action::Reload { job, tables }.into();
+    }
+    if fix.starts_with("or --drift apply ") {
+        return Remedy::apply_drift();
+    }
+    let kind = if fix.contains("--target-mode recreate") {
+        StepKind::RecreateTables
+    } else if fix.contains("at the target") || fix.contains("sterna repair") {
+        StepKind::ChangeTarget
+    } else if fix.contains("or -x ") || fix.contains(": -x ") {
+        StepKind::ExcludeTable
+    } else {
+        StepKind::General
+    };
+    match split_at_resume(fix) {
+        Some((step, effect)) => Remedy::new(kind, step).then(Action::Resume).effect(effect),
+        None => Remedy::new(kind, fix),
+    }
+}
+
+/// Returns the step before, and the effect after, the instruction to resume.
+fn split_at_resume(fix: &str) -> Option<(&str, &str)> {
+    let phrases = [
+        "then resume the job",
+        "and resume the job",
+        "then `sterna resume`",
+    ];
+    let (step, rest) = phrases.iter().find_map(|phrase| fix.split_once(phrase))?;
+    let effect = if rest.is_empty() {
+        rest
+    } else {
+        rest.strip_prefix(": ")?
+    };
+    Some((step.trim_end_matches([',', ';', ' ']), effect))
+}
+
+/// The object that a note reports as not migrated, if the note has the earlier wording.
+pub(crate) fn unmigrated_object(note: &str) -> Option<&str> {
+    note.strip_suffix(" is not carried to another engine")
+}
+
+/// Whether a throttle reason names the setting `key`.
+pub(crate) fn throttle_names(reason: &str, key: &str) -> bool {
+    reason.contains(&format!(" in {key} says no"))
+}
+
+/// The first number after `subject` in a throttle reason.
+pub(crate) fn throttle_level<T: FromStr>(reason: &str, subject: &str) -> Option<T> {
+    let (_, rest) = reason.split_once(&format!("{subject} "))?;
+    rest.split([' ', ',']).find_map(|word| word.parse().ok())
+}

@@ -1,0 +1,40 @@
+//! Finds table partitions and child tables that were dropped or renamed on the source during CDC.
+//! The target keeps their rows but detaches them from the parent table, so that the parent matches
+//! the source and a new partition can reuse the bounds.
+
+use super::UnreplicatedTables;
+use crate::base::id::TableNo;
+use crate::plan::TablePlan;
+use crate::schema::Engine;
+use crate::schema::table_hierarchy::TableHierarchy;
+use crate::spec::job::JobSpec;
+
+/// Returns the tables to detach from their parents on the target. Returns none for archives, for
+/// target tables that may hold rows from other sources, and for reverse replication, which never
+/// alters tables.
+pub fn partitions_to_detach(
+    spec: &JobSpec,
+    target: Engine,
+    tables: &[TablePlan],
+    apart: &UnreplicatedTables,
+) -> Vec<TableNo> {
+    let is_gone = |at: &usize| {
+        apart
+            .aside
+            .get(&TableNo(*at as u32))
+            .is_some_and(|aside| aside.gone)
+    };
+    let mut gone: Vec<usize> = (0..tables.len()).filter(is_gone).collect();
+    if gone.is_empty() || spec.shares_tables() || spec.reverse.is_some() || spec.target.is_archive()
+    {
+        return Vec::new();
+    }
+    let family = TableHierarchy::new(target, tables.iter().map(|table| &table.target));
+    // An excluded partition is still attached on the source, and a hierarchy that was dropped
+    // entirely is kept intact.
+    gone.retain(|at| {
+        let is_left = family.above(*at).any(|parent| !is_gone(&parent));
+        is_left && !spec.excludes(&tables[*at].source.full_name())
+    });
+    gone.into_iter().map(|at| TableNo(at as u32)).collect()
+}

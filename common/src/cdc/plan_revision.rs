@@ -1,0 +1,99 @@
+//! Updates the non-table objects in a CDC job's plan before they are created at completion or
+//! cutover, because views, sequences and routines may have changed on the source since planning.
+//!
+//! Failure to create a revised object never stops the job, and no existing target object is dropped
+//! for one. The final verification reports any remaining differences.
+
+use std::collections::BTreeMap;
+
+use super::FollowMode;
+use crate::plan::Plan;
+use crate::plan::mapping::flavors_differ;
+use crate::schema::{ObjectStage, SchemaObject};
+use crate::spec::job::JobSpec;
+use crate::verify::SchemaDifference;
+
+/// Returns whether the job's objects are updated from the source before they are created.
+pub fn revises_objects(plan: &Plan, spec: &JobSpec) -> bool {
+    let (from, to) = (&plan.source, &plan.target);
+    let is_own = from.engine == to.engine && !flavors_differ(from, to) && to.archive.is_none();
+    let is_first = spec.reload.is_none() && spec.reverse.is_none() && !spec.has_rows();
+    plan.follow != FollowMode::Off && plan.surveyed && is_own && is_first
+}
+
+/// Returns the objects of the original plan, followed by those that one revision added and a later
+/// one replaced.
+pub fn former_objects(plan: &Plan) -> &[SchemaObject] {
+    plan.former.as_ref().unwrap_or(&plan.objects)
+}
+
+/// Computes the plan's revised object list from the source's current objects, `now`. Returns `None`
+/// if nothing changed.
+pub fn revised_objects(plan: &Plan, now: Vec<SchemaObject>) -> Option<Vec<SchemaObject>> {
+    // Iterate in reverse, so that the earliest object of a name wins.
+    let first: BTreeMap<_, _> = { former_objects(plan).iter().rev() }
+        .map(|one| ((one.kind.as_str(), one.name.as_str()), one))
+        .collect();
+    let mut revised = Vec::new();
+    for mut object in now {
+        let first = first.get(&(object.kind.as_str(), object.name.as_str()));
+        let first = first.map(|first| (*first).clone());
+        let is_kept = first.as_ref().is_some_and(|first| is_same(first, &object));
+        object.optional |= !is_kept || first.as_ref().is_some_and(|first| first.optional);
+        // The tables already exist, so a new object is created after the data.
+        object.stage = { first.as_ref() }.map_or(ObjectStage::AfterData, |first| first.stage);
+        let made = first.filter(|first| !is_kept && first.stage == ObjectStage::BeforeTables);
+        let change = made.and_then(|made| plan.target.engine.dialect().change(&made, &object));
+        // No target object has this pseudo kind, so its statements always run.
+        let change = change.map(|statements| SchemaObject {
+            kind: alteration_kind(&object.kind),
+            stage: ObjectStage::AfterData,
+            statements,
+            undo: Vec::new(),
+            ..object.clone()
+        });
+        revised.extend([object].into_iter().chain(change));
+    }
+    let mut pairs = revised.iter().zip(&plan.objects);
+    let is_as_it_was =
+        revised.len() == plan.objects.len() && pairs.all(|(one, two)| is_same(one, two));
+    (!is_as_it_was).then_some(revised)
+}
+
+fn alteration_kind(kind: &str) -> String {
+    format!("change of {kind}")
+}
+
+/// Returns whether two objects have the same definition. Sequence values are ignored, because they
+/// are read again when they are set.
+fn is_same(one: &SchemaObject, two: &SchemaObject) -> bool {
+    (&one.kind, &one.name) == (&two.kind, &two.name)
+        && (one.is_value() || one.statements == two.statements)
+}
+
+/// Replaces the plan's objects with a revised list and records the former ones.
+pub fn apply_revision(plan: &mut Plan, objects: Vec<SchemaObject>) {
+    let before = std::mem::replace(&mut plan.objects, objects);
+    let Some(former) = &mut plan.former else {
+        plan.former = Some(before);
+        return;
+    };
+    // An aborted cutover may already have created these objects.
+    for object in before.into_iter().filter(|one| !one.undo.is_empty()) {
+        if !former.iter().any(|known| is_same(known, &object)) {
+            former.push(object);
+        }
+    }
+}
+
+/// Returns whether a schema difference concerns an object that the job will still create or update
+/// on the target.
+pub fn is_fixed_by_revision(one: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
+    let mut tables = plan.tables.iter();
+    let is_of_table = one.kind == "table" || tables.any(|of| of.source.full_name() == one.object);
+    let kinds = [one.kind.clone(), alteration_kind(&one.kind)];
+    let mut objects = plan.objects.iter();
+    let planned = objects.rfind(|known| known.name == one.name && kinds.contains(&known.kind));
+    let is_late = planned.is_none_or(|planned| planned.stage == ObjectStage::AfterData);
+    revises_objects(plan, spec) && !is_of_table && one.expected.is_some() && is_late
+}

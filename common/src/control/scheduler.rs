@@ -1,0 +1,433 @@
+//! The scheduler, which assigns waiting work units to workers. It is a pure function, returns no
+//! further commands once its output is applied, and takes time proportional to the changes rather
+//! than to the size of the state.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::cluster_view::ClusterView;
+use super::failure_detector::WorkerHealth;
+use crate::base::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
+use crate::base::limits::{COMMANDS_PER_ENTRY_MAX, Limits};
+use crate::protocol::task::TaskKind;
+use crate::state::{Command, Ending, Intent, Job, Phase, State, Task, TaskStage};
+use crate::throttle::{SchedulingLimits, ThrottleClass, throttle_class};
+
+/// Returns the commands that remove lost workers, drain stopping ones, and assign work to free
+/// slots.
+pub fn schedule(state: &State, view: &ClusterView, limits: &Limits) -> Vec<Command> {
+    let mut commands = worker_health_commands(state, view);
+    if !commands.is_empty() {
+        // A lost worker's units become available only after its loss is in the Raft log.
+        return commands;
+    }
+    let mut free = FreeSlots::count(state, view);
+    // Jobs on which a cutover is waiting are scheduled first, even if no slot is free.
+    let (first, others): (Vec<_>, Vec<_>) = state
+        .active_jobs()
+        .partition(|(id, _)| state.is_waited_for(*id));
+    let waited_for = first.len();
+    for (at, (id, job)) in first.into_iter().chain(others).enumerate() {
+        let full = free.is_empty() && at >= waited_for;
+        if full || commands.len() >= COMMANDS_PER_ENTRY_MAX {
+            break;
+        }
+        let gate = view.throttles.gate(state, id);
+        let mut room = JobCapacity::remaining(job, gate);
+        assign_tasks(id, job, view, &mut room, &mut free, &mut commands);
+        assign_partitions(id, job, view, limits, room, &mut free, &mut commands);
+    }
+    commands
+}
+
+fn worker_health_commands(state: &State, view: &ClusterView) -> Vec<Command> {
+    let mut commands = Vec::new();
+    for (worker, record) in state.workers() {
+        let Some(seen) = view.workers.get(&worker) else {
+            continue;
+        };
+        if seen.health == WorkerHealth::Lost {
+            let reason = "no heartbeat before its lease expired".to_owned();
+            commands.push(Command::LoseWorker { worker, reason });
+        } else if seen.draining && !record.draining {
+            commands.push(Command::DrainWorker {
+                worker,
+                drain: true,
+            });
+        }
+    }
+    commands
+}
+
+fn assign_tasks(
+    id: JobId,
+    job: &Job,
+    view: &ClusterView,
+    room: &mut JobCapacity,
+    free: &mut FreeSlots,
+    commands: &mut Vec<Command>,
+) {
+    let ending = matches!(
+        job.ending,
+        Some(Ending::Cancelled | Ending::Failed | Ending::Completed)
+    );
+    if job.intent != Intent::Run && !ending {
+        return;
+    }
+    let turn = WriterPolicy::for_job(job);
+    for (no, task) in job.waiting_tasks() {
+        if commands.len() >= COMMANDS_PER_ENTRY_MAX {
+            return;
+        }
+        let TaskStage::Waiting { not_before } = task.stage else {
+            continue;
+        };
+        let needs = task.kind.connections();
+        let allowed = turn.allows(no, task) && room.admits(&task.kind);
+        if not_before > view.now || !allowed || !room.has_connections(needs) {
+            continue;
+        }
+        let endless = task.kind.is_endless();
+        let is_pinned = task.kind.reads_snapshot() && room.holders.is_some();
+        let worker = if is_pinned {
+            room.take_reader(free)
+        } else {
+            free.take(endless)
+        };
+        let Some(worker) = worker.or_else(|| free.overcommit(&task.kind)) else {
+            // A later task may still fit, even though this one does not.
+            if endless || job.is_cutting_over() || (is_pinned && !free.is_empty()) {
+                continue;
+            } else {
+                return;
+            }
+        };
+        room.take_connections(needs);
+        room.take_stream(&task.kind);
+        commands.push(Command::AssignTask {
+            job: id,
+            task: no,
+            worker,
+        });
+    }
+}
+
+/// A job's remaining capacity: source and target connections, and the streams that throttling
+/// allows.
+#[derive(Clone, Debug)]
+struct JobCapacity {
+    source: u32,
+    target: u32,
+    /// The number of additional partitions, or similarly throttled tasks, that may start.
+    streams: u32,
+    admission: SchedulingLimits,
+    /// In snapshot mode: the workers that can read, and how many more reads each can serve.
+    holders: Option<BTreeMap<WorkerId, u32>>,
+}
+
+impl JobCapacity {
+    fn remaining(job: &Job, gate: SchedulingLimits) -> JobCapacity {
+        let parallel = job.spec.parallel;
+        let partitions = job.in_flight();
+        let mut room = JobCapacity {
+            source: parallel.max_source_connections.unwrap_or(u32::MAX),
+            target: parallel.max_target_connections.unwrap_or(u32::MAX),
+            streams: gate.streams.saturating_sub(partitions),
+            admission: gate,
+            holders: job.snapshot_capacity(),
+        };
+        room.take_connections((partitions, partitions));
+        for (_, task) in job.leased_tasks() {
+            room.take_connections(task.kind.connections());
+            room.take_stream(&task.kind);
+        }
+        room
+    }
+
+    /// Takes a slot of a worker that can read the job's source.
+    fn take_reader(&mut self, free: &mut FreeSlots) -> Option<WorkerId> {
+        let Some(holders) = &mut self.holders else {
+            return free.take(false);
+        };
+        let worker = free.take_among(false, |worker| {
+            holders.get(&worker).is_some_and(|reads| *reads > 0)
+        })?;
+        *holders.get_mut(&worker)? -= 1;
+        Some(worker)
+    }
+
+    /// Returns the number of additional reads that the snapshot can serve.
+    fn snapshot_reads(&self) -> u32 {
+        let sum = |holders: &BTreeMap<WorkerId, u32>| {
+            holders.values().copied().fold(0, u32::saturating_add)
+        };
+        self.holders.as_ref().map_or(u32::MAX, sum)
+    }
+
+    fn admits(&self, kind: &TaskKind) -> bool {
+        self.admission.lets(kind)
+            && (self.streams > 0 || throttle_class(kind) != ThrottleClass::AsWork)
+    }
+
+    fn take_stream(&mut self, kind: &TaskKind) {
+        if throttle_class(kind) == ThrottleClass::AsWork {
+            self.streams = self.streams.saturating_sub(1);
+        }
+    }
+
+    fn has_connections(&self, (source, target): (u32, u32)) -> bool {
+        self.source >= source && self.target >= target
+    }
+
+    fn take_connections(&mut self, (source, target): (u32, u32)) {
+        self.source = self.source.saturating_sub(source);
+        self.target = self.target.saturating_sub(target);
+    }
+}
+
+/// The restriction on concurrent writing tasks. On a single-writer target (SQLite) they run one at
+/// a time, since they would only wait for each other's lock.
+enum WriterPolicy {
+    Unrestricted,
+    /// Only this writing task may start; `None` while another one is running.
+    SingleWriter(Option<TaskNo>),
+}
+
+impl WriterPolicy {
+    fn for_job(job: &Job) -> WriterPolicy {
+        let single = { job.plan.as_ref() }.is_some_and(|plan| plan.target.writers_max == 1);
+        if !single || job.only_reads() {
+            return WriterPolicy::Unrestricted;
+        }
+        let writes = |task: &Task| !task.kind.is_reading();
+        if job.leased_tasks().any(|(_, task)| writes(task)) {
+            return WriterPolicy::SingleWriter(None);
+        }
+        let first = job.waiting_tasks().find(|(_, task)| writes(task));
+        WriterPolicy::SingleWriter(first.map(|(no, _)| no))
+    }
+
+    fn allows(&self, no: TaskNo, task: &Task) -> bool {
+        match self {
+            WriterPolicy::Unrestricted => true,
+            WriterPolicy::SingleWriter(next) => task.kind.is_reading() || *next == Some(no),
+        }
+    }
+}
+
+fn assign_partitions(
+    id: JobId,
+    job: &Job,
+    view: &ClusterView,
+    limits: &Limits,
+    mut connections: JobCapacity,
+    free: &mut FreeSlots,
+    commands: &mut Vec<Command>,
+) {
+    if job.phase != Phase::Copying || job.ending.is_some() || job.intent != Intent::Run {
+        return;
+    }
+    let Some(plan) = job.plan.as_ref().filter(|_| job.snapshot_allows_copying()) else {
+        return;
+    };
+    let room = limits.partitions_in_flight_max.min(plan.target.writers_max);
+    let room = room.saturating_sub(job.in_flight());
+    let room = room.min(connections.source).min(connections.target);
+    let mut room = room
+        .min(connections.streams)
+        .min(connections.snapshot_reads());
+    let mut waiting = job.index.waiting.len() as u32;
+    let pace = view.paces.get(&id).copied();
+    let pace = pace.into_iter().chain(connections.admission.pace).min();
+    let due = |(not_before, _, _): &&(Millis, u32, PartitionNo)| *not_before <= view.now;
+    let mut due = job.index.waiting.iter().take_while(due);
+    // Partitions split off in this call can be assigned immediately, because their numbers and
+    // extents are known.
+    let mut cut_off = VecDeque::new();
+    let mut next = PartitionNo(job.partitions().len() as u32);
+    while room > 0 && commands.len() < COMMANDS_PER_ENTRY_MAX {
+        let found = match due.next() {
+            Some((_, _, no)) => Some((*no, job.splittable_extent(*no))),
+            None => cut_off.pop_front(),
+        };
+        let Some((no, extent)) = found else { return };
+        let slots = free.total.min(room);
+        let Some(worker) = connections.take_reader(free) else {
+            return;
+        };
+        let keep = |extent| job.buckets_to_keep(extent, pace, (waiting, slots));
+        if let Some(extent) = extent
+            && let Some(kept) = keep(extent)
+        {
+            commands.push(Command::CutPartition {
+                job: id,
+                partition: no,
+                kept,
+            });
+            cut_off.push_back((next, Some(extent.remainder(kept))));
+            next.0 += 1;
+            waiting += 1;
+        }
+        commands.push(Command::AssignPartition {
+            job: id,
+            partition: no,
+            worker,
+        });
+        waiting -= 1;
+        room -= 1;
+    }
+}
+
+/// The free slots of live workers. The worker with the most free slots gets the next unit; ties go
+/// to the lower id.
+struct FreeSlots {
+    by_worker: BTreeMap<WorkerId, SlotUsage>,
+    /// Workers ordered by (free slots, reversed id), so that the last entry is the best choice.
+    order: std::collections::BTreeSet<(u32, std::cmp::Reverse<WorkerId>)>,
+    /// Total number of free slots.
+    total: u32,
+}
+
+/// The slot usage of one worker.
+#[derive(Clone, Copy, Debug)]
+struct SlotUsage {
+    slots: u32,
+    /// Number of work units that finish by themselves.
+    units: u32,
+    /// Number of continuous tasks, such as CDC, which run until they are stopped.
+    continuous: u32,
+}
+
+impl SlotUsage {
+    /// Returns the number of free slots. Continuous tasks always leave one slot free; otherwise a
+    /// few CDC jobs could block all copying on a small cluster.
+    fn free(&self) -> u32 {
+        let endless = self.continuous.min(self.slots.saturating_sub(1));
+        self.slots.saturating_sub(self.units + endless)
+    }
+
+    fn can_accept(&self, endless: bool) -> bool {
+        self.free() > 0 && (!endless || self.continuous < self.slots)
+    }
+}
+
+impl FreeSlots {
+    fn count(state: &State, view: &ClusterView) -> FreeSlots {
+        let mut by_worker = BTreeMap::new();
+        for (worker, record) in state.workers() {
+            let live = view
+                .workers
+                .get(&worker)
+                .is_some_and(|w| w.health == WorkerHealth::Live);
+            if live && !record.draining {
+                let load = SlotUsage {
+                    slots: record.hello.slots,
+                    units: 0,
+                    continuous: 0,
+                };
+                by_worker.insert(worker, load);
+            }
+        }
+        for (_, job) in state.active_jobs() {
+            for (worker, load) in &mut by_worker {
+                let held = job.index.by_worker.get(worker);
+                load.units += held.map_or(0, |set| set.len() as u32);
+                for kind in job.tasks_in_slots(*worker) {
+                    if kind.is_endless() {
+                        load.continuous += 1
+                    } else {
+                        load.units += 1
+                    }
+                }
+            }
+        }
+        let order: std::collections::BTreeSet<_> = by_worker
+            .iter()
+            .filter(|(_, load)| load.free() > 0)
+            .map(|(worker, load)| (load.free(), std::cmp::Reverse(*worker)))
+            .collect();
+        let total = order.iter().map(|(free, _)| free).sum();
+        FreeSlots {
+            by_worker,
+            order,
+            total,
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.order.is_empty()
+    }
+
+    /// Assigns a cutover task even though no slot is free. Such tasks are short and writes are
+    /// blocked until they finish, so they must not wait for other jobs.
+    fn overcommit(&mut self, kind: &TaskKind) -> Option<WorkerId> {
+        if !matches!(kind, TaskKind::Cutover(_) | TaskKind::Drain(_)) {
+            return None;
+        }
+        let loads = self.by_worker.iter_mut();
+        let (worker, load) = loads.min_by_key(|(_, load)| load.units)?;
+        load.units += 1;
+        Some(*worker)
+    }
+
+    fn take(&mut self, endless: bool) -> Option<WorkerId> {
+        self.take_among(endless, |_| true)
+    }
+
+    fn take_among(
+        &mut self,
+        endless: bool,
+        is_eligible: impl Fn(WorkerId) -> bool,
+    ) -> Option<WorkerId> {
+        let fits = |(_, worker): &&(u32, std::cmp::Reverse<WorkerId>)| {
+            let load = self.by_worker.get(&worker.0);
+            is_eligible(worker.0) && load.is_some_and(|load| load.can_accept(endless))
+        };
+        let place = *self.order.iter().rev().find(fits)?;
+        self.order.remove(&place);
+        let std::cmp::Reverse(worker) = place.1;
+        let load = self.by_worker.get_mut(&worker)?;
+        if endless {
+            load.continuous += 1
+        } else {
+            load.units += 1
+        }
+        self.total -= place.0 - load.free();
+        if load.free() > 0 {
+            self.order.insert((load.free(), std::cmp::Reverse(worker)));
+        }
+        Some(worker)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cutover::{CutoverOperation, CutoverTask, Side, VerificationCoverage};
+
+    #[test]
+    fn cutover_tasks_run_on_a_full_cluster() {
+        let load = SlotUsage {
+            slots: 1,
+            units: 1,
+            continuous: 0,
+        };
+        let mut free = FreeSlots {
+            by_worker: BTreeMap::from([(WorkerId(1), load)]),
+            order: std::collections::BTreeSet::new(),
+            total: 0,
+        };
+        let open = TaskKind::Cutover(Box::new(CutoverTask {
+            round: 1,
+            to: Side::Target,
+            act: CutoverOperation::Open { side: Side::Source },
+            dry_run: false,
+            held: false,
+            proven: VerificationCoverage::Never,
+            is_first: true,
+            dropped: Default::default(),
+        }));
+        assert_eq!(free.take(false), None);
+        assert_eq!(free.overcommit(&TaskKind::Objects), None);
+        assert_eq!(free.overcommit(&open), Some(WorkerId(1)));
+    }
+}

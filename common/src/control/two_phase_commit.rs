@@ -1,0 +1,123 @@
+//! The leader's side of two-phase commit: decides prepared transactions and converts worker reports
+//! into commands. Also builds the plan of an inspected job.
+
+use crate::base::id::{JobId, WorkerId};
+use crate::base::limits::COMMANDS_PER_ENTRY_MAX;
+use crate::plan;
+use crate::protocol::lease::WorkUnit;
+use crate::protocol::messages::{Ack, WorkUnitOutcome, WorkerReport};
+use crate::state::{Command, Decision, Intent, Job, PartitionStage, Phase, State, TaskStage};
+
+/// Returns a Commit decision for each prepared partition and a plan for each inspected job. `seed`
+/// is fresh entropy, used only for planning.
+pub fn decide_commits_and_plans(state: &State, seed: u64) -> Vec<Command> {
+    let mut commands = Vec::new();
+    for (id, job) in state.active_jobs() {
+        if job.ending.is_some() {
+            continue;
+        }
+        if job.phase == Phase::Planning && job.intent == Intent::Run {
+            commands.extend(make_plan(state, id, job, seed));
+        }
+        for no in &job.index.prepared {
+            if commands.len() >= COMMANDS_PER_ENTRY_MAX {
+                return commands;
+            }
+            let epoch = job.partitions()[no.0 as usize].epoch;
+            let decision = Decision::Commit;
+            commands.push(Command::Decide {
+                job: id,
+                partition: *no,
+                epoch,
+                decision,
+            });
+        }
+    }
+    commands
+}
+
+fn make_plan(state: &State, id: JobId, job: &Job, seed: u64) -> Option<Command> {
+    let catalog = job.catalog.as_deref()?.clone();
+    let others = { job.spec.reload.as_ref() }
+        .and_then(|reload| state.job(reload.of)?.plan.as_deref())
+        .map_or(&[][..], |plan| &plan.tables);
+    let made = if job.spec.purpose.is_migration() {
+        plan::build_plan_among(catalog, &job.spec, seed, state.slots(), others)
+    } else {
+        crate::verify::planner::plan_verification(catalog, &job.spec, seed, state.slots())
+    };
+    Some(match made {
+        Ok(plan) => Command::AdoptPlan { job: id, plan },
+        Err(failure) => Command::RefusePlan { job: id, failure },
+    })
+}
+
+/// Converts a worker's report into commands. Reports repeat their acknowledgments, so those that
+/// are already recorded or stale are ignored.
+pub fn commands_from_report(state: &State, report: &WorkerReport) -> Vec<Command> {
+    match state.worker_of(&report.hello) {
+        None => vec![Command::RegisterWorker(report.hello.clone())],
+        Some(worker) => report
+            .acks
+            .iter()
+            .filter_map(|ack| command_from_ack(state, worker, ack))
+            .collect(),
+    }
+}
+
+fn command_from_ack(state: &State, worker: WorkerId, ack: &Ack) -> Option<Command> {
+    let lease = ack.lease;
+    let job = state.job(lease.job)?;
+    match lease.unit {
+        WorkUnit::Partition(no) => {
+            let partition = job.partition(no)?;
+            if partition.epoch != lease.epoch || partition.stage.worker() != Some(worker) {
+                return None;
+            }
+            match (&ack.outcome, &partition.stage) {
+                (WorkUnitOutcome::Prepared(loaded), PartitionStage::Leased { .. }) => {
+                    Some(Command::RecordPrepared {
+                        lease,
+                        loaded: *loaded,
+                    })
+                }
+                (WorkUnitOutcome::Prepared(_), _) => None,
+                (WorkUnitOutcome::Committed(committed), _) => Some(Command::RecordCommitted {
+                    lease,
+                    committed: *committed,
+                }),
+                (outcome, _) => failure_or_release(lease, outcome),
+            }
+        }
+        WorkUnit::Task(no) => {
+            let task = job.task(no)?;
+            if task.epoch != lease.epoch || task.stage != (TaskStage::Leased { worker }) {
+                return None;
+            }
+            match &ack.outcome {
+                WorkUnitOutcome::Task(result) => Some(Command::RecordTask {
+                    lease,
+                    result: result.clone(),
+                }),
+                outcome => failure_or_release(lease, outcome),
+            }
+        }
+    }
+}
+
+fn failure_or_release(
+    lease: crate::protocol::lease::Lease,
+    outcome: &WorkUnitOutcome,
+) -> Option<Command> {
+    match outcome {
+        WorkUnitOutcome::Failed { class, failure } => Some(Command::RecordFailed {
+            lease,
+            class: *class,
+            failure: failure.clone(),
+        }),
+        WorkUnitOutcome::Released => Some(Command::Release { lease }),
+        WorkUnitOutcome::Prepared(_) | WorkUnitOutcome::Committed(_) | WorkUnitOutcome::Task(_) => {
+            None
+        }
+    }
+}

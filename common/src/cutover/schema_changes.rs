@@ -1,0 +1,114 @@
+//! Handles schema changes made on the source between planning and cutover. Determines which ones
+//! the first cutover applies to the target, which it only reports, and which objects it drops again
+//! if it is aborted.
+
+use std::collections::BTreeSet;
+
+use crate::base::error_code::{Code, Failure};
+use crate::base::id::TableNo;
+use crate::cdc::{DriftMode, plan_revision};
+use crate::plan::Plan;
+use crate::plan::preflight_result::{Check, CheckScope};
+use crate::schema::SchemaObject;
+use crate::spec::job::{JobSpec, TargetMode};
+use crate::verify::{SchemaDifference, schema_drift};
+
+const CHECK_NAME: &str = "definitions";
+
+/// Builds the `definitions` check before a cutover, from the source's schema changes since `plan`
+/// was created.
+pub fn check_schema_changes(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Check {
+    let lost = schema_drift::changes_affecting_data(changed, plan, spec);
+    if !lost.is_empty() {
+        let failure = schema_drift::drift_failure(&lost, &plan.tables, spec, true);
+        let check = Check::failed(CHECK_NAME, CheckScope::Both, failure.code, failure.what);
+        let check = check.means("data would be missing on the target after the cutover");
+        return failure.fixes.into_iter().fold(check, Check::fix);
+    }
+    let is_made = |one: &SchemaDifference| is_applied_at_cutover(one, plan, spec);
+    let (made, others): (Vec<_>, Vec<_>) = changed.iter().cloned().partition(is_made);
+    if others.is_empty() && !made.is_empty() {
+        let found = format!(
+            "{}: will be applied to the target before writes are blocked",
+            schema_drift::summarize_differences(&made)
+        );
+        return Check::passed(CHECK_NAME, CheckScope::Both, found);
+    }
+    check_unapplied_changes(&others)
+}
+
+/// Returns whether the job's first cutover applies this schema change to the target automatically.
+pub fn is_applied_at_cutover(one: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
+    let keys = &plan.target.engine.facts().keys;
+    let can = one.kind == "index" || (one.kind == "foreign_key" && !keys.in_definition);
+    let is_carried = spec.drift == DriftMode::Apply
+        && spec.makes_tables()
+        && (one.kind == "index" || (one.kind == "default" && !keys.in_definition));
+    let is_key = (is_carried || (can && one.found.is_none())) && manages_target_keys(plan, spec);
+    is_key || plan_revision::is_fixed_by_revision(one, plan, spec)
+}
+
+/// Returns whether the job creates the source's keys on the target. It does not if another tool
+/// copied the rows, or if the tables were created by an application on a different engine.
+pub fn manages_target_keys(plan: &Plan, spec: &JobSpec) -> bool {
+    let fills = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
+    let are_theirs = fills && plan.source.engine != plan.target.engine;
+    plan.surveyed && !spec.has_rows() && !are_theirs
+}
+
+/// Replaces the differences of each table dropped on the source by the removal of its foreign keys.
+/// The target keeps the table, and those keys would block deletes of the rows that they reference.
+pub fn adjust_for_dropped_tables(
+    mut changed: Vec<SchemaDifference>,
+    plan: &Plan,
+    dropped: &BTreeSet<TableNo>,
+) -> Vec<SchemaDifference> {
+    for table in dropped
+        .iter()
+        .filter_map(|no| plan.tables.get(no.0 as usize))
+    {
+        let name = table.source.full_name();
+        changed.retain(|one| one.object != name);
+        let keys = table.target.foreign_keys.iter();
+        changed.extend(
+            keys.map(|key| schema_drift::dropped_on_source("foreign_key", &name, &key.name)),
+        );
+    }
+    changed
+}
+
+/// Builds the warning for a catalog that could not be read. The cutover reads both catalogs again
+/// and fails if it cannot.
+pub fn unreadable_catalog_warning(why: Failure) -> Check {
+    Check::warning(CHECK_NAME, CheckScope::Both, why.code, why.what)
+        .means("schema changes made on the source since the copy are unknown")
+}
+
+/// Builds the check that lists the schema differences that Sterna does not apply to the target.
+pub fn check_unapplied_changes(changed: &[SchemaDifference]) -> Check {
+    if changed.is_empty() {
+        return Check::passed(
+            CHECK_NAME,
+            CheckScope::Both,
+            "the target has all schema changes made on the source",
+        );
+    }
+    Check::warning(
+        CHECK_NAME,
+        CheckScope::Both,
+        Code::SchemaDrift,
+        schema_drift::summarize_differences(changed),
+    )
+    .means(
+        "these schema changes were made after the job was planned and are not migrated; \
+             apply them to the target manually",
+    )
+}
+
+/// Returns the planned events and triggers that would write to the target while it still receives
+/// replicated changes.
+pub fn writing_objects(plan: &Plan) -> impl Iterator<Item = &SchemaObject> {
+    let fire = plan.target.engine.facts().objects.triggers_see_applied;
+    let acts = move |one: &&SchemaObject| one.kind == "event" || (fire && one.kind == "trigger");
+    plan.objects.iter().filter(acts)
+}

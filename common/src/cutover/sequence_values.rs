@@ -1,0 +1,103 @@
+//! Maps sequence and AUTO_INCREMENT values to the corresponding columns of the new side during a
+//! cutover.
+
+use std::collections::BTreeMap;
+
+use super::{SequenceValue, Side, reverse_plan};
+use crate::base::id::TableNo;
+use crate::plan::{Plan, TablePlan};
+use crate::schema::{ColumnDefault, TableSchema};
+
+/// Translates the old side's next sequence values to the tables and columns of side `to`.
+pub fn map_sequence_values(
+    plan: &Plan,
+    to: Side,
+    numbers: Vec<SequenceValue>,
+) -> Vec<SequenceValue> {
+    let alike = plan.source.engine == plan.target.engine;
+    let (mut carried, mut known) = (Vec::new(), BTreeMap::new());
+    for number in numbers {
+        let table = number.table.and_then(|no| plan.tables.get(no.0 as usize));
+        let Some((no, table)) = number.table.zip(table) else {
+            // A standalone sequence has the same name on the other side, if it exists there.
+            carried.push(number);
+            continue;
+        };
+        let name = column_name_on_side(table, to, &number.name);
+        if alike {
+            carried.push(SequenceValue { name, ..number });
+        } else {
+            known.insert((no, name), number.next);
+        }
+    }
+    if alike {
+        return carried;
+    }
+    // Engines differ in which columns auto-increment. Some derive the next value from existing rows
+    // and have no counter to query.
+    for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
+        let columns = &table_on_side(table, to).columns;
+        let has_counter = columns.iter().any(|column| column.auto_increment);
+        for column in columns {
+            let next = known.get(&(no, column.name.clone())).copied();
+            // The default may draw from a sequence that the column does not own.
+            let may_count = !has_counter
+                && next.is_some()
+                && matches!(column.default, Some(ColumnDefault::Expression(_)));
+            if !column.auto_increment && !may_count {
+                continue;
+            }
+            carried.push(SequenceValue {
+                table: Some(no),
+                name: column.name.clone(),
+                next: next.unwrap_or(1),
+            });
+        }
+    }
+    carried
+}
+
+fn table_on_side(table: &TablePlan, side: Side) -> &TableSchema {
+    match side {
+        Side::Source => &table.source,
+        Side::Target => &table.target,
+    }
+}
+
+/// Returns the name on side `to` of the column that is called `name` on the other side.
+fn column_name_on_side(table: &TablePlan, to: Side, name: &str) -> String {
+    let mut pairs = reverse_plan::column_pairs(table);
+    let found = pairs.find_map(|(source, target)| match to {
+        Side::Target => (source == name).then_some(target.name.as_str()),
+        Side::Source => (target.name == name).then_some(source),
+    });
+    found.unwrap_or(name).to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cutover::reverse_plan::tests::{customer_plan, renaming_job};
+    use crate::schema::Engine;
+
+    #[test]
+    fn sequence_values_follow_renamed_columns() {
+        let plan = customer_plan(&renaming_job(Engine::Postgres, Engine::Mysql));
+        let number = |name: &str, next| SequenceValue {
+            table: Some(TableNo(0)),
+            name: name.to_owned(),
+            next,
+        };
+        let there = map_sequence_values(
+            &plan,
+            Side::Target,
+            vec![number("id", 7), number("name", 90)],
+        );
+        assert_eq!(there, [number("no", 7)]);
+        let back = map_sequence_values(&plan, Side::Source, vec![number("no", 9)]);
+        assert_eq!(back, [number("id", 9)]);
+        // Without a known value, the existing rows determine the next one.
+        let back = map_sequence_values(&plan, Side::Source, Vec::new());
+        assert_eq!(back, [number("id", 1)]);
+    }
+}

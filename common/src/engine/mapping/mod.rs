@@ -1,0 +1,7 @@
+//! Helpers that all dialects share for listing types and for mapping defaults, indexes and foreign
+//! keys to another engine.
+
+pub(crate) mod column_defaults;
+pub(super) mod foreign_key_types;
+pub mod indexes_and_keys;
+pub mod type_list;

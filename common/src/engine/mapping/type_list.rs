@@ -1,0 +1,56 @@
+//! Lists each engine's data types with their canonical types, to generate docs/reference/types.md.
+//! Connectors classify types independently; a property test on real servers checks that both agree.
+
+use crate::schema::{CanonicalType, Engine};
+
+/// A native type name and its canonical type.
+#[derive(Clone, Debug)]
+pub struct TypeEntry {
+    pub native: &'static str,
+    pub canonical: CanonicalType,
+}
+
+/// Returns all data types of an engine, with related types adjacent.
+pub fn engine_types(engine: Engine) -> Vec<TypeEntry> {
+    let entries = engine.dialect().catalogue();
+    let entry = |(native, canonical)| TypeEntry { native, canonical };
+    entries.into_iter().map(entry).collect()
+}
+
+pub type TypeEntries = Vec<(&'static str, CanonicalType)>;
+
+pub const TEXT: CanonicalType = CanonicalType::Text { max_chars: None };
+pub const BYTES: CanonicalType = CanonicalType::Bytes { max_len: None };
+
+pub fn int(bits: u8) -> CanonicalType {
+    CanonicalType::Int {
+        bits,
+        unsigned: false,
+    }
+}
+
+pub fn unsigned(bits: u8) -> CanonicalType {
+    CanonicalType::Int {
+        bits,
+        unsigned: true,
+    }
+}
+
+pub fn decimal(precision: u16, scale: u16) -> CanonicalType {
+    CanonicalType::Decimal { precision, scale }
+}
+
+pub fn chars(max: u32) -> CanonicalType {
+    CanonicalType::Text {
+        max_chars: Some(max),
+    }
+}
+
+pub fn binary(max: u32) -> CanonicalType {
+    CanonicalType::Bytes { max_len: Some(max) }
+}
+
+/// Returns example values for an ENUM or SET type.
+pub fn example_enum_values() -> Vec<String> {
+    vec!["a".to_owned(), "b".to_owned()]
+}

@@ -1,0 +1,198 @@
+//! Data fidelity. Each column gets a verdict on whether its values fit the target type, and each
+//! kind of data loss has a code. Sterna changes a value only if the user has accepted that loss.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::did_you_mean::closest_match;
+use crate::base::glob_pattern::Pattern;
+
+/// The degree to which the target type preserves a column's values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fidelity {
+    /// Every value fits, and the two types are equivalent.
+    Exact,
+    /// Every value fits, but the target type is wider or less specific, such as text for numbers.
+    Widened,
+    /// Some values may not fit, so each is checked. A value that does not fit stops the job unless
+    /// the loss is accepted.
+    Guarded,
+    /// The conversion itself changes values. The job is rejected unless the loss is accepted.
+    Lossy,
+}
+
+macro_rules! losses {
+    ($( $name:ident = $code:literal, $title:literal, $accepted:literal; )*) => {
+        /// A kind of data loss that can occur when a value is converted. Codes are never reused.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        pub enum Loss { $( #[doc = $title] #[serde(rename = $code)] $name, )* }
+
+        impl Loss {
+            pub const ALL: &'static [Loss] = &[$(Loss::$name),*];
+
+            /// Returns the code used in `--accept CODE:table.column`.
+            pub fn code(self) -> &'static str {
+                match self { $(Loss::$name => $code),* }
+            }
+            /// Returns a one-line description of the affected values.
+            pub fn title(self) -> &'static str {
+                match self { $(Loss::$name => $title),* }
+            }
+            /// Describes what happens to an affected value if the loss is accepted.
+            pub fn accepted(self) -> &'static str {
+                match self { $(Loss::$name => $accepted),* }
+            }
+        }
+    };
+}
+
+losses! {
+    ZeroDate = "zero-date", "dates with a zero or impossible day, month or year", "becomes NULL";
+    DateRange = "date-range", "dates before the year 1, after 9999, or infinite", "becomes NULL";
+    NulInText = "nul-in-text", "text with a NUL byte", "the NUL bytes are removed";
+    NotANumber = "not-a-number", "NaN and infinite numbers", "becomes NULL";
+    NumberRange = "number-range", "numbers and times outside the range or precision of the target type", "is rounded (a time is truncated) to the target's precision; an out-of-range value \
+         still stops the job";
+    NegativeZero = "negative-zero", "the floating-point number -0", "becomes 0";
+    StorageClass = "storage-class", "values whose storage class does not match the column's declared type", "is converted with the source's CAST";
+    TextLength = "text-length", "text or binary values longer than the target type allows", "is truncated";
+    NotAMember = "not-a-member", "values that are not in the enum, and strings that are not valid UUIDs", "becomes NULL";
+    InvalidText = "invalid-text", "text that is not valid in its character set", "the invalid bytes become U+FFFD";
+    TypeCast = "type-cast", "a cast that may change values", "is converted by the target server";
+    RowIdentity = "row-identity", "distinct rows that a unique key on the target treats as duplicates", "is not changed: such a row still stops the job";
+}
+
+impl Loss {
+    /// Returns whether accepting this loss replaces the affected values with NULL.
+    pub fn leaves_null(self) -> bool {
+        self.accepted() == "becomes NULL"
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.code())
+    }
+}
+
+/// The planned type conversion of one copied column, with its possible losses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ColumnVerdict {
+    /// The column's name in the target.
+    pub column: String,
+    /// The native source type, or the expression of a computed column.
+    pub from: String,
+    pub to: String,
+    pub verdict: Fidelity,
+    /// The losses that can occur. Each is accepted separately.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub losses: Vec<PossibleLoss>,
+    /// An explanation of the conversion; empty if none is needed.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub why: String,
+    /// Whether the column is generated on the source but an ordinary, copied column on the target.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub generated: bool,
+    /// In reverse replication, whether the initial copy changed the column's values, so that it is
+    /// excluded from verification.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unlike: bool,
+}
+
+/// A loss that can occur in a column, and whether the user accepted it. The worker checks each
+/// value before writing it: an affected value is converted if the loss is accepted, and otherwise
+/// stops the job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PossibleLoss {
+    pub loss: Loss,
+    pub accepted: bool,
+}
+
+/// The user's acceptance of a loss for some columns, written as `CODE:table.column` in `--accept`
+/// or in the job file's `accept` list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LossAcceptance {
+    pub loss: Loss,
+    /// A glob over the source's `table.column` or `schema.table.column`. `*` matches every column.
+    pub column: String,
+}
+
+impl FromStr for Loss {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Loss, String> {
+        let found = Loss::ALL.iter().find(|loss| loss.code() == text);
+        found.copied().ok_or_else(|| {
+            let known: Vec<&str> = Loss::ALL.iter().map(|loss| loss.code()).collect();
+            let hint = match closest_match(text, &known) {
+                Some(near) => format!("did you mean {near}? "),
+                None => String::new(),
+            };
+            let known = known.join(", ");
+            format!("unknown loss code {text:?}; {hint}valid codes: {known}")
+        })
+    }
+}
+
+impl LossAcceptance {
+    /// Returns whether `loss` is accepted for the column. `table` is the full source table name.
+    pub fn covers(&self, loss: Loss, table: &str, column: &str) -> bool {
+        let name = format!("{table}.{column}");
+        self.loss == loss && (self.column == "*" || Pattern::stored(&self.column).is_match(&name))
+    }
+}
+
+impl FromStr for LossAcceptance {
+    type Err = String;
+
+    /// Parses `CODE:table.column`.
+    fn from_str(text: &str) -> Result<LossAcceptance, String> {
+        let (code, column) = text.split_once(':').unwrap_or((text, ""));
+        let loss: Loss = code.parse()?;
+        if column != "*" && !column.contains('.') {
+            return Err(format!(
+                "a column is required: use {code}:TABLE.COLUMN (both may be patterns) or \
+                 {code}:* for all columns"
+            ));
+        }
+        match Pattern::parse(column) {
+            Ok(_) => Ok(LossAcceptance {
+                loss,
+                column: column.to_owned(),
+            }),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_acceptance_names_a_loss_and_a_column() {
+        let accepted: LossAcceptance = "zero-date:orders.placed".parse().expect("valid");
+        assert_eq!(accepted.loss, Loss::ZeroDate);
+        assert_eq!(accepted.column, "orders.placed");
+        for text in [
+            "zero-date",
+            "zero-date:",
+            "zero-date:orders",
+            "zero-date:[.x",
+        ] {
+            assert!(text.parse::<LossAcceptance>().is_err(), "{text}");
+        }
+        assert!(accepted.covers(Loss::ZeroDate, "orders", "placed"));
+        assert!(!accepted.covers(Loss::ZeroDate, "archive.orders", "placed"));
+        assert!(!accepted.covers(Loss::DateRange, "orders", "placed"));
+        assert!(!accepted.covers(Loss::ZeroDate, "orders", "changed"));
+        let error = "zero-dates:*"
+            .parse::<LossAcceptance>()
+            .expect_err("unknown");
+        assert!(error.contains("did you mean zero-date?"), "{error}");
+        assert!(error.contains("nul-in-text"), "{error}");
+    }
+}

@@ -1,0 +1,157 @@
+//! Finds the user-specified cast for a column, validates it and applies it to the target type.
+
+use crate::engine::{MappingDiagnostics, type_name_parser};
+use crate::schema::{CanonicalType, Column, Engine, TableSchema};
+use crate::spec::job::JobSpec;
+use crate::spec::transform_rules::TableRule;
+
+/// The source table and rule behind a transformed table, whose table and column names may have
+/// changed.
+#[derive(Clone, Debug)]
+pub struct TableOrigin<'a> {
+    /// The full name of the source table, which rules and accepted losses refer to.
+    pub full_name: String,
+    pub rule: Option<&'a TableRule>,
+}
+
+impl<'a> TableOrigin<'a> {
+    /// Returns the source name of a transformed column. A computed column keeps its own name.
+    pub fn column<'b>(&'b self, shaped: &'b str) -> &'b str {
+        let behind = self.rule.and_then(|rule| rule.behind(shaped));
+        behind.map_or(shaped, |rule| &rule.column)
+    }
+
+    /// Returns the column's expression if it is a computed column.
+    pub fn expression(&self, shaped: &str) -> Option<&'a str> {
+        let computed = self.rule.and_then(|rule| rule.computed(shaped));
+        computed.map(|computed| computed.expression.as_str())
+    }
+}
+
+/// Finds the source table name and the rule that produced a transformed table.
+pub fn find_origin<'a>(spec: &'a JobSpec, shaped: &TableSchema) -> TableOrigin<'a> {
+    let name = shaped.full_name();
+    let rule = { spec.rules.iter() }.find(|rule| rule.makes(shaped, &name));
+    TableOrigin {
+        full_name: rule.map_or(name, |rule| rule.table.clone()),
+        rule,
+    }
+}
+
+/// Returns the native target type that the job specifies for a column of a transformed table, if
+/// any.
+pub fn find_cast<'a>(
+    spec: &'a JobSpec,
+    origin: &TableOrigin<'a>,
+    column: &Column,
+) -> Option<&'a str> {
+    if let Some(computed) = origin.rule.and_then(|rule| rule.computed(&column.name)) {
+        return Some(&computed.ty);
+    }
+    let name = origin.column(&column.name);
+    find_source_cast(spec, origin.rule, name, column)
+}
+
+/// Returns the cast for a source column. A cast in the column's rule takes precedence; otherwise
+/// the first matching job-wide cast applies.
+pub fn find_source_cast<'a>(
+    spec: &'a JobSpec,
+    rule: Option<&'a TableRule>,
+    name: &str,
+    column: &Column,
+) -> Option<&'a str> {
+    let own = rule.and_then(|rule| rule.of(name));
+    if let Some(cast) = own.and_then(|rule| rule.cast.as_deref()) {
+        return Some(cast);
+    }
+    let general = spec.casts.iter().find(|cast| cast.takes_column(column));
+    general.map(|cast| cast.to.as_str())
+}
+
+/// Sets the column's type to `cast`. For an unknown type the canonical type is kept, and the column
+/// is later classified as lossy.
+pub(super) fn apply_cast(
+    column: &mut Column,
+    cast: &str,
+    to: Engine,
+    mapping: &mut MappingDiagnostics,
+    table: &TableSchema,
+) {
+    let name = format!("{}.{}", table.full_name(), column.name);
+    if !is_safe_type_name(cast) {
+        let what = format!("{name}: the cast {cast:?} is not a valid type name");
+        mapping.spec.push(what);
+        return;
+    }
+    let (spelled, collation) = to.dialect().split_collation(cast);
+    column.native_type = spelled;
+    column.collation = collation;
+    column.charset = None;
+    match type_name_parser::parse_canonical_type(to, &column.native_type) {
+        Some(canonical) => column.canonical = canonical,
+        None if column.canonical == CanonicalType::Any => {
+            let what = format!(
+                "{name}: the cast type {cast:?} is unknown, and the source column has no \
+                 declared type"
+            );
+            mapping.types.push(what);
+        }
+        None => {}
+    }
+}
+
+/// Returns whether `cast` is safe to embed in DDL: only words, numbers, balanced parentheses and
+/// string literals, with no way to end the statement.
+fn is_safe_type_name(cast: &str) -> bool {
+    let mut quoted = false;
+    let mut depth = 0i32;
+    for character in cast.chars() {
+        match character {
+            '\'' => quoted = !quoted,
+            _ if quoted => {
+                if matches!(character, '\\' | '\0') {
+                    return false;
+                }
+            }
+            '(' => depth += 1,
+            ')' => depth -= 1,
+            ',' if depth == 0 => return false,
+            c if c.is_alphanumeric() || matches!(c, ' ' | '_' | ',' | '[' | ']' | '.' | '"') => {}
+            _ => return false,
+        }
+        if depth < 0 {
+            return false;
+        }
+    }
+    let starts = cast.trim_start().chars().next();
+    !quoted && depth == 0 && starts.is_some_and(|c| c.is_alphabetic() || c == '_' || c == '"')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_safe_type_name;
+
+    #[test]
+    fn type_name_cannot_end_a_statement() {
+        for good in [
+            "varchar(20)",
+            "enum('a''b','c')",
+            "double precision",
+            "text[]",
+            "\"My\".t",
+        ] {
+            assert!(is_safe_type_name(good), "{good}");
+        }
+        for bad in [
+            "",
+            "int; drop table x",
+            "int, b int",
+            "int)",
+            "enum('a",
+            "int -- x",
+            "x(('a)",
+        ] {
+            assert!(!is_safe_type_name(bad), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,371 @@
+//! Computes each column's fidelity verdict from the ranges of its source and target types, and from
+//! each engine's handling of special values (NUL bytes, NaN, zero dates, -0).
+
+use super::accepted_losses::AcceptanceMatcher;
+use super::casts::{TableOrigin, find_cast, find_origin};
+use super::existing_tables;
+use super::type_compatibility::{TypeConversion, classify_conversion, loses_time_precision};
+use crate::base::glob_pattern;
+use crate::engine::mapping::indexes_and_keys;
+use crate::engine::{MappingContext, MappingDiagnostics, type_name_parser};
+use crate::plan::data_loss::{ColumnVerdict, Fidelity, Loss, PossibleLoss};
+use crate::plan::naming;
+use crate::schema::{CanonicalType, Column, TableSchema};
+use crate::spec::job::JobSpec;
+use crate::transform::uuid_format::UuidFormat;
+
+/// Returns the verdicts of a table's copied columns, in column order.
+pub fn table_verdicts(
+    ends: &MappingContext<'_>,
+    spec: &JobSpec,
+    from: &TableSchema,
+    to: &TableSchema,
+    accepted: &mut AcceptanceMatcher<'_>,
+    mapping: &mut MappingDiagnostics,
+) -> Vec<ColumnVerdict> {
+    let origin = find_origin(spec, from);
+    let default = naming::default_schema(&spec.source);
+    // In a table with a rule or cast, values are read according to their declared types.
+    let is_typed = origin.rule.is_some() || { from.copied_columns() }
+        .any(|one| find_cast(spec, &origin, one).is_some());
+    let pairs = from.columns.iter().zip(&to.columns);
+    let copied = pairs.filter(|(_, target)| target.generated.is_none());
+    copied
+        .map(|(source, target)| {
+            let names = acceptance_names(&origin, &source.name, from, default.as_deref());
+            let shown = &names[0];
+            let is_cast = is_implicit_cast(ends, source, target)
+                || find_cast(spec, &origin, source).is_some();
+            let mut judged = assess_column(ends, from, source, to, target, is_cast);
+            if judged.impossible {
+                mapping.types.push(format!(
+                    "{shown} ({}) cannot be converted to {}",
+                    source.native_type, target.native_type
+                ));
+            }
+            let dynamic = source.canonical == CanonicalType::Any;
+            if ends.from == ends.to && !dynamic && is_typed {
+                let strays = ends.from.dialect().strays(from, source, target);
+                judged.losses.extend(strays);
+            }
+            judged.losses.sort();
+            judged.losses.dedup();
+            let mut marks = accepted.meet(&names, &judged.losses);
+            let lossy = judged
+                .losses
+                .iter()
+                .position(|loss| *loss == Loss::TypeCast);
+            if let Some(at) = lossy {
+                marks[at] |= spec.reverse.is_some() && restores_original_type(ends, source, target);
+                report_lossy_cast(shown, (source, target), marks[at], spec, mapping);
+            }
+            let expression = origin.expression(&source.name);
+            ColumnVerdict {
+                column: target.name.clone(),
+                from: expression.unwrap_or(&source.native_type).to_owned(),
+                to: target.native_type.clone(),
+                verdict: judged.verdict(lossy.is_some()),
+                losses: { judged.losses.into_iter() }
+                    .zip(marks)
+                    .map(|(loss, accepted)| PossibleLoss { loss, accepted })
+                    .collect(),
+                why: judged.remark,
+                generated: false,
+                unlike: is_known_to_differ(spec, &origin, &source.name),
+            }
+        })
+        .collect()
+}
+
+/// Records the error or note for a cast that may change values. `shown` is the column's qualified
+/// name.
+fn report_lossy_cast(
+    shown: &str,
+    (source, target): (&Column, &Column),
+    accepted: bool,
+    spec: &JobSpec,
+    mapping: &mut MappingDiagnostics,
+) {
+    let types = format!("({} to {})", source.native_type, target.native_type);
+    if spec.target.is_archive() {
+        let why = "this cast must be performed by a database server, but the target is an archive";
+        mapping.types.push(format!("{shown} {types}: {why}"));
+        mapping
+            .fixes
+            .insert("specify the cast when you run `sterna restore` instead".to_owned());
+    } else if !accepted {
+        mapping
+            .losses
+            .push(format!("{shown} {types}: the conversion may change values"));
+        let loss = naming::shell_word(&format!(
+            "{}:{}",
+            Loss::TypeCast,
+            glob_pattern::escape(shown)
+        ));
+        mapping.fixes.insert(format!("--accept {loss}"));
+    } else if !source.canonical.rounds_to(&target.canonical) {
+        mapping.notes.push(format!(
+            "{shown}: its values are not verified, because the target server converts them \
+             {types}"
+        ));
+    }
+}
+
+/// Returns whether the target column already exists with a different type, which amounts to a cast.
+fn is_implicit_cast(ends: &MappingContext<'_>, source: &Column, target: &Column) -> bool {
+    let is_alike = ends.from == ends.to
+        && source.canonical == target.canonical
+        && existing_tables::is_same_type(source, target, ends.to);
+    ends.onto && !is_alike
+}
+
+/// Returns whether the initial copy changed the column's values, so that source and target are
+/// known to differ.
+fn is_known_to_differ(spec: &JobSpec, origin: &TableOrigin<'_>, shaped: &str) -> bool {
+    let mut unlike = spec.reverse.iter().flat_map(|reverse| &reverse.unlike);
+    let column = origin.column(shaped);
+    unlike.any(|(table, name)| *table == origin.full_name && name == column)
+}
+
+/// In reverse replication, returns whether a column that was mapped to text is converted back to
+/// its original type. This is safe, because the server parses its own text format and rejects
+/// anything else.
+fn restores_original_type(ends: &MappingContext<'_>, source: &Column, target: &Column) -> bool {
+    use CanonicalType as T;
+    let known = type_name_parser::parse_canonical_type(ends.to, &target.native_type);
+    let is_kind = matches!(
+        target.canonical,
+        T::Time { .. } | T::Set { .. } | T::Inet | T::Json
+    );
+    matches!(source.canonical, T::Text { .. }) && (known.is_none() || is_kind)
+}
+
+/// Updates the accepted flags in existing verdicts from the job's current options. A lossy cast
+/// stays accepted, because rows have already been written with it.
+pub fn refresh_accepted_losses(
+    rows: &TableSchema,
+    target: &TableSchema,
+    verdicts: &mut [ColumnVerdict],
+    spec: &JobSpec,
+) {
+    let default = naming::default_schema(&spec.source);
+    let mut accepted = AcceptanceMatcher::new(spec);
+    let origin = find_origin(spec, rows);
+    let pairs = rows.columns.iter().zip(&target.columns);
+    let copied = pairs.filter(|(_, target)| target.generated.is_none());
+    for ((source, _), verdict) in copied.zip(verdicts) {
+        let names = acceptance_names(&origin, &source.name, rows, default.as_deref());
+        let losses: Vec<Loss> = verdict
+            .losses
+            .iter()
+            .map(|possible| possible.loss)
+            .collect();
+        let marks = accepted.meet(&names, &losses);
+        for (possible, mark) in verdict.losses.iter_mut().zip(marks) {
+            possible.accepted = mark || possible.loss == Loss::TypeCast;
+        }
+    }
+}
+
+/// Returns the names by which `--accept` can refer to a column, with the preferred name first.
+fn acceptance_names(
+    origin: &TableOrigin<'_>,
+    shaped: &str,
+    table: &TableSchema,
+    default: Option<&str>,
+) -> Vec<String> {
+    let column = origin.column(shaped);
+    let mut names = vec![format!("{}.{column}", origin.full_name)];
+    match (&table.schema, default) {
+        (Some(_), _) => names.push(format!("{}.{column}", table.name)),
+        (None, Some(schema)) => names.push(format!("{schema}.{}.{column}", table.name)),
+        (None, None) => {}
+    }
+    names
+}
+
+struct ColumnAssessment {
+    losses: Vec<Loss>,
+    /// Whether the target type is wider or less specific than the source type.
+    widened: bool,
+    impossible: bool,
+    remark: String,
+}
+
+impl ColumnAssessment {
+    fn verdict(&self, lossy: bool) -> Fidelity {
+        match (lossy, self.losses.is_empty(), self.widened) {
+            (true, ..) => Fidelity::Lossy,
+            (false, false, _) => Fidelity::Guarded,
+            (false, true, true) => Fidelity::Widened,
+            (false, true, false) => Fidelity::Exact,
+        }
+    }
+}
+
+fn assess_column(
+    ends: &MappingContext<'_>,
+    from: &TableSchema,
+    source: &Column,
+    to: &TableSchema,
+    target: &Column,
+    is_cast: bool,
+) -> ColumnAssessment {
+    let mut judged = ColumnAssessment {
+        losses: Vec::new(),
+        widened: false,
+        impossible: false,
+        remark: String::new(),
+    };
+    if ends.from == ends.to && !is_cast {
+        // MariaDB and MySQL count as one engine but differ in some types and collations.
+        judged.widened = source.native_type != target.native_type;
+        if source.collation != target.collation
+            && indexes_and_keys::is_in_unique_key(to, &target.name)
+        {
+            judged.losses.push(Loss::RowIdentity);
+        }
+        return judged;
+    }
+    let known = type_name_parser::parse_canonical_type(ends.to, &target.native_type);
+    // For an existing enum or domain, trust the canonical type from the target's catalog, unless it
+    // is text, which could stand for any type.
+    let is_open = matches!(
+        target.canonical,
+        CanonicalType::Text { .. } | CanonicalType::Any
+    );
+    let is_told = ends.onto && !is_open;
+    let known = known.or_else(|| is_told.then(|| target.canonical.clone()));
+    match column_conversion(ends, source, target) {
+        _ if is_cast && known.is_none() => {
+            judged.losses.push(Loss::TypeCast);
+            judged.remark =
+                "unknown type: the target server decides how values are converted".into();
+            return judged;
+        }
+        _ if ends.onto && is_reinterpreted(source, target, known.as_ref()) => {
+            judged.losses.push(Loss::TypeCast);
+            judged.remark = "the server parses each value's text as another type".into();
+            return judged;
+        }
+        TypeConversion::Kept(losses) => judged.losses = losses,
+        TypeConversion::Changed => {
+            judged.losses.push(Loss::TypeCast);
+            judged.remark = "the target type cannot represent every source value exactly".into();
+            return judged;
+        }
+        TypeConversion::Impossible => {
+            judged.impossible = true;
+            return judged;
+        }
+    }
+    if ends.from != ends.to {
+        judged
+            .losses
+            .extend(special_value_losses(ends, from, source, target));
+    }
+    if is_cast
+        && ends.to.dialect().equates(target)
+        && indexes_and_keys::is_in_unique_key(to, &target.name)
+    {
+        judged.losses.push(Loss::RowIdentity);
+    }
+    judged.widened = is_widened(ends, source, target, known.as_ref());
+    judged.remark = conversion_remark(ends, source, target);
+    judged
+}
+
+/// Returns whether an existing target column is transferred as text but has a `declared` type that
+/// would reinterpret the source's values. For example, an interval reads a bare number as seconds.
+fn is_reinterpreted(source: &Column, target: &Column, declared: Option<&CanonicalType>) -> bool {
+    let is_text = |canonical: &CanonicalType| matches!(canonical, CanonicalType::Text { .. });
+    let Some(declared) = declared.filter(|declared| !is_text(declared)) else {
+        return false;
+    };
+    let keeps_meaning = match &source.canonical {
+        CanonicalType::Text { .. } => true,
+        CanonicalType::Any => false,
+        from => matches!(classify_conversion(from, declared), TypeConversion::Kept(_)),
+    };
+    is_text(&target.canonical) && !keeps_meaning
+}
+
+/// Classifies a column's conversion. Within one engine, values are passed through. Across engines
+/// and for existing target tables, Sterna checks and converts them itself.
+fn column_conversion(
+    ends: &MappingContext<'_>,
+    source: &Column,
+    target: &Column,
+) -> TypeConversion {
+    let held = ends.from.dialect().held(&source.canonical);
+    match UuidFormat::new(source, target) {
+        _ if ends.from == ends.to && !ends.onto => classify_conversion(&held, &target.canonical),
+        Some(spelling) => TypeConversion::Kept(spelling.losses()),
+        None if loses_time_precision(&held, &target.canonical) => {
+            TypeConversion::Kept(vec![Loss::NumberRange])
+        }
+        None => classify_conversion(&held, &target.canonical),
+    }
+}
+
+/// Returns the losses for special values that the source column can hold and the target column
+/// rejects. Each dialect answers only for itself.
+fn special_value_losses(
+    ends: &MappingContext<'_>,
+    from: &TableSchema,
+    source: &Column,
+    target: &Column,
+) -> Vec<Loss> {
+    let (holder, taker) = (ends.from.dialect(), ends.to.dialect());
+    let lost =
+        |loss: &Loss| holder.holds(*loss, source) && taker.refuses(*loss, target, ends.version);
+    let mut losses = holder.strays(from, source, target);
+    losses.extend(Loss::ALL.iter().copied().filter(lost));
+    losses
+}
+
+/// Returns whether the target type is wider or less specific than the source type.
+fn is_widened(
+    ends: &MappingContext<'_>,
+    source: &Column,
+    target: &Column,
+    known: Option<&CanonicalType>,
+) -> bool {
+    let text = matches!(source.canonical, CanonicalType::Text { .. });
+    let kind = std::mem::discriminant::<CanonicalType>;
+    let other = known.is_some_and(|known| kind(known) != kind(&target.canonical));
+    let to = ends.to.dialect();
+    source.canonical != target.canonical
+        || (!text && (other || to.is_called_text(target)) && !to.lists_values(target))
+        || ends.from.dialect().is_own_kind(source)
+        || to.says_less(target, ends.from != ends.to)
+}
+
+/// Returns a short remark that explains the conversion, or an empty string.
+fn conversion_remark(ends: &MappingContext<'_>, source: &Column, target: &Column) -> String {
+    use CanonicalType as T;
+    if let Some(remark) = ends.to.dialect().remark(source, target) {
+        return remark.to_owned();
+    }
+    let native = target.native_type.to_ascii_lowercase();
+    let is_own_kind = ends.from.dialect().is_own_kind(source);
+    let is_text = ends.to.dialect().is_called_text(target);
+    let largest = ends.to.facts().largest_decimal;
+    let text = match (&source.canonical, &target.canonical) {
+        (T::Set { .. }, _) => "stored as comma-separated text",
+        (T::Timestamp { .. }, T::DateTime { .. }) => "stored in UTC",
+        (T::Bytes { .. }, _) if is_own_kind => "stored as bytes: SRID and WKB",
+        (T::Text { .. }, _) if is_own_kind => "stored in its text format",
+        _ if is_own_kind => "the values are copied, but the type itself is not migrated",
+        (T::Int { unsigned: true, .. }, T::Decimal { .. }) => {
+            "no integer type on the target is large enough"
+        }
+        (T::Numeric | T::Decimal { .. }, T::Decimal { .. }) if largest == Some(native.as_str()) => {
+            "the widest decimal type on the target"
+        }
+        (T::Decimal { .. }, _) if is_text => "stored as text, because a double would lose digits",
+        (_, T::Text { .. }) if !matches!(source.canonical, T::Text { .. }) => "stored as text",
+        _ => "",
+    };
+    text.to_owned()
+}

@@ -1,0 +1,140 @@
+//! Maps onto target tables that already exist. The plan adopts their column types, keys and
+//! indexes, and values are checked against those types.
+
+use crate::engine::{IdentifierRules, MappingDiagnostics, type_name_parser};
+use crate::schema::{Column, EndpointFacts, Engine, ExistingObjects, TableSchema};
+use crate::transform::uuid_format::UuidFormat;
+
+/// Finds the existing target table that corresponds to `table`.
+fn find_existing_table<'a>(
+    table: &TableSchema,
+    there: &'a ExistingObjects,
+    target: &EndpointFacts,
+) -> Option<&'a TableSchema> {
+    let names = &target.engine.facts().names;
+    let same = |found: &&TableSchema| {
+        names.alike_tables(&found.name, &table.name, target.folds_names)
+            && found.schema == table.schema
+    };
+    there.tables.iter().find(same)
+}
+
+/// On a dynamically typed target, adopts only those existing column types that imply UUIDs without
+/// hyphens.
+fn adopt_uuid_formats(table: &mut TableSchema, found: &TableSchema, names: &IdentifierRules) {
+    for column in &mut table.columns {
+        let own = { found.columns.iter() }.find(|own| names.alike(&own.name, &column.name));
+        let own = own.filter(|own| UuidFormat::new(column, own) == Some(UuidFormat::Bare));
+        if let Some(own) = own {
+            column.native_type.clone_from(&own.native_type);
+            column.canonical.clone_from(&own.canonical);
+        }
+    }
+}
+
+/// Returns whether two columns of one engine have the same type, ignoring notation such as
+/// `int(11)` and `int`.
+pub fn is_same_type(one: &Column, other: &Column, engine: Engine) -> bool {
+    let told = |column: &Column| {
+        let word = column
+            .native_type
+            .chars()
+            .take_while(char::is_ascii_alphabetic);
+        let word = word.collect::<String>().to_ascii_lowercase();
+        (
+            word,
+            type_name_parser::parse_canonical_type(engine, &column.native_type),
+        )
+    };
+    told(one) == told(other) && (one.charset.is_none() || one.charset == other.charset)
+}
+
+/// Returns whether the existing target table differs from the planned one in column types or
+/// nullability.
+pub fn existing_table_differs(
+    table: &TableSchema,
+    there: &ExistingObjects,
+    target: &EndpointFacts,
+) -> bool {
+    let Some(found) = find_existing_table(table, there, target) else {
+        return false;
+    };
+    table.columns.iter().any(|column| {
+        found.column(&column.name).is_some_and(|own| {
+            !is_same_type(column, own, target.engine) || column.nullable != own.nullable
+        })
+    })
+}
+
+/// Replaces the planned columns, keys and indexes with those of the existing target table. Returns
+/// false if there is none or the target is dynamically typed.
+pub fn adopt_existing_table(
+    table: &mut TableSchema,
+    there: &ExistingObjects,
+    target: &EndpointFacts,
+    mapping: &mut MappingDiagnostics,
+) -> bool {
+    let Some(found) = find_existing_table(table, there, target) else {
+        return false;
+    };
+    let name = table.full_name();
+    let facts = target.engine.facts();
+    let names = &facts.names;
+    if facts.takes_any_value {
+        adopt_uuid_formats(table, found, names);
+        return false;
+    }
+    let (mut problems, mut strict) = (Vec::new(), Vec::new());
+    for column in &mut table.columns {
+        let same = |own: &&Column| names.alike(&own.name, &column.name);
+        match found.columns.iter().find(same) {
+            Some(own) if own.generated.is_some() == column.generated.is_some() => {
+                if column.nullable && !own.nullable && !found.primary_key.contains(&own.name) {
+                    strict.push(own.name.clone());
+                }
+                column.clone_from(own);
+            }
+            Some(own) if own.generated.is_none() => {
+                problems.push(format!(
+                    "column {} is not generated, unlike on the source",
+                    own.name
+                ));
+            }
+            Some(own) => problems.push(format!(
+                "column {} is generated and cannot be written",
+                own.name
+            )),
+            None => problems.push(format!("column {} is missing", column.name)),
+        }
+    }
+    if !problems.is_empty() {
+        mapping
+            .differing
+            .push(format!("target table {name}: {}", problems.join(", ")));
+        mapping.fixes.insert(format!(
+            "alter {name} on the target, omit the columns with a `drop` rule, or exclude the \
+             table with -x"
+        ));
+        return true;
+    }
+    if !strict.is_empty() {
+        mapping.notes.push(format!(
+            "{name}: the target does not allow NULL in {}; a NULL value stops the job",
+            strict.join(", ")
+        ));
+    }
+    table.primary_key.clone_from(&found.primary_key);
+    table.auto_increment = table.auto_increment.max(found.auto_increment);
+    table.foreign_keys.clone_from(&found.foreign_keys);
+    table.checks.clear();
+    // Indexes that need native DDL already exist, so the plan can omit them.
+    let plain = found
+        .indexes
+        .iter()
+        .filter(|index| !index.columns.is_empty());
+    table.indexes = plain.cloned().collect();
+    for index in &mut table.indexes {
+        index.native = None;
+    }
+    true
+}

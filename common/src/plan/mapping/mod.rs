@@ -1,0 +1,358 @@
+//! Maps source tables and types to the target and gives each column a fidelity verdict. Unsupported
+//! types, unaccepted losses and tables that cannot be created are reported together in one error.
+//! Omissions that change no value become notes.
+//!
+//! All engine-specific knowledge comes from `Dialect`; this module generates no SQL.
+
+mod accepted_losses;
+mod casts;
+mod check_constraints;
+mod column_fidelity;
+mod comments;
+mod existing_tables;
+mod name_validation;
+#[cfg(test)]
+mod tests;
+mod type_compatibility;
+pub mod types_doc_page;
+
+use std::collections::BTreeSet;
+
+pub use self::casts::{TableOrigin, find_cast, find_origin};
+pub use self::column_fidelity::refresh_accepted_losses;
+use super::data_loss::ColumnVerdict;
+use super::naming;
+use crate::base::error_code::{Code, Failure};
+use crate::base::glob_pattern::Pattern;
+pub use crate::engine::flavors_differ;
+use crate::engine::mapping::column_defaults;
+use crate::engine::mapping::indexes_and_keys::ReferencingTables;
+use crate::engine::{MappingContext, MappingDiagnostics, type_name_parser};
+use crate::schema::{CanonicalType, Column, EndpointFacts, Engine, ExistingObjects, TableSchema};
+use crate::spec::job::JobSpec;
+
+/// The result of [`map_tables`].
+#[derive(Debug, Default)]
+pub struct MappedTables {
+    /// For each source table, the target table and its column verdicts. Copied columns keep their
+    /// order.
+    pub tables: Vec<(TableSchema, Vec<ColumnVerdict>)>,
+    /// Notes about definitions that are omitted or adapted without changing any value.
+    pub notes: Vec<String>,
+    /// Full names of the target tables that already exist and keep their own column types.
+    pub taken: BTreeSet<String>,
+}
+
+/// Computes the target definition of each source table, to which [`prepare_canonical_read`] and the
+/// job's rules have been applied. Within one engine, only rules and casts change the definition.
+pub fn map_tables(
+    sources: &[&TableSchema],
+    source: &EndpointFacts,
+    target: &EndpointFacts,
+    spec: &JobSpec,
+) -> Result<MappedTables, Failure> {
+    map_tables_onto_existing(sources, (source, target), &ExistingObjects::default(), spec)
+}
+
+/// Like [`map_tables`], but adopts the definitions of tables that already exist on the target.
+pub fn map_tables_onto_existing(
+    sources: &[&TableSchema],
+    (source, target): (&EndpointFacts, &EndpointFacts),
+    there: &ExistingObjects,
+    spec: &JobSpec,
+) -> Result<MappedTables, Failure> {
+    let ends = MappingContext {
+        from: source.engine,
+        to: target.engine,
+        version: &target.version,
+        folds_names: target.folds_names,
+        onto: false,
+    };
+    let mut mapping = MappingDiagnostics::default();
+    check_patterns(spec, &mut mapping);
+    let mut tables: Vec<TableSchema> = if ends.from == ends.to {
+        let mut kept: Vec<TableSchema> = sources
+            .iter()
+            .map(|table| map_within_engine(table, ends.to, spec, &mut mapping))
+            .collect();
+        name_validation::map_schemas(sources, &mut kept, &ends, spec, &mut mapping);
+        let dialect = ends.to.dialect();
+        dialect.translate(&mut kept, source, target, &mut mapping);
+        check_constraints::map_check_constraints(sources, &mut kept, &ends, &mut mapping);
+        kept
+    } else {
+        map_across_engines(sources, &ends, spec, &mut mapping)
+    };
+    let default = naming::default_schema(&spec.target);
+    name_validation::validate_names(&tables, &ends, default.as_deref(), &mut mapping);
+    let (mut verdicts, mut taken) = (Vec::new(), BTreeSet::new());
+    let mut wanted = accepted_losses::AcceptanceMatcher::new(spec);
+    for (from, to) in sources.iter().zip(&mut tables) {
+        // Within one engine, the existing definition is adopted only if a rule changed the table,
+        // or if the application defined it differently for another flavor.
+        let fits = ends.from == ends.to
+            && find_origin(spec, from).rule.is_none()
+            && !(flavors_differ(source, target)
+                && existing_tables::existing_table_differs(to, there, target));
+        let onto = !fits && existing_tables::adopt_existing_table(to, there, target, &mut mapping);
+        taken.extend(onto.then(|| to.full_name()));
+        let ends = MappingContext { onto, ..ends };
+        let columns =
+            column_fidelity::table_verdicts(&ends, spec, from, to, &mut wanted, &mut mapping);
+        allow_nulls_for_losses(to, &columns, &ends, &mut mapping);
+        verdicts.push(columns);
+    }
+    if ends.from == ends.to && !spec.schema_map.is_empty() {
+        let moves = naming::schema_renames(spec);
+        let dialect = ends.to.dialect();
+        { tables.iter_mut() }.for_each(|table| dialect.rename_schemas(table, &moves));
+    }
+    // Reverse and reload jobs inherit the original job's accepted losses, whose columns may have
+    // been dropped or renamed.
+    if spec.reverse.is_none() && spec.reload.is_none() {
+        mapping.spec.extend(wanted.unused());
+    }
+    Ok(MappedTables {
+        notes: notes_or_failure(mapping)?,
+        tables: tables.into_iter().zip(verdicts).collect(),
+        taken,
+    })
+}
+
+/// Adjusts a source table, before rules are applied, for reading in canonical form, and returns
+/// notes. Across engines, generated columns become ordinary copied columns. An untyped column takes
+/// the type of its cast.
+pub fn prepare_canonical_read(
+    table: &mut TableSchema,
+    spec: &JobSpec,
+    from: Engine,
+    to: Engine,
+) -> Vec<String> {
+    let mut notes = Vec::new();
+    let name = table.full_name();
+    let rule = spec.rule_of(table);
+    if from != to {
+        let mut whole = table.clone();
+        from.dialect().spell_out(&mut whole);
+        let updating = whole.columns.iter().filter(|column| column.updates_itself);
+        notes.extend(updating.map(|column| column_defaults::on_update_note(&name, &column.name)));
+    }
+    for column in &mut table.columns {
+        if from != to && column.generated.take().is_some() {
+            column.default = None;
+            notes.push(format!(
+                "{name}.{} becomes an ordinary column on the target: its values are copied, \
+                 but not its generation expression",
+                column.name
+            ));
+        }
+        let is_stored = column.generated.as_ref().is_some_and(|made| made.stored);
+        if is_stored && !spec.target.is_archive() {
+            notes.push(format!(
+                "{name}.{} is computed by the target and not verified: the values stored on \
+                 the source may reflect a different time zone or an older function",
+                column.name
+            ));
+        }
+        let cast = casts::find_source_cast(spec, rule, &column.name, column);
+        if let (CanonicalType::Any, Some(cast)) = (&column.canonical, cast)
+            && let Some(meant) = type_name_parser::parse_canonical_type(to, cast)
+        {
+            column.canonical = meant;
+        }
+    }
+    notes
+}
+
+/// Maps a table within one engine by applying only its casts. A table with a rule or cast is
+/// created from its column metadata instead of native DDL.
+fn map_within_engine(
+    source: &TableSchema,
+    engine: Engine,
+    spec: &JobSpec,
+    mapping: &mut MappingDiagnostics,
+) -> TableSchema {
+    let mut table = source.clone();
+    let origin = find_origin(spec, source);
+    let mut changed = origin.rule.is_some();
+    for column in &mut table.columns {
+        if let Some(cast) = find_cast(spec, &origin, column) {
+            casts::apply_cast(column, cast, engine, mapping, source);
+            changed = true;
+        }
+    }
+    if changed {
+        table.native_ddl = None;
+        if source.member.is_some() {
+            mapping.tables.push(format!(
+                "{}: rules and casts are not supported on partitioned tables when source and \
+                 target use the same engine",
+                source.full_name()
+            ));
+        }
+        let kin = engine.dialect().kin(source);
+        if let Some(kin) = kin.filter(|kin| !kin.parents.is_empty()) {
+            mapping.notes.push(format!(
+                "{} inherits from {}: because of its rule or cast it becomes a standalone \
+                 table on the target, and queries on the parent will not include its rows",
+                kin.name,
+                kin.parents.join(", ")
+            ));
+        }
+    }
+    table
+}
+
+/// Maps tables to a different engine.
+fn map_across_engines(
+    sources: &[&TableSchema],
+    ends: &MappingContext<'_>,
+    spec: &JobSpec,
+    mapping: &mut MappingDiagnostics,
+) -> Vec<TableSchema> {
+    let referring = ReferencingTables::new(sources);
+    let mut mapped = sources
+        .iter()
+        .map(|source| map_columns(source, &referring, ends, spec, mapping))
+        .collect::<Vec<_>>();
+    name_validation::map_schemas(sources, &mut mapped, ends, spec, mapping);
+    for (source, table) in sources.iter().zip(&mut mapped) {
+        check_constraints::map_partial_indexes(source, table, ends, mapping);
+        ends.from.dialect().left_out(source, mapping);
+    }
+    let dialect = ends.to.dialect();
+    dialect.finish(sources, &mut mapped, ends, mapping);
+    check_constraints::map_check_constraints(sources, &mut mapped, ends, mapping);
+    comments::map_comments(&mut mapped, ends.to, mapping);
+    mapped
+}
+
+/// Returns the table with its columns mapped to target types. Keys and defaults are not yet
+/// adapted.
+fn map_columns(
+    source: &TableSchema,
+    referring: &ReferencingTables<'_>,
+    ends: &MappingContext<'_>,
+    spec: &JobSpec,
+    mapping: &mut MappingDiagnostics,
+) -> TableSchema {
+    let (origin, referring) = (find_origin(spec, source), referring.to(source));
+    let mut table = source.clone();
+    table.native_ddl = None;
+    table.native_options = String::new();
+    table.member = None;
+    for column in &mut table.columns {
+        // A generated column that was not converted to an ordinary one earlier has no values to
+        // copy.
+        column.generated = None;
+        column.charset = None;
+        column.collation = None;
+        if let Some(cast) = find_cast(spec, &origin, column) {
+            casts::apply_cast(column, cast, ends.to, mapping, source);
+            continue;
+        }
+        if let CanonicalType::Int { .. } = column.canonical {
+            // Use the range that the source can actually store, which may exceed the declared type.
+            column.canonical = ends.from.dialect().held(&column.canonical);
+        }
+        match ends.to.dialect().column(source, referring, column) {
+            Some((canonical, native)) => {
+                column.canonical = canonical;
+                column.native_type = native;
+            }
+            None => report_unsupported_type(source, column, ends.to, mapping),
+        }
+    }
+    table
+}
+
+/// Makes a column nullable if an accepted loss replaces its values with NULL.
+fn allow_nulls_for_losses(
+    table: &mut TableSchema,
+    verdicts: &[ColumnVerdict],
+    ends: &MappingContext<'_>,
+    mapping: &mut MappingDiagnostics,
+) {
+    let mut freed = Vec::new();
+    for verdict in verdicts {
+        let mut losses = verdict.losses.iter();
+        let becomes_null = losses.any(|loss| loss.accepted && loss.loss.leaves_null());
+        let in_key = table.primary_key.contains(&verdict.column);
+        let columns = table.columns.iter_mut();
+        for column in columns.filter(|column| column.name == verdict.column) {
+            if becomes_null && !column.nullable && !in_key {
+                column.nullable = true;
+                freed.push(column.name.clone());
+            }
+        }
+    }
+    if !freed.is_empty() && ends.onto {
+        let name = table.full_name();
+        let what = format!(
+            "target table {name} does not allow NULL in {}, but an accepted loss replaces \
+             values with NULL",
+            freed.join(", ")
+        );
+        mapping.differing.push(what);
+        let fix =
+            format!("remove the NOT NULL constraint from these columns of {name} on the target");
+        mapping.fixes.insert(fix);
+    } else if !freed.is_empty() {
+        mapping.notes.push(format!(
+            "{}: NOT NULL is removed from {} on the target, because an accepted loss replaces \
+             values with NULL",
+            table.full_name(),
+            freed.join(", ")
+        ));
+    }
+}
+
+/// Returns the notes, or one failure that lists all mapping errors.
+fn notes_or_failure(mapping: MappingDiagnostics) -> Result<Vec<String>, Failure> {
+    let found = [
+        (Code::UnsupportedType, mapping.types),
+        (Code::UnsupportedTable, mapping.tables),
+        (Code::TargetDiffers, mapping.differing),
+        (Code::LossNotAccepted, mapping.losses),
+        (Code::RuleInvalid, mapping.spec),
+    ];
+    let Some(first) = found.iter().find(|(_, problems)| !problems.is_empty()) else {
+        return Ok(mapping.notes);
+    };
+    let code = first.0;
+    let problems: Vec<String> = found.into_iter().flat_map(|(_, found)| found).collect();
+    let failure = Failure::new(code, problems.join("; "));
+    Err(mapping.fixes.into_iter().fold(failure, Failure::fix))
+}
+
+/// Records that the target has no type for the column.
+fn report_unsupported_type(
+    table: &TableSchema,
+    column: &Column,
+    to: Engine,
+    mapping: &mut MappingDiagnostics,
+) {
+    let name = format!("{}.{}", table.full_name(), column.name);
+    mapping.types.push(format!(
+        "{name} ({}) has no equivalent type in {}",
+        match column.native_type.as_str() {
+            "" => "no declared type",
+            declared => declared,
+        },
+        to.title()
+    ));
+    mapping.fixes.insert(format!(
+        "add a `cast` or `drop` rule for {name} to the job file, or exclude the table with -x"
+    ));
+}
+
+/// Refuses invalid patterns that an older version let into the Raft log: an exclusion must not be ignored.
+fn check_patterns(spec: &JobSpec, mapping: &mut MappingDiagnostics) {
+    for (path, text) in spec.patterns() {
+        if !Pattern::stored(text).is_valid()
+            && let Err(error) = Pattern::parse(text)
+        {
+            mapping.spec.push(format!("{path}: {error}"));
+        }
+    }
+}

@@ -1,0 +1,718 @@
+//! Builds a job's plan from the inspected catalog: the tables to copy, their target definitions and
+//! their partitions. Planning is deterministic for a given seed.
+
+pub mod data_loss;
+mod generated_columns;
+pub mod mapping;
+pub mod naming;
+pub mod partitioner;
+pub mod preflight_result;
+mod reload_context;
+pub mod table_summary;
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use self::data_loss::{ColumnVerdict, Loss};
+use self::mapping::MappedTables;
+use self::partitioner::{TableSplit, bucket_count, partition_count};
+pub use self::reload_context::with_planned_rules;
+use self::reload_context::{merge_tables, without_dropped_tables};
+use crate::base::error_code::{Code, Failure};
+use crate::base::id::{PartitionNo, TableNo};
+use crate::base::limits;
+use crate::base::note::Note;
+#[doc(hidden)]
+pub use crate::compat::plan::*;
+use crate::row::batch::StoredAs;
+use crate::schema::{
+    CanonicalType, Catalog, CdcAvailability, CellForm, Column, EndpointFacts, Engine,
+    ExistingObjects, InspectedTable, KeyRange, KeySample, ObjectStage, SchemaObject, TableSchema,
+};
+use crate::spec::job::{FollowMode, JobSpec, TargetMode};
+use crate::spec::transform_rules::TableRule;
+use crate::transform::table_schema;
+use crate::verify::SchemaDifference;
+
+/// The tables, mappings and partitions of a job, as determined by planning. Workers cache it by job
+/// and revision.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plan {
+    pub source: EndpointFacts,
+    pub target: EndpointFacts,
+    pub tables: Vec<TablePlan>,
+    /// The non-table objects to migrate. Empty unless source and target use the same engine.
+    #[serde(default)]
+    pub objects: Vec<SchemaObject>,
+    /// The objects before the plan was revised, starting with those of the original plan.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former: Option<Vec<SchemaObject>>,
+    pub notes: Vec<String>,
+    /// The effective follow mode. Planning has resolved [`FollowMode::Auto`] to one of the others.
+    #[serde(default = "not_followed")]
+    pub follow: FollowMode,
+    /// For a verification job, the differences between the target's schema and the expected one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schema_differences: Vec<SchemaDifference>,
+    /// Whether the job reinspects the source catalog before it finishes. False in plans of older
+    /// versions, whose Raft logs must replay with unchanged task numbers.
+    #[serde(default)]
+    pub surveyed: bool,
+    /// The job reads one consistent snapshot of the source; `follow` is `Off`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub snapshot: bool,
+}
+
+fn not_followed() -> FollowMode {
+    FollowMode::Off
+}
+
+/// The plan for one table. Rows are read as `source`, transformed by any rule into
+/// [`TablePlan::rows`], and written to [`TablePlan::written`]. The copied columns of the last two
+/// correspond one to one, in order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TablePlan {
+    pub source: TableSchema,
+    /// The schema of the rows after the job's rule, still in the source's canonical types; `None`
+    /// if there is no rule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shaped: Option<TableSchema>,
+    /// The definition of the target table, in the target's native types.
+    pub target: TableSchema,
+    pub form: CellForm,
+    /// Whether cells are transferred and digested in PostgreSQL's binary COPY format. The plan
+    /// fixes this so that all workers digest the same bytes.
+    #[serde(default)]
+    pub binary: bool,
+    pub split: TableSplit,
+    /// The verdict for each copied column of `target`, in order.
+    #[serde(default)]
+    pub columns: Vec<ColumnVerdict>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rule: Option<TableRule>,
+}
+
+impl TablePlan {
+    /// Returns the schema of the rows after transformation. These rows are written to the target
+    /// and covered by digests.
+    pub fn rows(&self) -> &TableSchema {
+        self.shaped.as_ref().unwrap_or(&self.source)
+    }
+
+    /// Returns the target columns that receive the copied columns of [`TablePlan::rows`]. An
+    /// archive also receives generated columns.
+    pub fn written(&self) -> impl Iterator<Item = &Column> {
+        let all = self.rows().copied_columns().count() == self.target.columns.len();
+        { self.target.columns.iter() }.filter(move |column| all || column.generated.is_none())
+    }
+
+    /// Returns the indexes of the copied columns whose values the target stores differently, each
+    /// with the way to compare it.
+    pub fn held(&self) -> Vec<(usize, StoredAs)> {
+        let pairs = self.rows().copied_columns().zip(self.written());
+        let held = |((row, target), verdict): ((&Column, &Column), &ColumnVerdict)| {
+            let (row, target) = (&row.canonical, &target.canonical);
+            let mut losses = verdict.losses.iter();
+            let is_cast = losses.any(|possible| possible.loss == Loss::TypeCast);
+            match target {
+                _ if verdict.unlike => Some(StoredAs::Otherwise),
+                _ if is_cast && !row.rounds_to(target) => Some(StoredAs::Otherwise),
+                CanonicalType::Float32 if row != target => Some(StoredAs::Single),
+                CanonicalType::Float64 if row != target => Some(StoredAs::Double),
+                _ => None,
+            }
+        };
+        let held = pairs.zip(&self.columns).map(held).enumerate();
+        held.filter_map(|(place, held)| held.map(|held| (place, held)))
+            .collect()
+    }
+
+    /// Returns whether the table's rule has a row filter.
+    pub fn has_filter(&self) -> bool {
+        self.rule.as_ref().is_some_and(|rule| rule.filter.is_some())
+    }
+
+    fn mark_generated(&mut self, names: &[String]) {
+        for verdict in self.columns.iter_mut().filter(|_| !names.is_empty()) {
+            let behind = { self.rule.as_ref() }.and_then(|rule| rule.behind(&verdict.column));
+            let name = behind.map_or(&verdict.column, |rule| &rule.column);
+            verdict.generated = names.contains(name);
+        }
+    }
+
+    /// Returns the columns of [`TablePlan::rows`] that identify the row of a change.
+    pub fn change_key(&self) -> Vec<String> {
+        self.rows().change_key()
+    }
+}
+
+/// The table and key ranges of a partition, as sent to the worker that copies it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionSpec {
+    pub partition: PartitionNo,
+    pub table: TableNo,
+    /// The partition's class number within its table.
+    pub class: u32,
+    /// The key columns of the ranges, in order; empty if the partition is the whole table.
+    pub columns: Vec<String>,
+    pub ranges: Vec<KeyRange>,
+    /// Whether to skip reading, because the table was altered and will be reloaded separately.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub left_out: bool,
+}
+
+/// The size and digest of the rows that a worker read and loaded for a partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoadSummary {
+    /// Total size of the transferred cells.
+    pub bytes: u64,
+    pub digest: crate::row::digest::Digest,
+}
+
+impl Plan {
+    /// Returns a copy without key bounds, for sending to workers. A large table can have a million
+    /// bounds.
+    pub fn without_bounds(&self) -> Plan {
+        let whole = |table: &TablePlan| TablePlan {
+            source: table.source.clone(),
+            split: TableSplit::Whole,
+            shaped: table.shaped.clone(),
+            target: table.target.clone(),
+            form: table.form,
+            binary: table.binary,
+            columns: table.columns.clone(),
+            rule: table.rule.clone(),
+        };
+        Plan {
+            source: self.source.clone(),
+            target: self.target.clone(),
+            tables: self.tables.iter().map(whole).collect(),
+            objects: self.objects.clone(),
+            former: self.former.clone(),
+            notes: self.notes.clone(),
+            follow: self.follow,
+            schema_differences: self.schema_differences.clone(),
+            surveyed: self.surveyed,
+            snapshot: self.snapshot,
+        }
+    }
+
+    /// Describes the impact of snapshot mode on the source, or returns `None` if the job does not
+    /// use it.
+    pub fn snapshot_cost(&self) -> Option<&'static str> {
+        self.snapshot
+            .then(|| self.source.engine.dialect().snapshot_cost())
+    }
+
+    /// Updates which losses are accepted, from the job's current options.
+    pub fn accept_anew(&mut self, spec: &JobSpec) {
+        let sources: Vec<&TableSchema> = self.tables.iter().map(|table| &table.source).collect();
+        // The plan may contain rename rules that were added to match existing target tables.
+        let spec = with_planned_rules(spec, &self.tables, &sources);
+        for table in &mut self.tables {
+            let rows = table.rows().clone();
+            mapping::refresh_accepted_losses(&rows, &table.target, &mut table.columns, &spec);
+        }
+    }
+
+    /// Returns every partition in order, as (table, class, buckets). The result is deterministic,
+    /// so it is not stored in the Raft log.
+    pub fn partitions(&self) -> Vec<(TableNo, u32, Vec<u32>)> {
+        let mut partitions = Vec::new();
+        for (table, plan) in (0u32..).zip(&self.tables) {
+            for (class, buckets) in plan.split.classes(table) {
+                partitions.push((TableNo(table), class, buckets));
+            }
+        }
+        partitions
+    }
+
+    pub fn table(&self, table: TableNo) -> &TablePlan {
+        &self.tables[table.0 as usize]
+    }
+}
+
+/// Returns whether the job uses snapshot mode: the follow mode is automatic, CDC is unavailable,
+/// and a consistent copy is required.
+fn reads_snapshot(spec: &JobSpec, log: Option<&CdcAvailability>) -> bool {
+    let lacks_cdc = log.is_some_and(|log| *log != CdcAvailability::Usable);
+    spec.follow == FollowMode::Auto && lacks_cdc && !spec.allow_changing_source
+}
+
+/// Resolves the requested follow mode against the availability of the source's change log.
+fn resolve_follow_mode(
+    spec: &JobSpec,
+    log: Option<CdcAvailability>,
+    notes: &mut Vec<String>,
+) -> Result<FollowMode, Failure> {
+    match (spec.follow, log) {
+        (FollowMode::Auto, Some(CdcAvailability::Usable)) => Ok(FollowMode::PointInTime),
+        (FollowMode::Auto, Some(CdcAvailability::Unusable(failure))) => {
+            notes.push(format!(
+                "changes made while copying are not replayed: {}",
+                failure.what
+            ));
+            Ok(FollowMode::Off)
+        }
+        (FollowMode::Auto | FollowMode::Off, _) => Ok(FollowMode::Off),
+        // There are no tables.
+        (FollowMode::PointInTime, None) => Ok(FollowMode::Off),
+        (_, Some(CdcAvailability::Unusable(failure))) => Err(failure),
+        (mode, Some(CdcAvailability::Usable | CdcAvailability::OnRequest)) => Ok(mode),
+        (_, None) => {
+            let what = "inspection did not check whether the source's change log is usable for CDC";
+            Err(Failure::new(Code::Internal, what))
+        }
+    }
+}
+
+/// Returns whether a table can be transferred in binary format. All copied columns must have the
+/// same supported type on both sides, which is certain only if the job creates the table.
+fn supports_binary_copy(
+    mode: TargetMode,
+    source: &TableSchema,
+    target: &TableSchema,
+    engine: Engine,
+) -> bool {
+    let is_made = matches!(mode, TargetMode::RequireEmpty | TargetMode::Recreate);
+    let mut pairs = source.copied_columns().zip(target.copied_columns());
+    is_made
+        && source.copied_columns().next().is_some()
+        && pairs.all(|(one, other)| {
+            one.native_type == other.native_type && engine.dialect().is_binary(one)
+        })
+}
+
+/// Builds a job's plan, or returns a failure that lists all problems. `slots` is the cluster's
+/// current number of worker slots.
+pub fn build_plan(
+    catalog: Catalog,
+    spec: &JobSpec,
+    seed: u64,
+    slots: u32,
+) -> Result<Plan, Failure> {
+    build_plan_among(catalog, spec, seed, slots, &[])
+}
+
+/// Builds a plan for tables that join or replace some of the already planned `others`. They get the
+/// same names and types as if all had been planned together.
+pub fn build_plan_among(
+    mut catalog: Catalog,
+    spec: &JobSpec,
+    seed: u64,
+    slots: u32,
+    others: &[TablePlan],
+) -> Result<Plan, Failure> {
+    let archived = catalog.source.archive.is_some() || catalog.target.archive.is_some();
+    let spec = &spec.reading(&catalog.source);
+    let others = without_dropped_tables(others, spec, &catalog.tables);
+    let others = &*others;
+    let (from, to) = (catalog.source.engine, catalog.target.engine);
+    let mut notes = std::mem::take(&mut catalog.notes);
+    table_schema::reject_mask_leaks(&catalog, spec)?;
+    let generated = generated_columns::materialized_columns(&catalog);
+    for table in &mut catalog.tables {
+        notes.extend(mapping::prepare_canonical_read(
+            &mut table.schema,
+            spec,
+            from,
+            to,
+        ));
+    }
+    let snapshot = reads_snapshot(spec, catalog.log.as_ref());
+    let follow = resolve_follow_mode(spec, catalog.log.take(), &mut notes)?;
+    let sources: Vec<&TableSchema> = { catalog.tables.iter() }
+        .map(|table| &table.schema)
+        .collect();
+    let there = catalog.there.as_ref();
+    let there = there.map_or(&[][..], |there| &there.tables);
+    let spec = &with_planned_rules(spec, others, &sources);
+    let spec = &naming::add_case_renames(spec, &sources, there, (from, to));
+    let (shaping, mapped) = transform_and_map(&mut catalog, spec, others)?;
+    notes.extend(shaping.notes);
+    notes.extend(mapped.notes);
+    let objects = objects_to_migrate(&mut catalog, spec, &mut notes);
+    let writers = slots.min(catalog.target.writers_max).max(1);
+    let shapes = shaping.tables.into_iter().zip(mapped.tables);
+    let mut tables: Vec<TablePlan> = { catalog.tables.into_iter() }
+        .zip(shapes)
+        .map(|(table, (shape, (target, columns)))| {
+            let bytes = table.schema.bytes_estimate;
+            let n = partition_count(bytes, spec.partition_bytes, spec.split_bytes_min, writers);
+            let form = choose_cell_form(&shape, &target, &mapped.taken);
+            TablePlan {
+                binary: form == CellForm::Native
+                    && !archived
+                    && supports_binary_copy(spec.target_mode, &table.schema, &target, to),
+                split: build_split(table.key, n, seed),
+                source: table.schema,
+                shaped: shape.rule.as_ref().map(|_| shape.schema),
+                target,
+                form,
+                columns,
+                rule: shape.rule,
+            }
+        })
+        .collect();
+    let copied = tables.iter_mut().zip(&generated);
+    copied.for_each(|(table, generated)| table.mark_generated(generated));
+    check_partition_limit(unsplit_keyless_tables(adapt_to_target_version(Plan {
+        source: catalog.source,
+        target: catalog.target,
+        tables,
+        objects,
+        former: None,
+        notes,
+        follow,
+        schema_differences: Vec::new(),
+        surveyed: true,
+        snapshot,
+    })))
+}
+
+/// Applies the job's rules to the tables and maps the results to target definitions.
+fn transform_and_map(
+    catalog: &mut Catalog,
+    spec: &JobSpec,
+    others: &[TablePlan],
+) -> Result<(table_schema::TransformedTables, MappedTables), Failure> {
+    // The first pass keeps generated columns, to detect one that would leak a masked value.
+    let mut shaping = apply_rules(catalog, spec, others)?;
+    let mut made = None;
+    if catalog.target.archive.is_some() {
+        made = Some(generated_columns::take_generation_expressions(
+            catalog, shaping,
+        ));
+        shaping = apply_rules(catalog, spec, others)?;
+    }
+    let schemas: Vec<&TableSchema> = shaping.tables.iter().map(|table| &table.schema).collect();
+    let mut mapped = map_among(catalog, &schemas, others, spec)?;
+    if let Some(made) = made {
+        made.again(&mut mapped);
+    }
+    Ok((shaping, mapped))
+}
+
+/// Returns a table's cell form. Existing target tables (`taken`) need canonical form, so that
+/// values can be checked.
+fn choose_cell_form(
+    shape: &table_schema::TransformedTable,
+    target: &TableSchema,
+    taken: &BTreeSet<String>,
+) -> CellForm {
+    if taken.contains(&target.full_name()) {
+        CellForm::Canonical
+    } else {
+        shape.form
+    }
+}
+
+/// Applies the job's rules to the tables. Foreign keys to `others` get those tables' target names.
+fn apply_rules(
+    catalog: &Catalog,
+    spec: &JobSpec,
+    others: &[TablePlan],
+) -> Result<table_schema::TransformedTables, Failure> {
+    if others.is_empty() && spec.reload.is_none() {
+        return table_schema::transform_tables(catalog, spec);
+    }
+    let others = others.iter();
+    let others: Vec<_> = others.map(|of| (&of.source, of.rule.as_ref())).collect();
+    table_schema::transform_tables_among(catalog, &with_applicable_rules(spec, catalog), &others)
+}
+
+/// Selects the non-table objects to migrate, and adds notes for the others.
+fn objects_to_migrate(
+    catalog: &mut Catalog,
+    spec: &JobSpec,
+    notes: &mut Vec<String>,
+) -> Vec<SchemaObject> {
+    let (from, to) = (&catalog.source, &catalog.target);
+    let is_own = from.engine == to.engine && !mapping::flavors_differ(from, to);
+    let objects = std::mem::take(&mut catalog.objects);
+    if !is_own {
+        let named = objects.iter().filter(|one| !one.is_value());
+        notes.extend(named.map(not_migrated_note));
+        return Vec::new();
+    }
+    let tables = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
+    let mut objects = table_schema::transform_objects(objects, &tables, spec, notes);
+    if spec.reverse.is_some() {
+        // The objects already exist on the other side.
+        objects.clear();
+    }
+    if spec.reload.is_some() {
+        let needed = to.engine.facts().objects.are_needed_by_tables;
+        objects.retain(|object| needed && object.stage == ObjectStage::BeforeTables);
+    }
+    objects
+}
+
+/// Maps `schemas` to target tables, taking existing tables and the already planned `others` into
+/// account.
+fn map_among(
+    catalog: &Catalog,
+    schemas: &[&TableSchema],
+    others: &[TablePlan],
+    spec: &JobSpec,
+) -> Result<MappedTables, Failure> {
+    let (all, places) = merge_tables(schemas, others);
+    let nothing = ExistingObjects::default();
+    let there = catalog.there.as_deref().unwrap_or(&nothing);
+    let ends = (&catalog.source, &catalog.target);
+    let mut mapped = mapping::map_tables_onto_existing(&all, ends, there, spec)?;
+    let mut by_place: Vec<Option<_>> = mapped.tables.drain(..).map(Some).collect();
+    let own = places.iter().filter_map(|place| by_place[*place].take());
+    mapped.tables = own.collect();
+    Ok(mapped)
+}
+
+/// Rejects a plan that has more partitions than a job may have.
+fn check_partition_limit(plan: Plan) -> Result<Plan, Failure> {
+    let partitions: u64 = plan
+        .tables
+        .iter()
+        .map(|table| u64::from(table.split.n()))
+        .sum();
+    if partitions > u64::from(limits::PARTITIONS_MAX) {
+        let what = format!(
+            "the job needs {partitions} partitions, but the limit is {}: increase \
+             --partition-size (chunk.partition_bytes)",
+            limits::PARTITIONS_MAX
+        );
+        return Err(Failure::new(Code::JobFile, what));
+    }
+    Ok(plan)
+}
+
+/// Returns the note for an object that is not migrated because the engines differ.
+pub fn not_migrated_note(object: &SchemaObject) -> String {
+    Note::not_migrated(&format!("{} {}", object.kind, object.name)).to_string()
+}
+
+/// Returns the job without the rules for tables that are not in `catalog`, which would fail
+/// validation.
+pub fn with_applicable_rules(spec: &JobSpec, catalog: &Catalog) -> JobSpec {
+    let mut spec = spec.clone();
+    let tables = catalog.tables.iter();
+    let names: BTreeSet<String> = tables.map(|table| table.schema.full_name()).collect();
+    spec.rules.retain(|rule| names.contains(&rule.table));
+    spec
+}
+
+fn build_split(key: KeySample, n: u32, seed: u64) -> TableSplit {
+    if key.columns.is_empty() || key.bounds.is_empty() {
+        return TableSplit::Whole;
+    }
+    let buckets = key.bounds.len() as u32 + 1;
+    let n = n.min(buckets);
+    TableSplit::Bucketed {
+        columns: key.columns,
+        bounds: key.bounds,
+        n,
+        seed,
+        dealt: true,
+    }
+}
+
+/// Halves the key bounds repeatedly until they fit in one Raft log entry. This enlarges buckets and
+/// possibly partitions.
+pub fn thin_bounds(tables: &mut [InspectedTable]) {
+    let bytes = |tables: &[InspectedTable]| -> usize {
+        tables.iter().map(|table| table.key.bounds.bytes()).sum()
+    };
+    while bytes(tables) > limits::BOUND_BYTES_MAX {
+        let mut thinned = false;
+        for table in tables.iter_mut().filter(|table| table.key.bounds.len() > 1) {
+            table.key.bounds.halve();
+            thinned = true;
+        }
+        if !thinned {
+            return;
+        }
+    }
+}
+
+/// Returns the number of buckets for which inspection should sample key bounds. A table worth
+/// splitting gets at least one per worker slot.
+pub fn buckets_wanted(bytes: u64, spec: &JobSpec, slots: u32) -> u32 {
+    if bytes < spec.split_bytes_min {
+        return 1;
+    }
+    let partitions = partition_count(bytes, spec.partition_bytes, spec.split_bytes_min, slots);
+    let buckets = bucket_count(bytes, spec.bucket_bytes, partitions);
+    buckets.clamp(1, u64::from(limits::BUCKETS_PER_TABLE_MAX)) as u32
+}
+
+/// In a CDC job, makes each table without a key one partition, even if a rowid or an uncopied key
+/// could split it. Its changes are not idempotent, so replay must skip those visible in the single
+/// snapshot that it was read in. An archive source is exempt, because it is consistent throughout.
+fn unsplit_keyless_tables(mut plan: Plan) -> Plan {
+    if plan.follow != FollowMode::Off && plan.source.archive.is_none() {
+        for table in &mut plan.tables {
+            if table.change_key().is_empty() {
+                table.split = TableSplit::Whole;
+            }
+        }
+    }
+    plan
+}
+
+/// Rewrites the plan's native DDL so that it keeps its meaning on the target's server version.
+fn adapt_to_target_version(mut plan: Plan) -> Plan {
+    let tables = plan.tables.iter_mut().map(|table| &mut table.target);
+    let dialect = plan.target.engine.dialect();
+    dialect.respell(&plan.target.version, tables.collect(), &mut plan.objects);
+    plan
+}
+
+#[cfg(test)]
+mod tests {
+    use super::data_loss::{LossAcceptance, PossibleLoss};
+    use super::*;
+    use crate::schema::KeyBound;
+    use crate::spec::job::Endpoint;
+    use crate::spec::transform_rules::ColumnRule;
+
+    fn sample(bounds: u32, bytes: usize) -> KeySample {
+        let bound = |at: u32| KeyBound(vec![format!("{at:0bytes$}")]);
+        KeySample {
+            columns: vec!["id".to_owned()],
+            bounds: (0..bounds).map(bound).collect(),
+        }
+    }
+
+    #[test]
+    fn binary_copy_requires_built_in_types_and_new_tables() {
+        let table = |types: &[&str]| -> TableSchema {
+            let column = |(at, native): (usize, &&str)| {
+                serde_json::json!({
+                    "name": format!("c{at}"), "native_type": native, "canonical": {"type": "date"},
+                    "nullable": true, "default": null, "auto_increment": false, "charset": null,
+                    "collation": null, "generated": null
+                })
+            };
+            let columns: Vec<_> = types.iter().enumerate().map(column).collect();
+            let table = serde_json::json!({
+                "name": "t", "columns": columns, "primary_key": [], "indexes": [],
+                "foreign_keys": [], "auto_increment": null, "native_options": "",
+                "rows_estimate": 1, "bytes_estimate": 1
+            });
+            serde_json::from_value(table).expect("a table")
+        };
+        let new = TargetMode::RequireEmpty;
+        let plain = table(&[
+            "integer",
+            "timestamp(3) without time zone",
+            "character varying(9)",
+        ]);
+        assert!(supports_binary_copy(new, &plain, &plain, Engine::Postgres));
+        assert!(!supports_binary_copy(
+            TargetMode::Append,
+            &plain,
+            &plain,
+            Engine::Postgres
+        ));
+        for types in [
+            &["integer[]"][..],
+            &["integer", "public.mood"],
+            &["\"char\""],
+            &[],
+        ] {
+            let other = table(types);
+            assert!(
+                !supports_binary_copy(new, &other, &other, Engine::Postgres),
+                "{types:?}"
+            );
+        }
+        let (narrow, wide) = (table(&["integer"]), table(&["bigint"]));
+        assert!(!supports_binary_copy(new, &narrow, &wide, Engine::Postgres));
+    }
+
+    #[test]
+    fn bounds_are_thinned_until_they_fit_and_stay_in_order() {
+        let schema: TableSchema = serde_json::from_str(
+        r#"{"name": "t", "columns": [], "primary_key": [], "indexes": [], "foreign_keys": [],
+            "auto_increment": null, "native_options": "", "rows_estimate": 1, "bytes_estimate": 1}"#,
+    )
+    .expect("a table");
+        let table = |key| InspectedTable {
+            schema: schema.clone(),
+            key,
+        };
+        let mut few = [table(sample(100, 8))];
+        thin_bounds(&mut few);
+        assert_eq!(few[0].key.bounds.len(), 100);
+        let mut many = [table(sample(300_000, 100)), table(sample(3, 8))];
+        thin_bounds(&mut many);
+        let left: Vec<KeyBound> = many[0].key.bounds.iter().collect();
+        assert_eq!((left.len(), many[1].key.bounds.len()), (150_000, 1));
+        assert!(left.windows(2).all(|two| two[0].0 < two[1].0));
+    }
+
+    /// If existing target tables have different names, the plan contains rename rules that the job does
+    /// not.
+    #[test]
+    fn losses_accepted_later_use_source_names() {
+        let facts = |engine, version: &str| EndpointFacts {
+            archive: None,
+            folds_names: false,
+            engine,
+            version: version.to_owned(),
+            durable_prepare: true,
+            writers_max: 1,
+            schema: None,
+        };
+        let schema = serde_json::json!({
+            "name": "Orders", "primary_key": [], "indexes": [], "foreign_keys": [], "auto_increment": null,
+            "native_options": "", "rows_estimate": 1, "bytes_estimate": 1, "columns": [{
+                "name": "placedAt", "native_type": "date", "canonical": {"type": "date"}, "nullable": true,
+                "default": null, "auto_increment": false, "charset": null, "collation": null, "generated": null
+            }]
+        });
+        let table = InspectedTable {
+            schema: serde_json::from_value(schema).expect("a table"),
+            key: KeySample::default(),
+        };
+        let catalog = Catalog {
+            source: facts(Engine::Mysql, "8.4.0"),
+            target: facts(Engine::Postgres, "17.0"),
+            tables: vec![table],
+            objects: Vec::new(),
+            mark: None,
+            log: None,
+            there: None,
+            notes: Vec::new(),
+            servers: None,
+        };
+        let mut spec = JobSpec::new(
+            "j",
+            Endpoint::new("mysql://u@h/a"),
+            Endpoint::new("postgres://u@h/b"),
+        );
+        spec.rules = vec![TableRule {
+            table: "Orders".to_owned(),
+            rename: Some("orders".to_owned()),
+            columns: vec![ColumnRule {
+                column: "placedAt".to_owned(),
+                rename: Some("placedat".to_owned()),
+                ..ColumnRule::default()
+            }],
+            ..TableRule::default()
+        }];
+        let mut made = build_plan(catalog, &spec, 0, 1).expect("a plan");
+        spec.rules.clear();
+        spec.accept = vec![LossAcceptance {
+            loss: Loss::ZeroDate,
+            column: "Orders.placedAt".to_owned(),
+        }];
+        made.accept_anew(&spec);
+        let accepted = PossibleLoss {
+            loss: Loss::ZeroDate,
+            accepted: true,
+        };
+        let losses = &made.tables[0].columns[0].losses;
+        assert!(losses.contains(&accepted), "{losses:?}");
+    }
+}

@@ -1,0 +1,160 @@
+//! Matches source tables and columns to existing target ones whose names differ only in letter
+//! case. An application often uses mixed case on MySQL and lower case on PostgreSQL.
+
+use std::collections::BTreeMap;
+
+use super::target_table_ref;
+use crate::engine::IdentifierRules;
+use crate::schema::{Engine, TableRef, TableSchema};
+use crate::spec::job::{JobSpec, TargetMode};
+use crate::spec::transform_rules::{ColumnRule, TableRule, index_rules};
+
+/// Returns the job with added rename rules for existing tables and columns that match unambiguously
+/// except for case. Otherwise Sterna would create new tables and leave the application's tables
+/// empty.
+pub fn add_case_renames(
+    spec: &JobSpec,
+    tables: &[&TableSchema],
+    there: &[TableSchema],
+    (from, to): (Engine, Engine),
+) -> JobSpec {
+    let fills = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
+    let mut spec = spec.clone();
+    if from == to || !(fills || spec.has_rows() || !spec.purpose.is_migration()) {
+        return spec;
+    }
+    let names = &to.facts().names;
+    let places: Vec<TableRef> = { tables.iter() }
+        .map(|table| target_table_ref(&spec, table, from, to))
+        .collect();
+    let known = CaseInsensitiveIndex::new(&places, there, names);
+    let rules = index_rules(&spec.rules);
+    for (table, place) in tables.iter().zip(&places) {
+        let Some(found) = known.resolve(place) else {
+            continue;
+        };
+        let name = table.full_name();
+        let before = rules.get(&name).copied();
+        let mut rule = match before {
+            Some(at) => spec.rules[at].clone(),
+            None => TableRule {
+                table: name,
+                ..TableRule::default()
+            },
+        };
+        if !names.alike_tables(&found.name, &place.name, false) {
+            rule.rename = Some(found.name.clone());
+        }
+        rename_columns(&mut rule, table, found, names);
+        match before {
+            Some(at) => spec.rules[at] = rule,
+            None if rule.rename.is_some() || !rule.columns.is_empty() => spec.rules.push(rule),
+            None => {}
+        }
+    }
+    spec
+}
+
+/// Returns the existing target tables that differ from a planned table only in case, and that the
+/// job would therefore not fill.
+pub fn case_mismatched_tables(
+    places: &[TableRef],
+    there: &[TableSchema],
+    to: Engine,
+) -> Vec<String> {
+    let names = &to.facts().names;
+    let known = CaseInsensitiveIndex::new(places, there, names);
+    let other = |place: &TableRef| {
+        let found = known.resolve(place)?;
+        let is_it = names.alike_tables(&found.name, &place.name, false);
+        (!is_it).then(|| found.full_name())
+    };
+    places.iter().filter_map(other).collect()
+}
+
+/// A table's schema and lower-case name.
+type FoldedName = (Option<String>, String);
+
+fn folded_name(schema: &Option<String>, name: &str) -> FoldedName {
+    (schema.clone(), name.to_ascii_lowercase())
+}
+
+/// The existing and planned target tables, indexed by lower-case name.
+struct CaseInsensitiveIndex<'a> {
+    existing: BTreeMap<FoldedName, Vec<&'a TableSchema>>,
+    planned_counts: BTreeMap<FoldedName, usize>,
+    names: &'a IdentifierRules,
+}
+
+impl<'a> CaseInsensitiveIndex<'a> {
+    fn new(
+        places: &[TableRef],
+        there: &'a [TableSchema],
+        names: &'a IdentifierRules,
+    ) -> CaseInsensitiveIndex<'a> {
+        let mut known = CaseInsensitiveIndex {
+            existing: BTreeMap::new(),
+            planned_counts: BTreeMap::new(),
+            names,
+        };
+        for table in there {
+            let alike = known
+                .existing
+                .entry(folded_name(&table.schema, &table.name));
+            alike.or_default().push(table);
+        }
+        for place in places {
+            let rivals = known
+                .planned_counts
+                .entry(folded_name(&place.schema, &place.name));
+            *rivals.or_default() += 1;
+        }
+        known
+    }
+
+    /// Finds the existing table with exactly this name, or else the only one that differs just in
+    /// case.
+    fn resolve(&self, place: &TableRef) -> Option<&'a TableSchema> {
+        let key = folded_name(&place.schema, &place.name);
+        let alike = self.existing.get(&key)?;
+        let is_it =
+            |found: &&&TableSchema| self.names.alike_tables(&found.name, &place.name, false);
+        match (alike.iter().find(is_it), alike.as_slice()) {
+            (Some(found), _) => Some(*found),
+            (None, [found]) if self.planned_counts.get(&key) == Some(&1) => Some(*found),
+            _ => None,
+        }
+    }
+}
+
+fn rename_columns(
+    rule: &mut TableRule,
+    table: &TableSchema,
+    found: &TableSchema,
+    names: &IdentifierRules,
+) {
+    for column in table.copied_columns() {
+        let change = rule.of(&column.name);
+        let name = change.map_or(column.name.as_str(), ColumnRule::name);
+        let is_alike = |other: &str| other.eq_ignore_ascii_case(name);
+        let own: Vec<&str> = { found.columns.iter() }
+            .map(|own| own.name.as_str())
+            .filter(|own| is_alike(own))
+            .collect();
+        let rivals = { table.columns.iter() }.filter(|other| is_alike(&other.name));
+        let [own] = own.as_slice() else { continue };
+        if names.alike(own, name) || rivals.count() > 1 || change.is_some_and(|rule| rule.drop) {
+            continue;
+        }
+        let rename = Some((*own).to_owned());
+        let known = { rule.columns.iter_mut() }.find(|rule| rule.column == column.name);
+        match known {
+            Some(known) => known.rename = rename,
+            None => rule.columns.push(ColumnRule {
+                column: column.name.clone(),
+                rename,
+                ..ColumnRule::default()
+            }),
+        }
+    }
+}

@@ -1,0 +1,322 @@
+//! The messages between leader and workers. The leader derives each worker's desired work units
+//! from the replicated state, and the worker starts and stops units to match. Both sides send their
+//! complete state, so a lost message only costs one tick.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::lease::{Epoch, Lease};
+use super::task::{TaskKind, TaskResult};
+use crate::base::error_code::{ErrorClass, Failure};
+use crate::base::id::{JobUid, PartitionNo, TableNo, WorkerId};
+use crate::cdc::FollowProgress;
+use crate::engine::archive;
+use crate::plan::{LoadSummary, PartitionSpec};
+use crate::state::{PartitionStage, State, WorkerHello};
+
+/// One work unit that a worker should be running.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Directive {
+    pub lease: Lease,
+    /// The job's unique id, as recorded on the target. Together with `lease.job` it identifies the
+    /// cached [`JobContext`].
+    pub uid: JobUid,
+    /// The job's revision. A cached context with a lower revision is stale.
+    pub revision: u32,
+    pub order: WorkOrder,
+}
+
+/// The action that a worker must perform for a work unit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WorkOrder {
+    /// Resolve the partition's older transactions, load its rows and prepare the transaction.
+    /// `decided` is the only older epoch to commit; all others are aborted.
+    Prepare {
+        spec: PartitionSpec,
+        decided: Option<Epoch>,
+    },
+    /// Commit the prepared transaction. The decision is already in the Raft log.
+    Commit,
+    /// Run a task.
+    Run { task: TaskKind },
+}
+
+/// The job data that a worker needs. It is fetched once and cached by job UID and revision.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobContext {
+    pub uid: JobUid,
+    #[serde(default)]
+    pub revision: u32,
+    pub spec: crate::spec::job::JobSpec,
+    /// The plan, or `None` until planning ends. Key bounds are omitted, because each work order
+    /// includes the ones it needs.
+    pub plan: Option<crate::plan::Plan>,
+    /// The number of planned partitions of each table, in table order. Partitions split off later
+    /// are numbered after all of these.
+    pub partitions: Vec<u32>,
+    /// The servers that every connection must reach. None before inspection and for jobs of older versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub servers: Option<crate::schema::server_identity::JobServers>,
+    /// The number of partitions, if all were committed when this context was fetched.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub committed_partitions: Option<u32>,
+}
+
+impl JobContext {
+    /// Adds the planned backup to archive URLs, so that all workers open the same backup.
+    pub fn as_planned(mut self) -> JobContext {
+        if let Some(plan) = &self.plan {
+            let (source, target) = (&mut self.spec.source.url, &mut self.spec.target.url);
+            *source = archive::to_planned_url(source, &plan.source);
+            *target = archive::to_planned_url(target, &plan.target);
+        }
+        self
+    }
+
+    /// Returns the job in whose name the source retains its change log, for example in a
+    /// replication slot.
+    pub fn keeper(&self) -> &JobUid {
+        self.spec.since().map_or(&self.uid, |since| &since.keeper)
+    }
+
+    /// Returns the table of a planned partition, or `None` for a partition that was split off
+    /// later.
+    pub fn table_of(&self, partition: PartitionNo) -> Option<TableNo> {
+        let mut until = 0;
+        let table = self.partitions.iter().position(|count| {
+            until += count;
+            partition.0 < until
+        })?;
+        Some(TableNo(table as u32))
+    }
+}
+
+/// A worker's acknowledgment of a work unit's outcome. It is repeated in every report until the
+/// directives change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ack {
+    pub lease: Lease,
+    pub outcome: WorkUnitOutcome,
+}
+
+/// The outcome of a work unit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WorkUnitOutcome {
+    /// The partition is loaded and its transaction is prepared.
+    Prepared(LoadSummary),
+    /// The partition is committed; its ledger row has this epoch.
+    Committed(Epoch),
+    Task(TaskResult),
+    Failed {
+        class: ErrorClass,
+        failure: Failure,
+    },
+    /// The worker returned the unit without an error, because it is draining or stopping.
+    Released,
+}
+
+/// The progress of a running work unit. It is shown in the status but never stored in the
+/// replicated state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnitProgress {
+    pub lease: Lease,
+    pub rows: u64,
+    pub bytes: u64,
+    /// The time that the unit has spent waiting, by cause.
+    pub busy: WaitTimes,
+    /// Replication progress, if the unit is a CDC task.
+    pub follow: Option<Box<FollowProgress>>,
+    /// A description of the session that holds a lock for which the unit is waiting.
+    #[serde(default)]
+    pub waits_for: Option<String>,
+}
+
+/// The time that a work unit has spent waiting, by cause.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitTimes {
+    /// Milliseconds spent waiting for the source. The other fields cover the target and the commit
+    /// decision.
+    pub source_ms: u64,
+    pub target_ms: u64,
+    pub decision_ms: u64,
+}
+
+/// A worker's periodic report to the leader: its running work units, their progress and their
+/// outcomes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerReport {
+    pub hello: WorkerHello,
+    /// Whether the worker is shutting down and accepts no new work.
+    pub draining: bool,
+    pub running: Vec<Lease>,
+    pub acks: Vec<Ack>,
+    pub progress: Vec<UnitProgress>,
+    /// Resident memory of the worker process.
+    pub memory_bytes: u64,
+    /// The report's sequence number, starting at 1 in each worker process.
+    pub seq: u64,
+}
+
+/// The leader's message to a worker. It always contains the complete set of desired work units.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Directives {
+    /// The leader's Raft term. Workers ignore directives from an older term.
+    pub term: u64,
+    pub worker: WorkerId,
+    pub wanted: Vec<Directive>,
+    /// Time without contact to a leader after which the worker stops its work.
+    pub self_stop_ms: u64,
+    /// The [`WorkerReport::seq`] of the last report that the leader processed from this worker; 0
+    /// if none. The worker's leases are valid for `keep_ms` after it sent that report.
+    pub heard: u64,
+    /// Minimum time after a report during which the leader does not reassign the worker's units;
+    /// see `Limits::keep_ms`.
+    pub keep_ms: u64,
+}
+
+/// Returns the work units that `worker` should be running.
+pub fn worker_directives(state: &State, worker: WorkerId) -> Vec<Directive> {
+    let mut wanted = Vec::new();
+    for (job_id, job) in state.active_jobs() {
+        for (no, epoch) in job.partitions_of_worker(worker) {
+            let partition = job.partition(no).expect("indexed partitions exist");
+            let lease = Lease {
+                job: job_id,
+                unit: super::lease::WorkUnit::Partition(no),
+                epoch,
+            };
+            let order = match &partition.stage {
+                PartitionStage::Leased { decided, .. } => WorkOrder::Prepare {
+                    spec: job
+                        .partition_spec(no)
+                        .expect("a leased partition has a plan"),
+                    decided: decided.map(|decided| decided.txn),
+                },
+                // The worker keeps the prepared transaction until the decision is in the Raft log.
+                PartitionStage::Prepared { .. } => WorkOrder::Prepare {
+                    spec: job
+                        .partition_spec(no)
+                        .expect("a prepared partition has a plan"),
+                    decided: None,
+                },
+                PartitionStage::Committing { .. } => WorkOrder::Commit,
+                PartitionStage::Waiting | PartitionStage::Committed { .. } => continue,
+            };
+            wanted.push(Directive {
+                lease,
+                uid: job.uid.clone(),
+                revision: job.revision,
+                order,
+            });
+        }
+        for (no, epoch) in job.tasks_of_worker(worker) {
+            let lease = Lease {
+                job: job_id,
+                unit: super::lease::WorkUnit::Task(no),
+                epoch,
+            };
+            let mut task = job.task(no).expect("indexed tasks exist").kind.clone();
+            match &mut task {
+                TaskKind::Inspect { slots } => *slots = state.slots(),
+                TaskKind::Examine { range, spec, pace } => {
+                    *spec = job.partition_spec(crate::base::id::PartitionNo(*range));
+                    *pace = job.pace(state.slots());
+                }
+                TaskKind::CountRows(count) => count.spec = job.coverage_spec(count.table),
+                TaskKind::Snapshot(task) => {
+                    let slots = state.worker(worker).map_or(1, |record| record.hello.slots);
+                    job.complete_snapshot_task(task, slots);
+                }
+                TaskKind::Repair { range, spec } => *spec = job.range(*range).map(Box::new),
+                TaskKind::Verify { part, spec, .. } | TaskKind::Compare { part, spec, .. } => {
+                    *spec = part.and_then(|part| job.spec_of(part)).map(Box::new);
+                }
+                _ => {}
+            }
+            wanted.push(Directive {
+                lease,
+                uid: job.uid.clone(),
+                revision: job.revision,
+                order: WorkOrder::Run { task },
+            });
+        }
+    }
+    wanted
+}
+
+/// Returns a cheap summary of a worker's directives: each lease, and whether it is to be committed.
+/// Equal summaries imply equal directives, apart from fields that a running unit ignores.
+pub fn directive_summary(state: &State, worker: WorkerId) -> Vec<(Lease, bool)> {
+    let mut outline = Vec::new();
+    for (job_id, job) in state.active_jobs() {
+        for (no, epoch) in job.partitions_of_worker(worker) {
+            let partition = job.partition(no).expect("indexed partitions exist");
+            let lease = Lease {
+                job: job_id,
+                unit: super::lease::WorkUnit::Partition(no),
+                epoch,
+            };
+            outline.push((
+                lease,
+                matches!(partition.stage, PartitionStage::Committing { .. }),
+            ));
+        }
+        for (no, epoch) in job.tasks_of_worker(worker) {
+            let lease = Lease {
+                job: job_id,
+                unit: super::lease::WorkUnit::Task(no),
+                epoch,
+            };
+            outline.push((lease, false));
+        }
+    }
+    outline
+}
+
+/// The difference between a worker's running and desired work units.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reconciliation {
+    pub start: Vec<Directive>,
+    /// Running units that must now commit their transaction.
+    pub commit: Vec<Lease>,
+    /// Running units that are no longer assigned to this worker.
+    pub stop: Vec<Lease>,
+}
+
+/// Computes which work units to start, commit and stop so that `running` matches `wanted`.
+pub fn reconcile(running: &BTreeMap<Lease, ()>, wanted: &[Directive]) -> Reconciliation {
+    let mut steps = Reconciliation::default();
+    for directive in wanted {
+        match (&directive.order, running.contains_key(&directive.lease)) {
+            (WorkOrder::Commit, true) => steps.commit.push(directive.lease),
+            (_, true) => {}
+            (_, false) => steps.start.push(directive.clone()),
+        }
+    }
+    for lease in running.keys() {
+        if !wanted.iter().any(|directive| directive.lease == *lease) {
+            steps.stop.push(*lease);
+        }
+    }
+    steps
+}
+
+impl fmt::Display for Reconciliation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "start")?;
+        for directive in &self.start {
+            write!(f, " {}", directive.lease)?;
+        }
+        write!(f, "; commit")?;
+        for lease in &self.commit {
+            write!(f, " {lease}")?;
+        }
+        write!(f, "; stop")?;
+        for lease in &self.stop {
+            write!(f, " {lease}")?;
+        }
+        Ok(())
+    }
+}

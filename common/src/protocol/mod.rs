@@ -1,0 +1,7 @@
+//! The protocol between the leader and workers: leases, directives, reports, tasks and their
+//! results.
+
+pub mod lease;
+pub mod messages;
+pub mod snapshot_task;
+pub mod task;

@@ -1,0 +1,8 @@
+//! Row data: batches, cell encodings, canonical values, digests and key ranges.
+
+pub mod batch;
+pub mod canonical_text;
+pub mod cell_encoding;
+pub mod digest;
+pub mod json_normalization;
+pub mod key_range;

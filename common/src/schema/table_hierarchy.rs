@@ -1,0 +1,107 @@
+//! Table hierarchies formed by declarative partitioning and by inheritance. Tables are identified
+//! by their index in the input list.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Engine, TableSchema};
+
+/// Maps the full name of each table partition in `tables` to that of its partitioned table, if that
+/// is also in `tables`.
+pub fn partition_parent_names<'a>(
+    engine: Engine,
+    tables: impl IntoIterator<Item = &'a TableSchema>,
+) -> BTreeMap<String, String> {
+    let tables: Vec<&TableSchema> = tables.into_iter().collect();
+    let parents = engine.dialect().parents(&tables);
+    let named = |(part, whole): (&&TableSchema, Option<usize>)| {
+        Some((part.full_name(), tables[whole?].full_name()))
+    };
+    tables.iter().zip(parents).filter_map(named).collect()
+}
+
+/// Maps the full name of each table partition and child table to those of its direct parents in
+/// `tables`.
+pub fn direct_parent_names<'a>(
+    engine: Engine,
+    tables: impl IntoIterator<Item = &'a TableSchema>,
+) -> BTreeMap<String, BTreeSet<String>> {
+    let tables: Vec<&TableSchema> = tables.into_iter().collect();
+    let family = TableHierarchy::new(engine, tables.iter().copied());
+    let named = |(at, table): (usize, &&TableSchema)| {
+        let above: BTreeSet<String> = family.above(at).map(|at| tables[at].full_name()).collect();
+        (!above.is_empty()).then(|| (table.full_name(), above))
+    };
+    tables.iter().enumerate().filter_map(named).collect()
+}
+
+/// The partition and inheritance relationships among a list of tables.
+#[derive(Debug)]
+pub struct TableHierarchy {
+    partition_parents: Vec<Option<usize>>,
+    inheritance_parents: Vec<Vec<usize>>,
+}
+
+impl TableHierarchy {
+    /// Builds the hierarchy from the tables' native definitions in `engine`.
+    pub fn new<'a>(
+        engine: Engine,
+        tables: impl IntoIterator<Item = &'a TableSchema>,
+    ) -> TableHierarchy {
+        let tables: Vec<&TableSchema> = tables.into_iter().collect();
+        let parents = engine.dialect().parents(&tables);
+        let kin: Vec<_> = { tables.iter() }
+            .map(|table| engine.dialect().kin(table))
+            .collect();
+        let places: BTreeMap<&str, usize> = { kin.iter().enumerate() }
+            .filter_map(|(at, kin)| Some((kin.as_ref()?.name, at)))
+            .collect();
+        let inherited = kin.iter().map(|kin| {
+            let names = kin.iter().flat_map(|kin| &kin.parents);
+            names.filter_map(|name| places.get(name).copied()).collect()
+        });
+        TableHierarchy {
+            partition_parents: parents,
+            inheritance_parents: inherited.collect(),
+        }
+    }
+
+    /// Returns a table's direct parents: its partitioned table, or the tables that it inherits
+    /// from.
+    pub fn above(&self, table: usize) -> impl Iterator<Item = usize> {
+        let inherited = self
+            .inheritance_parents
+            .get(table)
+            .into_iter()
+            .flatten()
+            .copied();
+        self.parent(table).into_iter().chain(inherited)
+    }
+
+    /// Returns all tables from which `table` inherits, directly or indirectly.
+    pub fn ancestors(&self, table: usize) -> BTreeSet<usize> {
+        let (mut found, mut next) = (BTreeSet::new(), vec![table]);
+        while let Some(heir) = next.pop() {
+            let parents = self.inheritance_parents.get(heir).into_iter().flatten();
+            next.extend(parents.filter(|parent| found.insert(**parent)));
+        }
+        found
+    }
+
+    /// Returns the partitioned table that `table` belongs to, if it is in this hierarchy.
+    pub fn parent(&self, table: usize) -> Option<usize> {
+        self.partition_parents.get(table).copied().flatten()
+    }
+
+    /// Returns `table`, followed by its partitioned ancestors up to the root.
+    pub fn line(&self, table: usize) -> impl Iterator<Item = usize> {
+        let line = std::iter::successors(Some(table), |table| self.parent(*table));
+        // Definitions read from an archive are untrusted and may form a cycle.
+        line.take(self.partition_parents.len())
+    }
+
+    /// Returns all table partitions of `table`, including subpartitions.
+    pub fn partitions(&self, table: usize) -> Vec<usize> {
+        let is_below = |other: &usize| self.line(*other).skip(1).any(|above| above == table);
+        (0..self.partition_parents.len()).filter(is_below).collect()
+    }
+}

@@ -1,0 +1,565 @@
+//! The job specification: the source, target and options that the user submits, and their
+//! validation.
+
+pub mod backup_options;
+mod option_diff;
+mod remedies;
+mod table_selection;
+mod validation;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+pub use self::backup_options::{BackupChainRole, IncrementalBase};
+pub use self::option_diff::{OptionChange, THROTTLE_KEY, diff_specs, is_same_migration};
+pub use super::endpoint::Endpoint;
+pub use super::transform_rules::SecretRef;
+use super::transform_rules::{TableRule, TypeCast};
+use crate::base::glob_pattern::{self, Pattern};
+use crate::base::id::{JobId, JobUid};
+use crate::base::limits;
+use crate::cutover::{CutoverOptions, ReverseReplication};
+use crate::plan::data_loss::{Loss, LossAcceptance};
+use crate::schema::TableSchema;
+use crate::throttle::ThrottleSettings;
+use crate::verify::{RepairOptions, VerifyOptions};
+
+const URL_FORMS: &str = "is not a supported URL: use sqlite:PATH, mysql://USER@HOST:PORT/DB, mariadb://… or \
+     postgres://…, or file:///PATH or s3://BUCKET/PATH for an archive";
+
+/// The `[snapshot]` section of a job file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SnapshotOptions {
+    /// Read a snapshot even if CDC is available.
+    pub always: bool,
+    /// Writes may be blocked briefly so that several sessions start at the same point.
+    pub lock: bool,
+}
+
+impl SnapshotOptions {
+    pub fn is_default(&self) -> bool {
+        *self == SnapshotOptions::default()
+    }
+}
+
+/// The handling of tables that already exist on the target.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TargetMode {
+    /// Reject the job if any of its tables already exists on the target.
+    #[default]
+    RequireEmpty,
+    /// Add rows to the existing tables. A duplicate key is an error.
+    Append,
+    /// Truncate the existing tables before copying.
+    Truncate,
+    /// Drop and recreate the existing tables.
+    Recreate,
+}
+
+/// The handling of writes to the source while the job runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FollowMode {
+    /// The default: [`FollowMode::PointInTime`] if the change log is usable, otherwise snapshot
+    /// mode.
+    #[default]
+    Auto,
+    /// Copy only. The job fails if the source is written to during the copy.
+    Off,
+    /// Copy, replay the changes made during the copy, and then stop.
+    PointInTime,
+    /// Copy, then replicate continuously until the user completes or cancels the job.
+    Live,
+}
+
+impl FollowMode {
+    pub const ALL: [(&'static str, FollowMode); 4] = [
+        ("auto", FollowMode::Auto),
+        ("off", FollowMode::Off),
+        ("point-in-time", FollowMode::PointInTime),
+        ("live", FollowMode::Live),
+    ];
+}
+
+/// The handling of schema changes on the source during CDC.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DriftMode {
+    /// Stop with an error that names the table, and keep the replication position.
+    #[default]
+    Stop,
+    /// Continue automatically, by applying the schema change or reloading the altered table.
+    Apply,
+}
+
+impl DriftMode {
+    pub const ALL: [(&'static str, DriftMode); 2] =
+        [("stop", DriftMode::Stop), ("apply", DriftMode::Apply)];
+}
+
+/// The handling of a target table whose source table is dropped during CDC.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DroppedTablePolicy {
+    /// Keep the target table unchanged and list it in the report.
+    #[default]
+    Keep,
+    /// Drop the target table when the job completes, after all other tables are verified.
+    Drop,
+}
+
+impl DroppedTablePolicy {
+    pub const ALL: [(&'static str, DroppedTablePolicy); 2] = [
+        ("keep", DroppedTablePolicy::Keep),
+        ("drop", DroppedTablePolicy::Drop),
+    ];
+
+    fn is_keep(&self) -> bool {
+        *self == DroppedTablePolicy::Keep
+    }
+}
+
+impl TargetMode {
+    pub const ALL: [(&'static str, TargetMode); 4] = [
+        ("require-empty", TargetMode::RequireEmpty),
+        ("append", TargetMode::Append),
+        ("truncate", TargetMode::Truncate),
+        ("recreate", TargetMode::Recreate),
+    ];
+}
+
+/// The verification performed at the end of a job.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum VerifyMode {
+    /// Read every row of the target back and compare its digest with what was read at the source.
+    #[default]
+    Full,
+    /// Skip verification. The report states that it was skipped.
+    None,
+}
+
+/// Limits on a job's concurrent connections. With `None`, only the available worker slots limit
+/// them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConnectionLimits {
+    /// Maximum number of concurrent work units that use the source. Each holds one connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_source_connections: Option<u32>,
+    /// Maximum number of concurrent work units that use the target. Each holds one connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_target_connections: Option<u32>,
+}
+
+impl ConnectionLimits {
+    fn is_default(&self) -> bool {
+        *self == ConnectionLimits::default()
+    }
+
+    /// Returns the maximum number of concurrent partitions, each of which needs a source and a
+    /// target connection.
+    pub fn partitions_max(&self) -> Option<u32> {
+        let both = [self.max_source_connections, self.max_target_connections];
+        both.into_iter().flatten().min()
+    }
+
+    /// Returns the job file keys of the limits below 2, which would leave no connection besides the
+    /// one for CDC.
+    fn keys_below_minimum(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let both = [
+            (
+                "parallel.max_source_connections",
+                self.max_source_connections,
+            ),
+            (
+                "parallel.max_target_connections",
+                self.max_target_connections,
+            ),
+        ];
+        let few = both
+            .into_iter()
+            .filter(|(_, most)| most.is_some_and(|most| most < 2));
+        few.map(|(path, _)| path)
+    }
+}
+
+/// The kind of a job: migration, verification or repair.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum JobPurpose {
+    /// Copy the data, and replicate changes if requested.
+    #[default]
+    Migrate,
+    /// Compare source and target row by row, without changing either.
+    Verify(VerifyOptions),
+    /// Make the target's rows in selected key ranges equal to the source's. Only the target is
+    /// changed.
+    Repair(RepairOptions),
+}
+
+impl JobPurpose {
+    pub fn is_migration(&self) -> bool {
+        *self == JobPurpose::Migrate
+    }
+}
+
+/// The settings of a reload job, which copies some tables of a running CDC job again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReloadSpec {
+    pub of: JobId,
+    /// The UID of the parent CDC job.
+    pub uid: JobUid,
+    /// The name prefix of the staging schemas (in SQLite, staging tables) that hold the new copies
+    /// until the table swap.
+    pub place: String,
+    /// The [`JobSpec::include`] patterns of the parent job.
+    #[serde(default)]
+    pub within: Vec<String>,
+    /// Tables of the parent job that had been dropped on the source when the reload started.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub gone: BTreeSet<String>,
+    /// Maps each table partition of the parent job to its partitioned table on the target.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub wholes: BTreeMap<String, String>,
+}
+
+impl ReloadSpec {
+    /// Returns the staging schema for tables of `schema`, where `None` is the default schema.
+    pub fn schema(&self, schema: Option<&str>) -> String {
+        match schema {
+            None => self.place.clone(),
+            Some(schema) => {
+                let hash = xxhash_rust::xxh3::xxh3_64(schema.as_bytes());
+                format!("{}_{:08x}", self.place, hash as u32)
+            }
+        }
+    }
+}
+
+/// The specification of a job, as submitted by the user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobSpec {
+    /// The job name: up to 64 letters, digits, `-`, `_` and `.`.
+    pub name: String,
+    #[serde(default, skip_serializing_if = "JobPurpose::is_migration")]
+    pub purpose: JobPurpose,
+    pub source: Endpoint,
+    pub target: Endpoint,
+    /// Glob patterns for the tables to include. An empty list includes all tables.
+    #[serde(default)]
+    pub include: Vec<String>,
+    #[serde(default)]
+    pub exclude: Vec<String>,
+    #[serde(default)]
+    pub target_mode: TargetMode,
+    /// Allows `recreate` and `truncate` on a target that a cutover made the active side.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub overwrite_active_target: bool,
+    #[serde(default)]
+    pub verify: VerifyMode,
+    #[serde(default)]
+    pub allow_changing_source: bool,
+    #[serde(default, skip_serializing_if = "SnapshotOptions::is_default")]
+    pub snapshot: SnapshotOptions,
+    /// The desired size of a partition, based on the source's size estimates. The next field sets
+    /// the bucket size.
+    #[serde(default = "partition_bytes")]
+    pub partition_bytes: u64,
+    #[serde(default = "bucket_bytes")]
+    pub bucket_bytes: u64,
+    /// Tables no larger than this are one partition.
+    #[serde(default = "split_bytes_min")]
+    pub split_bytes_min: u64,
+    #[serde(default, skip_serializing_if = "ConnectionLimits::is_default")]
+    pub parallel: ConnectionLimits,
+    /// Throttling settings, which limit the load on source and target.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub throttle: Box<ThrottleSettings>,
+    /// The data losses that the user accepts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accept: Vec<LossAcceptance>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub casts: Vec<TypeCast>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rules: Vec<TableRule>,
+    /// Pairs of source and target schema names (in MySQL, database names).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schema_map: Vec<(String, String)>,
+    /// Copy PostgreSQL's large objects too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub large_objects: bool,
+    /// Also migrate the accounts that have privileges on the source database.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub grants: bool,
+    /// The handling of writes to the source while the job runs.
+    #[serde(default)]
+    pub follow: FollowMode,
+    #[serde(default)]
+    pub drift: DriftMode,
+    #[serde(default, skip_serializing_if = "DroppedTablePolicy::is_keep")]
+    pub dropped: DroppedTablePolicy,
+    /// Set REPLICA IDENTITY FULL, while the job needs it, on PostgreSQL tables that have no usable
+    /// replica identity.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub set_replica_identity: bool,
+    /// Skip the copy and start CDC at this position, as of which the target must already hold the
+    /// source's rows. The format is that of `Position::text`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
+    /// The job's role in a chain of incremental backups, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chain: Option<BackupChainRole>,
+    /// Cutover and failback settings.
+    #[serde(default, skip_serializing_if = "CutoverOptions::is_default")]
+    pub cutover: CutoverOptions,
+    /// Set on the internal jobs that reload tables. Users cannot submit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reload: Option<ReloadSpec>,
+    /// Set on the internal jobs that replicate from the active side after a cutover. Users cannot
+    /// submit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reverse: Option<ReverseReplication>,
+}
+
+fn is_default(throttle: &ThrottleSettings) -> bool {
+    throttle.is_default()
+}
+fn partition_bytes() -> u64 {
+    limits::PARTITION_BYTES
+}
+fn bucket_bytes() -> u64 {
+    limits::BUCKET_BYTES
+}
+fn split_bytes_min() -> u64 {
+    limits::SPLIT_BYTES_MIN
+}
+
+impl JobSpec {
+    /// Creates a specification with default options.
+    pub fn new(name: impl Into<String>, source: Endpoint, target: Endpoint) -> JobSpec {
+        JobSpec {
+            name: name.into(),
+            purpose: JobPurpose::Migrate,
+            source,
+            target,
+            include: Vec::new(),
+            exclude: Vec::new(),
+            target_mode: TargetMode::default(),
+            overwrite_active_target: false,
+            verify: VerifyMode::default(),
+            allow_changing_source: false,
+            snapshot: SnapshotOptions::default(),
+            partition_bytes: partition_bytes(),
+            bucket_bytes: bucket_bytes(),
+            split_bytes_min: split_bytes_min(),
+            parallel: ConnectionLimits::default(),
+            throttle: Box::default(),
+            accept: Vec::new(),
+            casts: Vec::new(),
+            rules: Vec::new(),
+            schema_map: Vec::new(),
+            large_objects: false,
+            grants: false,
+            follow: FollowMode::default(),
+            drift: DriftMode::default(),
+            dropped: DroppedTablePolicy::default(),
+            set_replica_identity: false,
+            from: None,
+            chain: None,
+            cutover: CutoverOptions::default(),
+            reload: None,
+            reverse: None,
+        }
+    }
+
+    /// Returns whether the target already holds the rows, so that the job creates and copies no
+    /// tables.
+    pub fn has_rows(&self) -> bool {
+        self.from.is_some() || self.reverse.is_some()
+    }
+
+    /// Returns whether the job creates the target tables itself.
+    pub fn makes_tables(&self) -> bool {
+        [TargetMode::RequireEmpty, TargetMode::Recreate].contains(&self.target_mode)
+            && !self.has_rows()
+    }
+
+    /// Whether the job drops or truncates existing target tables.
+    pub fn is_destructive(&self) -> bool {
+        self.purpose.is_migration()
+            && matches!(
+                self.target_mode,
+                TargetMode::Recreate | TargetMode::Truncate
+            )
+    }
+
+    /// Returns whether the target tables may also contain rows that this job did not write.
+    pub fn shares_tables(&self) -> bool {
+        self.target_mode == TargetMode::Append && !self.has_rows()
+    }
+
+    /// Returns the rule for a source table, if any.
+    pub fn rule_of(&self, source: &TableSchema) -> Option<&TableRule> {
+        let name = source.full_name();
+        self.rules.iter().find(|rule| rule.table == name)
+    }
+
+    /// Returns the rules indexed by source table name, for repeated lookups.
+    pub fn rules_by_table(&self) -> BTreeMap<&str, &TableRule> {
+        // Iterate in reverse, so that the first rule for a table wins.
+        let rules = self.rules.iter().rev();
+        rules.map(|rule| (rule.table.as_str(), rule)).collect()
+    }
+
+    /// Returns all validation errors. An empty list means that the specification is valid.
+    pub fn problems(&self) -> Vec<SpecProblem> {
+        let mut problems = Vec::new();
+        let mut add = |path: &str, message: String| {
+            problems.push(SpecProblem {
+                path: path.to_owned(),
+                message,
+            });
+        };
+        if !is_valid_job_name(&self.name) {
+            add(
+                "name",
+                format!(
+                    "{:?} is not a valid job name: use 1 to 64 characters from A-Z a-z 0-9 - \
+                     _ .",
+                    self.name
+                ),
+            );
+        }
+        for (path, endpoint) in [("source.url", &self.source), ("target.url", &self.target)] {
+            if endpoint.engine().is_none() && !endpoint.is_archive() {
+                add(path, URL_FORMS.to_owned());
+            }
+        }
+        for (path, why) in backup_options::archive_problems(self) {
+            add(path, why.to_owned());
+        }
+        for path in self.parallel.keys_below_minimum() {
+            add(
+                path,
+                "must be at least 2, because CDC may use one connection".to_owned(),
+            );
+        }
+        if self.source.url == self.target.url {
+            add("target.url", "must differ from the source URL".to_owned());
+        }
+        for problem in self.bound_problems() {
+            add(&problem.path, problem.message);
+        }
+        for (path, message) in self.conflicting_options() {
+            add(path, message.to_owned());
+        }
+        if self.bucket_bytes == 0 || self.partition_bytes < self.bucket_bytes {
+            add(
+                "chunk.partition_bytes",
+                "must be at least bucket_bytes, and both must be greater than 0".into(),
+            );
+        }
+        problems.extend(self.throttle.problems(self));
+        problems
+    }
+
+    /// Returns a copy that accepts every loss, so that planning reveals any other errors.
+    pub fn accepting_all(&self) -> JobSpec {
+        let everywhere = |loss: &Loss| LossAcceptance {
+            loss: *loss,
+            column: "*".to_owned(),
+        };
+        JobSpec {
+            accept: Loss::ALL.iter().map(everywhere).collect(),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the exclude patterns that match none of `names`. A typo in one would copy a table
+    /// that was meant to be excluded.
+    pub fn idle_excludes(&self, names: &[&str]) -> Vec<String> {
+        let idle = |glob: &&String| {
+            let pattern = Pattern::stored(glob);
+            !names.iter().any(|name| pattern.is_match(name))
+        };
+        self.exclude.iter().filter(idle).cloned().collect()
+    }
+}
+
+/// Returns a pattern that matches only this table name.
+pub fn exact_pattern(name: &str) -> String {
+    glob_pattern::escape(name)
+}
+
+fn is_valid_job_name(name: &str) -> bool {
+    (1..=64).contains(&name.len())
+        && name
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
+}
+
+/// A validation error in a job specification, with the path of the job file key that caused it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpecProblem {
+    pub path: String,
+    pub message: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_problem_is_reported_at_once() {
+        let mut spec = JobSpec::new("a b", Endpoint::new("oracle:x"), Endpoint::new("sqlite:t"));
+        spec.include = vec!["[".into()];
+        spec.from = Some("bin.000001:4".into());
+        spec.bucket_bytes = 0;
+        let paths: Vec<_> = spec.problems().into_iter().map(|p| p.path).collect();
+        assert_eq!(
+            paths,
+            [
+                "name",
+                "source.url",
+                "tables.include",
+                "follow.from",
+                "target.mode",
+                "chunk.partition_bytes"
+            ]
+        );
+        let spec = JobSpec::new(
+            "shop",
+            Endpoint::new("sqlite:s"),
+            Endpoint::new("mysql://u@h/t"),
+        );
+        assert_eq!(spec.problems(), []);
+    }
+
+    #[test]
+    fn globs_select_tables_and_report_unmatched_patterns() {
+        let mut spec = JobSpec::new("x", Endpoint::new("sqlite:s"), Endpoint::new("sqlite:t"));
+        spec.include = vec!["ord*".into(), "nothing*".into()];
+        spec.exclude = vec!["*_tmp".into()];
+        let names = ["orders", "orders_tmp", "users"];
+        assert_eq!(spec.idle_excludes(&names), [""; 0]);
+        assert_eq!(spec.idle_excludes(&names[2..]), ["*_tmp"]);
+        let (chosen, unmatched) = spec.select(&names);
+        assert_eq!(
+            (chosen, unmatched),
+            (vec!["orders"], vec!["nothing*".to_owned()])
+        );
+    }
+
+    #[test]
+    fn exact_pattern_selects_only_that_table() {
+        let mut spec = JobSpec::new("x", Endpoint::new("sqlite:s"), Endpoint::new("sqlite:t"));
+        let names = ["orders", "orders2", "a[1]*", "a1b"];
+        for name in names {
+            spec.include = vec![exact_pattern(name)];
+            assert_eq!(spec.select(&names), (vec![name], Vec::new()));
+        }
+    }
+}

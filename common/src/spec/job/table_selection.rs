@@ -1,0 +1,159 @@
+//! Selects a job's source tables and objects according to its include and exclude patterns.
+
+use std::collections::BTreeSet;
+use std::slice;
+
+use super::JobSpec;
+use crate::base::glob_pattern::Pattern;
+use crate::schema::table_hierarchy::TableHierarchy;
+use crate::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
+
+/// A job's compiled table patterns.
+struct TableFilter<'a> {
+    include: Vec<Pattern<'a>>,
+    parent_include: Vec<Pattern<'a>>,
+    exclude: Vec<Pattern<'a>>,
+}
+
+fn compile_patterns(globs: &[String]) -> Vec<Pattern<'_>> {
+    globs.iter().map(|glob| Pattern::stored(glob)).collect()
+}
+
+fn is_match(patterns: &[Pattern<'_>], names: &[&str]) -> bool {
+    let fits = |pattern: &Pattern<'_>| names.iter().any(|name| pattern.is_match(name));
+    patterns.iter().any(fits)
+}
+
+/// Returns whether any name matches an include list. An empty list matches everything.
+fn is_included(patterns: &[Pattern<'_>], names: &[&str]) -> bool {
+    patterns.is_empty() || is_match(patterns, names)
+}
+
+impl TableFilter<'_> {
+    /// Returns whether a table is selected. Include patterns are matched against `own`, and the
+    /// other patterns against `line`: the table and its partitioned ancestors.
+    fn selects(&self, own: &[&str], line: &[&str]) -> bool {
+        is_included(&self.include, own) && self.allows(line)
+    }
+
+    /// Returns whether a table is within the parent job's selection and not excluded, ignoring the
+    /// include patterns.
+    fn allows(&self, line: &[&str]) -> bool {
+        is_included(&self.parent_include, line) && !is_match(&self.exclude, line)
+    }
+}
+
+impl JobSpec {
+    fn table_filter(&self) -> TableFilter<'_> {
+        TableFilter {
+            include: compile_patterns(&self.include),
+            parent_include: compile_patterns(
+                self.reload.as_ref().map_or(&[], |reload| &reload.within),
+            ),
+            exclude: compile_patterns(&self.exclude),
+        }
+    }
+
+    /// Returns the full names of the source tables that the job selects. A pattern that matches a
+    /// partitioned table also selects its table partitions.
+    pub fn choose<'a>(
+        &self,
+        engine: Engine,
+        tables: impl IntoIterator<Item = &'a TableSchema> + Clone,
+    ) -> BTreeSet<String> {
+        let (choice, family) = (
+            self.table_filter(),
+            TableHierarchy::new(engine, tables.clone()),
+        );
+        let names: Vec<String> = tables.into_iter().map(TableSchema::full_name).collect();
+        // Reload and reverse jobs list each table explicitly. The exception is a table partition
+        // that the reloaded parent would otherwise lack.
+        let is_listed = |line: &[&str]| match &self.reload {
+            Some(reload) => line.windows(2).all(|pair| {
+                let whole = reload.wholes.get(pair[0]);
+                whole.is_some_and(|whole| whole == pair[1])
+            }),
+            None => self.reverse.is_some(),
+        };
+        // Reloading a parent also reloads its child tables, because they share its columns and
+        // would not match the new copy.
+        let takes_heirs = self.reload.is_some() && self.target.engine() == Some(engine);
+        // A table partition needs its partitioned table on the target, which may be new or renamed.
+        let is_new = |at: &usize| {
+            { self.reload.iter() }
+                .all(|reload| !reload.wholes.values().any(|whole| *whole == names[*at]))
+        };
+        let named =
+            (0..names.len()).filter(|at| takes_heirs && is_match(&choice.include, &[&names[*at]]));
+        let new_wholes: BTreeSet<usize> = named
+            .flat_map(|at| family.line(at).skip(1))
+            .filter(is_new)
+            .collect();
+        let is_taken = |at: &usize| {
+            let line: Vec<&str> = family.line(*at).map(|at| names[at].as_str()).collect();
+            let mut own = line[..if is_listed(&line) { 1 } else { line.len() }].to_vec();
+            if takes_heirs {
+                own.extend(family.ancestors(*at).iter().map(|at| names[*at].as_str()));
+            }
+            if family.line(*at).any(|above| new_wholes.contains(&above)) {
+                return choice.allows(&line);
+            }
+            choice.selects(&own, &line)
+        };
+        let taken = (0..names.len()).filter(is_taken);
+        taken.map(|at| names[at].clone()).collect()
+    }
+
+    /// Returns the names in `tables` that the job selects, ignoring hierarchies, and the include
+    /// patterns that match no name.
+    pub fn select<'a>(&self, tables: &[&'a str]) -> (Vec<&'a str>, Vec<String>) {
+        let choice = self.table_filter();
+        let unmatched = { choice.include.iter().zip(&self.include) }
+            .filter(|(matcher, _)| !tables.iter().any(|table| matcher.is_match(table)))
+            .map(|(_, glob)| glob.clone())
+            .collect();
+        let wanted = |table: &&str| choice.selects(&[table], &[table]);
+        (tables.iter().copied().filter(wanted).collect(), unmatched)
+    }
+
+    /// Returns whether [`JobSpec::select`] selects the table with this name.
+    pub fn chooses(&self, table: &str) -> bool {
+        self.table_filter().selects(&[table], &[table])
+    }
+
+    /// Returns whether an exclude pattern matches the table.
+    pub fn excludes(&self, table: &str) -> bool {
+        is_match(&compile_patterns(&self.exclude), &[table])
+    }
+
+    /// Returns whether an existing target object must be kept even if it differs. A restore of
+    /// selected tables must not revert the types and routines that they share with newer tables.
+    pub fn leaves_alone(&self, object: &SchemaObject) -> bool {
+        const ROUTINES: [&str; 6] = [
+            "function",
+            "procedure",
+            "package",
+            "package body",
+            "library",
+            "event",
+        ];
+        let is_shared =
+            object.stage == ObjectStage::BeforeTables || ROUTINES.contains(&object.kind.as_str());
+        self.restores_some() && (is_shared || object.optional)
+    }
+
+    /// Returns whether the job restores only selected tables from an archive.
+    pub fn restores_some(&self) -> bool {
+        self.source.is_archive() && !self.include.is_empty()
+    }
+
+    /// Returns the exclude pattern that matches a non-table object. The pattern must start with the
+    /// object's kind, so that table patterns never match.
+    pub fn excluding(&self, object: &SchemaObject) -> Option<&str> {
+        let (kind, title) = (format!("{} ", object.owner_kind()), object.title());
+        let excludes = |glob: &&String| {
+            glob.starts_with(&kind) && is_match(&compile_patterns(slice::from_ref(glob)), &[&title])
+        };
+        self.exclude.iter().find(excludes).map(String::as_str)
+    }
+}

@@ -1,0 +1,123 @@
+//! Validates a job's options: rejects conflicting and internal ones, and limits the patterns and
+//! windows that cost the coordinator time for every table or tick.
+
+use super::{DroppedTablePolicy, FollowMode, JobPurpose, JobSpec, SpecProblem, TargetMode};
+use crate::base::glob_pattern::{PATTERN_BYTES_MAX, Pattern, is_literal};
+
+/// Maximum number of patterns in a job, including plain names.
+const PATTERNS_MAX: usize = 100_000;
+/// Maximum number of patterns with wildcards. Each is compiled, and all must fit in the pattern
+/// cache.
+const WILDCARD_PATTERNS_MAX: usize = 1_000;
+/// Maximum number of throttling windows, which the leader compares pairwise. One per hour of the
+/// week would be 168.
+const WINDOWS_MAX: usize = 256;
+
+impl JobSpec {
+    /// Every pattern of the job, with the path of its key in a job file.
+    pub(crate) fn patterns(&self) -> Vec<(&'static str, &String)> {
+        let mut all = Vec::new();
+        all.extend(self.exclude.iter().map(|text| ("tables.exclude", text)));
+        all.extend(self.accept.iter().map(|one| ("accept", &one.column)));
+        all.extend(self.casts.iter().map(|cast| ("casts", &cast.from)));
+        if let JobPurpose::Verify(options) = &self.purpose {
+            all.extend(options.columns.iter().map(|text| ("verify.columns", text)));
+        }
+        let include = self.include.iter().map(|text| ("tables.include", text));
+        include.chain(all).collect()
+    }
+
+    /// Returns the errors for invalid patterns and exceeded limits.
+    pub(super) fn bound_problems(&self) -> Vec<SpecProblem> {
+        let mut problems = Vec::new();
+        let mut add = |path: &str, message| {
+            problems.push(SpecProblem {
+                path: path.to_owned(),
+                message,
+            })
+        };
+        let (mut wildcards, mut wildcard_bytes) = (0, 0);
+        for (count, (path, text)) in (1..).zip(self.patterns()) {
+            if !is_literal(text) {
+                wildcards += 1;
+                wildcard_bytes += text.len();
+            }
+            if count > PATTERNS_MAX
+                || wildcards > WILDCARD_PATTERNS_MAX
+                || wildcard_bytes > PATTERN_BYTES_MAX
+            {
+                let message = format!(
+                    "exceeds a job's limit of {PATTERNS_MAX} patterns, of which {WILDCARD_PATTERNS_MAX} with \
+                     {PATTERN_BYTES_MAX} bytes in total may have wildcards; use broader patterns or several jobs"
+                );
+                add(path, message);
+                break;
+            }
+            if let Err(error) = Pattern::parse(text) {
+                add(path, error.to_string());
+            }
+        }
+        if self.throttle.windows.len() > WINDOWS_MAX {
+            add("windows", format!("has more than {WINDOWS_MAX} entries"));
+        }
+        problems
+    }
+}
+
+impl JobSpec {
+    /// Returns each conflicting option's job file key with an error message.
+    pub(super) fn conflicting_options(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
+        let from = self.from.is_some();
+        let found = [
+            (
+                self.reload.is_some(),
+                "reload",
+                "is reserved for `sterna reload` and cannot be submitted",
+            ),
+            (
+                self.reverse.is_some(),
+                "reverse",
+                "is reserved for `sterna cutover` and cannot be submitted",
+            ),
+            (
+                from && !self.purpose.is_migration(),
+                "follow.from",
+                "cannot be set for a verification or repair job",
+            ),
+            (
+                from && self.follow != FollowMode::Live,
+                "follow.from",
+                "requires mode = \"live\"",
+            ),
+            (
+                from && self.target_mode != TargetMode::Append,
+                "target.mode",
+                "must be append when follow.from is set, because the target must already hold \
+                 the rows as of that position",
+            ),
+            (
+                self.dropped == DroppedTablePolicy::Drop
+                    && self.target_mode == TargetMode::Append
+                    && !from,
+                "follow.dropped",
+                "cannot be drop with target mode append, because the target tables may \
+                 contain rows from other sources",
+            ),
+            (
+                self.snapshot.always
+                    && (self.follow != FollowMode::Auto || self.allow_changing_source),
+                "snapshot.always",
+                "--snapshot cannot be combined with a follow mode, --no-replay, --keep-log, --since or \
+                 --allow-changing-source",
+            ),
+            (
+                self.grants && self.source.engine() != self.target.engine(),
+                "grants",
+                "accounts and privileges can be migrated only between servers of the same \
+                 engine",
+            ),
+        ];
+        let found = found.into_iter().filter(|(is_found, ..)| *is_found);
+        found.map(|(_, path, message)| (path, message))
+    }
+}

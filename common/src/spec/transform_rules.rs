@@ -1,0 +1,202 @@
+//! The definitions of a job's transformation rules: renames, row filters, column changes, masks,
+//! computed columns and casts. This module holds only the data; `Transform` applies it to rows.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::glob_pattern::Pattern;
+use crate::schema::{CanonicalType, Column, TableSchema};
+
+/// A reference to a password or other secret. It never holds the secret itself, because it is
+/// stored in the Raft log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SecretRef {
+    /// The content of a file on the worker's host, without its trailing newline.
+    File(String),
+    /// An environment variable of the worker.
+    Env(String),
+    /// A secret that `sterna clone` passes to its in-process worker, named "source" or "target".
+    Session(String),
+}
+
+/// The transformation rule for one table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableRule {
+    /// The full name of the source table.
+    pub table: String,
+    /// The table's new name on the target.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rename: Option<String>,
+    /// A CEL expression over the source columns. Only rows for which it is true are copied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filter: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub columns: Vec<ColumnRule>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub computed: Vec<ComputedColumn>,
+}
+
+impl TableRule {
+    /// Returns the rule for a source column, if any.
+    pub fn of(&self, column: &str) -> Option<&ColumnRule> {
+        self.columns.iter().find(|rule| rule.column == column)
+    }
+
+    /// Returns whether `shaped`, whose full name is `full_name`, is the table that this rule
+    /// produces.
+    pub fn makes(&self, shaped: &TableSchema, full_name: &str) -> bool {
+        let Some(name) = &self.rename else {
+            return self.table == full_name;
+        };
+        let same_schema = match &shaped.schema {
+            Some(schema) => { self.table.strip_prefix(schema.as_str()) }
+                .is_some_and(|rest| rest.starts_with('.')),
+            None => !self.table.contains('.'),
+        };
+        *name == shaped.name && same_schema
+    }
+
+    /// Returns the column rule whose output column is called `name`.
+    pub fn behind(&self, name: &str) -> Option<&ColumnRule> {
+        let renamed = |rule: &&ColumnRule| rule.rename.as_deref() == Some(name);
+        let kept = |rule: &&ColumnRule| rule.column == name && rule.rename.is_none();
+        let found = self.columns.iter().find(renamed);
+        found.or_else(|| self.columns.iter().find(kept))
+    }
+
+    /// Returns the computed column called `name`, if any.
+    pub fn computed(&self, name: &str) -> Option<&ComputedColumn> {
+        self.computed
+            .iter()
+            .find(|computed| computed.column == name)
+    }
+}
+
+/// Maps each table name to the index of its first rule.
+pub(crate) fn index_rules(rules: &[TableRule]) -> BTreeMap<String, usize> {
+    let places = rules.iter().enumerate().rev();
+    places.map(|(at, rule)| (rule.table.clone(), at)).collect()
+}
+
+impl ColumnRule {
+    /// Returns the column's name on the target.
+    pub fn name(&self) -> &str {
+        self.rename.as_deref().unwrap_or(&self.column)
+    }
+
+    /// Returns whether the rule changes values by trim, null_if or mask.
+    pub fn changes_values(&self) -> bool {
+        self.trim.is_some() || !self.null_if.is_empty() || self.mask.is_some()
+    }
+}
+
+/// The transformation rule for one column. Its steps run in this order: trim, null_if, mask, cast.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ColumnRule {
+    /// The name of the source column.
+    pub column: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rename: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drop: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trim: Option<Trim>,
+    /// Values that become NULL, compared as canonical text.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub null_if: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mask: Option<Mask>,
+    /// The native target type to convert the column to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cast: Option<String>,
+}
+
+/// The sides of a string from which white space is removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Trim {
+    Both,
+    Left,
+    Right,
+}
+
+/// Length in characters of a value masked by hashing.
+pub const HASH_CHARS: u32 = 64;
+
+/// The method of masking a column's values. NULL stays NULL.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Mask {
+    /// Replace each value with the lower-case hexadecimal HMAC-SHA-256 of its canonical text, keyed
+    /// with the salt. Equal values stay equal, even across tables.
+    Hash { salt: SecretRef },
+    /// Replace every value with the same string.
+    Redact { with: String },
+}
+
+/// An additional target column whose values are computed from the source row.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ComputedColumn {
+    pub column: String,
+    /// The column's native target type.
+    pub ty: String,
+    /// A CEL expression over the source columns.
+    pub expression: String,
+}
+
+/// A job-wide cast from a source type to a target type.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TypeCast {
+    /// A case-insensitive glob over native source type names, such as `tinyint(1)*`.
+    pub from: String,
+    pub to: String,
+}
+
+impl TypeCast {
+    /// Returns whether the cast applies to the column. `json` also matches MariaDB's JSON columns,
+    /// which its catalog reports as LONGTEXT.
+    pub fn takes_column(&self, column: &Column) -> bool {
+        self.takes(&column.native_type)
+            || (column.canonical == CanonicalType::Json && self.takes("json"))
+    }
+
+    /// Returns whether the cast applies to this native type.
+    pub fn takes(&self, native_type: &str) -> bool {
+        Pattern::stored_ignoring_case(&self.from).is_match(native_type)
+    }
+}
+
+impl FromStr for TypeCast {
+    type Err = String;
+
+    /// Parses `FROM=TO`.
+    fn from_str(text: &str) -> Result<TypeCast, String> {
+        let (from, to) = text.split_once('=').unwrap_or_default();
+        let (from, to) = (from.trim().to_owned(), to.trim().to_owned());
+        if from.is_empty() || to.is_empty() {
+            return Err("expected FROM=TO, as in 'tinyint(1)=boolean'".to_owned());
+        }
+        Pattern::parse(&from).map_err(|error| error.to_string())?;
+        Ok(TypeCast { from, to })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cast_has_two_types() {
+        let cast: TypeCast = "tinyint(1) = boolean".parse().expect("a cast");
+        assert_eq!(
+            (cast.from.as_str(), cast.to.as_str()),
+            ("tinyint(1)", "boolean")
+        );
+        for text in ["", "a", "a=", "=b", "[=boolean"] {
+            assert!(text.parse::<TypeCast>().is_err(), "{text}");
+        }
+    }
+}

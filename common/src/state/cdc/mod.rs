@@ -1,0 +1,7 @@
+//! State transitions of change data capture (CDC): replication, suspended and dropped tables, and
+//! reloads.
+
+mod dropped_tables;
+mod replication;
+mod suspended_tables;
+pub(super) mod table_reload;

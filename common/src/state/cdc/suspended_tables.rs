@@ -1,0 +1,315 @@
+//! Suspended tables, whose replication has stopped. Tracks which of them need a reload and which
+//! were dropped or excluded, and builds the failure for a job that cannot complete without them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::error_code::{Code, Failure};
+use crate::base::id::TableNo;
+use crate::base::remedy::{Action, Remedy, RunMode, StepKind};
+use crate::cdc::TableSuspension;
+use crate::cdc::foreign_key_cascade::MissedCascades;
+use crate::plan::TablePlan;
+use crate::plan::naming::shell_word;
+use crate::schema::TableSchema;
+use crate::spec::job::{DriftMode, JobSpec, exact_pattern};
+use crate::state::{Job, Phase};
+
+impl Job {
+    /// Returns the job's specification with `patterns` as its include list.
+    fn spec_with_includes(&self, patterns: &[String]) -> JobSpec {
+        JobSpec {
+            include: patterns.to_vec(),
+            ..self.spec.clone()
+        }
+    }
+
+    /// Suspends replication of the tables that match `patterns`.
+    pub(super) fn suspend_tables(&mut self, patterns: &[String], why: &str) {
+        let Some(plan) = &self.plan else { return };
+        let spec = self.spec_with_includes(patterns);
+        for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
+            if spec.chooses(&table.source.full_name()) {
+                let aside = TableSuspension {
+                    why: why.to_owned(),
+                    gone: false,
+                };
+                self.apart.aside.insert(no, aside);
+            }
+        }
+    }
+
+    /// Schedules a reload of the tables that were altered between planning and the CDC start
+    /// position. This ignores the drift mode, because none of their rows has been read yet.
+    pub(crate) fn reload_outdated_tables(&mut self, outdated: &BTreeSet<TableNo>) {
+        let Some(plan) = &self.plan else { return };
+        let tables = { outdated.iter() }.filter_map(|no| plan.tables.get(no.0 as usize));
+        let patterns: Vec<String> =
+            { tables.map(|table| exact_pattern(&table.source.full_name())) }.collect();
+        if !patterns.is_empty() {
+            self.suspend_tables(&patterns, "the table was altered after the job was planned");
+            self.to_reload.extend(patterns);
+        }
+    }
+
+    /// With `--drift apply`, schedules a reload of all altered and new tables whose last reload did
+    /// not fail.
+    pub(super) fn queue_automatic_reloads(&mut self) {
+        if self.spec.drift != DriftMode::Apply {
+            return;
+        }
+        let aside = self
+            .suspended_tables()
+            .map(|(table, _)| table.source.full_name());
+        let wanted = aside.chain(self.apart.newcomers.iter().cloned());
+        let wanted: Vec<String> = wanted
+            .filter(|name| !self.not_reloaded.contains_key(name))
+            .map(|name| exact_pattern(&name))
+            .collect();
+        self.to_reload.extend(wanted);
+    }
+
+    /// Returns the command that retries a failed reload. `key` is a table name, or the user's
+    /// pattern if planning failed.
+    pub(crate) fn retry_reload_action(&self, key: &str) -> Action {
+        let mut tables = self.plan.iter().flat_map(|plan| &plan.tables);
+        if self.apart.newcomers.contains(key) || tables.any(|table| table.source.full_name() == key)
+        {
+            self.spec.reload_action(key)
+        } else {
+            self.spec.reload_pattern_action(key)
+        }
+    }
+
+    /// Returns the failure for a reload of a table that may contain rows from other sources.
+    pub(super) fn shared_table_failure() -> Failure {
+        let what = "the job appends to existing target tables, and a reload would also replace the \
+             rows that it did not write";
+        Failure::new(Code::WrongState, what)
+    }
+
+    /// On resume, schedules a reload of all suspended tables and of new tables whose copy failed.
+    pub(crate) fn queue_remaining_reloads(&mut self) {
+        let left = self
+            .suspended_tables()
+            .map(|(table, _)| exact_pattern(&table.source.full_name()));
+        let left: Vec<String> = left.collect();
+        self.to_reload.extend(left);
+        let came = self
+            .not_reloaded
+            .keys()
+            .filter(|name| self.apart.newcomers.contains(*name));
+        self.to_reload.extend(came.map(|name| exact_pattern(name)));
+    }
+
+    /// Returns the suspended tables that are not known to be dropped on the source.
+    fn suspended_tables(&self) -> impl Iterator<Item = (&TablePlan, &TableSuspension)> {
+        let known = &self.apart.aside;
+        let tables = { self.plan.iter() }.flat_map(|plan| (0u32..).map(TableNo).zip(&plan.tables));
+        let aside = tables.filter_map(move |(no, table)| Some((table, known.get(&no)?)));
+        aside.filter(|(_, aside)| !aside.gone)
+    }
+
+    /// Marks as dropped each suspended table that matches `patterns` but is not among the source
+    /// tables `found`.
+    pub(super) fn mark_dropped_on_source(&mut self, patterns: &[String], found: &[String]) {
+        let Some(plan) = &self.plan else { return };
+        let spec = self.spec_with_includes(patterns);
+        for (no, aside) in &mut self.apart.aside {
+            let table = plan.tables.get(no.0 as usize);
+            let name = table.map(|table| table.source.full_name());
+            aside.gone |= name.is_some_and(|name| spec.chooses(&name) && !found.contains(&name));
+        }
+    }
+
+    /// Stops replicating the tables that were excluded after being copied, and treats them as
+    /// dropped.
+    pub(crate) fn release_excluded_tables(&mut self) {
+        for (no, name) in self.excluded() {
+            let why = "the table was excluded".to_owned();
+            self.apart
+                .aside
+                .insert(no, TableSuspension { why, gone: true });
+            self.to_reload.remove(&exact_pattern(&name));
+        }
+        self.apart
+            .newcomers
+            .retain(|name| !self.spec.excludes(name));
+        self.not_reloaded
+            .retain(|name, _| !self.spec.excludes(name));
+    }
+
+    /// Returns the planned tables that were excluded later, directly or through their partitioned
+    /// table.
+    pub fn excluded(&self) -> BTreeMap<TableNo, String> {
+        let Some(plan) = self.plan.as_ref().filter(|_| !self.spec.exclude.is_empty()) else {
+            return BTreeMap::new();
+        };
+        let tables = || plan.tables.iter().map(|table| &table.source);
+        let mut rest = self.spec_with_includes(&[]);
+        rest.reload = None;
+        let kept = rest.choose(plan.source.engine, tables());
+        let named = (0u32..)
+            .map(TableNo)
+            .zip(tables().map(TableSchema::full_name));
+        named.filter(|(_, name)| !kept.contains(name)).collect()
+    }
+
+    /// Schedules a reload if only that can resolve the failure: the change log contains an unusable
+    /// value, or the table was altered during its copy.
+    pub(crate) fn queue_reload_for_failure(&mut self, failure: &Failure, failed_in: Phase) {
+        if self.spec.reverse.is_some() || self.spec.target.is_archive() {
+            // Reverse replication must not replace the application's tables, and a backup cannot
+            // reload tables.
+            return;
+        }
+        let value = matches!(
+            failure.code,
+            Code::NotRepresentable | Code::ValueChanged | Code::RuleFailed | Code::LogUnusable
+        );
+        let altered = failure.code == Code::SchemaDrift && failed_in == Phase::Copying;
+        if let Some(table) = failure.table.as_ref().filter(|_| value || altered) {
+            let patterns = vec![exact_pattern(table)];
+            self.suspend_tables(&patterns, &failure.what);
+            self.to_reload.extend(patterns);
+        }
+    }
+
+    /// Handles a verification failure in a table that may have missed cascades. A job that recovers
+    /// automatically reloads all affected child tables; otherwise the cause is added to the
+    /// message.
+    pub(crate) fn handle_missed_cascades(
+        &mut self,
+        missed: &MissedCascades,
+        mut differs: Failure,
+    ) -> Failure {
+        let name = |no: &TableNo| {
+            let table = self.plan.as_ref()?.tables.get(no.0 as usize)?;
+            Some(table.source.full_name())
+        };
+        let Some(parent) = name(&missed.parent) else {
+            return differs;
+        };
+        let below: Vec<String> = missed.below.iter().filter_map(name).collect();
+        let why = format!("foreign key cascades may have been missed while {parent} was reloaded");
+        let drift = Failure::new(Code::SchemaDrift, why.clone());
+        if self.recovers_from_drift(&drift) {
+            let patterns: Vec<String> = below.iter().map(|name| exact_pattern(name)).collect();
+            self.suspend_tables(&patterns, &why);
+            self.to_reload.extend(patterns);
+            return drift;
+        }
+        differs
+            .what
+            .push_str(&format!("; {why}, which affects {}", below.join(", ")));
+        differs
+    }
+
+    /// Returns the command that reloads the table, or `None` if this job cannot reload it now.
+    pub(crate) fn reload_remedy(&self, table: TableNo) -> Option<Remedy> {
+        let spec = &self.spec;
+        let is_own = spec.reload.is_none() && spec.reverse.is_none() && !spec.target.is_archive();
+        let may = is_own && spec.makes_tables() && self.is_followed() && !self.is_cutting_over();
+        let table = self.plan.as_ref()?.tables.get(table.0 as usize)?;
+        may.then(|| spec.reload_remedy(&table.source.full_name()))
+    }
+
+    /// Adds a reload remedy to a rejected statement, because retries cannot succeed if the target
+    /// table was altered or dropped.
+    pub(super) fn with_reload_remedy(&self, table: TableNo, failure: Failure) -> Failure {
+        let is_bare = failure.code == Code::TargetRejected && failure.fixes.is_empty();
+        match self.reload_remedy(table).filter(|_| is_bare) {
+            Some(reload) => {
+                let effect = "recreates this table if it was altered or dropped on the target";
+                failure
+                    .remedy(Code::TargetRejected.remedy())
+                    .remedy(reload.effect(effect))
+            }
+            None => failure,
+        }
+    }
+
+    /// Returns the names of the planned tables that no longer exist on the source.
+    pub(crate) fn tables_dropped_on_source(&self) -> BTreeSet<String> {
+        let gone = { self.apart.aside.iter() }.filter(|(_, aside)| aside.gone);
+        let named = gone.filter_map(|(no, _)| self.plan.as_ref()?.tables.get(no.0 as usize));
+        named.map(|table| table.source.full_name()).collect()
+    }
+
+    /// Returns the failure that prevents completion while tables that should be replicated are not.
+    pub(super) fn unreplicated_tables_failure(&self) -> Option<Failure> {
+        let mut left: Vec<(String, String)> = { self.suspended_tables() }
+            .map(|(table, aside)| (table.source.full_name(), aside.why.clone()))
+            .collect();
+        let again = self.tables_dropped_on_source().into_iter();
+        let again = again.filter(|name| self.apart.newcomers.contains(name));
+        left.extend(again.map(|name| (name, "the table was dropped and recreated".to_owned())));
+        for (name, failure) in &self.not_reloaded {
+            match left.iter_mut().find(|(known, _)| known == name) {
+                Some((_, why)) => why.clone_from(&failure.what),
+                // The final verification reports the table, unless it has been copied by other
+                // means.
+                None if self.is_verifiable() => {}
+                None if self.apart.newcomers.contains(name) => {
+                    left.push((name.clone(), failure.what.clone()));
+                }
+                // The old copy still exists and is being replicated.
+                None => {}
+            }
+        }
+        let is_named = |name: &String| {
+            self.not_reloaded
+                .get(name)
+                .is_some_and(|why| why.what.contains(name))
+        };
+        let (first, _) = left.iter().min_by_key(|(name, _)| !is_named(name))?.clone();
+        let told: Vec<String> = { left.iter() }
+            .map(|(name, why)| format!("table {name} is out of sync with the source: {why}"))
+            .collect();
+        let what = format!("{} (all other tables are replicated)", told.join("; "));
+        let mut failure = Failure::new(Code::SchemaDrift, what);
+        failure.add_remedies(match self.not_reloaded.get(&first) {
+            Some(why) => self.failed_reload_remedies(&first, why),
+            None => vec![self.spec.reload_action(&first).into()],
+        });
+        Some(failure)
+    }
+
+    /// Extends a failure of the final schema check with the reason why one of the `missed` tables
+    /// could not be copied.
+    pub(crate) fn with_reload_error(&self, mut failure: Failure, missed: &[&str]) -> Failure {
+        let failed = self
+            .not_reloaded
+            .iter()
+            .filter(|(table, _)| missed.contains(&table.as_str()));
+        // Tables that were reloaded together share one failure, so prefer the table that it names.
+        if let Some((table, why)) = failed.min_by_key(|(table, why)| !why.what.contains(*table)) {
+            failure
+                .what
+                .push_str(&format!("; {table} could not be copied: {}", why.what));
+            failure.set_remedies(self.failed_reload_remedies(table, why), RunMode::Cluster);
+        }
+        failure
+    }
+
+    /// Returns the remedies for a table whose reload failed.
+    fn failed_reload_remedies(&self, table: &str, why: &Failure) -> Vec<Remedy> {
+        let again = Remedy::from(self.retry_reload_action(table));
+        let mut fixes = match why.code {
+            // The table was altered repeatedly, and the original remedies refer to the internal
+            // reload job.
+            Code::SchemaDrift => vec![again],
+            _ if self.spec.shares_tables() => Vec::new(),
+            _ => {
+                let mut fixes = why.remedies();
+                fixes.retain(|fix| fix.kind() != StepKind::ExcludeTable);
+                fixes.push(again.effect("retries the reload after the cause is fixed"));
+                fixes
+            }
+        };
+        let pattern = shell_word(&exact_pattern(table));
+        let exclude =
+            format!("-x {pattern} (`exclude` in the job file): continues without this table");
+        fixes.push(Remedy::new(StepKind::ExcludeTable, exclude));
+        fixes
+    }
+}

@@ -1,0 +1,454 @@
+//! Reloads tables while replication of the others continues. A **reload** is a separate CDC job
+//! with its own position, fence and ledger, which copies into staging tables. When it has almost
+//! caught up, the parent job's `join` task swaps them with the old tables.
+//!
+//! A job runs one reload at a time; further requests wait. A failed reload removes everything that
+//! it created and does not stop the parent job.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::base::error_code::{Code, Failure};
+use crate::base::id::{JobId, JobUid, Millis, TaskNo};
+use crate::base::limits::{RELOAD_CAUGHT_UP_MS, RELOAD_ROUNDS_MAX, RELOADS_IN_A_ROW_MAX};
+use crate::cdc::{TableSuspension, plan_revision};
+use crate::plan::TablePlan;
+use crate::plan::partitioner::TableSplit;
+use crate::protocol::lease::{Lease, WorkUnit};
+use crate::protocol::task::{CdcStopPoint, TableSwapTask, TaskKind};
+use crate::schema::{SchemaObject, table_hierarchy};
+use crate::spec::job::{DriftMode, FollowMode, JobSpec, ReloadSpec, TargetMode, exact_pattern};
+use crate::state::{
+    Applied, Ending, EventKind, Intent, Job, Phase, Rejected, State, TableTotals, Task, TaskStage,
+};
+
+impl State {
+    /// Handles a user's request to reload tables. A failed job resumes with its other tables
+    /// meanwhile.
+    pub(crate) fn request_reload(
+        &mut self,
+        id: JobId,
+        tables: Vec<String>,
+    ) -> Result<Applied, Rejected> {
+        let job = self.job_mut(id)?;
+        let refused = |what: String| Err(Rejected::WrongState(what));
+        if !job.is_followed() || job.spec.reload.is_some() || job.spec.reverse.is_some() {
+            let what = "tables can be reloaded only in a CDC job, and not in its reload or reverse \
+                 replication jobs";
+            return refused(what.to_owned());
+        }
+        if job.spec.target.is_archive() {
+            let what = "tables of a backup cannot be reloaded; create a new backup instead";
+            return refused(what.to_owned());
+        }
+        if job.spec.shares_tables() {
+            return Err(Rejected::Refused(Job::shared_table_failure()));
+        }
+        if job.intent == Intent::Cancel || job.ending.is_some() {
+            return refused("the job is ending".to_owned());
+        }
+        let whole = job.committed() as usize == job.partitions().len();
+        // The uncopied partitions of these tables are then skipped.
+        let goes_on = whole || job.failed_in == Some(Phase::Copying);
+        if job.is_cutting_over() {
+            return refused("a cutover of the job is in progress".to_owned());
+        }
+        match job.phase {
+            Phase::Following => job.to_reload.extend(tables),
+            Phase::Failed if goes_on => {
+                job.suspend_tables(&tables, "a reload was requested");
+                job.to_reload.extend(tables);
+                // Any verification done so far must be repeated.
+                if job.failed_in >= Some(Phase::Following) {
+                    job.failed_in = Some(Phase::Following);
+                }
+                job.intent = Intent::Run;
+                self.resume(id);
+            }
+            phase => {
+                return refused(format!(
+                    "the job is {phase}; tables can be reloaded only while it is Following"
+                ));
+            }
+        }
+        self.begin_reload(id);
+        Ok(Applied::Done)
+    }
+
+    /// Returns the job's running reload, if any.
+    pub fn reload_of(&self, id: JobId) -> Option<(JobId, &Job)> {
+        let of = |job: &Job| job.spec.reload.as_ref().map(|reload| reload.of);
+        self.active_jobs().find(|(_, job)| of(job) == Some(id))
+    }
+
+    /// Starts a reload of the queued tables, unless one is already running.
+    pub(crate) fn begin_reload(&mut self, id: JobId) {
+        let busy = self.reload_of(id).is_some();
+        let number = self.next_job + 1;
+        let (uid, now) = (child_job_uid(&self.jobs[&id].uid, number), self.now);
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .expect("the caller checked that the job exists");
+        let cuts_over = job.is_cutting_over() || job.spec.reverse.is_some();
+        if busy || cuts_over || job.phase != Phase::Following || job.intent == Intent::Cancel {
+            return;
+        }
+        job.queue_automatic_reloads();
+        if job.spec.shares_tables() {
+            for pattern in std::mem::take(&mut job.to_reload) {
+                job.not_reloaded
+                    .insert(unescape_pattern(&pattern), Job::shared_table_failure());
+            }
+        }
+        if job.to_reload.is_empty() {
+            return;
+        }
+        let include: Vec<String> = std::mem::take(&mut job.to_reload).into_iter().collect();
+        let mut spec = JobSpec {
+            include,
+            target_mode: TargetMode::RequireEmpty,
+            follow: FollowMode::Live,
+            drift: DriftMode::Stop,
+            from: None,
+            ..job.spec.clone()
+        };
+        let names: Vec<&str> = job.not_reloaded.keys().map(String::as_str).collect();
+        let again: Vec<String> = { spec.select(&names).0.into_iter() }
+            .map(str::to_owned)
+            .collect();
+        job.not_reloaded.retain(|name, _| !again.contains(name));
+        spec.name = format!("{}/{}", job.spec.name, reload_label(&spec.include));
+        spec.reload = Some(ReloadSpec {
+            of: id,
+            uid: job.uid.clone(),
+            place: format!("sterna_{}", &uid.0[..12]),
+            within: job.spec.include.clone(),
+            gone: job.tables_dropped_on_source(),
+            wholes: job.plan.as_ref().map_or_else(BTreeMap::new, |plan| {
+                let tables = plan.tables.iter().map(|table| &table.source);
+                table_hierarchy::partition_parent_names(plan.source.engine, tables)
+            }),
+        });
+        let kind = EventKind::Reloading {
+            by: spec.name.clone(),
+            tables: spec.include.clone(),
+        };
+        let mut reload = Job::new(uid, spec, now);
+        reload.begin_phase();
+        self.next_job = number;
+        self.jobs.insert(JobId(number), reload);
+        self.log(Some(id), kind);
+    }
+
+    /// Takes the next reload-related step of a job in the Following phase. Returns false if there
+    /// is none.
+    pub(crate) fn advance_reloads(&mut self, id: JobId) -> bool {
+        if self.jobs[&id].spec.reload.is_some() {
+            self.catch_up_reload(id);
+            return true;
+        }
+        if self.add_table_swap(id) {
+            return true;
+        }
+        self.begin_reload(id);
+        let busy = self.reload_of(id).is_some();
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .expect("the caller checked that the job exists");
+        if busy {
+            return job.add_follow(CdcStopPoint::Open);
+        }
+        match job
+            .unreplicated_tables_failure()
+            .filter(|_| job.should_finish())
+        {
+            Some(failure) => {
+                self.fail(id, failure);
+                true
+            }
+            None => false,
+        }
+    }
+
+    /// Repeats a reload's catch-up pass until few changes remain, and then has the parent job swap
+    /// the tables.
+    fn catch_up_reload(&mut self, id: JobId) {
+        let now = self.now;
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .expect("the caller checked that the job exists");
+        let is_replay = |task: &&Task| task.kind.is_follow(CdcStopPoint::Now);
+        let began: Vec<Millis> = { job.live_tasks().filter(is_replay) }
+            .map(|task| task.assigned_at)
+            .collect();
+        let rounds = began.len();
+        let near = match began.as_slice() {
+            [] => false,
+            [.., before, last] => {
+                let (took, took_before) = (now.since(*last), last.since(*before));
+                // If passes stop getting faster, their time is overhead rather than backlog.
+                took <= RELOAD_CAUGHT_UP_MS || took * 4 > took_before * 3
+            }
+            [last] => now.since(*last) <= RELOAD_CAUGHT_UP_MS,
+        };
+        if !near && rounds < RELOAD_ROUNDS_MAX {
+            job.add_follow(CdcStopPoint::Now);
+            return;
+        }
+        let Some(of) = job.spec.reload.as_ref().map(|reload| reload.of) else {
+            return;
+        };
+        let waits = |job: &Job| job.phase == Phase::Following && job.ending.is_none();
+        if self.jobs.get(&of).is_some_and(waits) {
+            self.stop_continuous_cdc(of);
+            self.advance(of);
+        }
+    }
+
+    /// Drops the job's continuous CDC task.
+    pub(crate) fn stop_continuous_cdc(&mut self, id: JobId) {
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .expect("the caller checked that the job exists");
+        let endless: Vec<TaskNo> = { job.tasks() }
+            .filter(|(_, task)| task.kind.is_endless())
+            .map(|(no, _)| no)
+            .collect();
+        for no in endless {
+            job.set_task_stage(no, TaskStage::Dropped);
+        }
+    }
+
+    /// Adds the table swap task if the job's reload is ready for it.
+    fn add_table_swap(&mut self, id: JobId) -> bool {
+        let Some((of, reload)) = self.reload_of(id) else {
+            return false;
+        };
+        let waits = reload.phase == Phase::Following && reload.step_is_done();
+        let (Some(secured), true) = (reload.secured.clone(), waits && reload.ending.is_none())
+        else {
+            return false;
+        };
+        let (uid, tasks) = (reload.uid.clone(), reload.tasks.len() as u32);
+        let patterns = reload.spec.include.clone();
+        let tables = reload.plan.iter().flat_map(|plan| &plan.tables);
+        let found: Vec<String> = tables.map(|table| table.source.full_name()).collect();
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .expect("the caller checked that the job exists");
+        // Do this before the swap, because a reloaded table may need the name of a dropped one.
+        job.mark_dropped_on_source(&patterns, &found);
+        let from = job
+            .secured
+            .clone()
+            .expect("the CDC start position is established before the copy");
+        job.add_task(TaskKind::Join(Box::new(TableSwapTask {
+            job: of,
+            uid,
+            secured,
+            tasks,
+            from,
+            apart: job.apart.clone(),
+        })));
+        true
+    }
+
+    /// Completes a reload job after its tables have been swapped in.
+    pub(crate) fn on_tables_swapped(&mut self, id: JobId, join: &TableSwapTask) {
+        let Some(reload) = self.jobs.get(&join.job) else {
+            return;
+        };
+        let by = reload.spec.name.clone();
+        self.log(Some(id), EventKind::Reloaded { by });
+        self.end_job(join.job, Ending::Completed);
+    }
+
+    /// Handles a failed table swap by failing the reload rather than its parent job.
+    pub(crate) fn abort_table_swap(&mut self, id: JobId, reload: JobId, failure: Failure) {
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .expect("the caller checked that the job exists");
+        let joins: Vec<TaskNo> = { job.tasks() }
+            .filter(|(_, task)| matches!(task.kind, TaskKind::Join(_)))
+            .map(|(no, _)| no)
+            .collect();
+        for no in joins {
+            job.set_task_stage(no, TaskStage::Dropped);
+        }
+        self.fail(reload, failure);
+        self.advance(id);
+    }
+
+    /// Records a failed reload in its parent job. With `--drift apply`, tables that were altered
+    /// again during the reload are queued once more.
+    pub(crate) fn record_failed_reload(&mut self, id: JobId, failure: &Failure) {
+        let reload = &self.jobs[&id];
+        let Some(ReloadSpec { of, .. }) = reload.spec.reload.clone() else {
+            return;
+        };
+        let (by, patterns) = (reload.spec.name.clone(), reload.spec.include.clone());
+        let tables: Vec<String> = match &reload.plan {
+            Some(plan) => { plan.tables.iter() }
+                .map(|table| table.source.full_name())
+                .collect(),
+            None => patterns
+                .iter()
+                .map(|pattern| unescape_pattern(pattern))
+                .collect(),
+        };
+        let Some(job) = self.jobs.get_mut(&of) else {
+            return;
+        };
+        if failure.code == Code::NoTableMatches {
+            job.mark_dropped_on_source(&patterns, &[]);
+        }
+        job.reloads_failed += 1;
+        let altered = failure.code == Code::SchemaDrift && job.spec.drift == DriftMode::Apply;
+        if altered && job.reloads_failed < RELOADS_IN_A_ROW_MAX {
+            job.to_reload.extend(patterns);
+        } else {
+            let failed = tables.into_iter().map(|table| (table, failure.clone()));
+            job.not_reloaded.extend(failed);
+        }
+        let failure = failure.clone();
+        self.log(Some(of), EventKind::NotReloaded { by, failure });
+    }
+
+    /// Suspends a table whose copy failed and queues its reload, so that the other tables continue.
+    /// This applies to an altered table with `--drift apply`, and to a table that must be recreated
+    /// for a newly accepted loss. Returns whether the failure was handled.
+    pub(crate) fn suspend_failed_table(&mut self, lease: Lease, failure: &Failure) -> bool {
+        let now = self.now;
+        let Some(job) = self.jobs.get_mut(&lease.job) else {
+            return false;
+        };
+        let table = match lease.unit {
+            WorkUnit::Partition(no) => job.table_of(no),
+            WorkUnit::Task(no) => match job.tasks[no.0 as usize].kind {
+                TaskKind::Key { table } if failure.code == Code::SchemaDrift => Some(table),
+                _ => None,
+            },
+        };
+        let Some(table) = table else {
+            return false;
+        };
+        let goes_on = match failure.code {
+            Code::SchemaDrift => job.spec.drift == DriftMode::Apply,
+            Code::NotRepresentable => failure.table.is_some(),
+            _ => false,
+        };
+        if !goes_on || job.spec.reload.is_some() || !job.is_followed() {
+            return false;
+        }
+        job.to_reload
+            .extend(failure.table.as_deref().map(exact_pattern));
+        let aside = TableSuspension {
+            why: failure.what.clone(),
+            gone: false,
+        };
+        job.apart.aside.entry(table).or_insert(aside);
+        match lease.unit {
+            WorkUnit::Partition(no) => {
+                job.partitions[no.0 as usize].attempts = 0;
+                job.unassign_partition(no, now);
+            }
+            WorkUnit::Task(no) => {
+                job.set_task_stage(no, TaskStage::Dropped);
+                self.advance(lease.job);
+            }
+        }
+        true
+    }
+
+    /// After a reload has ended with any outcome, starts the parent job's next reload or lets it
+    /// finish.
+    pub(crate) fn after_reload(&mut self, of: JobId) {
+        let Some(job) = self.jobs.get(&of) else {
+            return;
+        };
+        if job.ending.is_some() {
+            // The parent job was waiting for the reload to end.
+            return self.advance(of);
+        }
+        if job.phase != Phase::Following || job.intent == Intent::Cancel {
+            return;
+        }
+        self.begin_reload(of);
+        if self.jobs[&of].should_finish() && self.reload_of(of).is_none() {
+            self.stop_continuous_cdc(of);
+        }
+        self.advance(of);
+    }
+}
+
+impl Job {
+    /// Updates the plan with the source's current objects and invalidates the workers' cached
+    /// copies.
+    pub(crate) fn revise_plan_objects(&mut self, objects: Vec<SchemaObject>) {
+        if let Some(plan) = &mut self.plan {
+            plan_revision::apply_revision(Arc::make_mut(plan), objects);
+            self.revision += 1;
+        }
+    }
+
+    /// Updates the plan with the altered and new tables in the checkpoint. Partitions are
+    /// unchanged.
+    pub(super) fn revise_plan_tables(&mut self) {
+        let (Some(mark), Some(plan)) = (&self.followed, &mut self.plan) else {
+            return;
+        };
+        let mut is_new = false;
+        for (no, table) in &mark.altered {
+            let known = plan.tables.get(no.0 as usize);
+            let split = known.map_or(TableSplit::Elsewhere, |known| known.split.clone());
+            let table = TablePlan {
+                split,
+                ..table.clone()
+            };
+            if known == Some(&table) {
+                continue;
+            }
+            is_new = true;
+            let plan = Arc::make_mut(plan);
+            match plan.tables.get_mut(no.0 as usize) {
+                Some(known) => *known = table,
+                None => {
+                    plan.tables.push(table);
+                    self.totals.push(TableTotals::default());
+                }
+            }
+        }
+        if is_new {
+            self.reindex();
+        }
+    }
+}
+
+/// Derives the UID of a child job deterministically, so that every coordinator gets the same one.
+pub(crate) fn child_job_uid(parent: &JobUid, number: u64) -> JobUid {
+    let text = format!("{parent}/{number}");
+    let hash = xxhash_rust::xxh3::xxh3_128(text.as_bytes());
+    JobUid(format!("{hash:032x}"))
+}
+
+/// Removes the escaping brackets from a pattern, for display.
+fn unescape_pattern(pattern: &str) -> String {
+    pattern.replace(['[', ']'], "")
+}
+
+/// Returns the suffix of a reload job's name, such as `orders`, or `orders+2` for three patterns.
+fn reload_label(patterns: &[String]) -> String {
+    let first = patterns
+        .first()
+        .map_or(String::new(), |first| unescape_pattern(first));
+    match patterns.len() {
+        0 | 1 => first,
+        more => format!("{first}+{}", more - 1),
+    }
+}

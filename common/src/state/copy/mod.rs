@@ -1,0 +1,8 @@
+//! State transitions of the bulk copy: partitions, their two-phase commit, and snapshot mode.
+
+mod partition_ranges;
+mod partition_split;
+pub(super) mod partition_state;
+mod snapshot;
+pub(super) mod snapshot_state;
+pub(super) mod two_phase_commit;

@@ -1,0 +1,182 @@
+//! After a new snapshot was taken: finds the copied partitions that differ from it and has them copied again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::error_code::{Code, Failure};
+use crate::base::id::{Millis, PartitionNo, TableNo};
+use crate::plan::partitioner::TableSplit;
+use crate::plan::{Plan, TablePlan};
+use crate::protocol::lease::Epoch;
+use crate::protocol::snapshot_task::{OutdatedPartitions, SnapshotTask};
+use crate::protocol::task::TaskKind;
+use crate::row::batch::StoredAs;
+use crate::row::digest::Digest;
+use crate::state::copy::snapshot_state::SnapshotStep;
+use crate::state::{DecidedTransaction, Job, PartitionStage};
+use crate::verify::planner::{ranges_apply_to_target, use_rowid_alias};
+
+impl Job {
+    /// Ends the transactions in flight, so that each partition is committed or absent, and rechecks the committed ones.
+    pub(super) fn begin_rechecking(&mut self, now: Millis) -> SnapshotStep {
+        if self.snapshot.needs_recheck {
+            let units = self.revoke_partitions(now);
+            if !units.is_empty() {
+                self.add_task(TaskKind::Resolve {
+                    units,
+                    drop_bookkeeping: false,
+                    completes: false,
+                    partitions: self.partitions.len() as u32,
+                });
+            }
+            self.add_rechecks(|_| true);
+        }
+        SnapshotStep::Rechecking
+    }
+
+    pub(super) fn add_rechecks(&mut self, is_wanted: impl Fn(TableNo) -> bool) {
+        self.snapshot.changed.clear();
+        for (_, copied) in self
+            .copied_by_table()
+            .into_iter()
+            .filter(|(table, _)| is_wanted(*table))
+        {
+            for (partition, _) in copied {
+                self.add_snapshot_task(SnapshotTask::Recheck {
+                    partition,
+                    spec: None,
+                });
+            }
+        }
+    }
+
+    pub(super) fn record_recheck(&mut self, no: PartitionNo, found: Digest) {
+        if self
+            .committed_transaction(no)
+            .is_some_and(|copied| copied.loaded.digest != found)
+        {
+            self.snapshot.changed.insert(no);
+        }
+    }
+
+    /// Makes the changed partitions wait for a new copy. Their rows stay listed as outdated until all Discard tasks are
+    /// done, whatever happens to the snapshot or the job in between.
+    pub(super) fn begin_discarding(&mut self) -> Result<SnapshotStep, Failure> {
+        if let Some(plan) = self.plan.clone().filter(|_| self.snapshot.needs_recheck) {
+            let changed = std::mem::take(&mut self.snapshot.changed);
+            let tables = self.copied_by_table().into_iter();
+            let outdated: Vec<OutdatedPartitions> = tables
+                .flat_map(|(table, copied)| outdated_groups(&plan, table, copied, &changed))
+                .collect();
+            if let Some(first) = outdated.first().filter(|_| self.spec.shares_tables()) {
+                return Err(cannot_replace(plan.table(first.table)));
+            }
+            for group in &outdated {
+                for (no, _) in &group.partitions {
+                    self.reset_partition(group.table, *no);
+                }
+            }
+            self.snapshot.outdated.extend(outdated);
+            self.snapshot.needs_recheck = false;
+            self.snapshot.counted = None;
+        }
+        for outdated in self.snapshot.outdated.clone() {
+            self.add_snapshot_task(SnapshotTask::Discard {
+                outdated,
+                ranges: Vec::new(),
+            });
+        }
+        Ok(SnapshotStep::Discarding)
+    }
+
+    /// Returns the partition's transaction if it is committed or decided as Commit.
+    fn committed_transaction(&self, no: PartitionNo) -> Option<DecidedTransaction> {
+        match self.partition(no)?.stage {
+            PartitionStage::Committed { txn, loaded } => Some(DecidedTransaction { txn, loaded }),
+            PartitionStage::Committing { decided, .. } => Some(decided),
+            _ => None,
+        }
+    }
+
+    fn copied_by_table(&self) -> BTreeMap<TableNo, Vec<(PartitionNo, Epoch)>> {
+        let mut tables: BTreeMap<TableNo, Vec<_>> = BTreeMap::new();
+        for (no, (table, ..)) in (0u32..).map(PartitionNo).zip(&self.index.layout) {
+            if let Some(copied) = self.committed_transaction(no) {
+                tables.entry(*table).or_default().push((no, copied.txn));
+            }
+        }
+        tables
+    }
+
+    fn reset_partition(&mut self, table: TableNo, no: PartitionNo) {
+        if let PartitionStage::Committed { loaded, .. } = self.partitions[no.0 as usize].stage {
+            let totals = &mut self.totals[table.0 as usize];
+            totals.committed -= 1;
+            totals.bytes -= loaded.bytes;
+            totals.digest = totals.digest - loaded.digest;
+        }
+        self.set_partition_stage(no, PartitionStage::Waiting, Millis(0));
+    }
+}
+
+/// Groups the partitions of one table that must be discarded, with one group per transaction.
+fn outdated_groups(
+    plan: &Plan,
+    table: TableNo,
+    copied: Vec<(PartitionNo, Epoch)>,
+    changed: &BTreeSet<PartitionNo>,
+) -> Vec<OutdatedPartitions> {
+    // A digest that leaves a column out does not show that a partition is unchanged.
+    let is_blind = plan
+        .table(table)
+        .held()
+        .iter()
+        .any(|(_, held)| matches!(held, StoredAs::Otherwise));
+    let mut stale = copied.clone();
+    stale.retain(|(no, _)| is_blind || changed.contains(no));
+    if stale.is_empty() {
+        return Vec::new();
+    }
+    let group = |partitions, key| OutdatedPartitions {
+        table,
+        partitions,
+        key,
+    };
+    let key = target_key(plan, table);
+    if plan.target.archive.is_some() {
+        vec![group(stale, None)]
+    } else if key.is_none() {
+        // The target orders the key differently, so a range does not identify a partition's rows there.
+        vec![group(copied, None)]
+    } else if plan.target.engine.facts().keys.after_rows {
+        // Without a primary key each DELETE scans the table.
+        let key = key.filter(|_| stale.len() < copied.len());
+        vec![group(stale, key)]
+    } else {
+        stale
+            .into_iter()
+            .map(|one| group(vec![one], key.clone()))
+            .collect()
+    }
+}
+
+/// The source's columns by which the ranges of a table's partitions select the same rows on the target.
+fn target_key(plan: &Plan, table: TableNo) -> Option<Vec<String>> {
+    let mut table = plan.table(table).clone();
+    use_rowid_alias(&mut table, plan.source.engine);
+    match &table.split {
+        TableSplit::Bucketed { columns, .. } if ranges_apply_to_target(plan, &table) => {
+            Some(columns.clone())
+        }
+        _ => None,
+    }
+}
+
+fn cannot_replace(table: &TablePlan) -> Failure {
+    let what = format!(
+        "the source snapshot was lost and table {} has changed since; with --target-mode append the copied rows \
+         cannot be distinguished from other rows, so they cannot be replaced",
+        table.source.full_name()
+    );
+    Failure::new(Code::SourceChanged, what)
+        .fix("cancel the job, delete the rows that it appended, and run it again")
+}

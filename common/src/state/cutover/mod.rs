@@ -1,0 +1,347 @@
+//! The cutover and failback state machine. An attempt moves the active side from one database to
+//! the other, in steps that are each logged before they run.
+//!
+//! - Before the commit point (`Command::SwitchAuthority`), any failure, abort request or timeout
+//!   leads to [`CutoverStep::Undoing`]: the old side accepts writes again and paused clients
+//!   resume. Rollback tasks are retried until they succeed.
+//! - After the commit point, the attempt only moves forward, and every task is retried until it
+//!   succeeds.
+//! - Exactly one job replicates to the inactive side: first the original job, then a separate job
+//!   per attempt. Each starts at a position read while both sides were blocked, so it never replays
+//!   another job's writes.
+
+pub(super) mod attempt;
+mod emergency_failback;
+mod manual_stop;
+mod reverse_replication;
+mod rollback;
+mod schema_sync;
+mod steps;
+mod verification;
+
+use super::{Applied, CutoverAttempt, CutoverStep, EventKind, Intent, Job, Phase, Rejected, State};
+use crate::base::error_code::{Code, Failure};
+use crate::base::id::JobId;
+use crate::base::limits::LATE_WRITE_CHECK_VALID_MS;
+use crate::cutover::{Side, reverse_plan};
+use crate::plan::preflight_result::{Check, CheckOutcome};
+use crate::spec::job::FollowMode;
+
+impl State {
+    /// Starts a cutover attempt, or with `dry_run` only its checks.
+    pub(super) fn start_cutover(
+        &mut self,
+        id: JobId,
+        to: Side,
+        dry_run: bool,
+    ) -> Result<Applied, Rejected> {
+        let now = self.now;
+        let job = self.job_mut(id)?;
+        let before = job.cutover.as_deref();
+        if let Some(active) = before.filter(|cutover| !cutover.step.is_over()) {
+            if (active.to, active.dry_run) == (to, dry_run) {
+                // A retry of the same request, whose response was lost.
+                return Ok(Applied::Done);
+            }
+            if dry_run || !job.lacks_new_side() {
+                return Err(already_in_progress(active, dry_run));
+            }
+            self.emergency_failback(id);
+            return Ok(Applied::Done);
+        }
+        // A dry run does not use up an attempt number, and the last real attempt stays visible in
+        // the status.
+        let counted = |before: &CutoverAttempt| before.round + u32::from(!before.dry_run);
+        let round = before.map_or(1, counted);
+        let last = match before {
+            Some(before) if before.dry_run => before.last.clone(),
+            before => before.map(|before| Box::new(before.clone())),
+        };
+        job.check_cutover_allowed(to)?;
+        if self.reload_of(id).is_some() {
+            return Err(wrong_state(
+                "tables of the job are being reloaded; wait for the reload to finish",
+            ));
+        }
+        let stream = self.running_replication_job(id)?;
+        let one_way = self.jobs[&id].irreversibility_check(to);
+        let found: Vec<Check> = [self.proof(id)].into_iter().chain(one_way).collect();
+        if !dry_run
+            && found
+                .iter()
+                .any(|check| check.grade == CheckOutcome::Failed)
+        {
+            return Err(Rejected::Refused(cutover_refusal(&found)));
+        }
+        let job = self.job_mut(id)?;
+        job.cutover = Some(Box::new(CutoverAttempt {
+            round,
+            to,
+            dry_run,
+            stopped_by_hand: false,
+            step: CutoverStep::Checking,
+            asked_at: now,
+            step_since: now,
+            stopped_at: None,
+            stood_ms: None,
+            took: Vec::new(),
+            found,
+            dropped: job.apart.aside.keys().copied().collect(),
+            stream,
+            reverse: None,
+            settled: None,
+            failure: None,
+            once_more: Vec::new(),
+            last: last.filter(|_| dry_run),
+        }));
+        let kind = EventKind::CutoverAsked { round, to, dry_run };
+        self.log(Some(id), kind);
+        self.begin_step(id, CutoverStep::Checking);
+        Ok(Applied::Done)
+    }
+
+    /// Starts the write downtime by pausing clients and blocking writes, once the new side has
+    /// caught up.
+    pub(super) fn stop_writes(&mut self, id: JobId, round: u32) -> Result<Applied, Rejected> {
+        let now = self.now;
+        self.cutover_at(id, round, CutoverStep::Nearing)?;
+        if let Some(failure) = self.schema_change_during_cutover(id) {
+            self.roll_back_cutover(id, failure);
+            return Ok(Applied::Done);
+        }
+        self.cutover_at(id, round, CutoverStep::Nearing)?.stopped_at = Some(now);
+        self.begin_step(id, CutoverStep::Holding);
+        self.advance_cutover(id);
+        Ok(Applied::Done)
+    }
+
+    /// Makes the new side the active side. This is **the commit point** of a cutover attempt.
+    pub(super) fn switch_active_side(
+        &mut self,
+        id: JobId,
+        round: u32,
+    ) -> Result<Applied, Rejected> {
+        let now = self.now;
+        let cutover = self.cutover_at(id, round, CutoverStep::Ready)?;
+        let (to, settled) = (cutover.to, cutover.settled.clone());
+        let (stream, reverse) = (cutover.stream, cutover.reverse);
+        let stood_ms = cutover.stopped_at.map_or(0, |at| now.since(at));
+        let ready_ms = now.since(cutover.step_since);
+        if let Some(failure) = self.schema_change_during_cutover(id) {
+            self.roll_back_cutover(id, failure);
+            return Ok(Applied::Done);
+        }
+        let job = self.job_mut(id)?;
+        if stood_ms > job.spec.cutover.max_write_stop_ms {
+            self.roll_back_cutover(id, downtime_exceeded(stood_ms));
+            return Ok(Applied::Done);
+        }
+        if job.needs_late_write_check() && ready_ms > LATE_WRITE_CHECK_VALID_MS {
+            self.begin_step(id, CutoverStep::Looking);
+            return Ok(Applied::Done);
+        }
+        job.authority = to;
+        job.stream = reverse;
+        self.log(
+            Some(id),
+            EventKind::AuthorityChanged {
+                round,
+                authority: to,
+            },
+        );
+        if self.jobs[&id].phase != Phase::CutOver {
+            self.enter_phase(id, Phase::CutOver);
+        }
+        self.begin_step(id, CutoverStep::Opening);
+        self.switch_replication_direction(id, stream, reverse, settled);
+        Ok(Applied::Done)
+    }
+
+    /// Returns a failure if tables were created, dropped or altered since the attempt began,
+    /// because neither the new side nor reverse replication covers them.
+    fn schema_change_during_cutover(&self, id: JobId) -> Option<Failure> {
+        let cutover = self.jobs.get(&id)?.cutover.as_deref()?;
+        let apart = &self.jobs.get(&cutover.stream)?.apart;
+        let is_known = |no| cutover.stream == id && cutover.dropped.contains(no);
+        let is_same = apart.is_all_followed() && apart.aside.keys().all(is_known);
+        let what = "tables were created, dropped or altered since the cutover began and are not \
+             being replicated; `sterna status` lists them";
+        (!is_same).then(|| Failure::new(Code::CutoverAborted, what))
+    }
+
+    /// Returns the job's cutover if it is at this attempt and step, and otherwise rejects the
+    /// command.
+    fn cutover_at(
+        &mut self,
+        id: JobId,
+        round: u32,
+        step: CutoverStep,
+    ) -> Result<&mut CutoverAttempt, Rejected> {
+        let cutover = self.job_mut(id)?.cutover.as_deref_mut();
+        cutover
+            .filter(|cutover| cutover.round == round && cutover.step == step)
+            .ok_or_else(|| wrong_state("the cutover is no longer at that step"))
+    }
+
+    /// Completes a job after a cutover and removes its objects from both sides. The inactive side
+    /// stays write-blocked unless `lift` is set.
+    pub(super) fn complete_after_cutover(
+        &mut self,
+        id: JobId,
+        lift: bool,
+    ) -> Result<Applied, Rejected> {
+        let job = self.job_mut(id)?;
+        if job.is_cutting_over() {
+            return Err(wrong_state("a cutover of the job is in progress"));
+        }
+        if job.complete {
+            job.abandon_write_blocks();
+            self.advance(id);
+            return Ok(Applied::Done);
+        }
+        job.complete = true;
+        job.add_cutover_cleanup(lift);
+        self.log(Some(id), EventKind::CompletionAsked);
+        Ok(Applied::Done)
+    }
+
+    /// Rejects pause, resume and cancel requests that conflict with a cutover or target a reverse
+    /// replication job.
+    pub(super) fn check_intent_allowed(&self, id: JobId, intent: Intent) -> Result<(), Rejected> {
+        let Some(job) = self.jobs.get(&id) else {
+            return Ok(());
+        };
+        let name = &job.spec.name;
+        if let Some(reverse) = &job.spec.reverse {
+            let over = |main: &Job| matches!(main.phase, Phase::Completed | Phase::Cancelled);
+            if intent == Intent::Cancel && self.jobs.get(&reverse.of).is_none_or(over) {
+                // Allow a retry of the cleanup, since a leftover replication slot retains WAL.
+                return Ok(());
+            }
+            return Err(wrong_state(
+                "this job performs reverse replication for another job and ends with that job",
+            ));
+        }
+        if job.is_cutting_over() && intent != Intent::Run {
+            let what = format!(
+                "a cutover is in progress; to abort it, run `sterna cutover abort -j {name}`"
+            );
+            return Err(wrong_state(what));
+        }
+        if job.phase == Phase::CutOver && intent == Intent::Cancel {
+            let what = format!(
+                "the job was cut over and applications write to the {}; to end it, run \
+                 `sterna complete -j {name}`",
+                job.authority
+            );
+            return Err(wrong_state(what));
+        }
+        Ok(())
+    }
+}
+
+impl Job {
+    /// Returns whether a cutover attempt is in progress.
+    pub fn is_cutting_over(&self) -> bool {
+        let cutover = self.cutover.as_deref();
+        cutover.is_some_and(|cutover| !cutover.step.is_over())
+    }
+
+    /// Returns whether this attempt's write block can be bypassed, so that the change log must be
+    /// checked for late writes.
+    fn needs_late_write_check(&self) -> bool {
+        let cutover = self.cutover.as_deref();
+        let to_target = cutover.is_some_and(|cutover| cutover.to == Side::Target);
+        to_target && !self.spec.cutover.stop.is_triggers()
+    }
+
+    fn check_cutover_allowed(&self, to: Side) -> Result<(), Rejected> {
+        let Some(plan) = &self.plan else {
+            return Err(wrong_state(format!("the job is {}", self.phase)));
+        };
+        if self.spec.reload.is_some() || self.spec.reverse.is_some() {
+            return Err(wrong_state(
+                "this is an internal reload or reverse replication job; cut over its parent \
+                 job instead",
+            ));
+        }
+        if plan.follow != FollowMode::Live {
+            return Err(wrong_state(
+                "a cutover requires a job that replicates continuously (--follow)",
+            ));
+        }
+        if !matches!(self.phase, Phase::Following | Phase::CutOver)
+            || self.ending.is_some()
+            || self.complete
+        {
+            let what = format!(
+                "a cutover requires running replication, but the job is not replicating or is \
+                 ending (phase: {})",
+                self.phase
+            );
+            return Err(wrong_state(what));
+        }
+        if self.intent != Intent::Run {
+            return Err(wrong_state("the job is paused"));
+        }
+        if self.authority == to {
+            return Err(wrong_state(format!("the {to} is already the active side")));
+        }
+        if !self.apart.is_all_followed() {
+            let what = "some source tables are not being replicated; `sterna status` lists them";
+            return Err(wrong_state(what));
+        }
+        Ok(())
+    }
+
+    /// Returns a failed check if reverse replication is requested but the job's rules or casts
+    /// cannot be inverted.
+    pub(super) fn irreversibility_check(&self, to: Side) -> Option<Check> {
+        let asked = self.spec.cutover.reverse && to == Side::Target;
+        { self.plan.as_deref() }
+            .filter(|_| asked)
+            .and_then(reverse_plan::check_irreversible)
+    }
+}
+
+/// Builds the failure that rejects a cutover, listing each failed check with its finding and
+/// remedies.
+pub fn cutover_refusal(found: &[Check]) -> Failure {
+    let failed = found
+        .iter()
+        .filter(|check| check.grade == CheckOutcome::Failed);
+    let mut what = Vec::new();
+    let mut fixes = Vec::new();
+    for check in failed {
+        what.push(format!("{}: {}", check.name, check.found));
+        fixes.extend(check.fixes.iter().cloned());
+    }
+    let mut failure = Failure::new(Code::CutoverRefused, what.join("; "));
+    failure.fixes = fixes;
+    failure
+}
+
+/// Builds the failure for a cutover that exceeded its write downtime limit.
+pub fn downtime_exceeded(stood_ms: u64) -> Failure {
+    let what = format!(
+        "writes were blocked for {}.{} s, which exceeds max_write_stop",
+        stood_ms / 1_000,
+        stood_ms % 1_000 / 100
+    );
+    Failure::new(Code::CutoverAborted, what)
+}
+
+fn already_in_progress(active: &CutoverAttempt, dry_run: bool) -> Rejected {
+    if dry_run || active.step != CutoverStep::Opening {
+        return wrong_state("another cutover of the job is in progress");
+    }
+    let to = active.to;
+    wrong_state(format!(
+        "a cutover is past its commit point and is enabling writes on the {to}; if that has \
+         not succeeded in 30 seconds, run the same command again to continue without the {to}"
+    ))
+}
+
+fn wrong_state(what: impl Into<String>) -> Rejected {
+    Rejected::WrongState(what.into())
+}

@@ -1,0 +1,211 @@
+//! Manages reverse replication jobs. Each cutover attempt creates one in advance, from the new side
+//! to the old side. It copies nothing, and waits in the Following phase until the commit point
+//! gives it a start position.
+
+use super::wrong_state;
+use crate::base::error_code::Failure;
+use crate::base::id::{JobId, TableNo};
+use crate::cdc::Position;
+use crate::cutover::{ReverseReplication, reverse_plan};
+use crate::protocol::task::TaskKind;
+use crate::spec::job::JobSpec;
+use crate::state::cdc::table_reload::child_job_uid;
+use crate::state::{Ending, Job, Phase, Rejected, State};
+
+impl State {
+    /// Returns the job that replicates to the inactive side. Before the first commit point, that is
+    /// the job itself.
+    pub fn stream_of(&self, id: JobId) -> Option<(JobId, &Job)> {
+        let job = self.jobs.get(&id)?;
+        let stream = match job.phase {
+            Phase::CutOver | Phase::Completed => job.stream?,
+            _ => id,
+        };
+        Some((stream, self.jobs.get(&stream)?))
+    }
+
+    /// Returns the job that replicates to the inactive side, or rejects the cutover if that job is
+    /// not running.
+    pub(super) fn running_replication_job(&self, id: JobId) -> Result<JobId, Rejected> {
+        let name = &self.jobs[&id].spec.name;
+        match self.stream_of(id) {
+            // A failing job keeps its phase until its cleanup has finished.
+            Some((stream, job))
+                if stream == id || (job.phase == Phase::Following && job.ending.is_none()) =>
+            {
+                Ok(stream)
+            }
+            Some((_, job)) => {
+                let failure = job.failure.as_ref();
+                let why = failure.map_or(String::new(), |why| format!(" ({why})"));
+                let next = if failure.is_some_and(Failure::names_a_value) {
+                    "copy the data again with a new job".to_owned()
+                } else {
+                    format!("run `sterna resume -j {name}`")
+                };
+                let what = format!(
+                    "replication to the inactive side has stopped, because job {} is {}{why}: \
+                     {next}",
+                    job.spec.name, job.phase
+                );
+                Err(wrong_state(what))
+            }
+            None => Err(wrong_state(
+                "the inactive side has received no changes since the last cutover: copy the \
+                 data again with a new job",
+            )),
+        }
+    }
+
+    /// Returns the job's reverse replication jobs that are neither completed nor cancelled.
+    pub(crate) fn reverse_jobs(&self, id: JobId) -> Vec<JobId> {
+        let of = |job: &Job| job.spec.reverse.as_ref().map(|reverse| reverse.of);
+        let left = |job: &Job| !matches!(job.phase, Phase::Completed | Phase::Cancelled);
+        let all = self.jobs.iter();
+        all.filter(|(_, job)| of(job) == Some(id) && left(job))
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    /// Returns whether any reverse replication job of this job has not ended yet.
+    pub(crate) fn has_active_reverse_job(&self, id: JobId) -> bool {
+        let mut left = self.reverse_jobs(id).into_iter();
+        left.any(|id| !self.jobs[&id].phase.is_ended())
+    }
+
+    pub(crate) fn cancel_reverse_jobs(&mut self, id: JobId) {
+        for stream in self.reverse_jobs(id) {
+            self.end_job(stream, Ending::Cancelled);
+        }
+    }
+
+    /// Creates the job that will replicate to the old side.
+    pub(super) fn create_reverse_job(&mut self, id: JobId) {
+        let number = self.next_job + 1;
+        let now = self.now;
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .expect("the caller checked that the job exists");
+        let Some(cutover) = job.cutover.as_deref_mut() else {
+            return;
+        };
+        cutover.reverse = Some(JobId(number));
+        let reverse = ReverseReplication {
+            of: id,
+            round: cutover.round,
+            feeds: cutover.to.other(),
+            unlike: Vec::new(),
+        };
+        let uid = child_job_uid(&job.uid, number);
+        let mut stream = Job::new(uid, job.reverse_spec(reverse), now);
+        stream.waits = true;
+        stream.begin_phase();
+        self.next_job = number;
+        self.jobs.insert(JobId(number), stream);
+    }
+
+    /// Propagates changed options, such as passwords and limits, to the job's reverse replication
+    /// jobs, which users cannot change directly.
+    pub(crate) fn amend_reverse(&mut self, id: JobId) {
+        for no in self.reverse_jobs(id) {
+            let Some(reverse) = self.jobs[&no].spec.reverse.clone() else {
+                continue;
+            };
+            let spec = self.jobs[&id].reverse_spec(reverse);
+            let stream = self
+                .jobs
+                .get_mut(&no)
+                .expect("the reverse job was just listed");
+            let spec = JobSpec {
+                include: stream.spec.include.clone(),
+                schema_map: stream.spec.schema_map.clone(),
+                rules: stream.spec.rules.clone(),
+                reverse: stream.spec.reverse.clone(),
+                ..spec
+            };
+            // Only the leader uses throttling settings, so replication is not interrupted.
+            stream.spec.throttle.clone_from(&spec.throttle);
+            if stream.spec != spec {
+                stream.apply_options(spec);
+                self.revoke_cdc_leases(no, None);
+            }
+        }
+    }
+
+    /// Returns whether the reverse replication job, if one is needed, is planned and has its start
+    /// position, fence and checkpoint.
+    pub(super) fn is_reverse_ready(&self, id: JobId) -> bool {
+        let Some(cutover) = self.jobs[&id].cutover.as_deref() else {
+            return false;
+        };
+        let Some(stream) = cutover.reverse.and_then(|id| self.jobs.get(&id)) else {
+            return !self.jobs[&id].spec.cutover.reverse;
+        };
+        stream.phase == Phase::Following && stream.step_is_done()
+    }
+
+    /// After the commit point, ends the old replication job and starts the new one at the position
+    /// read while both sides were blocked.
+    pub(super) fn switch_replication_direction(
+        &mut self,
+        id: JobId,
+        old: JobId,
+        new: Option<JobId>,
+        place: Option<Position>,
+    ) {
+        if old == id {
+            // The original job remains, to track the active side, but its source no longer needs to
+            // retain the change log.
+            let job = self
+                .jobs
+                .get_mut(&id)
+                .expect("the caller checked that the job exists");
+            job.add_task(TaskKind::Release);
+        } else {
+            self.end_job(old, Ending::Completed);
+        }
+        let Some(new) = new else { return };
+        let stream = self
+            .jobs
+            .get_mut(&new)
+            .expect("the reverse job was ready before the commit point");
+        if let (Some(secured), Some(place)) = (&mut stream.secured, place) {
+            secured.position = place;
+        }
+        stream.waits = false;
+        self.advance(new);
+    }
+}
+
+impl Job {
+    /// Returns whether the job failed on a value that its target cannot store.
+    pub(crate) fn failed_on_value(&self) -> bool {
+        self.failure.as_ref().is_some_and(Failure::names_a_value)
+    }
+
+    /// Builds the specification of a reverse replication job for the tables that are currently
+    /// replicated.
+    fn reverse_spec(&self, reverse: ReverseReplication) -> JobSpec {
+        let plan = self.plan.as_deref().expect("a replicating job has a plan");
+        let is_kept = |no: TableNo| !self.apart.aside.contains_key(&no);
+        reverse_plan::replication_job_spec(&self.spec, plan, is_kept, reverse)
+    }
+}
+
+impl JobSpec {
+    /// Swaps source and target, together with their schema map, connection limits and throttling
+    /// settings. The table selection is unchanged.
+    pub fn exchange_ends(&mut self) {
+        std::mem::swap(&mut self.source, &mut self.target);
+        for (from, to) in &mut self.schema_map {
+            std::mem::swap(from, to);
+        }
+        let most = &mut self.parallel;
+        std::mem::swap(
+            &mut most.max_source_connections,
+            &mut most.max_target_connections,
+        );
+        self.throttle.exchange();
+    }
+}

@@ -1,0 +1,288 @@
+//! The verification required for a cutover. Small databases are verified while writes are blocked;
+//! larger ones need a recent full verification.
+
+use crate::base::error_code::Code;
+use crate::base::id::{JobId, TableNo, TaskNo};
+use crate::base::limits::{CUTOVER_VERIFY_BYTES, CUTOVER_VERIFY_TABLES};
+use crate::cdc::StartPosition;
+use crate::cutover::{CutoverOperation, VerificationCoverage, schema_changes};
+use crate::plan::TablePlan;
+use crate::plan::preflight_result::{Check, CheckScope};
+use crate::protocol::task::TaskKind;
+use crate::state::{Job, Phase, State, Task};
+use crate::verify::{DifferenceCounts, SchemaDifference};
+
+impl State {
+    /// Checks that source and target were verified recently, or are small enough to verify during
+    /// the write downtime.
+    pub fn proof(&self, id: JobId) -> Check {
+        let (name, both) = ("proof", CheckScope::Both);
+        let Some(job) = self.jobs.get(&id) else {
+            return Check::passed(name, both, "");
+        };
+        // The job whose tables are verified while writes are blocked.
+        let stream = self.stream_of(id).map_or(job, |(_, stream)| stream);
+        if let Some(all) = stream.tables_to_prove() {
+            let found = format!(
+                "all tables ({}) will be verified while writes are blocked",
+                all.len()
+            );
+            return Check::passed(name, both, found);
+        }
+        let Some(max_ms) = job.spec.cutover.max_proof_age_ms else {
+            return Check::passed(name, both, "no verification is required (max_proof_age)");
+        };
+        let fix = format!("sterna verify -j {}", job.spec.name);
+        let failed =
+            |found: String| Check::failed(name, both, Code::CutoverRefused, found).fix(fix.clone());
+        let Some(proof) = self.last_full_verification(id) else {
+            return failed("source and target have not been verified".to_owned());
+        };
+        if let Some(flaw) = proof.cutover_blocker(job) {
+            return failed(format!("the last verification found {flaw}"));
+        }
+        let age_ms = self.now.since(proof.ended_at.unwrap_or_default());
+        let minutes = age_ms / 60_000;
+        if age_ms <= max_ms {
+            Check::passed(
+                name,
+                both,
+                format!("source and target were verified as equal {minutes} min ago"),
+            )
+        } else {
+            failed(format!(
+                "the last verification is {minutes} min old, which exceeds max_proof_age"
+            ))
+        }
+    }
+
+    /// If the task runs the cutover's preflight checks, gives it the current verification status.
+    /// This happens at assignment, because the task may have waited while unverified writes
+    /// occurred.
+    pub(crate) fn refresh_verification_coverage(&mut self, id: JobId, no: TaskNo) {
+        let looks = |task: &Task| matches!(&task.kind, TaskKind::Cutover(step) if step.act == CutoverOperation::Look);
+        if !self.jobs[&id].task(no).is_some_and(looks) {
+            return;
+        }
+        let proven = self.verification_coverage(id);
+        let job = self.jobs.get_mut(&id).expect("the job of the task exists");
+        if let TaskKind::Cutover(step) = &mut job.tasks[no.0 as usize].kind {
+            step.proven = proven;
+        }
+    }
+
+    /// Returns the verification status, which determines how far back to check for other sessions'
+    /// writes to the new side.
+    fn verification_coverage(&self, id: JobId) -> VerificationCoverage {
+        let Some((_, stream)) = self.stream_of(id) else {
+            return VerificationCoverage::Never;
+        };
+        if stream.tables_to_prove().is_some() {
+            return VerificationCoverage::Meanwhile;
+        }
+        let proof = self.last_full_verification(id);
+        match proof.filter(|proof| proof.cutover_blocker(&self.jobs[&id]).is_none()) {
+            Some(proof) => VerificationCoverage::Before(self.now.since(proof.submitted_at)),
+            None => VerificationCoverage::Never,
+        }
+    }
+
+    /// Returns the latest full verification in either direction. A cutover keeps both sides equal,
+    /// so an immediate failback needs no new one.
+    fn last_full_verification(&self, id: JobId) -> Option<&Job> {
+        let feeds = |no: JobId, job: &Job| job.spec.reverse.as_ref().map_or(no, |way| way.of) == id;
+        let streams: Vec<&Job> = { self.jobs() }
+            .filter_map(|(no, job)| feeds(no, job).then_some(job))
+            .collect();
+        let mut proofs = self.jobs.values().rev();
+        proofs.find(|proof| streams.iter().any(|stream| proof.fully_verifies(stream)))
+    }
+}
+
+impl Job {
+    /// For a verification job, returns the finding that prevents a cutover of `main`. Missing keys
+    /// that the cutover will create do not count.
+    fn cutover_blocker(&self, main: &Job) -> Option<String> {
+        let mut rows = DifferenceCounts::default();
+        for verdict in &self.verdicts {
+            rows.merge(&verdict.counts);
+        }
+        let is_made = |one: &&SchemaDifference| {
+            let plan = main.plan.as_deref();
+            plan.is_some_and(|plan| schema_changes::is_applied_at_cutover(one, plan, &main.spec))
+        };
+        let schema = self.plan.iter().flat_map(|plan| &plan.schema_differences);
+        let found = [
+            (rows.differing(), "differing rows"),
+            (
+                rows.in_flight,
+                "rows that kept changing and could not be verified",
+            ),
+            (
+                schema.filter(|one| !is_made(one)).count() as u64,
+                "schema differences",
+            ),
+        ];
+        let mut found = found.into_iter().filter(|(count, _)| *count > 0);
+        found.next().map(|(count, what)| format!("{count} {what}"))
+    }
+
+    /// Returns whether this job is a completed verification of all data that `stream` replicates.
+    fn fully_verifies(&self, stream: &Job) -> bool {
+        let crate::spec::job::JobPurpose::Verify(options) = &self.spec.purpose else {
+            return false;
+        };
+        let whole = options.sample_permille.is_none() && options.columns.is_empty();
+        let (one, two) = (&self.spec, &stream.spec);
+        let same = one.include == two.include && one.exclude == two.exclude;
+        self.phase == Phase::Completed
+            && whole
+            && options.following.as_ref() == Some(&stream.uid)
+            && same
+    }
+
+    /// Returns the size in bytes and the number of each replicated table, largest first.
+    fn table_sizes(&self) -> Vec<(u64, u32)> {
+        let tables = self.plan.iter().flat_map(|plan| &plan.tables);
+        let totals = (0u32..).zip(tables.zip(&self.totals));
+        let size = |table: &TablePlan, bytes: u64| table.source.bytes_estimate.max(bytes);
+        let sizes = totals.map(|(no, (table, totals))| (size(table, totals.bytes), no));
+        let is_there = |(_, no): &(u64, u32)| !self.apart.aside.contains_key(&TableNo(*no));
+        let mut sizes: Vec<(u64, u32)> = sizes.filter(is_there).collect();
+        sizes.sort_unstable_by(|one, other| other.cmp(one));
+        sizes
+    }
+
+    /// Returns all tables if they are small enough to verify while writes are blocked, and
+    /// otherwise `None`.
+    pub fn tables_to_prove(&self) -> Option<Vec<TableNo>> {
+        self.plan.as_ref()?;
+        // Start with the largest table.
+        let sizes = self.table_sizes();
+        let all = within_time_budget(&sizes).len() == sizes.len();
+        all.then(|| sizes.iter().map(|(_, no)| TableNo(*no)).collect())
+    }
+
+    /// Returns the tables to verify while writes are blocked: all of them if possible. Otherwise,
+    /// if `were_compared`, as many changed tables as time allows.
+    pub fn last_proofs(&self, were_compared: bool) -> Vec<TableNo> {
+        if let Some(all) = self.tables_to_prove() {
+            return all;
+        }
+        let Some(mark) = self.followed.as_ref().filter(|_| were_compared) else {
+            return Vec::new();
+        };
+        let mut sizes = self.table_sizes();
+        sizes.retain(|(_, no)| mark.touched.contains(&TableNo(*no)));
+        sizes.reverse();
+        let some = within_time_budget(&sizes).iter();
+        some.map(|(_, no)| TableNo(*no)).collect()
+    }
+
+    /// Adds the verification tasks that run while writes are blocked, when every mismatch is a real
+    /// difference.
+    pub(super) fn add_cutover_verification(&mut self, were_compared: bool) {
+        let (Some(mark), Some(secured)) = (&self.followed, &self.secured) else {
+            return;
+        };
+        let at = StartPosition {
+            position: mark.position.clone(),
+            identity: secured.identity.clone(),
+        };
+        for table in self.last_proofs(were_compared) {
+            let totals = &mut self.totals[table.0 as usize];
+            (totals.unread, totals.verified, totals.written_since) = (1, false, false);
+            self.add_task(TaskKind::Compare {
+                table,
+                at: at.clone(),
+                part: None,
+                spec: None,
+                still: true,
+            });
+        }
+    }
+}
+
+/// Returns the leading tables that can be verified in about a second. Their number is limited too,
+/// because each has a fixed overhead.
+fn within_time_budget(sizes: &[(u64, u32)]) -> &[(u64, u32)] {
+    let mut bytes = 0;
+    let few = sizes.iter().take(CUTOVER_VERIFY_TABLES);
+    let fits = few.take_while(|(size, _)| {
+        bytes += size;
+        bytes <= CUTOVER_VERIFY_BYTES
+    });
+    &sizes[..fits.count()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::{JobUid, Millis, WorkerId};
+    use crate::cutover::{CutoverTask, Side};
+    use crate::spec::job::{Endpoint, JobPurpose, JobSpec};
+    use crate::state::WorkerHello;
+    use crate::verify::VerifyOptions;
+
+    fn job(purpose: JobPurpose, phase: Phase, at: Millis) -> Job {
+        let (source, target) = (Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
+        let mut spec = JobSpec::new("shop", source, target);
+        spec.purpose = purpose;
+        let mut job = Job::new(JobUid(at.0.to_string()), spec, at);
+        job.phase = phase;
+        job
+    }
+
+    #[test]
+    fn verification_age_is_computed_at_assignment() {
+        let mut main = job(JobPurpose::Migrate, Phase::Following, Millis(0));
+        main.add_task(TaskKind::Cutover(Box::new(CutoverTask {
+            round: 1,
+            to: Side::Target,
+            act: CutoverOperation::Look,
+            dry_run: false,
+            held: false,
+            proven: VerificationCoverage::Before(0),
+            is_first: true,
+            dropped: Default::default(),
+        })));
+        let options = VerifyOptions {
+            following: Some(main.uid.clone()),
+            ..VerifyOptions::default()
+        };
+        let proof = job(JobPurpose::Verify(options), Phase::Completed, Millis(1_000));
+        let mut state = State {
+            jobs: [(JobId(1), main), (JobId(2), proof)].into(),
+            now: Millis(61_000),
+            ..State::default()
+        };
+        let hello = WorkerHello {
+            name: "w1".to_owned(),
+            incarnation: 1,
+            slots: 1,
+            version: String::new(),
+        };
+        state.register_worker(hello).expect("a new one");
+        let given = state.assign_task(JobId(1), TaskNo(0), WorkerId(1));
+        given.expect("it waits");
+        let task = state.jobs[&JobId(1)].task(TaskNo(0));
+        let told = task.map(|task| match &task.kind {
+            TaskKind::Cutover(step) => step.proven,
+            other => panic!("{other:?}"),
+        });
+        assert_eq!(told, Some(VerificationCoverage::Before(60_000)));
+    }
+
+    #[test]
+    fn verified_tables_are_limited_by_size_and_count() {
+        let small: Vec<(u64, u32)> = (0..20).map(|no| (1, no)).collect();
+        assert_eq!(within_time_budget(&small).len(), CUTOVER_VERIFY_TABLES);
+        let half = CUTOVER_VERIFY_BYTES / 2;
+        assert_eq!(
+            within_time_budget(&[(half, 0), (half, 1), (1, 2)]),
+            [(half, 0), (half, 1)]
+        );
+        assert!(within_time_budget(&[(half * 3, 0), (1, 1)]).is_empty());
+        assert!(within_time_budget(&[]).is_empty());
+    }
+}

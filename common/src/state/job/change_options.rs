@@ -1,0 +1,162 @@
+//! Changes the options of a submitted job. If the job has progressed too far for any changed
+//! option, the whole request is rejected with that option's name.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::base::error_code::{Code, Failure};
+use crate::base::glob_pattern::Pattern;
+use crate::base::id::JobId;
+use crate::spec::job::{FollowMode, JobSpec, OptionChange, THROTTLE_KEY, diff_specs};
+use crate::spec::job_file::diff_throttle;
+use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State};
+
+impl State {
+    /// Replaces a job's specification with `spec`. If `before` is given, it must equal the current
+    /// specification.
+    pub(crate) fn amend(
+        &mut self,
+        id: JobId,
+        spec: JobSpec,
+        before: Option<&JobSpec>,
+    ) -> Result<Applied, Rejected> {
+        let is_reloading = self.reload_of(id).is_some();
+        let job = self.job_mut(id)?;
+        if before.is_some_and(|before| *before != job.spec) {
+            let what = "the job's options were changed concurrently; try again";
+            return Err(Rejected::WrongState(what.to_owned()));
+        }
+        if matches!(job.phase, Phase::Completed | Phase::Cancelled) {
+            return Err(Rejected::WrongState(format!("the job is {}", job.phase)));
+        }
+        if job.intent == Intent::Cancel || job.ending.is_some() {
+            return Err(Rejected::WrongState("the job is ending".to_owned()));
+        }
+        let changed = diff_specs(&job.spec, &spec);
+        let late: Vec<&OptionChange> = { changed.iter() }
+            .filter(|change| !change.at_any_time && !job.allows_late_change(change, &spec))
+            .collect();
+        if !late.is_empty() {
+            let names: Vec<String> = late.iter().map(ToString::to_string).collect();
+            let what = format!("{}; the job is {}", names.join(", "), job.phase);
+            return Err(Rejected::Refused(Failure::new(Code::OptionFixed, what)));
+        }
+        if spec.exclude != job.spec.exclude && is_reloading {
+            let what = "tables cannot be excluded while a reload is running; wait for the reload to \
+                 finish, or cancel it";
+            return Err(Rejected::WrongState(what.to_owned()));
+        }
+        if spec.cutover.stop != job.spec.cutover.stop && job.is_source_stopped() {
+            let what = "`cutover.stop` cannot be changed while writes to the source are blocked or \
+                 about to be; change it once the source accepts writes again";
+            return Err(Rejected::Refused(Failure::new(Code::OptionFixed, what)));
+        }
+        job.track_declared_throttle(&spec, before.is_some());
+        if changed.is_empty() {
+            return Ok(Applied::Done);
+        }
+        let keys = changed.iter().map(|change| change.key.to_owned());
+        let mut options: Vec<String> = keys.collect();
+        if changed.iter().all(|change| change.key == THROTTLE_KEY) {
+            // Only the leader uses throttling settings, so running work is not interrupted.
+            options = diff_throttle(&job.spec.throttle, &spec.throttle);
+            job.spec = spec;
+        } else {
+            let leaves = spec.exclude != job.spec.exclude;
+            job.apply_options(spec);
+            if leaves && job.plan.is_some() {
+                job.release_excluded_tables();
+                // A CDC task reads the excluded tables only at startup, so replace it.
+                self.stop_continuous_cdc(id);
+                self.advance(id);
+            }
+            // A running CDC task would keep the old options indefinitely, so restart it.
+            self.revoke_cdc_leases(id, None);
+        }
+        self.amend_reverse(id);
+        self.log(Some(id), EventKind::OptionsChanged { options });
+        // Abort a cutover immediately if the new options make it impossible.
+        self.advance_cutover(id);
+        Ok(Applied::Done)
+    }
+}
+
+impl Job {
+    /// Remembers the job file's throttling settings while `sterna set` overrides them. A
+    /// conditional amendment is an override; an unconditional one replaces the declared settings.
+    fn track_declared_throttle(&mut self, amended: &JobSpec, is_conditional: bool) {
+        let declared = self
+            .declared_throttle
+            .take()
+            .unwrap_or_else(|| self.spec.throttle.clone());
+        self.declared_throttle =
+            (is_conditional && declared != amended.throttle).then_some(declared);
+    }
+
+    /// Returns the current phase, or for a failed job the phase in which it would resume.
+    fn effective_phase(&self) -> Phase {
+        match self.phase {
+            Phase::Failed => self.failed_in.unwrap_or(Phase::Checking),
+            phase => phase,
+        }
+    }
+
+    fn allows_late_change(&self, change: &OptionChange, spec: &JobSpec) -> bool {
+        match (change.key, &self.plan) {
+            // These options define the job's identity.
+            ("name" | "purpose" | "source.url" | "target.url", _) => false,
+            // Anything else may change before planning.
+            (_, None) => true,
+            // The job can switch between point-in-time and live until the copy is complete.
+            ("follow.mode", Some(plan)) => {
+                let off = FollowMode::Off;
+                plan.follow != off
+                    && spec.follow != off
+                    && self.effective_phase() < Phase::Following
+            }
+            // A table can be excluded only after foreign keys that may reference it exist. An
+            // exclusion cannot be undone.
+            ("tables.exclude", _) => {
+                let kept: BTreeSet<&String> = spec.exclude.iter().collect();
+                let grows = self
+                    .spec
+                    .exclude
+                    .iter()
+                    .all(|one| kept.contains(one) || !Pattern::stored(one).is_valid());
+                let is_whole =
+                    [Phase::Following, Phase::Verifying].contains(&self.effective_phase());
+                let is_own = self.spec.reload.is_none()
+                    && self.spec.reverse.is_none()
+                    && !self.spec.target.is_archive();
+                grows && is_whole && is_own && self.is_followed() && !self.is_cutting_over()
+            }
+            // This applies to tables that are copied or reloaded later.
+            ("follow.set_replica_identity", _) => spec.set_replica_identity && self.is_followed(),
+            _ => false,
+        }
+    }
+
+    pub(crate) fn apply_options(&mut self, spec: JobSpec) {
+        let follows = spec.follow;
+        self.spec = spec;
+        self.revision += 1;
+        let Some(plan) = &mut self.plan else {
+            // An inspection with the old options is no longer valid.
+            if self.phase != Phase::Failed {
+                self.drop_tasks();
+                self.catalog = None;
+                self.phase = Phase::Checking;
+                self.begin_phase();
+            }
+            return;
+        };
+        let plan = Arc::make_mut(plan);
+        plan.accept_anew(&self.spec);
+        if plan.follow != FollowMode::Off {
+            plan.follow = match follows {
+                FollowMode::Live => FollowMode::Live,
+                _ => FollowMode::PointInTime,
+            };
+        }
+    }
+}

@@ -1,0 +1,490 @@
+//! The replicated state of one job: its phase, partitions, tasks and expected servers, with
+//! in-memory indexes so that a leader tick need not scan every partition.
+
+mod change_options;
+mod lifecycle;
+pub(super) mod phase;
+pub(super) mod retention;
+mod stop_and_resume;
+mod task_creation;
+mod task_results;
+pub(super) mod task_state;
+mod throttle_reasons;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use self::task_state::{OpenTasks, set_membership};
+use super::copy::partition_state::PartitionSplit;
+use super::copy::snapshot_state::SnapshotState;
+use super::{CutoverAttempt, Ending, Intent, Partition, PartitionStage, Phase, Task};
+use crate::base::error_code::{Code, Failure};
+use crate::base::id::{JobId, JobUid, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
+use crate::cdc::{Checkpoint, StartPosition, UnreplicatedTables};
+use crate::cutover::Side;
+use crate::plan::Plan;
+use crate::protocol::lease::Epoch;
+use crate::protocol::task::TaskKind;
+use crate::row::digest::Digest;
+use crate::schema::server_identity::JobServers;
+use crate::schema::{Catalog, WriteCounters};
+use crate::spec::job::JobSpec;
+use crate::throttle::{ThrottleRecord, ThrottleSettings};
+use crate::verify::{DifferingRange, SchemaDifference, TableVerdict};
+
+/// The evidence that the copy is consistent despite possible writes to the source.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CopyConsistency {
+    /// Not checked yet.
+    #[default]
+    Open,
+    /// The source's write counters did not change during the copy.
+    Unmoved,
+    /// The write counters changed or are unavailable, but a second read of every table produced the
+    /// same digest.
+    Reread,
+    /// Consistency is unknown, which the user allowed with `--allow-changing-source`.
+    Waived,
+    /// Concurrent writes were replayed from the change log, up to the checkpoint in
+    /// [`Job::followed`].
+    Replayed,
+    /// The copy is of one consistent snapshot, after which the source may have been written to.
+    Snapshot,
+}
+
+/// The copy and verification totals of one table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableTotals {
+    pub partitions: u32,
+    pub committed: u32,
+    pub bytes: u64,
+    pub digest: Digest,
+    /// Whether the target's digest matched.
+    pub verified: bool,
+    /// Number of verification tasks for the table that have not finished.
+    #[serde(default)]
+    pub unread: u32,
+    /// The sum of the digests read so far from ranges sampled on the target; see `TargetRangeScan`.
+    #[serde(default)]
+    pub read_back: Digest,
+    pub indexed: bool,
+    /// Whether source and target differ only because the source was written to after the target's
+    /// checkpoint.
+    #[serde(default)]
+    pub written_since: bool,
+    /// Number of source rows that verification has read so far.
+    #[serde(default)]
+    pub rows_compared: u64,
+}
+
+/// The replicated state of one migration, verification or repair job.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Job {
+    pub uid: JobUid,
+    pub spec: JobSpec,
+    /// The job file's limits, while `sterna set` overrides them in `spec`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared_throttle: Option<Box<ThrottleSettings>>,
+    /// Incremented when the options or the plan change, which invalidates the workers' cached job
+    /// context.
+    #[serde(default)]
+    pub revision: u32,
+    pub phase: Phase,
+    pub intent: Intent,
+    pub ending: Option<Ending>,
+    pub failure: Option<Failure>,
+    /// The phase in which a failed job stopped and will resume.
+    pub failed_in: Option<Phase>,
+    /// An ending whose cleanup failed. Some metadata may already be gone, so the job can only retry
+    /// that ending.
+    #[serde(default)]
+    pub unfinished: Option<Ending>,
+    pub submitted_at: Millis,
+    pub phase_since: Millis,
+    pub ended_at: Option<Millis>,
+    /// The inspected catalog, kept only until planning ends.
+    pub catalog: Option<Box<Catalog>>,
+    #[serde(with = "shared")]
+    pub plan: Option<Arc<Plan>>,
+    pub mark: Option<WriteCounters>,
+    pub source_proof: CopyConsistency,
+    #[serde(default, skip_serializing_if = "SnapshotState::is_unused")]
+    pub(crate) snapshot: SnapshotState,
+    /// The CDC start position, once the source retains its change log for the job.
+    #[serde(default)]
+    pub secured: Option<StartPosition>,
+    /// The checkpoint reported by the last finished CDC task, for display and verification. A new
+    /// task resumes from the checkpoint on the target instead.
+    #[serde(default)]
+    pub followed: Option<Checkpoint>,
+    /// Whether the user has requested completion of a live job.
+    #[serde(default)]
+    pub complete: bool,
+    /// The tables that are not replicated, as reported by the last CDC task. The next task skips
+    /// them.
+    #[serde(default, skip_serializing_if = "UnreplicatedTables::is_empty")]
+    pub apart: UnreplicatedTables,
+    /// Patterns of the tables to reload once no other reload is running.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) to_reload: BTreeSet<String>,
+    /// Tables whose last reload failed permanently, with the failure.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub not_reloaded: BTreeMap<String, Failure>,
+    /// Number of reloads that have failed since the last successful one.
+    #[serde(default)]
+    pub(crate) reloads_failed: u32,
+    /// The active side, to which applications write.
+    #[serde(default, skip_serializing_if = "Side::is_source")]
+    pub authority: Side,
+    /// The most recent cutover attempt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cutover: Option<Box<CutoverAttempt>>,
+    /// After a cutover, the job that replicates to the inactive side.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stream: Option<JobId>,
+    /// Messages about the cleanup that was abandoned on an unreachable server at completion.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left: Vec<String>,
+    /// Whether replication is on hold until a cutover starts or resumes it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) waits: bool,
+    /// Whether the CDC task must write a checkpoint as soon as it is idle.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) closely: bool,
+    pub totals: Vec<TableTotals>,
+    /// The result for each table of a verification or repair job.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub verdicts: Vec<TableVerdict>,
+    /// The key ranges with differences, by range number.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub differing: BTreeMap<u32, DifferingRange>,
+    /// Schema changes made on the source since planning that the target lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changed: Vec<SchemaDifference>,
+    /// Notes from creating foreign keys and dropping tables, by table.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub noted: BTreeMap<TableNo, Vec<String>>,
+    /// The server instances that the job inspected, which every connection must reach.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) servers: Option<crate::schema::server_identity::JobServers>,
+    /// Foreign keys that only the target had, and that a reload dropped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) dropped_foreign_keys: Vec<String>,
+    /// Tables that the job has dropped on the target because they were dropped on the source.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub dropped: BTreeSet<TableNo>,
+    /// Tables that have not changed since before the copy, according to the source's write
+    /// counters.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unmoved: BTreeSet<TableNo>,
+    /// The most recently recorded reasons for throttling the job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub throttled: Option<ThrottleRecord>,
+    /// Number of partitions that were copied again after a failure or a lost worker.
+    pub redone: u64,
+    /// The partition splits, in the order in which they were made.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) cuts: Vec<PartitionSplit>,
+    pub(crate) partitions: Vec<Partition>,
+    pub(crate) tasks: Vec<Task>,
+    #[serde(skip)]
+    pub(crate) index: JobIndex,
+}
+
+/// In-memory indexes derived from a job. They are rebuilt after a Raft snapshot is loaded.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct JobIndex {
+    /// The table, class and buckets of each partition.
+    pub layout: Vec<(TableNo, u32, Vec<u32>)>,
+    /// The scheduling rank of each table, largest first. This leaves small work for the end, and
+    /// builds the largest table's key while others are copied.
+    pub table_ranks: Vec<u32>,
+    /// Waiting partitions and committing ones without an owner, ordered by earliest start time and
+    /// then by table rank.
+    pub waiting: BTreeSet<(Millis, u32, PartitionNo)>,
+    pub prepared: BTreeSet<PartitionNo>,
+    pub tasks: OpenTasks,
+    /// Number of row differences stored across all ranges.
+    pub stored_differences: usize,
+    pub by_worker: BTreeMap<WorkerId, BTreeSet<PartitionNo>>,
+    pub in_flight: u32,
+    pub committed: u32,
+}
+
+impl JobIndex {
+    /// Returns the scheduling rank of a table. Work without a table ranks first.
+    fn rank_of(&self, table: Option<TableNo>) -> u32 {
+        let turn = table.and_then(|table| self.table_ranks.get(table.0 as usize));
+        turn.copied().unwrap_or_default()
+    }
+
+    /// Adds a task to the index or removes it, according to its current stage.
+    pub(crate) fn update_task(&mut self, no: TaskNo, task: &Task, add: bool) {
+        let turn = self.rank_of(task.kind.table());
+        self.tasks.update(no, task, turn, add);
+    }
+
+    /// Adds a partition to the index or removes it, according to its current stage.
+    pub(crate) fn update_partition(&mut self, no: PartitionNo, partition: &Partition, add: bool) {
+        let stage = &partition.stage;
+        match stage {
+            PartitionStage::Waiting | PartitionStage::Committing { worker: None, .. } => {
+                let table = self.layout.get(no.0 as usize).map(|(table, _, _)| *table);
+                let key = (partition.not_before, self.rank_of(table), no);
+                set_membership(&mut self.waiting, key, add);
+            }
+            PartitionStage::Prepared { .. } => set_membership(&mut self.prepared, no, add),
+            PartitionStage::Committed { .. } => {
+                self.committed = if add {
+                    self.committed + 1
+                } else {
+                    self.committed - 1
+                };
+            }
+            PartitionStage::Leased { .. } | PartitionStage::Committing { .. } => {}
+        }
+        if let Some(worker) = stage.worker() {
+            self.in_flight = if add {
+                self.in_flight + 1
+            } else {
+                self.in_flight - 1
+            };
+            let set = self.by_worker.entry(worker).or_default();
+            set_membership(set, no, add);
+            if set.is_empty() {
+                self.by_worker.remove(&worker);
+            }
+        }
+    }
+}
+
+impl Job {
+    pub(crate) fn new(uid: JobUid, spec: JobSpec, at: Millis) -> Job {
+        Job {
+            uid,
+            spec,
+            declared_throttle: None,
+            revision: 0,
+            phase: Phase::Checking,
+            intent: Intent::Run,
+            ending: None,
+            failure: None,
+            failed_in: None,
+            unfinished: None,
+            submitted_at: at,
+            phase_since: at,
+            ended_at: None,
+            catalog: None,
+            plan: None,
+            mark: None,
+            source_proof: CopyConsistency::Open,
+            snapshot: SnapshotState::default(),
+            secured: None,
+            followed: None,
+            complete: false,
+            apart: UnreplicatedTables::default(),
+            to_reload: BTreeSet::new(),
+            not_reloaded: BTreeMap::new(),
+            reloads_failed: 0,
+            authority: Side::Source,
+            cutover: None,
+            stream: None,
+            left: Vec::new(),
+            waits: false,
+            closely: false,
+            totals: Vec::new(),
+            verdicts: Vec::new(),
+            differing: BTreeMap::new(),
+            changed: Vec::new(),
+            noted: BTreeMap::new(),
+            servers: None,
+            dropped_foreign_keys: Vec::new(),
+            dropped: BTreeSet::new(),
+            unmoved: BTreeSet::new(),
+            throttled: None,
+            redone: 0,
+            cuts: Vec::new(),
+            partitions: Vec::new(),
+            tasks: Vec::new(),
+            index: JobIndex::default(),
+        }
+    }
+
+    pub fn partition(&self, no: PartitionNo) -> Option<&Partition> {
+        self.partitions.get(no.0 as usize)
+    }
+
+    pub fn partitions(&self) -> &[Partition] {
+        &self.partitions
+    }
+
+    pub fn task(&self, no: TaskNo) -> Option<&Task> {
+        self.tasks.get(no.0 as usize)
+    }
+
+    pub fn tasks(&self) -> impl Iterator<Item = (TaskNo, &Task)> {
+        (0u32..).map(TaskNo).zip(&self.tasks)
+    }
+
+    pub fn committed(&self) -> u32 {
+        self.index.committed
+    }
+
+    pub fn in_flight(&self) -> u32 {
+        self.index.in_flight
+    }
+
+    /// Returns the table that a partition belongs to.
+    pub fn table_of(&self, no: PartitionNo) -> Option<TableNo> {
+        self.index
+            .layout
+            .get(no.0 as usize)
+            .map(|(table, _, _)| *table)
+    }
+
+    /// Returns the partitions leased to `worker`, with their epochs.
+    pub fn partitions_of_worker(
+        &self,
+        worker: WorkerId,
+    ) -> impl Iterator<Item = (PartitionNo, Epoch)> + '_ {
+        let held = self.index.by_worker.get(&worker).into_iter().flatten();
+        held.map(|no| (*no, self.partitions[no.0 as usize].epoch))
+    }
+
+    /// Returns the tasks leased to `worker`, with their epochs.
+    pub fn tasks_of_worker(&self, worker: WorkerId) -> impl Iterator<Item = (TaskNo, Epoch)> + '_ {
+        let held = self.index.tasks.by_worker.get(&worker);
+        let held = held.into_iter().flatten();
+        held.map(|no| (*no, self.tasks[no.0 as usize].epoch))
+    }
+
+    /// The kinds of the tasks that occupy slots of `worker`.
+    pub(crate) fn tasks_in_slots(&self, worker: WorkerId) -> impl Iterator<Item = &TaskKind> {
+        let kinds = self
+            .tasks_of_worker(worker)
+            .map(|(no, _)| &self.tasks[no.0 as usize].kind);
+        kinds.filter(|kind| kind.takes_slot())
+    }
+
+    /// Returns the unassigned tasks, those of the largest tables first.
+    pub fn waiting_tasks(&self) -> impl Iterator<Item = (TaskNo, &Task)> {
+        { self.index.tasks.waiting.iter() }.map(|(_, no)| (*no, &self.tasks[no.0 as usize]))
+    }
+
+    /// Returns the tasks that are leased to a worker.
+    pub fn leased_tasks(&self) -> impl Iterator<Item = (TaskNo, &Task)> {
+        { self.index.tasks.by_worker.values().flatten() }
+            .map(|no| (*no, &self.tasks[no.0 as usize]))
+    }
+
+    /// Sets a partition's stage and updates the indexes.
+    pub(crate) fn set_partition_stage(
+        &mut self,
+        no: PartitionNo,
+        stage: PartitionStage,
+        not_before: Millis,
+    ) {
+        let partition = &mut self.partitions[no.0 as usize];
+        self.index.update_partition(no, partition, false);
+        partition.stage = stage;
+        partition.not_before = not_before;
+        self.index.update_partition(no, partition, true);
+    }
+
+    fn rank_tables(&self) -> Vec<u32> {
+        let tables = self.plan.iter().flat_map(|plan| &plan.tables).enumerate();
+        let mut order: Vec<(Reverse<u64>, usize)> = tables
+            .map(|(table, plan)| (Reverse(plan.source.bytes_estimate), table))
+            .collect();
+        order.sort_unstable();
+        let mut turns = vec![0; order.len()];
+        for (turn, (_, table)) in (0..).zip(order) {
+            turns[table] = turn;
+        }
+        turns
+    }
+
+    /// Rebuilds the in-memory indexes.
+    pub(crate) fn reindex(&mut self) {
+        let mut index = JobIndex {
+            layout: self.partition_layout(),
+            table_ranks: self.rank_tables(),
+            ..JobIndex::default()
+        };
+        for (no, partition) in (0u32..).map(PartitionNo).zip(&self.partitions) {
+            index.update_partition(no, partition, true);
+        }
+        for (no, task) in self.tasks() {
+            index.update_task(no, task, true);
+        }
+        index.stored_differences = { self.differing.values() }
+            .map(|range| range.listed.len())
+            .sum();
+        self.index = index;
+    }
+}
+
+mod shared {
+    use std::sync::Arc;
+
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use crate::plan::Plan;
+
+    pub fn serialize<S: Serializer>(plan: &Option<Arc<Plan>>, s: S) -> Result<S::Ok, S::Error> {
+        plan.as_deref().serialize(s)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<Option<Arc<Plan>>, D::Error> {
+        Ok(Option::<Plan>::deserialize(d)?.map(Arc::new))
+    }
+}
+
+impl Job {
+    /// Returns the servers that the job's connections must reach. Returns `None` after a cutover,
+    /// when only the reverse replication job moves rows.
+    pub fn expected_servers(&self) -> Option<JobServers> {
+        self.servers
+            .clone()
+            .filter(|_| self.phase != Phase::CutOver)
+    }
+
+    /// Accepts a new target server when the job is resumed after a failover. The ledger and
+    /// checkpoint are committed with the rows, so they show what that server lacks. A source has no
+    /// such record and is never replaced.
+    fn accept_new_target(&mut self) {
+        let failed_over = self
+            .failure
+            .as_ref()
+            .is_some_and(|failure| failure.code == Code::TargetOther);
+        if failed_over
+            && self.spec.purpose.is_migration()
+            && let Some(servers) = &mut self.servers
+        {
+            servers.target = None;
+            self.revision += 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spec::job::Endpoint;
+
+    #[test]
+    fn the_largest_of_a_thousand_tables_comes_first() {
+        let (source, target) = (Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
+        let spec = JobSpec::new("shop", source, target);
+        let mut job = Job::new(JobUid("0".repeat(32)), spec, Millis(0));
+        job.index.table_ranks = (0..1_000).rev().collect();
+        for table in (0..1_000).map(TableNo) {
+            job.add_task(TaskKind::Index { table });
+        }
+        let first = job.waiting_tasks().next();
+        assert_eq!(first.map(|(no, _)| no), Some(TaskNo(999)));
+    }
+}

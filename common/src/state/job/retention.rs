@@ -1,0 +1,99 @@
+//! Retention of ended jobs.
+//!
+//! Only [`ENDED_JOBS_MAX`] of them are kept in full. A completed migration leaves a summary, one per job name, that
+//! never expires: without it, `sterna apply` would run an unchanged file again and could drop a target in use.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::{JobId, JobUid, Millis, TableNo};
+use crate::base::limits::ENDED_JOBS_MAX;
+use crate::cutover::Side;
+use crate::spec::job::JobSpec;
+use crate::state::{CopyConsistency, Job, Phase, State};
+
+/// Number of most recently ended jobs that are never evicted, because a client may be waiting for
+/// their result.
+const RECENT_JOBS_KEPT: usize = 20;
+
+/// The summary of a completed migration whose plan, tasks and partitions were evicted.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RetiredJob {
+    pub id: JobId,
+    pub uid: JobUid,
+    pub spec: JobSpec,
+    pub submitted_at: Millis,
+    pub ended_at: Millis,
+    pub rows_copied: u64,
+    pub bytes_copied: u64,
+    pub verified: bool,
+    pub source_proof: CopyConsistency,
+    /// The active side at completion; `None` if the job did not use CDC.
+    pub authority: Option<Side>,
+}
+
+impl RetiredJob {
+    fn from_job(id: JobId, job: Job) -> RetiredJob {
+        let is_dropped = |no| {
+            job.apart
+                .aside
+                .get(&TableNo(no))
+                .is_some_and(|aside| aside.gone)
+        };
+        RetiredJob {
+            id,
+            submitted_at: job.submitted_at,
+            ended_at: job.phase_since,
+            rows_copied: job.totals.iter().map(|table| table.digest.rows).sum(),
+            bytes_copied: job.totals.iter().map(|table| table.bytes).sum(),
+            verified: (0..)
+                .zip(&job.totals)
+                .all(|(no, table)| table.verified || is_dropped(no)),
+            source_proof: job.source_proof,
+            authority: job.is_followed().then_some(job.authority),
+            uid: job.uid,
+            spec: job.spec,
+        }
+    }
+}
+
+impl State {
+    /// The summary of the last job of this name, if that job was evicted.
+    pub fn retired_job(&self, name: &str) -> Option<&RetiredJob> {
+        self.retired
+            .get(name)
+            .filter(|_| self.job_named(name).is_none())
+    }
+
+    /// Evicts the oldest completed and cancelled jobs, the last run of each migration last. Failed jobs stay,
+    /// because they can be resumed.
+    pub(super) fn evict_ended_jobs(&mut self) {
+        let is_last_run = |id: JobId, job: &Job| {
+            let newest = self.job_named(&job.spec.name).map(|(id, _)| id);
+            job.spec.purpose.is_migration() && newest == Some(id)
+        };
+        let mut ended: Vec<(JobId, &Job)> = self.jobs().collect();
+        ended.retain(|(_, job)| matches!(job.phase, Phase::Completed | Phase::Cancelled));
+        let excess = ended.len().saturating_sub(ENDED_JOBS_MAX);
+        ended.sort_by_key(|(_, job)| job.ended_at);
+        ended.truncate(ended.len().saturating_sub(RECENT_JOBS_KEPT));
+        let mut candidates: Vec<_> = ended
+            .iter()
+            .map(|(id, job)| (is_last_run(*id, job), *id))
+            .collect();
+        candidates.sort_unstable();
+        for (_, id) in candidates.into_iter().take(excess) {
+            let job = self.jobs.remove(&id).expect("the job was just listed");
+            let spec = &job.spec;
+            if !spec.purpose.is_migration() || spec.reload.is_some() || spec.reverse.is_some() {
+                continue;
+            }
+            // Runs of one name are evicted in order, so the last run decides.
+            if job.phase == Phase::Completed {
+                self.retired
+                    .insert(spec.name.clone(), RetiredJob::from_job(id, job));
+            } else {
+                self.retired.remove(&spec.name);
+            }
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Ends a job by completion, failure or cancellation, and resumes a failed job.
+
+use crate::base::error_code::Failure;
+use crate::base::id::{JobId, Millis};
+use crate::protocol::lease::Epoch;
+use crate::protocol::task::{ResolveUnit, TaskKind};
+use crate::spec::job::BackupChainRole;
+use crate::state::{Ending, EventKind, Intent, Job, PartitionStage, Phase, State};
+
+impl State {
+    /// Stops a job with an error. If the job may have changed the target, a resolve task first ends
+    /// its open transactions.
+    pub(crate) fn fail(&mut self, id: JobId, failure: Failure) {
+        if self.cutover_handles_failure(id, &failure) {
+            return;
+        }
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .expect("the caller checked that the job exists");
+        let failure = match job.plan {
+            Some(_) => job.spec.advised(failure),
+            None => failure,
+        };
+        if let Some(ending) = job.ending {
+            // The cleanup itself failed permanently. Report that; the next resume or cancel retries
+            // it.
+            job.unfinished = Some(ending).filter(|ending| *ending != Ending::Failed);
+            job.failure = Some(failure.clone());
+            job.failed_in.get_or_insert(job.phase);
+            job.drop_tasks();
+            job.ending = None;
+            job.intent = Intent::Run;
+            self.log(Some(id), EventKind::JobFailed { failure });
+            return self.enter_phase(id, Phase::Failed);
+        }
+        if job.recovers_from_drift(&failure) {
+            // Return to replication, as if the job had been resumed.
+            job.drop_tasks();
+            job.add_trigger_removal();
+            self.enter_phase(id, Phase::Following);
+            return self.advance(id);
+        }
+        job.failure = Some(failure.clone());
+        if job.spec.reload.is_some() {
+            // A reload cannot be resumed; a new one starts from scratch.
+            self.record_failed_reload(id, &failure);
+            self.log(Some(id), EventKind::JobFailed { failure });
+            return self.end_job(id, Ending::Cancelled);
+        }
+        job.failed_in = Some(job.phase);
+        self.log(Some(id), EventKind::JobFailed { failure });
+        self.end_job(id, Ending::Failed);
+    }
+
+    /// Starts ending a job: revokes all leases, issues epochs that no stale worker holds, and
+    /// schedules the target's cleanup with them.
+    pub(crate) fn end_job(&mut self, id: JobId, ending: Ending) {
+        let now = self.now;
+        if ending != Ending::Failed
+            && let Some((reload, _)) = self.reload_of(id)
+        {
+            self.end_job(reload, Ending::Cancelled);
+        }
+        if ending != Ending::Failed {
+            self.cancel_reverse_jobs(id);
+        }
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .expect("the caller checked that the job exists");
+        if ending == Ending::Cancelled && job.ending == Some(Ending::Cancelled) {
+            return;
+        }
+        let touched = job.plan.is_some() && !job.only_reads();
+        if ending == Ending::Cancelled && job.phase == Phase::Failed {
+            job.phase = job.failed_in.unwrap_or(Phase::Checking);
+        }
+        job.drop_tasks();
+        job.unfinished = None;
+        let units = job.revoke_partitions(now);
+        if touched {
+            let partitions = job.partitions.len() as u32;
+            job.ending = Some(ending);
+            let drop_bookkeeping = ending != Ending::Failed;
+            // After a completed base backup, the source keeps its change log for incremental
+            // backups.
+            let stays =
+                ending == Ending::Completed && job.spec.chain == Some(BackupChainRole::Begins);
+            if drop_bookkeeping && job.has_attempted_cdc_setup() && !stays {
+                job.add_task(TaskKind::Release);
+            }
+            job.add_task(TaskKind::Resolve {
+                units,
+                drop_bookkeeping,
+                completes: ending == Ending::Completed,
+                partitions,
+            });
+            return;
+        }
+        let phase = match ending {
+            Ending::Completed => Phase::Completed,
+            Ending::Failed => Phase::Failed,
+            Ending::Cancelled => Phase::Cancelled,
+        };
+        self.enter_phase(id, phase);
+    }
+
+    /// Resumes a failed job in the phase in which it failed.
+    pub(crate) fn resume(&mut self, id: JobId) {
+        let now = self.now;
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .expect("the caller checked that the job exists");
+        job.accept_new_target();
+        let phase = job.failed_in.take().unwrap_or(Phase::Checking);
+        if let Some(ending) = job.unfinished.take() {
+            job.failure = None;
+            job.ended_at = None;
+            // The phase's work is done, so only the cleanup is retried.
+            job.phase_since = now;
+            let from = std::mem::replace(&mut job.phase, phase);
+            self.log(Some(id), EventKind::PhaseChanged { from, to: phase });
+            return self.end_job(id, ending);
+        }
+        if let Some(failure) = job.failure.take() {
+            job.queue_reload_for_failure(&failure, phase);
+        }
+        job.queue_remaining_reloads();
+        job.not_reloaded.clear();
+        job.reloads_failed = 0;
+        job.ended_at = None;
+        for partition in &mut job.partitions {
+            partition.attempts = 0;
+        }
+        job.drop_tasks();
+        let phase = match phase {
+            Phase::Planning => Phase::Checking,
+            // Catch up first, so that any repairs are verified against the current source.
+            Phase::Verifying if job.can_resume_cdc() || !job.to_reload.is_empty() => {
+                Phase::Following
+            }
+            other => other,
+        };
+        if phase == Phase::Following {
+            job.add_trigger_removal();
+        }
+        self.enter_phase(id, phase);
+        self.advance(id);
+    }
+}
+
+impl Job {
+    /// Revokes the partitions that were started but not committed, and gives them epochs that no
+    /// worker holds.
+    pub(crate) fn revoke_partitions(&mut self, now: Millis) -> Vec<ResolveUnit> {
+        let mut units = Vec::new();
+        for no in (0..self.partitions.len() as u32).map(crate::base::id::PartitionNo) {
+            let partition = &self.partitions[no.0 as usize];
+            if partition.epoch == Epoch(0)
+                || matches!(partition.stage, PartitionStage::Committed { .. })
+            {
+                continue;
+            }
+            self.unassign_partition(no, now);
+            let partition = &mut self.partitions[no.0 as usize];
+            partition.epoch = partition.epoch.next();
+            let decided = match &partition.stage {
+                PartitionStage::Committing { decided, .. } => Some(decided.txn),
+                _ => None,
+            };
+            units.push(ResolveUnit {
+                partition: no,
+                fence: partition.epoch,
+                decided,
+            });
+        }
+        units
+    }
+}

@@ -1,0 +1,268 @@
+//! Creates the tasks of each phase (keys, foreign keys, objects, verification) and determines when
+//! a phase's tasks are done.
+
+use super::task_state::OpenTasks;
+use crate::base::id::{Millis, PartitionNo, TableNo, TaskNo};
+use crate::base::limits::VERIFY_PARTS_MAX;
+use crate::cdc::Checkpoint;
+use crate::protocol::lease::Epoch;
+use crate::protocol::task::{PartitionRun, TargetRangeScan, TaskKind};
+use crate::row::digest::Digest;
+use crate::schema::{KeySample, ObjectStage};
+use crate::spec::job::{TargetMode, VerifyMode};
+use crate::state::{Job, Phase, Task, TaskStage};
+
+impl Job {
+    pub(crate) fn add_task(&mut self, kind: TaskKind) {
+        let stage = TaskStage::Waiting {
+            not_before: Millis(0),
+        };
+        let no = TaskNo(self.tasks.len() as u32);
+        let task = Task {
+            kind,
+            epoch: Epoch(0),
+            attempts: 0,
+            stage,
+            assigned_at: Millis(0),
+            last_failure: None,
+        };
+        self.index.update_task(no, &task, true);
+        self.tasks.push(task);
+    }
+
+    /// Adds a task for each table except suspended ones, whose target rows are not consistent.
+    pub(crate) fn add_for_tables(&mut self, kind: impl Fn(TableNo) -> TaskKind) {
+        for table in (0..self.totals.len() as u32).map(TableNo) {
+            if !self.apart.aside.contains_key(&table) {
+                self.add_task(kind(table));
+            }
+        }
+    }
+
+    pub(crate) fn add_verify(&mut self, at_source: bool) {
+        for table in 0..self.totals.len() as u32 {
+            self.add_table_verification(TableNo(table), at_source);
+        }
+    }
+
+    /// Adds the tasks that read a table again. A large table is split, so that workers share it and
+    /// a lost worker costs less.
+    pub(crate) fn add_table_verification(&mut self, table: TableNo, at_source: bool) {
+        let archived = { self.plan.iter() }.any(|plan| plan.target.archive.is_some());
+        // An archive indexes its files by the partition that wrote them.
+        let parts = if archived && !at_source {
+            self.partition_runs(table)
+        } else {
+            self.verification_parts(table, at_source)
+        };
+        self.totals[table.0 as usize].unread = parts.len().max(1) as u32;
+        let verify = |expected, part, cut| TaskKind::Verify {
+            table,
+            at_source,
+            expected,
+            part,
+            spec: None,
+            cut,
+        };
+        if parts.len() < 2 {
+            let expected = self.totals[table.0 as usize].digest;
+            let wanted = self.verification_task_count(table);
+            // The plan may not know the keys of a table that the job did not create.
+            let can_be_cut = wanted > 1 && !at_source && !archived && self.spec.makes_tables();
+            let cut = can_be_cut.then(|| Box::new(TargetRangeScan::Wanted(wanted)));
+            return self.add_task(verify(expected, None, cut));
+        }
+        for part in parts {
+            let these = part.first.0 as usize..part.end.0 as usize;
+            let digests = self.partitions[these].iter();
+            let expected = digests.fold(Digest::default(), |sum, one| sum + one.digest());
+            self.add_task(verify(expected, Some(part), None));
+        }
+    }
+
+    /// Replaces a whole-table verification with one task per range between key bounds sampled on
+    /// the target.
+    pub(super) fn add_target_range_verification(&mut self, table: TableNo, found: &KeySample) {
+        let totals = &mut self.totals[table.0 as usize];
+        totals.unread = found.bounds.len() as u32 + 1;
+        totals.read_back = Digest::default();
+        let expected = totals.digest;
+        for at in 0..=found.bounds.len() {
+            let (columns, range) = (found.columns.clone(), found.bounds.range(at));
+            self.add_task(TaskKind::Verify {
+                table,
+                at_source: false,
+                expected,
+                part: None,
+                spec: None,
+                cut: Some(Box::new(TargetRangeScan::Range { columns, range })),
+            });
+        }
+    }
+
+    /// Returns the number of verification tasks that the table's size calls for.
+    fn verification_task_count(&self, table: TableNo) -> u32 {
+        let each = (self.spec.partition_bytes / 4).max(1);
+        let wanted = self.totals[table.0 as usize].bytes.div_ceil(each);
+        wanted.min(u64::from(VERIFY_PARTS_MAX)) as u32
+    }
+
+    /// Groups a table's partitions into runs for verification. Returns none if the partitions are
+    /// not key ranges on the side being read.
+    pub(crate) fn verification_parts(&self, table: TableNo, at_source: bool) -> Vec<PartitionRun> {
+        let Some(plan) = &self.plan else {
+            return Vec::new();
+        };
+        let altered = |mark: &Checkpoint| mark.altered.contains_key(&table);
+        if self.followed.as_ref().is_some_and(altered) {
+            // The key bounds predate the table's alteration.
+            return Vec::new();
+        }
+        if !at_source && !crate::verify::planner::ranges_apply_to_target(plan, plan.table(table)) {
+            return Vec::new();
+        }
+        self.partition_runs(table)
+    }
+
+    /// Divides a table's partitions into consecutive runs according to its size. Returns none if
+    /// one task is enough.
+    fn partition_runs(&self, table: TableNo) -> Vec<PartitionRun> {
+        let (first, end) = self.planned_of(table);
+        let partitions = end - first;
+        let parts = self.verification_task_count(table).min(partitions);
+        let edge = |part: u32| {
+            let of = u64::from(partitions) * u64::from(part) / u64::from(parts);
+            PartitionNo(first + of as u32)
+        };
+        let part = |at| PartitionRun {
+            first: edge(at),
+            end: edge(at + 1),
+        };
+        if parts < 2 {
+            return Vec::new();
+        }
+        let mut all: Vec<PartitionRun> = (0..parts).map(part).collect();
+        all.extend(self.split_off_partitions(table, partitions.div_ceil(parts)));
+        all
+    }
+
+    /// Returns whether the job verifies its result. It cannot in append mode, because existing
+    /// target rows are in no digest.
+    pub(crate) fn is_verifiable(&self) -> bool {
+        let ours = self.spec.target_mode != TargetMode::Append || self.spec.has_rows();
+        self.spec.verify == VerifyMode::Full && ours
+    }
+
+    /// Adds the task that builds a fully copied table's primary key, on targets that load faster
+    /// without it. An archive only records keys in its schema.
+    pub(crate) fn add_primary_key(&mut self, table: TableNo) {
+        let totals = &self.totals[table.0 as usize];
+        let Some(plan) = &self.plan else { return };
+        let late = plan.target.engine.facts().keys.after_rows
+            && plan.target.archive.is_none()
+            && !self.apart.aside.contains_key(&table)
+            && self.spec.target_mode != TargetMode::Append
+            && !plan.table(table).target.primary_key.is_empty();
+        if late && totals.partitions > 0 && totals.committed == totals.partitions {
+            self.add_task(TaskKind::Key { table });
+        }
+    }
+
+    /// Returns whether an archived table needs no index task, because it has no changes to merge
+    /// and no auto-increment value to update.
+    pub(crate) fn is_final_in_archive(&self, table: TableNo) -> bool {
+        let archived = { self.plan.as_ref() }.filter(|plan| plan.target.archive.is_some());
+        archived.is_some_and(|plan| {
+            let mut columns = plan.table(table).target.columns.iter();
+            let counts = self.is_followed() && columns.any(|column| column.auto_increment);
+            let is_touched = |mark: &Checkpoint| mark.touched.contains(&table);
+            !counts && !self.followed.as_ref().is_some_and(is_touched)
+        })
+    }
+
+    /// Adds the foreign key tasks, which require all unique keys. Returns false if there are none
+    /// or they were already added.
+    pub(super) fn add_foreign_keys(&mut self) -> bool {
+        if self
+            .live_tasks()
+            .any(|task| matches!(task.kind, TaskKind::ForeignKeys { .. }))
+        {
+            return false;
+        }
+        let plan = self.plan.clone().expect("indexing follows planning");
+        // A reload's foreign keys are validated once its rows are at the same position as the other
+        // tables.
+        let later = self.spec.reload.is_some() && plan.target.engine.facts().keys.are_checked;
+        let archived = plan.target.archive.is_some();
+        if archived || self.spec.has_rows() || later || !self.apart.aside.is_empty() {
+            return false;
+        }
+        let mut any = false;
+        for (table, target) in (0u32..).map(TableNo).zip(&plan.tables) {
+            if !target.target.foreign_keys.is_empty() {
+                self.add_task(TaskKind::ForeignKeys { table });
+                any = true;
+            }
+        }
+        any
+    }
+
+    /// Adds the tasks for views, triggers and large objects, which come after the tables are final.
+    /// Returns false if there are none or they were already added.
+    pub(crate) fn add_objects(&mut self) -> bool {
+        let plan = self.plan.as_ref().expect("indexing follows planning");
+        let none = !self.spec.grants
+            && !{ plan.objects.iter() }.any(|object| object.stage == ObjectStage::AfterData);
+        // In snapshot mode the large objects were copied with the rows.
+        let large_objects = self.spec.large_objects && !plan.snapshot;
+        let is_added =
+            |kind: &TaskKind| kind.makes_objects() && (large_objects || *kind == TaskKind::Objects);
+        if self.live_tasks().any(|task| is_added(&task.kind)) {
+            return false;
+        }
+        if !none {
+            self.add_task(TaskKind::Objects);
+        }
+        if large_objects {
+            let last = !self.is_cutting_over();
+            self.add_task(TaskKind::LargeObjects { last });
+        }
+        !none || large_objects
+    }
+
+    pub(crate) fn live_tasks(&self) -> impl Iterator<Item = &Task> {
+        self.tasks
+            .iter()
+            .filter(|task| task.stage != TaskStage::Dropped)
+    }
+
+    pub(super) fn has_write_detection_task(&self) -> bool {
+        self.live_tasks()
+            .any(|task| matches!(task.kind, TaskKind::Settle { .. }))
+    }
+
+    /// Drops all tasks except finished range tasks, whose results stay valid.
+    pub(super) fn drop_tasks(&mut self) {
+        for task in &mut self.tasks {
+            if task.stage != TaskStage::Done || task.kind.range().is_none() {
+                task.stage = TaskStage::Dropped;
+            }
+        }
+        self.index.tasks = OpenTasks::default();
+    }
+
+    /// Sets a task's stage and updates the index.
+    pub(crate) fn set_task_stage(&mut self, no: TaskNo, stage: TaskStage) {
+        let task = &mut self.tasks[no.0 as usize];
+        self.index.update_task(no, task, false);
+        task.stage = stage;
+        self.index.update_task(no, task, true);
+    }
+
+    /// Returns whether all tasks are done and, in the Copying phase, all partitions are committed.
+    pub(crate) fn step_is_done(&self) -> bool {
+        let copying = self.phase == Phase::Copying && self.ending.is_none();
+        let committed = self.index.committed as usize == self.partitions.len();
+        self.index.tasks.iter().next().is_none() && (!copying || committed)
+    }
+}

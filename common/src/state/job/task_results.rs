@@ -1,0 +1,183 @@
+//! Applies the result of a finished task to its job.
+
+use crate::base::error_code::{Code, Failure};
+use crate::base::id::TableNo;
+use crate::protocol::task::{TargetRangeScan, TaskKind, TaskResult, WriteDetectionResult};
+use crate::row::digest::Digest;
+use crate::state::{CopyConsistency, Job, Rejected};
+
+impl Job {
+    /// Applies a task's result. Returns `Err` if the result does not match the kind of task, and
+    /// `Ok(Err(_))` if it matches and fails the job.
+    pub(super) fn apply_task_result(
+        &mut self,
+        kind: &TaskKind,
+        result: TaskResult,
+    ) -> Result<Result<(), Failure>, Rejected> {
+        match (kind, result) {
+            (TaskKind::Inspect { .. }, TaskResult::Inspected(catalog)) => {
+                self.mark = catalog.mark.clone();
+                self.servers.clone_from(&catalog.servers);
+                self.catalog = Some(catalog);
+            }
+            (TaskKind::Settle { .. }, TaskResult::Settled(settled)) => {
+                self.record_write_detection(settled)
+            }
+            (TaskKind::Verify { .. }, TaskResult::Digested(found)) => {
+                return Ok(self.record_digest(kind, found));
+            }
+            (TaskKind::Verify { table, .. }, TaskResult::Cut(found)) if kind.wants_cut() => {
+                self.add_target_range_verification(*table, &found);
+            }
+            (TaskKind::Index { table }, TaskResult::Done) => {
+                self.totals[table.0 as usize].indexed = true;
+            }
+            (TaskKind::ForeignKeys { table }, TaskResult::Done) => {
+                self.noted.remove(table);
+            }
+            (
+                TaskKind::ForeignKeys { table } | TaskKind::Drop { table },
+                TaskResult::Noted(notes),
+            ) => {
+                self.noted.insert(*table, notes);
+            }
+            (TaskKind::Drop { table }, TaskResult::Done) => _ = self.dropped.insert(*table),
+            (TaskKind::Create | TaskKind::Key { .. } | TaskKind::Release, TaskResult::Done) => {}
+            (
+                TaskKind::Objects | TaskKind::TakeBack | TaskKind::LargeObjects { .. },
+                TaskResult::Done,
+            ) => {}
+            (TaskKind::Objects, TaskResult::Surveyed(found)) => {
+                self.record_schema_changes(found.changed)
+            }
+            (TaskKind::Secure, result) => self.apply_start_position_result(result)?,
+            (TaskKind::Follow { .. } | TaskKind::Join(_), TaskResult::Followed(mark)) => {
+                if matches!(kind, TaskKind::Join(_)) {
+                    self.record_table_swap(&mark);
+                }
+                return Ok(self.record_checkpoint(*mark));
+            }
+            (TaskKind::Follow { .. }, TaskResult::Revised(mark, objects)) => {
+                self.revise_plan_objects(objects);
+                return Ok(self.record_checkpoint(*mark));
+            }
+            (TaskKind::Catalogue { .. }, TaskResult::Surveyed(found)) => {
+                return Ok(self.record_schema_check(found));
+            }
+            (TaskKind::Compare { table, .. }, TaskResult::Compared(compared)) => {
+                return Ok(self.record_comparison(*table, compared));
+            }
+            (TaskKind::Examine { range, .. }, TaskResult::Examined(found)) => {
+                self.record_range_comparison(*range, *found);
+            }
+            (TaskKind::Repair { range, .. }, TaskResult::Repaired(done)) => {
+                self.record_range_repair(*range, *done);
+            }
+            (TaskKind::Resolve { .. }, TaskResult::Resolved { .. })
+            | (TaskKind::CountRows(_), TaskResult::Done) => {}
+            (TaskKind::Drain(_), TaskResult::Followed(mark)) => {
+                return Ok(self.record_checkpoint(*mark));
+            }
+            (TaskKind::Cutover(step), result) => return self.apply_cutover_result(step, result),
+            (TaskKind::Snapshot(task), result) if self.record_snapshot_result(task, &result) => {}
+            (kind, result) => return Err(unexpected_result(kind, &result)),
+        }
+        Ok(Ok(()))
+    }
+
+    fn record_write_detection(&mut self, settled: WriteDetectionResult) {
+        match settled {
+            WriteDetectionResult::Unmoved => self.source_proof = CopyConsistency::Unmoved,
+            WriteDetectionResult::Unknown if self.spec.allow_changing_source => {
+                self.source_proof = CopyConsistency::Waived;
+            }
+            WriteDetectionResult::Unknown => self.add_verify(true),
+        }
+    }
+
+    fn record_table_swap(&mut self, mark: &crate::cdc::Checkpoint) {
+        self.reloads_failed = 0;
+        let dropped = mark
+            .joining
+            .iter()
+            .flat_map(|joining| &joining.foreign_keys);
+        self.dropped_foreign_keys.extend(dropped.cloned());
+    }
+
+    fn apply_start_position_result(&mut self, result: TaskResult) -> Result<(), Rejected> {
+        match result {
+            TaskResult::Secured(secured) => self.record_start_position(secured, None),
+            TaskResult::SecuredAt(secured, mark) => self.record_start_position(secured, mark),
+            TaskResult::SecuredLate {
+                secured,
+                mark,
+                outdated,
+            } => {
+                self.record_start_position(secured, mark);
+                self.reload_outdated_tables(&outdated);
+            }
+            result => return Err(unexpected_result(&TaskKind::Secure, &result)),
+        }
+        Ok(())
+    }
+
+    fn record_digest(&mut self, kind: &TaskKind, found: Digest) -> Result<(), Failure> {
+        let TaskKind::Verify {
+            table,
+            at_source,
+            expected,
+            cut,
+            ..
+        } = kind
+        else {
+            return Ok(());
+        };
+        let totals = &mut self.totals[table.0 as usize];
+        let (found, is_all) = match cut.as_deref() {
+            Some(TargetRangeScan::Range { .. }) => {
+                totals.read_back += found;
+                (totals.read_back, totals.unread == 1)
+            }
+            _ => (found, true),
+        };
+        if is_all && found != *expected {
+            return Err(self.digest_mismatch(*table, *at_source, *expected, found));
+        }
+        self.record_read_back(*table, *at_source);
+        Ok(())
+    }
+
+    fn digest_mismatch(
+        &self,
+        table: TableNo,
+        at_source: bool,
+        expected: Digest,
+        found: Digest,
+    ) -> Failure {
+        let plan = self.plan.as_ref().expect("verifying follows planning");
+        let name = plan.table(table).source.full_name();
+        if at_source {
+            let what = format!(
+                "table {name} changed on the source during the copy: {} rows were copied, the \
+                 source now has {}, and the checksums differ",
+                expected.rows, found.rows
+            );
+            return Failure::new(Code::SourceChanged, what);
+        }
+        let what = format!(
+            "table {name}: {} rows were copied and the target has {} rows (expected digest \
+             {expected}, found {found})",
+            expected.rows, found.rows
+        );
+        let mut failure = Failure::new(Code::Differences, what);
+        failure.add_remedies(self.reload_remedy(table));
+        failure
+    }
+}
+
+fn unexpected_result(kind: &TaskKind, result: &TaskResult) -> Rejected {
+    Rejected::WrongState(format!(
+        "unexpected result {result:?} for task {}",
+        kind.name()
+    ))
+}

@@ -1,0 +1,168 @@
+//! The final verification of a migration: first the schemas are compared, then the rows.
+
+use crate::base::error_code::Failure;
+use crate::base::id::TableNo;
+use crate::cdc::{Checkpoint, StartPosition};
+use crate::protocol::task::{CompareResult, SchemaCheckResult, TaskKind};
+use crate::state::{Job, Phase};
+use crate::verify::{SchemaDifference, missing_keys, schema_drift};
+
+impl Job {
+    /// Starts the final verification with a check of the source's current catalog.
+    pub(crate) fn add_final_verification(&mut self) {
+        if !self.is_verifiable() {
+            return;
+        }
+        if self.has_legacy_plan() {
+            // Older versions assumed that a table without logged changes was unchanged.
+            self.unmoved = (0..self.totals.len() as u32).map(TableNo).collect();
+            return self.add_verification_tasks();
+        }
+        let mark = self.mark.clone();
+        self.add_task(TaskKind::Catalogue { mark });
+    }
+
+    /// Adds the row verification tasks after the schema check. Returns false if they were already
+    /// added or there are no tables.
+    pub(crate) fn add_row_verification(&mut self) -> bool {
+        let last = self.live_tasks().last();
+        if !last.is_some_and(|task| matches!(task.kind, TaskKind::Catalogue { .. })) {
+            return false;
+        }
+        let before = self.tasks.len();
+        self.add_verification_tasks();
+        self.tasks.len() > before
+    }
+
+    /// Adds tasks that read back every table. After CDC, neither the log nor the copy is trusted:
+    /// all rows are compared with the current source, unless its write counters show that the table
+    /// is unchanged.
+    fn add_verification_tasks(&mut self) {
+        for totals in &mut self.totals {
+            totals.verified = false;
+            totals.written_since = false;
+            totals.rows_compared = 0;
+        }
+        let (Some(mark), Some(secured)) = (&self.followed, &self.secured) else {
+            return self.add_verify(false);
+        };
+        let at = StartPosition {
+            position: mark.position.clone(),
+            identity: secured.identity.clone(),
+        };
+        for table in (0..self.totals.len() as u32).map(TableNo) {
+            if self.apart.aside.contains_key(&table) {
+                // The table no longer exists on the source.
+                continue;
+            }
+            if self.is_as_copied(table) {
+                self.add_table_verification(table, false);
+                continue;
+            }
+            let parts = if self.has_legacy_plan() {
+                Vec::new()
+            } else {
+                self.verification_parts(table, false)
+            };
+            self.totals[table.0 as usize].unread = parts.len().max(1) as u32;
+            let parts = match parts.len() {
+                0 | 1 => vec![None],
+                _ => parts.into_iter().map(Some).collect(),
+            };
+            for part in parts {
+                self.add_task(TaskKind::Compare {
+                    table,
+                    at: at.clone(),
+                    part,
+                    spec: None,
+                    still: false,
+                });
+            }
+        }
+    }
+
+    /// Returns whether the source table is unchanged since it was copied, according to the server's
+    /// write counters.
+    pub fn is_as_copied(&self, table: TableNo) -> bool {
+        // The digest of the first copy does not apply to a table that was reloaded.
+        let other =
+            |mark: &Checkpoint| mark.touched.contains(&table) || mark.altered.contains_key(&table);
+        let other = self.followed.as_ref().is_some_and(other);
+        self.unmoved.contains(&table) && !other && !self.spec.has_rows()
+    }
+
+    /// Records the result of the schema check. A table or column missing on one side is an error;
+    /// other changes are only reported.
+    pub(crate) fn record_schema_check(&mut self, found: SchemaCheckResult) -> Result<(), Failure> {
+        self.unmoved = found.unmoved;
+        self.record_row_counts(&found.row_counts);
+        self.record_schema_changes(found.changed);
+        let plan = self
+            .plan
+            .as_deref()
+            .expect("the schema check follows planning");
+        let lost = schema_drift::changes_affecting_data(&self.changed, plan, &self.spec);
+        if lost.is_empty() || self.snapshot_has_planned_schema() {
+            self.record_missing_keys(found.missing_keys)
+        } else {
+            let missed: Vec<&str> = lost.iter().map(|one| one.object.as_str()).collect();
+            let failure =
+                schema_drift::drift_failure(&lost, &plan.tables, &self.spec, self.is_followed());
+            Err(self.with_reload_error(failure, &missed))
+        }
+    }
+
+    /// Records keys that the target lacks. They fail the final verification, but only cause a
+    /// warning in a cutover, since the operator may have postponed them.
+    fn record_missing_keys(&mut self, mut missing: Vec<SchemaDifference>) -> Result<(), Failure> {
+        // For these tables, the report already explains which foreign keys could not be created.
+        let tables = self
+            .plan
+            .iter()
+            .flat_map(|plan| (0u32..).map(TableNo).zip(&plan.tables));
+        let noted = tables.filter(|(no, _)| self.noted.contains_key(no));
+        let noted: Vec<String> = noted.map(|(_, table)| table.source.full_name()).collect();
+        missing.retain(|one| one.kind != "foreign_key" || !noted.contains(&one.object));
+        if self.phase == Phase::Verifying && !missing.is_empty() {
+            return Err(missing_keys::missing_keys_failure(
+                &missing,
+                &self.spec,
+                self.is_followed(),
+            ));
+        }
+        self.changed.extend(missing);
+        Ok(())
+    }
+
+    /// Records the schema changes, except for tables dropped during CDC, which the target keeps.
+    pub(crate) fn record_schema_changes(&mut self, mut changed: Vec<SchemaDifference>) {
+        let gone = self.tables_dropped_on_source();
+        changed.retain(|one| one.kind != "table" || !gone.contains(&one.object));
+        self.changed = changed;
+    }
+
+    /// Records a comparison. A differing row is an error unless it was written on the source after
+    /// the target's checkpoint.
+    pub(crate) fn record_comparison(
+        &mut self,
+        table: TableNo,
+        compared: CompareResult,
+    ) -> Result<(), Failure> {
+        let totals = &mut self.totals[table.0 as usize];
+        totals.rows_compared += compared.at_source.rows;
+        let equal = compared.at_source == compared.at_target;
+        if equal || compared.written_since {
+            totals.unread = totals.unread.saturating_sub(1);
+            totals.written_since |= !equal;
+            totals.verified = totals.unread == 0 && !totals.written_since;
+            return Ok(());
+        }
+        let plan = self.plan.as_ref().expect("verifying follows planning");
+        let name = plan.table(table).source.full_name();
+        let failure = schema_drift::row_differences_failure(&name, &compared, &self.spec);
+        Err(match compared.missed {
+            Some(missed) => self.handle_missed_cascades(&missed, failure),
+            None => failure,
+        })
+    }
+}

@@ -1,0 +1,180 @@
+//! The state of verification and repair jobs: one task per key range, and the differences that the
+//! tasks find.
+
+use std::collections::BTreeSet;
+
+use crate::base::id::{JobId, PartitionNo, TableNo};
+use crate::base::limits::DIFFERENCES_PER_JOB;
+use crate::protocol::task::TaskKind;
+use crate::spec::job::JobPurpose;
+use crate::state::{Job, Phase, State, TaskStage};
+use crate::verify::{DifferingRange, RangeResult, RepairResult, TableRange, TableVerdict};
+
+/// The sample rate, in thousandths, that selects every range.
+const ALL_PERMILLE: u32 = 1_000;
+
+impl State {
+    /// Starts a planned verification or repair job. A repair that writes first creates its metadata
+    /// tables.
+    pub(crate) fn begin_range_job(&mut self, id: JobId) {
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .expect("the caller checked that the job exists");
+        job.partitions.clear();
+        job.catalog = None;
+        job.reindex();
+        let tables = job.totals.len();
+        job.verdicts = vec![TableVerdict::default(); tables];
+        for range in job.ranges() {
+            if let Some(table) = job.table_of_range(range) {
+                job.verdicts[table.0 as usize].ranges += 1;
+            }
+        }
+        let phase = match (&job.spec.purpose, job.only_reads()) {
+            (JobPurpose::Repair(_), false) => Phase::Creating,
+            (JobPurpose::Repair(_), true) => Phase::Repairing,
+            _ => Phase::Verifying,
+        };
+        self.enter_phase(id, phase);
+        self.advance(id);
+    }
+}
+
+impl Job {
+    /// Returns whether the job never writes to the target.
+    pub fn only_reads(&self) -> bool {
+        match &self.spec.purpose {
+            JobPurpose::Migrate => false,
+            JobPurpose::Verify(_) => true,
+            JobPurpose::Repair(options) => options.dry_run,
+        }
+    }
+
+    /// Returns the numbers of the ranges to verify or repair. The selection is deterministic.
+    pub fn ranges(&self) -> Vec<u32> {
+        match &self.spec.purpose {
+            JobPurpose::Migrate => Vec::new(),
+            JobPurpose::Verify(options) => {
+                let share = options.sample_permille.unwrap_or(ALL_PERMILLE);
+                let seed = xxhash_rust::xxh3::xxh3_64(self.uid.0.as_bytes());
+                let mut tables = BTreeSet::new();
+                let drawn = |range: &u32| {
+                    let hash = xxhash_rust::xxh3::xxh3_64_with_seed(&range.to_le_bytes(), seed);
+                    let by_chance = hash % u64::from(ALL_PERMILLE) < u64::from(share);
+                    // Sample at least one range per table, since an empty sample would always
+                    // match.
+                    let first = tables.insert(self.table_of(PartitionNo(*range)));
+                    first || by_chance
+                };
+                (0..self.index.layout.len() as u32).filter(drawn).collect()
+            }
+            JobPurpose::Repair(options) => (0..options.ranges.len() as u32).collect(),
+        }
+    }
+
+    /// Returns the table of a range, or `None` if a repair names a table that is not in the plan.
+    pub fn table_of_range(&self, range: u32) -> Option<TableNo> {
+        let JobPurpose::Repair(options) = &self.spec.purpose else {
+            return self.table_of(PartitionNo(range));
+        };
+        let name = &options.ranges.get(range as usize)?.table;
+        let tables = &self.plan.as_ref()?.tables;
+        let place = tables
+            .iter()
+            .position(|table| table.source.full_name() == *name)?;
+        Some(TableNo(place as u32))
+    }
+
+    /// Returns a range's table and key bounds, for reports and repair plans.
+    pub fn range(&self, range: u32) -> Option<TableRange> {
+        if let JobPurpose::Repair(options) = &self.spec.purpose {
+            return options.ranges.get(range as usize).cloned();
+        }
+        let spec = self.partition_spec(PartitionNo(range))?;
+        let table = self.plan.as_ref()?.tables.get(spec.table.0 as usize)?;
+        Some(TableRange {
+            table: table.source.full_name(),
+            columns: spec.columns,
+            ranges: spec.ranges,
+            keys: Vec::new(),
+        })
+    }
+
+    /// Returns the row rate limit per verification task: the user's limit divided by the number of
+    /// concurrent tasks.
+    pub fn pace(&self, slots: u32) -> Option<u64> {
+        let JobPurpose::Verify(options) = &self.spec.purpose else {
+            return None;
+        };
+        let at_once = slots.min(self.index.layout.len() as u32).max(1);
+        let rate = options.rows_per_second?;
+        Some((rate / u64::from(at_once)).max(1))
+    }
+
+    /// Adds a task for each range that is not done.
+    pub(crate) fn add_range_tasks(&mut self) {
+        let done: BTreeSet<u32> = { self.tasks.iter() }
+            .filter(|task| task.stage == TaskStage::Done)
+            .filter_map(|task| task.kind.range())
+            .collect();
+        let repairs = matches!(self.spec.purpose, JobPurpose::Repair(_));
+        for range in self.ranges() {
+            if done.contains(&range) {
+                continue;
+            }
+            self.add_task(if repairs {
+                TaskKind::Repair { range, spec: None }
+            } else {
+                TaskKind::Examine {
+                    range,
+                    spec: None,
+                    pace: None,
+                }
+            });
+        }
+    }
+
+    /// Records that one part of a table was read again and matched the copy.
+    pub(crate) fn record_read_back(&mut self, table: TableNo, at_source: bool) {
+        let totals = &mut self.totals[table.0 as usize];
+        totals.unread = totals.unread.saturating_sub(1);
+        totals.verified |= !at_source && totals.unread == 0;
+    }
+
+    pub(crate) fn record_range_comparison(&mut self, range: u32, found: RangeResult) {
+        let Some(table) = self.table_of_range(range) else {
+            return;
+        };
+        let verdict = &mut self.verdicts[table.0 as usize];
+        verdict.ranges_done += 1;
+        verdict.at_source += found.at_source;
+        verdict.at_target += found.at_target;
+        verdict.counts.merge(&found.counts);
+        if found.counts == Default::default() {
+            return;
+        }
+        let mut listed = found.listed;
+        listed.truncate(DIFFERENCES_PER_JOB.saturating_sub(self.index.stored_differences));
+        self.index.stored_differences += listed.len();
+        let differing = DifferingRange {
+            table,
+            range,
+            counts: found.counts,
+            listed,
+        };
+        if let Some(before) = self.differing.insert(range, differing) {
+            self.index.stored_differences -= before.listed.len();
+        }
+    }
+
+    pub(crate) fn record_range_repair(&mut self, range: u32, done: RepairResult) {
+        if let Some(table) = self.table_of_range(range) {
+            let verdict = &mut self.verdicts[table.0 as usize];
+            verdict.inserted += done.inserted;
+            verdict.updated += done.updated;
+            verdict.deleted += done.deleted;
+        }
+        self.record_range_comparison(range, done.left);
+    }
+}

@@ -1,0 +1,75 @@
+//! Describes the bottleneck of a job and the locks or retries that the job is waiting for.
+
+use std::collections::BTreeSet;
+
+use super::FollowStatus;
+use crate::base::id::JobId;
+use crate::control::cluster_view::ClusterView;
+use crate::protocol::messages::WaitTimes;
+use crate::protocol::task::TaskKind;
+use crate::state::{Intent, Job, Phase, State, TaskStage};
+
+/// The bottleneck reported while no worker has joined the cluster.
+pub const NO_WORKER: &str = "no worker is available: start one with `sterna worker`";
+
+/// Describes the blockers that workers report for the job's work units or, if there are none, a
+/// pending retry.
+pub fn describe_blockers(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option<String> {
+    if job.phase.is_ended() {
+        return None;
+    }
+    let workers = view.into_iter().flat_map(|view| view.workers.values());
+    let units = workers.flat_map(|worker| &worker.progress);
+    let named: BTreeSet<&str> = units
+        .filter(|(lease, _)| lease.job == id)
+        .filter_map(|(_, progress)| progress.waits_for.as_deref())
+        .collect();
+    if !named.is_empty() {
+        return Some(Vec::from_iter(named).join("; "));
+    }
+    // Retries of the CDC task are reported as the job's bottleneck instead.
+    let again = job.tasks().find_map(|(_, task)| match &task.stage {
+        TaskStage::Waiting { .. } if !matches!(task.kind, TaskKind::Follow { .. }) => {
+            task.last_failure.as_ref()
+        }
+        _ => None,
+    })?;
+    Some(format!("a retry after {again}"))
+}
+
+/// Describes why the job cannot run, or else the activity on which workers spend the most time.
+pub fn describe_bottleneck(
+    job: &Job,
+    follow: Option<&FollowStatus>,
+    busy: &WaitTimes,
+    state: &State,
+) -> Option<String> {
+    if job.phase.is_ended() {
+        return None;
+    }
+    if state.slots() == 0 {
+        return Some(NO_WORKER.to_owned());
+    }
+    if job.intent == Intent::Pause {
+        return Some("paused".to_owned());
+    }
+    let total = busy.source_ms + busy.target_ms + busy.decision_ms;
+    // A job that is in sync is only waiting for new changes, which is not a bottleneck.
+    let idle = follow.is_some_and(|follow| follow.in_sync);
+    if !matches!(job.phase, Phase::Copying | Phase::Following) || total == 0 || idle {
+        return None;
+    }
+    let all = [
+        (busy.source_ms, "source read"),
+        (busy.target_ms, "target write"),
+        (busy.decision_ms, "commit decisions"),
+    ];
+    let (ms, name) = all.into_iter().max_by_key(|(ms, _)| *ms)?;
+    let most = job.spec.parallel.partitions_max();
+    let most = most.filter(|most| job.in_flight() >= *most);
+    let capped = most.map_or_else(String::new, |most| {
+        format!("; parallelism is set to at most {most}")
+    });
+    let share = ms * 100 / total;
+    Some(format!("{name} ({share} % of worker time{capped})"))
+}

@@ -1,0 +1,289 @@
+//! CDC status of a job: stage, position, lag, throughput, and notes about tables that are not being
+//! replicated.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::{JobId, Millis, TableNo};
+use crate::base::remedy::RunMode;
+use crate::cdc::{ChangeCounts, FollowProgress, detached_partitions};
+use crate::control::cluster_view::{CdcProgressHistory, ChangeRates, ClusterView};
+use crate::plan::Plan;
+use crate::protocol::lease::Lease;
+use crate::protocol::messages::UnitProgress;
+use crate::protocol::task::{CdcStopPoint, TaskKind};
+use crate::schema::{ForeignKey, TableSchema};
+use crate::spec::job::FollowMode;
+use crate::state::{Intent, Job, Phase, Task, TaskStage};
+
+/// The stage that a job's CDC has reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FollowStage {
+    /// The start position in the source's change log has not been established yet.
+    Securing,
+    /// The source retains its change log from the start position while the initial copy runs.
+    Secured,
+    /// Changes made during the initial copy are being replayed.
+    Replaying,
+    /// Changes are applied continuously.
+    Following,
+    /// Changes logged before `sterna complete` was run are being applied.
+    Finishing,
+    /// No changes are being applied; the target stays at its last position.
+    Standing,
+}
+
+/// The CDC section of a `JobStatus`. Live measurements are `None` while no CDC task is running.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FollowStatus {
+    pub mode: FollowMode,
+    pub stage: FollowStage,
+    /// The CDC start position, established before the initial copy.
+    pub secured_position: Option<String>,
+    /// The last reported source position (LSN, GTID) up to which changes are applied.
+    pub position: Option<String>,
+    /// Replication lag: the age of the oldest unapplied change.
+    pub lag_ms: Option<u64>,
+    /// Bytes of the source's change log that remain to be processed.
+    pub lag_bytes: Option<u64>,
+    /// Bytes of change log that the source can still write before it purges entries that the job
+    /// needs. `None` if unlimited or unknown.
+    pub headroom_bytes: Option<u64>,
+    pub headroom_ms: Option<u64>,
+    /// Changes read since the running CDC task started.
+    pub read: ChangeCounts,
+    pub applied: ChangeCounts,
+    pub read_per_second: ChangeRates,
+    pub applied_per_second: ChangeRates,
+    /// True if the target is transactionally consistent: it reflects only whole source
+    /// transactions.
+    pub caught_up: bool,
+    /// Time since which the target has been both consistent and in sync.
+    pub caught_up_since_ms: Option<Millis>,
+    /// True if the target is at most moments behind the source.
+    #[serde(default)]
+    pub in_sync: bool,
+    /// True once `sterna complete` has been requested.
+    pub completing: bool,
+    pub warning: Option<String>,
+}
+
+/// Returns the job's CDC status, or `None` if the job does not use CDC.
+pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option<FollowStatus> {
+    let mode = job.plan.as_ref()?.follow;
+    if mode == FollowMode::Off {
+        return None;
+    }
+    let running = running_cdc_lease(id, job);
+    let (progress, seen) = match (running, view) {
+        (Some(lease), Some(view)) => (
+            reported_cdc_progress(view, lease),
+            view.following.get(&lease),
+        ),
+        _ => (None, None),
+    };
+    let (read_per_second, applied_per_second) =
+        seen.map(CdcProgressHistory::rates).unwrap_or_default();
+    let recorded = job.followed.as_ref().map(|mark| mark.position.to_string());
+    let said = progress.map(|p| p.position.clone());
+    // A task that failed and is being reassigned reports nothing for a while, but the lag keeps
+    // growing.
+    let waits = job.intent == Intent::Run && unfinished_cdc_task(job).is_some();
+    let unsaid = || view.filter(|_| waits)?.lag_since(id);
+    let stage = cdc_stage(job);
+    // The replay after the initial copy may have no changes left to read while the target still
+    // lacks its keys.
+    let in_sync =
+        stage != FollowStage::Replaying && progress.is_some_and(FollowProgress::is_in_sync);
+    Some(FollowStatus {
+        mode,
+        stage,
+        secured_position: job.secured.as_ref().map(|p0| p0.position.to_string()),
+        position: said.filter(|said| !said.is_empty()).or(recorded),
+        lag_ms: progress.and_then(FollowProgress::lag).or_else(unsaid),
+        lag_bytes: progress.map(|p| p.log.behind_bytes),
+        headroom_bytes: progress.and_then(|p| p.log.headroom_bytes),
+        headroom_ms: progress.and_then(|p| p.log.headroom_ms),
+        read: progress.map(|p| p.read).unwrap_or_default(),
+        applied: progress.map(|p| p.applied).unwrap_or_default(),
+        read_per_second,
+        applied_per_second,
+        caught_up: progress.is_some_and(|p| p.caught_up),
+        in_sync,
+        caught_up_since_ms: seen.and_then(|seen| seen.caught_up_since),
+        completing: job.complete,
+        warning: progress.and_then(|p| p.warning.clone()),
+    })
+}
+
+/// Returns the job's unfinished CDC task.
+fn unfinished_cdc_task(job: &Job) -> Option<(crate::base::id::TaskNo, &Task)> {
+    job.tasks().find(|(_, task)| {
+        let open = !matches!(task.stage, TaskStage::Done | TaskStage::Dropped);
+        open && matches!(task.kind, TaskKind::Follow { .. })
+    })
+}
+
+fn running_cdc_lease(id: JobId, job: &Job) -> Option<Lease> {
+    let (no, task) = unfinished_cdc_task(job)?;
+    let held = matches!(task.stage, TaskStage::Leased { .. });
+    held.then_some(Lease {
+        job: id,
+        unit: crate::protocol::lease::WorkUnit::Task(no),
+        epoch: task.epoch,
+    })
+}
+
+/// Returns the progress that a worker last reported for the CDC task with this lease.
+pub fn reported_cdc_progress(view: &ClusterView, lease: Lease) -> Option<&FollowProgress> {
+    let of_workers = view.workers.values().flat_map(|worker| &worker.progress);
+    let said: Option<&UnitProgress> = of_workers
+        .filter(|(said, _)| **said == lease)
+        .map(|(_, progress)| progress)
+        .find(|progress| progress.follow.is_some());
+    said?.follow.as_deref()
+}
+
+fn cdc_stage(job: &Job) -> FollowStage {
+    let to = unfinished_cdc_task(job).map(|(_, task)| match &task.kind {
+        TaskKind::Follow { to, .. } => *to,
+        _ => CdcStopPoint::Open,
+    });
+    match (to, &job.secured) {
+        (Some(CdcStopPoint::EndOfCopy), _) => FollowStage::Replaying,
+        (Some(CdcStopPoint::Open | CdcStopPoint::BeforeCutover), _) => FollowStage::Following,
+        (Some(CdcStopPoint::Now), _) => FollowStage::Finishing,
+        (None, None) => FollowStage::Securing,
+        (None, Some(_)) if job.phase <= Phase::Copying => FollowStage::Secured,
+        (None, Some(_)) => FollowStage::Standing,
+    }
+}
+
+/// Returns a note, with the reason, for each table that is not replicated normally: suspended,
+/// dropped, new, or failed to reload.
+pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
+    let Some(plan) = &job.plan else {
+        return Vec::new();
+    };
+    let failed = |table: &str| job.not_reloaded.get(table);
+    let mut notes = Vec::new();
+    let mut tasks = job.tasks().map(|(_, task)| &task.kind);
+    if !job.spec.makes_tables() && tasks.any(|kind| matches!(kind, TaskKind::Join(_))) {
+        notes.push(
+            "reloaded tables were recreated by the job: columns and indexes that existed only \
+             on the target were dropped"
+                .to_owned(),
+        );
+    }
+    let (goes, excluded) = (job.to_drop(), job.excluded());
+    let detached = detached_partitions::partitions_to_detach(
+        &job.spec,
+        plan.target.engine,
+        &plan.tables,
+        &job.apart,
+    );
+    for (no, aside) in &job.apart.aside {
+        let Some(table) = plan.tables.get(no.0 as usize) else {
+            continue;
+        };
+        if aside.gone && job.is_replaced(*no) {
+            continue;
+        }
+        let table = table.source.full_name();
+        let state = match (aside.gone, failed(&table)) {
+            (true, _) if excluded.contains_key(no) => {
+                let keys = foreign_key_advice(plan, &plan.table(*no).target);
+                format!(
+                    "is no longer replicated: the target table is left unchanged and is not \
+                     verified{keys}"
+                )
+            }
+            (true, _) if job.dropped.contains(no) => {
+                "no longer exists on the source and was dropped on the target".to_owned()
+            }
+            (true, _) if goes.contains(no) => {
+                "no longer exists on the source and will be dropped on the target when the \
+                 job completes"
+                    .to_owned()
+            }
+            (true, _) if detached.contains(no) => {
+                "no longer exists on the source; on the target, the table partition is \
+                 detached and kept as a standalone table"
+                    .to_owned()
+            }
+            (true, _) => {
+                "no longer exists on the source; the target table is left unchanged".to_owned()
+            }
+            (false, Some(failure)) => format!(
+                "could not be reloaded: {}; fix the cause, then run: {}",
+                failure.what,
+                job.spec.reload_command(&table)
+            ),
+            (false, None) => "is being reloaded; its replication resumes afterwards".to_owned(),
+        };
+        notes.push(format!("{table} {state} ({})", aside.why));
+    }
+    let numbered = (0u32..).map(TableNo).zip(&plan.tables);
+    let aside = numbered.filter(|(no, _)| job.apart.aside.contains_key(no));
+    let aside: Vec<String> = aside.map(|(_, table)| table.source.full_name()).collect();
+    let told = |table: &String| aside.contains(table) || job.apart.newcomers.contains(table);
+    for (table, failure) in { job.not_reloaded.iter() }.filter(|(table, _)| !told(table)) {
+        let why = &failure.what;
+        notes.push(format!(
+            "{table} could not be reloaded and is unchanged on the target: {why}"
+        ));
+    }
+    notes.extend(
+        job.apart
+            .newcomers
+            .iter()
+            .map(|table| new_table_note(job, table)),
+    );
+    notes
+}
+
+/// Returns the note for a table that was created on the source after the job was planned.
+fn new_table_note(job: &Job, table: &str) -> String {
+    let state = match job.not_reloaded.get(table) {
+        Some(failure) => format!("could not be copied: {}", failure.what),
+        None => "is not copied".to_owned(),
+    };
+    let way = if job.spec.shares_tables() {
+        "copy it with a separate job".to_owned()
+    } else {
+        let command = job.retry_reload_action(table).render(RunMode::Cluster);
+        format!("to copy it, use `--drift apply`, or run `{command}` while CDC is running")
+    };
+    format!("{table} was created on the source after the job was planned and {state}; {way}")
+}
+
+/// Returns advice to drop the foreign keys that reference `parent`, a table that is no longer
+/// replicated, because new child rows may violate them. Empty if there are none.
+fn foreign_key_advice(plan: &Plan, parent: &TableSchema) -> String {
+    let mut keys = Vec::new();
+    for table in plan.tables.iter().map(|table| &table.target) {
+        let refers =
+            |key: &&ForeignKey| key.references_table == parent.name && table.name != parent.name;
+        let found = table.foreign_keys.iter().filter(refers);
+        keys.extend(found.map(|key| format!("{} on {}", key.name, table.full_name())));
+    }
+    if keys.is_empty() {
+        return String::new();
+    }
+    format!(
+        "; drop the target's foreign keys that reference this table, because new rows may \
+         violate them: {}",
+        keys.join(", ")
+    )
+}
+
+/// Returns the error or warning that is delaying replication, if any.
+pub(super) fn cdc_bottleneck(job: &Job, follow: Option<&FollowStatus>) -> Option<String> {
+    let follow = follow.filter(|_| !job.phase.is_ended())?;
+    if let Some((_, task)) = unfinished_cdc_task(job)
+        && let (TaskStage::Waiting { .. }, Some(failure)) = (&task.stage, &task.last_failure)
+    {
+        return Some(format!("replication failed and will be retried: {failure}"));
+    }
+    follow.warning.clone()
+}

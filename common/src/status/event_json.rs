@@ -1,0 +1,50 @@
+//! Converts cluster events to the JSON objects that `sterna events` prints.
+
+use serde_json::Value;
+
+use crate::base::id::WorkerId;
+use crate::state::{Event, EventKind, State};
+
+/// Returns an event as a flat JSON object: `seq`, `at_ms`, `job`, `event`, and the fields of the
+/// event's kind. Events that have a worker ID also get `worker_name`.
+pub fn event_to_json(state: &State, event: &Event) -> serde_json::Value {
+    let job = event.job.map(|id| match state.job(id) {
+        Some(job) => job.spec.name.clone(),
+        None => id.to_string(),
+    });
+    let kind = serde_json::to_value(&event.kind).unwrap_or(Value::Null);
+    let (name, mut line) = match kind {
+        Value::Object(kind) => match kind.into_iter().next() {
+            Some((name, Value::Object(fields))) => (name, fields),
+            Some((name, _)) => (name, serde_json::Map::new()),
+            None => Default::default(),
+        },
+        Value::String(name) => (name, serde_json::Map::new()),
+        _ => Default::default(),
+    };
+    if let EventKind::Prepared { digest, .. } = &event.kind {
+        line.insert("digest".to_owned(), digest.to_string().into());
+    }
+    if let Some(worker) = line.get("worker").and_then(Value::as_u64) {
+        let name = worker_name(state, event.seq, WorkerId(worker as u32));
+        line.insert("worker_name".to_owned(), name.into());
+    }
+    line.insert("event".to_owned(), name.into());
+    line.insert("seq".to_owned(), event.seq.into());
+    line.insert("at_ms".to_owned(), event.at.0.into());
+    line.insert("job".to_owned(), job.into());
+    Value::Object(line)
+}
+
+/// Returns a worker's name. For a worker that is no longer registered, the name comes from its
+/// `WorkerLost` event at or after `seq`.
+fn worker_name(state: &State, seq: u64, id: WorkerId) -> Option<String> {
+    if let Some(worker) = state.worker(id) {
+        return Some(worker.hello.name.clone());
+    }
+    let mut later = state.events_after(seq.saturating_sub(1));
+    later.find_map(|event| match &event.kind {
+        EventKind::WorkerLost { worker, name, .. } if *worker == id => Some(name.clone()),
+        _ => None,
+    })
+}

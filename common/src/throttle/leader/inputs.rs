@@ -1,0 +1,103 @@
+//! The inputs from which the leader makes its throttling decisions.
+//!
+//! They include the statement rates of workers in other processes. The monitoring worker cannot
+//! distinguish those statements from application traffic, so the leader subtracts them.
+
+use std::collections::BTreeMap;
+
+use crate::base::id::{Millis, WorkerId};
+use crate::state::State;
+use crate::throttle::worker_messages::ThrottleReport;
+
+/// The latest throttle report of each worker, with its arrival time.
+pub type LatestReports = BTreeMap<WorkerId, (Millis, ThrottleReport)>;
+
+/// Statements per second that each worker sends to each database server.
+pub type StatementRates = BTreeMap<WorkerId, BTreeMap<String, u64>>;
+
+/// Cluster state and worker reports on which one throttling decision is based.
+pub struct ThrottleInputs<'a> {
+    pub now: Millis,
+    pub term: u64,
+    pub state: &'a State,
+    pub said: &'a LatestReports,
+    pub statements: &'a StatementRates,
+    /// True for the first decision of this leader's term.
+    pub is_first: bool,
+    /// True if workers may still hold rate shares from an earlier leader that they have not
+    /// reported yet.
+    pub unknown: bool,
+}
+
+/// Returns the statements per second that workers outside `process` send to a server under any of
+/// its `names`. Returns `None` if no such worker has a known rate.
+pub fn other_workers_statement_rate<'a>(
+    around: &ThrottleInputs<'_>,
+    process: u64,
+    names: impl Iterator<Item = &'a String> + Clone,
+) -> Option<u64> {
+    let others = { around.said.iter() }.filter(|(_, (_, obeyed))| obeyed.process != process);
+    let counted = others.filter_map(|(worker, _)| around.statements.get(worker));
+    let sent = counted.map(|sent| {
+        let by_name = names.clone().filter_map(|name| sent.get(name));
+        by_name.sum::<u64>()
+    });
+    sent.reduce(u64::saturating_add)
+}
+
+/// Returns true if the statement rate of any worker outside `process` is still unknown. A new
+/// leader needs two reports from each worker.
+pub fn has_unknown_statement_rates(around: &ThrottleInputs<'_>, process: u64) -> bool {
+    let is_here = |worker: &WorkerId| {
+        let said = around.said.get(worker);
+        said.is_some_and(|(_, obeyed)| obeyed.process == process)
+    };
+    let mut workers = around.state.workers().map(|(worker, _)| worker);
+    workers.any(|worker| !is_here(&worker) && !around.statements.contains_key(&worker))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use super::{LatestReports, StatementRates};
+    use crate::base::id::Millis;
+    use crate::state::State;
+    use crate::throttle::worker_messages::ThrottleReport;
+
+    #[test]
+    fn statements_of_other_processes_are_summed_per_server() {
+        let of = |process| {
+            let obeyed = ThrottleReport {
+                process,
+                ..ThrottleReport::default()
+            };
+            (Millis(0), obeyed)
+        };
+        let mut said = LatestReports::from([(WorkerId(1), of(7)), (WorkerId(2), of(7))]);
+        let rates = [("a", 30), ("b", 20)].map(|(name, rate)| (name.to_owned(), rate));
+        let statements = [1, 2, 3, 4].map(|no| (WorkerId(no), BTreeMap::from(rates.clone())));
+        let (state, statements) = (State::default(), StatementRates::from(statements));
+        let ours = |said: &LatestReports, names: &[&str]| {
+            let around = ThrottleInputs {
+                now: Millis(0),
+                term: 1,
+                state: &state,
+                said,
+                statements: &statements,
+                is_first: true,
+                unknown: false,
+            };
+            let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+            other_workers_statement_rate(&around, 7, names.iter())
+        };
+        assert_eq!(ours(&said, &["a"]), None);
+        said.insert(WorkerId(3), of(8));
+        assert_eq!(ours(&said, &["a"]), Some(30));
+        assert_eq!(ours(&said, &["c"]), Some(0));
+        assert_eq!(ours(&said, &["a", "b"]), Some(50));
+        said.insert(WorkerId(4), of(9));
+        assert_eq!(ours(&said, &["a"]), Some(60));
+    }
+}

@@ -1,0 +1,236 @@
+//! The leader's throttling state for all jobs during one term.
+//!
+//! Only lasting throttle reasons are written to the Raft log. A new leader rebuilds the rest from
+//! the rate shares and measurements that workers report.
+
+mod auto_throttle;
+mod duty_cycle;
+mod impact_detection;
+mod inputs;
+mod job_controller;
+mod load_limits;
+pub(super) mod rate_shares;
+
+use std::collections::BTreeMap;
+
+use self::inputs::{LatestReports, StatementRates, ThrottleInputs};
+use self::job_controller::ThrottleController;
+use self::rate_shares::SHARE_VALIDITY_MS;
+use super::reasons::{Kind, ThrottleReason};
+use super::scheduling_limits::SchedulingLimits;
+use super::worker_messages::{ThrottleDirectives, ThrottleReport};
+use crate::base::id::{JobId, Millis, WorkerId};
+use crate::state::{Command, EventKind, Job, State};
+
+/// Minimum duration of a throttle reason before it is written to the Raft log, and minimum interval
+/// between such records.
+const RECORD_AFTER_MS: u64 = 3_000;
+const RECORD_INTERVAL_MS: u64 = 30_000;
+/// Minimum interval between records of reasons that fluctuate with the load, so that they do not
+/// crowd out other events.
+const SOFT_RECORD_INTERVAL_MS: u64 = 600_000;
+
+/// A sample of a worker's cumulative statement counts, by server.
+#[derive(Clone, Debug)]
+struct StatementCountSample {
+    at: Millis,
+    counts: BTreeMap<String, u64>,
+}
+
+/// The throttle controllers of all active jobs, and the worker reports that feed them.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterThrottle {
+    started_at: Option<Millis>,
+    reports: LatestReports,
+    samples: BTreeMap<WorkerId, StatementCountSample>,
+    statement_rates: StatementRates,
+    controllers: BTreeMap<JobId, ThrottleController>,
+}
+
+/// Returns the job whose limits apply to `id`: the parent job for a reload, otherwise the job
+/// itself.
+fn limiting_job(state: &State, id: JobId, job: &Job) -> JobId {
+    let of = job.spec.reload.as_ref().map(|reload| reload.of);
+    let of = of.filter(|of| state.job(*of).is_some_and(|job| !job.phase.is_ended()));
+    of.unwrap_or(id)
+}
+
+impl ClusterThrottle {
+    /// Records a worker's throttle report and updates its statement rates.
+    pub fn hear(&mut self, now: Millis, worker: WorkerId, obeyed: ThrottleReport) {
+        let known = self.samples.get(&worker);
+        let passed = known.map_or(u64::MAX, |known| now.since(known.at));
+        if passed >= 1_000 {
+            let counts = obeyed.servers.clone();
+            // A rate needs two samples. Until then it is unknown, not zero.
+            if let Some(known) = known {
+                let a_second = |(name, count): (&String, &u64)| {
+                    let before = known.counts.get(name).unwrap_or(count);
+                    let grown = count.saturating_sub(*before);
+                    (name.clone(), grown.saturating_mul(1_000) / passed)
+                };
+                let rates = counts.iter().map(a_second).collect();
+                self.statement_rates.insert(worker, rates);
+            }
+            self.samples
+                .insert(worker, StatementCountSample { at: now, counts });
+        }
+        self.reports.insert(worker, (now, obeyed));
+    }
+
+    /// Computes the initial limits, unless that is already done. A new leader calls this before it
+    /// assigns work.
+    pub fn begin(&mut self, state: &State, term: u64, now: Millis) {
+        if self.started_at.is_none() {
+            self.decide(state, term, now);
+        }
+    }
+
+    /// Recomputes the limits of every active job.
+    pub fn decide(&mut self, state: &State, term: u64, now: Millis) {
+        let is_first = self.started_at.is_none();
+        self.started_at.get_or_insert(now);
+        self.reports
+            .retain(|_, (at, _)| now.since(*at) < 2 * SHARE_VALIDITY_MS);
+        let said = &self.reports;
+        self.samples.retain(|worker, _| said.contains_key(worker));
+        self.statement_rates
+            .retain(|worker, _| said.contains_key(worker));
+        let unknown = self.has_unreported_shares(state, now);
+        let mut families: BTreeMap<JobId, Vec<(JobId, &Job)>> = BTreeMap::new();
+        for (id, job) in state.active_jobs() {
+            // A job has a lower ID than its reloads, so it comes first.
+            families
+                .entry(limiting_job(state, id, job))
+                .or_default()
+                .push((id, job));
+        }
+        self.controllers
+            .retain(|root, _| families.contains_key(root));
+        let around = ThrottleInputs {
+            now,
+            term,
+            state,
+            said: &self.reports,
+            statements: &self.statement_rates,
+            is_first,
+            unknown,
+        };
+        for (root, family) in &families {
+            let control = self
+                .controllers
+                .entry(*root)
+                .or_insert_with(ThrottleController::new);
+            control.decide(&around, family);
+        }
+    }
+
+    /// Returns true if a worker may still use a rate share from an earlier leader that it has not
+    /// reported to this leader.
+    fn has_unreported_shares(&self, state: &State, now: Millis) -> bool {
+        let began = self.started_at.unwrap_or(now);
+        if now.since(began) > SHARE_VALIDITY_MS + SHARE_VALIDITY_MS / 10 {
+            return false;
+        }
+        let unheard = |worker: &WorkerId| !self.reports.contains_key(worker);
+        let silent = state.workers().any(|(worker, record)| {
+            // A worker that joined during this term has no share from an earlier leader.
+            record.joined_at < began && unheard(&worker)
+        });
+        silent || has_recently_lost_worker(state, began)
+    }
+
+    /// Returns the throttle directives for a worker.
+    pub fn orders(&self, state: &State, worker: WorkerId) -> ThrottleDirectives {
+        let mut orders = ThrottleDirectives::default();
+        for (id, job) in state.active_jobs() {
+            let Some(control) = self.controllers.get(&limiting_job(state, id, job)) else {
+                continue;
+            };
+            if !state.is_waited_for(id) {
+                orders.paces.extend(control.pace(id, worker));
+            }
+            if job.spec.reload.is_none() {
+                orders.watches.extend(control.watch(id, job, worker));
+            }
+        }
+        orders
+    }
+
+    /// Returns the controller that throttles a job, or `None` if the job has ended or a cutover is
+    /// waiting for it.
+    fn controller(&self, state: &State, id: JobId) -> Option<&ThrottleController> {
+        let job = state.job(id).filter(|job| !job.phase.is_ended())?;
+        if state.is_waited_for(id) {
+            return None;
+        }
+        self.controllers.get(&limiting_job(state, id, job))
+    }
+
+    pub fn gate(&self, state: &State, id: JobId) -> SchedulingLimits {
+        self.controller(state, id)
+            .map(ThrottleController::gate)
+            .unwrap_or_default()
+    }
+
+    /// Returns the current reasons for throttling a job, most severe first.
+    pub fn reasons(&self, state: &State, id: JobId) -> Vec<ThrottleReason> {
+        let control = self.controller(state, id);
+        control.map_or_else(Vec::new, |control| control.reasons().cloned().collect())
+    }
+
+    /// Returns the milliseconds for which a job was throttled during this leader's term, by reason.
+    pub fn spent(&self, id: JobId) -> impl Iterator<Item = (Kind, u64)> + '_ {
+        let spent = self.controllers.get(&id).map(|control| &control.spent);
+        spent.into_iter().flatten().map(|(kind, ms)| (*kind, *ms))
+    }
+
+    /// Returns commands that record in the Raft log the throttle reasons that have persisted or
+    /// ended since the last record.
+    pub fn notes(&self, state: &State, now: Millis) -> Vec<Command> {
+        let note = |(id, control): (&JobId, &ThrottleController)| {
+            let job = state.job(*id)?;
+            let lasts = |reason: &&ThrottleReason| now.since(reason.since_ms) >= RECORD_AFTER_MS;
+            let reasons: Vec<ThrottleReason> = control.reasons().filter(lasts).cloned().collect();
+            let known = job.throttled.as_ref();
+            let kinds = |reasons: &[ThrottleReason]| -> Vec<(Kind, bool)> {
+                reasons
+                    .iter()
+                    .map(|reason| (reason.reason, reason.pauses))
+                    .collect()
+            };
+            let before = known.map(|known| kinds(&known.reasons)).unwrap_or_default();
+            let after = kinds(&reasons);
+            let mut changed = { before.iter() }
+                .filter(|one| !after.contains(one))
+                .chain(after.iter().filter(|one| !before.contains(one)));
+            let every = if changed.all(|(kind, _)| kind.is_soft()) {
+                SOFT_RECORD_INTERVAL_MS
+            } else {
+                RECORD_INTERVAL_MS
+            };
+            let early = known.is_some_and(|known| now.since(known.noted_at) < every);
+            if before == after || early {
+                return None;
+            }
+            Some(Command::NoteThrottled { job: *id, reasons })
+        };
+        self.controllers.iter().filter_map(note).collect()
+    }
+}
+
+/// Returns true if a worker that was declared lost shortly before this term began may still be
+/// using its rate share.
+fn has_recently_lost_worker(state: &State, began: Millis) -> bool {
+    let lately = |at: Millis| at <= began && began.since(at) <= SHARE_VALIDITY_MS;
+    let mut events = state
+        .newest_events()
+        .take_while(|event| event.at.plus(2 * SHARE_VALIDITY_MS) >= began);
+    events.any(|event| match &event.kind {
+        EventKind::WorkerLost { reason, .. } => {
+            let ended = matches!(reason.as_str(), "stopped" | "restarted");
+            lately(event.at) && !ended
+        }
+        _ => false,
+    })
+}

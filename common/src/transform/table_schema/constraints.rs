@@ -1,0 +1,215 @@
+//! Adjusts keys, indexes, constraints and table partitioning to a table's rule. Renames are
+//! propagated, and anything that cannot be preserved is omitted with a note.
+
+use crate::engine::type_name_parser::contains_word;
+use crate::plan::naming::ParentTableIndex;
+use crate::schema::{Engine, ForeignKey, TableSchema};
+use crate::spec::job::JobSpec;
+use crate::spec::transform_rules::{ColumnRule, Mask, TableRule};
+use crate::sql::condition;
+
+/// Adjusts the primary key and indexes of a table to its rule.
+pub fn adjust_indexes(
+    rule: &TableRule,
+    table: &mut TableSchema,
+    engine: Engine,
+    notes: &mut Vec<String>,
+) {
+    let full_name = table.full_name();
+    let dropped = |name: &String| rule.of(name).is_some_and(|change| change.drop);
+    if let Some(column) = table.primary_key.iter().find(|name| dropped(name)) {
+        notes.push(format!(
+            "{full_name}: the primary key is omitted because its column {column} is dropped"
+        ));
+        table.primary_key.clear();
+        engine.dialect().without_key(&mut table.native_options);
+    }
+    for name in &mut table.primary_key {
+        rename_column(rule, name);
+    }
+    let all: Vec<String> = table.columns.iter().map(|c| c.name.clone()).collect();
+    table.indexes.retain_mut(|index| {
+        if let Some(column) = index.columns.iter().find(|column| dropped(&column.name)) {
+            notes.push(format!(
+                "{full_name}: index {} is omitted because its column {} is dropped",
+                index.name, column.name
+            ));
+            return false;
+        }
+        if let Some(native) = &index.native {
+            let mut named = all.iter().filter(|name| contains_word(native, name));
+            let followed = match &rule.rename {
+                _ if named.any(|name| rule.of(name).is_some_and(changes_name_or_type)) => None,
+                Some(table) if engine.facts().keys.index_names_table => {
+                    condition::retarget_index(native, engine, table)
+                }
+                _ => Some(native.clone()),
+            };
+            if followed.is_none() && !engine.dialect().is_plain_index(index) {
+                notes.push(format!(
+                    "{full_name}: index {} is omitted: its definition ({native}) references a \
+                     table or column that the rule changes",
+                    index.name
+                ));
+                return false;
+            }
+            index.native = followed;
+        }
+        for column in &mut index.columns {
+            if rule
+                .of(&column.name)
+                .is_some_and(|change| change.mask.is_some())
+            {
+                column.prefix = None;
+            }
+            rename_column(rule, &mut column.name);
+        }
+        true
+    });
+}
+
+/// Removes the table's partitioning clause if the rule drops, masks or renames one of its columns.
+pub fn adjust_partitioning(
+    rule: &TableRule,
+    table: &mut TableSchema,
+    engine: Engine,
+    notes: &mut Vec<String>,
+) {
+    let Some(at) = engine.dialect().partitions_in(&table.native_options) else {
+        return;
+    };
+    let mut gone = rule
+        .columns
+        .iter()
+        .filter(|one| one.drop || one.rename.is_some() || one.mask.is_some());
+    if let Some(change) = gone.find(|one| contains_word(&table.native_options[at..], &one.column)) {
+        notes.push(format!(
+            "{}: table partitioning is omitted: the rule changes the partitioning column {}",
+            table.full_name(),
+            change.column
+        ));
+        table.native_options.truncate(at);
+    }
+}
+
+/// Omits the CHECK constraints that reference a column with a rule.
+pub fn adjust_checks(rule: &TableRule, table: &mut TableSchema, notes: &mut Vec<String>) {
+    let full_name = table.full_name();
+    table.checks.retain(|check| {
+        let mut columns = rule.columns.iter().map(|change| &change.column);
+        let changed = columns.find(|column| contains_word(&check.expression, column));
+        notes.extend(changed.map(|column| {
+            format!(
+                "{full_name}: CHECK ({}) is omitted: the rule changes its column {column}",
+                check.expression
+            )
+        }));
+        changed.is_none()
+    });
+}
+
+fn changes_name_or_type(change: &ColumnRule) -> bool {
+    change.drop || change.rename.is_some() || change.mask.is_some() || change.cast.is_some()
+}
+
+fn rename_column(rule: &TableRule, name: &mut String) {
+    if let Some(change) = rule.of(name) {
+        *name = change.name().to_owned();
+    }
+}
+
+/// Adjusts foreign keys to the rules of both their tables. `shaped` are the `sources` after
+/// transformation.
+pub fn adjust_foreign_keys<'a>(
+    sources: &[&TableSchema],
+    spec: &JobSpec,
+    engine: Engine,
+    shaped: impl Iterator<Item = &'a mut TableSchema>,
+    notes: &mut Vec<String>,
+) {
+    let none = TableRule::default();
+    let (parents, rules) = (ParentTableIndex::among(sources), spec.rules_by_table());
+    let rule_of = |table: &TableSchema| {
+        let rule = rules.get(table.full_name().as_str());
+        rule.copied().unwrap_or(&none)
+    };
+    for (source, shaped) in sources.iter().zip(shaped) {
+        let own = rule_of(source);
+        let mut touched = false;
+        shaped.foreign_keys.retain_mut(|key| {
+            let other = parents.of(key, source).map_or(&none, rule_of);
+            if let Some(why) = broken_foreign_key_reason(own, other, key) {
+                notes.push(format!(
+                    "{}: foreign key {} is omitted: {why}",
+                    source.full_name(),
+                    key.name
+                ));
+                touched = true;
+                return false;
+            }
+            let before = key.clone();
+            for name in &mut key.columns {
+                rename_column(own, name);
+            }
+            for name in &mut key.references_columns {
+                rename_column(other, name);
+            }
+            if let Some(name) = &other.rename {
+                key.references_table.clone_from(name);
+            }
+            if *key != before || own.rename.is_some() {
+                touched = true;
+                if key.native.take().is_some() {
+                    notes.push(format!(
+                        "{}: foreign key {} is rebuilt from its column list, without \
+                         engine-specific options",
+                        source.full_name(),
+                        key.name
+                    ));
+                }
+            }
+            true
+        });
+        let in_definition = engine.facts().keys.in_definition;
+        if touched && in_definition && shaped.native_ddl.take().is_some() {
+            notes.push(format!(
+                "{}: the table is created from its column list because its foreign keys \
+                 change; other constraints in its native DDL are omitted",
+                source.full_name()
+            ));
+        }
+    }
+}
+
+/// Returns the reason why the rules make a foreign key invalid, if they do.
+fn broken_foreign_key_reason(
+    own: &TableRule,
+    other: &TableRule,
+    key: &ForeignKey,
+) -> Option<String> {
+    for (name, to) in key.columns.iter().zip(&key.references_columns) {
+        let (change, change_to) = (own.of(name), other.of(to));
+        for (change, name) in [(change, name), (change_to, to)] {
+            if change.is_some_and(|change| change.drop) {
+                return Some(format!("column {name} is dropped"));
+            }
+        }
+        if value_changes(change) != value_changes(change_to) {
+            return Some(format!(
+                "columns {name} and {to} are trimmed or masked differently"
+            ));
+        }
+    }
+    None
+}
+
+/// Returns the value changes that must be equal on both sides of a foreign key.
+fn value_changes(
+    change: Option<&ColumnRule>,
+) -> (Option<crate::spec::transform_rules::Trim>, Option<&Mask>) {
+    match change {
+        // null_if is irrelevant, because NULL references nothing.
+        Some(change) => (change.trim, change.mask.as_ref()),
+        None => (None, None),
+    }
+}

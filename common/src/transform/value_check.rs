@@ -1,0 +1,365 @@
+//! Value checks, which detect values that the target type cannot store before they are written. For
+//! an accepted loss, the value is converted as [`Loss::accepted`] describes. Each check looks at a
+//! single cell.
+
+use std::borrow::Cow;
+
+use crate::plan::data_loss::Loss;
+use crate::row::canonical_text::{
+    canonical_uuid, date_parts, decimal_digit_counts, expand_exponent, int_range, is_zero_date,
+    split_decimal,
+};
+use crate::schema::{CanonicalType, Column};
+
+/// The nonzero values of MySQL's YEAR type.
+const YEAR_RANGE: std::ops::RangeInclusive<i128> = 1_901..=2_155;
+
+/// The result of checking one value against the target type.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ValueFit<'a> {
+    /// The target can store the value as it is.
+    Fits,
+    /// The target can store the same value in this notation.
+    Is(Cow<'a, [u8]>),
+    /// The target cannot store the value. If the loss is accepted, this replaces it; `None` means
+    /// NULL.
+    Becomes(Option<Cow<'a, [u8]>>),
+    /// The target cannot store the value, even if the loss is accepted.
+    Never,
+}
+
+/// A check of one column's values for one kind of loss.
+#[derive(Debug)]
+pub struct ValueCheck {
+    pub loss: Loss,
+    pub accepted: bool,
+    source_type: CanonicalType,
+    target_type: CanonicalType,
+}
+
+impl ValueCheck {
+    /// Creates the check for a loss, or returns `None` if that loss is detected elsewhere.
+    pub fn new(loss: Loss, accepted: bool, row: &Column, target: &Column) -> Option<ValueCheck> {
+        let (loss, accepted) = match loss {
+            Loss::ZeroDate
+            | Loss::DateRange
+            | Loss::NulInText
+            | Loss::NotANumber
+            | Loss::NumberRange
+            | Loss::NegativeZero
+            | Loss::TextLength
+            | Loss::NotAMember
+            | Loss::InvalidText => (loss, accepted),
+            // A lossy cast passes planning only if it was accepted.
+            Loss::TypeCast if row.canonical.rounds_to(&target.canonical) => {
+                (Loss::NumberRange, true)
+            }
+            // These are handled by the source reader, the target server and its unique keys,
+            // respectively.
+            Loss::StorageClass | Loss::TypeCast | Loss::RowIdentity => return None,
+        };
+        Some(ValueCheck {
+            loss,
+            accepted,
+            source_type: row.canonical.clone(),
+            target_type: target.canonical.clone(),
+        })
+    }
+
+    pub fn look<'a>(&self, cell: &'a [u8]) -> ValueFit<'a> {
+        match self.loss {
+            Loss::ZeroDate => null_if(is_zero_date(cell)),
+            Loss::DateRange => null_if(is_date_out_of_range(cell)),
+            Loss::NotANumber => null_if(is_not_a_number(cell)),
+            Loss::NulInText if cell.contains(&0) => {
+                let kept = cell.iter().copied().filter(|byte| *byte != 0).collect();
+                ValueFit::Becomes(Some(Cow::Owned(kept)))
+            }
+            Loss::NegativeZero if is_negative_zero(cell) => {
+                ValueFit::Becomes(Some(Cow::Borrowed(b"0")))
+            }
+            Loss::InvalidText => match String::from_utf8_lossy(cell) {
+                Cow::Borrowed(_) => ValueFit::Fits,
+                Cow::Owned(text) => ValueFit::Becomes(Some(Cow::Owned(text.into_bytes()))),
+            },
+            Loss::NumberRange => check_number(cell, &self.source_type, &self.target_type),
+            Loss::TextLength => check_length(cell, &self.target_type),
+            Loss::NotAMember => {
+                null_if(!is_member(cell, &self.target_type) || !is_member(cell, &self.source_type))
+            }
+            _ => ValueFit::Fits,
+        }
+    }
+}
+
+fn null_if<'a>(unfit: bool) -> ValueFit<'a> {
+    if unfit {
+        ValueFit::Becomes(None)
+    } else {
+        ValueFit::Fits
+    }
+}
+
+fn is_date_out_of_range(cell: &[u8]) -> bool {
+    match date_parts(cell) {
+        Some((year, _, _)) => !(1..=9_999).contains(&year) || cell.ends_with(b" BC"),
+        None => matches!(cell, b"infinity" | b"-infinity"),
+    }
+}
+
+fn is_not_a_number(cell: &[u8]) -> bool {
+    let unsigned = cell
+        .strip_prefix(b"-")
+        .or(cell.strip_prefix(b"+"))
+        .unwrap_or(cell);
+    let words: [&[u8]; 3] = [b"nan", b"infinity", b"inf"];
+    words.iter().any(|word| unsigned.eq_ignore_ascii_case(word))
+}
+
+fn is_negative_zero(cell: &[u8]) -> bool {
+    let number = || std::str::from_utf8(cell).ok()?.trim().parse::<f64>().ok();
+    cell.starts_with(b"-") && number().is_some_and(|number| number == 0.0)
+}
+
+fn check_number<'a>(cell: &'a [u8], row: &CanonicalType, target: &CanonicalType) -> ValueFit<'a> {
+    // NaN and infinity have their own check.
+    if is_not_a_number(cell) {
+        return ValueFit::Fits;
+    }
+    match target {
+        CanonicalType::Bool => match cell {
+            b"0" | b"1" => ValueFit::Fits,
+            _ => ValueFit::Never,
+        },
+        CanonicalType::Int { bits, unsigned } => {
+            let (low, high) = int_range(*bits, *unsigned);
+            let found = check_scale(cell, 0, |number| {
+                integer_part(number).is_some_and(|n| (low..=high).contains(&n))
+            });
+            match found {
+                ValueFit::Fits => to_integer_notation(cell),
+                found => found,
+            }
+        }
+        CanonicalType::Bit { width } => {
+            let (low, high) = int_range(*width, true);
+            check_scale(cell, 0, |number| {
+                integer_part(number).is_some_and(|n| (low..=high).contains(&n))
+            })
+        }
+        CanonicalType::Year => {
+            let is_year =
+                |year: &[u8]| integer_part(year).is_some_and(|y| y == 0 || YEAR_RANGE.contains(&y));
+            check_scale(cell, 0, is_year)
+        }
+        CanonicalType::Time { fraction } => {
+            if is_time_of_day(cell) {
+                check_time_precision(cell, *fraction)
+            } else {
+                ValueFit::Never
+            }
+        }
+        CanonicalType::DateTime { fraction } | CanonicalType::Timestamp { fraction } => {
+            check_time_precision(cell, *fraction)
+        }
+        CanonicalType::Decimal { precision, scale } => {
+            let before = u32::from(precision.saturating_sub(*scale));
+            let fits = |number: &[u8]| {
+                decimal_digit_counts(number).is_some_and(|(digits, _)| digits <= before)
+            };
+            check_scale(cell, usize::from(*scale), fits)
+        }
+        CanonicalType::Float64 => check_float_round_trip(cell, |number| {
+            let double = std::str::from_utf8(number).ok()?.parse::<f64>().ok()?;
+            double.is_finite().then(|| double.to_string())
+        }),
+        // A float may be written with its shortest digits or with those of the equal double. For a
+        // double source, the same digits can denote a different number.
+        CanonicalType::Float32 => {
+            let spelled = check_float_round_trip(cell, |number| {
+                let single = std::str::from_utf8(number).ok()?.parse::<f32>().ok()?;
+                single.is_finite().then(|| single.to_string())
+            });
+            match (row, spelled) {
+                (CanonicalType::Float64, _) => check_single_precision(cell),
+                (CanonicalType::Float32, ValueFit::Becomes(_)) => check_single_precision(cell),
+                (_, spelled) => spelled,
+            }
+        }
+        _ => ValueFit::Fits,
+    }
+}
+
+/// Checks that a time has at most `most` fractional digits, and truncates it otherwise.
+fn check_time_precision(cell: &[u8], most: u8) -> ValueFit<'_> {
+    let Some(point) = cell.iter().position(|byte| *byte == b'.') else {
+        return ValueFit::Fits;
+    };
+    let digits = cell[point + 1..].iter().take_while(|b| b.is_ascii_digit());
+    let end = point + 1 + digits.count();
+    let kept = end.min(point + 1 + usize::from(most));
+    if cell[kept..end].iter().all(|digit| *digit == b'0') {
+        return ValueFit::Fits;
+    }
+    let before = if most == 0 { point } else { kept };
+    ValueFit::Becomes(Some(Cow::Owned([&cell[..before], &cell[end..]].concat())))
+}
+
+/// Returns whether the time is between `00:00:00` and `24:00:00`.
+fn is_time_of_day(cell: &[u8]) -> bool {
+    let hours = cell.split(|byte| *byte == b':').next().unwrap_or_default();
+    match integer_part(hours) {
+        Some(0..=23) => !cell.starts_with(b"-"),
+        Some(24) => cell[hours.len()..].iter().all(|byte| b":0.".contains(byte)),
+        _ => false,
+    }
+}
+
+/// Checks whether a double is exactly representable in single precision.
+fn check_single_precision(cell: &[u8]) -> ValueFit<'_> {
+    let double = std::str::from_utf8(cell)
+        .ok()
+        .and_then(|text| text.parse::<f64>().ok());
+    let Some(double) = double else {
+        return ValueFit::Never;
+    };
+    let single = double as f32;
+    if f64::from(single) == double {
+        return ValueFit::Fits;
+    }
+    if single.is_finite() {
+        // Print it as a double, because it will be read back as one.
+        ValueFit::Becomes(Some(Cow::Owned(f64::from(single).to_string().into_bytes())))
+    } else {
+        ValueFit::Never
+    }
+}
+
+fn integer_part(number: &[u8]) -> Option<i128> {
+    let text = std::str::from_utf8(number).ok()?;
+    let text = text.split_once('.').map_or(text, |(before, _)| before);
+    text.parse().ok()
+}
+
+/// Rewrites an integral number in integer notation, since not every engine accepts `7.00` as an
+/// integer.
+fn to_integer_notation(cell: &[u8]) -> ValueFit<'_> {
+    let point = |text: &[u8]| text.iter().position(|byte| *byte == b'.');
+    match (point(cell), split_decimal(cell)) {
+        (None, Some(_)) => ValueFit::Fits,
+        (Some(end), Some(_)) if end > 0 => ValueFit::Is(Cow::Borrowed(&cell[..end])),
+        _ => {
+            let mut text = expand_exponent(cell).unwrap_or_else(|| cell.to_vec());
+            text.truncate(point(&text).unwrap_or(text.len()));
+            ValueFit::Is(Cow::Owned(text))
+        }
+    }
+}
+
+/// Checks that a number has at most `scale` fractional digits and satisfies `fits`. Rounds it if it
+/// has more.
+fn check_scale(cell: &[u8], scale: usize, fits: impl Fn(&[u8]) -> bool) -> ValueFit<'_> {
+    let plain = match split_decimal(cell) {
+        Some(_) => Cow::Borrowed(cell),
+        None => match expand_exponent(cell) {
+            Some(text) => Cow::Owned(text),
+            None => return ValueFit::Never,
+        },
+    };
+    let Some((before, after)) = split_decimal(&plain) else {
+        return ValueFit::Never;
+    };
+    if after.len() <= scale {
+        return if fits(&plain) {
+            ValueFit::Fits
+        } else {
+            ValueFit::Never
+        };
+    }
+    let rounded = round(before, after, scale, plain.starts_with(b"-"));
+    if fits(&rounded) {
+        ValueFit::Becomes(Some(Cow::Owned(rounded)))
+    } else {
+        ValueFit::Never
+    }
+}
+
+/// Rounds half away from zero, as all supported engines do for decimals.
+fn round(before: &[u8], after: &[u8], scale: usize, negative: bool) -> Vec<u8> {
+    let mut all: Vec<u8> = [b"0", before, &after[..scale]].concat();
+    if after[scale] >= b'5' {
+        for digit in all.iter_mut().rev() {
+            if *digit == b'9' {
+                *digit = b'0';
+            } else {
+                *digit += 1;
+                break;
+            }
+        }
+    }
+    let (before, after) = all.split_at(all.len() - scale);
+    let zeros = before.iter().take_while(|digit| **digit == b'0').count();
+    let before = &before[zeros.min(before.len() - 1)..];
+    let mut text = Vec::with_capacity(all.len() + 2);
+    if negative && all.iter().any(|digit| *digit != b'0') {
+        text.push(b'-');
+    }
+    text.extend_from_slice(before);
+    if scale > 0 {
+        text.push(b'.');
+        text.extend_from_slice(after);
+    }
+    text
+}
+
+/// Checks that a decimal number survives a round trip through binary floating point.
+fn check_float_round_trip(cell: &[u8], nearest: impl Fn(&[u8]) -> Option<String>) -> ValueFit<'_> {
+    let Some(back) = nearest(cell) else {
+        return ValueFit::Never;
+    };
+    let expand = |text: &[u8]| match split_decimal(text) {
+        Some(_) => Some(text.to_vec()),
+        None => expand_exponent(text),
+    };
+    let (given, held) = (expand(cell), expand(back.as_bytes()));
+    let same = given.as_deref().and_then(split_decimal) == held.as_deref().and_then(split_decimal);
+    if same {
+        ValueFit::Fits
+    } else {
+        ValueFit::Becomes(Some(Cow::Owned(back.into_bytes())))
+    }
+}
+
+fn check_length<'a>(cell: &'a [u8], target: &CanonicalType) -> ValueFit<'a> {
+    let end = match target {
+        CanonicalType::Text {
+            max_chars: Some(most),
+        } if cell.len() > *most as usize => {
+            let starts = (0..cell.len()).filter(|at| cell[*at] & 0xC0 != 0x80);
+            { starts }.nth(*most as usize)
+        }
+        CanonicalType::Bytes {
+            max_len: Some(most),
+        } => Some(*most as usize).filter(|most| cell.len() > *most),
+        _ => None,
+    };
+    match end {
+        None => ValueFit::Fits,
+        Some(end) => ValueFit::Becomes(Some(Cow::Borrowed(&cell[..end]))),
+    }
+}
+
+fn is_member(cell: &[u8], ty: &CanonicalType) -> bool {
+    let known = |values: &[String], part: &[u8]| values.iter().any(|v| v.as_bytes() == part);
+    match ty {
+        CanonicalType::Enum { values } => known(values, cell),
+        CanonicalType::Uuid => canonical_uuid(cell).is_some(),
+        CanonicalType::Set { values } => {
+            cell.is_empty()
+                || cell
+                    .split(|byte| *byte == b',')
+                    .all(|part| known(values, part))
+        }
+        _ => true,
+    }
+}

@@ -1,0 +1,406 @@
+//! Plans a verification or repair job. It starts from the migration's plan, but uses the tables
+//! that exist on the target instead of those that a migration would create.
+
+use std::collections::BTreeMap;
+
+use super::{SchemaDifference, VerifyOptions, schema_diff};
+use crate::base::error_code::{Code, Failure};
+use crate::base::glob_pattern::Pattern;
+use crate::plan::data_loss::{Loss, LossAcceptance};
+use crate::plan::partitioner::TableSplit;
+use crate::plan::{self, Plan, TablePlan, mapping, naming};
+use crate::schema::{
+    CanonicalType, Catalog, CellForm, Column, Engine, ExistingObjects, ObjectStage, TableSchema,
+    table_hierarchy,
+};
+use crate::spec::job::{FollowMode, JobPurpose, JobSpec, VerifyMode};
+use crate::spec::transform_rules::ColumnRule;
+
+/// Builds the plan of a verification or repair job. It fails only if a comparison would be
+/// meaningless, as with a rule for an unknown column.
+pub fn plan_verification(
+    mut catalog: Catalog,
+    spec: &JobSpec,
+    seed: u64,
+    slots: u32,
+) -> Result<Plan, Failure> {
+    let there = catalog.there.take().map(|there| *there).unwrap_or_default();
+    let archive = catalog.target.archive.take();
+    let sources: Vec<&TableSchema> = { catalog.tables.iter() }
+        .map(|table| &table.schema)
+        .collect();
+    let engines = (catalog.source.engine, catalog.target.engine);
+    let spec = &spec.reading(&catalog.source);
+    let spec = &naming::add_case_renames(spec, &sources, &there.tables, engines);
+    let mut plan = plan::build_plan(catalog, &equivalent_migration(spec), seed, slots)?;
+    // An archive is planned like a database, so that it is compared as stored rather than as it
+    // would be written.
+    plan.target.archive = archive;
+    for table in &mut plan.tables {
+        table.binary &= plan.target.archive.is_none();
+    }
+    let ends = ComparedEndpoints::from_plan(&plan);
+    let alike = ends.same_flavor;
+    plan.schema_differences =
+        schema_diff::diff_schemas(&plan.target, alike, &plan.tables, &plan.objects, &there);
+    let follows =
+        matches!(&spec.purpose, JobPurpose::Verify(options) if options.following.is_some());
+    for object in std::mem::take(&mut plan.objects) {
+        // A CDC job creates these objects only on completion, because they would act on replicated
+        // changes.
+        if object.optional || (follows && object.stage == ObjectStage::AfterData) {
+            plan.schema_differences.retain(|one| {
+                one.found.is_some() || one.kind != object.kind || one.object != object.name
+            });
+        }
+    }
+    // The other notes describe what a copy omits, which is irrelevant here.
+    plan.notes
+        .retain(|note| crate::plan::preflight_result::is_visibility_note(note));
+    let options = match &spec.purpose {
+        JobPurpose::Verify(options) => options.clone(),
+        _ => VerifyOptions::default(),
+    };
+    if options.rows_alone {
+        plan.schema_differences
+            .retain(|difference| difference.kind == "table" && difference.found.is_none());
+    }
+    let surplus = extra_child_tables(&plan, spec, &there);
+    plan.schema_differences.extend(surplus);
+    let wanted = ColumnFilter::new(&options);
+    wanted.check(&options, &plan.tables)?;
+    let mut tables = Vec::new();
+    for table in std::mem::take(&mut plan.tables) {
+        let name = table.source.full_name();
+        let Some(found) = find_target_table(&there, &table.target, ends.target_engine) else {
+            continue;
+        };
+        match adapt_to_target_table(table, found, &wanted, ends) {
+            Ok(table) => tables.push(table),
+            // A table that cannot be compared must not be reported as equal.
+            Err(why) => plan.schema_differences.push(SchemaDifference {
+                object: name.clone(),
+                kind: "table".to_owned(),
+                name,
+                expected: Some("a table whose rows can be compared".to_owned()),
+                found: Some(format!("not compared: {why}")),
+            }),
+        }
+    }
+    plan.tables = tables;
+    Ok(plan)
+}
+
+/// Finds table partitions and child tables that exist only on the target. Their rows are visible
+/// through a compared parent table, but would never be read.
+fn extra_child_tables(
+    plan: &Plan,
+    spec: &JobSpec,
+    there: &ExistingObjects,
+) -> Vec<SchemaDifference> {
+    let engine = plan.target.engine;
+    let planned: BTreeMap<String, &TablePlan> = { plan.tables.iter() }
+        .map(|table| (table.target.full_name(), table))
+        .collect();
+    let above = table_hierarchy::direct_parent_names(engine, &there.tables);
+    let surplus = |part: &TableSchema| {
+        let name = part.full_name();
+        let whole = above.get(&name)?.iter().find_map(|one| planned.get(one))?;
+        let at_source = TableSchema {
+            name: part.name.clone(),
+            schema: whole.source.schema.clone(),
+            ..TableSchema::default()
+        };
+        // A table's pattern selects its table partitions, but not its inheritance children.
+        let (kind, found) = match part.member {
+            Some(_) if whole.target.member.is_some() => ("partition", "a partition"),
+            None if plan.source.engine == engine && spec.chooses(&at_source.full_name()) => {
+                ("inheritance", "a child table")
+            }
+            _ => return None,
+        };
+        let is_left_out = spec.excludes(&name) || spec.excludes(&at_source.full_name());
+        (!planned.contains_key(&name) && !is_left_out).then(|| SchemaDifference {
+            object: whole.source.full_name(),
+            kind: kind.to_owned(),
+            name,
+            expected: None,
+            found: Some(found.to_owned()),
+        })
+    };
+    there.tables.iter().filter_map(surplus).collect()
+}
+
+/// Returns the migration job whose result is being verified. It accepts every loss, because the row
+/// comparison reveals any that occurred.
+pub(super) fn equivalent_migration(spec: &JobSpec) -> JobSpec {
+    let all = Loss::ALL.iter().map(|loss| LossAcceptance {
+        loss: *loss,
+        column: "*".to_owned(),
+    });
+    JobSpec {
+        purpose: JobPurpose::Migrate,
+        accept: all.collect(),
+        follow: FollowMode::Off,
+        verify: VerifyMode::None,
+        from: None,
+        ..spec.clone()
+    }
+}
+
+/// The properties of source and target that determine whether a key range selects the same rows on
+/// both.
+#[derive(Clone, Copy)]
+struct ComparedEndpoints {
+    /// Whether source and target have the same engine and flavor.
+    same_flavor: bool,
+    source_engine: Engine,
+    /// The engine of the target.
+    target_engine: Engine,
+    /// Whether either side is an archive. Its rows are unordered, so tables are compared without
+    /// key ranges.
+    archived: bool,
+}
+
+impl ComparedEndpoints {
+    fn from_plan(plan: &Plan) -> ComparedEndpoints {
+        ComparedEndpoints {
+            same_flavor: plan.source.engine == plan.target.engine
+                && !mapping::flavors_differ(&plan.source, &plan.target),
+            source_engine: plan.source.engine,
+            target_engine: plan.target.engine,
+            archived: plan.source.archive.is_some() || plan.target.archive.is_some(),
+        }
+    }
+}
+
+/// Returns whether a table's partitions are also valid key ranges on the target.
+pub(crate) fn ranges_apply_to_target(plan: &Plan, table: &TablePlan) -> bool {
+    let there: Vec<Column> = table.target.copied_columns().cloned().collect();
+    is_aligned(table, &there, ComparedEndpoints::from_plan(plan))
+}
+
+/// The patterns that select the columns to compare.
+struct ColumnFilter<'a>(Vec<Pattern<'a>>);
+
+impl ColumnFilter<'_> {
+    fn new(options: &VerifyOptions) -> ColumnFilter<'_> {
+        ColumnFilter(
+            options
+                .columns
+                .iter()
+                .map(|glob| Pattern::stored(glob))
+                .collect(),
+        )
+    }
+
+    /// Rejects patterns that match no column, which would make the verification vacuous.
+    fn check(&self, options: &VerifyOptions, tables: &[TablePlan]) -> Result<(), Failure> {
+        let matched = |glob: &Pattern<'_>| {
+            tables.iter().any(|table| {
+                let name = table.source.full_name();
+                let mut columns = table.rows().copied_columns();
+                columns.any(|column| glob.is_match(&format!("{name}.{}", column.name)))
+            })
+        };
+        let globs = self.0.iter().zip(&options.columns);
+        let unmatched: Vec<&str> = globs
+            .filter(|(glob, _)| !matched(glob))
+            .map(|(_, text)| text.as_str())
+            .collect();
+        if unmatched.is_empty() {
+            Ok(())
+        } else {
+            let what = format!("no column of the source matches {}", unmatched.join(", "));
+            Err(Failure::new(Code::NoTableMatches, what))
+        }
+    }
+
+    fn selects(&self, table: &TableSchema, column: &str) -> bool {
+        let name = format!("{}.{column}", table.full_name());
+        self.0.is_empty() || self.0.iter().any(|glob| glob.is_match(&name))
+    }
+}
+
+fn find_target_table<'a>(
+    there: &'a ExistingObjects,
+    table: &TableSchema,
+    engine: Engine,
+) -> Option<&'a TableSchema> {
+    let tables = || there.tables.iter().filter(|t| t.schema == table.schema);
+    let exact = tables().find(|found| found.name == table.name);
+    let names = &engine.facts().names;
+    let folded = |found: &&TableSchema| names.alike(&found.name, &table.name);
+    exact.or_else(|| tables().find(folded))
+}
+
+/// Finds a column by name, under the engine's case rules.
+fn find_column<'a>(table: &'a TableSchema, name: &str, engine: Engine) -> Option<&'a Column> {
+    let names = &engine.facts().names;
+    let folded = |column: &&Column| names.alike(&column.name, name);
+    let exact = table.column(name);
+    exact.or_else(|| table.columns.iter().find(folded))
+}
+
+/// Adapts a table's plan to the existing target table, keeping the selected columns that both sides
+/// have.
+fn adapt_to_target_table(
+    mut table: TablePlan,
+    found: &TableSchema,
+    wanted: &ColumnFilter,
+    ends: ComparedEndpoints,
+) -> Result<TablePlan, String> {
+    let expected: Vec<Column> = table.target.copied_columns().cloned().collect();
+    let pairs = paired_columns(&table, &expected, found, wanted, ends)?;
+    if pairs.iter().any(Option::is_none) {
+        without_unpaired(&mut table, &pairs)?;
+    }
+    let had_columns = !pairs.is_empty();
+    let there: Vec<Column> = pairs.into_iter().flatten().collect();
+    if there.is_empty() && had_columns {
+        return Err("none of its columns exists on the target".to_owned());
+    }
+    let planned = |column: &Column| {
+        let of = expected
+            .iter()
+            .find(|planned| planned.name.eq_ignore_ascii_case(&column.name));
+        of.is_some_and(|planned| {
+            planned.native_type == column.native_type && planned.charset == column.charset
+        })
+    };
+    if !there.iter().all(planned) {
+        table.form = CellForm::Canonical;
+    }
+    use_rowid_alias(&mut table, ends.source_engine);
+    if !is_aligned(&table, &there, ends) {
+        table.split = TableSplit::Whole;
+    }
+    table.target = TableSchema {
+        columns: there,
+        ..found.clone()
+    };
+    Ok(table)
+}
+
+/// Returns the target column to compare with each copied column, or `None` if it is missing or not
+/// selected.
+fn paired_columns(
+    table: &TablePlan,
+    expected: &[Column],
+    found: &TableSchema,
+    wanted: &ColumnFilter,
+    ends: ComparedEndpoints,
+) -> Result<Vec<Option<Column>>, String> {
+    let key = table.change_key();
+    let dialect = ends.target_engine.dialect();
+    let mut pairs = Vec::new();
+    for (column_of_rows, planned) in table.rows().copied_columns().zip(expected) {
+        let name = &column_of_rows.name;
+        let is_key = key.contains(name);
+        let at_target = find_column(found, &planned.name, ends.target_engine);
+        let there = at_target.filter(|c| c.generated.is_none());
+        if is_key && there.is_none() {
+            return Err(format!(
+                "its key column {} is missing on the target",
+                planned.name
+            ));
+        }
+        // Hidden rowids are ignored, because rows without a key are compared as a multiset.
+        let compared =
+            is_key || (wanted.selects(&table.source, name) && !dialect.is_hidden(planned));
+        if compared && at_target.is_some() && there.is_none() {
+            return Err(format!(
+                "its column {} is generated on the target",
+                planned.name
+            ));
+        }
+        pairs.push(there.filter(|_| compared).cloned());
+    }
+    Ok(pairs)
+}
+
+/// Removes the columns without a counterpart. Fails for a table with a rule, which needs all its
+/// columns.
+fn without_unpaired(table: &mut TablePlan, pairs: &[Option<Column>]) -> Result<(), String> {
+    let columns = table.rows().copied_columns().zip(pairs);
+    let gone: Vec<String> = columns
+        .filter(|(_, pair)| pair.is_none())
+        .map(|(column, _)| column.name.clone())
+        .collect();
+    if table.rule.is_some() {
+        return Err(format!(
+            "a table with a rule needs all its columns, but these are missing or not \
+             selected: {}",
+            gone.join(", ")
+        ));
+    }
+    table
+        .source
+        .columns
+        .retain(|column| !gone.contains(&column.name));
+    let mut kept = pairs.iter().map(Option::is_some);
+    table.columns.retain(|_| kept.next().unwrap_or(true));
+    Ok(())
+}
+
+/// Replaces a split by rowid with one by the column that aliases it, which also exists on the other
+/// side.
+pub(crate) fn use_rowid_alias(table: &mut TablePlan, engine: Engine) {
+    let [key] = table.source.primary_key.as_slice() else {
+        return;
+    };
+    let is_number = engine.dialect().is_row_number(&table.source, key);
+    if let (true, TableSplit::Bucketed { columns, .. }) = (is_number, &mut table.split)
+        && let [column] = columns.as_mut_slice()
+        && table.source.column(column).is_none()
+    {
+        column.clone_from(key);
+    }
+}
+
+/// Returns whether a key range selects the same rows on both sides, which is required to compare a
+/// table in parts.
+fn is_aligned(table: &TablePlan, there: &[Column], ends: ComparedEndpoints) -> bool {
+    let TableSplit::Bucketed { columns, .. } = &table.split else {
+        return false;
+    };
+    if ends.archived {
+        return false;
+    }
+    let place = |name: &String| {
+        let renamed = table.rule.as_ref().and_then(|rule| rule.of(name));
+        let name = match renamed {
+            Some(change) if change.drop || changes_values(change) => return None,
+            Some(change) => change.rename.as_ref().unwrap_or(name),
+            None => name,
+        };
+        table
+            .rows()
+            .copied_columns()
+            .position(|column| column.name == *name)
+    };
+    columns.iter().all(|name| {
+        let source = table.source.column(name);
+        let target = place(name).and_then(|place| there.get(place));
+        match (source, target) {
+            (Some(source), Some(target)) => have_same_order(source, target, ends),
+            _ => false,
+        }
+    })
+}
+
+fn changes_values(change: &ColumnRule) -> bool {
+    change.mask.is_some() || change.trim.is_some() || !change.null_if.is_empty()
+}
+
+fn have_same_order(source: &Column, target: &Column, ends: ComparedEndpoints) -> bool {
+    let int = |column: &Column| matches!(column.canonical, CanonicalType::Int { .. });
+    if int(source) && int(target) {
+        return true;
+    }
+    let same = ends.same_flavor
+        && source.native_type == target.native_type
+        && source.charset == target.charset
+        && source.collation == target.collation;
+    same && ends.target_engine.dialect().orders_alike(source)
+}

@@ -1,0 +1,403 @@
+//! Pairs the source and target rows of mismatching buckets by key, classifies each difference and
+//! formats it for reports.
+
+use std::collections::BTreeMap;
+
+use super::checksum::{CellEncoding, RowChecksummer, RowHashes};
+use super::{ColumnDifference, DifferenceCounts, DifferenceKind, RowDifference};
+use crate::base::limits::VALUE_SHOWN_BYTES;
+use crate::schema::{CanonicalType, TableSchema};
+
+/// A row that differs between source and target, before it is rechecked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RowMismatch {
+    pub class: DifferenceKind,
+    pub key: u128,
+    /// Number of unmatched copies of the row. It exceeds 1 only in tables without a key.
+    pub copies: u64,
+    /// A fingerprint of both sides' rows for this key. If a recheck yields the same one, the rows
+    /// have not changed.
+    pub state: u128,
+}
+
+/// The rows with one key on one side, as a map from row hash to number of copies.
+pub type RowMultiset = BTreeMap<u128, u64>;
+
+/// Computes a fingerprint of the source and target rows for one key.
+pub fn key_fingerprint(source: &RowMultiset, target: &RowMultiset) -> u128 {
+    let mut text = Vec::new();
+    for rows in [source, target] {
+        text.extend_from_slice(&(rows.len() as u64).to_le_bytes());
+        for (row, copies) in rows {
+            text.extend_from_slice(&row.to_le_bytes());
+            text.extend_from_slice(&copies.to_le_bytes());
+        }
+    }
+    xxhash_rust::xxh3::xxh3_128(&text)
+}
+
+/// Classifies the unmatched rows of one key as different, missing or extra.
+pub fn classify_key(key: u128, source: &RowMultiset, target: &RowMultiset) -> Vec<RowMismatch> {
+    let beyond = |one: &RowMultiset, two: &RowMultiset| -> u64 {
+        let more = |(row, n): (&u128, &u64)| n.saturating_sub(two.get(row).copied().unwrap_or(0));
+        one.iter().map(more).sum()
+    };
+    let (missing, extra) = (beyond(source, target), beyond(target, source));
+    let different = missing.min(extra);
+    let state = key_fingerprint(source, target);
+    let found = [
+        (DifferenceKind::Different, different),
+        (DifferenceKind::Missing, missing - different),
+        (DifferenceKind::Extra, extra - different),
+    ];
+    let found = found.into_iter().filter(|(_, copies)| *copies > 0);
+    let suspect = |(class, copies)| RowMismatch {
+        class,
+        key,
+        copies,
+        state,
+    };
+    found.map(suspect).collect()
+}
+
+/// Pairs source and target rows by key and returns the mismatches. Both inputs are cleared.
+pub fn pair_rows(source: &mut Vec<RowHashes>, target: &mut Vec<RowHashes>) -> Vec<RowMismatch> {
+    source.sort_unstable();
+    target.sort_unstable();
+    let mut found = Vec::new();
+    let (mut one, mut two) = (&source[..], &target[..]);
+    while let Some(key) = first_key(one, two) {
+        let (left, right) = (
+            take_rows_with_key(&mut one, key),
+            take_rows_with_key(&mut two, key),
+        );
+        compare_key(key, left, right, &mut found);
+    }
+    source.clear();
+    target.clear();
+    found
+}
+
+fn first_key(one: &[RowHashes], two: &[RowHashes]) -> Option<u128> {
+    let keys = [one.first(), two.first()];
+    keys.into_iter().flatten().map(|row| row.key).min()
+}
+
+/// Removes and returns the leading rows that have `key`.
+fn take_rows_with_key<'a>(rows: &mut &'a [RowHashes], key: u128) -> &'a [RowHashes] {
+    let end = rows.partition_point(|row| row.key == key);
+    let (run, rest) = rows.split_at(end);
+    *rows = rest;
+    run
+}
+
+/// Compares all rows with one key and appends the mismatches to `found`.
+fn compare_key(
+    key: u128,
+    source: &[RowHashes],
+    target: &[RowHashes],
+    found: &mut Vec<RowMismatch>,
+) {
+    if source == target {
+        return;
+    }
+    let rows = |hashes: &[RowHashes], of: fn(&RowHashes) -> u128| {
+        let mut rows = RowMultiset::new();
+        for row in hashes {
+            *rows.entry(of(row)).or_default() += 1;
+        }
+        rows
+    };
+    let (left, right) = (rows(source, |row| row.row), rows(target, |row| row.row));
+    let differ = classify_key(key, &left, &right);
+    if differ.is_empty() {
+        let (one, two) = (rows(source, |row| row.raw), rows(target, |row| row.raw));
+        let worded = one
+            .iter()
+            .filter(|(row, n)| two.get(row) != Some(n))
+            .count();
+        found.push(RowMismatch {
+            class: DifferenceKind::Representation,
+            key,
+            copies: worded as u64,
+            state: 0,
+        });
+    }
+    found.extend(differ);
+}
+
+/// Counts mismatching rows by kind.
+pub fn count_mismatches(suspects: &[RowMismatch]) -> DifferenceCounts {
+    let mut counts = DifferenceCounts::default();
+    for suspect in suspects {
+        counts.add(suspect.class, suspect.copies);
+    }
+    counts
+}
+
+/// The hash and display text of each cell of a row, which suffice to report a difference.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RowPreview {
+    cells: Vec<Option<CellPreview>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct CellPreview {
+    canonical: u128,
+    raw: u128,
+    text: String,
+}
+
+impl RowPreview {
+    /// Builds the preview of one row. `rows` describes its columns and `folder` normalizes its
+    /// cells.
+    pub fn of(folder: &RowChecksummer, rows: &TableSchema, cells: &[Option<&[u8]>]) -> RowPreview {
+        let columns = rows.copied_columns().enumerate();
+        let shown = columns.zip(cells).map(|((at, column), cell)| {
+            cell.map(|cell| CellPreview {
+                canonical: xxhash_rust::xxh3::xxh3_128(&folder.canonical(at, cell)),
+                raw: xxhash_rust::xxh3::xxh3_128(cell),
+                text: match folder.words() {
+                    CellEncoding::Classed => format_cell(&CanonicalType::Any, cell),
+                    CellEncoding::CopyText => format_copy_cell(&column.canonical, cell),
+                    CellEncoding::Plain => format_cell(&column.canonical, cell),
+                },
+            })
+        });
+        RowPreview {
+            cells: shown.collect(),
+        }
+    }
+}
+
+/// Formats a cell for display, truncated: printable text as it is, and anything else as `0x…`.
+fn format_cell(canonical: &CanonicalType, cell: &[u8]) -> String {
+    let binary = matches!(canonical, CanonicalType::Bytes { .. });
+    let cut = &cell[..cell.len().min(VALUE_SHOWN_BYTES)];
+    let text = match std::str::from_utf8(cut) {
+        Ok(text) => Some(text),
+        // The truncation split a character.
+        Err(error) if cut.len() < cell.len() && error.error_len().is_none() => {
+            std::str::from_utf8(&cut[..error.valid_up_to()]).ok()
+        }
+        Err(_) => None,
+    };
+    let printable = |text: &&str| {
+        !text
+            .chars()
+            .any(|c| c.is_control() && c != '\n' && c != '\t')
+    };
+    if *canonical == CanonicalType::Any && !cell.is_empty() {
+        return format_dynamic_cell(cell);
+    }
+    let mut shown = match text.filter(|_| !binary).filter(printable) {
+        Some(text) => text.to_owned(),
+        None => {
+            let half = &cut[..cut.len().min(VALUE_SHOWN_BYTES / 2)];
+            half.iter()
+                .fold("0x".to_owned(), |text, byte| format!("{text}{byte:02x}"))
+        }
+    };
+    if cell.len() > VALUE_SHOWN_BYTES {
+        shown.push_str(&format!("… ({} bytes)", cell.len()));
+    }
+    shown
+}
+
+/// Formats a cell in COPY text format, in which binary values are already hexadecimal.
+fn format_copy_cell(canonical: &CanonicalType, cell: &[u8]) -> String {
+    let plain = CellEncoding::CopyText.plain(cell);
+    let is_hex = matches!(canonical, CanonicalType::Bytes { .. }) && plain.starts_with(b"\\x");
+    let text = CanonicalType::Text { max_chars: None };
+    if is_hex {
+        let digits = String::from_utf8_lossy(&plain[2..plain.len().min(VALUE_SHOWN_BYTES)]);
+        if plain.len() > VALUE_SHOWN_BYTES {
+            format!("0x{digits}… ({} bytes)", (plain.len() - 2) / 2)
+        } else {
+            format!("0x{digits}")
+        }
+    } else {
+        format_cell(&text, &plain)
+    }
+}
+
+/// Formats a SQLite cell according to its leading storage class byte.
+fn format_dynamic_cell(cell: &[u8]) -> String {
+    let (class, value) = (cell[0], &cell[1..]);
+    let bytes = CanonicalType::Bytes { max_len: None };
+    match (class, <[u8; 8]>::try_from(value)) {
+        (b'r', Ok(bits)) => format!("{:?}", f64::from_be_bytes(bits)),
+        (b'b', _) => format_cell(&bytes, value),
+        _ => format_cell(&CanonicalType::Text { max_chars: None }, value),
+    }
+}
+
+/// Builds the report entry for a mismatch from the row on each side that has it.
+pub fn describe_mismatch(
+    suspect: RowMismatch,
+    folder: &RowChecksummer,
+    rows: &TableSchema,
+    source: Option<&RowPreview>,
+    target: Option<&RowPreview>,
+) -> RowDifference {
+    let names: Vec<&str> = rows.copied_columns().map(|column| &*column.name).collect();
+    let cell = |row: Option<&RowPreview>, at: usize| -> Option<CellPreview> {
+        row.and_then(|row| row.cells.get(at).cloned().flatten())
+    };
+    let text = |cell: Option<CellPreview>| cell.map(|cell| cell.text);
+    let either = source.or(target);
+    let places: Vec<usize> = match folder.key_places() {
+        [] => (0..names.len()).collect(),
+        places => places.to_vec(),
+    };
+    let key = places
+        .iter()
+        .map(|at| (names[*at].to_owned(), text(cell(either, *at))));
+    let differ = |at: &usize| {
+        let (one, two) = (cell(source, *at), cell(target, *at));
+        let identity = |cell: &Option<CellPreview>| {
+            cell.as_ref().map(|cell| match suspect.class {
+                DifferenceKind::Representation => cell.raw,
+                _ => cell.canonical,
+            })
+        };
+        identity(&one) != identity(&two)
+    };
+    let both = source.is_some() && target.is_some();
+    let columns = (0..names.len()).filter(|at| both && differ(at));
+    let columns = columns.map(|at| ColumnDifference {
+        column: names[at].to_owned(),
+        source: text(cell(source, at)),
+        target: text(cell(target, at)),
+    });
+    RowDifference {
+        class: suspect.class,
+        key_hash: format!("{:032x}", suspect.key),
+        key: key.collect(),
+        columns: columns.collect(),
+        copies: suspect.copies,
+    }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::row::batch::RowBatch;
+    use crate::schema::{CellForm, Column};
+
+    pub fn table() -> TableSchema {
+        let column =
+            |name: &str| Column::new(name, "text", CanonicalType::Text { max_chars: None });
+        TableSchema {
+            name: "t".to_owned(),
+            columns: vec![column("k"), column("v")],
+            primary_key: vec!["k".to_owned()],
+            ..TableSchema::default()
+        }
+    }
+
+    pub fn checksummer(keyed: bool) -> RowChecksummer {
+        let key: Vec<String> = keyed.then(|| "k".to_owned()).into_iter().collect();
+        RowChecksummer::new(&table(), CellForm::Canonical, CellEncoding::Plain, &key)
+    }
+
+    pub fn batch(rows: &[[Option<&str>; 2]]) -> RowBatch {
+        let mut batch = RowBatch::new(2);
+        for cell in rows.iter().flatten() {
+            match cell {
+                Some(cell) => batch.push(cell.as_bytes()),
+                None => batch.push_null(),
+            }
+        }
+        batch
+    }
+
+    fn hashes(keyed: bool, rows: &[[Option<&str>; 2]]) -> Vec<RowHashes> {
+        let mut found = Vec::new();
+        checksummer(keyed).each(&batch(rows), |row, _| found.push(row));
+        found
+    }
+
+    fn classes(keyed: bool, one: &[[&str; 2]], two: &[[&str; 2]]) -> Vec<(DifferenceKind, u64)> {
+        let some = |rows: &[[&str; 2]]| -> Vec<[Option<&'static str>; 2]> {
+            let own = |text: &str| Some(&*text.to_owned().leak());
+            rows.iter().map(|row| [own(row[0]), own(row[1])]).collect()
+        };
+        let (mut one, mut two) = (hashes(keyed, &some(one)), hashes(keyed, &some(two)));
+        let suspects = pair_rows(&mut one, &mut two);
+        let mut found: Vec<_> = { suspects.iter() }
+            .map(|suspect| (suspect.class, suspect.copies))
+            .collect();
+        found.sort();
+        found
+    }
+
+    #[test]
+    fn every_class_is_found() {
+        let one = [["1", "a"], ["2", "b"], ["3", "c"]];
+        let two = [["1", "a"], ["2", "x"], ["4", "d"]];
+        let all = [
+            (DifferenceKind::Missing, 1),
+            (DifferenceKind::Extra, 1),
+            (DifferenceKind::Different, 1),
+        ];
+        assert_eq!(classes(true, &one, &two), all);
+        assert_eq!(classes(true, &one, &one), []);
+        let copies = [["1", "a"], ["1", "a"], ["1", "a"], ["2", "b"]];
+        let fewer = [["1", "a"], ["2", "b"], ["2", "b"]];
+        assert_eq!(
+            classes(false, &copies, &fewer),
+            [(DifferenceKind::Missing, 2), (DifferenceKind::Extra, 1)]
+        );
+    }
+
+    #[test]
+    fn a_difference_names_the_column_and_both_values() {
+        let (rows, folder) = (table(), checksummer(true));
+        let shown = |cells: [Option<&[u8]>; 2]| RowPreview::of(&folder, &rows, &cells);
+        let (one, two) = (
+            shown([Some(b"7"), Some(b"old")]),
+            shown([Some(b"7"), Some(b"\x00\x01")]),
+        );
+        let suspect = RowMismatch {
+            class: DifferenceKind::Different,
+            key: 7,
+            copies: 1,
+            state: 0,
+        };
+        let told = describe_mismatch(suspect, &folder, &rows, Some(&one), Some(&two));
+        assert_eq!(told.key, [("k".to_owned(), Some("7".to_owned()))]);
+        assert_eq!(told.columns.len(), 1);
+        assert_eq!(told.columns[0].source.as_deref(), Some("old"));
+        assert_eq!(told.columns[0].target.as_deref(), Some("0x0001"));
+    }
+
+    proptest! {
+        /// Compares the result with a reference model that treats each side as a multiset of rows.
+        #[test]
+        fn without_a_key_rows_are_compared_as_multisets(
+            one in prop::collection::vec((0u8..6, 0u8..3), 0..40),
+            two in prop::collection::vec((0u8..6, 0u8..3), 0..40),
+        ) {
+            let text = |rows: &[(u8, u8)]| -> Vec<[String; 2]> {
+                rows.iter().map(|(k, v)| [k.to_string(), v.to_string()]).collect()
+            };
+            let (left, right) = (text(&one), text(&two));
+            let cells = |rows: &'_ [[String; 2]]| -> Vec<RowHashes> {
+                let rows: Vec<_> = rows.iter().map(|r| [Some(&*r[0]), Some(&*r[1])]).collect();
+                hashes(false, &rows)
+            };
+            let (mut left, mut right) = (cells(&left), cells(&right));
+            let found = count_mismatches(&pair_rows(&mut left, &mut right));
+            let mut model: BTreeMap<(u8, u8), i64> = BTreeMap::new();
+            one.iter().for_each(|row| *model.entry(*row).or_default() += 1);
+            two.iter().for_each(|row| *model.entry(*row).or_default() -= 1);
+            let missing: i64 = model.values().filter(|n| **n > 0).sum();
+            let extra: i64 = -model.values().filter(|n| **n < 0).sum::<i64>();
+            prop_assert_eq!((found.missing, found.extra), (missing as u64, extra as u64));
+            prop_assert_eq!(found.different, 0);
+        }
+    }
+}

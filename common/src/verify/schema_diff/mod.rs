@@ -1,0 +1,507 @@
+//! Compares the target's schema with the planned one.
+//!
+//! Within one engine and flavor, it compares types, nullability, collations, defaults, generated
+//! columns, keys, indexes and foreign keys with their actions. If these match, it compares the
+//! whole DDL, which covers checks, comments, options and column order. Views, routines, triggers,
+//! types and sequences follow.
+//!
+//! Across engines, only certain differences are reported: a type that matches neither by name nor
+//! canonically, a missing default, or an index without an equivalent. Constraint and index names,
+//! the order of keys, and additional target tables and objects are always ignored.
+
+mod columns;
+mod indexes;
+mod normalize;
+
+use std::collections::BTreeSet;
+
+use self::normalize::{normalize_sql, same_name, same_names};
+use super::SchemaDifference;
+use crate::plan::TablePlan;
+use crate::schema::{
+    EndpointFacts, Engine, ExistingObjects, SchemaObject, TableSchema, table_hierarchy,
+};
+use crate::sql::condition::has_check_keyword;
+
+/// Returns the differences between the planned `tables` and `objects` and the existing ones in
+/// `there`. Unplanned target tables are ignored.
+pub fn diff_schemas(
+    target: &EndpointFacts,
+    alike: bool,
+    tables: &[TablePlan],
+    objects: &[SchemaObject],
+    there: &ExistingObjects,
+) -> Vec<SchemaDifference> {
+    let mut found = Vec::new();
+    for table in tables {
+        let object = table.source.full_name();
+        let measure = TableDiffContext {
+            engine: target.engine,
+            // A table with a rule does not have the source's native DDL.
+            alike: alike && table.rule.is_none(),
+            object: &object,
+            tables,
+        };
+        let wanted = &table.target;
+        let is_it =
+            |other: &&TableSchema| other.schema == wanted.schema && other.name == wanted.name;
+        let same = |other: &&TableSchema| {
+            other.schema == wanted.schema && same_name(target.engine, &other.name, &wanted.name)
+        };
+        let mut all = there.tables.iter();
+        match all.find(is_it).or_else(|| there.tables.iter().find(same)) {
+            Some(other) => {
+                let wanted = columns::expected_table(table, measure.engine, other);
+                compare_table(measure, &wanted, other, &mut found);
+            }
+            None => {
+                let expected = Some("a table".to_owned());
+                found.push(measure.differs("table", &wanted.name, expected, None));
+            }
+        }
+    }
+    if alike {
+        found.extend(hierarchy_differences(target.engine, tables, there));
+        found.extend(object_differences(target.engine, objects, there));
+    }
+    found
+}
+
+fn compare_table(
+    measure: TableDiffContext<'_>,
+    wanted: &TableSchema,
+    other: &TableSchema,
+    found: &mut Vec<SchemaDifference>,
+) {
+    let before = found.len();
+    columns::compare_columns(measure, wanted, other, found);
+    if !same_names(measure.engine, &wanted.primary_key, &other.primary_key) {
+        let (expected, there) = (
+            column_list(&wanted.primary_key),
+            column_list(&other.primary_key),
+        );
+        found.push(measure.differs("primary_key", "", expected, there));
+    }
+    indexes::compare_indexes(measure, wanted, other, found);
+    if measure.alike && found.len() == before {
+        compare_ddl(measure, wanted, other, found);
+    }
+}
+
+/// Compares the complete native DDL and table options, to find differences that the other
+/// comparisons do not cover.
+fn compare_ddl(
+    measure: TableDiffContext<'_>,
+    wanted: &TableSchema,
+    other: &TableSchema,
+    found: &mut Vec<SchemaDifference>,
+) {
+    if let (Some(one), Some(two)) = (
+        &normalize::ddl_with_unquoted_name(wanted),
+        &normalize::ddl_with_unquoted_name(other),
+    ) && normalize_sql(one) != normalize_sql(two)
+    {
+        let (expected, there) = normalize::differing_lines(one, two);
+        let is_check = |part: &String| has_check_keyword(part, measure.engine);
+        let kind = if is_check(&expected) || is_check(&there) {
+            "check"
+        } else {
+            "definition"
+        };
+        // Ignore reordered lines, since keys are listed in creation order.
+        if expected != there {
+            found.push(measure.differs(kind, "", Some(expected), Some(there)));
+        }
+        let [one, two] = [wanted, other].map(|table| {
+            let names = table.columns.iter().map(|column| column.name.clone());
+            names.collect::<Vec<_>>()
+        });
+        if !same_names(measure.engine, &one, &two) {
+            found.push(measure.differs("definition", "", column_list(&one), column_list(&two)));
+        }
+    }
+    if normalize_sql(&wanted.native_options) != normalize_sql(&other.native_options) {
+        let (one, two) = (wanted.native_options.clone(), other.native_options.clone());
+        found.push(measure.differs("options", "", Some(one), Some(two)));
+    }
+}
+
+/// Finds table partitions and child tables whose parents differ from the plan. Their own rows may
+/// match, but a parent table would show too few or too many.
+fn hierarchy_differences(
+    engine: Engine,
+    tables: &[TablePlan],
+    there: &ExistingObjects,
+) -> Vec<SchemaDifference> {
+    let wanted =
+        table_hierarchy::direct_parent_names(engine, tables.iter().map(|table| &table.target));
+    let above = table_hierarchy::direct_parent_names(engine, &there.tables);
+    if wanted.is_empty() && above.is_empty() {
+        return Vec::new();
+    }
+    let planned = tables_with_ddl(tables.iter().map(|table| &table.target));
+    let present = tables_with_ddl(&there.tables);
+    let misplaced = |table: &TablePlan| {
+        let name = table.target.full_name();
+        let expected = wanted.get(&name).cloned().unwrap_or_default();
+        let found = above.get(&name).map(|found| found & &planned);
+        let found = found.unwrap_or_default();
+        if expected == found || !present.contains(&name) || !planned.contains(&name) {
+            return None;
+        }
+        let is_whole = |one: &TablePlan| {
+            let name = one.target.full_name();
+            one.target.member.is_some() && (expected.contains(&name) || found.contains(&name))
+        };
+        let (kind, is) = if tables.iter().any(is_whole) {
+            ("partition", "a partition of")
+        } else {
+            ("inheritance", "a child table of")
+        };
+        let said = |above: BTreeSet<String>| match Vec::from_iter(above).join(", ") {
+            above if above.is_empty() => "a standalone table".to_owned(),
+            above => format!("{is} {above}"),
+        };
+        Some(SchemaDifference {
+            object: table.source.full_name(),
+            kind: kind.to_owned(),
+            name: table.source.full_name(),
+            expected: Some(said(expected)),
+            found: Some(said(found)),
+        })
+    };
+    tables.iter().filter_map(misplaced).collect()
+}
+
+/// Returns the names of the tables with native DDL, the only ones whose hierarchy is known.
+fn tables_with_ddl<'a>(tables: impl IntoIterator<Item = &'a TableSchema>) -> BTreeSet<String> {
+    let defined = tables.into_iter().filter(|one| one.native_ddl.is_some());
+    defined.map(TableSchema::full_name).collect()
+}
+
+/// Finds views, routines, triggers, types and sequences that are missing or defined differently.
+fn object_differences(
+    engine: Engine,
+    objects: &[SchemaObject],
+    there: &ExistingObjects,
+) -> Vec<SchemaDifference> {
+    let (mut found, dialect) = (Vec::new(), engine.dialect());
+    for object in objects.iter().filter(|object| !object.is_value()) {
+        let same = |other: &&SchemaObject| other.kind == object.kind && other.name == object.name;
+        let respelled = |other: &&SchemaObject| {
+            other.kind == object.kind && dialect.is_respelled(&other.name, &object.name)
+        };
+        let other = there.objects.iter().find(same);
+        let other = other.or_else(|| there.objects.iter().find(respelled));
+        let statements = |object: &SchemaObject| object.statements.join(";\n");
+        let (expected, there) = match other {
+            None => (format!("a {}", object.kind), None),
+            Some(_) if object.kind == "sequence" => continue,
+            Some(other) => {
+                let (one, two) = (statements(object), statements(other));
+                if normalize_sql(&one) == normalize_sql(&two) || dialect.is_respelled(&one, &two) {
+                    continue;
+                }
+                let (one, two) = normalize::differing_lines(&one, &two);
+                (one, Some(two))
+            }
+        };
+        found.push(SchemaDifference {
+            object: object.name.clone(),
+            kind: object.kind.clone(),
+            name: object.name.clone(),
+            expected: Some(expected),
+            found: there,
+        });
+    }
+    found
+}
+
+fn column_list(columns: &[String]) -> Option<String> {
+    (!columns.is_empty()).then(|| columns.join(", "))
+}
+
+/// The table whose schema is being compared, and the strictness of the comparison.
+#[derive(Clone, Copy)]
+pub struct TableDiffContext<'a> {
+    pub engine: Engine,
+    /// Whether both sides have the same engine and flavor, so that definitions can be compared as
+    /// text.
+    pub alike: bool,
+    /// The source name of the table.
+    pub object: &'a str,
+    /// All tables of the plan.
+    pub tables: &'a [TablePlan],
+}
+
+impl TableDiffContext<'_> {
+    /// Builds a schema difference for this table.
+    pub fn differs(
+        &self,
+        kind: &str,
+        name: &str,
+        expected: Option<String>,
+        found: Option<String>,
+    ) -> SchemaDifference {
+        SchemaDifference {
+            object: self.object.to_owned(),
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+            expected,
+            found,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::schema::{
+        CanonicalType, Column, ColumnDefault, Engine, ForeignKey, Index, IndexColumn,
+    };
+
+    fn column(name: &str, native: &str) -> Column {
+        Column::new(name, native, CanonicalType::Text { max_chars: None })
+    }
+
+    fn table() -> TableSchema {
+        let over = |name: &str| IndexColumn {
+            name: name.to_owned(),
+            prefix: None,
+            descending: false,
+        };
+        TableSchema {
+            name: "t".to_owned(),
+            columns: vec![
+                column("id", "int"),
+                column("v", "varchar(10)"),
+                column("w", "text"),
+            ],
+            primary_key: vec!["id".to_owned()],
+            indexes: vec![Index {
+                partial: None,
+                name: "by_v".to_owned(),
+                unique: true,
+                columns: vec![over("v")],
+                native: None,
+            }],
+            foreign_keys: vec![ForeignKey {
+                deferred: false,
+                name: "fk".to_owned(),
+                columns: vec!["w".to_owned()],
+                references_schema: None,
+                references_table: "other".to_owned(),
+                references_columns: vec!["id".to_owned()],
+                on_delete: "RESTRICT".to_owned(),
+                on_update: "NO ACTION".to_owned(),
+                native: None,
+            }],
+            native_options: "ENGINE=InnoDB".to_owned(),
+            native_ddl: Some("(\n  `id` int,\n  CONSTRAINT c CHECK (id > 0)\n)".to_owned()),
+            ..TableSchema::default()
+        }
+    }
+
+    fn diff_after(alike: bool, change: impl Fn(&mut TableSchema)) -> Vec<String> {
+        let measure = TableDiffContext {
+            engine: Engine::Mysql,
+            alike,
+            object: "shop.t",
+            tables: &[],
+        };
+        let mut other = table();
+        change(&mut other);
+        let mut found = Vec::new();
+        compare_table(measure, &table(), &other, &mut found);
+        assert!(found.iter().all(|one| one.object == "shop.t"));
+        let said = |one: &SchemaDifference| {
+            let word = |text: &Option<String>| text.clone().unwrap_or("-".to_owned());
+            let (expected, found) = (word(&one.expected), word(&one.found));
+            format!("{} {}: {expected} / {found}", one.kind, one.name)
+        };
+        found.iter().map(said).collect()
+    }
+
+    fn same_engine_diff_after(change: impl Fn(&mut TableSchema)) -> Vec<String> {
+        diff_after(true, change)
+    }
+
+    #[test]
+    fn equivalent_notations_are_not_differences() {
+        let same =
+            |change: fn(&mut TableSchema)| assert_eq!(same_engine_diff_after(change), [""; 0]);
+        same(|_| {});
+        same(|t| t.columns.reverse());
+        same(|t| t.columns[1].native_type = "VARCHAR (10)".to_owned());
+        same(|t| t.foreign_keys[0].on_delete = "NO ACTION".to_owned());
+        same(|t| t.foreign_keys[0].name = "another".to_owned());
+        same(|t| t.indexes[0].name = "another".to_owned());
+        same(|t| t.native_ddl = t.native_ddl.as_ref().map(|ddl| ddl.replace('\n', " ")));
+        same(|t| t.rows_estimate = 7);
+    }
+
+    #[test]
+    fn optional_ddl_clauses_are_not_differences() {
+        let named = "v text CHARACTER SET  latin1 COLLATE latin1_bin NULL";
+        assert_eq!(normalize_sql(named), "v text COLLATE latin1_bin NULL");
+        assert_ne!(
+            normalize_sql("v text CHARACTER SET latin1"),
+            normalize_sql("v text")
+        );
+        assert_eq!(
+            normalize_sql("v int CONSTRAINT n NOT NULL,"),
+            "v int NOT NULL,"
+        );
+    }
+
+    #[test]
+    fn every_part_of_a_column_is_compared() {
+        let one = |change: fn(&mut Column), expected: &str| {
+            let found = same_engine_diff_after(|t| change(&mut t.columns[1]));
+            assert_eq!(found, [expected]);
+        };
+        one(
+            |c| c.native_type = "varchar(20)".to_owned(),
+            "type v: varchar(10) / varchar(20)",
+        );
+        one(|c| c.nullable = false, "nullability v: NULL / NOT NULL");
+        one(
+            |c| c.default = Some(ColumnDefault::Literal("x".to_owned())),
+            "default v: no default / 'x'",
+        );
+        one(
+            |c| c.collation = Some("utf8mb4_bin".to_owned()),
+            "collation v:  / utf8mb4_bin",
+        );
+        one(
+            |c| c.auto_increment = true,
+            "auto_increment v: doesn't number itself / numbers itself",
+        );
+    }
+
+    #[test]
+    fn keys_indexes_and_checks_are_compared() {
+        assert_eq!(
+            same_engine_diff_after(|t| t.indexes[0].unique = false),
+            ["index by_v: unique (v) / (v)"]
+        );
+        assert_eq!(
+            same_engine_diff_after(|t| t.indexes[0].columns[0].prefix = Some(4)),
+            ["index by_v: unique (v) / unique (v(4))"]
+        );
+        assert_eq!(
+            same_engine_diff_after(|t| t.indexes.clear()),
+            ["index by_v: unique (v) / -"]
+        );
+        assert_eq!(
+            same_engine_diff_after(|t| t.primary_key.clear()),
+            ["primary_key : id / -"]
+        );
+        assert_eq!(
+            same_engine_diff_after(|t| t.foreign_keys[0].on_delete = "CASCADE".to_owned()),
+            [
+                "foreign_key fk: (w) -> other (id) ON DELETE RESTRICT ON UPDATE NO ACTION / \
+          (w) -> other (id) ON DELETE CASCADE ON UPDATE NO ACTION"
+            ]
+        );
+        let ddl = "(\n  `id` int\n)".to_owned();
+        assert_eq!(
+            same_engine_diff_after(|t| t.native_ddl = Some(ddl.clone())),
+            ["check : CONSTRAINT c CHECK (id > 0) / "]
+        );
+        assert_eq!(
+            same_engine_diff_after(|t| t.columns.truncate(2)),
+            ["column w: text / -"]
+        );
+    }
+
+    #[test]
+    fn implicit_foreign_key_index_is_ignored_unless_redundant() {
+        let over = |t: &mut TableSchema, name: &str, columns: &[&str]| {
+            let column = |name: &&str| IndexColumn {
+                name: (*name).to_owned(),
+                ..t.indexes[0].columns[0].clone()
+            };
+            let index = Index {
+                name: name.to_owned(),
+                unique: false,
+                columns: columns.iter().map(column).collect(),
+                ..t.indexes[0].clone()
+            };
+            t.indexes.push(index);
+        };
+        let beside = |columns: &[&str]| {
+            same_engine_diff_after(|t| {
+                over(t, "fk", &["w"]);
+                over(t, "more", columns);
+            })
+        };
+        assert_eq!(beside(&["v", "w"]), ["index more: - / (v, w)"]);
+        assert_eq!(
+            beside(&["w", "v"]),
+            ["index fk: - / (w)", "index more: - / (w, v)"]
+        );
+    }
+
+    #[test]
+    fn only_certain_differences_are_reported_across_engines() {
+        let same = |change: fn(&mut TableSchema)| assert_eq!(diff_after(false, change), [""; 0]);
+        same(|t| t.native_ddl = None);
+        same(|t| t.columns[1].native_type = "character varying(10)".to_owned());
+        same(|t| t.columns[1].default = Some(ColumnDefault::Expression("f()".to_owned())));
+        same(|t| {
+            t.indexes.push(Index {
+                partial: None,
+                name: "more".to_owned(),
+                ..t.indexes[0].clone()
+            })
+        });
+        let other = CanonicalType::Text { max_chars: Some(3) };
+        let found = diff_after(false, |t| {
+            t.columns[1].native_type = "varchar(3)".to_owned();
+            t.columns[1].canonical = other.clone();
+        });
+        assert_eq!(found, ["type v: varchar(10) / varchar(3)"]);
+        assert_eq!(
+            diff_after(false, |t| t.indexes.clear()),
+            ["index by_v: unique (v) / -"]
+        );
+    }
+
+    /// The comment that marks SQLite's hidden rowid has no special meaning on other engines.
+    #[test]
+    fn rowid_marker_comment_hides_no_mysql_column() {
+        let measure = TableDiffContext {
+            engine: Engine::Mysql,
+            alike: true,
+            object: "shop.t",
+            tables: &[],
+        };
+        let (mut wanted, mut other) = (table(), table());
+        wanted.columns[2].comment = crate::engine::HIDDEN_ROWID.to_owned();
+        other.columns.truncate(2);
+        let mut found = Vec::new();
+        compare_table(measure, &wanted, &other, &mut found);
+        let names: Vec<&str> = found.iter().map(|one| one.name.as_str()).collect();
+        assert_eq!(names, ["w"]);
+    }
+
+    #[test]
+    fn column_order_is_reported_but_key_order_is_not() {
+        let measure = TableDiffContext {
+            engine: Engine::Mysql,
+            alike: true,
+            object: "shop.t",
+            tables: &[],
+        };
+        let (wanted, mut other) = (table(), table());
+        other.native_ddl = Some("(\n  CONSTRAINT c CHECK (id > 0),\n  `id` int\n)".to_owned());
+        let mut found = Vec::new();
+        compare_table(measure, &wanted, &other, &mut found);
+        assert_eq!(found, []);
+        other.columns.swap(1, 2);
+        compare_table(measure, &wanted, &other, &mut found);
+        let told: Vec<_> = found.iter().map(|one| one.found.as_deref()).collect();
+        assert_eq!(told, [Some("id, w, v")]);
+    }
+}

@@ -1,0 +1,67 @@
+//! Records which combinations of fault and job stage the seeds exercised, to reveal untested
+//! combinations.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use crate::faults::Fault;
+use crate::job_stages::JobStage;
+
+#[derive(Clone, Debug, Default)]
+pub struct FaultCoverage {
+    seeds: u64,
+    cells: BTreeMap<(Fault, JobStage), u64>,
+    /// Pairs of faults that were active at the same time.
+    pairs: BTreeSet<(Fault, Fault)>,
+}
+
+impl FaultCoverage {
+    /// Records that `fault` started in the given job stages while `others` were active.
+    pub fn record(&mut self, fault: Fault, moments: &[JobStage], others: &[Fault]) {
+        self.seeds = 1;
+        self.cells
+            .extend(moments.iter().map(|moment| ((fault, *moment), 1)));
+        let different = others.iter().filter(|other| **other != fault);
+        self.pairs
+            .extend(different.map(|other| (fault.min(*other), fault.max(*other))));
+    }
+
+    pub fn merge(&mut self, other: &FaultCoverage) {
+        self.seeds += 1;
+        for (cell, count) in &other.cells {
+            *self.cells.entry(*cell).or_default() += count;
+        }
+        self.pairs.extend(&other.pairs);
+    }
+
+    pub fn uncovered(&self) -> Vec<String> {
+        let cells = Fault::ALL
+            .iter()
+            .flat_map(|fault| JobStage::ALL.map(|moment| (*fault, moment)));
+        cells
+            .filter(|cell| !self.cells.contains_key(cell))
+            .map(|(fault, moment)| format!("{} while {moment:?}", fault.name()))
+            .collect()
+    }
+}
+
+impl fmt::Display for FaultCoverage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let head = format!("% of {} seeds that reached each cell", self.seeds);
+        write!(f, "{head:40}")?;
+        for moment in JobStage::ALL {
+            write!(f, "{:>11}", format!("{moment:?}"))?;
+        }
+        for fault in Fault::ALL {
+            write!(f, "\n{:40}", fault.name())?;
+            for moment in JobStage::ALL {
+                let count = self.cells.get(&(*fault, moment)).copied().unwrap_or(0);
+                let share = count as f64 * 100.0 / self.seeds.max(1) as f64;
+                write!(f, "{share:>11.2}")?;
+            }
+        }
+        let faults = Fault::ALL.len();
+        let (pairs, all) = (self.pairs.len(), faults * (faults - 1) / 2);
+        write!(f, "\n{pairs} of {all} fault pairs occurred concurrently")
+    }
+}

@@ -1,0 +1,14 @@
+//! Invariant `replay`: applying the Raft log from the beginning reproduces the current state.
+
+use common::state::State;
+
+use crate::event_loop::Simulation;
+
+pub fn check(world: &Simulation) -> Option<String> {
+    let mut state = State::default();
+    for entry in &world.cluster.log {
+        state.apply_entry(entry.clone());
+    }
+    (state != world.cluster.state)
+        .then(|| "replay: replaying the Raft log produces a different state".to_owned())
+}

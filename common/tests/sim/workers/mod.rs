@@ -1,0 +1,7 @@
+//! Models of worker processes and their work units.
+
+pub(crate) mod cdc_task;
+mod copy_unit;
+mod lifecycle;
+pub(crate) mod process;
+mod task_unit;

@@ -1,0 +1,457 @@
+//! The gRPC admin API used by the CLI and by scripts.
+//!
+//! Handlers translate requests into state reads and commands, and return the documented JSON. The
+//! rules themselves are enforced by the replicated state. Any coordinator accepts requests;
+//! [`LeaderRouter`] forwards them to the leader.
+
+use std::pin::Pin;
+
+use common::base::error_code::{Code, Failure};
+use common::base::fault_injection::Fault;
+use common::base::id::{JobId, JobUid, WorkerId};
+use common::base::limits::MESSAGE_BYTES_MAX;
+use common::state::{Applied, Command, Intent, State};
+use common::status::{self, API_VERSION, PeerListEntry, PeersStatus};
+use futures::Stream;
+use proto::v1;
+use proto::v1::admin_client::AdminClient;
+use serde::Serialize;
+use tonic::transport::Channel;
+use tonic::{Code as Grpc, Request, Response, Status};
+
+use super::event_stream;
+use super::leader_forwarding::LeaderRouter;
+use super::request_validation::{self, PEER_TEXT_BYTES_MAX, invalid_request};
+use crate::context::{CoordinatorContext, internal_error, no_such_job, propose_error_status};
+use crate::fault_injection;
+use crate::raft::Peer;
+
+type Reply = Result<Response<v1::JsonReply>, Status>;
+type EventStream = Pin<Box<dyn Stream<Item = Result<v1::JsonReply, Status>> + Send>>;
+
+/// Implements `sterna.v1.Admin`.
+pub(crate) struct AdminService {
+    shared: CoordinatorContext,
+    router: LeaderRouter,
+}
+
+impl AdminService {
+    pub fn new(shared: CoordinatorContext) -> AdminService {
+        AdminService {
+            router: LeaderRouter::new(shared.clone()),
+            shared,
+        }
+    }
+}
+
+fn admin_client(channel: Channel) -> AdminClient<Channel> {
+    AdminClient::new(channel)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+/// Handles a request locally if this coordinator is the leader, and otherwise forwards it to the
+/// same RPC on the leader.
+macro_rules! routed {
+    ($self:ident, $request:ident, $here:ident, $method:ident) => {
+        $self
+            .router
+            .dispatch(
+                $request,
+                |message| $self.$here(message),
+                |channel, request| async move { admin_client(channel).$method(request).await },
+            )
+            .await
+    };
+}
+
+#[tonic::async_trait]
+impl v1::admin_server::Admin for AdminService {
+    type EventsStream = EventStream;
+
+    async fn submit_job(&self, request: Request<v1::SubmitJobRequest>) -> Reply {
+        routed!(self, request, submit, submit_job)
+    }
+
+    async fn set_intent(&self, request: Request<v1::SetIntentRequest>) -> Reply {
+        routed!(self, request, change_intent, set_intent)
+    }
+
+    async fn reload_tables(&self, request: Request<v1::ReloadTablesRequest>) -> Reply {
+        routed!(self, request, reload, reload_tables)
+    }
+
+    async fn cut_over(&self, request: Request<v1::CutOverRequest>) -> Reply {
+        routed!(self, request, handle_cutover, cut_over)
+    }
+
+    async fn amend_job(&self, request: Request<v1::AmendJobRequest>) -> Reply {
+        routed!(self, request, amend, amend_job)
+    }
+
+    async fn get_job(&self, request: Request<v1::GetJobRequest>) -> Reply {
+        routed!(self, request, show_job, get_job)
+    }
+
+    async fn get_spec(&self, request: Request<v1::GetJobRequest>) -> Reply {
+        routed!(self, request, show_spec, get_spec)
+    }
+
+    async fn list_jobs(&self, request: Request<v1::Empty>) -> Reply {
+        routed!(self, request, show_jobs, list_jobs)
+    }
+
+    async fn events(
+        &self,
+        request: Request<v1::EventsRequest>,
+    ) -> Result<Response<EventStream>, Status> {
+        // Every coordinator has the same events, so a continuous stream is served locally as
+        // entries are applied.
+        if request.get_ref().follow {
+            return self.stream_events(request.into_inner());
+        }
+        let here = |message| async {
+            self.shared.confirm_leadership().await?;
+            self.stream_events(message)
+        };
+        let there = |channel, request| async move {
+            let events = admin_client(channel).events(request).await?;
+            Ok(events.map(|events| Box::pin(events) as EventStream))
+        };
+        self.router.dispatch(request, here, there).await
+    }
+
+    async fn list_workers(&self, request: Request<v1::Empty>) -> Reply {
+        routed!(self, request, show_workers, list_workers)
+    }
+
+    async fn drain_worker(&self, request: Request<v1::DrainWorkerRequest>) -> Reply {
+        routed!(self, request, drain, drain_worker)
+    }
+
+    async fn list_transactions(&self, request: Request<v1::Empty>) -> Reply {
+        routed!(self, request, show_transactions, list_transactions)
+    }
+
+    async fn list_peers(&self, request: Request<v1::Empty>) -> Reply {
+        let answer = routed!(self, request, show_peers, list_peers);
+        match answer {
+            // Without a leader, return this coordinator's own view, which the operator needs for
+            // diagnosis.
+            Err(status) if status.code() == Grpc::Unavailable => {
+                self.show_peers(v1::Empty {}).await
+            }
+            answer => answer,
+        }
+    }
+
+    async fn add_peer(&self, request: Request<v1::AddPeerRequest>) -> Reply {
+        routed!(self, request, add_member, add_peer)
+    }
+
+    async fn remove_peer(&self, request: Request<v1::PeerRequest>) -> Reply {
+        routed!(self, request, remove_member, remove_peer)
+    }
+
+    async fn transfer_leader(&self, request: Request<v1::PeerRequest>) -> Reply {
+        routed!(self, request, transfer_leadership, transfer_leader)
+    }
+}
+
+/// Request handlers that run on the leader.
+impl AdminService {
+    async fn submit(&self, request: v1::SubmitJobRequest) -> Reply {
+        let spec = request_validation::admit_spec(&request.spec)?;
+        let uid = JobUid::parse(&request.uid).ok_or_else(|| {
+            invalid_request(
+                Code::Usage,
+                "the job uid must consist of 32 hexadecimal digits".to_owned(),
+            )
+        })?;
+        let submit = Command::SubmitJob { uid, spec };
+        let applied = self.shared.propose(submit).await?;
+        if fault_injection::inject(Fault::AdminAfterSubmit).await {
+            // Simulate a broken connection. A retry with the same uid returns the same job.
+            return Err(Status::unavailable(
+                "the response was lost (injected fault)",
+            ));
+        }
+        match applied {
+            Applied::Job(id) => self.job_status_reply(id),
+            other => Err(internal_error(&format!(
+                "unexpected result of submitting a job: {other:?}"
+            ))),
+        }
+    }
+
+    async fn amend(&self, request: v1::AmendJobRequest) -> Reply {
+        let spec = request_validation::admit_spec(&request.spec)?;
+        let before = if request.before.is_empty() || *request.before == *b"null" {
+            None
+        } else {
+            Some(request_validation::decode_spec("before", &request.before)?)
+        };
+        self.shared.confirm_leadership().await?;
+        let job = self.find_job(&request.job)?;
+        let amend = Command::AmendJob { job, spec, before };
+        self.shared.propose(amend).await?;
+        self.job_status_reply(job)
+    }
+
+    async fn change_intent(&self, request: v1::SetIntentRequest) -> Reply {
+        let set = |intent| move |job| Command::SetIntent { job, intent };
+        let command: Box<dyn Fn(JobId) -> Command + Send> = match request.intent.as_str() {
+            "run" => Box::new(set(Intent::Run)),
+            "pause" => Box::new(set(Intent::Pause)),
+            "cancel" => Box::new(set(Intent::Cancel)),
+            "complete" => Box::new(|job| Command::Complete { job, lift: false }),
+            "lift" => Box::new(|job| Command::Complete { job, lift: true }),
+            other => {
+                return Err(invalid_request(
+                    Code::Usage,
+                    format!(
+                        "unknown intent {other:?}; expected run, pause, cancel, complete or lift"
+                    ),
+                ));
+            }
+        };
+        self.shared.confirm_leadership().await?;
+        let job = self.find_job(&request.job)?;
+        self.shared.propose(command(job)).await?;
+        self.job_status_reply(job)
+    }
+
+    async fn handle_cutover(&self, request: v1::CutOverRequest) -> Reply {
+        self.shared.confirm_leadership().await?;
+        let job = self.find_job(&request.job)?;
+        let engine = |state: &State| Some(state.job(job)?.plan.as_ref()?.source.engine);
+        if let Some(engine) = self.shared.consensus.with_state(engine)
+            && !engine.facts().is_cut_over
+        {
+            let what = format!("a cutover from {}", engine.title());
+            return Err(invalid_request(Code::NotBuilt, what));
+        }
+        let command = match (request.action.as_str(), request.to.parse()) {
+            ("abort", _) => Command::AbortCutover {
+                job,
+                round: None,
+                failure: Failure::new(Code::CutoverAborted, "aborted by the user"),
+            },
+            ("stopped", _) => Command::StoppedByHand { job },
+            (action @ ("begin" | "look"), Ok(to)) => Command::CutOver {
+                job,
+                to,
+                dry_run: action == "look",
+            },
+            (action, _) => {
+                let what = format!(
+                    "invalid cutover request: action {action:?}, destination {:?}",
+                    request.to
+                );
+                return Err(invalid_request(Code::Usage, what));
+            }
+        };
+        self.shared.propose(command).await?;
+        self.job_status_reply(job)
+    }
+
+    async fn reload(&self, request: v1::ReloadTablesRequest) -> Reply {
+        self.shared.confirm_leadership().await?;
+        let job = self.find_job(&request.job)?;
+        let read = |state: &State| state.job(job).map(|job| job.spec.clone());
+        let spec = self.shared.consensus.with_state(read);
+        let spec = spec.ok_or_else(|| no_such_job(&request.job))?;
+        let tables = request.tables;
+        request_validation::admit_reload(spec, &tables)?;
+        self.shared.propose(Command::Reload { job, tables }).await?;
+        self.job_status_reply(job)
+    }
+
+    async fn show_job(&self, request: v1::GetJobRequest) -> Reply {
+        self.shared.confirm_leadership().await?;
+        let retired = |state: &State| {
+            let job = state.retired_job(&request.job)?;
+            Some(json_reply(&status::retired_job_status(state, job)))
+        };
+        match self.shared.consensus.with_state(retired) {
+            Some(reply) => Ok(reply),
+            None => self.job_status_reply(self.find_job(&request.job)?),
+        }
+    }
+
+    async fn show_spec(&self, request: v1::GetJobRequest) -> Reply {
+        self.shared.confirm_leadership().await?;
+        let read = |state: &State| {
+            if let Some(retired) = state.retired_job(&request.job) {
+                return Some(json_reply(&retired.spec));
+            }
+            let job = state.job(find_job_id(state, &request.job)?)?;
+            Some(json_reply(&status::SpecStatus {
+                spec: job.spec.clone(),
+                declared_throttle: job.declared_throttle.clone(),
+            }))
+        };
+        let spec = self.shared.consensus.with_state(read);
+        spec.ok_or_else(|| no_such_job(&request.job))
+    }
+
+    async fn show_jobs(&self, _: v1::Empty) -> Reply {
+        self.shared.confirm_leadership().await?;
+        Ok(json_reply(
+            &self.shared.consensus.with_state(status::jobs_status),
+        ))
+    }
+
+    async fn show_workers(&self, _: v1::Empty) -> Reply {
+        self.shared.confirm_leadership().await?;
+        self.workers_reply()
+    }
+
+    async fn drain(&self, request: v1::DrainWorkerRequest) -> Reply {
+        self.shared.confirm_leadership().await?;
+        let found = self
+            .shared
+            .consensus
+            .with_state(|state| find_worker(state, &request.worker));
+        let Some(worker) = found else {
+            let what = format!("worker {:?} does not exist", request.worker);
+            let failure = Failure::new(Code::WrongState, what).fix("sterna node list");
+            return Err(proto::failure_to_status(Grpc::NotFound, &failure));
+        };
+        let drain = request.drain;
+        self.shared
+            .propose(Command::DrainWorker { worker, drain })
+            .await?;
+        self.workers_reply()
+    }
+
+    async fn show_transactions(&self, _: v1::Empty) -> Reply {
+        self.shared.confirm_leadership().await?;
+        let read = status::transactions_status;
+        Ok(json_reply(&self.shared.consensus.with_state(read)))
+    }
+
+    async fn show_peers(&self, _: v1::Empty) -> Reply {
+        let peers = self.shared.consensus.peers().await.into_iter();
+        let peers = peers.map(|peer| PeerListEntry {
+            name: peer.name,
+            address: peer.address,
+            state: peer.state,
+            voter: peer.voter,
+            term: peer.term,
+            last_log: Some(peer.last_log),
+            applied: peer.matched,
+            last_contact_ms: peer.last_contact_ms,
+            version: peer.version,
+        });
+        Ok(json_reply(&PeersStatus {
+            api_version: API_VERSION.to_owned(),
+            peers: peers.collect(),
+        }))
+    }
+
+    async fn add_member(&self, request: v1::AddPeerRequest) -> Reply {
+        let fits = |text: &str| (1..=PEER_TEXT_BYTES_MAX).contains(&text.len());
+        if !fits(&request.name) || !fits(&request.address) {
+            let what = format!(
+                "a coordinator needs a name and an address of at most {PEER_TEXT_BYTES_MAX} bytes"
+            );
+            return Err(invalid_request(Code::Usage, what));
+        }
+        let peer = Peer {
+            name: request.name,
+            address: request.address,
+        };
+        let added = self.shared.consensus.add_peer(peer, request.learner).await;
+        added.map_err(propose_error_status)?;
+        self.show_peers(v1::Empty {}).await
+    }
+
+    async fn remove_member(&self, request: v1::PeerRequest) -> Reply {
+        self.require_peer(&request.name).await?;
+        let removed = self.shared.consensus.remove_peer(&request.name).await;
+        removed.map_err(propose_error_status)?;
+        self.show_peers(v1::Empty {}).await
+    }
+
+    async fn transfer_leadership(&self, request: v1::PeerRequest) -> Reply {
+        let to = Some(request.name.as_str()).filter(|name| !name.is_empty());
+        if let Some(name) = to {
+            self.require_peer(name).await?;
+        }
+        let transferred = self.shared.consensus.transfer_leader(to).await;
+        transferred.map_err(propose_error_status)?;
+        self.show_peers(v1::Empty {}).await
+    }
+
+    async fn require_peer(&self, name: &str) -> Result<(), Status> {
+        let peers = self.shared.consensus.peers().await;
+        if peers.iter().any(|peer| peer.name == name) {
+            return Ok(());
+        }
+        let what = format!("coordinator {name:?} is not a member of this cluster");
+        let failure = Failure::new(Code::WrongState, what).fix("sterna operator raft list-peers");
+        Err(proto::failure_to_status(Grpc::NotFound, &failure))
+    }
+
+    fn workers_reply(&self) -> Reply {
+        let read = |state: &State| {
+            self.shared
+                .with_view(|view| status::workers_status(state, Some(view)))
+        };
+        Ok(json_reply(&self.shared.consensus.with_state(read)))
+    }
+
+    fn find_job(&self, name: &str) -> Result<JobId, Status> {
+        let found = self
+            .shared
+            .consensus
+            .with_state(|state| find_job_id(state, name));
+        found.ok_or_else(|| no_such_job(name))
+    }
+
+    fn job_status_reply(&self, id: JobId) -> Reply {
+        let read = |state: &State| {
+            let job = state.job(id)?;
+            let status = |view: &_| status::job_status(state, id, job, Some(view));
+            Some(self.shared.with_view(status))
+        };
+        match self.shared.consensus.with_state(read) {
+            Some(status) => Ok(json_reply(&status)),
+            None => Err(no_such_job(&id.to_string())),
+        }
+    }
+
+    fn stream_events(&self, request: v1::EventsRequest) -> Result<Response<EventStream>, Status> {
+        let job = match request.job.as_str() {
+            "" => None,
+            name => Some(self.find_job(name)?),
+        };
+        let reader =
+            event_stream::EventReader::new(self.shared.clone(), request.after, job, request.follow);
+        Ok(Response::new(Box::pin(reader.into_stream())))
+    }
+}
+
+/// Finds a job by name or, failing that, by uid.
+fn find_job_id(state: &State, name: &str) -> Option<JobId> {
+    let named = state.job_named(name).map(|(id, _)| id);
+    let by_uid = || state.jobs().find(|(_, job)| job.uid.0 == name);
+    named.or_else(|| by_uid().map(|(id, _)| id))
+}
+
+/// Finds a worker by name or, failing that, by ID (`w3` or `3`).
+fn find_worker(state: &State, name: &str) -> Option<WorkerId> {
+    let named = state.workers().find(|(_, w)| w.hello.name == name);
+    let number = name.strip_prefix('w').unwrap_or(name).parse().ok();
+    let by_id = number
+        .map(WorkerId)
+        .filter(|id| state.worker(*id).is_some());
+    named.map(|(id, _)| id).or(by_id)
+}
+
+fn json_reply(value: &impl Serialize) -> Response<v1::JsonReply> {
+    Response::new(v1::JsonReply {
+        json: proto::to_json(value),
+    })
+}

@@ -1,0 +1,93 @@
+//! Streams cluster events as JSON lines, optionally waiting for new events.
+//!
+//! Events are read in small batches, so that a long history is not copied at once and does not keep
+//! the state locked.
+
+use std::collections::VecDeque;
+
+use common::base::id::JobId;
+use common::state::State;
+use common::status::event_to_json;
+use futures::{Stream, stream};
+use proto::v1;
+use tokio::sync::watch;
+use tonic::Status;
+
+use crate::context::CoordinatorContext;
+
+/// Maximum number of events read while holding the state lock.
+const BATCH_SIZE: usize = 256;
+
+/// One client's cursor into the event history.
+pub(crate) struct EventReader {
+    shared: CoordinatorContext,
+    applied: watch::Receiver<u64>,
+    after: u64,
+    job: Option<JobId>,
+    follow: bool,
+    lines: VecDeque<Vec<u8>>,
+}
+
+impl EventReader {
+    pub fn new(
+        shared: CoordinatorContext,
+        after: u64,
+        job: Option<JobId>,
+        follow: bool,
+    ) -> EventReader {
+        EventReader {
+            applied: shared.consensus.applied(),
+            shared,
+            after,
+            job,
+            follow,
+            lines: VecDeque::new(),
+        }
+    }
+
+    pub fn into_stream(self) -> impl Stream<Item = Result<v1::JsonReply, Status>> + Send {
+        stream::unfold(self, |mut reader| async move {
+            let json = reader.next().await?;
+            Some((Ok(v1::JsonReply { json }), reader))
+        })
+    }
+
+    async fn next(&mut self) -> Option<Vec<u8>> {
+        loop {
+            if let Some(line) = self.lines.pop_front() {
+                return Some(line);
+            }
+            self.applied.borrow_and_update();
+            if self.read_batch() {
+                continue;
+            }
+            if !self.follow {
+                return None;
+            }
+            tokio::select! {
+                () = self.shared.stop.cancelled() => return None,
+                changed = self.applied.changed() => if changed.is_err() { return None },
+            }
+        }
+    }
+
+    /// Reads the next batch of events. Returns false if there are no new events.
+    fn read_batch(&mut self) -> bool {
+        let (after, job) = (self.after, self.job);
+        let (read, lines) = self.shared.consensus.with_state(|state: &State| {
+            let mut lines = VecDeque::new();
+            let mut read = after;
+            for event in state.events_after(after).take(BATCH_SIZE) {
+                read = event.seq;
+                if job.is_none() || event.job == job {
+                    lines.push_back(proto::to_json(&event_to_json(state, event)));
+                }
+            }
+            (read, lines)
+        });
+        let any = read > after;
+        self.after = read;
+        self.lines = lines;
+        any
+    }
+}

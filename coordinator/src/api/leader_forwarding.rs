@@ -1,0 +1,118 @@
+//! Routes requests to the leader, with at most one forwarding hop. Waits briefly for a leader,
+//! because clients also send requests during elections.
+
+use std::future::Future;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use proto::FORWARDED_KEY;
+use tokio::time::{Instant, sleep, timeout_at};
+use tonic::metadata::MetadataValue;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code as Grpc, Request, Status};
+
+use crate::context::{CoordinatorContext, no_leader};
+use crate::raft::RaftRole;
+
+/// Maximum time that a request waits for a leader.
+const LEADER_DEADLINE: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Timeout for a forwarded request. It is longer than the proposal timeout.
+const FORWARD_DEADLINE: Duration = Duration::from_secs(20);
+
+/// Forwards requests to the current leader over one cached connection.
+#[derive(Clone)]
+pub(crate) struct LeaderRouter {
+    shared: CoordinatorContext,
+    leader: Arc<Mutex<Option<(String, Channel)>>>,
+}
+
+impl LeaderRouter {
+    pub fn new(shared: CoordinatorContext) -> LeaderRouter {
+        LeaderRouter {
+            shared,
+            leader: Arc::default(),
+        }
+    }
+
+    /// Handles `request` with `here` if this coordinator is the leader, and otherwise forwards it
+    /// with `there`. Retries after a leader change, which is safe because all requests are
+    /// idempotent.
+    pub async fn dispatch<Q, A, Here, There>(
+        &self,
+        request: Request<Q>,
+        here: impl Fn(Q) -> Here,
+        there: impl Fn(Channel, Request<Q>) -> There,
+    ) -> Result<A, Status>
+    where
+        Q: Clone,
+        Here: Future<Output = Result<A, Status>>,
+        There: Future<Output = Result<A, Status>>,
+    {
+        let forwarded = request.metadata().contains_key(FORWARDED_KEY);
+        let message = request.into_inner();
+        let deadline = Instant::now() + LEADER_DEADLINE;
+        loop {
+            let role = self.shared.role();
+            let answer = if role.leading {
+                here(message.clone()).await
+            } else if forwarded {
+                return Err(no_leader("this coordinator is not the leader"));
+            } else {
+                match self.channel(&role) {
+                    Ok(channel) => there(channel, forwarded_request(message.clone())).await,
+                    Err(status) => Err(status),
+                }
+            };
+            match answer {
+                Err(status) if is_leader_unavailable(&status) && Instant::now() < deadline => {}
+                Err(status) if status.code() == Grpc::Unavailable => {
+                    return Err(match proto::failure_from_status(&status) {
+                        Some(_) => status,
+                        None => no_leader(status.message()),
+                    });
+                }
+                answer => return answer,
+            }
+            let mut changes = self.shared.consensus.role();
+            let next_try = deadline.min(Instant::now() + RETRY_INTERVAL);
+            tokio::select! {
+                () = self.shared.stop.cancelled() => return Err(no_leader("this coordinator is shutting down")),
+                _ = timeout_at(next_try, changes.changed()) => sleep(RETRY_INTERVAL / 10).await,
+            }
+        }
+    }
+
+    /// Returns a channel to the leader that connects on first use.
+    fn channel(&self, role: &RaftRole) -> Result<Channel, Status> {
+        let Some(leader) = &role.leader else {
+            return Err(no_leader("this coordinator does not know of a leader"));
+        };
+        let mut cached = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((address, channel)) = &*cached
+            && *address == leader.address
+        {
+            return Ok(channel.clone());
+        }
+        let endpoint = Endpoint::from_shared(format!("http://{}", leader.address))
+            .map_err(|error| no_leader(&format!("{}: {error}", leader.address)))?
+            .connect_timeout(Duration::from_secs(1))
+            .timeout(FORWARD_DEADLINE);
+        let channel = endpoint.connect_lazy();
+        *cached = Some((leader.address.clone(), channel.clone()));
+        Ok(channel)
+    }
+}
+
+/// Returns true if a request failed because no leader was available, rather than because it was
+/// rejected.
+fn is_leader_unavailable(status: &Status) -> bool {
+    status.code() == Grpc::Unavailable
+}
+
+fn forwarded_request<Q>(message: Q) -> Request<Q> {
+    let mut request = Request::new(message);
+    let yes = MetadataValue::from_static("1");
+    request.metadata_mut().insert(FORWARDED_KEY, yes);
+    request
+}

@@ -1,0 +1,117 @@
+//! Validates and bounds client requests before they reach the Raft log.
+//!
+//! Every coordinator applies a committed entry, and applies it again at every start. An entry that cannot be
+//! replicated or applied would therefore stop the whole cluster for good.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use common::base::error_code::{Code, Failure};
+use common::spec::job::{JobPurpose, JobSpec};
+use common::state::{Command, Entry, State};
+use common::transform::expression;
+use tonic::{Code as Grpc, Status};
+
+/// Maximum size of a job as JSON. It is several times the JSON size of the largest allowed job
+/// file.
+const SPEC_BYTES_MAX: usize = 8 << 20;
+/// Maximum JSON size of a repair job, which also lists key ranges. An amendment holds two jobs and
+/// must fit in one message.
+const REPAIR_SPEC_BYTES_MAX: usize = 30 << 20;
+/// Maximum length of a coordinator's name or address.
+pub const PEER_TEXT_BYTES_MAX: usize = 512;
+/// Maximum length of an error message. Errors are sent in HTTP/2 headers, and clients drop a
+/// response with more than 16 KiB of headers.
+const MESSAGE_BYTES_MAX: usize = 1_500;
+
+/// Decodes the job in the request field `field` without validating its options.
+pub fn decode_spec(field: &'static str, json: &[u8]) -> Result<Box<JobSpec>, Status> {
+    check_size(json.len(), REPAIR_SPEC_BYTES_MAX)?;
+    let spec: Box<JobSpec> = proto::from_json(field, json)
+        .map_err(|error| invalid_request(Code::JobFile, error.to_string()))?;
+    if !matches!(spec.purpose, JobPurpose::Repair(_)) {
+        check_size(json.len(), SPEC_BYTES_MAX)?;
+    }
+    Ok(spec)
+}
+
+/// Decodes and validates a job that is submitted or amended.
+pub fn admit_spec(json: &[u8]) -> Result<Box<JobSpec>, Status> {
+    let spec = decode_spec("spec", json)?;
+    let problems = spec.problems();
+    if !problems.is_empty() {
+        let lines = problems
+            .iter()
+            .map(|problem| format!("{}: {}", problem.path, problem.message));
+        return Err(invalid_request(
+            Code::JobFile,
+            lines.collect::<Vec<_>>().join("; "),
+        ));
+    }
+    for rule in &spec.rules {
+        let computed = rule.computed.iter().map(|column| &column.expression);
+        for text in rule.filter.iter().chain(computed) {
+            expression::check_bounds(text).map_err(|what| {
+                invalid_request(
+                    Code::RuleInvalid,
+                    format!("{}: an expression {what}", rule.table),
+                )
+            })?;
+        }
+    }
+    Ok(spec)
+}
+
+/// Validates the patterns of a reload of the job `spec`.
+pub fn admit_reload(spec: JobSpec, tables: &[String]) -> Result<(), Status> {
+    if tables.is_empty() {
+        return Err(invalid_request(
+            Code::Usage,
+            "specify at least one table to reload".to_owned(),
+        ));
+    }
+    check_size(
+        tables.iter().map(|table| table.len() + 1).sum(),
+        SPEC_BYTES_MAX,
+    )?;
+    let reload = JobSpec {
+        include: tables.to_vec(),
+        ..spec
+    };
+    match reload
+        .problems()
+        .into_iter()
+        .find(|problem| problem.path == "tables.include")
+    {
+        Some(problem) => Err(invalid_request(Code::Usage, problem.message)),
+        None => Ok(()),
+    }
+}
+
+/// Applies `command` to a copy of the state, so that a bug which validation missed fails only this request.
+pub fn applies_without_panic(mut draft: State, command: &Command) -> bool {
+    let entry = Entry {
+        at: draft.now(),
+        commands: vec![command.clone()],
+    };
+    catch_unwind(AssertUnwindSafe(|| draft.apply_entry(entry))).is_ok()
+}
+
+fn check_size(bytes: usize, bytes_max: usize) -> Result<(), Status> {
+    if bytes <= bytes_max {
+        return Ok(());
+    }
+    let what = format!(
+        "the request is larger than {} MiB; divide the tables among several jobs",
+        bytes_max >> 20
+    );
+    Err(invalid_request(Code::JobFile, what))
+}
+
+/// Returns the gRPC error for an invalid request, truncating a long message.
+pub fn invalid_request(code: Code, mut what: String) -> Status {
+    if what.len() > MESSAGE_BYTES_MAX {
+        what.truncate(what.floor_char_boundary(MESSAGE_BYTES_MAX));
+        what.push('…');
+    }
+    proto::failure_to_status(Grpc::InvalidArgument, &Failure::new(code, what))
+}

@@ -1,0 +1,362 @@
+//! The leader loop, which is the coordinator's only control loop.
+//!
+//! Each tick starts on a worker report, a state change or a timer. It derives commands from the
+//! state and the cluster view, proposes them to Raft, and sends directives to the workers. Nothing
+//! is kept between terms: the replicated state holds everything durable, and workers repeat their
+//! reports.
+
+pub(crate) mod leader_state;
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use common::base::error_code::{Code, ErrorClass, Failure};
+use common::base::fault_injection::Fault;
+use common::base::limits::{COMMANDS_PER_ENTRY_MAX, TICK_MS};
+use common::control::failure_detector::WorkerHealth;
+use common::control::leader_tick::build_proposal;
+use common::protocol::task::TaskResult;
+use common::state::{Command, State};
+use common::throttle::ClusterThrottle;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use uuid::Uuid;
+
+use self::leader_state::{LeaderState, SessionEvent};
+use crate::context::CoordinatorContext;
+use crate::fault_injection;
+use crate::raft::{ProposeError, RaftRole};
+
+/// Delay before a rejected proposal is retried, for example while the disk is full.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Maximum number of reports processed before a proposal. Large batches share one disk sync, but
+/// 1,000 reports take 20 ms to process (both measured).
+const REPORTS_PER_TICK: usize = 512;
+/// A leader that has proposed nothing for this long confirms its leadership with a quorum.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The control loop that schedules work while this coordinator is the Raft leader.
+pub(crate) struct LeaderLoop {
+    shared: CoordinatorContext,
+    inbox: mpsc::Receiver<SessionEvent>,
+    role: watch::Receiver<RaftRole>,
+}
+
+/// The outcome of one iteration of the leader loop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TickOutcome {
+    /// There was nothing to propose.
+    Idle,
+    Applied,
+    /// The proposal was rejected and should be retried after a delay.
+    Refused,
+    /// This coordinator is no longer the leader.
+    LeadershipLost,
+}
+
+impl LeaderLoop {
+    pub fn new(shared: CoordinatorContext, inbox: mpsc::Receiver<SessionEvent>) -> LeaderLoop {
+        let role = shared.consensus.role();
+        LeaderLoop {
+            shared,
+            inbox,
+            role,
+        }
+    }
+
+    /// Runs until the coordinator stops.
+    pub async fn run(mut self) {
+        let stop = self.shared.stop.clone();
+        while !stop.is_cancelled() {
+            let role = self.role.borrow_and_update().clone();
+            if role.leading {
+                tracing::info!(term = role.term, "became the leader");
+                // Cancelling is safe: the next leader derives any unfinished work from the state.
+                tokio::select! {
+                    () = stop.cancelled() => {}
+                    () = self.run_term(role.term) => {}
+                }
+                self.shared.with_view_mut(|view| {
+                    view.workers.clear();
+                    view.throttles = ClusterThrottle::default();
+                });
+                tracing::info!(term = role.term, "no longer the leader");
+                // During a leadership transfer, proposals fail before the role changes.
+                tokio::select! {
+                    () = stop.cancelled() => {}
+                    () = sleep(Duration::from_millis(TICK_MS)) => {}
+                }
+                continue;
+            }
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                changed = self.role.changed() => if changed.is_err() { return },
+                // The session connected outside a term of leadership. Dropping its sender closes
+                // it.
+                said = self.inbox.recv() => if said.is_none() { return },
+            }
+        }
+    }
+
+    /// Runs one term as leader with a new [`LeaderState`]. Returning closes all worker sessions.
+    async fn run_term(&mut self, term: u64) {
+        if !self.begin_term().await {
+            return;
+        }
+        let log = self.shared.consensus.with_state(State::now);
+        self.shared.clock.start_term(log);
+        let mut desk = LeaderState::new(term);
+        let mut applied = self.shared.consensus.applied();
+        let mut confirmed_at = Instant::now();
+        let mut tick = interval(Duration::from_millis(TICK_MS));
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                biased;
+                changed = self.role.changed() => if changed.is_err() { return },
+                said = self.inbox.recv() => match said {
+                    Some(said) => desk.handle_event(said, self.shared.clock.now()),
+                    None => return,
+                },
+                _ = applied.changed() => {}
+                _ = tick.tick() => {}
+            }
+            if !self.is_leader_in(term) {
+                return;
+            }
+            applied.mark_unchanged();
+            match self.tick_until_idle(&mut desk).await {
+                TickOutcome::LeadershipLost => return,
+                TickOutcome::Applied => confirmed_at = Instant::now(),
+                TickOutcome::Refused => {
+                    self.send_directives(&mut desk).await;
+                    sleep(RETRY_DELAY).await;
+                }
+                TickOutcome::Idle if confirmed_at.elapsed() >= CONFIRM_INTERVAL => {
+                    // A leader that has lost its quorum must release its workers so that they can
+                    // find the new leader.
+                    if self.shared.confirm_leadership().await.is_err() {
+                        return;
+                    }
+                    confirmed_at = Instant::now();
+                }
+                TickOutcome::Idle => {}
+            }
+            self.send_directives(&mut desk).await;
+        }
+    }
+
+    /// Confirms leadership and waits until the state includes everything that earlier leaders
+    /// committed. Returns false on failure.
+    async fn begin_term(&mut self) -> bool {
+        let lost = fault_injection::inject(Fault::LeaderBeforeBegin).await;
+        let confirmed = !lost && self.shared.confirm_leadership().await.is_ok();
+        if !confirmed {
+            while self.inbox.try_recv().is_ok() {}
+        }
+        confirmed
+    }
+
+    fn is_leader_in(&mut self, term: u64) -> bool {
+        let role = self.role.borrow_and_update();
+        role.leading && role.term == term
+    }
+
+    /// Runs ticks until there is nothing left to propose or a proposal fails.
+    async fn tick_until_idle(&mut self, desk: &mut LeaderState) -> TickOutcome {
+        let mut outcome = TickOutcome::Idle;
+        loop {
+            let now = self.shared.clock.now();
+            for _ in 0..REPORTS_PER_TICK {
+                match self.inbox.try_recv() {
+                    Ok(said) => desk.handle_event(said, now),
+                    Err(_) => break,
+                }
+            }
+            match self.tick(desk).await {
+                TickOutcome::Idle => return outcome,
+                TickOutcome::Applied => outcome = TickOutcome::Applied,
+                other => return other,
+            }
+            // Send directives now, so that workers need not wait until all work is assigned.
+            self.send_directives(desk).await;
+        }
+    }
+
+    async fn tick(&mut self, desk: &mut LeaderState) -> TickOutcome {
+        let now = self.shared.clock.now();
+        let shared = self.shared.clone();
+        // Time only the computation, not the wait for the state lock.
+        let derive = |state: &State| {
+            let began = Instant::now();
+            let commands = shared.with_view_mut(|view| {
+                let heard = desk.process_reports(state, view, now, &shared.limits);
+                let mut commands =
+                    build_proposal(state, view, &shared.limits, random_seed(), heard);
+                commands.extend(view.throttles.notes(state, now));
+                commands
+            });
+            shared.counters.ticks.observe(began.elapsed().as_secs_f64());
+            commands
+        };
+        let commands = self.shared.consensus.with_state(derive);
+        if commands.is_empty() {
+            return TickOutcome::Idle;
+        }
+        let is_switch = |command: &Command| matches!(command, Command::SwitchAuthority { .. });
+        let switches = commands.iter().any(is_switch);
+        if fault_injection::inject(Fault::LeaderBeforePropose).await
+            || (switches && fault_injection::inject(Fault::CutoverBeforeSwitch).await)
+        {
+            return TickOutcome::Refused;
+        }
+        for entry in split_into_entries(commands) {
+            match self.propose(entry).await {
+                TickOutcome::Applied => {}
+                other => return other,
+            }
+        }
+        if fault_injection::inject(Fault::LeaderAfterPropose).await
+            || (switches && fault_injection::inject(Fault::CutoverAfterSwitch).await)
+        {
+            return TickOutcome::LeadershipLost;
+        }
+        TickOutcome::Applied
+    }
+
+    /// Counts the workers that `commands` remove because their leases expired, excluding clean
+    /// shutdowns.
+    fn count_expired_workers(&self, commands: &[Command]) -> u64 {
+        self.shared.with_view(|view| {
+            let is_silent = |command: &&Command| match command {
+                Command::LoseWorker { worker, .. } => {
+                    let seen = view.workers.get(worker);
+                    seen.is_some_and(|seen| seen.health == WorkerHealth::Lost)
+                }
+                _ => false,
+            };
+            commands.iter().filter(is_silent).count() as u64
+        })
+    }
+
+    async fn propose(&mut self, commands: Vec<Command>) -> TickOutcome {
+        let tally = self.shared.counters.clone();
+        let lost = self.count_expired_workers(&commands);
+        let large = commands.first().filter(|c| is_large(c));
+        let instead =
+            large.and_then(|c| oversize_failure(c, "the plan is too large for one Raft log entry"));
+        let proposal = self
+            .shared
+            .consensus
+            .propose(commands, self.shared.clock.now());
+        let answers = match self.with_lease_timeout(proposal).await {
+            Ok(answers) => answers,
+            Err(ProposeError::Refused(what)) => {
+                tracing::error!(what, "Raft log entry rejected");
+                let Some(instead) = instead else {
+                    return TickOutcome::Refused;
+                };
+                let proposal = self
+                    .shared
+                    .consensus
+                    .propose(vec![instead], self.shared.clock.now());
+                match self.with_lease_timeout(proposal).await {
+                    Ok(answers) => answers,
+                    Err(_) => return TickOutcome::Refused,
+                }
+            }
+            Err(ProposeError::StorageFull(what)) => {
+                if !tally.storage_full.swap(true, Ordering::Relaxed) {
+                    tracing::error!(what, "the state directory is full; workers keep running");
+                }
+                return TickOutcome::Refused;
+            }
+            Err(error) => {
+                tracing::info!(?error, "Raft proposal failed");
+                return TickOutcome::LeadershipLost;
+            }
+        };
+        tally.storage_full.store(false, Ordering::Relaxed);
+        tally.lease_expirations.fetch_add(lost, Ordering::Relaxed);
+        for answer in answers {
+            match answer {
+                Ok(_) => tally.commands_applied.fetch_add(1, Ordering::Relaxed),
+                Err(rejected) => {
+                    tracing::debug!(%rejected, "outdated command rejected");
+                    tally.commands_rejected.fetch_add(1, Ordering::Relaxed)
+                }
+            };
+        }
+        TickOutcome::Applied
+    }
+
+    /// Waits at most one lease period for a proposal, so that an unresponsive quorum cannot block
+    /// the loop and its sessions.
+    async fn with_lease_timeout<T>(
+        &self,
+        proposal: impl Future<Output = Result<T, ProposeError>>,
+    ) -> Result<T, ProposeError> {
+        let deadline = Duration::from_millis(self.shared.limits.lease_ms);
+        let answer = timeout(deadline, proposal).await;
+        answer.unwrap_or(Err(ProposeError::NotLeader(None)))
+    }
+
+    async fn send_directives(&self, desk: &mut LeaderState) {
+        let limits = &self.shared.limits;
+        let consensus = &self.shared.consensus;
+        let now = self.shared.clock.now();
+        let derive = |state: &State| {
+            self.shared
+                .with_view_mut(|view| desk.pending_directives(state, view, now, limits))
+        };
+        let due = consensus.with_state(derive);
+        // Directives that are not sent remain pending for the next tick.
+        if !due.is_empty() && !fault_injection::inject(Fault::LeaderBeforeDirectives).await {
+            desk.send(due);
+        }
+    }
+}
+
+/// Groups a tick's commands into Raft entries, usually one. A catalog or plan can reach the maximum
+/// entry size, so each gets its own entry.
+fn split_into_entries(commands: Vec<Command>) -> Vec<Vec<Command>> {
+    let (large, small): (Vec<_>, Vec<_>) = commands.into_iter().partition(is_large);
+    let mut entries: Vec<Vec<Command>> = Vec::new();
+    for command in small {
+        match entries.last_mut() {
+            Some(entry) if entry.len() < COMMANDS_PER_ENTRY_MAX => entry.push(command),
+            _ => entries.push(vec![command]),
+        }
+    }
+    entries.extend(large.into_iter().map(|command| vec![command]));
+    entries
+}
+
+fn is_large(command: &Command) -> bool {
+    match command {
+        Command::AdoptPlan { .. } => true,
+        Command::RecordTask { result, .. } => matches!(result, TaskResult::Inspected(_)),
+        _ => false,
+    }
+}
+
+/// Returns a command that fails the job, to be proposed instead of a `command` that does not fit in
+/// a Raft entry.
+fn oversize_failure(command: &Command, what: &str) -> Option<Command> {
+    let failure =
+        Failure::new(Code::JobFile, what).fix("increase bucket_bytes and partition_bytes");
+    match command {
+        Command::AdoptPlan { job, .. } => Some(Command::RefusePlan { job: *job, failure }),
+        Command::RecordTask { lease, .. } => Some(Command::RecordFailed {
+            lease: *lease,
+            class: ErrorClass::Permanent,
+            failure,
+        }),
+        _ => None,
+    }
+}
+
+fn random_seed() -> u64 {
+    Uuid::now_v7().as_u64_pair().1
+}

@@ -1,0 +1,357 @@
+//! The client side of the Raft protocol: gRPC channels to other coordinators, and the requests sent
+//! over them.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Duration;
+
+use common::base::limits::{MESSAGE_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
+use openraft::error::{
+    Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
+};
+use openraft::network::{Backoff, RPCOption};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+};
+use openraft::{OptionalSend, RaftNetwork, RaftNetworkFactory};
+use proto::v1::raft_client::RaftClient;
+use proto::v1::{IdentifyReply, IdentifyRequest, RaftMessage, SnapshotChunk};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
+
+use super::io_hooks::IoHooks;
+use super::storage::log_store::{CLUSTER_KEY, LogStore};
+use super::storage::redb_file::DiskError;
+use super::timeouts::{APPEND_DEADLINE, CONNECT_DEADLINE, IDENTIFY_DEADLINE, SNAPSHOT_DEADLINE};
+use super::types::{LogId, Peer, Snapshot, TypeConfig, Vote, decode, encode, node_id_from_name};
+
+type RpcFailure = RPCError<u64, Peer, RaftError<u64>>;
+type AppendResponse = AppendEntriesResponse<u64>;
+
+/// This coordinator's identity and its channels to other coordinators. Clones share the same state.
+#[derive(Clone)]
+pub(crate) struct PeerNetwork {
+    shared: Arc<PeerNetworkInner>,
+}
+
+struct PeerNetworkInner {
+    local_peer: Peer,
+    id: u64,
+    log: LogStore,
+    io_hooks: IoHooks,
+    /// Cluster ID. Empty until this member belongs to a cluster.
+    cluster: RwLock<String>,
+    channels: Mutex<BTreeMap<String, Channel>>,
+    /// Time of the last request or response received from each member.
+    contacts: Mutex<BTreeMap<u64, Instant>>,
+}
+
+impl PeerNetwork {
+    /// Loads the cluster ID from the log store. Blocks the thread, so it is used only during
+    /// startup.
+    pub(crate) fn new(me: Peer, log: LogStore, ground: IoHooks) -> Result<PeerNetwork, DiskError> {
+        let cluster: Option<String> = log.meta(CLUSTER_KEY)?;
+        Ok(PeerNetwork {
+            shared: Arc::new(PeerNetworkInner {
+                id: node_id_from_name(&me.name),
+                local_peer: me,
+                log,
+                io_hooks: ground,
+                cluster: RwLock::new(cluster.unwrap_or_default()),
+                channels: Mutex::default(),
+                contacts: Mutex::default(),
+            }),
+        })
+    }
+
+    pub(crate) fn local_peer(&self) -> &Peer {
+        &self.shared.local_peer
+    }
+
+    pub(crate) fn id(&self) -> u64 {
+        self.shared.id
+    }
+
+    pub(crate) fn cluster_id(&self) -> String {
+        self.shared
+            .cluster
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    /// Durably records the ID of the cluster to which this member belongs.
+    pub(crate) async fn join_cluster(&self, cluster: &str) -> Result<(), DiskError> {
+        self.shared.log.set_meta(CLUSTER_KEY, &cluster).await?;
+        let mut ours = self
+            .shared
+            .cluster
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        cluster.clone_into(&mut ours);
+        Ok(())
+    }
+
+    pub(crate) fn record_contact(&self, id: u64) {
+        let mut contacts = self
+            .shared
+            .contacts
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        contacts.insert(id, Instant::now());
+    }
+
+    /// Returns the time since the last request or response from member `id`.
+    pub(crate) fn since_last_contact(&self, id: u64) -> Option<Duration> {
+        let contacts = self
+            .shared
+            .contacts
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        contacts.get(&id).map(Instant::elapsed)
+    }
+
+    /// Returns a client for `address` that connects on first use and reconnects automatically.
+    pub(crate) fn client(&self, address: &str) -> Result<RaftClient<Channel>, Status> {
+        let mut channels = self
+            .shared
+            .channels
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let channel = match channels.get(address) {
+            Some(channel) => channel.clone(),
+            None => {
+                let channel = self.shared.io_hooks.connect(&endpoint(address)?);
+                channels.insert(address.to_owned(), channel.clone());
+                channel
+            }
+        };
+        Ok(RaftClient::new(channel)
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    /// Returns the identity and Raft status of the coordinator at `address`, or `None` if it does
+    /// not respond.
+    pub(crate) async fn identify(&self, address: &str) -> Option<IdentifyReply> {
+        let request = IdentifyRequest {
+            name: self.local_peer().name.clone(),
+            address: self.local_peer().address.clone(),
+        };
+        let mut client = self.client(address).ok()?;
+        let reply = with_deadline(IDENTIFY_DEADLINE, client.identify(request)).await;
+        let reply = reply.ok()?.into_inner();
+        (reply.id == node_id_from_name(&reply.name)).then_some(reply)
+    }
+
+    pub(crate) fn message<T: Serialize>(&self, target: u64, body: &T) -> RaftMessage {
+        RaftMessage {
+            payload: encode(body),
+            cluster: self.cluster_id(),
+            target,
+        }
+    }
+}
+
+fn endpoint(address: &str) -> Result<Endpoint, Status> {
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))
+        .map_err(|error| Status::invalid_argument(format!("{address:?}: {error}")))?;
+    Ok(endpoint
+        .connect_timeout(CONNECT_DEADLINE)
+        .tcp_nodelay(true)
+        .http2_keep_alive_interval(Duration::from_secs(2))
+        .keep_alive_timeout(Duration::from_secs(2))
+        .keep_alive_while_idle(true))
+}
+
+/// Converts a gRPC error for openraft, which retries a timeout immediately and backs off from an
+/// unreachable member.
+fn to_rpc_error(status: &Status) -> RpcFailure {
+    match status.code() {
+        Code::DeadlineExceeded => RPCError::Network(NetworkError::new(status)),
+        _ => RPCError::Unreachable(Unreachable::new(status)),
+    }
+}
+
+fn decode_response<T: DeserializeOwned>(message: &RaftMessage) -> Result<T, Status> {
+    decode(&message.payload)
+        .map_err(|error| Status::data_loss(format!("cannot decode Raft response: {error}")))
+}
+
+/// Awaits an RPC, and returns `DeadlineExceeded` if it takes longer than `deadline`.
+pub(crate) async fn with_deadline<T>(
+    deadline: Duration,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    match tokio::time::timeout(deadline, call).await {
+        Ok(done) => done,
+        Err(_) => Err(Status::deadline_exceeded(format!(
+            "no response within {deadline:?}"
+        ))),
+    }
+}
+
+impl RaftNetworkFactory<TypeConfig> for PeerNetwork {
+    type Network = PeerConnection;
+
+    async fn new_client(&mut self, target: u64, node: &Peer) -> PeerConnection {
+        PeerConnection {
+            network: self.clone(),
+            target,
+            address: node.address.clone(),
+            in_flight: None,
+        }
+    }
+}
+
+/// The Raft client for one other member.
+pub(crate) struct PeerConnection {
+    network: PeerNetwork,
+    target: u64,
+    address: String,
+    in_flight: Option<InFlightAppend>,
+}
+
+/// An AppendEntries request in flight. It outlives openraft's timeout of one heartbeat: a retry of
+/// the same entries waits for this response instead of sending them again.
+struct InFlightAppend {
+    vote: Vote,
+    prev: Option<LogId>,
+    last: LogId,
+    response: AbortOnDropHandle<Result<AppendResponse, Status>>,
+}
+
+impl PeerConnection {
+    fn append(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        deadline: Duration,
+    ) -> Result<impl Future<Output = Result<AppendResponse, Status>> + use<>, Status> {
+        let mut client = self.network.client(&self.address)?;
+        let message = self.network.message(self.target, request);
+        let (links, target) = (self.network.clone(), self.target);
+        Ok(async move {
+            let answer = with_deadline(deadline, client.append(message)).await?;
+            links.record_contact(target);
+            decode_response(answer.get_ref())
+        })
+    }
+
+    async fn append_deduplicated(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+        last: LogId,
+    ) -> Result<AppendResponse, Status> {
+        let same = |sending: &InFlightAppend| {
+            let (vote, prev) = (sending.vote, sending.prev);
+            vote == request.vote && prev == request.prev_log_id && sending.last <= last
+        };
+        if !self.in_flight.as_ref().is_some_and(same) {
+            let answer = tokio::spawn(self.append(&request, APPEND_DEADLINE)?);
+            self.in_flight = Some(InFlightAppend {
+                vote: request.vote,
+                prev: request.prev_log_id,
+                last,
+                response: AbortOnDropHandle::new(answer),
+            });
+        }
+        let Some(sending) = self.in_flight.as_mut() else {
+            return Err(Status::internal("no AppendEntries request is in flight"));
+        };
+        let sent = sending.last;
+        let answer = (&mut sending.response).await;
+        self.in_flight = None;
+        match answer.map_err(|error| Status::internal(error.to_string()))?? {
+            AppendEntriesResponse::Success if sent < last => {
+                Ok(AppendEntriesResponse::PartialSuccess(Some(sent)))
+            }
+            answer => Ok(answer),
+        }
+    }
+
+    async fn send_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+    ) -> Result<SnapshotResponse<u64>, Status> {
+        let mut client = self.network.client(&self.address)?;
+        let (cluster, target) = (self.network.cluster_id(), self.target);
+        let vote_and_meta = encode(&(vote, snapshot.meta));
+        let data = *snapshot.snapshot;
+        let pieces = data.len().div_ceil(SNAPSHOT_CHUNK_BYTES).max(1);
+        let chunks = (0..pieces).map(move |no| {
+            let from = no * SNAPSHOT_CHUNK_BYTES;
+            let until = data.len().min(from + SNAPSHOT_CHUNK_BYTES);
+            SnapshotChunk {
+                vote_and_meta: if no == 0 {
+                    vote_and_meta.clone()
+                } else {
+                    Vec::new()
+                },
+                data: data[from..until].to_vec(),
+                cluster: cluster.clone(),
+                target,
+            }
+        });
+        let call = client.install_snapshot(tokio_stream::iter(chunks));
+        let answer = with_deadline(SNAPSHOT_DEADLINE, call).await?;
+        self.network.record_contact(self.target);
+        decode_response(answer.get_ref())
+    }
+}
+
+impl RaftNetwork<TypeConfig> for PeerConnection {
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<AppendResponse, RpcFailure> {
+        let done = match rpc.entries.last().map(|entry| entry.log_id) {
+            Some(last) => self.append_deduplicated(rpc, last).await,
+            None => match self.append(&rpc, option.hard_ttl()) {
+                Ok(call) => call.await,
+                Err(status) => Err(status),
+            },
+        };
+        done.map_err(|status| to_rpc_error(&status))
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<u64>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<u64>, RpcFailure> {
+        let message = self.network.message(self.target, &rpc);
+        let call = async {
+            let mut client = self.network.client(&self.address)?;
+            let answer = with_deadline(option.hard_ttl(), client.vote(message)).await?;
+            self.network.record_contact(self.target);
+            decode_response(answer.get_ref())
+        };
+        call.await.map_err(|status| to_rpc_error(&status))
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
+        tokio::select! {
+            sent = self.send_snapshot(vote, snapshot) => {
+                sent.map_err(|status| StreamingError::Unreachable(Unreachable::new(&status)))
+            }
+            closed = cancel => Err(StreamingError::Closed(closed)),
+        }
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(std::iter::repeat(Duration::from_millis(100)))
+    }
+}

@@ -1,0 +1,107 @@
+//! Command-line options of `sterna cutover`, `reverse`, `complete` and `reload`, which act on a
+//! running CDC job.
+
+use clap::{Args, ValueEnum};
+
+use super::JobArg;
+
+#[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "Applies to a CDC job on a cluster or in a running `sterna clone --follow`
+(pass the address that it prints to -C). The cutover blocks writes on the
+source, applies and verifies the last changes, and then enables writes on
+the target. Reverse replication then keeps the source up to date, so that
+`sterna reverse` can fail back.
+
+Before the commit point, a failure, an abort or exceeding max_write_stop
+rolls the cutover back: writes resume on the source and the exit status is
+13. After the commit point, the cutover continues automatically even if
+processes crash.
+
+Examples:
+  sterna cutover -j shop --dry-run      # list blockers and estimate the write downtime
+  sterna cutover -j shop --yes --wait
+  sterna cutover status -j shop         # show the active side
+  sterna cutover abort -j shop
+  sterna complete -j shop               # end reverse replication and clean up both sides"
+)]
+pub struct CutoverArgs {
+    #[command(flatten)]
+    pub job: JobArg,
+    /// Inspect or control a cutover instead of starting one
+    #[arg(value_enum, conflicts_with_all = ["dry_run", "yes", "wait"])]
+    pub action: Option<CutoverAction>,
+    #[command(flatten)]
+    pub how: SwitchArgs,
+}
+
+/// An operation on an existing cutover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum CutoverAction {
+    /// Show the active side and the state of the latest cutover
+    Status,
+    /// Abort the running cutover, unless it has passed its commit point
+    Abort,
+    /// Confirm that all writers on the source were stopped manually, and continue the cutover
+    Stopped,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct ReverseArgs {
+    #[command(flatten)]
+    pub job: JobArg,
+    #[command(flatten)]
+    pub how: SwitchArgs,
+}
+
+/// Options shared by `sterna cutover` and `sterna reverse`.
+#[derive(Clone, Debug, Args)]
+pub struct SwitchArgs {
+    /// List blocking problems and estimate the write downtime without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Skip the confirmation prompt, which is shown only on a terminal
+    #[arg(short, long)]
+    pub yes: bool,
+    /// Wait until the cutover has finished or has been rolled back
+    #[arg(long)]
+    pub wait: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct CompleteArgs {
+    #[command(flatten)]
+    pub job: JobArg,
+    /// After a cutover, also remove the write block from the inactive side, which no longer
+    /// receives changes
+    #[arg(long)]
+    pub lift: bool,
+    /// Skip the confirmation prompt, which is shown only on a terminal
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "Copies the tables, with their current source definitions, into staging
+tables and then swaps them in. The old tables stay readable until the swap.
+A job that failed because of these tables is resumed. For a running
+`sterna clone --follow`, pass the address that it prints to -C.
+
+Examples:
+  sterna reload -j shop -t orders
+  sterna -C 127.0.0.1:7400 reload -j shop -t 'order*'"
+)]
+pub struct ReloadArgs {
+    #[command(flatten)]
+    pub job: JobArg,
+    /// Reload the tables that match this name or pattern (may be repeated or comma-separated)
+    #[arg(
+        short,
+        long = "table",
+        value_name = "GLOB",
+        value_delimiter = ',',
+        required = true
+    )]
+    pub tables: Vec<String>,
+}

@@ -1,0 +1,291 @@
+//! Client for the coordinators' admin API.
+//!
+//! Tries each coordinator in turn until one responds or a deadline passes. Retrying a request that
+//! may have been received is safe because all admin requests are idempotent.
+
+use std::time::Duration;
+
+use common::base::error_code::{Code, Failure};
+use common::base::limits::{CONNECT_DEADLINE_MS, MESSAGE_BYTES_MAX};
+use common::spec::job::JobSpec;
+use common::status::{JobStatus, JobsStatus, SpecStatus};
+use proto::v1;
+use proto::v1::admin_client::AdminClient;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep, timeout_at};
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Response, Status, Streaming};
+
+use crate::output::error::Result;
+
+/// gRPC client for one coordinator's admin service.
+pub type AdminStub = AdminClient<Channel>;
+
+/// Maximum time to retry while coordinators respond but have no leader, as during a failover.
+const NO_LEADER_DEADLINE: Duration = Duration::from_secs(15);
+/// Maximum time to retry while no coordinator is reachable. It is short because the address is
+/// probably wrong.
+const UNREACHABLE_DEADLINE: Duration = Duration::from_secs(4);
+const REQUEST_DEADLINE: Duration = Duration::from_millis(CONNECT_DEADLINE_MS);
+const RETRY_DELAY: Duration = Duration::from_millis(150);
+
+/// An admin API client that fails over between the coordinators of one cluster.
+pub struct ClusterClient {
+    peers: Vec<(String, AdminStub)>,
+}
+
+/// A failed request, classified by whether it can be retried.
+enum RequestError {
+    /// The request may succeed later or on another coordinator.
+    Retryable(Failure),
+    Permanent(Failure),
+}
+
+impl ClusterClient {
+    /// Creates a client without connecting. An unreachable address is reported by the first
+    /// request.
+    pub fn new(addresses: &[String]) -> Result<ClusterClient> {
+        let mut peers = Vec::new();
+        for address in addresses {
+            let url = if address.contains("://") {
+                address.clone()
+            } else {
+                format!("http://{address}")
+            };
+            let wrong = |error| {
+                let what =
+                    format!("invalid coordinator address {address:?}, expected HOST:PORT: {error}");
+                Failure::new(Code::Usage, what)
+            };
+            let endpoint = Endpoint::from_shared(url).map_err(wrong)?;
+            let channel = endpoint
+                .connect_timeout(Duration::from_secs(2))
+                .connect_lazy();
+            let admin = AdminClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            peers.push((address.clone(), admin));
+        }
+        Ok(ClusterClient { peers })
+    }
+
+    /// Sends a request to each coordinator in turn until one responds, and decodes the JSON
+    /// response.
+    pub async fn call<T: DeserializeOwned>(
+        &self,
+        ask: impl AsyncFn(AdminStub) -> std::result::Result<Response<v1::JsonReply>, Status>,
+    ) -> Result<T> {
+        let reply = self.try_each(&ask).await?.into_inner();
+        proto::from_json("response", &reply.json)
+            .map_err(|error| Failure::new(Code::Internal, error.to_string()))
+    }
+
+    async fn try_each<R>(
+        &self,
+        ask: &impl AsyncFn(AdminStub) -> std::result::Result<Response<R>, Status>,
+    ) -> Result<Response<R>> {
+        let started = Instant::now();
+        loop {
+            let mut last =
+                Failure::new(Code::NoCoordinator, "no coordinator address was specified");
+            for (address, admin) in &self.peers {
+                let deadline = Instant::now() + REQUEST_DEADLINE;
+                let status = match timeout_at(deadline, ask(admin.clone())).await {
+                    Ok(Ok(response)) => return Ok(response),
+                    Ok(Err(status)) => status,
+                    Err(_) => Status::deadline_exceeded("the request timed out"),
+                };
+                match classify_status(address, &status) {
+                    RequestError::Permanent(failure) => return Err(failure),
+                    // A missing leader, reported by a live coordinator, is more informative than a
+                    // connection failure.
+                    RequestError::Retryable(failure) if last.code != Code::NoLeader => {
+                        last = failure
+                    }
+                    RequestError::Retryable(_) => {}
+                }
+            }
+            let patience = match last.code {
+                Code::NoLeader => NO_LEADER_DEADLINE,
+                _ => UNREACHABLE_DEADLINE,
+            };
+            if started.elapsed() >= patience {
+                return Err(last);
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    pub async fn job_status(&self, name: &str) -> Result<JobStatus> {
+        let job = name.to_owned();
+        self.call(async |mut admin: AdminStub| {
+            let job = job.clone();
+            admin.get_job(v1::GetJobRequest { job }).await
+        })
+        .await
+    }
+
+    /// Returns the job's current options.
+    pub async fn spec(&self, name: &str) -> Result<JobSpec> {
+        Ok(self.spec_status(name).await?.spec)
+    }
+
+    /// Returns the job's options, and the job file's throttling settings if `sterna set` has
+    /// overridden them.
+    pub async fn spec_status(&self, name: &str) -> Result<SpecStatus> {
+        let job = name.to_owned();
+        self.call(async |mut admin: AdminStub| {
+            let job = job.clone();
+            admin.get_spec(v1::GetJobRequest { job }).await
+        })
+        .await
+    }
+
+    pub async fn jobs(&self) -> Result<JobsStatus> {
+        self.call(async |mut admin: AdminStub| admin.list_jobs(v1::Empty {}).await)
+            .await
+    }
+
+    /// Returns the status of the job with this name, or `None` if there is no such job.
+    pub async fn find_job(&self, name: &str) -> Result<Option<JobStatus>> {
+        match self.job_status(name).await {
+            Ok(status) => Ok(Some(status)),
+            Err(failure) if failure.code == Code::NoSuchJob => Ok(None),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Submits a job. Repeating the request with the same `uid` does not create a second job.
+    pub async fn submit(&self, spec: &JobSpec, uid: &str) -> Result<serde_json::Value> {
+        let request = v1::SubmitJobRequest {
+            spec: proto::to_json(spec),
+            uid: uid.to_owned(),
+        };
+        self.call(async |mut admin: AdminStub| admin.submit_job(request.clone()).await)
+            .await
+    }
+
+    /// Changes the options of a job that has not ended.
+    pub async fn amend(&self, job: &str, spec: &JobSpec) -> Result<JobStatus> {
+        self.amend_if(job, spec, None).await
+    }
+
+    /// Changes a job's options. If `before` is given, fails unless the current options still equal
+    /// it.
+    pub async fn amend_if(
+        &self,
+        job: &str,
+        spec: &JobSpec,
+        before: Option<&JobSpec>,
+    ) -> Result<JobStatus> {
+        let request = v1::AmendJobRequest {
+            job: job.to_owned(),
+            spec: proto::to_json(spec),
+            before: before.map(proto::to_json).unwrap_or_default(),
+        };
+        self.call(async |mut admin: AdminStub| admin.amend_job(request.clone()).await)
+            .await
+    }
+
+    pub async fn set_intent(&self, job: &str, intent: &str) -> Result<serde_json::Value> {
+        let request = v1::SetIntentRequest {
+            job: job.to_owned(),
+            intent: intent.to_owned(),
+        };
+        self.call(async |mut admin: AdminStub| admin.set_intent(request.clone()).await)
+            .await
+    }
+
+    /// Starts or controls a cutover. `action` is "begin", "look" (a dry run), "abort" or "stopped".
+    pub async fn cut_over(&self, job: &str, action: &str, to: &str) -> Result<JobStatus> {
+        let request = v1::CutOverRequest {
+            job: job.to_owned(),
+            action: action.to_owned(),
+            to: to.to_owned(),
+        };
+        self.call(async |mut admin: AdminStub| admin.cut_over(request.clone()).await)
+            .await
+    }
+
+    pub async fn reload(&self, job: &str, tables: &[String]) -> Result<JobStatus> {
+        let request = v1::ReloadTablesRequest {
+            job: job.to_owned(),
+            tables: tables.to_vec(),
+        };
+        self.call(async |mut admin: AdminStub| admin.reload_tables(request.clone()).await)
+            .await
+    }
+
+    /// Opens a stream of events, with one JSON object in each message.
+    pub async fn events(&self, request: v1::EventsRequest) -> Result<Streaming<v1::JsonReply>> {
+        let response = self
+            .try_each(&async |mut admin: AdminStub| admin.events(request.clone()).await)
+            .await?;
+        Ok(response.into_inner())
+    }
+}
+
+/// Generates a unique job uid of 32 hexadecimal digits.
+pub fn new_uid() -> String {
+    uuid::Uuid::now_v7().simple().to_string()
+}
+
+/// Converts a gRPC error from the coordinator at `address` to a user-facing failure.
+pub fn rpc_failure(address: &str, status: &Status) -> Failure {
+    match classify_status(address, status) {
+        RequestError::Retryable(failure) | RequestError::Permanent(failure) => failure,
+    }
+}
+
+fn classify_status(address: &str, status: &Status) -> RequestError {
+    if let Some(failure) = proto::failure_from_status(status) {
+        return match failure.code {
+            Code::NoLeader | Code::NoCoordinator => RequestError::Retryable(failure),
+            _ => RequestError::Permanent(failure),
+        };
+    }
+    let what = format!("{address}: {}", status.message());
+    // A status with a source error comes from a broken connection, not from the server, whatever
+    // its code.
+    let is_answer = std::error::Error::source(status).is_none();
+    match status.code() {
+        tonic::Code::Internal if !is_answer => {
+            RequestError::Retryable(Failure::new(Code::NoCoordinator, what))
+        }
+        tonic::Code::Unavailable
+        | tonic::Code::DeadlineExceeded
+        | tonic::Code::Cancelled
+        | tonic::Code::Unknown => RequestError::Retryable(Failure::new(Code::NoCoordinator, what)),
+        tonic::Code::FailedPrecondition => {
+            RequestError::Retryable(Failure::new(Code::NoLeader, what))
+        }
+        tonic::Code::Unimplemented => RequestError::Permanent(Failure::new(Code::NotBuilt, what)),
+        _ => RequestError::Permanent(Failure::new(Code::Internal, what)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn embedded_failure_takes_precedence_over_grpc_code() {
+        let failure = Failure::new(Code::NoSuchJob, "no job \"x\"");
+        let status = proto::failure_to_status(tonic::Code::NotFound, &failure);
+        assert_eq!(rpc_failure("c1", &status), failure);
+        let lost = rpc_failure("c1:1", &Status::unavailable("refused"));
+        assert_eq!(lost.code, Code::NoCoordinator);
+        let mut broken = Status::internal("h2 protocol error: http2 error");
+        broken.set_source(std::sync::Arc::new(std::io::Error::other("reset")));
+        assert_eq!(rpc_failure("c1:1", &broken).code, Code::NoCoordinator);
+        let wrong = rpc_failure("c1:1", &Status::internal("a bug"));
+        assert_eq!(wrong.code, Code::Internal);
+    }
+
+    #[tokio::test]
+    async fn connection_error_names_the_address() {
+        // No service listens on loopback port 1.
+        let client = ClusterClient::new(&["127.0.0.1:1".to_owned()]).expect("an address");
+        let failure = client.job_status("x").await.expect_err("nobody answers");
+        assert_eq!(failure.code, Code::NoCoordinator);
+        assert!(failure.what.contains("127.0.0.1:1"), "{failure}");
+    }
+}

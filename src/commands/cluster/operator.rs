@@ -1,0 +1,147 @@
+//! `sterna operator raft` and `sterna operator txn`: manage the Raft membership and list unfinished
+//! prepared transactions.
+
+use proto::v1;
+use serde_json::Value;
+
+use crate::cli::{GlobalArgs, OperatorCommand, OutputFormat, RaftCommand, TxnCommand};
+use crate::cluster_client::{AdminStub, ClusterClient};
+use crate::output::error::Result;
+use crate::output::{self, json_cell};
+
+pub async fn run(
+    command: OperatorCommand,
+    client: &ClusterClient,
+    global: &GlobalArgs,
+) -> Result<u8> {
+    match command {
+        OperatorCommand::Raft(command) => run_raft_command(command, client, global).await?,
+        OperatorCommand::Txn(TxnCommand::List) => print_transactions(client, global).await?,
+        // Replication slot commands need no cluster and are dispatched separately.
+        OperatorCommand::Slot(_) => {}
+    }
+    Ok(0)
+}
+
+async fn run_raft_command(
+    command: RaftCommand,
+    client: &ClusterClient,
+    global: &GlobalArgs,
+) -> Result<()> {
+    let (answer, done): (Value, String) = match command {
+        RaftCommand::ListPeers => return print_peers(client, global).await,
+        RaftCommand::AddPeer {
+            name,
+            address,
+            learner,
+        } => {
+            let done = format!("peer/{name} added");
+            let request = v1::AddPeerRequest {
+                name,
+                address,
+                learner,
+            };
+            let ask = async |mut admin: AdminStub| admin.add_peer(request.clone()).await;
+            (client.call(ask).await?, done)
+        }
+        RaftCommand::RemovePeer { name } => {
+            let done = format!("peer/{name} removed");
+            let request = v1::PeerRequest { name };
+            let ask = async |mut admin: AdminStub| admin.remove_peer(request.clone()).await;
+            (client.call(ask).await?, done)
+        }
+        RaftCommand::TransferLeader { to } => {
+            let request = v1::PeerRequest {
+                name: to.unwrap_or_default(),
+            };
+            let ask = async |mut admin: AdminStub| admin.transfer_leader(request.clone()).await;
+            (client.call(ask).await?, "leadership transferred".to_owned())
+        }
+    };
+    match global.output {
+        OutputFormat::Json => output::print_json(&answer),
+        OutputFormat::Table => {
+            output::print_line(&done)?;
+            output::print_note(global.quiet, "next: sterna operator raft list-peers");
+            Ok(())
+        }
+    }
+}
+
+async fn print_peers(client: &ClusterClient, global: &GlobalArgs) -> Result<()> {
+    let answer: Value = client
+        .call(async |mut admin: AdminStub| admin.list_peers(v1::Empty {}).await)
+        .await?;
+    if global.output == OutputFormat::Json {
+        return output::print_json(&answer);
+    }
+    let peers = answer["peers"].as_array().cloned().unwrap_or_default();
+    let columns = [
+        ("NAME", "name"),
+        ("ADDRESS", "address"),
+        ("STATE", "state"),
+        ("VOTER", "voter"),
+        ("#TERM", "term"),
+        ("#APPLIED", "applied"),
+    ];
+    output::print_line(&render_json_table(&peers, &columns))?;
+    output::print_note(global.quiet, &describe_failure_tolerance(&peers));
+    Ok(())
+}
+
+/// Describes how many more coordinators can fail before the quorum is lost.
+fn describe_failure_tolerance(peers: &[Value]) -> String {
+    let voters = peers.iter().filter(|peer| peer["voter"] == true);
+    let away = |peer: &&Value| peer["state"] == "unreachable" || peer["state"] == "stopped";
+    let (lost, there): (Vec<_>, Vec<_>) = voters.partition(away);
+    let quorum = (lost.len() + there.len()) / 2 + 1;
+    let has_leader = there.iter().any(|peer| peer["state"] == "leader");
+    match there.len().checked_sub(quorum) {
+        None => "there is no quorum: jobs cannot make progress until a majority of coordinators \
+             is reachable"
+            .to_owned(),
+        _ if !has_leader => {
+            "no leader: failure tolerance is unknown until one is elected".to_owned()
+        }
+        Some(spare) if lost.is_empty() => format!("failure tolerance: {spare}"),
+        Some(spare) => format!(
+            "failure tolerance: {spare} ({} of {} coordinators unreachable)",
+            lost.len(),
+            lost.len() + there.len()
+        ),
+    }
+}
+
+async fn print_transactions(client: &ClusterClient, global: &GlobalArgs) -> Result<()> {
+    let answer: Value = client
+        .call(async |mut admin: AdminStub| admin.list_transactions(v1::Empty {}).await)
+        .await?;
+    if global.output == OutputFormat::Json {
+        return output::print_json(&answer);
+    }
+    let found = answer["transactions"].as_array().cloned();
+    let found = found.unwrap_or_default();
+    if found.is_empty() {
+        output::print_note(
+            global.quiet,
+            "there are no unfinished prepared transactions",
+        );
+        return Ok(());
+    }
+    let columns = [
+        ("JOB", "job"),
+        ("PARTITION", "partition"),
+        ("#EPOCH", "epoch"),
+        ("STATE", "state"),
+        ("WORKER", "worker"),
+        ("#ROWS", "rows"),
+    ];
+    output::print_line(&render_json_table(&found, &columns))
+}
+
+/// Renders JSON objects as a table. Each column is a pair of header and JSON key.
+pub fn render_json_table(rows: &[Value], columns: &[(&str, &str)]) -> String {
+    let headers: Vec<&str> = columns.iter().map(|(header, _)| *header).collect();
+    let row = |row: &Value| columns.iter().map(|(_, key)| json_cell(row, key)).collect();
+    output::render_table(&headers, rows.iter().map(row).collect())
+}

@@ -1,0 +1,120 @@
+//! `sterna explain`: describes an error code or a data loss code, or lists all codes.
+
+use common::base::did_you_mean::closest_match;
+use common::base::error_code::{Code, Failure};
+use common::plan::data_loss::Loss;
+use serde_json::json;
+
+use crate::cli::{GlobalArgs, OutputFormat};
+use crate::output;
+use crate::output::error::{Result, render_code_page};
+
+enum ExplainTopic {
+    Error(Code),
+    Loss(Loss),
+}
+
+pub fn run(code: Option<&str>, global: &GlobalArgs) -> Result<u8> {
+    match (code.map(find_topic).transpose()?, global.output) {
+        (None, OutputFormat::Table) => output::print_line(&render_code_list())?,
+        (None, OutputFormat::Json) => output::print_json(&json!({
+            "api_version": common::status::API_VERSION,
+            "errors": Code::ALL.iter().map(|code| error_code_json(*code)).collect::<Vec<_>>(),
+            "losses": Loss::ALL.iter().map(|one| loss_code_json(*one)).collect::<Vec<_>>(),
+        }))?,
+        (Some(ExplainTopic::Error(code)), OutputFormat::Table) => {
+            output::print_line(&render_code_page(code))?
+        }
+        (Some(ExplainTopic::Loss(one)), OutputFormat::Table) => {
+            output::print_line(&loss_page(one))?
+        }
+        (Some(ExplainTopic::Error(code)), OutputFormat::Json) => {
+            output::print_json(&error_code_json(code))?
+        }
+        (Some(ExplainTopic::Loss(one)), OutputFormat::Json) => {
+            output::print_json(&loss_code_json(one))?
+        }
+    }
+    Ok(0)
+}
+
+fn render_code_list() -> String {
+    let errors = Code::ALL.iter().map(|code| {
+        let exit = code.exit().to_string();
+        vec![code.to_string(), exit, code.title().to_owned()]
+    });
+    let losses = Loss::ALL.iter().map(|one| {
+        vec![
+            one.to_string(),
+            one.title().to_owned(),
+            one.accepted().to_owned(),
+        ]
+    });
+    format!(
+        "{}\n\nData loss codes, for --accept CODE:table.column:\n{}",
+        output::render_table(&["CODE", "#EXIT", "TITLE"], errors.collect()),
+        output::render_table(&["CODE", "VALUES", "ONCE ACCEPTED"], losses.collect()),
+    )
+}
+
+fn error_code_json(code: Code) -> serde_json::Value {
+    json!({
+        "api_version": common::status::API_VERSION,
+        "code": code.as_str(),
+        "title": code.title(),
+        "effect": code.effect(),
+        "do": code.fix(),
+        "exit_code": code.exit(),
+    })
+}
+
+fn loss_code_json(one: Loss) -> serde_json::Value {
+    json!({
+        "api_version": common::status::API_VERSION,
+        "code": one.code(),
+        "values": one.title(),
+        "once_accepted": one.accepted(),
+        "accept": format!("{one}:TABLE.COLUMN"),
+    })
+}
+
+fn loss_page(one: Loss) -> String {
+    format!(
+        "# {one}: {values}\n\nSome targets cannot store values of this kind. If `sterna plan` \
+         shows that a column may\ncontain one, each value is checked before it is \
+         written.\n\n| | |\n|---|---|\n| not accepted | such a value stops the job with error \
+         ST4002, which names the table, column and value; an inherently lossy cast is refused \
+         (exit status 8) before anything is changed |\n| accepted | {accepted} |\n| how to \
+         accept it | `--accept {one}:TABLE.COLUMN`, or `accept = [\"{one}:TABLE.COLUMN\"]` in \
+         the job file; both names may be patterns |\n",
+        values = one.title(),
+        accepted = one.accepted(),
+    )
+}
+
+fn find_topic(text: &str) -> Result<ExplainTopic> {
+    let (upper, lower) = (text.to_uppercase(), text.to_lowercase());
+    let upper = match text.parse::<u16>() {
+        Ok(number) => format!("ST{number}"),
+        Err(_) => upper,
+    };
+    if let Some(code) = Code::ALL.iter().find(|code| code.as_str() == upper) {
+        return Ok(ExplainTopic::Error(*code));
+    }
+    if let Some(one) = Loss::ALL.iter().find(|one| one.code() == lower) {
+        return Ok(ExplainTopic::Loss(*one));
+    }
+    let errors: Vec<&str> = Code::ALL.iter().map(|code| code.as_str()).collect();
+    let losses: Vec<&str> = Loss::ALL.iter().map(|one| one.code()).collect();
+    let near = closest_match(&upper, &errors).or_else(|| closest_match(&lower, &losses));
+    let failure = Failure::new(
+        Code::Usage,
+        format!("unknown error or data loss code {text:?}"),
+    );
+    Err(match near {
+        Some(near) => failure.fix(format!(
+            "did you mean {near}? `sterna explain` lists all codes"
+        )),
+        None => failure.fix("`sterna explain` lists all codes"),
+    })
+}

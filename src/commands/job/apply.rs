@@ -1,0 +1,199 @@
+//! `sterna apply`: submits a job file, or updates the existing job to match it.
+//!
+//! Applying an unchanged file has no effect, so the command can run on a schedule. An existing job
+//! with the same name but different databases is an error, because it may belong to another user.
+
+use common::base::error_code::{Code, Failure};
+use common::spec::job::{JobSpec, OptionChange, diff_specs, is_same_migration};
+use common::state::{Intent, Phase};
+use common::status::{JobStatus, SpecStatus};
+use serde_json::{Value, json};
+
+use crate::cli::{ApplyArgs, GlobalArgs, OutputFormat};
+use crate::cluster_client::{ClusterClient, new_uid};
+use crate::config::job_file_reader;
+use crate::output;
+use crate::output::error::Result;
+use crate::signals::Signals;
+
+/// The result of applying a job file, with a hint for the next command.
+struct ApplyOutcome {
+    response: Value,
+    message: String,
+    hint: String,
+}
+
+pub async fn run(
+    args: ApplyArgs,
+    client: &ClusterClient,
+    global: &GlobalArgs,
+    signals: Signals,
+) -> Result<u8> {
+    let spec = job_file_reader::read_job(&args.file)?;
+    let name = &spec.name;
+    let done = match find_existing_job(client, &spec).await? {
+        None => submit(client, &spec, "submitted").await?,
+        Some((job, known)) => reconcile_job(client, &spec, (&job, &known), args.again).await?,
+    };
+    match (global.output, args.wait_for) {
+        // With --wait-for, print only the final status, so that stdout holds one JSON document.
+        (OutputFormat::Json, Some(_)) => {}
+        (OutputFormat::Json, None) => output::print_json(&done.response)?,
+        (OutputFormat::Table, waits) => {
+            output::print_line(&format!("job/{name} {}", done.message))?;
+            if waits.is_none() {
+                output::print_note(global.quiet, &done.hint);
+            }
+        }
+    }
+    match args.wait_for {
+        None => Ok(0),
+        Some(phase) => {
+            super::wait::wait_for_phase(name, phase, args.timeout, client, global, signals).await
+        }
+    }
+}
+
+/// Returns the status and options of the job with the same name, if it is the same migration and is
+/// not cancelled. The cluster reports other name conflicts on submission.
+async fn find_existing_job(
+    client: &ClusterClient,
+    spec: &JobSpec,
+) -> Result<Option<(JobStatus, SpecStatus)>> {
+    let Some(job) = client.find_job(&spec.name).await? else {
+        return Ok(None);
+    };
+    let known = client.spec_status(&spec.name).await?;
+    let ours = job.phase != Phase::Cancelled && is_same_migration(&known.spec, spec);
+    let is_active = !matches!(job.phase, Phase::Completed | Phase::Cancelled);
+    if is_active && !ours && known.spec.purpose.is_migration() {
+        return Err(url_conflict(&known.spec, spec));
+    }
+    Ok(ours.then_some((job, known)))
+}
+
+/// The error for a job file whose URLs differ from those of the active job with the same name.
+fn url_conflict(existing: &JobSpec, wanted: &JobSpec) -> Failure {
+    let mut what = format!("job {:?} exists with different URLs", wanted.name);
+    for (key, old, new) in [
+        ("source.url", &existing.source.url, &wanted.source.url),
+        ("target.url", &existing.target.url, &wanted.target.url),
+    ] {
+        if old != new {
+            what.push_str(&format!(
+                "\n{key} is {old} in the job and {new} in the file"
+            ));
+        }
+    }
+    Failure::new(Code::JobExists, what)
+        .fix("to update the job, restore its URLs: their user, host and database cannot be changed")
+        .fix("to start a separate job, choose a different name")
+}
+
+/// Returns the options that changed in the file since it was last applied, ignoring overrides from
+/// `sterna set`.
+fn file_changes(known: &SpecStatus, spec: &JobSpec) -> Vec<OptionChange> {
+    let mut declared = known.spec.clone();
+    if let Some(throttle) = &known.declared_throttle {
+        declared.throttle.clone_from(throttle);
+    }
+    diff_specs(&declared, spec)
+}
+
+/// Updates the job with the file's options. Overrides from `sterna set` remain until the file's
+/// throttling settings change.
+async fn amend(client: &ClusterClient, known: &SpecStatus, spec: &JobSpec) -> Result<JobStatus> {
+    if known.declared_throttle.as_ref() != Some(&spec.throttle) {
+        return client.amend(&spec.name, spec).await;
+    }
+    let wanted = JobSpec {
+        throttle: known.spec.throttle.clone(),
+        ..spec.clone()
+    };
+    client
+        .amend_if(&spec.name, &wanted, Some(&known.spec))
+        .await
+}
+
+async fn submit(client: &ClusterClient, spec: &JobSpec, said: &str) -> Result<ApplyOutcome> {
+    let answer = client.submit(spec, &new_uid()).await?;
+    let name = &spec.name;
+    Ok(ApplyOutcome {
+        response: json!(answer),
+        message: said.to_owned(),
+        hint: format!("next: sterna status -j {name}   or   sterna wait -j {name}"),
+    })
+}
+
+async fn reconcile_job(
+    client: &ClusterClient,
+    spec: &JobSpec,
+    (job, known): (&JobStatus, &SpecStatus),
+    again: bool,
+) -> Result<ApplyOutcome> {
+    let name = &spec.name;
+    let changed = file_changes(known, spec);
+    let names: Vec<String> = changed.iter().map(ToString::to_string).collect();
+    let names = names.join(", ");
+    // Options that affect only how rows are copied do not invalidate a completed copy.
+    let as_copied = changed.iter().all(|change| change.at_any_time);
+    if job.phase == Phase::Completed && again {
+        return submit(client, spec, "submitted again").await;
+    }
+    if job.phase == Phase::Completed && as_copied {
+        let said = match changed.as_slice() {
+            [] => "unchanged: the job has already completed".to_owned(),
+            _ => format!("has already completed: changing {names} has no effect"),
+        };
+        let next = format!("to run job {name} again: sterna apply --again -f FILE");
+        return Ok(ApplyOutcome {
+            response: json!(job),
+            message: said,
+            hint: next,
+        });
+    }
+    if job.phase == Phase::Completed {
+        let said = format!("submitted again: {names} changed after the job completed");
+        return submit(client, spec, &said).await;
+    }
+    let state = match (job.phase, job.intent) {
+        (phase, Intent::Pause) if phase != Phase::Failed => format!("paused ({phase})"),
+        (phase, _) => phase.to_string(),
+    };
+    if changed.is_empty() {
+        let next = match (job.phase, job.intent) {
+            (Phase::Failed, _) | (_, Intent::Pause) => format!("next: sterna resume -j {name}"),
+            _ => format!("next: sterna status -j {name}   or   sterna wait -j {name}"),
+        };
+        return Ok(ApplyOutcome {
+            response: json!(job),
+            message: format!("unchanged: the job is {state}"),
+            hint: next,
+        });
+    }
+    let answer = amend(client, known, spec)
+        .await
+        .map_err(add_restart_remedies)?;
+    let mut said = format!("changed: {names}");
+    if job.phase == Phase::Failed {
+        client.set_intent(name, "run").await?;
+        said.push_str("; the job was resumed");
+    }
+    Ok(ApplyOutcome {
+        response: json!(answer),
+        message: said,
+        hint: format!("next: sterna status -j {name}   or   sterna wait -j {name}"),
+    })
+}
+
+fn add_restart_remedies(failure: Failure) -> Failure {
+    match failure.code {
+        Code::OptionFixed => failure
+            .fix(
+                "to continue the job, restore the original values of these options in the job \
+                 file",
+            )
+            .fix("to start over, cancel the job with `sterna cancel`, then apply the file again"),
+        _ => failure,
+    }
+}

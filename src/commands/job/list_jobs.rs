@@ -1,0 +1,54 @@
+//! `sterna jobs`: lists all jobs of the cluster, newest last.
+
+use serde_json::Value;
+
+use crate::cli::{GlobalArgs, OutputFormat};
+use crate::cluster_client::{AdminStub, ClusterClient};
+use crate::output::error::Result;
+use crate::output::{self, json_cell};
+
+pub async fn run(client: &ClusterClient, global: &GlobalArgs) -> Result<u8> {
+    let answer: Value = client
+        .call(async |mut admin: AdminStub| admin.list_jobs(proto::v1::Empty {}).await)
+        .await?;
+    if global.output == OutputFormat::Json {
+        output::print_json(&answer)?;
+        return Ok(0);
+    }
+    let jobs = answer["jobs"].as_array().cloned().unwrap_or_default();
+    if jobs.is_empty() {
+        output::print_note(global.quiet, "no jobs; next: sterna apply -f job.toml");
+        return Ok(0);
+    }
+    let rows = jobs.iter().map(|job| {
+        vec![
+            json_cell(job, "job"),
+            json_cell(job, "phase"),
+            json_cell(job, "intent"),
+            format_partitions(job),
+            json_cell(job, "rows_copied"),
+            json_cell(job, "source"),
+            json_cell(job, "target"),
+        ]
+    });
+    let headers = [
+        "JOB",
+        "PHASE",
+        "INTENT",
+        "#COMMITTED",
+        "#ROWS",
+        "SOURCE",
+        "TARGET",
+    ];
+    output::print_line(&output::render_table(&headers, rows.collect()))?;
+    Ok(0)
+}
+
+fn format_partitions(job: &Value) -> String {
+    let counts = &job["partitions"];
+    format!(
+        "{}/{}",
+        json_cell(counts, "committed"),
+        json_cell(counts, "total")
+    )
+}

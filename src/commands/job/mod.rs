@@ -1,0 +1,12 @@
+//! Commands that submit, inspect and control jobs on a running cluster.
+
+pub(super) mod apply;
+pub(super) mod complete;
+pub(super) mod cutover;
+pub(super) mod events;
+pub(super) mod list_jobs;
+pub(super) mod pause_resume_cancel;
+pub(super) mod reload;
+pub(super) mod set_throttle;
+pub(super) mod status;
+pub(super) mod wait;

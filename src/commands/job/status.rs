@@ -1,0 +1,178 @@
+//! `sterna status`: prints the phase, progress, replication state and errors of one job.
+
+use std::time::Duration;
+
+use common::plan::table_summary::SplitSummary;
+use common::state::{Intent, Phase};
+use common::status::JobStatus;
+
+use crate::cli::{GlobalArgs, OutputFormat, StatusArgs};
+use crate::cluster_client::ClusterClient;
+use crate::output::error::{self, Result};
+use crate::output::{self, cdc_status, note_merging, verify_report};
+use crate::signals::Signals;
+
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+
+pub async fn run(
+    args: StatusArgs,
+    client: &ClusterClient,
+    global: &GlobalArgs,
+    mut signals: Signals,
+) -> Result<u8> {
+    loop {
+        let status = client.job_status(&args.job.job).await?;
+        match global.output {
+            OutputFormat::Json => output::print_json(&status)?,
+            OutputFormat::Table => output::print_line(&render_text(&status))?,
+        }
+        if !args.watch || status.phase.is_ended() {
+            return Ok(0);
+        }
+        tokio::select! {
+            () = tokio::time::sleep(WATCH_INTERVAL) => {}
+            stop = signals.wait_for_stop() => return Ok(stop.exit_code()),
+        }
+    }
+}
+
+/// Renders a job's status as text.
+fn render_text(status: &JobStatus) -> String {
+    let mut lines = vec![
+        format!("job         {}  ({})", status.job, status.id),
+        format!("phase       {}", describe_phase(status)),
+        format!("source      {}", status.source),
+        format!("target      {}", status.target),
+    ];
+    match &status.verify {
+        Some(verify) => lines.extend(verify_report::status_lines(verify)),
+        None => lines.extend(copy_progress_lines(status)),
+    }
+    lines.extend(cdc_status::status_lines(status));
+    lines.extend(super::cutover::status_lines(status));
+    if let Some(reason) = &status.limited_by {
+        lines.push(format!("limited by  {reason}"));
+    }
+    lines.extend(throttle_settings_line(status));
+    if let Some(who) = &status.waits_for {
+        lines.push(format!("waiting for {who}"));
+    }
+    for loss in crate::output::migration_report::accepted_loss_lines(status) {
+        lines.push(format!("accepted    {loss}"));
+    }
+    for note in note_merging::merge_similar(status.notes.iter().map(String::as_str)) {
+        lines.push(format!("note        {note}"));
+    }
+    if !status.tables.is_empty() {
+        lines.push(String::new());
+        lines.push(match &status.verify {
+            Some(verify) => verify_report::render_tables(status, verify),
+            None => render_tables(status),
+        });
+    }
+    if let Some(failure) = &status.failure {
+        lines.push(String::new());
+        lines.push(error::render_text(failure, false));
+    }
+    if let Some(next) = next_step_hint(status) {
+        lines.push(format!("\nnext: {next}"));
+    }
+    lines.join("\n")
+}
+
+/// Returns the status line that lists the job's throttling settings, if any are set.
+fn throttle_settings_line(status: &JobStatus) -> Option<String> {
+    let settings = &status.throttle.as_ref()?.settings;
+    let set =
+        { settings.iter() }.filter(|(key, value)| *key != "throttle.governor" || *value != "true");
+    let set: Vec<String> = set
+        .map(|(key, value)| format!("{} {value}", key.trim_start_matches("throttle.")))
+        .collect();
+    (!set.is_empty()).then(|| format!("limits      {}", set.join(", ")))
+}
+
+/// Returns the status lines for the partitions and rows copied so far.
+fn copy_progress_lines(status: &JobStatus) -> [String; 2] {
+    let counts = status.partitions;
+    [
+        format!(
+            "partitions  {} of {} committed, {} in flight, {} retried",
+            output::format_count(counts.committed.into()),
+            output::format_count(counts.total.into()),
+            counts.in_flight,
+            output::format_count(counts.redone),
+        ),
+        format!(
+            "rows        {} of ~{} committed, {} in flight, {}",
+            output::format_count(status.rows_copied),
+            output::format_count(status.rows_estimated.max(status.rows_copied)),
+            output::format_count(status.rows_in_flight),
+            output::format_bytes(status.bytes_copied),
+        ),
+    ]
+}
+
+fn describe_phase(status: &JobStatus) -> String {
+    let end = status.ended_at_ms.unwrap_or(status.now_ms);
+    let time = Duration::from_millis(end.since(status.submitted_at_ms));
+    let mut text = format!(
+        "{}  ({} elapsed)",
+        status.phase,
+        output::format_duration(time)
+    );
+    let intent = format!("{:?}", status.intent);
+    if intent != "Run" && !status.phase.is_ended() {
+        text.push_str(&format!("  ({} requested)", intent.to_lowercase()));
+    }
+    if status.verified {
+        text.push_str("  verified");
+    }
+    text
+}
+
+fn render_tables(status: &JobStatus) -> String {
+    let rows = status.tables.iter().map(|table| {
+        let yes = |done: bool| if done { "yes" } else { "-" }.to_owned();
+        vec![
+            table.name.clone(),
+            output::format_count(table.rows_copied),
+            format!("~{}", output::format_count(table.rows_estimated)),
+            format!("{}/{}", table.partitions_committed, table.partitions),
+            output::format_bytes(table.bytes_copied),
+            yes(table.indexed),
+            yes(table.verified),
+            table
+                .cut
+                .as_ref()
+                .map_or_else(String::new, SplitSummary::to_string),
+        ]
+    });
+    let headers = [
+        "TABLE",
+        "#ROWS",
+        "#ESTIMATE",
+        "#PARTITIONS",
+        "#BYTES",
+        "INDEXED",
+        "VERIFIED",
+        "CUT",
+    ];
+    output::render_table(&headers, rows.collect())
+}
+
+fn next_step_hint(status: &JobStatus) -> Option<String> {
+    let job = &status.job;
+    match status.phase {
+        // This prints the full report and can write a repair plan.
+        Phase::Completed if status.verify.is_some() => Some(format!("sterna verify -j {job}")),
+        Phase::Completed => None,
+        Phase::Failed => Some(format!("fix the cause, then: sterna resume -j {job}")),
+        Phase::Cancelled => Some("to start a new job: sterna apply -f FILE".to_owned()),
+        _ if status.intent == Intent::Pause => Some(format!("sterna resume -j {job}")),
+        Phase::Following => Some(format!(
+            "sterna cutover -j {job} --dry-run   or   sterna complete -j {job}"
+        )),
+        Phase::CutOver => Some(format!("sterna cutover status -j {job}")),
+        _ => Some(format!("sterna wait -j {job}")),
+    }
+}

@@ -1,0 +1,233 @@
+//! `sterna verify`: compares two databases row by row, in this process or on a cluster, and writes
+//! the reports.
+
+mod on_cluster;
+
+use common::base::error_code::{Code, Failure};
+use common::cdc::{DriftMode, FollowMode};
+use common::spec::job::{DroppedTablePolicy, JobPurpose, JobSpec, TargetMode, VerifyMode};
+use common::status::JobStatus;
+use common::verify::VerifyOptions;
+
+use crate::cli::{GlobalArgs, OutputFormat, VerifyArgs};
+use crate::config::{job_builder, repair_plan};
+use crate::embedded::{self, RunOptions, RunOutcome};
+use crate::output::error::{self, Result};
+use crate::output::verify_report::{self, VerifyReport};
+use crate::output::{self, html};
+use crate::signals::Signals;
+
+pub async fn run(args: VerifyArgs, global: &GlobalArgs, signals: Signals) -> Result<u8> {
+    reject_copy_options(&args)?;
+    // Report an unwritable output file now, rather than after hours of comparing.
+    for path in [&args.plan, &args.html].into_iter().flatten() {
+        html::check_writable(path)?;
+    }
+    if args.of.is_some() {
+        return on_cluster::run(&args, global, signals).await;
+    }
+    let (spec, secrets) = job_builder::build_spec(&args.job)?;
+    let spec = to_verify_spec(spec, verify_options(&args));
+    validate_spec(&spec)?;
+    let ask = RunOptions {
+        spec: &spec,
+        secrets,
+        workers: args.job.workers,
+        slots: args.job.slots,
+        state_dir: args.state_dir.as_deref(),
+        progress: args.progress,
+        complete: false,
+        yes: true,
+        reload: &[],
+    };
+    match embedded::run_job(ask, global, signals).await? {
+        RunOutcome::Stopped(stop, held) => {
+            let kept = "comparison results so far are kept";
+            Ok(embedded::report_stopped(stop, kept, held, global))
+        }
+        RunOutcome::Done(ended) => {
+            embedded::require_completed(&ended.status)?;
+            let exit = report_result(&ended.status, &spec, &args, global)?;
+            ended.mark_reported();
+            Ok(exit)
+        }
+    }
+}
+
+fn verify_options(args: &VerifyArgs) -> VerifyOptions {
+    VerifyOptions {
+        columns: args.columns.clone(),
+        // A 100% sample is a full comparison.
+        sample_permille: args.sample.filter(|permille| *permille < 1_000),
+        fast: args.fast,
+        rows_per_second: args.rate,
+        following: None,
+        rows_alone: false,
+    }
+}
+
+/// Converts a job into the verification job for the same tables, resetting the options that apply
+/// only to copying.
+fn to_verify_spec(spec: JobSpec, options: VerifyOptions) -> JobSpec {
+    JobSpec {
+        purpose: JobPurpose::Verify(options),
+        target_mode: TargetMode::default(),
+        verify: VerifyMode::default(),
+        allow_changing_source: false,
+        snapshot: Default::default(),
+        follow: FollowMode::Off,
+        drift: DriftMode::default(),
+        dropped: DroppedTablePolicy::default(),
+        from: None,
+        ..spec
+    }
+}
+
+fn validate_spec(spec: &JobSpec) -> Result<()> {
+    let fast = matches!(&spec.purpose, JobPurpose::Verify(options) if options.fast);
+    let (from, to) = (spec.source.engine(), spec.target.engine());
+    let folds = from.is_none_or(|engine| engine.facts().folds_rows);
+    if fast && (from != to || !folds) {
+        let what = "--fast requires source and target to be servers of the same engine, so that \
+             their checksums are comparable";
+        let fix = "omit --fast; Sterna then reads the rows and computes the checksums itself";
+        return Err(Failure::new(Code::Usage, what).fix(fix));
+    }
+    let problems = spec.problems();
+    let lines = { problems.iter() }.map(|problem| format!("{}: {}", problem.path, problem.message));
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        let what = lines.collect::<Vec<_>>().join("\n");
+        Err(Failure::new(Code::Usage, what))
+    }
+}
+
+/// Rejects options that apply only to copying, rather than silently ignoring them.
+fn reject_copy_options(args: &VerifyArgs) -> Result<()> {
+    let job = &args.job;
+    let given = [
+        (job.follow, "--follow"),
+        (job.no_replay, "--no-replay"),
+        (job.snapshot, "--snapshot"),
+        (job.snapshot_lock, "--snapshot-lock"),
+        (job.drift.is_some(), "--drift"),
+        (job.dropped.is_some(), "--dropped"),
+        (job.target_mode.is_some(), "--target-mode"),
+        (job.verify.is_some(), "--verify"),
+        (job.allow_changing_source, "--allow-changing-source"),
+    ];
+    let names: Vec<&str> = { given.iter() }
+        .filter(|(given, _)| *given)
+        .map(|(_, name)| *name)
+        .collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let what = format!(
+        "{}: copy options cannot be used with `sterna verify`",
+        names.join(", ")
+    );
+    Err(Failure::new(Code::Usage, what).fix("remove these options"))
+}
+
+/// Writes and prints the reports of a completed verification, and returns the exit status.
+fn report_result(
+    status: &JobStatus,
+    spec: &JobSpec,
+    args: &VerifyArgs,
+    global: &GlobalArgs,
+) -> Result<u8> {
+    let proof = VerifyReport::from_status(status, args.plan.as_deref())?;
+    if let Some(path) = &args.plan {
+        repair_plan::write(path, spec, proof.verify)?;
+    }
+    if let Some(path) = &args.html {
+        html::write_atomically(path, &verify_report::render_html(&proof))?;
+    }
+    match global.output {
+        OutputFormat::Json => output::print_json(&verify_report::render_json(&proof))?,
+        OutputFormat::Table => output::print_line(&verify_report::render_text(&proof))?,
+    }
+    if let Some(failure) = proof.failure() {
+        // Print to stderr only, because the report on stdout already contains the result.
+        error::print_to_stderr(&failure, crate::logging::use_color(global));
+    }
+    Ok(proof.exit_code())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::cli::{Cli, Command};
+
+    fn args(words: &str) -> std::result::Result<VerifyArgs, String> {
+        let words = ["sterna", "verify"].into_iter().chain(words.split(' '));
+        match Cli::try_parse_from(words).map(|cli| cli.command) {
+            Ok(Command::Verify(args)) => Ok(args),
+            Ok(other) => panic!("{other:?}"),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    #[test]
+    fn options_become_part_of_the_job() {
+        let words =
+            "mysql://u@h/a mysql://u@h/b -t x* --sample 5% --rate 200k --fast --columns x.y";
+        let args = args(words).expect("valid");
+        let (spec, _) = job_builder::build_spec(&args.job).expect("valid");
+        let mut spec = to_verify_spec(spec, verify_options(&args));
+        let wanted = VerifyOptions {
+            columns: vec!["x.y".into()],
+            sample_permille: Some(50),
+            fast: true,
+            rows_per_second: Some(200_000),
+            following: None,
+            rows_alone: false,
+        };
+        assert_eq!(spec.purpose, JobPurpose::Verify(wanted));
+        assert_eq!(spec.include, ["x*"]);
+        assert!(validate_spec(&spec).is_ok());
+        spec.source.url = "postgres://u@h/a".into();
+        assert_eq!(validate_spec(&spec).map_err(|f| f.code), Err(Code::Usage));
+    }
+
+    #[test]
+    fn copy_options_are_reset_or_rejected() {
+        let (mut spec, _) =
+            job_builder::build_spec(&args("sqlite:a sqlite:b").expect("valid").job).expect("valid");
+        spec.follow = FollowMode::Live;
+        spec.from = Some("x:1".into());
+        spec.target_mode = TargetMode::Append;
+        let spec = to_verify_spec(spec, VerifyOptions::default());
+        assert_eq!((spec.follow, spec.from.as_deref()), (FollowMode::Off, None));
+        let refused = reject_copy_options(&args("sqlite:a sqlite:b --follow").expect("parsed"));
+        assert_eq!(refused.map_err(|f| f.code), Err(Code::Usage));
+    }
+
+    #[test]
+    fn full_sample_disables_sampling() {
+        let args = args("sqlite:a sqlite:b --sample 100%").expect("valid");
+        assert_eq!(verify_options(&args).sample_permille, None);
+    }
+
+    #[test]
+    fn requires_a_job_or_two_urls_and_valid_options() {
+        assert_eq!(args("-j shop").expect("a job").of.as_deref(), Some("shop"));
+        for wrong in [
+            "-j shop sqlite:a sqlite:b",
+            "sqlite:a",
+            "-t x",
+            "sqlite:a sqlite:b --sample 0%",
+            "sqlite:a sqlite:b --sample 101%",
+            "sqlite:a sqlite:b --sample nan",
+            "sqlite:a sqlite:b --rate 0",
+            "sqlite:a sqlite:b --rate fast",
+            "sqlite:a sqlite:b --columns x",
+        ] {
+            assert!(args(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,740 @@
+//! Fills in the connection settings that a URL omits, as `psql` and `mysql` do: from environment
+//! variables, service files, option files and password files.
+//!
+//! This applies only to commands that connect from this process; cluster workers use the job file's
+//! password references. Passwords are never added to URLs.
+
+mod file_parsers;
+mod unsupported_security;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use common::engine::url_encoding::encode_component;
+use connector_base::ClientCertificate;
+use url::Url;
+
+use self::file_parsers::ClientOptions;
+use super::endpoint_url::percent_decode;
+use crate::output;
+
+/// Environment variables that affect connection settings.
+const VARIABLES: &[&str] = &[
+    "HOME",
+    "USER",
+    "LOGNAME",
+    "PGHOST",
+    "PGHOSTADDR",
+    "PGPORT",
+    "PGUSER",
+    "PGDATABASE",
+    "PGPASSWORD",
+    "PGPASSFILE",
+    "PGSERVICE",
+    "PGSERVICEFILE",
+    "PGSYSCONFDIR",
+    "PGSSLMODE",
+    "PGSSLROOTCERT",
+    "PGSSLCERT",
+    "PGSSLKEY",
+    "PGCHANNELBINDING",
+    "PGREQUIRESSL",
+    "PGREQUIREAUTH",
+    "PGGSSENCMODE",
+    "PGSSLCRL",
+    "PGSSLCRLDIR",
+    "PGSSLMINPROTOCOLVERSION",
+    "MYSQL_HOST",
+    "MYSQL_TCP_PORT",
+    "MYSQL_UNIX_PORT",
+    "MYSQL_PWD",
+];
+/// Directories in which distribution packages install the system-wide `pg_service.conf`.
+const PG_SERVICE_DIRS: [&str; 2] = ["/etc/postgresql-common", "/etc/sysconfig/pgsql"];
+/// System-wide option files that MySQL and MariaDB clients read before `~/.my.cnf`.
+const MYSQL_FILES: &[&str] = &["/etc/my.cnf", "/etc/mysql/my.cnf"];
+/// Maximum depth of `!include` directives, which stops include cycles.
+const INCLUDE_DEPTH_MAX: u32 = 8;
+/// Default Unix socket locations of packaged PostgreSQL and MySQL servers.
+const POSTGRES_SOCKETS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
+const MYSQL_SOCKETS: [&str; 3] = [
+    "/run/mysqld/mysqld.sock",
+    "/var/lib/mysql/mysql.sock",
+    "/tmp/mysql.sock",
+];
+
+/// The environment variables and client files that supply default connection settings. Does not
+/// implement `Debug`, because it holds passwords.
+#[derive(Clone, Default)]
+pub struct ClientDefaults {
+    variables: BTreeMap<&'static str, String>,
+    /// Paths of the system-wide MySQL option files.
+    mysql_files: &'static [&'static str],
+}
+
+/// A URL with all defaults filled in, and the password from its PostgreSQL service, if any.
+pub struct ResolvedUrl {
+    pub url: String,
+    pub password: Option<String>,
+}
+
+/// Connection parameters found in the environment and in client files.
+#[derive(Default)]
+struct DefaultParams {
+    host: Option<String>,
+    port: Option<String>,
+    user: Option<String>,
+    database: Option<String>,
+    password: Option<String>,
+    options: Vec<(&'static str, String)>,
+}
+
+impl ClientDefaults {
+    pub fn from_env() -> ClientDefaults {
+        let there = |name: &&'static str| {
+            let value = std::env::var(name).ok().filter(|value| !value.is_empty());
+            Some((*name, value?))
+        };
+        ClientDefaults {
+            variables: VARIABLES.iter().filter_map(there).collect(),
+            mysql_files: MYSQL_FILES,
+        }
+    }
+
+    fn variable(&self, name: &str) -> Option<String> {
+        self.variables.get(name).cloned()
+    }
+
+    fn home_path(&self, file: &str) -> Option<PathBuf> {
+        self.variable("HOME")
+            .map(|home| Path::new(&home).join(file))
+    }
+
+    /// Fills in the parts that `url` omits. A URL that cannot be parsed reliably is returned
+    /// unchanged.
+    pub fn resolve_url(&self, url: &str) -> Result<ResolvedUrl, String> {
+        let as_typed = || ResolvedUrl {
+            url: url.to_owned(),
+            password: None,
+        };
+        let Some((scheme, rest)) = url.split_once("://") else {
+            return Ok(as_typed());
+        };
+        let mut typed = RawUrlParts::parse(rest);
+        if typed.is_ambiguous() {
+            return Ok(as_typed());
+        }
+        let mut known = match scheme {
+            "postgres" | "postgresql" => self.postgres_defaults(&mut typed)?,
+            "mysql" | "mariadb" => self.mysql_defaults(&typed)?,
+            _ => return Ok(as_typed()),
+        };
+        let system = self.variable("USER").or_else(|| self.variable("LOGNAME"));
+        known.user = known.user.or(system);
+        let password = known.password.take();
+        let url = format!("{scheme}://{}", typed.with_defaults(known));
+        Ok(ResolvedUrl { url, password })
+    }
+
+    fn postgres_defaults(&self, typed: &mut RawUrlParts) -> Result<DefaultParams, String> {
+        let is_placeless = typed.lacks_host();
+        let named = typed.take_option("service");
+        let service = named.or_else(|| self.variable("PGSERVICE").filter(|_| is_placeless));
+        let settings = match &service {
+            Some(name) => self.find_service(name)?,
+            None => ClientOptions::new(),
+        };
+        let find = |key: &str, variable: &str| {
+            let said = settings.get(key).cloned();
+            said.or_else(|| self.variable(variable))
+        };
+        let mut known = DefaultParams {
+            user: find("user", "PGUSER"),
+            password: settings
+                .get("password")
+                .filter(|password| is_intact(password, "pg_service.conf"))
+                .cloned(),
+            ..DefaultParams::default()
+        };
+        known.port = find("port", "PGPORT");
+        // A host in the URL overrides the environment, which may describe the job's other database.
+        if is_placeless || service.is_some() {
+            known.database = find("dbname", "PGDATABASE");
+        }
+        if is_placeless {
+            let (host, address) = match (settings.get("host"), settings.get("hostaddr")) {
+                (None, None) => (self.variable("PGHOST"), self.variable("PGHOSTADDR")),
+                (host, address) => (host.cloned(), address.cloned()),
+            };
+            let address = typed.take_option("hostaddr").or(address);
+            let host = host.filter(|host| address.is_none() || !host.starts_with('/'));
+            // With both, the address is used to connect and the name to verify the certificate.
+            if let (Some(_), Some(address)) = (&host, &address) {
+                known.options.push(("hostaddr", address.clone()));
+            }
+            known.host = host.or(address);
+        } else if self.variable("PGHOSTADDR").is_some() {
+            warn_once("PGHOSTADDR is ignored for a URL that names a host".to_owned());
+        }
+        if known.host.is_none() && is_placeless {
+            let port = known.port.as_deref().unwrap_or("5432");
+            let port = if typed.port.is_empty() {
+                port
+            } else {
+                &typed.port
+            };
+            let listens =
+                |folder: &&str| Path::new(folder).join(format!(".s.PGSQL.{port}")).exists();
+            let mut folders = POSTGRES_SOCKETS.into_iter();
+            known.host = folders.find(listens).map(str::to_owned);
+        }
+        // TLS settings apply to every server, except over a Unix socket.
+        if !typed.has_option("host")
+            && !known
+                .host
+                .as_ref()
+                .is_some_and(|host| host.starts_with('/'))
+        {
+            known.options.extend(postgres_tls(typed, &find)?);
+        }
+        Ok(known)
+    }
+
+    fn mysql_defaults(&self, typed: &RawUrlParts) -> Result<DefaultParams, String> {
+        let client = self.mysql_options();
+        let find = |key: &str, variable: &str| {
+            let said = client.get(key).cloned();
+            said.or_else(|| self.variable(variable))
+        };
+        let mut known = DefaultParams {
+            user: client.get("user").cloned(),
+            ..DefaultParams::default()
+        };
+        if typed.lacks_host() {
+            known.host = find("host", "MYSQL_HOST");
+            known.port = find("port", "MYSQL_TCP_PORT");
+        }
+        if typed.lacks_host() && known.host.as_deref().is_none_or(|host| host == "localhost") {
+            let mut usual = MYSQL_SOCKETS.into_iter();
+            let usual = || {
+                usual
+                    .find(|path| Path::new(path).exists())
+                    .map(str::to_owned)
+            };
+            let socket = find("socket", "MYSQL_UNIX_PORT").or_else(usual);
+            known.options.extend(socket.map(|path| ("socket", path)));
+        }
+        // Like the password, the option file's TLS settings apply only to the host that the file
+        // names, if it names one.
+        let named = typed
+            .host
+            .rsplit_once(':')
+            .map_or(&*typed.host, |(name, _)| name);
+        if named.is_empty() || client.get("host").is_none_or(|host| host == named) {
+            let is_socket = typed.has_option("socket") || !known.options.is_empty();
+            if !is_socket && !typed.has_option("ssl-mode") && !file_parsers::is_tls_off(&client) {
+                unsupported_security::check_mysql(&client)?;
+            }
+            let said =
+                file_parsers::mysql_tls_options(&client, typed.has_option("ssl-ca")).into_iter();
+            known
+                .options
+                .extend(said.filter(|(option, _)| !typed.has_option(option)));
+            let options = ["ssl-cert", "ssl-key"];
+            let files = options.map(|key| {
+                client
+                    .get(key)
+                    .cloned()
+                    .filter(|_| !file_parsers::is_tls_off(&client))
+            });
+            known
+                .options
+                .extend(client_certificate_options(typed, options, files));
+        }
+        Ok(known)
+    }
+
+    /// Returns the settings of a PostgreSQL service, from the user's service file or else the
+    /// system's.
+    fn find_service(&self, name: &str) -> Result<ClientOptions, String> {
+        let own = self.variable("PGSERVICEFILE").map(PathBuf::from);
+        let own = own.or_else(|| self.home_path(".pg_service.conf"));
+        let system = match self.variable("PGSYSCONFDIR") {
+            Some(folder) => vec![folder],
+            None => PG_SERVICE_DIRS.map(str::to_owned).to_vec(),
+        };
+        let system = system.iter().map(Path::new);
+        let places = own
+            .into_iter()
+            .chain(system.map(|folder| folder.join("pg_service.conf")));
+        let mut texts = places.filter_map(|place| read_text(&place));
+        let found = texts.find_map(|text| file_parsers::parse_pg_service(&text, name));
+        found.ok_or_else(|| {
+            format!("refers to service {name:?}, which is not defined in any pg_service.conf")
+        })
+    }
+
+    /// Reads the MySQL and MariaDB client options. `~/.my.cnf` overrides the system-wide files.
+    fn mysql_options(&self) -> ClientOptions {
+        let machine = self.mysql_files.iter().map(PathBuf::from);
+        let all = machine.chain(self.home_path(".my.cnf"));
+        let texts: Vec<String> = all
+            .map(|file| read_option_file(&file, INCLUDE_DEPTH_MAX))
+            .collect();
+        file_parsers::parse_my_cnf(&texts.concat())
+    }
+
+    /// Returns the password that `psql` or `mysql` would use for a URL that has none.
+    pub fn password(&self, url: &str) -> Option<String> {
+        let url = Url::parse(url).ok()?;
+        let option = |name: &str| {
+            let mut pairs = url.query_pairs();
+            pairs.find_map(|(key, value)| (key == name).then(|| value.into_owned()))
+        };
+        let user = percent_decode(url.username()).ok()?;
+        let host = percent_decode(url.host_str()?).ok()?;
+        let host = host.trim_matches(['[', ']']);
+        if ["mysql", "mariadb"].contains(&url.scheme()) {
+            let client = self.mysql_options();
+            // Use the option file's password only for the user and host that the file names.
+            let is_of = |key: &str, said: &str| client.get(key).is_none_or(|of| of == said);
+            let own = client.get("password").cloned();
+            let own = own.filter(|_| is_of("user", &user) && is_of("host", host));
+            let own = own.filter(|password| is_intact(password, "my.cnf"));
+            return own.or_else(|| self.variable("MYSQL_PWD"));
+        }
+        // Never send a PostgreSQL password to a server of another engine.
+        if !["postgres", "postgresql"].contains(&url.scheme()) {
+            return None;
+        }
+        if let Some(password) = self.variable("PGPASSWORD") {
+            return Some(password);
+        }
+        let file = self.variable("PGPASSFILE").map(PathBuf::from);
+        let file = file.or_else(|| self.home_path(".pgpass"))?;
+        let text = read_if_secure(
+            &file,
+            0o077,
+            "it has group or world access; run chmod 600 on it",
+        )?;
+        // In `.pgpass`, "localhost" matches a socket in a default directory. The directory can also
+        // appear as the URL's host: `postgres://%2Fvar%2Frun%2Fpostgresql/d`.
+        let place = option("host").unwrap_or_else(|| host.to_owned());
+        let host = if POSTGRES_SOCKETS.contains(&place.as_str()) {
+            "localhost"
+        } else {
+            place.as_str()
+        };
+        let port = url.port().unwrap_or(5432).to_string();
+        let database = percent_decode(url.path().trim_start_matches('/')).ok()?;
+        file_parsers::find_pgpass_password(&text, [host, &port, &database, &user])
+            .filter(|password| is_intact(password, &file.to_string_lossy()))
+    }
+}
+
+/// Reads a client file, unless it has any of the permission bits in `rights`. Like the native
+/// clients, skips such a file with a warning.
+fn read_if_secure(path: &Path, rights: u32, why: &str) -> Option<String> {
+    let found = std::fs::metadata(path)
+        .ok()
+        .filter(std::fs::Metadata::is_file)?;
+    if found.permissions().mode() & rights != 0 {
+        warn_once(format!("{} is not used: {why}", path.display()));
+        return None;
+    }
+    read_text(path)
+}
+
+/// Reads a file, replacing invalid UTF-8. The native clients read bytes, so an invalid byte must
+/// affect only the value that contains it.
+fn read_text(path: &Path) -> Option<String> {
+    let bytes = std::fs::read(path).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Returns true if a password from `file` was valid UTF-8. Prints a warning otherwise.
+fn is_intact(password: &str, file: &str) -> bool {
+    let is_damaged = password.contains(char::REPLACEMENT_CHARACTER);
+    if is_damaged {
+        warn_once(format!(
+            "the password in {file} is not used: it is not valid UTF-8"
+        ));
+    }
+    !is_damaged
+}
+
+/// Prints a warning unless it was already printed. Password files are read again for each
+/// connection.
+fn warn_once(message: String) {
+    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
+    if printed.insert(message.clone()) {
+        output::print_note(false, &message);
+    }
+}
+
+/// Returns the PostgreSQL TLS options that the URL lacks. `find` looks up a service key, then an
+/// environment variable.
+fn postgres_tls(
+    typed: &RawUrlParts,
+    find: &dyn Fn(&str, &str) -> Option<String>,
+) -> Result<Vec<(&'static str, String)>, String> {
+    if !typed.has_option("sslmode") {
+        unsupported_security::check_postgres(find)?;
+    }
+    let legacy = find("requiressl", "PGREQUIRESSL").filter(|value| value == "1");
+    let mode = find("sslmode", "PGSSLMODE").or(legacy.map(|_| "require".to_owned()));
+    let found = [
+        ("sslmode", mode),
+        ("sslrootcert", find("sslrootcert", "PGSSLROOTCERT")),
+        (
+            "channel_binding",
+            find("channel_binding", "PGCHANNELBINDING"),
+        ),
+    ];
+    let files = [find("sslcert", "PGSSLCERT"), find("sslkey", "PGSSLKEY")];
+    Ok(found
+        .into_iter()
+        .filter(|(option, _)| !typed.has_option(option))
+        .filter_map(|(option, value)| Some((option, value?)))
+        .chain(client_certificate_options(
+            typed,
+            ["sslcert", "sslkey"],
+            files,
+        ))
+        .collect())
+}
+
+/// Reads a MySQL option file and expands its include directives. Like the native clients, skips
+/// world-writable files.
+fn read_option_file(file: &Path, depth: u32) -> String {
+    let Some(text) = read_if_secure(file, 0o002, "it is world-writable") else {
+        return String::new();
+    };
+    // Each file starts outside any option group.
+    let (mut whole, mut group) = ("[]\n".to_owned(), "[]");
+    for line in text.lines().map(str::trim) {
+        if line.starts_with('[') {
+            group = line;
+        }
+        for file in included_files(line).into_iter().filter(|_| depth > 0) {
+            whole.push_str(&read_option_file(&file, depth - 1));
+            whole.push_str(&format!("{group}\n"));
+        }
+        whole.push_str(&format!("{line}\n"));
+    }
+    whole
+}
+
+/// Returns the files that an `!include` or `!includedir` line refers to.
+fn included_files(line: &str) -> Vec<PathBuf> {
+    if let Some(file) = line.strip_prefix("!include ") {
+        return vec![PathBuf::from(file.trim())];
+    }
+    let Some(folder) = line.strip_prefix("!includedir ") else {
+        return Vec::new();
+    };
+    let entries = std::fs::read_dir(folder.trim()).into_iter().flatten();
+    let paths = entries.flatten().map(|entry| entry.path());
+    let mut files: Vec<PathBuf> = paths
+        .filter(|path| path.extension().is_some_and(|end| end == "cnf"))
+        .collect();
+    files.sort_unstable();
+    files
+}
+
+/// The components of a URL after `://`, exactly as the user wrote them.
+struct RawUrlParts {
+    userinfo: String,
+    /// The host, including the port if one was given.
+    host: String,
+    /// The port, if the URL has a port but no host.
+    port: String,
+    database: String,
+    options: Vec<String>,
+}
+
+impl RawUrlParts {
+    fn parse(rest: &str) -> RawUrlParts {
+        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (authority, database) = place.split_once('/').unwrap_or((place, ""));
+        let (info, host) = authority.rsplit_once('@').unwrap_or(("", authority));
+        let (host, port) = match host.strip_prefix(':') {
+            Some(port) => ("", port),
+            None => (host, ""),
+        };
+        let options = query.split('&').filter(|option| !option.is_empty());
+        RawUrlParts {
+            userinfo: info.to_owned(),
+            host: host.to_owned(),
+            port: port.to_owned(),
+            database: database.to_owned(),
+            options: options.map(str::to_owned).collect(),
+        }
+    }
+
+    /// Returns true if the URL may contain an unescaped password, in which case its components are
+    /// unreliable.
+    fn is_ambiguous(&self) -> bool {
+        let parts = [&self.userinfo, &self.database];
+        let options = self.options.iter().any(|option| !option.contains('='));
+        parts.iter().any(|part| part.contains('@')) || options
+    }
+
+    fn has_option(&self, option: &str) -> bool {
+        let is_it = |one: &String| one.split('=').next() == Some(option);
+        self.options.iter().any(is_it)
+    }
+
+    fn take_option(&mut self, option: &str) -> Option<String> {
+        let start = format!("{option}=");
+        let at = { self.options.iter() }.position(|one| one.starts_with(&start))?;
+        let value = self.options.remove(at);
+        percent_decode(&value[start.len()..]).ok()
+    }
+
+    /// Returns true if the URL specifies neither a host nor a socket.
+    fn lacks_host(&self) -> bool {
+        self.host.is_empty() && !self.has_option("host") && !self.has_option("socket")
+    }
+
+    fn with_defaults(mut self, known: DefaultParams) -> String {
+        if self.userinfo.is_empty() {
+            self.userinfo = known
+                .user
+                .as_deref()
+                .map(encode_component)
+                .unwrap_or_default();
+        }
+        let mut options = known.options;
+        if self.host.is_empty() {
+            let port = match self.port.as_str() {
+                "" => known.port.unwrap_or_default(),
+                typed => typed.to_owned(),
+            };
+            self.host = match known.host {
+                Some(folder) if folder.starts_with('/') => {
+                    options.push(("host", folder));
+                    "localhost".to_owned()
+                }
+                Some(address) if address.contains(':') => format!("[{address}]"),
+                Some(name) => name,
+                None => "localhost".to_owned(),
+            };
+            if !port.is_empty() {
+                self.host.push_str(&format!(":{port}"));
+            }
+        }
+        if self.database.is_empty() {
+            self.database = known
+                .database
+                .as_deref()
+                .map(encode_component)
+                .unwrap_or_default();
+        }
+        let more = options.into_iter().map(|(key, value)| {
+            let value = encode_component(&value).replace("%2F", "/");
+            format!("{key}={value}")
+        });
+        self.options.extend(more);
+        let at = if self.userinfo.is_empty() { "" } else { "@" };
+        let query = if self.options.is_empty() {
+            String::new()
+        } else {
+            format!("?{}", self.options.join("&"))
+        };
+        format!(
+            "{}{at}{}/{}{query}",
+            self.userinfo, self.host, self.database
+        )
+    }
+}
+
+/// Returns URL options for the client certificate and key in `files`, unless the URL sets its own.
+/// Unusable files cause only a warning, because the server may not require a certificate.
+fn client_certificate_options(
+    typed: &RawUrlParts,
+    options: [&'static str; 2],
+    files: [Option<String>; 2],
+) -> Vec<(&'static str, String)> {
+    if options.iter().any(|option| typed.has_option(option)) {
+        return Vec::new();
+    }
+    let [certificate, key] = files.clone().map(|file| file.map(PathBuf::from));
+    if let Err(why) = ClientCertificate::of(certificate, key) {
+        output::print_note(
+            false,
+            &format!("connecting without a client certificate: {why}"),
+        );
+        return Vec::new();
+    }
+    let named = options.into_iter().zip(files);
+    named
+        .filter_map(|(option, file)| Some((option, file?)))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn defaults_for(home: &Path, more: &[(&'static str, &str)]) -> ClientDefaults {
+        let more = more
+            .iter()
+            .map(|(name, value)| (*name, (*value).to_owned()));
+        let mut variables: BTreeMap<&'static str, String> = more.collect();
+        variables.insert("HOME", home.display().to_string());
+        variables.insert("PGSYSCONFDIR", home.display().to_string());
+        ClientDefaults {
+            variables,
+            ..ClientDefaults::default()
+        }
+    }
+
+    fn write(home: &Path, name: &str, text: &str, mode: u32) {
+        let path = home.join(name);
+        std::fs::write(&path, text).expect("writable");
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).expect("ours");
+    }
+
+    #[test]
+    fn service_supplies_missing_url_parts() {
+        let home = tempfile::tempdir().expect("a folder");
+        let said = "[shop]\nhost=db1\nport=5433\nuser=app\ndbname=d\npassword=p\nsslmode=require\n";
+        write(home.path(), ".pg_service.conf", said, 0o644);
+        let known = defaults_for(home.path(), &[("PGHOST", "other"), ("PGSERVICE", "shop")]);
+        for (typed, whole) in [
+            ("postgres://?service=shop", "app@db1:5433/d?sslmode=require"),
+            ("postgres:///e", "app@db1:5433/e?sslmode=require"),
+            (
+                "postgres://me@db2:1/e?service=shop&sslmode=disable",
+                "me@db2:1/e?sslmode=disable",
+            ),
+        ] {
+            let found = known.resolve_url(typed).expect(typed);
+            assert_eq!(found.url, format!("postgres://{whole}"), "{typed}");
+            assert_eq!(found.password.as_deref(), Some("p"), "{typed}");
+        }
+        assert!(known.resolve_url("postgres://?service=none").is_err());
+        let typed = known.resolve_url("postgres://me@db2/e").expect("whole");
+        assert_eq!(
+            (typed.url.as_str(), typed.password),
+            ("postgres://me@db2/e", None)
+        );
+    }
+
+    #[test]
+    fn environment_supplies_missing_host_port_and_user() {
+        let home = tempfile::tempdir().expect("a folder");
+        let variables = [
+            ("PGHOST", "/run/pg"),
+            ("PGPORT", "1"),
+            ("PGUSER", "u"),
+            ("USER", "me"),
+        ];
+        let known = defaults_for(home.path(), &variables);
+        for (typed, whole) in [
+            ("postgres:///d", "postgres://u@localhost:1/d?host=/run/pg"),
+            ("postgres://h/d", "postgres://u@h/d"),
+            (
+                "postgres://a@:5/d?host=/x",
+                "postgres://a@localhost:5/d?host=/x",
+            ),
+            ("mysql://h/d", "mysql://me@h/d"),
+            ("mysql://a@/d?socket=/s", "mysql://a@localhost/d?socket=/s"),
+        ] {
+            assert_eq!(known.resolve_url(typed).expect(typed).url, whole);
+        }
+        let by_address = defaults_for(home.path(), &[("PGHOSTADDR", "10.0.0.5")]);
+        let found = by_address.resolve_url("postgres:///d").expect("whole");
+        assert_eq!(found.url, "postgres://10.0.0.5/d");
+    }
+
+    #[test]
+    fn passwords_are_found_as_by_native_clients() {
+        let home = tempfile::tempdir().expect("a folder");
+        write(
+            home.path(),
+            ".pgpass",
+            "h:5432:*:u:of h\nlocalhost:*:*:*:here\n",
+            0o600,
+        );
+        let shared = "user = nobody\n[client]\nuser = other\nport = 3307\nssl-ca = /ca\n[mysqld]\n";
+        let folder = home.path().join("conf.d");
+        std::fs::create_dir(&folder).expect("ours");
+        write(&folder, "shared.cnf", shared, 0o644);
+        let client = format!(
+            "[client]\n!includedir {}\nuser = app\npassword = p\nsocket = /s\n",
+            folder.display()
+        );
+        write(home.path(), ".my.cnf", &client, 0o600);
+        let known = defaults_for(home.path(), &[("MYSQL_PWD", "said")]);
+        for (url, password) in [
+            ("postgres://u@h/d", Some("of h")),
+            ("postgres://u@h:5433/d", None),
+            (
+                "postgres://u@localhost/d?host=/var/run/postgresql",
+                Some("here"),
+            ),
+            ("postgres://u@%2Fvar%2Frun%2Fpostgresql/d", Some("here")),
+            ("mysql://app@h/d", Some("p")),
+            ("mysql://other@h/d", Some("said")),
+            ("mariadb://app@h/d", Some("p")),
+            ("postgresql://u@h/d", Some("of h")),
+            ("fourth://app@h/d", None),
+        ] {
+            assert_eq!(known.password(url).as_deref(), password, "{url}");
+        }
+        let whole = known.resolve_url("mysql:///d").expect("whole");
+        assert_eq!(
+            whole.url,
+            "mysql://app@localhost:3307/d?socket=/s&ssl-ca=/ca"
+        );
+        let said = defaults_for(home.path(), &[("PGPASSWORD", "said")]);
+        assert_eq!(said.password("postgres://u@h/d").as_deref(), Some("said"));
+        // Like psql, ignore a password file that other users can read.
+        write(home.path(), ".pgpass", "*:*:*:*:p\n", 0o644);
+        assert_eq!(known.password("postgres://u@h/d"), None);
+    }
+
+    #[test]
+    fn tls_requirements_apply_to_explicit_hosts() {
+        let home = tempfile::tempdir().expect("a folder");
+        let known = defaults_for(home.path(), &[("PGSSLMODE", "require"), ("PGPORT", "5433")]);
+        let whole = |typed: &str| known.resolve_url(typed).expect(typed).url;
+        for (typed, url) in [
+            ("u@db/d", "u@db/d?sslmode=require"),
+            ("u@db/d?sslmode=disable", "u@db/d?sslmode=disable"),
+            ("u@/d?host=/run/pg", "u@localhost:5433/d?host=/run/pg"),
+        ] {
+            assert_eq!(
+                whole(&format!("postgres://{typed}")),
+                format!("postgres://{url}")
+            );
+        }
+        let service = "[s]\nhost=db\nchannel_binding=require\n";
+        write(home.path(), ".pg_service.conf", service, 0o644);
+        assert!(whole("postgres://u@/d?service=s").ends_with("channel_binding=require"));
+        for (file, options) in [
+            ("ssl-mode=REQUIRED", "?ssl-mode=REQUIRED"),
+            ("ssl\nssl-verify-server-cert", "?ssl-mode=VERIFY_IDENTITY"),
+            ("host=db\nssl_ca=/ca.pem", "?ssl-ca=/ca.pem"),
+            ("host=other\nssl-mode=REQUIRED", ""),
+            ("skip-ssl\nssl-verify-server-cert", ""),
+        ] {
+            write(
+                home.path(),
+                ".my.cnf",
+                &format!("[client]\n{file}\n"),
+                0o600,
+            );
+            assert_eq!(
+                whole("mysql://u@db:1/d"),
+                format!("mysql://u@db:1/d{options}"),
+                "{file}"
+            );
+        }
+    }
+}

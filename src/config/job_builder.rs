@@ -1,0 +1,296 @@
+//! Builds a [`JobSpec`] from command-line arguments or a job file. Passwords are returned
+//! separately and are never part of the job.
+
+use common::archive::is_archive;
+use common::base::error_code::{Code, Failure};
+use common::cdc::{DriftMode, FollowMode};
+use common::schema::Engine;
+use common::spec::job::{Endpoint, JobSpec, SecretRef, TargetMode, VerifyMode};
+use common::spec::job_file::ConfigNode;
+use connector_base::shared::connection::secrets::Secrets;
+
+use super::endpoint_url::{self, ParsedEndpoint};
+use super::{job_file_reader, overrides};
+use crate::cli::{DriftArg, DroppedArg, JobArgs, TargetModeArg, VerifyModeArg};
+use crate::output::error::Result;
+
+/// Builds and validates the job that the arguments describe. Also returns the passwords given to
+/// this process.
+pub fn build_spec(args: &JobArgs) -> Result<(JobSpec, Secrets)> {
+    build_spec_from_position(args, None)
+}
+
+/// Builds the job like [`build_spec`]. If `from` is given, the job skips the initial copy and
+/// replicates changes from that position.
+pub fn build_spec_from_position(args: &JobArgs, from: Option<&str>) -> Result<(JobSpec, Secrets)> {
+    let mut secrets = Secrets::default();
+    let set = overrides::parse_all(&args.set)?;
+    let mut spec = match (&args.file, &args.source, &args.target) {
+        (Some(file), _, _) => from_file(file, &set, &mut secrets)?,
+        (None, Some(source), Some(target)) => {
+            let spec = from_urls(source, target, &mut secrets)?;
+            overrides::apply_overrides(spec, set)?
+        }
+        (None, _, _) => {
+            let what = "specify a source and a target URL, or a job file with -f";
+            return Err(Failure::new(Code::Usage, what));
+        }
+    };
+    apply_options(args, &mut spec);
+    if let Some(from) = from {
+        spec.from = Some(from.to_owned());
+        spec.follow = FollowMode::Live;
+        spec.target_mode = TargetMode::Append;
+    }
+    validate_job(&spec)?;
+    Ok((spec, secrets))
+}
+
+/// Validates a job and returns all of its problems in one error.
+pub fn validate_job(spec: &JobSpec) -> Result<()> {
+    let problems = spec.problems();
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let lines = { problems.iter() }.map(|problem| format!("{}: {}", problem.path, problem.message));
+    let what = lines.collect::<Vec<_>>().join("\n");
+    Err(Failure::new(Code::Usage, what))
+}
+
+fn from_urls(source: &str, target: &str, secrets: &mut Secrets) -> Result<JobSpec> {
+    let source = register_password(
+        "source",
+        endpoint_url::parse_endpoint("source", source)?,
+        secrets,
+    );
+    let target = register_password(
+        "target",
+        endpoint_url::parse_endpoint("target", target)?,
+        secrets,
+    );
+    Ok(JobSpec::new(default_job_name(&target.url), source, target))
+}
+
+/// Parses a source URL into an endpoint and its password.
+pub fn parse_source(url: &str) -> Result<(Endpoint, Secrets)> {
+    let mut secrets = Secrets::default();
+    let endpoint = register_password(
+        "source",
+        endpoint_url::parse_endpoint("source", url)?,
+        &mut secrets,
+    );
+    Ok((endpoint, secrets))
+}
+
+/// Parses an archive URL into an endpoint and its secret access key, if any.
+pub fn parse_archive(url: &str) -> Result<(Endpoint, Secrets)> {
+    if !is_archive(url) {
+        let what = format!("{} is not an archive URL", endpoint_url::redact(url));
+        let fix = "use file:///FOLDER, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or \
+             az://CONTAINER/FOLDER";
+        return Err(Failure::new(Code::Usage, what).fix(fix));
+    }
+    let mut secrets = Secrets::default();
+    let endpoint = register_password(
+        "archive",
+        endpoint_url::parse_endpoint("archive", url)?,
+        &mut secrets,
+    );
+    Ok((endpoint, secrets))
+}
+
+fn register_password(role: &str, taken: ParsedEndpoint, secrets: &mut Secrets) -> Endpoint {
+    match taken.password {
+        Some(password) if taken.is_looked_up => {
+            endpoint_url::track_password(secrets, role, &taken.endpoint.url, password)
+        }
+        Some(password) => secrets.insert(role, password),
+        None => {}
+    }
+    taken.endpoint
+}
+
+/// Reads a job file. For a server without a password reference, looks up the password in the
+/// environment and client configuration files.
+fn from_file(file: &std::path::Path, set: &[ConfigNode], secrets: &mut Secrets) -> Result<JobSpec> {
+    let mut spec = job_file_reader::read_job_with_overrides(file, set)?;
+    for (role, end) in [("source", &mut spec.source), ("target", &mut spec.target)] {
+        let has_none = !end.url.contains("://") || is_archive(&end.url);
+        if end.password.is_some() || has_none {
+            continue;
+        }
+        if let Some(password) = endpoint_url::find_password(role, &end.url) {
+            endpoint_url::track_password(secrets, role, &end.url, password);
+            end.password = Some(SecretRef::Session(role.to_owned()));
+        }
+    }
+    Ok(spec)
+}
+
+/// Applies command-line options to a job. Lists extend those of the job file; `--table` and single
+/// values replace them.
+pub fn apply_options(args: &JobArgs, spec: &mut JobSpec) {
+    if !args.tables.is_empty() {
+        spec.include.clone_from(&args.tables);
+    }
+    spec.exclude.extend(args.exclude.iter().cloned());
+    spec.accept.extend(args.accept.iter().cloned());
+    spec.casts.extend(args.casts.iter().cloned());
+    spec.schema_map.extend(args.schemas.iter().cloned());
+    spec.overwrite_active_target |= args.overwrite_active_target;
+    spec.large_objects |= args.large_objects;
+    spec.throttle.governor &= !args.no_governor;
+    spec.set_replica_identity |= args.set_replica_identity;
+    spec.grants |= args.grants;
+    spec.allow_changing_source |= args.allow_changing_source;
+    spec.snapshot.always |= args.snapshot;
+    spec.snapshot.lock |= args.snapshot_lock;
+    if args.follow {
+        spec.follow = FollowMode::Live;
+    }
+    if args.no_replay {
+        spec.follow = FollowMode::Off;
+    }
+    match args.drift {
+        None => {}
+        Some(DriftArg::Stop) => spec.drift = DriftMode::Stop,
+        Some(DriftArg::Apply) => spec.drift = DriftMode::Apply,
+    }
+    match args.dropped {
+        None => {}
+        Some(DroppedArg::Keep) => spec.dropped = common::spec::job::DroppedTablePolicy::Keep,
+        Some(DroppedArg::Drop) => spec.dropped = common::spec::job::DroppedTablePolicy::Drop,
+    }
+    match args.target_mode {
+        None => {}
+        Some(TargetModeArg::RequireEmpty) => spec.target_mode = TargetMode::RequireEmpty,
+        Some(TargetModeArg::Append) => spec.target_mode = TargetMode::Append,
+        Some(TargetModeArg::Truncate) => spec.target_mode = TargetMode::Truncate,
+        Some(TargetModeArg::Recreate) => spec.target_mode = TargetMode::Recreate,
+    }
+    match args.verify {
+        None => {}
+        Some(VerifyModeArg::Full) => spec.verify = VerifyMode::Full,
+        Some(VerifyModeArg::None) => spec.verify = VerifyMode::None,
+    }
+    let parallel = &mut spec.parallel;
+    parallel.max_source_connections = args
+        .max_source_connections
+        .or(parallel.max_source_connections);
+    parallel.max_target_connections = args
+        .max_target_connections
+        .or(parallel.max_target_connections);
+    if let Some(size) = args.partition_size {
+        spec.partition_bytes = size;
+        spec.bucket_bytes = spec.bucket_bytes.min(size);
+        spec.split_bytes_min = spec.split_bytes_min.min(size);
+    }
+}
+
+/// Derives a job name from the target's database or file name, replacing characters that job names
+/// do not allow.
+fn default_job_name(url: &str) -> String {
+    let path = url.split('?').next().unwrap_or_default();
+    let last = path.rsplit(['/', ':']).next().unwrap_or_default();
+    let is_file = Engine::of_url(url).is_some_and(|engine| engine.facts().is_file);
+    let stem = if is_file {
+        last.rsplit_once('.').map_or(last, |(stem, _)| stem)
+    } else {
+        last
+    };
+    let allowed = |c: char| {
+        if c.is_ascii_alphanumeric() || "-_.".contains(c) {
+            c
+        } else {
+            '_'
+        }
+    };
+    let name: String = stem.chars().map(allowed).take(64).collect();
+    if name.is_empty() {
+        "clone".to_owned()
+    } else {
+        name
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::cli::{Cli, Command};
+
+    fn args(words: &str) -> JobArgs {
+        let words = ["sterna", "clone"].into_iter().chain(words.split(' '));
+        match Cli::try_parse_from(words).map(|cli| cli.command) {
+            Ok(Command::Clone(args)) => args.job,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn options_become_part_of_the_job() {
+        let words = "mysql://u:p@h/a postgres://u@h/b?schema=s --accept zero-date:*.* --cast \
+                     tinyint(1)=boolean --map-schema x=y --large-objects --partition-size 1MiB \
+                     --no-governor";
+        let (spec, _) = build_spec(&args(words)).expect("valid");
+        assert_eq!(spec.name, "b");
+        assert_eq!(spec.target.url, "postgres://u@h/b?schema=s");
+        assert_eq!(spec.accept[0].column, "*.*");
+        assert_eq!(spec.casts[0].to, "boolean");
+        assert_eq!(spec.schema_map, [("x".to_owned(), "y".to_owned())]);
+        assert!(spec.large_objects && !spec.throttle.governor);
+        assert_eq!(spec.bucket_bytes, 1 << 20);
+        let (plain, _) =
+            build_spec(&args("mysql://u:p@h/a postgres://u@h/b?schema=s")).expect("valid");
+        assert!(plain.throttle.governor);
+        assert_ne!(spec, plain, "a resumed clone must detect changed options");
+    }
+
+    #[test]
+    fn options_extend_and_override_the_job_file() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let file = dir.path().join("job.toml");
+        let toml = "name = \"shop\"\n[source]\nurl = \"postgresql://u@h/a\"\n[target]\n\
+                    url = \"sqlite:b.db\"\nmode = \"append\"\n[tables]\nexclude = [\"x\"]\n";
+        std::fs::write(&file, toml).expect("writable");
+        let words = format!("-f {} -x y", file.display());
+        let (spec, _) = build_spec(&args(&words)).expect("valid");
+        assert_eq!(
+            (spec.name.as_str(), spec.target_mode),
+            ("shop", TargetMode::Append)
+        );
+        assert_eq!(spec.source.url, "postgres://u@h/a");
+        assert_eq!(spec.exclude, ["x", "y"]);
+        let words = format!("-f {} --target-mode recreate", file.display());
+        let (spec, _) = build_spec(&args(&words)).expect("valid");
+        assert_eq!(spec.target_mode, TargetMode::Recreate);
+    }
+
+    #[test]
+    fn requires_either_a_file_or_two_urls() {
+        for words in [
+            "-f a.toml sqlite:a sqlite:b",
+            "-f a.toml sqlite:a",
+            "sqlite:a",
+            "",
+        ] {
+            let words = ["sterna", "plan"].into_iter().chain(words.split(' '));
+            assert!(Cli::try_parse_from(words).is_err());
+        }
+    }
+
+    #[test]
+    fn jobs_are_named_after_their_target() {
+        assert_eq!(
+            default_job_name("sqlite:/x/Chinook v2.sqlite"),
+            "Chinook_v2"
+        );
+        assert_eq!(default_job_name("sqlite:/x/.db"), "clone");
+        assert_eq!(default_job_name("mysql://me@h:3306/shop?tls=1"), "shop");
+        assert_eq!(
+            default_job_name("postgres://u@h:5432/shop?schema=a/b"),
+            "shop"
+        );
+    }
+}

@@ -1,0 +1,10 @@
+//! Turns user input into job options: URLs, job files, `--set` overrides, repair plans and database
+//! client configuration.
+
+mod client_config;
+pub(crate) mod endpoint_url;
+pub(crate) mod job_builder;
+pub(crate) mod job_file_reader;
+mod job_file_syntax;
+pub(crate) mod overrides;
+pub(crate) mod repair_plan;

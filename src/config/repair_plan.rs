@@ -1,0 +1,107 @@
+//! The repair plan file, which `sterna verify --plan` writes and `sterna repair --plan` reads.
+
+use std::path::Path;
+
+use common::base::error_code::{Code, Failure};
+use common::spec::job::JobSpec;
+use common::status::{API_VERSION, VerifyStatus};
+use common::verify::{RowDifference, TableRange};
+use serde::{Deserialize, Serialize};
+
+use crate::output::error::Result;
+use crate::output::html;
+
+const KIND: &str = "repair-plan";
+
+/// The key ranges in which source and target differ. Contains some row values, but no passwords.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RepairPlan {
+    pub api_version: String,
+    pub kind: String,
+    /// Options of the verification job that found the differences.
+    pub spec: JobSpec,
+    pub ranges: Vec<PlannedRange>,
+}
+
+/// A key range to repair. Only `table`, `columns`, `ranges` and `keys` control the repair; the
+/// other fields are informational.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PlannedRange {
+    #[serde(flatten)]
+    pub range: TableRange,
+    #[serde(default)]
+    pub counts: serde_json::Value,
+    #[serde(default)]
+    pub listed: Vec<RowDifference>,
+}
+
+/// Atomically writes a repair plan for the differences that a verification found.
+pub fn write(path: &Path, spec: &JobSpec, verify: &VerifyStatus) -> Result<()> {
+    let range = |found: &common::status::DifferingRangeStatus| PlannedRange {
+        range: found.range.clone(),
+        counts: serde_json::json!(found.counts),
+        listed: found.listed.clone(),
+    };
+    let plan = RepairPlan {
+        api_version: API_VERSION.to_owned(),
+        kind: KIND.to_owned(),
+        spec: spec.clone(),
+        ranges: verify.differing.iter().map(range).collect(),
+    };
+    let text = serde_json::to_string_pretty(&plan)
+        .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
+    html::write_atomically(path, &format!("{text}\n"))
+}
+
+/// Reads and validates a repair plan.
+pub fn read(path: &Path) -> Result<RepairPlan> {
+    let wrong = |what: String| {
+        let what = format!("{}: {what}", path.display());
+        Failure::new(Code::RepairPlan, what)
+    };
+    let text = std::fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
+    let plan: RepairPlan = serde_json::from_str(&text).map_err(|error| wrong(error.to_string()))?;
+    if plan.kind != KIND || plan.api_version != API_VERSION {
+        let found = format!("{} {}", plan.kind, plan.api_version);
+        return Err(wrong(format!(
+            "the file's kind and version are {found:?}; expected {KIND} {API_VERSION}"
+        )));
+    }
+    let problems = plan.spec.problems();
+    match problems.first() {
+        Some(problem) => Err(wrong(format!("spec.{}: {}", problem.path, problem.message))),
+        None => Ok(plan),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_plan_error_names_the_file() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join("plan.json");
+        let error = read(&path).expect_err("not there");
+        assert_eq!(error.code, Code::RepairPlan);
+        for text in ["", "{}", "[1]", r#"{"kind": "other"}"#] {
+            std::fs::write(&path, text).expect("writable");
+            let error = read(&path).expect_err(text);
+            assert_eq!(error.code, Code::RepairPlan);
+            assert!(error.what.contains("plan.json"), "{error}");
+        }
+    }
+
+    #[test]
+    fn serialized_format_matches_golden_files() {
+        // Serde cannot list these fields. Add a new field to the golden file too.
+        let _ = |PlannedRange {
+                     range: _,
+                     counts: _,
+                     listed: _,
+                 }: PlannedRange| ();
+        test_support::golden::GoldenFiles::default()
+            .json::<RepairPlan>("local/repair_plan")
+            .verify();
+    }
+}

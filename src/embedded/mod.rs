@@ -1,0 +1,353 @@
+//! Runs one job on a cluster embedded in this process, for `sterna clone`, `sterna verify` and
+//! `sterna repair`.
+//!
+//! A signal stops the job cleanly. Running the same command again resumes the job, which it finds
+//! in the same state directory. Each command prints its own final report.
+
+pub(crate) mod cluster;
+mod resume;
+pub(crate) mod state_dir;
+
+use std::path::Path;
+use std::time::Duration;
+
+use common::base::error_code::{Code, Failure};
+use common::cdc::FollowMode;
+use common::spec::job::JobSpec;
+use common::state::Phase;
+use common::status::{JobStatus, NO_WORKER};
+use connector_base::shared::connection::secrets::Secrets;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::cluster::EmbeddedCluster;
+use self::state_dir::StateDir;
+use crate::cli::{GlobalArgs, ProgressMode};
+use crate::cluster_client::ClusterClient;
+use crate::config::endpoint_url;
+use crate::output::error::{self, Result};
+use crate::output::progress::ProgressDisplay;
+use crate::output::{self, cdc_status, command_hints, confirmation};
+use crate::signals::{Signals, StopSignal};
+
+/// Initial interval between status polls. Polling slows down if computing the status is slow.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(40);
+/// Interval between status polls once the job has run for a while. Faster updates would not be
+/// readable.
+const POLL_INTERVAL_STEADY: Duration = Duration::from_millis(250);
+/// After a copy has run for this long, the user is shown how to throttle or pause it.
+const CONTROL_HINT_DELAY: Duration = Duration::from_secs(8);
+/// Maximum wait at shutdown for a cutover to roll back or, after its commit point, to finish.
+const CUTOVER_DEADLINE: Duration = Duration::from_secs(30);
+/// Maximum wait at shutdown for workers to roll back running work and disconnect.
+const STOP_DEADLINE: Duration = Duration::from_secs(20);
+
+/// A job and the options for running it in this process.
+pub struct RunOptions<'a> {
+    pub spec: &'a JobSpec,
+    pub secrets: Secrets,
+    pub workers: u32,
+    pub slots: u32,
+    /// The state directory. `None` selects the default for this source and target under
+    /// `$XDG_STATE_HOME/sterna`.
+    pub state_dir: Option<&'a Path>,
+    pub progress: ProgressMode,
+    /// Finish the CDC job (`--complete`).
+    pub complete: bool,
+    /// Skip confirmation prompts before target tables are dropped or truncated (`--yes`).
+    pub yes: bool,
+    /// Patterns of the tables that the resumed CDC job must copy again (`--reload`).
+    pub reload: &'a [String],
+}
+
+/// The result of running a job in this process.
+pub enum RunOutcome {
+    /// A signal stopped the run. The text describes the resources that the job still holds on the
+    /// source.
+    Stopped(StopSignal, Option<String>),
+    /// The job completed, failed or was cancelled.
+    Done(Box<FinishedJob>),
+}
+
+/// A job that has ended but whose result has not been reported to the user yet.
+pub struct FinishedJob {
+    pub status: JobStatus,
+    dir: StateDir,
+}
+
+impl FinishedJob {
+    /// Records that the result was reported, so that running the same command again starts a new
+    /// job.
+    pub fn mark_reported(mut self) {
+        if let Err(failure) = self.dir.mark_reported() {
+            tracing::warn!(%failure, "could not update the state directory; the next run will report this job again");
+        }
+    }
+}
+
+/// Runs the job until it ends or a signal arrives.
+pub async fn run_job(
+    ask: RunOptions<'_>,
+    global: &GlobalArgs,
+    mut signals: Signals,
+) -> Result<RunOutcome> {
+    let mut dir = StateDir::open(ask.state_dir, ask.spec)?;
+    let mut progress = ProgressDisplay::new(ask.progress, global);
+    let embedded = EmbeddedCluster::start(
+        &dir.coordinator_dir(),
+        ask.workers,
+        ask.slots,
+        ask.secrets.clone(),
+    )
+    .await?;
+    // Make suggested commands usable from another terminal while the job runs.
+    command_hints::set_cluster_address(Some(embedded.addresses().join(",")));
+    let driving = async {
+        let earlier = dir.submitted().map(|submitted| submitted.uid.clone());
+        let end = start_and_watch(&embedded, &mut dir, &ask, &mut progress, &mut signals).await?;
+        let Some(lost) = end.unresumable_backup(ask.spec, earlier.as_deref()) else {
+            return Ok(end);
+        };
+        progress.finish();
+        progress = ProgressDisplay::new(ask.progress, global);
+        progress.print_message(&format!(
+            "the previous run's backup cannot be finished: {}",
+            lost.what
+        ));
+        start_and_watch(&embedded, &mut dir, &ask, &mut progress, &mut signals).await
+    };
+    let end = tokio::select! {
+        end = Box::pin(driving) => end,
+        failure = embedded.wait_for_failure() => Err(failure),
+    };
+    command_hints::set_cluster_address(None);
+    progress.finish();
+    if let Ok(WatchOutcome::Stopped(..)) = &end {
+        output::print_note(global.quiet, "stopping: rolling back uncommitted work …");
+    }
+    // The next run resolves any transactions that remain open, so there is no need to wait longer.
+    if timeout(STOP_DEADLINE, embedded.stop()).await.is_err() {
+        tracing::warn!("timed out waiting for the workers to stop");
+    }
+    Ok(match end? {
+        WatchOutcome::Stopped(stop, kept) => RunOutcome::Stopped(stop, kept),
+        WatchOutcome::Done(status) => RunOutcome::Done(Box::new(FinishedJob {
+            status: *status,
+            dir,
+        })),
+    })
+}
+
+/// Returns an error unless the job completed successfully.
+pub fn require_completed(status: &JobStatus) -> Result<()> {
+    match (status.phase, &status.failure) {
+        (Phase::Completed, _) => Ok(()),
+        (_, Some(failure)) => Err(failure.clone()),
+        (phase, None) => {
+            let what = format!("the job is {phase}");
+            Err(Failure::new(Code::WrongState, what))
+        }
+    }
+}
+
+/// The reason why monitoring of a job stopped: a signal, or the end of the job.
+enum WatchOutcome {
+    Stopped(StopSignal, Option<String>),
+    Done(Box<JobStatus>),
+}
+
+impl WatchOutcome {
+    /// Returns the error if a full backup resumed from the job `earlier` can no longer be finished.
+    /// The caller then starts a new backup instead.
+    fn unresumable_backup(&self, spec: &JobSpec, earlier: Option<&str>) -> Option<&Failure> {
+        let WatchOutcome::Done(status) = self else {
+            return None;
+        };
+        let has_failed = status.phase == Phase::Failed && earlier == Some(&status.uid);
+        let failure = status.failure.as_ref();
+        failure
+            .filter(|failure| has_failed && spec.since().is_none() && spec.is_lost_backup(failure))
+    }
+}
+
+/// Starts or resumes the job, and shows its progress until it ends or a signal arrives.
+async fn start_and_watch(
+    embedded: &EmbeddedCluster,
+    dir: &mut StateDir,
+    ask: &RunOptions<'_>,
+    progress: &mut ProgressDisplay,
+    signals: &mut Signals,
+) -> Result<WatchOutcome> {
+    let spec = ask.spec;
+    let client = ClusterClient::new(&embedded.addresses())?;
+    let mut stop = signals.clone();
+    tokio::select! {
+        begun = resume::start_or_resume(&client, dir, ask, progress) => begun?,
+        stop = stop.wait_for_stop() => return Ok(WatchOutcome::Stopped(stop, None)),
+    }
+    if ask.complete {
+        if !ask.yes {
+            confirmation::confirm_completion(&client.job_status(&spec.name).await?).await?;
+        }
+        // The job may have ended in the meantime. In that case its result is reported instead.
+        match client.set_intent(&spec.name, "complete").await {
+            Err(failure) if failure.code != Code::WrongState => return Err(failure),
+            _ => progress
+                .print_message("completing: applying the changes logged on the source so far"),
+        }
+    } else if spec.follow == FollowMode::Live {
+        let follow = client.job_status(&spec.name).await?.follow;
+        if follow.is_some_and(|follow| follow.completing) {
+            progress.print_message("completing, as requested by a previous run");
+        }
+        let verbs = "status|set|pause|resume|cutover|complete";
+        progress.print_message(&control_hint(embedded, verbs, spec));
+    }
+    let told = control_hint(embedded, "status|set|pause|resume", spec);
+    let told = (spec.follow != FollowMode::Live).then_some(told);
+    let stop = tokio::select! {
+        status = watch_job((embedded, &client), spec, told, progress) => {
+            return Ok(WatchOutcome::Done(Box::new(status?)));
+        }
+        stop = signals.wait_for_stop() => stop,
+    };
+    abort_or_finish_cutover(&client, &spec.name).await;
+    // Pause the job, so that the workers receive no new work while they stop.
+    let pausing = async {
+        if let Err(failure) = client.set_intent(&spec.name, "pause").await {
+            tracing::info!(%failure, "could not pause the job");
+        }
+        let status = client.job_status(&spec.name).await.ok()?;
+        cdc_status::retained_resources_hint(&status, spec)
+    };
+    let kept = timeout(Duration::from_secs(3), pausing).await;
+    Ok(WatchOutcome::Stopped(stop, kept.ok().flatten()))
+}
+
+/// Aborts a running cutover or, after its commit point, waits for it to finish, so that exiting
+/// does not leave writes blocked.
+async fn abort_or_finish_cutover(client: &ClusterClient, name: &str) {
+    let is_active = |status: &JobStatus| {
+        let cutover = status.cutover.as_ref();
+        cutover.is_some_and(|cutover| !cutover.step.is_over())
+    };
+    let ending = async {
+        if !is_active(&client.job_status(name).await?) {
+            return Ok(());
+        }
+        if let Err(failure) = client.cut_over(name, "abort", "").await {
+            tracing::info!(%failure, "could not abort the cutover; waiting for it to finish");
+        }
+        while is_active(&client.job_status(name).await?) {
+            sleep(POLL_INTERVAL_MIN).await;
+        }
+        Ok::<(), Failure>(())
+    };
+    if timeout(CUTOVER_DEADLINE, ending).await.is_err() {
+        tracing::warn!("the cutover has not finished: run the same command again to continue it");
+    }
+}
+
+/// Cancels the job for this source and target, regardless of its options, and releases its
+/// resources on the source. Returns false if there is no such job.
+pub async fn cancel_job(
+    ask: RunOptions<'_>,
+    global: &GlobalArgs,
+    mut signals: Signals,
+) -> Result<bool> {
+    let dir = StateDir::open(ask.state_dir, ask.spec)?;
+    let embedded =
+        EmbeddedCluster::start(&dir.coordinator_dir(), ask.workers, ask.slots, ask.secrets).await?;
+    let ending = async {
+        let client = ClusterClient::new(&embedded.addresses())?;
+        let name = dir.submitted().map_or(&ask.spec.name, |s| &s.spec.name);
+        match client.find_job(name).await? {
+            Some(job) if !matches!(job.phase, Phase::Completed | Phase::Cancelled) => {
+                output::print_note(global.quiet, "cancelling the job …");
+                resume::cancel(&client, name).await.map(|()| true)
+            }
+            _ => Ok(false),
+        }
+    };
+    let ended = tokio::select! {
+        ended = ending => ended,
+        failure = embedded.wait_for_failure() => Err(failure),
+        stop = signals.wait_for_stop() => Err(interrupted(stop)),
+    };
+    let _ = timeout(STOP_DEADLINE, embedded.stop()).await;
+    ended
+}
+
+fn interrupted(_: StopSignal) -> Failure {
+    let what =
+        "the job is not fully cancelled yet: run the same command again to finish cancelling it";
+    Failure::new(Code::Interrupted, what)
+}
+
+/// Returns the line that shows how to control this job from another terminal. Scripts parse the
+/// `sterna -C` command in it.
+fn control_hint(embedded: &EmbeddedCluster, verbs: &str, spec: &JobSpec) -> String {
+    let address = embedded.addresses().join(",");
+    format!(
+        "meanwhile, elsewhere: sterna -C {address} {verbs} -j {}",
+        spec.name
+    )
+}
+
+/// Polls the job and shows its progress until it ends. Prints the given hint once if the copy takes
+/// long.
+async fn watch_job(
+    (embedded, client): (&EmbeddedCluster, &ClusterClient),
+    spec: &JobSpec,
+    mut told: Option<String>,
+    progress: &mut ProgressDisplay,
+) -> Result<JobStatus> {
+    let (began, mut in_sync) = (Instant::now(), false);
+    loop {
+        let asked = Instant::now();
+        let mut status = client.job_status(&spec.name).await?;
+        // The embedded workers are about to join, so do not tell the user to start one.
+        status.limited_by.take_if(|why| why == NO_WORKER);
+        progress.update(&status);
+        let long = status.phase == Phase::Copying && began.elapsed() >= CONTROL_HINT_DELAY;
+        if let Some(told) = told.take_if(|_| long) {
+            progress.print_message(&told);
+        }
+        let there = status.follow.as_ref().filter(|follow| follow.in_sync);
+        let live = there.filter(|_| status.phase == Phase::Following);
+        if let (Some(follow), false) = (live, in_sync) {
+            in_sync = true;
+            progress.print_message(&cdc_status::in_sync_line(follow));
+        }
+        let often = (began.elapsed() / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_STEADY);
+        let pause = often.max(asked.elapsed() * 5);
+        if status.phase.is_ended() {
+            return Ok(status);
+        }
+        tokio::select! {
+            () = sleep(pause) => {}
+            () = embedded.wait_for_job_end(&spec.name) => {}
+        }
+    }
+}
+
+/// Reports that a signal stopped the job, what is kept on the target and the source, and how to
+/// resume. Returns the exit status.
+pub fn report_stopped(
+    stop: StopSignal,
+    kept: &str,
+    held: Option<String>,
+    global: &GlobalArgs,
+) -> u8 {
+    let typed = endpoint_url::command_line();
+    let had_password = std::env::args().any(|word| endpoint_url::redact(&word) != word);
+    let mut failure = Failure::new(Code::Interrupted, kept).fix(format!("to resume: {typed}"));
+    if had_password {
+        let hint = "add the passwords to the URLs again, or set STERNA_SOURCE_PASSWORD and \
+             STERNA_TARGET_PASSWORD";
+        failure = failure.fix(hint);
+    }
+    failure.fixes.extend(held);
+    let color = crate::logging::use_color(global);
+    error::report_failure(&failure, stop.exit_code(), global.output, color);
+    stop.exit_code()
+}

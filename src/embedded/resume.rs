@@ -1,0 +1,431 @@
+//! Decides what to do with the job that a previous run left in the state directory: resume it,
+//! change its options, or cancel it and start a new job.
+
+use std::time::Duration;
+
+use common::base::error_code::{Code, Failure};
+use common::spec::job::{JobSpec, TargetMode, diff_specs};
+use common::state::{Intent, Phase};
+use common::status::JobStatus;
+use tokio::time::{Instant, sleep};
+
+use super::state_dir::{StateDir, SubmittedJob};
+use super::{RunOptions, STOP_DEADLINE};
+use crate::cluster_client::{ClusterClient, new_uid};
+use crate::output::confirmation;
+use crate::output::error::Result;
+use crate::output::progress::ProgressDisplay;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
+/// Maximum wait for cancelling the previous job, which includes resolving its transactions on the
+/// target.
+const CANCEL_DEADLINE: Duration = Duration::from_secs(120);
+
+#[derive(Debug, PartialEq)]
+enum StartAction {
+    Submit,
+    Continue,
+    Resume,
+    /// Resume the previous job with changed options, if they can still be changed.
+    Amend,
+    /// Cancel the previous job, then submit a new one.
+    Replace,
+    Refuse(Failure),
+}
+
+/// Returns the options with which to resume a job. If `--target-mode` is omitted, the original
+/// value is kept.
+fn effective_spec(known: &JobSpec, spec: &JobSpec) -> JobSpec {
+    let mut wanted = spec.clone();
+    if spec.target_mode == TargetMode::default() {
+        wanted.target_mode = known.target_mode;
+    }
+    wanted
+}
+
+/// Chooses how to start, given the status of the previous job and the options (`known`) with which
+/// it was submitted from this state directory.
+fn choose_start_action(
+    before: Option<&JobStatus>,
+    known: Option<&JobSpec>,
+    spec: &JobSpec,
+) -> StartAction {
+    let Some(before) = before else {
+        return StartAction::Submit;
+    };
+    if matches!(before.phase, Phase::Completed | Phase::Cancelled) {
+        return StartAction::Submit;
+    }
+    let same =
+        known.is_some_and(|known| diff_specs(known, &effective_spec(known, spec)).is_empty());
+    // A job gets its plan when it enters Creating, so a job without tables has not changed the
+    // target.
+    let untouched = before.tables.is_empty();
+    let failure = { before.failure.as_ref() }.filter(|_| before.phase == Phase::Failed);
+    let spoiled = failure.is_some_and(|failure| spec.is_spoiled_by(failure));
+    // No committed work is lost by starting over, and the user may have changed the source to fix
+    // the error.
+    let unfilled = before.partitions.committed == 0
+        && failure.is_some_and(|failure| {
+            matches!(failure.code, Code::TargetRejected | Code::ArchiveDamaged)
+        });
+    // A verification or repair can always be restarted safely.
+    let compares = !spec.purpose.is_migration();
+    let other_mode = known.is_none_or(|known| known.target_mode != spec.target_mode);
+    match (before.phase, before.intent) {
+        // A job that is being cancelled cannot be resumed.
+        (_, Intent::Cancel) => StartAction::Replace,
+        // Restart an incremental backup: the new job captures the same changes and is planned from
+        // the current tables.
+        _ if known.is_some_and(|known| {
+            let is_over = before.phase == Phase::Failed || known.chain != spec.chain;
+            known.since().is_some() && is_over
+        }) =>
+        {
+            StartAction::Replace
+        }
+        _ if failure.is_some_and(|failure| spec.is_lost_backup(failure)) => StartAction::Replace,
+        _ if !same && (untouched || compares) => StartAction::Replace,
+        _ if spoiled && (spec.is_destructive() || compares) => StartAction::Replace,
+        _ if unfilled && spec.is_destructive() => StartAction::Replace,
+        (Phase::Failed, _) | (_, Intent::Pause) if same => StartAction::Resume,
+        _ if same => StartAction::Continue,
+        // Newly specifying a destructive target mode is a request to start over.
+        _ if spec.is_destructive() && other_mode => StartAction::Replace,
+        _ if known.is_none() => StartAction::Refuse(unknown_options(before)),
+        _ => StartAction::Amend,
+    }
+}
+
+fn unknown_options(before: &JobStatus) -> Failure {
+    let what = format!(
+        "the migration {} -> {} is partly done (phase {}), but its job was not started from \
+         this state directory",
+        before.source, before.target, before.phase
+    );
+    Failure::new(Code::WrongState, what).fix(
+        "to start over, add --target-mode recreate, which drops the job's tables on the target",
+    )
+}
+
+pub async fn start_or_resume(
+    client: &ClusterClient,
+    dir: &mut StateDir,
+    ask: &RunOptions<'_>,
+    progress: &ProgressDisplay,
+) -> Result<()> {
+    let spec = ask.spec;
+    // Writing is safe now, because the embedded coordinator holds the directory's lock.
+    dir.save(None)?;
+    // The previous job for this source and target may have had a different name, from a job file.
+    let earlier = dir.submitted().map_or(&spec.name, |s| &s.spec.name);
+    let before = client.find_job(earlier).await?;
+    let submitted = dir.submitted().cloned();
+    let submitted = submitted.filter(|s| before.as_ref().is_some_and(|job| job.uid == s.uid));
+    // The previous run was killed after the job completed but before it printed the report, so only
+    // report.
+    let untold = { submitted.as_ref() }.is_some_and(|s| !s.reported && s.spec == *spec);
+    if untold && { before.as_ref() }.is_some_and(|job| job.phase == Phase::Completed) {
+        return Ok(());
+    }
+    let known = submitted.as_ref().map(|submitted| &submitted.spec);
+    let mut next = choose_start_action(before.as_ref(), known, spec);
+    tracing::info!(?next, state_dir = %dir.path().display(), "starting the job");
+    if let (StartAction::Amend, Some(submitted)) = (&next, &submitted) {
+        next = amend(client, dir, submitted, spec).await?;
+    }
+    match &next {
+        StartAction::Refuse(failure) => return Err(failure.clone()),
+        StartAction::Continue => {
+            progress.print_message("resuming the job from the previous run");
+            return reload(client, ask).await;
+        }
+        StartAction::Resume | StartAction::Amend => {
+            progress.print_message("resuming the job from the previous run");
+            let has_failed = { before.as_ref() }.is_some_and(|job| job.phase == Phase::Failed);
+            if ask.reload.is_empty() || !has_failed {
+                resume(client, &spec.name).await?;
+            }
+            return reload(client, ask).await;
+        }
+        StartAction::Replace | StartAction::Submit if !ask.reload.is_empty() => {
+            let what = "--reload requires a job that can be resumed, but there is none for this \
+                 source and target";
+            return Err(Failure::new(Code::Usage, what));
+        }
+        StartAction::Replace | StartAction::Submit if spec.is_destructive() && !ask.yes => {
+            confirmation::confirm_overwrite(spec, &ask.secrets).await?;
+        }
+        StartAction::Replace | StartAction::Submit => {}
+    }
+    if next == StartAction::Replace {
+        progress.print_message("cancelling the previous run's job and starting a new one");
+        cancel(client, before.as_ref().map_or(&spec.name, |job| &job.job)).await?;
+    }
+    let uid = new_uid();
+    let submitted = SubmittedJob {
+        uid: uid.clone(),
+        spec: spec.clone(),
+        reported: false,
+    };
+    dir.save(Some(submitted))?;
+    client.submit(spec, &uid).await.map(|_| ())
+}
+
+/// Applies changed options to the previous job. If they can no longer be changed, chooses to start
+/// over when the target mode is destructive, and to refuse otherwise.
+async fn amend(
+    client: &ClusterClient,
+    dir: &mut StateDir,
+    submitted: &SubmittedJob,
+    spec: &JobSpec,
+) -> Result<StartAction> {
+    let wanted = effective_spec(&submitted.spec, spec);
+    let name = &submitted.spec.name;
+    let amending = async || client.amend(name, &wanted).await;
+    match retry_while_stopping(amending).await {
+        Ok(_) => {
+            dir.save(Some(SubmittedJob {
+                spec: wanted,
+                ..submitted.clone()
+            }))?;
+            Ok(StartAction::Amend)
+        }
+        Err(failure) if failure.code == Code::OptionFixed && spec.is_destructive() => {
+            Ok(StartAction::Replace)
+        }
+        Err(failure) if failure.code == Code::OptionFixed => Ok(StartAction::Refuse(
+            failure
+                .fix("to resume, specify these options with the same values as in the first run")
+                .fix(
+                    "to start over, add --target-mode recreate, which drops the job's tables \
+                     on the target",
+                ),
+        )),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Requests a reload of the `--reload` tables, if any. This also resumes a job that failed because
+/// of them.
+async fn reload(client: &ClusterClient, ask: &RunOptions<'_>) -> Result<()> {
+    if ask.reload.is_empty() {
+        return Ok(());
+    }
+    let reloading = async || client.reload(&ask.spec.name, ask.reload).await;
+    retry_while_stopping(reloading).await.map(drop)
+}
+
+async fn resume(client: &ClusterClient, name: &str) -> Result<()> {
+    let going_on = async || client.set_intent(name, "run").await;
+    retry_while_stopping(going_on).await.map(drop)
+}
+
+/// Retries a request while the job rejects it because it is still stopping.
+async fn retry_while_stopping<T>(ask: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let deadline = Instant::now() + STOP_DEADLINE;
+    loop {
+        match ask().await {
+            Err(failure) if failure.code == Code::WrongState && Instant::now() < deadline => {
+                sleep(POLL_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+pub async fn cancel(client: &ClusterClient, name: &str) -> Result<()> {
+    client.set_intent(name, "cancel").await?;
+    let deadline = Instant::now() + CANCEL_DEADLINE;
+    while Instant::now() < deadline {
+        let status = client.job_status(name).await?;
+        if matches!(status.phase, Phase::Cancelled | Phase::Completed) {
+            return Ok(());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    let what = "timed out cancelling the previous run's job: its transactions on the target are not \
+         resolved yet";
+    Err(Failure::new(Code::TimedOut, what))
+}
+
+#[cfg(test)]
+mod tests {
+    use common::base::id::{JobId, Millis};
+    use common::cdc::DriftMode;
+    use common::spec::job::{Endpoint, JobPurpose};
+    use common::state::CopyConsistency;
+    use common::status::{PartitionCounts, TableStatus, TaskCounts};
+    use common::verify::VerifyOptions;
+
+    use super::*;
+
+    fn spec(mode: TargetMode) -> JobSpec {
+        let mut spec = JobSpec::new("x", Endpoint::new("sqlite:/a"), Endpoint::new("sqlite:/b"));
+        spec.target_mode = mode;
+        spec
+    }
+
+    fn status(phase: Phase, intent: Intent, planned: bool) -> JobStatus {
+        let table = TableStatus {
+            name: "t".into(),
+            target: "t".into(),
+            cut: None,
+            accepted: Vec::new(),
+            rows_estimated: 1,
+            bytes_estimated: 1,
+            rows_copied: 0,
+            bytes_copied: 0,
+            rows_in_flight: 0,
+            partitions: 1,
+            partitions_committed: 0,
+            indexed: false,
+            verified: false,
+            written_since: false,
+            proof: common::status::VerificationBasis::None,
+            gone: false,
+            goes: false,
+            digest: String::new(),
+            uncompared_columns: Vec::new(),
+        };
+        JobStatus {
+            verify: None,
+            api_version: "v1".into(),
+            job: "x".into(),
+            id: JobId(1),
+            uid: "1".repeat(32),
+            phase,
+            intent,
+            source: "sqlite:/a".into(),
+            target: "sqlite:/b".into(),
+            submitted_at_ms: Millis(0),
+            phase_since_ms: Millis(0),
+            ended_at_ms: None,
+            now_ms: Millis(1),
+            tables: if planned { vec![table] } else { Vec::new() },
+            partitions: PartitionCounts::default(),
+            tasks: TaskCounts::default(),
+            rows_copied: 0,
+            bytes_copied: 0,
+            rows_in_flight: 0,
+            rows_estimated: 0,
+            bytes_estimated: 0,
+            verified: false,
+            source_proof: CopyConsistency::Open,
+            follow: None,
+            authority: None,
+            cutover: None,
+            limited_by: None,
+            throttle: None,
+            waits_for: None,
+            notes: Vec::new(),
+            failure: None,
+            exit_code: 0,
+        }
+    }
+
+    #[test]
+    fn the_same_command_again_resumes() {
+        let mode = TargetMode::RequireEmpty;
+        assert_eq!(
+            choose_start_action(None, None, &spec(mode)),
+            StartAction::Submit
+        );
+        let copying = status(Phase::Copying, Intent::Run, true);
+        assert_eq!(
+            choose_start_action(Some(&copying), Some(&spec(mode)), &spec(mode)),
+            StartAction::Continue
+        );
+        let paused = status(Phase::Copying, Intent::Pause, true);
+        assert_eq!(
+            choose_start_action(Some(&paused), Some(&spec(mode)), &spec(mode)),
+            StartAction::Resume
+        );
+        let failed = status(Phase::Failed, Intent::Run, true);
+        assert_eq!(
+            choose_start_action(Some(&failed), Some(&spec(mode)), &spec(mode)),
+            StartAction::Resume
+        );
+        for ended in [Phase::Completed, Phase::Cancelled] {
+            let ended = status(ended, Intent::Run, true);
+            assert_eq!(
+                choose_start_action(Some(&ended), Some(&spec(mode)), &spec(mode)),
+                StartAction::Submit
+            );
+        }
+        let cancelling = status(Phase::Copying, Intent::Cancel, true);
+        assert_eq!(
+            choose_start_action(Some(&cancelling), Some(&spec(mode)), &spec(mode)),
+            StartAction::Replace
+        );
+    }
+
+    #[test]
+    fn partial_target_is_replaced_only_on_request() {
+        let failed = status(Phase::Failed, Intent::Run, false);
+        let next = choose_start_action(Some(&failed), None, &spec(TargetMode::RequireEmpty));
+        assert_eq!(
+            next,
+            StartAction::Replace,
+            "the previous job did not change the target"
+        );
+        let half = status(Phase::Copying, Intent::Run, true);
+        let refused = choose_start_action(Some(&half), None, &spec(TargetMode::Append));
+        assert!(matches!(refused, StartAction::Refuse(f) if f.code == Code::WrongState));
+        let anew = choose_start_action(Some(&half), None, &spec(TargetMode::Recreate));
+        assert_eq!(anew, StartAction::Replace);
+    }
+
+    /// Returns the action chosen when the original command is run again unchanged.
+    fn rerun_action(before: &JobStatus, mode: TargetMode) -> StartAction {
+        choose_start_action(Some(before), Some(&spec(mode)), &spec(mode))
+    }
+
+    #[test]
+    fn changed_options_amend_the_job() {
+        let half = status(Phase::Failed, Intent::Run, true);
+        let first = spec(TargetMode::Recreate);
+        let mut now = spec(TargetMode::Recreate);
+        now.drift = DriftMode::Apply;
+        assert_eq!(
+            choose_start_action(Some(&half), Some(&first), &now),
+            StartAction::Amend
+        );
+        // `--target-mode` does not have to be repeated.
+        let short = spec(TargetMode::RequireEmpty);
+        assert_eq!(
+            choose_start_action(Some(&half), Some(&first), &short),
+            StartAction::Resume
+        );
+        // Adding `--target-mode recreate` starts over.
+        assert_eq!(
+            choose_start_action(Some(&half), Some(&short), &now),
+            StartAction::Replace
+        );
+    }
+
+    #[test]
+    fn inconsistent_copy_restarts_only_with_a_destructive_mode() {
+        let mut spoiled = status(Phase::Failed, Intent::Run, true);
+        spoiled.failure = Some(Failure::new(Code::SourceChanged, "moved"));
+        let anew = rerun_action(&spoiled, TargetMode::Recreate);
+        assert_eq!(anew, StartAction::Replace);
+        let again = rerun_action(&spoiled, TargetMode::RequireEmpty);
+        assert_eq!(again, StartAction::Resume);
+    }
+
+    #[test]
+    fn partial_verification_restarts_if_options_differ() {
+        let mut verify = spec(TargetMode::RequireEmpty);
+        verify.purpose = JobPurpose::Verify(VerifyOptions::default());
+        let half = status(Phase::Verifying, Intent::Pause, true);
+        assert_eq!(
+            choose_start_action(Some(&half), None, &verify),
+            StartAction::Replace
+        );
+        assert_eq!(
+            choose_start_action(Some(&half), Some(&verify), &verify),
+            StartAction::Resume
+        );
+    }
+}

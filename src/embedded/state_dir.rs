@@ -1,0 +1,335 @@
+//! The state directory from which `sterna clone`, `sterna verify` and `sterna repair` resume. It
+//! records its source and target and the last submitted job.
+//!
+//! The lock on the embedded coordinator's store prevents concurrent use. Verifications and repairs
+//! use subdirectories, so they never interfere with the migration's job.
+
+use std::path::{Path, PathBuf};
+
+use common::base::error_code::{Code, Failure};
+use common::engine::url_encoding::equal_ignoring_tls;
+use common::row::digest::RowHasher;
+use common::spec::job::{JobPurpose, JobSpec};
+use serde::{Deserialize, Serialize};
+
+use crate::config::endpoint_url::quote;
+use crate::output::error::{Result, io_failure};
+
+const METADATA_FILE: &str = "clone.json";
+
+/// Contents of `clone.json`: the source and target to which a state directory belongs, and its last
+/// job. Contains no passwords.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StateDirMetadata {
+    pub source: String,
+    pub target: String,
+    /// The job that was last submitted from this directory.
+    pub submitted: Option<SubmittedJob>,
+}
+
+impl StateDirMetadata {
+    fn matches_endpoints(&self, spec: &JobSpec) -> bool {
+        equal_ignoring_tls(&self.source, &spec.source.url)
+            && equal_ignoring_tls(&self.target, &spec.target.url)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SubmittedJob {
+    pub uid: String,
+    pub spec: JobSpec,
+    /// True once the job's result has been reported to the user.
+    #[serde(default)]
+    pub reported: bool,
+}
+
+/// The state directory of one source and target.
+pub struct StateDir {
+    path: PathBuf,
+    metadata: StateDirMetadata,
+    /// For a custom `--state-dir`, a symbolic link in the default location through which other
+    /// commands find the job. It is removed once the result is reported.
+    link: Option<PathBuf>,
+}
+
+impl StateDir {
+    /// Opens or creates the state directory. Fails if it belongs to a different source or target.
+    pub fn open(path: Option<&Path>, spec: &JobSpec) -> Result<StateDir> {
+        let (source, target) = (spec.source.url.clone(), spec.target.url.clone());
+        let link = match (path, &spec.purpose) {
+            (Some(path), JobPurpose::Migrate) => link_path(path),
+            _ => None,
+        };
+        let path = match path {
+            Some(path) => path.to_owned(),
+            None => resolve_default_dir(spec)?,
+        };
+        let path = match spec.purpose {
+            JobPurpose::Migrate => path,
+            JobPurpose::Verify(_) => path.join("verify"),
+            JobPurpose::Repair(_) => path.join("repair"),
+        };
+        let unusable = |error| io_failure(Code::StateDirDamaged, path.display(), &error);
+        std::fs::create_dir_all(&path).map_err(unusable)?;
+        let file = path.join(METADATA_FILE);
+        let identity = match std::fs::read_to_string(&file) {
+            Ok(text) => serde_json::from_str(&text).map_err(|error| {
+                let what = format!("{}: {error}", file.display());
+                Failure::new(Code::StateDirDamaged, what)
+            })?,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => StateDirMetadata {
+                source: source.clone(),
+                target: target.clone(),
+                submitted: None,
+            },
+            Err(error) => return Err(unusable(error)),
+        };
+        if !identity.matches_endpoints(spec) {
+            let what = format!(
+                "state directory {} belongs to {} -> {}",
+                path.display(),
+                identity.source,
+                identity.target
+            );
+            return Err(Failure::new(Code::StateDirOther, what));
+        }
+        Ok(StateDir {
+            path,
+            metadata: identity,
+            link,
+        })
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the directory in which the embedded coordinator stores its Raft log.
+    pub fn coordinator_dir(&self) -> PathBuf {
+        self.path.join("coordinator")
+    }
+
+    pub fn submitted(&self) -> Option<&SubmittedJob> {
+        self.metadata.submitted.as_ref()
+    }
+
+    /// Records that the job's result was reported, so that running the same command again starts a
+    /// new job.
+    pub fn mark_reported(&mut self) -> Result<()> {
+        if let Some(submitted) = &mut self.metadata.submitted {
+            submitted.reported = true;
+        }
+        if let Some(link) = &self.link {
+            let _ = std::fs::remove_file(link);
+        }
+        self.save(None)
+    }
+
+    /// Durably writes the directory's metadata, including the job that is about to be submitted, if
+    /// given.
+    pub fn save(&mut self, submitted: Option<SubmittedJob>) -> Result<()> {
+        if submitted.is_some() {
+            self.metadata.submitted = submitted;
+            self.create_link();
+        }
+        let text = serde_json::to_vec_pretty(&self.metadata)
+            .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
+        let (file, new) = (
+            self.path.join(METADATA_FILE),
+            self.path.join("clone.json.new"),
+        );
+        let write = || {
+            let mut handle = std::fs::File::create(&new)?;
+            std::io::Write::write_all(&mut handle, &text)?;
+            handle.sync_all()?;
+            std::fs::rename(&new, &file)
+        };
+        write().map_err(|error| io_failure(Code::StateDirDamaged, file.display(), &error))
+    }
+}
+
+impl StateDir {
+    /// Links a custom state directory from the default location. Errors are ignored, because the
+    /// job does not need the link.
+    fn create_link(&self) {
+        let (Some(link), Ok(path)) = (&self.link, self.path.canonicalize()) else {
+            return;
+        };
+        let Some(base) = link.parent() else { return };
+        let _ = std::fs::create_dir_all(base);
+        // Remove dangling links to directories that were deleted.
+        for entry in std::fs::read_dir(base).into_iter().flatten().flatten() {
+            let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
+            if is_link && !entry.path().exists() {
+                let _ = std::fs::remove_file(entry.path());
+            }
+        }
+        let _ = std::os::unix::fs::symlink(path, link);
+    }
+}
+
+fn link_path(path: &Path) -> Option<PathBuf> {
+    let path = std::path::absolute(path).ok()?;
+    Some(
+        base_dir()
+            .ok()?
+            .join(hashed_dir_name("", &path.display().to_string())),
+    )
+}
+
+/// Returns the `--state-dir` option that selects `dir`, or an empty string if `dir` is the default.
+pub fn state_dir_option(dir: &Path, identity: &StateDirMetadata) -> String {
+    let usual = default_path(&identity.source, &identity.target).ok();
+    match usual.and_then(|usual| usual.canonicalize().ok()) {
+        Some(usual) if usual == dir => String::new(),
+        _ => format!(" --state-dir {}", quote(&dir.to_string_lossy())),
+    }
+}
+
+/// Finds this user's state directory for the job with `uid`, and returns it with its metadata.
+pub fn find_by_uid(uid: &str) -> Option<(PathBuf, StateDirMetadata)> {
+    find_matching(|_, submitted| submitted.uid == uid)
+}
+
+/// Finds a job of this user whose uid satisfies the predicate and that can be resumed because its
+/// result has not been reported.
+pub fn find_unfinished(is_it: impl Fn(&str) -> bool) -> Option<StateDirMetadata> {
+    find_matching(|_, submitted| !submitted.reported && is_it(&submitted.uid))
+        .map(|(_, identity)| identity)
+}
+
+fn find_matching(
+    is_it: impl Fn(&StateDirMetadata, &SubmittedJob) -> bool,
+) -> Option<(PathBuf, StateDirMetadata)> {
+    let all = std::fs::read_dir(base_dir().ok()?).ok()?;
+    let mut all = all.flatten().filter_map(|entry| {
+        let text = std::fs::read_to_string(entry.path().join(METADATA_FILE)).ok()?;
+        let dir = entry.path().canonicalize().ok()?;
+        Some((dir, serde_json::from_str::<StateDirMetadata>(&text).ok()?))
+    });
+    all.find(|(_, known)| {
+        known
+            .submitted
+            .as_ref()
+            .is_some_and(|job| is_it(known, job))
+    })
+}
+
+/// Returns the state directory to use without `--state-dir`. Also finds an unfinished job whose
+/// URLs differ only in TLS options, since those can come from the environment.
+fn resolve_default_dir(spec: &JobSpec) -> Result<PathBuf> {
+    let own = default_path(&spec.source.url, &spec.target.url)?;
+    if own.join(METADATA_FILE).exists() {
+        return Ok(own);
+    }
+    let begun = find_matching(|identity, job| !job.reported && identity.matches_endpoints(spec));
+    // Ignore jobs that were started with a custom state directory.
+    let begun = begun.and_then(|(_, begun)| default_path(&begun.source, &begun.target).ok());
+    Ok(begun
+        .filter(|path| path.join(METADATA_FILE).exists())
+        .unwrap_or(own))
+}
+
+/// Returns `$XDG_STATE_HOME/sterna/<hash of the URLs>`. `XDG_STATE_HOME` defaults to
+/// `~/.local/state`.
+fn default_path(source: &str, target: &str) -> Result<PathBuf> {
+    Ok(base_dir()?.join(hashed_dir_name(source, target)))
+}
+
+fn base_dir() -> Result<PathBuf> {
+    let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
+    let base = match (set("XDG_STATE_HOME"), set("HOME")) {
+        (Some(base), _) => PathBuf::from(base),
+        (None, Some(home)) => PathBuf::from(home).join(".local/state"),
+        (None, None) => {
+            let what =
+                "cannot choose a state directory because neither XDG_STATE_HOME nor HOME is set";
+            return Err(Failure::new(Code::Usage, what).fix("add --state-dir DIR"));
+        }
+    };
+    Ok(base.join("sterna"))
+}
+
+fn hashed_dir_name(source: &str, target: &str) -> String {
+    let mut hasher = RowHasher::default();
+    hasher.cell(1, source.as_bytes());
+    hasher.cell(1, target.as_bytes());
+    format!("{:032x}", hasher.finish())
+}
+
+#[cfg(test)]
+mod tests {
+    use common::spec::job::Endpoint;
+
+    use super::*;
+
+    fn spec(target: &str) -> JobSpec {
+        JobSpec::new("x", Endpoint::new("sqlite:/s"), Endpoint::new(target))
+    }
+
+    #[test]
+    fn a_directory_belongs_to_one_migration() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (spec_a, spec_b) = (spec("sqlite:/a"), spec("sqlite:/b"));
+        let mut state = StateDir::open(Some(dir.path()), &spec_a).expect("new");
+        let submitted = SubmittedJob {
+            uid: "1".repeat(32),
+            spec: spec_a.clone(),
+            reported: false,
+        };
+        state.save(Some(submitted.clone())).expect("written");
+        let again = StateDir::open(Some(dir.path()), &spec_a).expect("same");
+        assert_eq!(again.submitted(), Some(&submitted));
+        let other = StateDir::open(Some(dir.path()), &spec_b).err();
+        assert_eq!(other.map(|f| f.code), Some(Code::StateDirOther));
+    }
+
+    #[test]
+    fn verify_uses_a_separate_subdirectory() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let migration = spec("sqlite:/a");
+        let mut verify = migration.clone();
+        verify.purpose = JobPurpose::Verify(common::verify::VerifyOptions::default());
+        let mut state = StateDir::open(Some(dir.path()), &migration).expect("new");
+        let submitted = SubmittedJob {
+            uid: "1".repeat(32),
+            spec: migration.clone(),
+            reported: false,
+        };
+        state.save(Some(submitted)).expect("written");
+        let apart = StateDir::open(Some(dir.path()), &verify).expect("new");
+        assert_eq!(apart.submitted(), None);
+        assert_ne!(apart.coordinator_dir(), state.coordinator_dir());
+    }
+
+    #[test]
+    fn custom_directory_is_linked_until_the_result_is_reported() {
+        let (usual, other) = (tempfile::tempdir(), tempfile::tempdir());
+        let (usual, other) = (usual.expect("a folder"), other.expect("a folder"));
+        let link = usual.path().join("sterna/link");
+        let mut state = StateDir::open(Some(other.path()), &spec("sqlite:/a")).expect("new");
+        state.link = Some(link.clone());
+        let submitted = SubmittedJob {
+            uid: "1".repeat(32),
+            spec: spec("sqlite:/a"),
+            reported: false,
+        };
+        state.save(Some(submitted)).expect("written");
+        assert!(link.join(METADATA_FILE).exists());
+        state.mark_reported().expect("written");
+        assert!(!link.exists());
+    }
+
+    #[test]
+    fn default_directories_differ_by_endpoint() {
+        assert_ne!(hashed_dir_name("a", "bc"), hashed_dir_name("ab", "c"));
+        assert_eq!(hashed_dir_name("a", "b"), hashed_dir_name("a", "b"));
+    }
+
+    #[test]
+    fn serialized_format_matches_golden_files() {
+        test_support::golden::GoldenFiles::default()
+            .json::<StateDirMetadata>("local/state_directory")
+            .verify();
+    }
+}

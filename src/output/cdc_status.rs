@@ -1,0 +1,160 @@
+//! Formats a job's CDC status for progress lines, `sterna status` and the final report.
+
+use std::time::Duration;
+
+use common::control::cluster_view::ChangeRates;
+use common::schema::Engine;
+use common::spec::job::JobSpec;
+use common::state::{Intent, Phase};
+use common::status::{FollowStage, FollowStatus, JobStatus};
+
+use crate::output;
+
+/// Returns the `in sync:` line, printed once when the target has caught up. Scripts wait for this
+/// prefix.
+pub fn in_sync_line(follow: &FollowStatus) -> String {
+    let position = follow
+        .position
+        .as_deref()
+        .unwrap_or("the end of its change log");
+    format!("in sync: the target is transactionally consistent with the source, as of {position}")
+}
+
+/// Returns the source position at which the target of a completed job is consistent, if there is
+/// one.
+pub fn final_position(status: &JobStatus) -> Option<&str> {
+    let follow = status.follow.as_ref()?;
+    let ended = status.phase == Phase::Completed && follow.stage == FollowStage::Standing;
+    follow.position.as_deref().filter(|_| ended)
+}
+
+/// Describes the replication slot or triggers that a stopped job still holds on the source, and how
+/// to release them.
+pub fn retained_resources_hint(status: &JobStatus, spec: &JobSpec) -> Option<String> {
+    status.follow.as_ref()?.secured_position.as_ref()?;
+    let is_over = matches!(status.phase, Phase::Completed | Phase::Cancelled);
+    // For an incremental backup, the source retains only what the backup chain needs anyway.
+    if is_over || spec.since().is_some() {
+        return None;
+    }
+    let what = Engine::of_url(&status.source)?.facts().kept?;
+    let what = what.replace("UID", &status.uid);
+    let give_up = "to cancel the job, add --cancel";
+    Some(format!("{give_up}; until then, the source {what}"))
+}
+
+/// Returns the CDC fields of a progress line. Empty unless changes are being applied.
+pub fn progress_fields(status: &JobStatus) -> Vec<String> {
+    let Some(follow) = &status.follow else {
+        return Vec::new();
+    };
+    let doing = match follow.stage {
+        FollowStage::Replaying => "replaying changes made during the copy",
+        FollowStage::Finishing => "applying the last changes",
+        FollowStage::Following if follow.in_sync => "in sync",
+        FollowStage::Following => "catching up",
+        _ => return Vec::new(),
+    };
+    let mut parts = vec![doing.to_owned()];
+    if status.intent == Intent::Pause {
+        parts = vec!["paused".to_owned()];
+    }
+    parts.extend(format_lag(follow).map(|lag| format!("lag {lag}")));
+    let rows = output::format_count(follow.applied.rows());
+    parts.push(format!("{rows} changes applied"));
+    let rate = follow.applied_per_second.rows();
+    if rate > 0.0 {
+        parts.push(format!("{}/s", output::format_compact(rate)));
+    }
+    parts.extend(status.limited_by.iter().cloned());
+    parts
+}
+
+/// Formats the replication lag, for example `0.1 s, 12 KiB`.
+fn format_lag(follow: &FollowStatus) -> Option<String> {
+    let ms = follow.lag_ms?;
+    let mut text = format_seconds(ms);
+    if let Some(bytes) = follow.lag_bytes.filter(|bytes| *bytes > 0) {
+        text.push_str(&format!(", {}", output::format_bytes(bytes)));
+    }
+    Some(text)
+}
+
+pub fn format_seconds(ms: u64) -> String {
+    match ms {
+        ..60_000 => format!("{}.{} s", ms / 1_000, ms % 1_000 / 100),
+        _ => output::format_duration(Duration::from_millis(ms)),
+    }
+}
+
+/// Returns the CDC lines of `sterna status`: stage, position, lag, retention headroom and
+/// throughput.
+pub fn status_lines(status: &JobStatus) -> Vec<String> {
+    let Some(follow) = &status.follow else {
+        return Vec::new();
+    };
+    let mut lines = Vec::new();
+    let paused = status.intent == Intent::Pause && !status.phase.is_ended();
+    let stage = match follow.stage {
+        FollowStage::Following if paused => "paused",
+        FollowStage::Securing => "establishing the start position in the source's change log",
+        FollowStage::Secured => "waiting for the initial copy; the source retains its change log",
+        FollowStage::Replaying => "replaying changes made during the copy",
+        FollowStage::Following if follow.in_sync => "in sync",
+        FollowStage::Following => "catching up",
+        FollowStage::Finishing => "applying the last changes",
+        FollowStage::Standing => "not applying changes",
+    };
+    let mut line = format!("follow      {stage}");
+    if let Some(since) = follow.caught_up_since_ms {
+        let time = Duration::from_millis(status.now_ms.since(since));
+        line.push_str(&format!(" for {}", output::format_duration(time)));
+    }
+    if follow.completing && !status.phase.is_ended() {
+        line.push_str("  (completion requested)");
+    }
+    lines.push(line);
+    if let Some(position) = &follow.position {
+        lines.push(format!("position    {position}"));
+    } else if let Some(position) = &follow.secured_position {
+        lines.push(format!("position    {position}  (start position)"));
+    }
+    if let Some(lag) = format_lag(follow) {
+        lines.push(format!("lag         {lag}"));
+        lines.push(format!("headroom    {}", format_headroom(follow)));
+        lines.push(format!(
+            "read        {}",
+            format_rates(&follow.read_per_second, follow.read.rows())
+        ));
+        let applied = format_rates(&follow.applied_per_second, follow.applied.rows());
+        lines.push(format!("applied     {applied}"));
+    }
+    if let Some(warning) = &follow.warning {
+        lines.push(format!("warning     {warning}"));
+    }
+    lines
+}
+
+fn format_headroom(follow: &FollowStatus) -> String {
+    let bytes = follow.headroom_bytes.map(output::format_bytes);
+    let time = follow
+        .headroom_ms
+        .map(|ms| format!("{:.1} h", ms as f64 / 3_600_000.0));
+    match (bytes, time) {
+        (None, None) => "no known limit on change log retention".to_owned(),
+        (Some(bytes), None) => format!("{bytes} of change log retention left"),
+        (None, Some(time)) => format!("{time} of change log retention left"),
+        (Some(bytes), Some(time)) => format!("{bytes}, {time} of change log retention left"),
+    }
+}
+
+fn format_rates(rates: &ChangeRates, total: u64) -> String {
+    format!(
+        "{} inserts/s, {} updates/s, {} deletes/s, {} transactions/s; {} changes",
+        output::format_compact(rates.inserts),
+        output::format_compact(rates.updates),
+        output::format_compact(rates.deletes),
+        output::format_compact(rates.transactions),
+        output::format_count(total),
+    )
+}

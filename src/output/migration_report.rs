@@ -1,0 +1,250 @@
+//! The final report of a migration, in text and JSON: the rows copied per table, and how the copy
+//! was verified.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use common::base::error_code::{Code, Failure};
+use common::plan::table_summary::{AcceptedLoss, SplitSummary};
+use common::spec::job::VerifyMode;
+use common::state::CopyConsistency;
+use common::status::{JobStatus, TableStatus, VerificationBasis};
+use serde_json::json;
+
+use super::{cdc_status, note_merging};
+use crate::output;
+
+/// Renders the final report as text.
+pub fn render_text(status: &JobStatus, verify: VerifyMode) -> String {
+    let rows = status.tables.iter().map(|table| {
+        vec![
+            table.name.clone(),
+            output::format_count(table.rows_copied),
+            output::format_bytes(table.bytes_copied),
+            table.partitions.to_string(),
+            verification_label(table).to_owned(),
+            table
+                .cut
+                .as_ref()
+                .map_or_else(String::new, SplitSummary::to_string),
+        ]
+    });
+    let headers = ["TABLE", "#ROWS", "#BYTES", "#PARTITIONS", "VERIFIED", "CUT"];
+    let mut rows: Vec<Vec<String>> = rows.collect();
+    let mut tables = output::render_table(&headers, rows.clone());
+    let wide = |line: &str| line.chars().count() > output::terminal_width();
+    if std::io::stdout().is_terminal() && tables.lines().any(wide) {
+        // Drop the least important column, the split method, to fit the terminal.
+        rows.iter_mut().for_each(|row| row.truncate(5));
+        tables = output::render_table(&headers[..5], rows);
+    }
+    let mut lines = vec![tables, String::new()];
+    let time = job_duration(status);
+    let mut sum = format!(
+        "{}, {}, {} in {}",
+        output::plural(status.tables.len() as u64, "table"),
+        output::plural(status.rows_copied, "row"),
+        output::format_bytes(status.bytes_copied),
+        output::format_duration(time),
+    );
+    if time.as_secs_f64() > 0.5 {
+        let rate = status.rows_copied as f64 / time.as_secs_f64();
+        sum.push_str(&format!(" ({} rows/s)", output::format_compact(rate)));
+    }
+    lines.push(sum);
+    if let Some(position) = cdc_status::final_position(status) {
+        lines.push(format!("position  target = source as of {position}"));
+    }
+    lines.push(format!(
+        "target    {}",
+        verification_summary(status, verify)
+    ));
+    lines.extend(verification_legend(status).map(|legend| format!("legend    {legend}")));
+    lines.push(format!(
+        "source    {}",
+        describe_source_consistency(status.source_proof)
+    ));
+    if status.partitions.redone > 0 {
+        let redone = output::format_count(status.partitions.redone);
+        lines.push(format!(
+            "retried   {redone} partitions were copied again after a worker loss or failure"
+        ));
+    }
+    lines.extend(
+        { accepted_loss_lines(status).into_iter() }.map(|loss| format!("accepted  {loss}")),
+    );
+    for note in note_merging::merge_similar(status.notes.iter().map(String::as_str)) {
+        lines.push(format!("note      {note}"));
+    }
+    lines.join("\n")
+}
+
+/// Returns one line for each lossy conversion that the user accepted. The affected values are not
+/// counted.
+pub fn accepted_loss_lines(status: &JobStatus) -> Vec<String> {
+    let of_table = |table: &TableStatus| {
+        let name = table.target.clone();
+        let losses = table.accepted.iter().map(move |one| {
+            let AcceptedLoss { column, code } = one;
+            format!("{code} in {name}.{column}: {}", code.accepted())
+        });
+        losses.collect::<Vec<String>>()
+    };
+    status.tables.iter().flat_map(of_table).collect()
+}
+
+/// Renders the final report as JSON: the job's status with an added summary object.
+pub fn render_json(status: &JobStatus, verify: VerifyMode) -> serde_json::Value {
+    let mut value = json!(status);
+    value["report"] = json!({
+        "seconds": job_duration(status).as_secs_f64(),
+        "tables": status.tables.len(),
+        "rows": status.rows_copied,
+        "bytes": status.bytes_copied,
+        "partitions_redone": status.partitions.redone,
+        "verified": status.verified,
+        "proof": verification_summary(status, verify),
+        "source_proof": status.source_proof,
+        "position": cdc_status::final_position(status),
+        "losses_accepted": accepted_loss_lines(status),
+        "notes": status.notes,
+    });
+    value
+}
+
+/// Returns the error for a job in append mode whose requested verification was not possible.
+pub fn unverified_append(status: &JobStatus) -> Failure {
+    let tables = status
+        .tables
+        .iter()
+        .filter(|table| !table.verified && !table.gone);
+    let names = tables
+        .map(|table| table.name.as_str())
+        .collect::<Vec<_>>()
+        .join(", ");
+    let what = format!(
+        "appended rows cannot be verified because they cannot be distinguished from the \
+             target's existing rows: {names}"
+    );
+    Failure::new(Code::NotVerified, what)
+        .fix(
+            "run `sterna verify` to compare both sides; rows that exist only on the target \
+             are reported as extra",
+        )
+        .fix(
+            "or, only if the tables were empty before the job, copy again with --target-mode \
+             truncate, which deletes all their rows",
+        )
+        .fix("or use --verify none in future appends to skip verification and exit with status 0")
+}
+
+/// Describes the columns that verification skipped. Returns `None` if all columns were compared.
+pub fn describe_uncompared(status: &JobStatus) -> Option<String> {
+    let cast = status.tables.iter().flat_map(|table| {
+        let columns = table.uncompared_columns.iter();
+        columns.map(|column| format!("{}.{column}", table.target))
+    });
+    let mut left_out: Vec<String> = cast.collect();
+    if let Some(verify) = &status.verify
+        && !verify.selected_columns.is_empty()
+    {
+        left_out.push(format!(
+            "columns other than the keys and {}",
+            verify.selected_columns.join(", ")
+        ));
+    }
+    (!left_out.is_empty()).then(|| format!("NOT compared: {}", left_out.join(", ")))
+}
+
+/// Returns the label for how a table was verified.
+fn verification_label(table: &TableStatus) -> &'static str {
+    match (table.proof, table.written_since) {
+        (VerificationBasis::Compared, _) => "compared",
+        (VerificationBasis::Unchanged, _) => "unchanged",
+        (VerificationBasis::AsCopied, _) => "as copied",
+        (VerificationBasis::Snapshot, _) => "snapshot",
+        (VerificationBasis::None, true) => "no, source changed",
+        (VerificationBasis::None, false) => "no",
+    }
+}
+
+/// Explains the verification labels that appear in this report.
+fn verification_legend(status: &JobStatus) -> Option<String> {
+    let said = [
+        (
+            VerificationBasis::Compared,
+            "compared: the target matches a second read of the source",
+        ),
+        (
+            VerificationBasis::Unchanged,
+            "unchanged: the target matches the copied rows, and the source server reports no \
+             writes since",
+        ),
+        (
+            VerificationBasis::Snapshot,
+            "snapshot: the target matches the rows and the row count of the source snapshot",
+        ),
+        (
+            VerificationBasis::AsCopied,
+            "as copied: the target matches the copied rows, but the source may have changed \
+             since",
+        ),
+    ];
+    let is_there =
+        |proof: VerificationBasis| status.tables.iter().any(|table| table.proof == proof);
+    let said = said.into_iter().filter(|(proof, _)| is_there(*proof));
+    let said: Vec<&str> = said.map(|(_, text)| text).collect();
+    (!said.is_empty()).then(|| said.join("; "))
+}
+
+fn job_duration(status: &JobStatus) -> Duration {
+    let end = status.ended_at_ms.unwrap_or(status.now_ms);
+    Duration::from_millis(end.since(status.submitted_at_ms))
+}
+
+fn verification_summary(status: &JobStatus, verify: VerifyMode) -> String {
+    match describe_uncompared(status).filter(|_| status.verified) {
+        Some(left_out) => format!("partly verified: the compared columns are equal; {left_out}"),
+        None => full_verification_summary(status, verify).to_owned(),
+    }
+}
+
+fn full_verification_summary(status: &JobStatus, verify: VerifyMode) -> &'static str {
+    match (status.verified, verify) {
+        (true, _)
+            if status
+                .tables
+                .iter()
+                .any(|table| table.proof == VerificationBasis::AsCopied) =>
+        {
+            "verified as copied: every row was read back and matches the row that was copied \
+             from the source"
+        }
+        (true, _) if status.source_proof == CopyConsistency::Snapshot => {
+            "verified: every row was read back and matches the source snapshot"
+        }
+        (true, _) => "verified: every row was read back and matches the source",
+        (false, _) if status.tables.iter().any(|table| table.written_since) => {
+            "NOT verified for tables that changed on the source after the copy (see the \
+             notes): run `sterna verify` to compare the current data"
+        }
+        (false, VerifyMode::None) => "NOT verified: verification was disabled",
+        (false, VerifyMode::Full) => "NOT verified",
+    }
+}
+
+fn describe_source_consistency(proof: CopyConsistency) -> &'static str {
+    match proof {
+        CopyConsistency::Unmoved => "was not written to during the copy: the copy is consistent",
+        CopyConsistency::Reread => "was read again and had not changed: the copy is consistent",
+        CopyConsistency::Waived => {
+            "may have been written to during the copy, as the job allows: the copy may be \
+             inconsistent"
+        }
+        CopyConsistency::Replayed => "changes made during the copy were replayed on the target",
+        CopyConsistency::Snapshot => {
+            "was read in one consistent snapshot: changes committed after it are NOT in the copy"
+        }
+        CopyConsistency::Open => "not checked for changes",
+    }
+}

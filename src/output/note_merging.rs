@@ -1,0 +1,72 @@
+//! Merges notes that make the same statement about several objects into one line that lists them
+//! all. JSON output keeps the notes separate.
+
+use std::collections::BTreeMap;
+
+use common::base::note::Note;
+
+/// Minimum number of similar notes that are merged into one line.
+const MERGE_THRESHOLD: usize = 3;
+
+pub fn merge_similar<'a>(notes: impl IntoIterator<Item = &'a str>) -> Vec<String> {
+    let notes: Vec<&str> = notes.into_iter().collect();
+    let mut alike: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for note in notes.iter().copied().filter_map(Note::parse) {
+        alike.entry(note.statement).or_default().push(note.subject);
+    }
+    let mut lines = Vec::new();
+    for note in notes {
+        let all = Note::parse(note)
+            .and_then(|note| Some((note.statement, alike.get_mut(note.statement)?)));
+        match all {
+            Some((says, all)) if all.len() >= MERGE_THRESHOLD => {
+                lines.push(merged_line(says, &std::mem::take(all)))
+            }
+            // This note is already included in a merged line.
+            Some((_, all)) if all.is_empty() => {}
+            _ => lines.push(note.to_owned()),
+        }
+    }
+    lines
+}
+
+fn merged_line(says: &str, all: &[&str]) -> String {
+    // A subject of several words may be a clause, which must stay in front of the statement.
+    if all.iter().any(|subject| subject.contains(' ')) {
+        format!("{}: {says}", all.join("; "))
+    } else {
+        format!("{says}: {}", all.join(", "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::merge_similar;
+
+    #[test]
+    fn similar_notes_are_merged_and_list_all_objects() {
+        let notes = [
+            "a: text is compared",
+            "a: other",
+            "view Order Totals is not carried to another engine",
+            "b: text is compared",
+            "view w is not carried to another engine",
+            "accounts are not carried",
+            "c: text is compared",
+            "b: other",
+            "trigger x is not carried to another engine",
+            "index i is not made: too long",
+            "index j is not made: too long",
+            "index k is not made: too long",
+        ];
+        let lines = [
+            "text is compared: a, b, c",
+            "a: other",
+            "view Order Totals; view w; trigger x: not migrated to a different engine",
+            "accounts are not carried",
+            "b: other",
+            "index i is not made; index j is not made; index k is not made: too long",
+        ];
+        assert_eq!(merge_similar(notes), lines);
+    }
+}

@@ -1,0 +1,292 @@
+//! Shows a job's progress on stderr as terminal bars, periodic text lines or JSON lines. The caller
+//! supplies each [`JobStatus`].
+
+mod bars;
+mod rate_and_eta;
+
+use std::io::{IsTerminal, Write as _};
+use std::time::Duration;
+
+use common::state::Phase;
+use common::status::JobStatus;
+use common::throttle::{Kind, estimate_remaining_ms};
+use tokio::time::Instant;
+
+use self::bars::ProgressBars;
+use self::rate_and_eta::{RateMeter, format_eta, is_copied, mean_row_bytes, total_progress};
+use super::{cdc_status, verify_report};
+use crate::cli::{GlobalArgs, ProgressMode};
+use crate::output;
+
+const PLAIN_INTERVAL: Duration = Duration::from_secs(5);
+const JSON_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval before an unchanged progress line is printed again.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Displays the progress of one job in the format chosen with `--progress`.
+pub struct ProgressDisplay {
+    format: ProgressFormat,
+    started: Instant,
+    meter: RateMeter,
+    printed_at: Option<Instant>,
+    phase: Option<Phase>,
+    waits_for: Option<String>,
+    throttled_by: Vec<Kind>,
+    /// The progress line that was printed last.
+    last_line: String,
+}
+
+enum ProgressFormat {
+    Bars(Box<ProgressBars>),
+    Plain,
+    Json,
+    None,
+}
+
+impl ProgressDisplay {
+    pub fn new(mode: ProgressMode, global: &GlobalArgs) -> ProgressDisplay {
+        let terminal = std::io::stderr().is_terminal();
+        let form = match mode {
+            _ if global.quiet => ProgressFormat::None,
+            ProgressMode::Bar => ProgressFormat::Bars(Box::new(ProgressBars::new(global))),
+            ProgressMode::Auto if terminal => {
+                ProgressFormat::Bars(Box::new(ProgressBars::new(global)))
+            }
+            ProgressMode::Auto | ProgressMode::Plain => ProgressFormat::Plain,
+            ProgressMode::Json => ProgressFormat::Json,
+            ProgressMode::None => ProgressFormat::None,
+        };
+        ProgressDisplay {
+            format: form,
+            started: Instant::now(),
+            meter: RateMeter::default(),
+            printed_at: None,
+            phase: None,
+            waits_for: None,
+            throttled_by: Vec::new(),
+            last_line: String::new(),
+        }
+    }
+
+    /// Updates the display from the job's current status. Lines are printed only when one is due.
+    pub fn update(&mut self, status: &JobStatus) {
+        let now = Instant::now();
+        let copied = status.rows_copied + status.rows_in_flight;
+        let copied = (status.phase == Phase::Copying).then_some(copied);
+        if let Some(rows) = copied.or_else(|| verify_report::rows_compared(status)) {
+            self.meter.record(now - self.started, rows);
+        }
+        let held_up = status.waits_for.is_some() && self.waits_for != status.waits_for;
+        let held_by: Vec<Kind> = { status.throttle.iter() }
+            .flat_map(|throttle| &throttle.reasons)
+            .map(|reason| reason.reason)
+            .collect();
+        let held_up = held_up || (!held_by.is_empty() && self.throttled_by != held_by);
+        self.throttled_by = held_by;
+        let changed = self.phase != Some(status.phase) || held_up;
+        self.phase = Some(status.phase);
+        self.waits_for.clone_from(&status.waits_for);
+        let interval = match &mut self.format {
+            ProgressFormat::None => return,
+            ProgressFormat::Bars(bars) => {
+                return bars.update(now - self.started, status, &self.meter);
+            }
+            ProgressFormat::Plain => PLAIN_INTERVAL,
+            ProgressFormat::Json => JSON_INTERVAL,
+        };
+        if !changed && self.printed_at.is_some_and(|at| now - at < interval) {
+            return;
+        }
+        let line = match self.format {
+            ProgressFormat::Json => json_line(status, &self.meter).to_string(),
+            _ => output::printable(
+                &(plain_line(status, &self.meter) + &blocker_suffix(status, " · ")),
+            ),
+        };
+        let is_new = self.printed_at.is_none_or(|at| now - at >= REPEAT_INTERVAL);
+        if matches!(self.format, ProgressFormat::Plain) && line == self.last_line && !is_new {
+            return;
+        }
+        self.printed_at = Some(now);
+        self.last_line.clone_from(&line);
+        // A failure to write to stderr cannot be reported anywhere.
+        let _ = writeln!(std::io::stderr(), "{line}");
+    }
+
+    /// Prints a message above the bars or between text lines. Prints nothing if progress is JSON or
+    /// disabled.
+    pub fn print_message(&self, text: &str) {
+        match &self.format {
+            ProgressFormat::Bars(bars) => bars.print_message(text),
+            ProgressFormat::Plain => output::print_note(false, text),
+            ProgressFormat::Json | ProgressFormat::None => {}
+        }
+    }
+
+    /// Removes the progress bars from the terminal.
+    pub fn finish(&mut self) {
+        if let ProgressFormat::Bars(bars) = &mut self.format {
+            bars.clear();
+        }
+    }
+}
+
+/// Formats a text progress line: phase, percentage, rows, rate, ETA, tables and bottleneck.
+fn plain_line(status: &JobStatus, meter: &RateMeter) -> String {
+    let mut parts = vec![status.phase.to_string()];
+    let applied = cdc_status::progress_fields(status);
+    if !applied.is_empty() {
+        parts.extend(applied);
+        return parts.join(" · ");
+    }
+    if let (Some(percent), Some(found)) = (
+        verify_report::percent_compared(status),
+        verify_report::progress_fields(status),
+    ) {
+        parts[0].push_str(&format!(" {percent} %"));
+        parts.extend(verify_fields(status, meter, output::format_count));
+        parts.extend(found);
+        parts.extend(bottleneck_field(status));
+        return parts.join(" · ");
+    }
+    if !status.tables.is_empty() && status.phase <= Phase::Copying {
+        parts[0].push_str(&format!(" {} %", total_progress(status).percent()));
+    }
+    parts.extend(copy_fields(status, meter, output::format_count));
+    if !status.tables.is_empty() {
+        let done = status.tables.iter().filter(|table| is_copied(table));
+        let (done, all) = (done.count(), status.tables.len());
+        parts.push(format!("{done} of {}", output::plural(all as u64, "table")));
+    }
+    parts.extend(bottleneck_field(status));
+    parts.join(" · ")
+}
+
+/// Describes what blocks the job, prefixed with the separator `before`. Empty if nothing does.
+fn blocker_suffix(status: &JobStatus, before: &str) -> String {
+    let who = status.waits_for.as_ref();
+    who.map_or_else(String::new, |who| format!("{before}waiting for {who}"))
+}
+
+/// Returns the progress fields of a verification: rows compared, rate and ETA.
+fn verify_fields(status: &JobStatus, meter: &RateMeter, number: fn(u64) -> String) -> Vec<String> {
+    let Some(done) = verify_report::rows_compared(status) else {
+        return Vec::new();
+    };
+    // `~` because the number of rows is the source's estimate.
+    let of = status.rows_estimated.max(done);
+    // The estimate covers whole tables, but a sampled verification or a repair reads only part of
+    // them.
+    let reads_less = status.verify.as_ref().is_some_and(|v| v.sampled)
+        || matches!(status.phase, Phase::Repairing | Phase::Completed);
+    let mut parts = vec![if reads_less {
+        format!("{} rows compared", number(done))
+    } else {
+        format!("{} of ~{} rows compared", number(done), number(of))
+    }];
+    if let Some(rate) = meter.rate() {
+        parts.push(format!("{} rows/s", output::format_compact(rate)));
+    }
+    if let Some(band) =
+        estimate_remaining(status, meter, of - done).filter(|_| of > done && !reads_less)
+    {
+        parts.push(format!("ETA {}", format_eta(band)));
+    }
+    parts
+}
+
+/// Returns the progress fields of a copy: rows, rate, ETA and retried partitions.
+fn copy_fields(status: &JobStatus, meter: &RateMeter, number: fn(u64) -> String) -> Vec<String> {
+    let mut parts = Vec::new();
+    let share = total_progress(status);
+    let done = number(share.done);
+    match (status.tables.is_empty(), share.finished) {
+        (true, _) => {}
+        (_, true) => parts.push(format!("{done} rows")),
+        _ => {
+            // `~` because the number of rows is the source's estimate.
+            let of = number(share.total);
+            parts.push(format!("{done} of ~{of} rows"));
+        }
+    }
+    let has_open_tasks = status.tasks.done < status.tasks.total;
+    if status.phase == Phase::Copying && share.finished && has_open_tasks && status.follow.is_none()
+    {
+        parts.push("checking whether the source changed during the copy".to_owned());
+    } else if status.phase == Phase::Copying {
+        if let Some(rate) = meter.rate() {
+            parts.push(format!("{} rows/s", output::format_compact(rate)));
+        }
+        if !share.finished
+            && let Some(band) = estimate_remaining(status, meter, share.remaining())
+        {
+            parts.push(format!("ETA {}", format_eta(band)));
+        }
+    }
+    if status.partitions.redone > 0 {
+        parts.push(format!(
+            "{} retried",
+            output::format_count(status.partitions.redone)
+        ));
+    }
+    parts
+}
+
+/// Estimates the shortest and longest time for `rows` more rows, allowing for scheduled rate limits
+/// and pauses.
+fn estimate_remaining(
+    status: &JobStatus,
+    meter: &RateMeter,
+    rows: u64,
+) -> Option<(Duration, Duration)> {
+    let (fast, slow) = meter.eta(rows)?;
+    let ahead = status
+        .throttle
+        .as_ref()
+        .map_or(&[][..], |throttle| throttle.ahead.as_slice());
+    if ahead.is_empty() {
+        return Some((fast, slow));
+    }
+    let left = (rows, mean_row_bytes(&status.tables));
+    let by_clock = |alone: Duration| {
+        let rate = rows as f64 / alone.as_secs_f64().max(0.001);
+        let ms = estimate_remaining_ms(ahead, status.now_ms, left, rate)?;
+        Some(Duration::from_millis(ms))
+    };
+    Some((by_clock(fast)?, by_clock(slow)?))
+}
+
+/// Returns the "limited by" field while the job is copying or throttled. Before copying, workers
+/// may still be joining, which is not a bottleneck.
+fn bottleneck_field(status: &JobStatus) -> Option<String> {
+    let reason = status.limited_by.as_ref();
+    let held = { status.throttle.as_ref() }.is_some_and(|throttle| !throttle.reasons.is_empty());
+    let reason = reason.filter(|_| held || status.phase == Phase::Copying)?;
+    Some(format!("limited by: {reason}"))
+}
+
+fn json_line(status: &JobStatus, meter: &RateMeter) -> serde_json::Value {
+    let share = total_progress(status);
+    let percent = verify_report::percent_compared(status).unwrap_or_else(|| share.percent());
+    let eta = estimate_remaining(status, meter, share.remaining()).filter(|_| !share.finished);
+    let eta = eta.map(|(low, high)| [low.as_secs_f64(), high.as_secs_f64()]);
+    serde_json::json!({
+        "api_version": common::status::API_VERSION,
+        "job": status.job,
+        "phase": status.phase,
+        "percent": percent,
+        "rows_copied": status.rows_copied,
+        "rows_in_flight": status.rows_in_flight,
+        "rows_estimated": share.total,
+        "bytes_copied": status.bytes_copied,
+        "rows_per_second": meter.rate(),
+        "eta_seconds": eta,
+        "partitions": status.partitions,
+        "follow": status.follow,
+        "rows_compared": verify_report::rows_compared(status),
+        "verify": status.verify.as_ref().map(|verify| verify_report::total_counts(verify)),
+        "limited_by": status.limited_by,
+        "throttle": status.throttle,
+        "waits_for": status.waits_for,
+    })
+}

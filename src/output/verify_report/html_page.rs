@@ -1,0 +1,217 @@
+//! HTML report of `sterna verify`: summary counts, results per table, and the listed schema and row
+//! differences.
+
+use common::verify::{DifferenceKind, RowDifference};
+
+use super::text::format_key;
+use super::{VerifyOutcome, VerifyReport};
+use crate::output::html::{self, HtmlCell};
+use crate::output::{self, note_merging, plural};
+
+/// Legend of the classes of difference, for readers who did not run the verification themselves.
+const LEGEND: &str = "<h2>Legend</h2>\n<dl>\n<dt>missing</dt><dd>the row exists only on the \
+     source</dd>\n<dt>extra</dt><dd>the row exists only on the \
+     target</dd>\n<dt>different</dt><dd>the key exists on both sides, but column values \
+     differ</dd>\n<dt>representation</dt><dd>the values are equal but stored in different \
+     formats, such as JSON with a different key order; not counted as different</dd>\n<dt>in \
+     flight</dt><dd>the row kept changing during the comparison, so the result is \
+     inconclusive</dd>\n</dl>\n";
+
+/// Renders the verification report as a complete HTML document.
+pub fn render_html(proof: &VerifyReport<'_>) -> String {
+    let mut body = String::new();
+    let class = match proof.outcome() {
+        VerifyOutcome::Equal => "good",
+        VerifyOutcome::RowsDiffer | VerifyOutcome::SchemaDiffers => "bad",
+        VerifyOutcome::Inconclusive => "warn",
+    };
+    let paragraph = |class: &str, text: &str| {
+        let text = html::escape(text);
+        format!("<p class=\"{class}\">{text}</p>\n")
+    };
+    body.push_str(&paragraph(class, &proof.summary()));
+    let ends = format!(
+        "{} compared with {}",
+        proof.status.target, proof.status.source
+    );
+    body.push_str(&paragraph("soft", &ends));
+    body.push_str(&counts_section(proof));
+    let took = format!(
+        "{} in {}; finished at {}",
+        plural(proof.verify.tables.len() as u64, "table"),
+        output::format_duration(proof.elapsed()),
+        format_utc(proof.status.ended_at_ms.unwrap_or(proof.status.now_ms).0),
+    );
+    body.push_str(&paragraph("soft", &took));
+    if proof.verify.sampled {
+        let what = "Only a sample of the key ranges was compared; the other ranges may differ.";
+        body.push_str(&paragraph("warn", what));
+    }
+    body.push_str(&next_steps_section(proof));
+    body.push_str(&tables_section(proof));
+    body.push_str(&schema_section(proof));
+    body.push_str(&differences_section(proof));
+    for note in note_merging::merge_similar(proof.status.notes.iter().map(String::as_str)) {
+        body.push_str(&paragraph("", &format!("Note: {note}")));
+    }
+    body.push_str(LEGEND);
+    html::render_page(&format!("Verification of {}", proof.status.job), &body)
+}
+
+fn counts_section(proof: &VerifyReport<'_>) -> String {
+    let counts = proof.counts();
+    let (at_source, at_target) = proof.row_counts();
+    let class = |number: u64, class: &'static str| if number > 0 { class } else { "" };
+    let schema = proof.verify.schema.len() as u64;
+    let of =
+        |label, number: u64, color| (label, output::format_count(number), class(number, color));
+    html::render_counts(&[
+        of("source rows", at_source, ""),
+        of("target rows", at_target, ""),
+        of("missing", counts.missing, "bad"),
+        of("extra", counts.extra, "bad"),
+        of("different", counts.different, "bad"),
+        of("representation", counts.representation, ""),
+        of("in flight", counts.in_flight, "warn"),
+        of("schema differences", schema, "bad"),
+    ])
+}
+
+fn next_steps_section(proof: &VerifyReport<'_>) -> String {
+    let steps = proof.next_steps();
+    if steps.is_empty() {
+        return String::new();
+    }
+    let lines: Vec<String> = steps.iter().map(|step| html::escape(step)).collect();
+    format!(
+        "<h2>What to do next</h2>\n<pre>{}</pre>\n",
+        lines.join("\n")
+    )
+}
+
+fn tables_section(proof: &VerifyReport<'_>) -> String {
+    let headers = [
+        "Table",
+        "Target table",
+        "#Source rows",
+        "#Target rows",
+        "#Ranges",
+        "#Missing",
+        "#Extra",
+        "#Different",
+        "#Representation",
+        "#In flight",
+    ];
+    let pairs = proof.status.tables.iter().zip(&proof.verify.tables);
+    let rows = pairs.map(|(table, verdict)| {
+        let counts = &verdict.counts;
+        let number = |number: u64| HtmlCell::Number(output::format_count(number));
+        vec![
+            HtmlCell::Text(table.name.clone()),
+            HtmlCell::Text(table.target.clone()),
+            number(verdict.at_source.rows),
+            number(verdict.at_target.rows),
+            HtmlCell::Number(format!("{}/{}", verdict.ranges_done, verdict.ranges)),
+            number(counts.missing),
+            number(counts.extra),
+            number(counts.different),
+            number(counts.representation),
+            number(counts.in_flight),
+        ]
+    });
+    let rows: Vec<_> = rows.collect();
+    format!(
+        "<h2>Tables</h2>\n{}",
+        html::render_table(
+            "Rows compared and differences found, by table",
+            &headers,
+            &rows
+        )
+    )
+}
+
+fn schema_section(proof: &VerifyReport<'_>) -> String {
+    if proof.verify.schema.is_empty() {
+        return String::new();
+    }
+    let rows = proof.verify.schema.iter().map(|one| {
+        let side = |value: &Option<String>| match value {
+            Some(text) => HtmlCell::Value(Some(text.clone())),
+            None => HtmlCell::Text("absent".to_owned()),
+        };
+        vec![
+            HtmlCell::Text(one.object.clone()),
+            HtmlCell::Text(one.kind.clone()),
+            HtmlCell::Text(one.name.clone()),
+            side(&one.expected),
+            side(&one.found),
+        ]
+    });
+    let headers = ["Object", "Kind", "Name", "Expected", "Found"];
+    let rows: Vec<_> = rows.collect();
+    let caption = "Definitions expected from the source schema and found on the target";
+    format!(
+        "<h2>Schema</h2>\n{}",
+        html::render_table(caption, &headers, &rows)
+    )
+}
+
+fn differences_section(proof: &VerifyReport<'_>) -> String {
+    let rows: Vec<_> = { proof.differences() }
+        .flat_map(|(table, one)| difference_rows(table, one))
+        .collect();
+    if rows.is_empty() {
+        return String::new();
+    }
+    let headers = ["Table", "Key", "Class", "Column", "Source", "Target"];
+    let caption = "Rows that differ, column by column";
+    let mut section = format!(
+        "<h2>Differences</h2>\n{}",
+        html::render_table(caption, &headers, &rows)
+    );
+    if proof.verify.untold > 0 {
+        let untold = output::format_count(proof.verify.untold);
+        section.push_str(&format!(
+            "<p class=\"soft\">{untold} more differences were counted but are not listed.</p>\n"
+        ));
+    }
+    section
+}
+
+fn difference_rows(table: &str, one: &RowDifference) -> Vec<Vec<HtmlCell>> {
+    let class = match one.copies {
+        0 | 1 => one.class.name().replace('_', " "),
+        copies => format!("{} ×{copies}", one.class.name().replace('_', " ")),
+    };
+    let row = |column: &str, source: HtmlCell, target: HtmlCell| {
+        vec![
+            HtmlCell::Text(table.to_owned()),
+            HtmlCell::Value(Some(format_key(one, usize::MAX))),
+            HtmlCell::Text(class.clone()),
+            HtmlCell::Text(column.to_owned()),
+            source,
+            target,
+        ]
+    };
+    if one.columns.is_empty() {
+        let (source, target) = match one.class {
+            DifferenceKind::Missing => ("present", "absent"),
+            DifferenceKind::Extra => ("absent", "present"),
+            _ => ("", ""),
+        };
+        let text = |words: &str| HtmlCell::Text(words.to_owned());
+        return vec![row("", text(source), text(target))];
+    }
+    let columns = { one.columns.iter() }.map(|column| {
+        let side = |text: &Option<String>| HtmlCell::Value(text.clone());
+        row(&column.column, side(&column.source), side(&column.target))
+    });
+    columns.collect()
+}
+
+/// Formats Unix milliseconds as in `2026-11-23 04:09:05 UTC`.
+fn format_utc(ms: u64) -> String {
+    let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(ms);
+    let text = humantime::format_rfc3339_seconds(time).to_string();
+    text.replace('T', " ").replace('Z', " UTC")
+}

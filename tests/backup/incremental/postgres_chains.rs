@@ -1,0 +1,131 @@
+//! Backups of PostgreSQL contain what they claim to, and their chains can be continued.
+
+use test_support::oracle::row_diff::assert_same;
+use test_support::processes::fault_hold::FaultHold;
+use test_support::processes::sterna_command::{Sterna, short_wait};
+use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::wait::until;
+
+use crate::backup::restore::round_trip::local_archive;
+
+struct ChainFixture {
+    lab: TestEnv,
+    source: Database,
+    archive: Database,
+}
+
+impl ChainFixture {
+    async fn new(setup: &[&str]) -> ChainFixture {
+        let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+        let source = lab.database(Kind::Postgres, "source").await;
+        source.exec(setup).await;
+        let archive = local_archive(&lab, Kind::Postgres);
+        ChainFixture {
+            lab,
+            source,
+            archive,
+        }
+    }
+
+    fn create(&self, options: &[&str]) -> Sterna {
+        let words = ["backup", "create", &self.source.url, &self.archive.url];
+        Sterna::new(self.lab.dir.path(), &words)
+            .args(options)
+            .env("XDG_STATE_HOME", &self.lab.dir.file("state"))
+    }
+
+    /// Adds an incremental backup, restores the chain, and frees the slots on the shared server.
+    async fn assert_continues(&self) {
+        self.create(&["--since", "latest"]).ok().await;
+        let restored = self.lab.database(Kind::Postgres, "restored").await;
+        self.lab.copy(&self.archive, &restored, &[]).await;
+        assert_same(&self.source, &restored, &[]).await;
+        let drop = "SELECT count(pg_drop_replication_slot(slot_name)) >= 0 FROM pg_replication_slots WHERE database = current_database()";
+        until("the slots to be dropped", short_wait(), || async {
+            self.source.query_bool(drop).await.ok()
+        })
+        .await;
+    }
+}
+
+const TWO_TABLES: &[&str] = &[
+    "CREATE TABLE a (id int PRIMARY KEY, n int); INSERT INTO a VALUES (1, 0)",
+    "CREATE TABLE b (id int PRIMARY KEY, n int); INSERT INTO b VALUES (1, 0)",
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_may_share_a_deferrable_key_within_a_transaction() {
+    let chain = ChainFixture::new(&[
+        "CREATE TABLE item (id int PRIMARY KEY DEFERRABLE INITIALLY DEFERRED, name text)",
+        "ALTER TABLE item REPLICA IDENTITY FULL",
+        "INSERT INTO item VALUES (1, 'a'), (2, 'b'), (3, 'b'), (4, NULL), (5, '')",
+        "CREATE TABLE parted (id int PRIMARY KEY DEFERRABLE, name text) PARTITION BY RANGE (id)",
+        "CREATE TABLE leaf PARTITION OF parted DEFAULT; ALTER TABLE leaf REPLICA IDENTITY FULL",
+        "INSERT INTO parted SELECT * FROM item",
+    ])
+    .await;
+    let ChainFixture { lab, source, .. } = &chain;
+    let follower = lab.database(Kind::Sqlite, "follower").await;
+    lab.follow_until_synced(source, &follower, &[]).await;
+    chain.create(&["--keep-log"]).ok().await;
+    source.exec(&[
+        "UPDATE item SET id = id + 1",
+        "UPDATE item SET id = 8 - id",
+        "INSERT INTO item VALUES (6, 'new'); UPDATE item SET name = name || '!' WHERE id = 6; DELETE FROM item WHERE name = 'a!'",
+        "INSERT INTO item VALUES (2, 'gone'); DELETE FROM item WHERE name = 'gone'",
+        "INSERT INTO parted VALUES (90, 'gone'); TRUNCATE parted; INSERT INTO parted SELECT * FROM item ORDER BY id",
+        "UPDATE parted SET id = id + 1",
+    ]).await;
+    // Completion compares every row with the source.
+    lab.follow(source, &follower, &["--complete"]).ok().await;
+    chain.assert_continues().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn verification_does_not_advance_the_slot_of_a_chain() {
+    let chain = ChainFixture::new(TWO_TABLES).await;
+    let (copying, replayed) = (FaultHold::new(), FaultHold::new());
+    let faults = format!(
+        "{},{}",
+        copying.at("worker-before-prepare"),
+        replayed.at("verify-midway")
+    );
+    let full = chain
+        .create(&["--keep-log", "--slots", "1"])
+        .env("STERNA_LOG", "warn");
+    // One slot verifies the tables in turn: each later one reopens the stream further ahead.
+    let more = ["c", "d"].map(|name| {
+        format!("CREATE TABLE {name} (LIKE a INCLUDING ALL); INSERT INTO {name} TABLE a")
+    });
+    chain.source.exec(&more).await;
+    let updates = ["a", "b", "c", "d"].map(|name| format!("UPDATE {name} SET n = n + 1"));
+    let mut full = full.env("STERNA_FAULT", &faults).spawn();
+    full.wait_output("worker-before-prepare", short_wait())
+        .await;
+    chain.source.exec(&updates).await;
+    copying.release();
+    full.wait_output("verify-midway", short_wait()).await;
+    chain.source.exec(&updates).await;
+    replayed.release();
+    full.finish(short_wait()).await.expect_ok();
+    chain.assert_continues().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partial_backup_does_not_end_the_complete_chain() {
+    let chain = ChainFixture::new(TWO_TABLES).await;
+    chain.create(&["--keep-log"]).ok().await;
+    chain.create(&["--keep-log", "-t", "b"]).ok().await;
+    chain.source.exec(&["UPDATE a SET n = 1"]).await;
+    chain.assert_continues().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_objects_are_refused_for_archives() {
+    let chain = ChainFixture::new(TWO_TABLES).await;
+    let refused = chain.create(&["--large-objects"]).run().await;
+    assert!(
+        refused.code == 2 && refused.stderr.contains("--large-objects"),
+        "{refused}"
+    );
+}

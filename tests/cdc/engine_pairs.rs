@@ -1,0 +1,40 @@
+//! Copy, catch-up, CDC and completion for each engine pair, under a continuous workload. After
+//! catch-up the target always shows whole transactions, and it equals the source once writes stop.
+
+use test_support::workload;
+
+use super::fixture::{CdcFixture, CdcSetup};
+use crate::faults::fixture::server_pool::Engine;
+
+/// Returns the number of workload transactions to run during CDC.
+fn cdc_transaction_count() -> u64 {
+    if workload::is_full() { 20_000 } else { 400 }
+}
+
+async fn followed(from: Engine, to: Engine) {
+    let Some(mut living) = CdcSetup::new(from, to).start_caught_up().await else {
+        return;
+    };
+    living.run_workload(cdc_transaction_count()).await;
+    run_large_transaction(&living).await;
+    living.run_workload(50).await;
+    let (seen, tally) = living.drain_and_compare().await;
+    println!("{} to {}: {seen}; {:?}", from.name(), to.name(), tally.done);
+    living.complete().await;
+}
+
+/// Runs a transaction that is larger than one apply batch.
+async fn run_large_transaction(living: &CdcFixture) {
+    living.workload().run_big_transaction().await;
+}
+
+pairs! {
+    mariadb_to_mariadb: followed, Mariadb, Mariadb;
+    mysql9_to_mysql9: followed, Mysql9, Mysql9;
+    postgres_to_postgres: followed, PostgresPrepared, PostgresPrepared;
+    sqlite_to_sqlite: followed, Sqlite, Sqlite;
+    mariadb_to_mysql9: followed, Mariadb, Mysql9;
+    mysql9_to_mariadb: followed, Mysql9, Mariadb;
+    mariadb_to_postgres: followed, Mariadb, PostgresPrepared;
+    postgres_to_mariadb: followed, PostgresPrepared, Mariadb;
+}

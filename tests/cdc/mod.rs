@@ -1,0 +1,27 @@
+//! End-to-end tests of change data capture (CDC). The source receives writes during the copy and
+//! afterwards, and the target must receive whole transactions exactly once. A workload writes to
+//! the source, an auditor watches the target, and both databases are compared at the end.
+
+/// Defines one test per engine pair. Each entry is `test_name: function, source_engine,
+/// target_engine;`.
+macro_rules! pairs {
+    ($($name:ident: $what:ident, $from:ident, $to:ident;)*) => {
+        $(#[tokio::test(flavor = "multi_thread")]
+        async fn $name() {
+            Box::pin($what(Engine::$from, Engine::$to)).await;
+        })*
+    };
+}
+
+mod bench;
+mod blocked_target;
+mod embedded_commands;
+mod engine_pairs;
+pub(crate) mod fixture;
+mod generated_ids;
+mod point_in_time;
+mod remedies;
+mod row_changes;
+mod schema_changes;
+mod source_lifecycle;
+mod unsupported_sources;

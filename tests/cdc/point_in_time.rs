@@ -1,0 +1,140 @@
+//! `sterna clone` of a source that receives writes produces a point-in-time copy: all transactions
+//! up to one position, and none after it.
+
+use std::time::Duration;
+
+use test_support::oracle::row_diff;
+use test_support::processes::fault_hold::FaultHold;
+use test_support::processes::sterna_command::Sterna;
+use test_support::wait::{secs, until};
+use test_support::workload::audit::{AuditSample, assert_consistent};
+use test_support::workload::{Workload, WorkloadOptions};
+
+use super::fixture::{CdcFixture, CdcSetup};
+use crate::faults::fixture::server_pool::Engine;
+
+/// Builds the clone command. For SQLite, point-in-time mode must be requested, because it creates
+/// triggers in the source.
+fn command(living: &CdcFixture, state: &str) -> Sterna {
+    let dir = &living.cluster.dir;
+    let (source, target) = (&living.source.url, &living.target.url);
+    let sterna = match living.from {
+        Engine::Sqlite => {
+            let more = "[follow]\nmode = \"point-in-time\"";
+            let file = living.cluster.job_file(state, source, target, more);
+            Sterna::new(dir.path(), &["clone", "-f", &file])
+        }
+        _ => Sterna::new(dir.path(), &["clone", source, target]),
+    };
+    sterna
+        .args(&["--state-dir", &dir.file(state), "--progress", "none"])
+        .args(&["-o", "json", "--partition-size", "128KiB"])
+}
+
+/// Checks a copy that starts and ends while the workload runs.
+async fn of_a_living_source(from: Engine, to: Engine) {
+    let Some(living) = CdcSetup::new(from, to).build().await else {
+        return;
+    };
+    let (source, target) = (living.source.clone(), living.target.clone());
+    let workload = Workload::start(&source, WorkloadOptions::new(2)).await;
+    workload.wait_commits(40).await;
+    let before = workload.acknowledged();
+    let finished = command(&living, "moment").ok().await;
+    let (after, _) = workload.stop().await;
+    let seen = assert_consistent(&target).await;
+    assert_between(&seen, &before, &after);
+    let report = finished.json();
+    assert!(
+        report["report"]["position"].is_string(),
+        "the report has no position: {report:#}"
+    );
+    println!(
+        "moment {} to {}: {seen}",
+        from.name(),
+        to.name(),
+        seen = seen.last.len()
+    );
+    living.discard().await;
+}
+
+/// Asserts that each session's last transaction on the target lies between its last commits before
+/// and after the copy.
+fn assert_between(seen: &AuditSample, before: &[u64], after: &[u64]) {
+    for (session, (before, after)) in (0..).zip(before.iter().zip(after)) {
+        let there = seen.last.get(&session).copied().unwrap_or_default();
+        let there = u64::try_from(there).expect("from 1");
+        let whole = before <= &there && &there <= after;
+        assert!(whole, "session {session}: {there} of {before} to {after}");
+    }
+}
+
+/// Checks that a backup taken while the workload runs restores to a consistent state.
+async fn of_an_archive(from: Engine, to: Engine) {
+    let Some(living) = CdcSetup::new(from, to).build().await else {
+        return;
+    };
+    let (source, target) = (living.source.clone(), living.target.clone());
+    let dir = &living.cluster.dir;
+    let archive = format!("file://{}", dir.file("archive"));
+    let copy = |verb: &[&str], state: &str| {
+        let state = dir.file(state);
+        let more = ["--state-dir", &state, "--progress", "none", "-o", "json"];
+        Sterna::new(dir.path(), verb)
+            .args(&more)
+            .args(&["--partition-size", "128KiB"])
+    };
+    let workload = Workload::start(&source, WorkloadOptions::new(4)).await;
+    workload.wait_commits(40).await;
+    let before = workload.acknowledged();
+    let made = copy(&["backup", "create", &source.url, &archive], "there")
+        .ok()
+        .await;
+    let (after, _) = workload.stop().await;
+    let report = made.json();
+    assert!(report["report"]["position"].is_string(), "{report:#}");
+    copy(&["restore", &archive, &target.url], "back").ok().await;
+    assert_between(&assert_consistent(&target).await, &before, &after);
+    living.discard().await;
+}
+
+/// Checks that the target has the source's final state if the workload stops during the copy.
+async fn of_a_source_that_falls_asleep(from: Engine, to: Engine) {
+    let Some(living) = CdcSetup::new(from, to).build().await else {
+        return;
+    };
+    let (source, target) = (living.source.clone(), living.target.clone());
+    let workload = Workload::start(&source, WorkloadOptions::new(3)).await;
+    workload.wait_commits(20).await;
+    let clone = command(&living, "asleep").env("STERNA_LOG", "warn");
+    let hold = FaultHold::new();
+    let clone = clone.env("STERNA_FAULT", &(hold.at("worker-before-prepare") + "@3"));
+    let clone = clone.named("asleep").spawn();
+    until(
+        "the clone to pause at the fault point",
+        secs(60),
+        || async { clone.err().contains("fault point").then_some(()) },
+    )
+    .await;
+    workload.wait_commits(60).await;
+    workload.stop().await;
+    hold.release();
+    clone.finish(Duration::from_secs(240)).await.expect_ok();
+    assert_consistent(&target).await;
+    row_diff::assert_same(&source, &target, &[]).await;
+    living.discard().await;
+}
+
+pairs! {
+    mariadb: of_a_living_source, Mariadb, Mariadb;
+    mysql9: of_a_living_source, Mysql9, Mysql9;
+    postgres: of_a_living_source, PostgresPrepared, PostgresPrepared;
+    sqlite: of_a_living_source, Sqlite, Sqlite;
+    mariadb_to_postgres: of_a_living_source, Mariadb, PostgresPrepared;
+    postgres_to_mariadb: of_a_living_source, PostgresPrepared, Mariadb;
+    archive_of_mariadb: of_an_archive, Mariadb, Mariadb;
+    asleep_mariadb: of_a_source_that_falls_asleep, Mariadb, Mariadb;
+    asleep_mysql9: of_a_source_that_falls_asleep, Mysql9, Mysql9;
+    asleep_postgres: of_a_source_that_falls_asleep, PostgresPrepared, PostgresPrepared;
+    asleep_sqlite: of_a_source_that_falls_asleep, Sqlite, Sqlite;
+}

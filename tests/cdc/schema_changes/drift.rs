@@ -1,0 +1,258 @@
+//! Schema drift during CDC. A change is applied if the job allows that and no data can be lost.
+//! Otherwise the job stops with an error and can be resumed after the user has acted.
+
+use test_support::oracle::row_diff;
+use test_support::test_env::{Kind, TestEnv};
+
+use crate::cdc::fixture::{CdcFixture, CdcSetup};
+use crate::faults::fixture::server_control::query_strings;
+use crate::faults::fixture::server_pool::Engine;
+
+/// Adds columns while the workload runs.
+async fn add_columns_under_load(living: &CdcFixture) {
+    living.run_workload(60).await;
+    living.workload().add_columns().await;
+    living.run_workload(150).await;
+}
+
+async fn applied(from: Engine, to: Engine) {
+    let set = CdcSetup::new(from, to).drift("apply");
+    let Some(mut living) = set.start_caught_up().await else {
+        return;
+    };
+    add_columns_under_load(&living).await;
+    let (seen, _) = living.drain_and_compare().await;
+    println!("drift applied {} to {}: {seen}", from.name(), to.name());
+    living.complete().await;
+}
+
+/// PostgreSQL's WAL contains no DDL, so the values of a new column are unknown and its table is
+/// reloaded. The table lags behind the others meanwhile, so the auditor is not started.
+async fn copied(from: Engine, to: Engine) {
+    let Some(mut living) = CdcSetup::new(from, to).drift("apply").start().await else {
+        return;
+    };
+    living.until_following().await;
+    add_columns_under_load(&living).await;
+    living.drain().await;
+    living.complete().await;
+}
+
+/// Checks that the job stops on a new column and resumes once the user has added it to the target.
+async fn stopped(from: Engine, to: Engine) {
+    let Some(mut living) = CdcSetup::new(from, to).start_caught_up().await else {
+        return;
+    };
+    living.run_workload(60).await;
+    let drop = "ALTER TABLE wl_dup ADD COLUMN c int DEFAULT 7";
+    living.source.exec(&[drop]).await;
+    living.run_workload(60).await;
+    let status = living.until_stopped("ST2015").await;
+    let told = status["failure"].to_string();
+    assert!(
+        told.contains("wl_dup"),
+        "the error does not name the table: {told}"
+    );
+    living.target.exec(&[drop]).await;
+    living.resume().await;
+    living.run_workload(60).await;
+    let (seen, _) = living.drain_and_compare().await;
+    println!("drift resumed {} to {}: {seen}", from.name(), to.name());
+    living.complete().await;
+}
+
+/// Without `--drift apply`, the target keeps indexes, keys and defaults that were dropped from the
+/// source and lacks new CHECK constraints; the report lists them. A new foreign key is created,
+/// even if the referenced unique key is also new.
+#[tokio::test(flavor = "multi_thread")]
+async fn unapplied_schema_changes_are_reported() {
+    let lab = TestEnv::new(&[Kind::Mariadb])
+        .await
+        .expect("MariaDB is always available");
+    let source = lab.database(Kind::Mariadb, "told").await;
+    let target = lab.database(Kind::Mariadb, "told_copy").await;
+    let tables = [
+        "CREATE TABLE p (id INT PRIMARY KEY, code INT)",
+        "CREATE TABLE t (id INT PRIMARY KEY, n INT DEFAULT 3, m INT, KEY i (m), CONSTRAINT t_p FOREIGN KEY (n) \
+         REFERENCES p (id))",
+        "CREATE TABLE u (id INT PRIMARY KEY, n INT)",
+        "INSERT INTO p VALUES (3, 4)",
+        "INSERT INTO t (id) VALUES (1)",
+    ];
+    source.exec(&tables).await;
+    lab.follow_until_synced(&source, &target, &[]).await;
+    let alter = [
+        "ALTER TABLE t ALTER n SET DEFAULT 4",
+        "DROP INDEX i ON t",
+        "ALTER TABLE t DROP FOREIGN KEY t_p",
+        "ALTER TABLE p ADD UNIQUE KEY (code)",
+        "ALTER TABLE u ADD CHECK (n > 0), ADD FOREIGN KEY (n) REFERENCES p (code)",
+    ];
+    source.exec(&alter).await;
+    let ended = lab.follow(&source, &target, &["--complete"]).ok().await;
+    for told in [
+        "index i of t is gone",
+        "foreign_key t_p of t is gone",
+        "default n of t is",
+        "check u is",
+    ] {
+        assert!(ended.stdout.contains(told), "{told}: {ended}");
+    }
+    let key = "SELECT COUNT(*) FROM information_schema.referential_constraints WHERE constraint_schema \
+               = DATABASE() AND table_name = 'u'";
+    assert_eq!(target.query_bool(key).await, Ok(true));
+}
+
+/// One table is dropped. Another is renamed to a name outside the job's patterns and still receives
+/// writes. CDC continues for the rest, and `--dropped drop` removes both from the target. It is not
+/// an error that the job names both and has a rule for one.
+#[tokio::test(flavor = "multi_thread")]
+async fn tables_that_leave_the_job_are_dropped_on_completion() {
+    let lab = TestEnv::new(&[Kind::Postgres])
+        .await
+        .expect("PostgreSQL is always available");
+    let source = lab.database(Kind::Postgres, "leave").await;
+    let target = lab.database(Kind::Postgres, "leave_copy").await;
+    let tables = [
+        "CREATE TABLE a_dropped (id int PRIMARY KEY)",
+        "CREATE TABLE a_renamed (id int PRIMARY KEY)",
+        "CREATE TABLE a_stays (id int PRIMARY KEY, n int REFERENCES a_dropped)",
+        "INSERT INTO a_dropped VALUES (1)",
+        "INSERT INTO a_stays VALUES (1, 1)",
+    ];
+    source.exec(&tables).await;
+    let rule = "table=[{ name = \"a_renamed\", rename = \"a_called\" }]";
+    let named = ["-t", "a_dropped", "-t", "a_renamed", "-t", "a_stays"];
+    let apply = [&["--drift", "apply", "--set", rule][..], &named].concat();
+    lab.follow_until_synced(&source, &target, &apply).await;
+    let leave = [
+        "DROP TABLE a_dropped CASCADE",
+        "ALTER TABLE a_renamed RENAME TO b",
+        "INSERT INTO b VALUES (2)",
+        "INSERT INTO a_stays VALUES (2, 2)",
+    ];
+    source.exec(&leave).await;
+    let ended = lab.follow(&source, &target, &apply);
+    let ended = ended.args(&["--complete", "--dropped", "drop"]).ok().await;
+    let there = "SELECT tablename::text FROM pg_tables WHERE schemaname = 'public'";
+    assert_eq!(query_strings(&target, there).await, ["a_stays"], "{ended}");
+    let rows = "SELECT count(*)::text FROM a_stays";
+    assert_eq!(query_strings(&target, rows).await, ["2"], "{ended}");
+}
+
+/// Renames a table and another table's key column, and checks that their indexes, constraints and
+/// sequences keep their names, although the old target tables use those names until the end. Also
+/// replaces a table with a view and a view with a table, and changes only the case of one name,
+/// which SQLite ignores.
+async fn check_renames(lab: &TestEnv, kind: Kind) {
+    let source = lab.database(kind, "renamed").await;
+    let target = lab.database(kind, "renamed_copy").await;
+    let (id, named) = match kind {
+        Kind::Postgres => (
+            "id serial",
+            "SELECT indexname::text FROM pg_indexes WHERE schemaname = 'public' UNION ALL SELECT \
+             pg_get_serial_sequence('b', 'id') UNION ALL SELECT pg_get_serial_sequence('c', 'nr') ORDER BY 1",
+        ),
+        Kind::Sqlite => (
+            "id INTEGER",
+            "SELECT name FROM sqlite_master WHERE type = 'index' ORDER BY 1",
+        ),
+        _ => (
+            "id INT AUTO_INCREMENT",
+            "SELECT constraint_name FROM information_schema.referential_constraints WHERE \
+             constraint_schema = DATABASE()",
+        ),
+    };
+    if kind == Kind::Sqlite {
+        source.exec(&["PRAGMA journal_mode = WAL"]).await;
+    }
+    let tables = [
+        "CREATE TABLE p (id INT PRIMARY KEY)",
+        &format!(
+            "CREATE TABLE a ({id} PRIMARY KEY, n INT, CONSTRAINT a_p FOREIGN KEY (n) REFERENCES p (id))"
+        ),
+        "CREATE UNIQUE INDEX a_n ON a (n)",
+        &format!("CREATE TABLE c ({id} PRIMARY KEY, n INT)"),
+        "INSERT INTO p VALUES (1), (2)",
+        "INSERT INTO a (n) VALUES (1)",
+        "INSERT INTO c (n) VALUES (1)",
+        "CREATE TABLE e (id INT PRIMARY KEY)",
+        "CREATE TABLE w (id INT PRIMARY KEY)",
+        "CREATE VIEW v AS SELECT 1 AS id",
+    ];
+    source.exec(&tables).await;
+    let apply = ["--drift", "apply"];
+    lab.follow_until_synced(&source, &target, &apply).await;
+    let rename = [
+        "ALTER TABLE a RENAME TO b",
+        "ALTER TABLE c RENAME COLUMN id TO nr",
+        "INSERT INTO b (n) VALUES (2)",
+        "ALTER TABLE e RENAME TO f",
+        "ALTER TABLE f RENAME TO E",
+        "DROP TABLE w",
+        "CREATE VIEW w AS SELECT 1 AS id",
+        "DROP VIEW v",
+        "CREATE TABLE v (id INT PRIMARY KEY)",
+    ];
+    source.exec(&rename).await;
+    let ended = lab.follow(&source, &target, &apply);
+    ended.args(&["--complete", "--dropped", "drop"]).ok().await;
+    row_diff::assert_same(&source, &target, &[]).await;
+    assert_eq!(
+        query_strings(&target, named).await,
+        query_strings(&source, named).await
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn renamed_table_keeps_the_names_of_its_objects() {
+    let lab = TestEnv::new(&[Kind::Mariadb, Kind::Postgres]).await;
+    let lab = lab.expect("both engines are always available");
+    tokio::join!(
+        check_renames(&lab, Kind::Mariadb),
+        check_renames(&lab, Kind::Postgres),
+        check_renames(&lab, Kind::Sqlite)
+    );
+}
+
+/// A SQLite table keeps its foreign keys unless it is reloaded. The referenced table must therefore
+/// stay, or all inserts would fail.
+#[tokio::test(flavor = "multi_thread")]
+async fn referenced_sqlite_table_is_not_dropped() {
+    let lab = TestEnv::new(&[Kind::Postgres])
+        .await
+        .expect("PostgreSQL is always available");
+    let source = lab.database(Kind::Postgres, "refer").await;
+    let target = lab.database(Kind::Sqlite, "refer_copy").await;
+    let tables = [
+        "CREATE TABLE a (id int PRIMARY KEY)",
+        "CREATE TABLE b (id int PRIMARY KEY)",
+        "CREATE TABLE c (id int PRIMARY KEY REFERENCES b)",
+        "CREATE TABLE d (id int PRIMARY KEY, n int REFERENCES a)",
+        "INSERT INTO a VALUES (1)",
+        "INSERT INTO d VALUES (1, 1)",
+    ];
+    source.exec(&tables).await;
+    lab.follow_until_synced(&source, &target, &[]).await;
+    let leave = ["DROP TABLE a CASCADE", "DROP TABLE b, c"];
+    source.exec(&leave).await;
+    let stopped = lab.follow(&source, &target, &["--complete"]).run().await;
+    assert!(stopped.stderr.contains("--reload 'a,b,c'"), "{stopped}");
+    let ended = lab.follow(&source, &target, &["--reload", "a,b,c"]);
+    let ended = ended.args(&["--complete", "--dropped", "drop"]).ok().await;
+    let there = "SELECT name FROM sqlite_master WHERE name GLOB '[a-d]' ORDER BY name";
+    assert_eq!(query_strings(&target, there).await, ["a", "d"], "{ended}");
+    assert!(
+        ended.to_string().contains("a stays at the target"),
+        "{ended}"
+    );
+}
+
+pairs! {
+    applied_from_mariadb: applied, Mariadb, Mariadb;
+    applied_from_mysql9: applied, Mysql9, Mariadb;
+    copied_from_postgres: copied, PostgresPrepared, PostgresPrepared;
+    applied_from_mariadb_to_postgres: applied, Mariadb, PostgresPrepared;
+    stopped_from_mariadb: stopped, Mariadb, Mariadb;
+    stopped_from_postgres: stopped, PostgresPrepared, PostgresPrepared;
+}

@@ -1,0 +1,151 @@
+//! End-to-end tests of the command line. This file covers the demo, help, error explanations and
+//! generated pages.
+
+mod bad_input;
+mod rerun;
+
+use common::base::error_code::Code;
+use test_support::processes::sterna_command::{Sterna, TestDir};
+use test_support::wait::secs;
+
+/// Runs the README's first command, which starts a cluster, kills a worker and the leader, and
+/// verifies the copy.
+#[tokio::test(flavor = "multi_thread")]
+async fn demo_survives_killed_processes_and_verifies() {
+    let dir = TestDir::new();
+    let running = Sterna::new(dir.path(), &["demo", "--rows", "150000"]).spawn();
+    let finished = running.finish(secs(180)).await;
+    finished.expect_ok();
+    let said = format!("{}{}", finished.stdout, finished.stderr).to_lowercase();
+    for word in ["kill -9 w", "leader", "redone", "source = target"] {
+        assert!(
+            said.contains(word),
+            "the demo output lacks {word:?}: {finished}"
+        );
+    }
+    let left = std::fs::read_dir(dir.path()).expect("readable").count();
+    assert_eq!(
+        left, 2,
+        "only the captured stdout and stderr files may remain"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_error_code_and_exit_status_is_explained() {
+    let dir = TestDir::new();
+    let help = Sterna::new(dir.path(), &["help", "exit-codes"]).ok().await;
+    for code in Code::ALL {
+        let explained = Sterna::new(dir.path(), &["explain", code.as_str()])
+            .ok()
+            .await;
+        assert!(explained.stdout.contains(code.title()), "{explained}");
+        let line = format!("{}  ", code.exit());
+        let listed = help
+            .stdout
+            .lines()
+            .any(|text| text.trim_start().starts_with(&line));
+        assert!(
+            listed,
+            "{code}: exit status {} is not in the table: {help}",
+            code.exit()
+        );
+    }
+    let unknown = Sterna::new(dir.path(), &["explain", "ST0000"]).run().await;
+    assert_eq!(unknown.code, 2, "{unknown}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn completions_manual_and_version() {
+    let dir = TestDir::new();
+    for shell in ["bash", "zsh", "fish"] {
+        let script = Sterna::new(dir.path(), &["completions", shell]).ok().await;
+        assert!(script.stdout.contains("sterna"), "{shell}");
+    }
+    let manual = Sterna::new(dir.path(), &["man"]).ok().await;
+    assert!(
+        manual.stdout.contains(".TH sterna 1"),
+        "{}",
+        &manual.stdout[..200]
+    );
+    let version = Sterna::new(dir.path(), &["--version"]).ok().await;
+    assert!(
+        version.stdout.contains(env!("CARGO_PKG_VERSION")),
+        "{version}"
+    );
+}
+
+/// The systemd units use only commands and environment variables that exist.
+#[tokio::test(flavor = "multi_thread")]
+async fn systemd_units_match_the_cli() {
+    let dir = TestDir::new();
+    let units = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
+    for (unit, command) in [
+        ("sterna-coordinator.service", "coordinator"),
+        ("sterna-worker@.service", "worker"),
+    ] {
+        let text =
+            std::fs::read_to_string(format!("{units}/{unit}")).expect("the unit file exists");
+        let starts = format!("\nExecStart=/usr/local/bin/sterna {command}\n");
+        assert!(text.contains(&starts), "{unit}");
+        let help = Sterna::new(dir.path(), &[command, "--help"]).ok().await;
+        let words = text.split(|c: char| !c.is_ascii_uppercase() && c != '_');
+        for setting in words.filter(|word| word.starts_with("STERNA_")) {
+            assert!(help.stdout.contains(setting), "{unit}: {setting}: {help}");
+        }
+    }
+}
+
+/// Help goes to stdout, so that `sterna clone --help | less` works.
+#[tokio::test(flavor = "multi_thread")]
+async fn help_is_written_to_stdout() {
+    let dir = TestDir::new();
+    for command in ["clone", "follow", "plan", "check", "verify", "repair"] {
+        let help = Sterna::new(dir.path(), &[command, "--help"]).ok().await;
+        assert!(
+            help.stdout.contains("USER:PASSWORD@") || help.stdout.contains("Usage:"),
+            "{help}"
+        );
+        assert_eq!(help.stderr, "", "{command}");
+    }
+}
+
+/// The database files do not exist, so the errors must be reported before any database is opened.
+#[tokio::test(flavor = "multi_thread")]
+async fn verify_refuses_bad_input_before_it_reads() {
+    let dir = TestDir::new();
+    let ends = ["sqlite:no-such.db", "sqlite:nor-this.db"];
+    for (words, said) in [
+        (vec!["--sample", "0%"], "between 0.1% and 100%"),
+        (vec!["--sample", "half"], "between 0.1% and 100%"),
+        (vec!["--rate", "fast"], "rows a second"),
+        (vec!["--columns", "price"], "TABLE.COLUMN"),
+        (vec!["-j", "shop"], "cannot be used with"),
+        (vec!["--columns", "t.["], "is not a pattern"),
+        (vec!["--follow"], "verify copies nothing"),
+        (vec!["--plan", "no/such/folder/plan.json"], "plan.json"),
+        (vec!["--html", "."], "is no file"),
+    ] {
+        let mut line = vec!["verify", ends[0], ends[1]];
+        line.extend(&words);
+        let refused = Sterna::new(dir.path(), &line).run().await;
+        assert_eq!(refused.code, 2, "{words:?}: {refused}");
+        assert!(refused.stderr.contains(said), "{words:?}: {refused}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_verify_and_repair_have_usage_help() {
+    let dir = TestDir::new();
+    for (command, said) in [
+        ("check", "sterna check mysql://"),
+        ("verify", "with 10 when something differs"),
+        ("repair", "--dry-run"),
+    ] {
+        let help = Sterna::new(dir.path(), &["help", command]).ok().await;
+        assert!(help.stdout.contains(said), "{help}");
+    }
+    // Nothing listens on port 1.
+    let nobody = ["-C", "127.0.0.1:1", "verify", "-j", "shop"];
+    let refused = Sterna::new(dir.path(), &nobody).run().await;
+    assert_eq!(refused.code, 5, "{refused}");
+}

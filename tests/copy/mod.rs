@@ -1,0 +1,16 @@
+//! Bulk copy with `sterna clone`: engine pairs, snapshots, resuming, throttling and server
+//! configurations.
+
+mod clone_basics;
+pub(crate) mod engine_pairs;
+mod memory_limits;
+mod postgres_upgrade;
+mod resume;
+mod server_configurations;
+mod server_settings;
+mod shared_database;
+mod snapshot;
+mod target_triggers;
+mod throttling;
+pub(crate) mod torture;
+mod unusual_databases;

@@ -1,0 +1,82 @@
+//! Major version upgrade from the test suite's PostgreSQL to version 18, which `scripts/test`
+//! installs if possible.
+
+use test_support::accounts::use_superuser;
+use test_support::processes::sterna_command::{CommandOutput, Sterna, TestDir};
+use test_support::servers::postgres::PgServer;
+use test_support::skip::report_skip;
+
+/// Definitions that PostgreSQL 18 prints or parses differently from versions 14 and 15.
+const SHOP: &str = "CREATE TABLE system_user (id int PRIMARY KEY, system_user text CHECK (system_user <> 'a'));
+    CREATE ROLE reader; CREATE POLICY own ON system_user TO reader USING (true);
+    CREATE VIEW few AS SELECT id FROM system_user WHERE id < 5;
+    CREATE TABLE visit (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, v text) PARTITION BY RANGE (id);
+    CREATE TABLE visit_rest PARTITION OF visit DEFAULT;
+    INSERT INTO visit (v) VALUES ('V');
+    CREATE FUNCTION helper(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT lower($1)';
+    CREATE FUNCTION plain(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT helper($1)';
+    CREATE INDEX plainly ON visit (plain(v));
+    CREATE FUNCTION late(t text) RETURNS text LANGUAGE plpgsql IMMUTABLE STRICT AS 'BEGIN RETURN helper(t); END';
+    CREATE INDEX lately ON visit (late(v));
+    CREATE FUNCTION picky(t text) RETURNS text LANGUAGE plpgsql IMMUTABLE STRICT AS 'BEGIN ASSERT t IS NOT NULL; RETURN t; END';
+    CREATE FUNCTION visits() RETURNS bigint LANGUAGE plpgsql STABLE AS 'BEGIN RETURN count(*) FROM visit; END';
+    CREATE MATERIALIZED VIEW totals AS SELECT visits(), picky('a');
+    CREATE FUNCTION json_exists(jsonb) RETURNS bool LANGUAGE sql AS 'SELECT true'";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn incompatibilities_are_reported_early_and_the_rest_is_migrated() {
+    let Some(newer) = std::env::var_os("STERNA_TEST_POSTGRES_18") else {
+        return report_skip(
+            "STERNA_TEST_POSTGRES_18 is not set to the directory of the PostgreSQL 18 binaries",
+        );
+    };
+    let (old, new) = (
+        PgServer::start(&[]),
+        PgServer::start_with_binaries(newer.as_ref()),
+    );
+    let version = "SELECT current_setting('server_version_num')::int < 160000";
+    if old.sql("postgres", version) != "t" {
+        return report_skip("the tests' own PostgreSQL is 16 or newer");
+    }
+    old.create("shop");
+    new.create("shop");
+    old.sql("shop", SHOP);
+    let (dir, ends) = (TestDir::new(), [old.url("shop"), new.url("shop")]);
+    use_superuser(dir.path(), "--grants creates roles");
+    let run = async |verb: &str, more: &[&str]| -> CommandOutput {
+        let command = Sterna::new(dir.path(), &[verb, &ends[0], &ends[1]]);
+        let command = command.env("XDG_STATE_HOME", &dir.file(verb));
+        command.args(more).run().await
+    };
+    let left_out = ["-x", "function json_exists(jsonb)"];
+    for verb in ["check", "plan", "clone"] {
+        let refused = run(verb, &["--grants"]).await;
+        assert_eq!(refused.code, 8, "{refused}");
+        let named = [
+            "index plainly of visit",
+            "late(text) for visit",
+            "-x 'materialized view totals'",
+        ];
+        assert!(
+            !refused.to_string().contains("picky(text) for"),
+            "{refused}"
+        );
+        for word in named.into_iter().chain(["ALTER FUNCTION", left_out[1]]) {
+            assert!(refused.to_string().contains(word), "{word}: {refused}");
+        }
+    }
+    let made = "SELECT count(*) FROM pg_class WHERE relnamespace = 'public'::regnamespace";
+    assert_eq!(new.sql("shop", made), "0");
+    for name in ["plain", "late", "visits"] {
+        let path = format!("ALTER FUNCTION {name} SET search_path = public");
+        old.sql("shop", &path);
+    }
+    let with_roles = [&left_out[..], &["--grants"]].concat();
+    run("clone", &with_roles).await.expect_ok();
+    run("verify", &left_out).await.expect_ok();
+    let checked = new.try_sql("shop", r#"INSERT INTO "system_user" VALUES (1, 'a')"#);
+    assert!(checked.is_err_and(|said| said.contains("violates check constraint")));
+    let other = r#"CREATE OR REPLACE VIEW few AS SELECT id FROM "system_user" WHERE id < 6"#;
+    new.sql("shop", other);
+    assert_eq!(run("verify", &left_out).await.code, 10);
+}

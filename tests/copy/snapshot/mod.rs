@@ -1,0 +1,5 @@
+//! Snapshot mode: sources with default replication settings, read by an account that may only SELECT.
+
+mod bank_fixture;
+mod concurrent_writes;
+mod recopy;

@@ -1,0 +1,230 @@
+//! Single changes to the source at a known moment of the copy.
+
+use test_support::oracle::row_diff;
+use test_support::processes::sterna_command::{CommandOutput, Sterna, short_wait};
+use test_support::test_env::{Kind, TestEnv};
+use test_support::wait::until;
+
+use super::bank_fixture::{Bank, assert_balanced, held_midway, restore, transfer};
+
+const BACKUP: &[&str] = &["backup", "create"];
+
+/// Runs `statements` on the source when two partitions of `account` are copied and `entry` is not.
+async fn change_midway(bank: &Bank, command: Sterna, statements: &[&str]) -> CommandOutput {
+    let (running, hold) = held_midway(command, "worker-before-begin").await;
+    bank.db.exec(statements).await;
+    hold.release();
+    let finished = running.finish(short_wait()).await;
+    finished.expect_ok();
+    finished
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_write_behind_a_symbolic_link_replaces_one_partition_on_every_target() {
+    let lab = TestEnv::new(&[Kind::Postgres, Kind::Mariadb])
+        .await
+        .expect("never off");
+    let mut bank = Bank::open(&lab, Kind::Sqlite).await.expect("never off");
+    std::os::unix::fs::symlink(&bank.db.name, lab.dir.file("link.db")).expect("linked");
+    bank.url = format!("sqlite:{}", lab.dir.file("link.db"));
+    for kind in [Kind::Sqlite, Kind::Postgres, Kind::Mariadb] {
+        let copy = lab.database(kind, "late").await;
+        let clone = bank.command(&lab, &["clone"], &copy.url);
+        let finished = change_midway(
+            &bank,
+            clone,
+            &["UPDATE account SET balance = balance + 1 WHERE id = 7"],
+        )
+        .await;
+        assert_eq!(
+            finished.json()["report"]["partitions_redone"],
+            1,
+            "{finished}"
+        );
+        row_diff::assert_same(&bank.db, &copy, &[]).await;
+    }
+}
+
+/// Each owner moves to another partition, so old and new rows cannot be in the target together.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_to_a_file_without_a_wal_is_not_blocked_and_may_move_unique_values() {
+    let lab = TestEnv::new(&[]).await.expect("never off");
+    let bank = Bank::open(&lab, Kind::Sqlite).await.expect("never off");
+    bank.db.exec(&["PRAGMA journal_mode = DELETE"]).await;
+    let copy = lab.database(Kind::Sqlite, "moved").await;
+    let moves = [
+        "UPDATE account SET id = id + 10000",
+        "UPDATE account SET id = (id + 1100) % 4000",
+    ];
+    change_midway(&bank, bank.command(&lab, &["clone"], &copy.url), &moves).await;
+    row_diff::assert_same(&bank.db, &copy, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ddl_after_the_snapshot_neither_waits_nor_empties_a_table() {
+    let lab = TestEnv::new(&[]).await.expect("never off");
+    for kind in [Kind::Postgres, Kind::Mariadb] {
+        let bank = Bank::open(&lab, kind).await.expect("never off");
+        transfer(&bank.db, 1, 2).await;
+        let truncate = ["TRUNCATE entry", "INSERT INTO entry VALUES (1, -5), (2, 5)"];
+        let extend = [
+            "CREATE TABLE later (id int)",
+            "ALTER TABLE account ADD note int",
+        ];
+        for (name, statements) in [("truncate", truncate), ("extend", extend)] {
+            let archive = format!("file://{}", lab.dir.file(&format!("{kind:?}-{name}")));
+            change_midway(&bank, bank.command(&lab, BACKUP, &archive), &statements).await;
+            assert_balanced(&restore(&lab, &archive).await).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_that_an_administrator_ends_cost_a_new_snapshot() {
+    let lab = TestEnv::new(&[]).await.expect("never off");
+    let terminate =
+        "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'auditor'";
+    for (kind, kill) in [
+        (Kind::Postgres, terminate),
+        (Kind::Mariadb, "KILL USER auditor"),
+    ] {
+        let bank = Bank::open(&lab, kind).await.expect("never off");
+        let archive = format!("file://{}", lab.dir.file(&format!("{kind:?}")));
+        let statements = ["UPDATE account SET balance = 1", kill];
+        let finished =
+            change_midway(&bank, bank.command(&lab, BACKUP, &archive), &statements).await;
+        let copy = restore(&lab, &archive).await;
+        assert_eq!(
+            copy.query_bool("SELECT count(*) = 4000 AND min(balance) = 1 FROM account")
+                .await,
+            Ok(true),
+            "{finished}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_changed_myisam_table_is_not_reported_as_part_of_the_snapshot() {
+    let lab = TestEnv::new(&[]).await.expect("never off");
+    let bank = Bank::open(&lab, Kind::Mariadb).await.expect("never off");
+    bank.db.exec(&["ALTER TABLE account ENGINE = MyISAM"]).await;
+    let backup = bank.command(&lab, BACKUP, &format!("file://{}", lab.dir.file("archive")));
+    let json = change_midway(&bank, backup, &["UPDATE account SET balance = 1"])
+        .await
+        .json();
+    let proofs = [0, 1].map(|table| json["tables"][table]["proof"].clone());
+    assert_eq!(proofs, ["as_copied", "snapshot"], "{json}");
+
+    // InnoDB's change marker does not move either.
+    let copy = lab.database(Kind::Sqlite, "strict").await;
+    let clone = bank.command(&lab, &["clone", "--no-replay"], &copy.url);
+    let (running, hold) = held_midway(clone, "worker-before-begin").await;
+    bank.db.exec(&["UPDATE account SET balance = 2"]).await;
+    hold.release();
+    let strict = running.finish(short_wait()).await;
+    assert!(
+        strict.code == 1 && strict.to_string().contains("ST2005"),
+        "{strict}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn appended_rows_are_never_deleted_after_a_lost_snapshot() {
+    let lab = TestEnv::new(&[]).await.expect("never off");
+    let bank = Bank::open(&lab, Kind::Sqlite).await.expect("never off");
+    let copy = lab.database(Kind::Sqlite, "shared").await;
+    let append = || {
+        bank.command(&lab, &["clone"], &copy.url).args(&[
+            "--target-mode",
+            "append",
+            "--verify",
+            "none",
+        ])
+    };
+    let (mut first, _hold) = held_midway(append(), "worker-before-begin").await;
+    first.kill().await;
+    bank.db.exec(&["UPDATE account SET balance = 1"]).await;
+    let resumed = append().run().await;
+    assert!(
+        resumed.code == 1 && resumed.to_string().contains("ST2005"),
+        "{resumed}"
+    );
+    assert_eq!(
+        copy.query_bool("SELECT max(balance) = 0 FROM account")
+            .await,
+        Ok(true)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_survives_a_cascading_delete_that_the_binlog_omits() {
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("never off");
+    let source = lab.database(Kind::Mariadb, "cascade").await;
+    source.exec(&[
+        "CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (1), (2)",
+        "CREATE TABLE child (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES parent (id) ON DELETE CASCADE)",
+        "INSERT INTO child VALUES (1), (2); CREATE TABLE third (id int)",
+    ]).await;
+    let archive = format!("file://{}", lab.dir.file("archive"));
+    let backup = Sterna::new(lab.dir.path(), BACKUP).args(&[&source.url, &archive]);
+    let (running, hold) = held_midway(backup, "worker-before-begin").await;
+    source.exec(&["DELETE FROM parent WHERE id = 1"]).await;
+    hold.release();
+    running.finish(short_wait()).await.expect_ok();
+    let both = "SELECT count(*) = 2 FROM parent JOIN child USING (id)";
+    assert_eq!(
+        restore(&lab, &archive).await.query_bool(both).await,
+        Ok(true)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_shows_the_commit_of_a_transaction_that_was_open_before_the_copy() {
+    let lab = TestEnv::new(&[]).await.expect("never off");
+    let mut bank = Bank::open(&lab, Kind::Postgres).await.expect("never off");
+    let standby = bank.postgres().standby();
+    bank.url = bank.url.replace(bank.db.port(), &standby.port.to_string());
+    let replayed = async |sql: &str| {
+        until("the standby to catch up", short_wait(), || async {
+            (standby.sql("bank", sql).trim() == "t").then_some(())
+        })
+        .await;
+    };
+    let mut open = bank.db.pg().await;
+    let update = sqlx::raw_sql("BEGIN; UPDATE account SET owner = 'late' WHERE id = 7");
+    update.execute(&mut open).await.expect("updated");
+    transfer(&bank.db, 1, 2).await;
+    replayed("SELECT count(*) = 2 FROM entry").await;
+    let archive = format!("file://{}", lab.dir.file("archive"));
+    let (running, hold) =
+        held_midway(bank.command(&lab, BACKUP, &archive), "worker-before-begin").await;
+    sqlx::raw_sql("COMMIT")
+        .execute(&mut open)
+        .await
+        .expect("committed");
+    replayed("SELECT owner = 'late' FROM account WHERE id = 7").await;
+    hold.release();
+    let finished = running.finish(short_wait()).await;
+    assert_eq!(
+        finished.json()["report"]["source_proof"],
+        "Snapshot",
+        "{finished}"
+    );
+    assert_balanced(&restore(&lab, &archive).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_that_is_truncated_after_the_snapshot_is_not_read_as_empty() {
+    let lab = TestEnv::new(&[]).await.expect("never off");
+    let bank = Bank::open(&lab, Kind::Postgres).await.expect("never off");
+    bank.db.exec(&[
+        "DROP TABLE entry; CREATE TABLE entry (account int, amount int) PARTITION BY RANGE (amount)",
+        "CREATE TABLE debit PARTITION OF entry FOR VALUES FROM (MINVALUE) TO (0)",
+        "CREATE TABLE credit PARTITION OF entry DEFAULT; GRANT SELECT ON entry, debit, credit TO auditor",
+    ]).await;
+    transfer(&bank.db, 1, 2).await;
+    let copy = lab.database(Kind::Sqlite, "partitioned").await;
+    let refill = ["TRUNCATE debit; INSERT INTO entry VALUES (1, -5)"];
+    change_midway(&bank, bank.command(&lab, &["clone"], &copy.url), &refill).await;
+    assert_balanced(&copy).await;
+}

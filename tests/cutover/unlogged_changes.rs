@@ -1,0 +1,111 @@
+//! Cutover after source changes that the change log does not record: new constraints, a new view, a
+//! dropped table and large objects. The job has too many tables to verify while writes are blocked.
+
+use test_support::processes::sterna_command::TestDir;
+use test_support::servers::postgres::bin_dir;
+
+use super::engine_pairs::{DatabasePair, EXIT_ABORTED, INITIAL_LAST_ID};
+use super::fixture::CutoverFixture;
+use crate::faults::fixture::server_control::{HeldSession, query_strings};
+use crate::faults::fixture::server_pool::Engine;
+
+/// Returns hook settings that write a large object on the active side just before writes are
+/// blocked.
+fn hold_hook() -> String {
+    let psql = bin_dir().join("psql").display().to_string();
+    let sql = "SELECT lo_from_bytea(9000 + $STERNA_ROUND, 'last')";
+    let shell =
+        format!("PGPASSWORD=$TEST_DATABASE_PASSWORD {psql} -X \"$STERNA_URL\" -c \"{sql}\"");
+    let hold = format!("{{ exec = [\"sh\", \"-c\", {shell:?}], timeout = \"120s\" }}");
+    format!("hold = {hold}\nrelease = {{ exec = [\"true\"] }}\n")
+}
+
+/// Asserts that one refusal lists both obstacles: the tables are unverified, and another session is
+/// writing to the target.
+async fn assert_all_obstacles_listed(scene: &CutoverFixture, pair: &DatabasePair) {
+    let mut stranger = HeldSession::connect(&pair.target).await;
+    for sql in ["BEGIN", "INSERT INTO t1 VALUES (1, 1)"] {
+        stranger.run(sql).await.expect("writes are not blocked yet");
+    }
+    let refused = scene.run(&["cutover", "--yes"]).await;
+    stranger.close().await;
+    assert_eq!(refused.code, EXIT_ABORTED, "{refused}");
+    for named in ["never compared", "other-writers"] {
+        assert!(refused.stderr.contains(named), "{named}: {refused}");
+    }
+}
+
+async fn check_unlogged_changes() {
+    let dir = TestDir::new();
+    let engines = [Engine::PostgresPrepared; 2];
+    let pair = DatabasePair::new(engines, &dir).await.expect("never off");
+    let (source, target) = (&pair.source, &pair.target);
+    let more = (0..8).map(|no| format!("CREATE TABLE t{no} (id serial PRIMARY KEY, n int)"));
+    source.exec(&more.collect::<Vec<_>>()).await;
+    source
+        .exec(&["ALTER TABLE t0 ADD CONSTRAINT of_t3 FOREIGN KEY (n) REFERENCES t3"])
+        .await;
+    let (urls, options) = (
+        (&*source.url, &*target.url),
+        ["--drift", "apply", "--large-objects"],
+    );
+    let scene = CutoverFixture::start_with(dir, urls, &hold_hook(), &[], &options).await;
+    assert_all_obstacles_listed(&scene, &pair).await;
+    let came = [
+        "DROP TABLE t0",
+        "ALTER TABLE t1 ADD CONSTRAINT one_each UNIQUE (n)",
+        "ALTER TABLE t2 ADD CONSTRAINT of_t1 FOREIGN KEY (n) REFERENCES t1 (n)",
+        "CREATE VIEW recent AS SELECT * FROM bill",
+        "SELECT setval('t7_id_seq', 70)",
+    ];
+    source.exec(&came).await;
+    let is_known = |status: &serde_json::Value| status["notes"].to_string().contains("t0");
+    scene
+        .until("the dropped table to be reported", is_known)
+        .await;
+    let last = pair.run_writes(source, INITIAL_LAST_ID).await;
+    // Verification reports the missing constraints, but they do not block a cutover.
+    let compared = scene.run(&["verify"]).await;
+    assert!(
+        compared.stdout.contains("schema: 2 differences"),
+        "{compared}"
+    );
+    let looked = scene.run(&["cutover", "--dry-run"]).await;
+    looked.expect_ok();
+    let told = looked
+        .stdout
+        .lines()
+        .find(|line| line.contains("definitions"));
+    let told = told.is_some_and(|line| {
+        line.starts_with("WARN") && !line.contains("recent") && line.contains("of_t3")
+    });
+    assert!(told, "{looked}");
+    scene.switch("cutover").await;
+    let keys = "SELECT conname::text FROM pg_constraint WHERE conname IN ('one_each', 'of_t1') AND convalidated";
+    assert_eq!(query_strings(target, keys).await.len(), 2);
+    let view = "SELECT viewname::text FROM pg_views WHERE schemaname = 'public'";
+    assert_eq!(query_strings(target, view).await, ["recent"]);
+    assert_eq!(
+        query_strings(target, "SELECT nextval('t7_id_seq')::text").await,
+        ["71"]
+    );
+    let status = scene.run(&["status"]).await;
+    assert!(!status.stdout.contains("view recent"), "{status}");
+    let last = pair.run_writes(target, last).await;
+    // Failback relies on the same verification run.
+    scene.switch("reverse").await;
+    pair.run_writes(source, last).await;
+    let blobs =
+        "SELECT oid || encode(lo_get(oid), 'escape') FROM pg_largeobject_metadata ORDER BY oid";
+    for side in [source, target] {
+        assert_eq!(query_strings(side, blobs).await, ["9001last", "9002last"]);
+    }
+    let dir = scene.complete().await;
+    pair.tear_down().await;
+    drop(dir);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cutover_migrates_or_reports_unlogged_changes() {
+    Box::pin(check_unlogged_changes()).await;
+}

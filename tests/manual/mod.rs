@@ -1,0 +1,3 @@
+//! Runs the commands shown in the documentation.
+
+mod readme;

@@ -1,0 +1,8 @@
+//! Checks and planning that run before a job changes the target.
+
+mod check_remedies;
+mod hidden_objects;
+mod overwrite_protection;
+mod plan;
+mod same_database;
+mod schema_problems;

@@ -1,0 +1,351 @@
+//! Compares the source and the target after a randomized run, without using Sterna's copy code.
+//! Databases of the same engine must have the same lines in the output of the engine's dump tool.
+//! Across engines, the test oracle compares the rows as each server renders them.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use test_support::oracle::canonical_values::{LogicalType, RawValue, canonical};
+use test_support::oracle::row_diff::{self, Column, CompareMode, Table};
+use test_support::oracle::schema_dumps::without_charset;
+use test_support::servers::postgres;
+use test_support::test_env::{Database, Kind, TestEnv};
+use tokio::process::Command;
+
+/// Row and schema differences between two databases.
+#[derive(Clone, Debug, Default)]
+pub struct DumpDifferences {
+    pub rows: Vec<String>,
+    pub definitions: Vec<String>,
+}
+
+/// The number of occurrences of each line. A line is a row or part of a definition.
+type LineCounts = BTreeMap<String, i64>;
+
+const SHOWN_MAX: usize = 12;
+
+/// Compares two databases and saves their dumps in `dir`. Across engines, dumps are saved only if
+/// rows differ or `KEEP_ALL` is set, and the columns in `accepted` (`table.column`), for which data
+/// loss was accepted, are ignored.
+pub async fn compare_databases(
+    source: &Database,
+    target: &Database,
+    accepted: &[String],
+    dir: &Path,
+) -> DumpDifferences {
+    let mut found = DumpDifferences::default();
+    let is_one_engine = source.kind == target.kind;
+    if !is_one_engine {
+        found.rows = compare_across_engines(source, target, accepted).await;
+        if found.rows.is_empty() && std::env::var_os("KEEP_ALL").is_none() {
+            return found;
+        }
+    }
+    let (left, right) = tokio::join!(dump_database(source), dump_database(target));
+    std::fs::write(dir.join("source.dump"), &left).expect("writable");
+    std::fs::write(dir.join("target.dump"), &right).expect("writable");
+    if !is_one_engine {
+        return found;
+    }
+    let (left, right) = (
+        count_dump_lines(source.kind, &left),
+        count_dump_lines(source.kind, &right),
+    );
+    diff_lines(&left, &right, &mut found);
+    found
+}
+
+fn diff_lines(left: &LineCounts, right: &LineCounts, found: &mut DumpDifferences) {
+    for (line, count) in left {
+        let more = count - right.get(line).unwrap_or(&0);
+        record_difference(found, "only at the source", line, more);
+    }
+    for (line, count) in right {
+        let more = count - left.get(line).unwrap_or(&0);
+        record_difference(found, "only at the target", line, more);
+    }
+}
+
+fn record_difference(found: &mut DumpDifferences, place: &str, line: &str, more: i64) {
+    let list = if line.starts_with("row ") {
+        &mut found.rows
+    } else {
+        &mut found.definitions
+    };
+    if more > 0 && list.len() < SHOWN_MAX {
+        let short: String = line.chars().take(300).collect();
+        list.push(format!("{place}: {short}"));
+    }
+}
+
+/// Compares rows by their normalized values, ignoring column order.
+async fn compare_across_engines(
+    source: &Database,
+    target: &Database,
+    accepted: &[String],
+) -> Vec<String> {
+    let mut found = DumpDifferences::default();
+    let mut copies = BTreeMap::new();
+    for table in row_diff::tables(target, CompareMode::Meaning).await {
+        copies.insert(table.name.clone(), table);
+    }
+    for table in row_diff::tables(source, CompareMode::Meaning).await {
+        let name = &table.name;
+        let Some(copy) = copies.remove(name) else {
+            found.rows.push(format!("{name}: missing at the target"));
+            continue;
+        };
+        let (here, there) = (column_value_kinds(&table), column_value_kinds(&copy));
+        if !here.keys().eq(there.keys()) {
+            let (a, b) = (here.into_keys(), there.into_keys());
+            let (a, b): (Vec<_>, Vec<_>) = (a.collect(), b.collect());
+            found.rows.push(format!("{name}: columns {b:?}, not {a:?}"));
+            continue;
+        }
+        let common = |(name, meaning): (String, LogicalType)| {
+            let other = there.get(&name).copied().unwrap_or(meaning);
+            (name, common_value_kind(meaning, other))
+        };
+        let is_compared =
+            |(column, _): &(String, LogicalType)| !accepted.contains(&format!("{name}.{column}"));
+        let common = here.into_iter().filter(is_compared).map(common).collect();
+        let left = normalized_rows(source, &table, &common).await;
+        let right = normalized_rows(target, &copy, &common).await;
+        diff_lines(&left, &right, &mut found);
+    }
+    let more = copies.into_keys();
+    let more = more.map(|name| format!("{name}: only at the target"));
+    found.rows.extend(more);
+    found.rows
+}
+
+fn column_value_kinds(table: &Table) -> BTreeMap<String, LogicalType> {
+    let columns = table.columns.iter();
+    let of = |column: &Column| (column.name.clone(), column.logical_type);
+    columns.map(of).collect()
+}
+
+/// Returns the kind of value as which two columns are compared. JSON takes precedence, and a text
+/// or binary source column takes the kind of the target column.
+fn common_value_kind(source: LogicalType, target: LogicalType) -> LogicalType {
+    match (source, target) {
+        (LogicalType::Json, _) | (_, LogicalType::Json) => LogicalType::Json,
+        (LogicalType::Text | LogicalType::Bytes, other) => other,
+        (own, _) => own,
+    }
+}
+
+/// Reads the rows of a table and normalizes the columns in `common`.
+async fn normalized_rows(
+    database: &Database,
+    table: &Table,
+    common: &BTreeMap<String, LogicalType>,
+) -> LineCounts {
+    let mut lines = LineCounts::new();
+    for row in row_diff::rows(database, table, CompareMode::Meaning).await {
+        let mut cells = BTreeMap::new();
+        for (cell, column) in row.iter().zip(&table.columns) {
+            let Some(&meaning) = common.get(&column.name) else {
+                continue;
+            };
+            let text = { cell.as_ref() }.map(|cell| match (meaning, cell.class) {
+                // Numbers with more digits than SQLite supports are stored as their text in a BLOB.
+                (LogicalType::Number, "bytes") => number_from_hex(&cell.text),
+                _ => canonical(meaning, cell),
+            });
+            cells.insert(&column.name, text);
+        }
+        *lines
+            .entry(format!("row {}: {cells:?}", table.name))
+            .or_default() += 1;
+    }
+    lines
+}
+
+fn number_from_hex(hex: &str) -> String {
+    let digits = (0..hex.len()).step_by(2).map(|at| {
+        let byte = u8::from_str_radix(&hex[at..at + 2], 16);
+        char::from(byte.expect("hexadecimal"))
+    });
+    canonical(
+        LogicalType::Number,
+        &RawValue::new("text", digits.collect::<String>()),
+    )
+}
+
+async fn dump_database(database: &Database) -> String {
+    let name = &database.name;
+    let mut command = match database.kind {
+        Kind::Sqlite => {
+            let mut command = Command::new("sqlite3");
+            command.args(["-readonly", name, ".dump"]);
+            command
+        }
+        Kind::Postgres => {
+            let mut command = Command::new(postgres::bin_dir().join("pg_dump"));
+            command.args(["--no-owner", &database.url]);
+            command
+        }
+        kind => {
+            let mut command = Command::new("mariadb-dump");
+            if kind == Kind::Mysql9 {
+                let root = std::env::var("MYSQL_ROOT");
+                let root = root.unwrap_or_else(|_| "/opt/unstable-root".to_owned());
+                command = Command::new("chroot");
+                command.args([root.as_str(), "mysqldump"]);
+            }
+            command.args(["--no-defaults", "-h127.0.0.1", "-uroot"]);
+            command.args([
+                "--skip-comments",
+                "--skip-extended-insert",
+                "--hex-blob",
+                "--routines",
+                "--no-tablespaces",
+                "--single-transaction",
+                "--default-character-set=utf8mb4",
+            ]);
+            if kind == Kind::Mysql9 {
+                command.args(["--set-gtid-purged=OFF", "--column-statistics=0"]);
+            }
+            command.args([format!("-P{}", database.port()), name.clone()]);
+            command
+        }
+    };
+    let output = command
+        .output()
+        .await
+        .expect("the engine's dump tool should run");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {said}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn count_dump_lines(kind: Kind, dump: &str) -> LineCounts {
+    let all = match kind {
+        Kind::Sqlite => dump.lines().map(normalize_sqlite_line).collect(),
+        Kind::Postgres => normalize_postgres_dump(dump),
+        _ => normalize_mysql_dump(dump),
+    };
+    let mut lines = LineCounts::new();
+    for line in all.into_iter().filter(|line| !line.is_empty()) {
+        *lines.entry(line).or_default() += 1;
+    }
+    lines
+}
+
+/// Normalizes a line of an SQLite dump. Quotes and letter case are ignored in definitions, as
+/// SQLite ignores them.
+fn normalize_sqlite_line(line: &str) -> String {
+    let word = line.split(' ').next().unwrap_or_default();
+    match word {
+        "PRAGMA" | "BEGIN" | "COMMIT;" => String::new(),
+        "INSERT" => format!("row {line}"),
+        _ => {
+            let bare = line.replace('"', "").replace("IF NOT EXISTS ", "");
+            bare.to_lowercase()
+        }
+    }
+}
+
+/// Normalizes a MySQL dump so that column order matters and key order does not.
+fn normalize_mysql_dump(dump: &str) -> Vec<String> {
+    let mut all = Vec::new();
+    let mut table = String::new();
+    let mut place = 0;
+    for line in dump.lines() {
+        let text = line.trim().trim_end_matches(',');
+        if line.starts_with("INSERT INTO") {
+            all.push(format!("row {line}"));
+        } else if let Some(name) = line.strip_prefix("CREATE TABLE ") {
+            table = name.trim_end_matches(" (").to_owned();
+            place = 0;
+            all.push(format!("table {table}"));
+        } else if line.starts_with("  `") {
+            place += 1;
+            // Whether MySQL prints DEFAULT NULL depends on whether the table was rebuilt after DROP
+            // DEFAULT.
+            let text = without_charset(text.trim_end_matches(" DEFAULT NULL"));
+            all.push(format!("{table} column {place}: {text}"));
+        } else if line.starts_with("  ") || line.starts_with(')') {
+            // The next AUTO_INCREMENT value is not part of the definition.
+            let words = text.trim_end_matches(';').split(' ');
+            let words = words.filter(|word| !word.starts_with("AUTO_INCREMENT="));
+            all.push(format!("{table}: {}", words.collect::<Vec<_>>().join(" ")));
+        } else if line.contains("TRIGGER") && !line.starts_with("/*!50003 SET") {
+            all.push(line.to_owned());
+        }
+    }
+    all
+}
+
+/// Normalizes `pg_dump` output by prefixing each definition line and each COPY row with the header
+/// of its object.
+fn normalize_postgres_dump(dump: &str) -> Vec<String> {
+    let mut all = Vec::new();
+    let mut head = String::new();
+    let (mut copying, mut heirs) = (false, Vec::new());
+    // A child table can have a column order that no statement reproduces, so its values are
+    // compared by column name.
+    let mut names: Option<Vec<&str>> = None;
+    for line in dump.lines() {
+        if line.starts_with("INHERITS (") {
+            heirs.extend(head.split(';').next().map(str::to_owned));
+        }
+        if copying {
+            match (line, &names) {
+                ("\\.", _) => copying = false,
+                (row, None) => all.push(format!("row {head}: {row}")),
+                (row, Some(names)) => {
+                    let cells = names.iter().zip(row.split('\t'));
+                    all.push(format!(
+                        "row {head}: {:?}",
+                        std::collections::BTreeMap::from_iter(cells)
+                    ));
+                }
+            }
+        } else if let Some(name) = line.strip_prefix("-- Name: ") {
+            head = name.to_owned();
+        } else if let Some(name) = line.strip_prefix("-- Data for Name: ") {
+            head = name.split(';').next().unwrap_or_default().to_owned();
+        } else if line.starts_with("COPY ") {
+            copying = true;
+            let listed = line
+                .split(['(', ')'])
+                .nth(1)
+                .filter(|_| heirs.contains(&head));
+            names = listed.map(|listed| listed.split(", ").collect());
+            all.extend(names.is_none().then(|| line.to_owned()));
+        } else if !line.is_empty() && !line.starts_with("--") && !line.starts_with('\\') {
+            all.push(format!("{head}: {line}"));
+        }
+    }
+    all
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn accepted_loss_excludes_only_its_own_column() {
+    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("always there");
+    let source = lab.database(Kind::Sqlite, "src").await;
+    let target = lab.database(Kind::Sqlite, "tgt").await;
+    let table = "CREATE TABLE t (id INTEGER PRIMARY KEY, a INT, b INT)";
+    source
+        .exec(&[table, "INSERT INTO t VALUES (1, 3, 5)"])
+        .await;
+    target
+        .exec(&[table, "INSERT INTO t VALUES (1, 1, 5)"])
+        .await;
+    let accepted = ["t.a".to_owned()];
+    assert_eq!(compare_across_engines(&source, &target, &[]).await.len(), 2);
+    assert!(
+        compare_across_engines(&source, &target, &accepted)
+            .await
+            .is_empty()
+    );
+    target.exec(&["UPDATE t SET b = 6"]).await;
+    assert_eq!(
+        compare_across_engines(&source, &target, &accepted)
+            .await
+            .len(),
+        2
+    );
+}

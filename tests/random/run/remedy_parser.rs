@@ -1,0 +1,154 @@
+//! Parses the remedies in the error message of a failed job, so that tests can follow them as a
+//! user would. Every suggested remedy must resolve the failure.
+
+/// The action to take before the command is run again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RemedyAction {
+    AtSource(String),
+    AtTarget(String),
+    /// Run `sterna verify --plan` for these tables, then `sterna repair`.
+    Repair(String),
+    /// Add these options to all later runs.
+    With(Vec<String>),
+    /// Add these options to the next run only.
+    Once(Vec<String>),
+    Again,
+}
+
+impl RemedyAction {
+    /// Returns a short label for the run's list of failures.
+    pub fn name(&self) -> String {
+        match self {
+            RemedyAction::AtSource(_) => "sql".to_owned(),
+            RemedyAction::AtTarget(_) => "sql at the target".to_owned(),
+            RemedyAction::Repair(_) => "repair".to_owned(),
+            RemedyAction::With(options) | RemedyAction::Once(options) => options.join(" "),
+            RemedyAction::Again => "again".to_owned(),
+        }
+    }
+}
+
+/// Returns the lines of an error's `do` section that can be followed automatically, each with its
+/// action.
+pub fn parse_remedies(said: &str) -> Vec<(String, RemedyAction)> {
+    let mut ways = Vec::new();
+    for line in remedy_lines(said) {
+        ways.extend(parse_remedy(&line).map(|way| (line, way)));
+    }
+    ways
+}
+
+fn remedy_lines(said: &str) -> Vec<String> {
+    let mut all = Vec::new();
+    let mut inside = false;
+    for line in said.lines() {
+        match line.strip_prefix("  do      ") {
+            Some(first) => {
+                inside = true;
+                all.push(first.to_owned());
+            }
+            None if inside && line.starts_with("          ") => all.push(line.trim().to_owned()),
+            None => inside = false,
+        }
+    }
+    all
+}
+
+fn parse_remedy(line: &str) -> Option<RemedyAction> {
+    let options =
+        |words: &[&str]| -> Vec<String> { words.iter().map(|word| (*word).to_owned()).collect() };
+    let sql = [
+        "ALTER ", "SET ", "CREATE ", "DROP ", "GRANT ", "DELETE ", "UPDATE ",
+    ];
+    if sql.iter().any(|word| line.starts_with(word)) {
+        return Some(
+            match line
+                .split_once(" on the target")
+                .or(line.split_once(" at the target"))
+            {
+                Some((sql, _)) => RemedyAction::AtTarget(sql.to_owned()),
+                None => RemedyAction::AtSource(line.to_owned()),
+            },
+        );
+    }
+    // These tests never alter or drop target tables, and a new copy would hide why the target
+    // rejects the change.
+    if line.contains("if it was altered or dropped on the target") {
+        return None;
+    }
+    if let Some(tables) = option_value(line, "--reload ") {
+        return Some(RemedyAction::Once(options(&["--reload", &tables])));
+    }
+    match option_value(line, " -t ") {
+        Some(tables) if line.contains("sterna clone ") => {
+            let again = ["-t", &tables, "--target-mode", "recreate"];
+            return Some(RemedyAction::Once(options(&again)));
+        }
+        Some(tables) if line.contains("sterna verify ") => {
+            return Some(RemedyAction::Repair(tables));
+        }
+        _ => {}
+    }
+    if let Some(accepted) = option_value(line, "--accept ") {
+        let mut more = options(&["--accept", &accepted]);
+        if line.contains("--target-mode recreate") {
+            more.extend(options(&["--target-mode", "recreate"]));
+        }
+        return Some(RemedyAction::With(more));
+    }
+    for known in [
+        "--drift apply",
+        "--target-mode recreate",
+        "--no-replay",
+        "--set-replica-identity",
+    ] {
+        if line.contains(known) {
+            let words: Vec<&str> = known.split(' ').collect();
+            return Some(RemedyAction::With(options(&words)));
+        }
+    }
+    let again = ["the same command", "run again"];
+    again
+        .iter()
+        .any(|word| line.contains(word))
+        .then_some(RemedyAction::Again)
+}
+
+/// Returns the quoted or unquoted value that follows `option` in `line`.
+fn option_value(line: &str, option: &str) -> Option<String> {
+    let (_, rest) = line.split_once(option)?;
+    let value = match rest.strip_prefix('\'') {
+        Some(quoted) => quoted.split('\'').next(),
+        // A trailing colon is punctuation, but an inner colon is part of the value:
+        // `number-range:t.c: such a value …`.
+        None => {
+            let word = rest.split([' ', ',']).next();
+            word.map(|word| word.trim_end_matches(':'))
+        }
+    };
+    value.map(str::to_owned)
+}
+
+#[test]
+fn remedy_lines_are_parsed_into_actions() {
+    let said = "error[ST2015]: a table was changed\n  what    t\n  do      the same command with --reload 'a b': \
+                copies this table again\n          or --drift apply (`drift = \"apply\"`): does so\n\
+                \x20         DROP TABLE old at the target, then the same command again\n          think about it\n\
+                \x20         or sterna verify a b -t 't' --plan repair.json, `sterna repair` with it\n\
+                \x20         --accept number-range:t.c: such a value becomes the nearest one\n";
+    let ways: Vec<RemedyAction> = parse_remedies(said)
+        .into_iter()
+        .map(|(_, way)| way)
+        .collect();
+    let options = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+    assert_eq!(
+        ways,
+        [
+            RemedyAction::Once(options(&["--reload", "a b"])),
+            RemedyAction::With(options(&["--drift", "apply"])),
+            RemedyAction::AtTarget("DROP TABLE old".to_owned()),
+            RemedyAction::Repair("t".to_owned()),
+            RemedyAction::With(options(&["--accept", "number-range:t.c"])),
+        ]
+    );
+}

@@ -1,0 +1,50 @@
+//! Parses the notes of a job report for objects that were not migrated. The dumps are allowed to
+//! differ in those objects.
+
+/// Returns the names of objects that the report lists as changed during the job or not migrated. If
+/// `applies` is set (`--drift apply`), indexes and defaults are omitted, because they must match.
+pub fn unmigrated_object_names(said: &str, applies: bool) -> Vec<String> {
+    let mut names = Vec::new();
+    // Similar notes about several tables share one line.
+    let notes = said.lines().filter_map(|line| line.strip_prefix("note "));
+    let parts = notes.flat_map(|line| {
+        // Definitions can contain semicolons too, so only a lower-case word starts a new note.
+        let later = line.match_indices("; ").map(|(at, _)| &line[at + 2..]);
+        std::iter::once(line).chain(later.filter(|part| part.starts_with(char::is_lowercase)))
+    });
+    for line in parts {
+        let words: Vec<&str> = ["note"]
+            .into_iter()
+            .chain(line.split_whitespace())
+            .collect();
+        // A note about a foreign key that source rows violate.
+        if let ["note", "the", "foreign", "key", name, ..] = &words[..] {
+            names.push(name.to_lowercase());
+        }
+        // A remedy that copies a single table skips the triggers and views of other tables, and
+        // reports them.
+        if let ["note", "trigger" | "view", name, ..] = &words[..]
+            && line.ends_with("it is about a table that is not copied")
+        {
+            names.push(name.to_lowercase());
+        }
+        // A note about an object that was created, changed or dropped on the source during the job.
+        if let [_, kind, name, rest @ ..] = &words[..]
+            && !(applies && ["index", "default"].contains(kind))
+            && (line.contains(" by now") || line.contains(" is gone at the source"))
+        {
+            names.push(name.trim_matches('"').to_lowercase());
+            if let ["of", table, ..] = rest {
+                names.push(table.to_lowercase());
+            }
+        }
+    }
+    names
+}
+
+/// Returns whether a dump line mentions the named object.
+pub fn mentions_object(line: &str, name: &str) -> bool {
+    let line = line.to_lowercase();
+    let mut words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
+    words.any(|word| word == name) || (name.len() > 3 && line.contains(name))
+}

@@ -1,0 +1,12 @@
+//! Migration of table definitions, keys, defaults, privileges and other schema objects.
+
+mod column_defaults;
+mod existing_objects;
+mod grants;
+mod incompatible_keys;
+mod mysql_non_ascii;
+mod object_kinds;
+mod partitioned_tables;
+mod quoting;
+mod sequences;
+mod table_definitions;

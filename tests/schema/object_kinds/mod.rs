@@ -1,0 +1,144 @@
+//! Tests how each kind of database object is migrated to each target engine, and generates the
+//! tables in docs/reference/objects.md. One object of each kind is created, and the plan must
+//! either create or report it. The lists must cover every system catalog of the server.
+
+mod mysql;
+mod postgres;
+mod sqlite;
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+use test_support::processes::sterna_command::Sterna;
+use test_support::test_env::{Database, Kind, TestEnv};
+
+/// The handling of an object on one target engine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ObjectHandling {
+    /// The plan creates the object.
+    Made,
+    /// The plan reports that the object is not migrated or is converted to something else.
+    Named,
+    /// The object is created if both servers are MariaDB or both are MySQL, and reported otherwise.
+    Like,
+}
+
+/// Target engines, in the order of the array in [`ObjectKindCase`].
+const TARGETS: [(Kind, &str); 4] = [
+    (Kind::Postgres, "PostgreSQL"),
+    (Kind::Mariadb, "MariaDB"),
+    (Kind::Mysql9, "MySQL"),
+    (Kind::Sqlite, "SQLite"),
+];
+
+/// Shorthand for the object lists.
+pub const CREATED: ObjectHandling = ObjectHandling::Made;
+pub const REPORTED: ObjectHandling = ObjectHandling::Named;
+
+/// A kind of object: its catalogs, its description, SQL that creates an example (empty if the
+/// server may not support it), the text to search for in the plan, and its handling on each target.
+pub type ObjectKindCase = (
+    &'static str,
+    &'static str,
+    &'static str,
+    &'static str,
+    [ObjectHandling; 4],
+);
+
+/// The reason why some catalogs hold no schema objects, and the names of those catalogs.
+pub type IgnoredCatalogs = (&'static str, &'static [&'static str]);
+
+/// Creates the objects in `source` and asserts that the plan for each target engine handles them as
+/// listed.
+async fn assert_plans_handle_objects(lab: &TestEnv, source: &Database, objects: &[ObjectKindCase]) {
+    let made: Vec<&str> = objects.iter().map(|object| object.2).collect();
+    let made: Vec<&str> = made.into_iter().filter(|sql| !sql.is_empty()).collect();
+    match source.kind {
+        Kind::Sqlite | Kind::Postgres => source.script(&made.join(";\n")).await,
+        _ => source.exec(&made).await,
+    }
+    let mut wrong = Vec::new();
+    for (at, (kind, title)) in TARGETS.into_iter().enumerate() {
+        if kind == Kind::Mysql9 && lab.mysql9.is_none() {
+            continue;
+        }
+        let target = lab.database(kind, "tgt").await;
+        let args = ["plan", &source.url, &target.url, "-o", "json"];
+        let planned = Sterna::new(lab.dir.path(), &args).run().await;
+        let plan = planned.json();
+        assert_eq!(planned.code, 0, "to {title}: {:#}", plan["problems"]);
+        let texts = |keys: &[&str]| -> String {
+            let lists = keys.iter().filter_map(|key| plan[*key].as_array());
+            let lines = lists.flatten().filter_map(|line| line.as_str());
+            lines.collect::<Vec<_>>().join("\n").to_lowercase()
+        };
+        let (ddl, named) = (texts(&["ddl"]), texts(&["not_carried", "notes"]));
+        for (_, what, sql, word, fates) in objects {
+            let text = match fates[at] {
+                ObjectHandling::Made => &ddl,
+                ObjectHandling::Like if kind == source.kind => &ddl,
+                ObjectHandling::Named | ObjectHandling::Like => &named,
+            };
+            let found = text.contains(&word.to_lowercase());
+            if !sql.is_empty() && !found {
+                wrong.push(format!("to {title}: {what} ({word}) isn't {:?}", fates[at]));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// Asserts that every catalog in `found` appears in one of the two lists.
+fn assert_catalogs_covered(
+    found: impl IntoIterator<Item = String>,
+    objects: &[ObjectKindCase],
+    rest: &[IgnoredCatalogs],
+) {
+    let places = objects.iter().flat_map(|object| object.0.split(", "));
+    let known: BTreeSet<&str> = { rest.iter() }
+        .flat_map(|(_, places)| places.iter().copied())
+        .chain(places)
+        .collect();
+    let missing: Vec<String> = { found.into_iter() }
+        .filter(|place| !known.contains(place.as_str()))
+        .collect();
+    assert!(
+        missing.is_empty(),
+        "the object lists do not cover these catalogs: {}",
+        missing.join(", ")
+    );
+}
+
+#[test]
+fn objects_reference_page_is_up_to_date() {
+    const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/objects.md");
+    const BEGIN: &str = "<!-- written by tests/schema/object_kinds/mod.rs -->\n";
+    let page = std::fs::read_to_string(PAGE).expect("the page should exist");
+    let (before, _) = page
+        .split_once(BEGIN)
+        .expect("the page should contain the marker for generated tables");
+    let mut wanted = format!("{before}{BEGIN}");
+    for (title, objects) in [
+        ("PostgreSQL", postgres::OBJECTS),
+        ("MySQL and MariaDB", mysql::OBJECTS),
+        ("SQLite", sqlite::OBJECTS),
+    ] {
+        let targets = TARGETS.map(|(_, title)| format!("to {title}")).join(" | ");
+        let _ = writeln!(
+            wanted,
+            "\n## From {title}\n\n| | {targets} |\n|---|---|---|---|---|"
+        );
+        for (_, what, _, _, fates) in objects {
+            let fates = fates.map(|fate| match fate {
+                ObjectHandling::Made => "made",
+                ObjectHandling::Named => "named",
+                ObjectHandling::Like => "made from its like, else named",
+            });
+            let _ = writeln!(wanted, "| {what} | {} |", fates.join(" | "));
+        }
+    }
+    if std::env::var_os("UPDATE").is_some() {
+        return std::fs::write(PAGE, wanted).expect("written");
+    }
+    assert_eq!(page, wanted, "run this test with UPDATE=1");
+}

@@ -1,0 +1,433 @@
+//! Kinds of objects in a PostgreSQL database. Each is identified by its system catalog, followed by
+//! the kind code if the catalog holds several kinds.
+
+use test_support::test_env::{Kind, TestEnv};
+
+use super::{
+    CREATED, IgnoredCatalogs, ObjectHandling, ObjectKindCase, REPORTED, assert_catalogs_covered,
+    assert_plans_handle_objects,
+};
+
+const SAME_ENGINE: [ObjectHandling; 4] = [CREATED, REPORTED, REPORTED, REPORTED];
+const ALL_TARGETS: [ObjectHandling; 4] = [CREATED; 4];
+const NO_TARGET: [ObjectHandling; 4] = [REPORTED; 4];
+
+pub const OBJECTS: &[ObjectKindCase] = &[
+    (
+        "pg_class r, pg_attribute, pg_constraint p, pg_constraint n",
+        "table",
+        "CREATE TABLE k_table (id int PRIMARY KEY, a int, t text)",
+        "k_table",
+        ALL_TARGETS,
+    ),
+    (
+        "pg_class p, pg_class I, pg_partitioned_table, pg_inherits",
+        "partitions",
+        "CREATE TABLE k_root (id int) PARTITION BY RANGE (id); CREATE TABLE k_part PARTITION OF k_root FOR VALUES \
+         FROM (0) TO (9)",
+        "k_root",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_inherits",
+        "inheritance",
+        "CREATE TABLE k_heir () INHERITS (k_table)",
+        "k_heir",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_class i, pg_index",
+        "index",
+        "CREATE INDEX k_index ON k_table (a)",
+        "k_index",
+        ALL_TARGETS,
+    ),
+    (
+        "pg_index",
+        "index on an expression, or of another kind than a B-tree",
+        "CREATE INDEX k_expression ON k_table (lower(t))",
+        "k_expression",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_index",
+        "index over some rows",
+        "CREATE INDEX k_partial ON k_table (a) WHERE a > 0",
+        "k_partial",
+        ALL_TARGETS,
+    ),
+    (
+        "pg_constraint u",
+        "unique key",
+        "ALTER TABLE k_table ADD CONSTRAINT k_unique UNIQUE (a)",
+        "k_unique",
+        ALL_TARGETS,
+    ),
+    (
+        "pg_constraint c",
+        "CHECK that all engines mean the same by",
+        "ALTER TABLE k_table ADD CONSTRAINT k_check CHECK (a > 0)",
+        "k_check",
+        ALL_TARGETS,
+    ),
+    (
+        "pg_constraint c",
+        "any other CHECK",
+        "ALTER TABLE k_table ADD CONSTRAINT k_own_check CHECK (t ~ 'x')",
+        "k_own_check",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_constraint f",
+        "foreign key",
+        "ALTER TABLE k_table ADD CONSTRAINT k_reference FOREIGN KEY (a) REFERENCES k_table",
+        "k_reference",
+        ALL_TARGETS,
+    ),
+    (
+        "pg_constraint x",
+        "exclusion constraint",
+        "CREATE TABLE k_slots (id int PRIMARY KEY, at int4range, CONSTRAINT k_exclusion EXCLUDE USING gist (at WITH &&))",
+        "k_exclusion",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_attrdef",
+        "default that is a value, or the present time",
+        "ALTER TABLE k_table ADD d text DEFAULT 'k_value'",
+        "k_value",
+        ALL_TARGETS,
+    ),
+    (
+        "pg_attrdef",
+        "any other default",
+        "ALTER TABLE k_table ADD e int DEFAULT length('k_length')",
+        "k_length",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_attrdef",
+        "generated column: elsewhere an ordinary one",
+        "ALTER TABLE k_table ADD k_generated int GENERATED ALWAYS AS (a * 2) STORED",
+        "k_generated",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_sequence",
+        "column that counts in steps",
+        "CREATE TABLE k_steps (id int GENERATED ALWAYS AS IDENTITY (INCREMENT BY 3) PRIMARY KEY)",
+        "k_steps",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_class S, pg_sequence",
+        "sequence",
+        "CREATE SEQUENCE k_sequence",
+        "k_sequence",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_description",
+        "comment of a table or column",
+        "CREATE TABLE k_remark (id int PRIMARY KEY); COMMENT ON TABLE k_remark IS 'of k_remark'",
+        "of k_remark",
+        [CREATED, CREATED, CREATED, REPORTED],
+    ),
+    (
+        "pg_description",
+        "other comment",
+        "COMMENT ON INDEX k_index IS 'x'",
+        "comment on index k_index",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_class v, pg_rewrite",
+        "view",
+        "CREATE VIEW k_view AS SELECT 1 AS a",
+        "k_view",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_class m",
+        "materialized view",
+        "CREATE MATERIALIZED VIEW k_kept AS SELECT 1 AS a",
+        "k_kept",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_rewrite",
+        "rule",
+        "CREATE RULE k_rule AS ON UPDATE TO k_view DO INSTEAD NOTHING",
+        "k_rule",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_proc f, pg_proc w",
+        "function",
+        "CREATE FUNCTION k_function() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'",
+        "k_function",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_proc p",
+        "procedure",
+        "CREATE PROCEDURE k_procedure() LANGUAGE sql AS ''",
+        "k_procedure",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_proc a, pg_aggregate",
+        "aggregate",
+        "CREATE AGGREGATE k_aggregate(int) (SFUNC = int4pl, STYPE = int)",
+        "k_aggregate",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_trigger, pg_constraint t",
+        "trigger",
+        "CREATE TRIGGER k_trigger BEFORE INSERT ON k_table FOR EACH ROW EXECUTE FUNCTION k_function()",
+        "k_trigger",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_policy",
+        "row security",
+        "CREATE POLICY k_policy ON k_table USING (true)",
+        "k_policy",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_statistic_ext",
+        "extended statistics",
+        "CREATE STATISTICS k_statistics ON a, t FROM k_table",
+        "k_statistics",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_type e, pg_enum",
+        "enumeration; a column of it is carried",
+        "CREATE TYPE k_enum AS ENUM ('a')",
+        "k_enum",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_type d",
+        "domain; a column of it is carried",
+        "CREATE DOMAIN k_domain AS int CHECK (VALUE > 0)",
+        "k_domain",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_type c, pg_class c",
+        "composite type",
+        "CREATE TYPE k_composite AS (a int)",
+        "k_composite",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_type r, pg_type m, pg_range",
+        "range type",
+        "CREATE TYPE k_range AS RANGE (SUBTYPE = date)",
+        "k_range",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_type b, pg_type p",
+        "base type, written in C",
+        "",
+        "",
+        NO_TARGET,
+    ),
+    (
+        "pg_collation",
+        "collation",
+        "CREATE COLLATION k_collation (PROVIDER = libc, LOCALE = 'C')",
+        "k_collation",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_namespace",
+        "schema",
+        "CREATE SCHEMA k_schema",
+        "k_schema",
+        SAME_ENGINE,
+    ),
+    ("pg_extension", "extension", "", "", SAME_ENGINE),
+    (
+        "pg_extension",
+        "rows that an extension keeps for its users",
+        "CREATE TABLE k_setting (a int); INSERT INTO k_setting VALUES (1); ALTER EXTENSION plpgsql ADD TABLE k_setting; \
+         UPDATE pg_extension SET extconfig = ARRAY['k_setting'::regclass::oid], extcondition = ARRAY['WHERE a > 0'] \
+         WHERE extname = 'plpgsql'",
+        "k_setting of plpgsql",
+        NO_TARGET,
+    ),
+    (
+        "pg_ts_config, pg_ts_config_map",
+        "text search configuration",
+        "CREATE TEXT SEARCH CONFIGURATION k_search (COPY = simple)",
+        "k_search",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_ts_dict",
+        "text search dictionary",
+        "CREATE TEXT SEARCH DICTIONARY k_dictionary (TEMPLATE = simple)",
+        "k_dictionary",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_ts_parser, pg_ts_template",
+        "text search parser or template",
+        "CREATE TEXT SEARCH TEMPLATE k_template (INIT = dsimple_init, LEXIZE = dsimple_lexize)",
+        "k_template",
+        NO_TARGET,
+    ),
+    (
+        "pg_operator",
+        "operator",
+        "CREATE OPERATOR #<># (FUNCTION = int4pl, LEFTARG = int, RIGHTARG = int)",
+        "#<>#",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_opclass, pg_opfamily, pg_amop, pg_amproc",
+        "operator class or family",
+        "CREATE OPERATOR FAMILY k_family USING btree",
+        "k_family",
+        NO_TARGET,
+    ),
+    (
+        "pg_cast",
+        "cast from or to a type of your own",
+        "CREATE CAST (k_composite AS int) WITH INOUT",
+        "k_composite AS integer",
+        SAME_ENGINE,
+    ),
+    (
+        "pg_cast, pg_transform",
+        "other cast, or transform",
+        "CREATE CAST (point AS date) WITH INOUT",
+        "point AS date",
+        NO_TARGET,
+    ),
+    (
+        "pg_conversion",
+        "conversion",
+        "CREATE CONVERSION k_conversion FOR 'UTF8' TO 'LATIN1' FROM utf8_to_iso8859_1",
+        "k_conversion",
+        NO_TARGET,
+    ),
+    (
+        "pg_language",
+        "language",
+        "CREATE LANGUAGE k_language HANDLER plpgsql_call_handler",
+        "k_language",
+        NO_TARGET,
+    ),
+    (
+        "pg_am",
+        "access method",
+        "CREATE ACCESS METHOD k_method TYPE TABLE HANDLER heap_tableam_handler",
+        "k_method",
+        NO_TARGET,
+    ),
+    (
+        "pg_foreign_data_wrapper, pg_foreign_server, pg_user_mapping",
+        "foreign server, with its wrapper and users",
+        "CREATE FOREIGN DATA WRAPPER k_wrapper; CREATE SERVER k_server FOREIGN DATA WRAPPER k_wrapper",
+        "k_server",
+        NO_TARGET,
+    ),
+    (
+        "pg_class f, pg_foreign_table",
+        "foreign table",
+        "CREATE FOREIGN TABLE k_foreign (a int) SERVER k_server",
+        "k_foreign",
+        NO_TARGET,
+    ),
+    (
+        "pg_publication, pg_publication_rel, pg_publication_namespace",
+        "publication",
+        "CREATE PUBLICATION k_publication",
+        "k_publication",
+        NO_TARGET,
+    ),
+    (
+        "pg_subscription, pg_subscription_rel",
+        "subscription",
+        "",
+        "",
+        NO_TARGET,
+    ),
+    (
+        "pg_event_trigger",
+        "event trigger",
+        "CREATE FUNCTION k_happens() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END'; CREATE EVENT TRIGGER \
+         k_event ON sql_drop EXECUTE FUNCTION k_happens()",
+        "k_event",
+        NO_TARGET,
+    ),
+    (
+        "pg_largeobject, pg_largeobject_metadata",
+        "large objects: with `--large-objects` they are copied",
+        "SELECT lo_create(0)",
+        "large objects",
+        NO_TARGET,
+    ),
+    (
+        "pg_authid, pg_auth_members, pg_default_acl, pg_init_privs, pg_parameter_acl",
+        "roles, owners and privileges",
+        "GRANT SELECT ON k_table TO PUBLIC",
+        "privileges",
+        NO_TARGET,
+    ),
+    (
+        "pg_tablespace, pg_db_role_setting, pg_database, pg_shdescription, pg_seclabel, pg_shseclabel",
+        "tablespaces, security labels, the database's own settings",
+        "GRANT SELECT ON k_table TO PUBLIC",
+        "security labels",
+        NO_TARGET,
+    ),
+];
+
+pub const IGNORED_CATALOGS: &[IgnoredCatalogs] = &[(
+    "What the server makes of the above by itself, or keeps for itself",
+    &[
+        "pg_class t",
+        "pg_depend",
+        "pg_replication_origin",
+        "pg_shdepend",
+        "pg_statistic",
+        "pg_statistic_ext_data",
+    ],
+)];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn postgres_objects_are_created_or_reported() {
+    let kinds = [Kind::Postgres, Kind::Mariadb, Kind::Mysql9];
+    let lab = match TestEnv::new(&kinds).await {
+        Some(lab) => lab,
+        None => TestEnv::new(&kinds[..2]).await.expect("always there"),
+    };
+    let source = lab.database(Kind::Postgres, "src").await;
+    assert_plans_handle_objects(&lab, &source, OBJECTS).await;
+    let server = lab.postgres.expect("asked for");
+    // For catalogs that hold several kinds of objects, each kind must be listed.
+    let several = [
+        ("pg_class", "relkind"),
+        ("pg_type", "typtype"),
+        ("pg_proc", "prokind"),
+        ("pg_constraint", "contype"),
+    ];
+    let mut sql = "SELECT relname FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' \
+                   AND relname NOT IN ('pg_class', 'pg_type', 'pg_proc', 'pg_constraint')"
+        .to_owned();
+    for (catalogue, code) in several {
+        sql.push_str(&format!(
+            " UNION SELECT DISTINCT '{catalogue} ' || {code}::text FROM {catalogue}"
+        ));
+    }
+    let found = server.sql(&source.name, &sql);
+    assert_catalogs_covered(found.lines().map(str::to_owned), OBJECTS, IGNORED_CATALOGS);
+}

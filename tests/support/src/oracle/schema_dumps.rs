@@ -1,0 +1,185 @@
+//! Compares schemas object by object, using each engine's native dump (`pg_dump -s`, `SHOW CREATE`,
+//! `sqlite_schema`). The caller lists the expected differences with reasons.
+
+use std::collections::BTreeMap;
+use std::process::Command;
+
+use mysql_async::prelude::Queryable;
+use sqlx::Row as _;
+
+use super::open_sqlite;
+use super::read_mysql::backquote;
+use crate::servers::postgres;
+use crate::test_env::{Database, Kind, connect_mysql};
+
+/// Object definitions, keyed by object kind and name.
+pub type SchemaDump = BTreeMap<String, String>;
+
+/// An expected difference: a prefix of the object's key, and the reason.
+pub type AllowedDifference = (&'static str, &'static str);
+
+/// Asserts that both databases have the same objects and definitions, except for `allowed`.
+pub async fn assert_same(source: &Database, target: &Database, allowed: &[AllowedDifference]) {
+    let (left, right) = (dump(source).await, dump(target).await);
+    let mut found = Vec::new();
+    let is_allowed = |key: &str| allowed.iter().any(|(start, _)| key.starts_with(start));
+    for (key, definition) in &left {
+        match right.get(key) {
+            _ if is_allowed(key) => {}
+            None => found.push(format!("{key}: missing at the target")),
+            Some(other) if other != definition => {
+                found.push(format!("{key}:\n{}", diff_lines(definition, other)));
+            }
+            Some(_) => {}
+        }
+    }
+    let extra = right.keys().filter(|key| !left.contains_key(*key));
+    let extra = extra.filter(|key| !is_allowed(key));
+    found.extend(extra.map(|key| format!("{key}: only at the target")));
+    let count = found.len();
+    assert!(
+        found.is_empty(),
+        "{count} objects differ:\n{}",
+        found.join("\n")
+    );
+    assert!(!left.is_empty(), "the source schema dump is empty");
+}
+
+fn diff_lines(a: &str, b: &str) -> String {
+    let (left, right): (Vec<&str>, Vec<&str>) = (a.lines().collect(), b.lines().collect());
+    let only = |these: &[&str], those: &[&str], mark: char| {
+        let lines = these.iter().filter(|line| !those.contains(line)).take(8);
+        lines
+            .map(|line| format!("    {mark} {line}"))
+            .collect::<Vec<_>>()
+    };
+    let mut lines = only(&left, &right, '-');
+    lines.extend(only(&right, &left, '+'));
+    if lines.is_empty() {
+        "    the same lines in another order".to_owned()
+    } else {
+        lines.join("\n")
+    }
+}
+
+pub async fn dump(database: &Database) -> SchemaDump {
+    match database.kind {
+        Kind::Sqlite => dump_sqlite(database).await,
+        Kind::Mariadb | Kind::Mysql9 => dump_mysql(database).await,
+        Kind::Postgres => dump_postgres(database).await,
+    }
+}
+
+async fn dump_sqlite(database: &Database) -> SchemaDump {
+    let mut conn = open_sqlite(&database.name).await;
+    let query = "SELECT type || ' ' || name AS key, coalesce(sql, 'automatic on ' || tbl_name) AS sql \
+                 FROM sqlite_schema WHERE name NOT LIKE 'sqlite_stat%'";
+    let rows = sqlx::query(query)
+        .fetch_all(&mut conn)
+        .await
+        .expect("a schema");
+    rows.iter()
+        .map(|row| (row.get("key"), row.get("sql")))
+        .collect()
+}
+
+async fn dump_mysql(database: &Database) -> SchemaDump {
+    let mut conn = connect_mysql(&database.url).await;
+    let objects: Vec<(String, String)> = conn
+        .query(
+            "SELECT CASE table_type WHEN 'VIEW' THEN 'VIEW' WHEN 'SEQUENCE' THEN 'SEQUENCE' \
+             ELSE 'TABLE' END, table_name FROM information_schema.tables \
+             WHERE table_schema = DATABASE() UNION ALL \
+             SELECT 'TRIGGER', trigger_name FROM information_schema.triggers \
+             WHERE trigger_schema = DATABASE() UNION ALL \
+             SELECT routine_type, routine_name FROM information_schema.routines \
+             WHERE routine_schema = DATABASE() UNION ALL \
+             SELECT 'EVENT', event_name FROM information_schema.events \
+             WHERE event_schema = DATABASE()",
+        )
+        .await
+        .expect("a list");
+    let mut dump = SchemaDump::new();
+    for (kind, name) in objects {
+        let query = format!("SHOW CREATE {kind} {}", backquote(&name));
+        let shown: Vec<mysql_async::Row> = conn.query(&query).await.unwrap_or_default();
+        let Some(row) = shown.first() else {
+            dump.insert(format!("{kind} {name}"), "can't be shown".to_owned());
+            continue;
+        };
+        let column = if kind == "TRIGGER" || row.len() > 4 && kind != "VIEW" {
+            2
+        } else {
+            1
+        };
+        let text: Option<String> = row.get(column);
+        let text = text.unwrap_or_default();
+        // MySQL prints a column's character set if it was declared explicitly. The collation
+        // already implies it.
+        let text = without_charset(&text);
+        // View definitions include the database name, which differs on the target.
+        let text = text.replace(&format!("{}.", backquote(&database.name)), "");
+        dump.insert(format!("{kind} {name}"), text);
+    }
+    let _ = conn.disconnect().await;
+    dump
+}
+
+/// Removes each `CHARACTER SET x` that is followed by `COLLATE x_…`.
+pub fn without_charset(text: &str) -> String {
+    let mut parts = text.split(" CHARACTER SET ");
+    let mut whole = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (charset, rest) = part.split_once(' ').unwrap_or((part, ""));
+        let collation = rest.strip_prefix("COLLATE ").unwrap_or_default();
+        if collation.starts_with(charset) && !charset.is_empty() {
+            whole.push(' ');
+            whole.push_str(rest);
+        } else {
+            whole.push_str(" CHARACTER SET ");
+            whole.push_str(part);
+        }
+    }
+    whole
+}
+
+async fn dump_postgres(database: &Database) -> SchemaDump {
+    let mut command = Command::new(postgres::bin_dir().join("pg_dump"));
+    let output = command
+        // Owners are not copied: the account of the job owns the target's objects.
+        .args(["-s", "--no-owner"])
+        .arg(&database.url)
+        .output()
+        .expect("pg_dump runs");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "pg_dump: {said}");
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let mut dump = SchemaDump::new();
+    for part in text.split("\n--\n-- Name: ").skip(1) {
+        let (name, body) = part.split_once("\n--\n").unwrap_or((part, ""));
+        let body: Vec<&str> = body
+            .lines()
+            .filter(|line| !line.is_empty() && !line.starts_with("\\unrestrict"))
+            .filter(|line| !line.starts_with("SET default_") && !line.starts_with("-- PostgreSQL"))
+            .collect();
+        dump.insert(object_key(name), body.join("\n"));
+    }
+    let mut conn = database.pg().await;
+    let values = "SELECT format('VALUE of %I.%I', schemaname, sequencename) AS key, \
+                  coalesce(last_value::text, 'none') AS value FROM pg_sequences";
+    let rows = sqlx::query(values)
+        .fetch_all(&mut conn)
+        .await
+        .expect("sequences");
+    dump.extend(rows.iter().map(|row| (row.get("key"), row.get("value"))));
+    dump
+}
+
+/// Converts a pg_dump header such as `t_num; Type: TABLE; Schema: torture; Owner: x` to the key
+/// `TABLE torture t_num`.
+fn object_key(header: &str) -> String {
+    let (name, rest) = header.split_once("; Type: ").unwrap_or((header, ""));
+    let (kind, rest) = rest.split_once("; Schema: ").unwrap_or((rest, ""));
+    let schema = rest.split(';').next().unwrap_or_default();
+    format!("{kind} {schema} {name}")
+}

@@ -1,0 +1,50 @@
+//! Template data directories for database servers. Initialization takes seconds, so each template
+//! is created once per process and copied for each server.
+
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::OnceLock;
+
+/// A template directory that is removed when this process exits for any reason.
+pub struct DataDirTemplate {
+    dir: PathBuf,
+    /// Removes the directory when its stdin pipe from this process closes.
+    _watchdog: Child,
+}
+
+impl DataDirTemplate {
+    fn new(make: impl FnOnce(&Path)) -> DataDirTemplate {
+        let dir = tempfile::Builder::new()
+            .prefix("sterna-template-")
+            .tempdir()
+            .expect("a temporary directory")
+            .keep();
+        let watchdog = Command::new("sh")
+            .args(["-c", "read -r _; rm -rf \"$DIR\""])
+            .env("DIR", &dir)
+            .stdin(Stdio::piped())
+            // Use a separate process group, so that the watchdog survives signals sent to the
+            // test's group.
+            .process_group(0)
+            .spawn()
+            .expect("sh runs");
+        make(&dir);
+        DataDirTemplate {
+            dir,
+            _watchdog: watchdog,
+        }
+    }
+}
+
+/// Copies the template into `dir`, preserving ownership. The first call creates the template with
+/// `make`.
+pub fn copy(template: &OnceLock<DataDirTemplate>, make: impl FnOnce(&Path), dir: &Path) {
+    let made = template.get_or_init(|| DataDirTemplate::new(make));
+    let copied = Command::new("cp")
+        .arg("-a")
+        .arg(made.dir.join("."))
+        .arg(dir)
+        .status();
+    assert!(copied.expect("cp runs").success(), "{}", dir.display());
+}

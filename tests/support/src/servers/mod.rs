@@ -1,0 +1,8 @@
+//! Private database, PgBouncer and S3 servers for tests.
+
+pub mod data_dir_template;
+pub mod mariadb;
+pub mod mysql9;
+pub mod pgbouncer;
+pub mod postgres;
+pub mod s3;

@@ -1,0 +1,3 @@
+//! Table transformations: filters, renames, masks, casts and computed columns.
+
+mod rules;

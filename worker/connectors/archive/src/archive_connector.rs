@@ -1,0 +1,555 @@
+//! Implements the connector traits for an archive. As a source, an archive presents the engine and
+//! schema of the database that was backed up. As a target, it adopts the source's engine and
+//! accepts any table.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use common::archive::{backup_name, backup_start_time, is_backup_name};
+use common::base::error_code::Code;
+use common::base::fault_injection::Fault;
+use common::base::id::JobUid;
+use common::cdc::Checkpoint;
+use common::engine::archive::{self, RecoveryTarget};
+use common::plan::preflight_result::{Check, CheckScope};
+use common::plan::{Plan, TablePlan, naming};
+use common::protocol::lease::TxnId;
+use common::protocol::task::TaskKind;
+use common::schema::table_hierarchy::TableHierarchy;
+use common::schema::{
+    CellForm, EndpointFacts, Engine, InspectedTable, KeyBound, KeySample, PartitionRole,
+    SchemaObject, TableRef, TableSchema, WriteCounters,
+};
+use common::spec::job::{Endpoint, JobSpec};
+use connector_base::shared::connection::secrets::Secrets;
+use connector_base::shared::fault_injection;
+use connector_base::shared::preflight::check_results::check_not_run;
+use connector_base::{
+    ApplierRequest, CheckRequest, Connector, DatabaseIdentity, DdlRequest, Error, IdentityMarker,
+    Inspection, ReadRequest, ResolveRequest, Result, Role, SourceReader, TargetApplier,
+    TargetConnector, TargetTableState, TargetWriter,
+};
+use tokio::sync::OnceCell;
+
+use crate::backup::backup_catalog::latest_selection::{self, SelectedBackup};
+use crate::backup::backup_catalog::{self, current_time};
+use crate::backup::change_applier::{self, ArchiveApplier};
+use crate::backup::job_records::{
+    BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, SCHEMA_OBJECTS_PATH,
+};
+use crate::backup::partition_writer::ArchivePartitionWriter;
+use crate::backup::{finalize, merge_changes};
+use crate::engine_formats::engine_formats;
+use crate::incremental::parent_backup;
+use crate::parquet_file::column_layout::ParquetLayout;
+use crate::parquet_file::decode::ParquetProjection;
+use crate::restore::integrity_check::IntegrityLevel;
+use crate::restore::open_backup::{self, OpenBackup};
+use crate::restore::read_request::{
+    column_indexes, full_table_request, requested_partitions, requested_ranges,
+};
+use crate::restore::reader::{ArchiveReader, TableFileSet};
+use crate::restore::{point_in_time, table_adaptation};
+use crate::store::object_operations::StoreFolder;
+use crate::store::schema_file::{ArchivedTable, BackupSchema, archived_objects};
+
+/// The connector that reads and writes the backups in an archive.
+pub struct ArchiveConnector {
+    bucket: StoreFolder,
+    engine: Engine,
+    version: String,
+    /// Name of the backup in the format of `BackupRef`, or empty if the plan has not
+    /// selected one yet.
+    backup: String,
+    /// Target time or position of a point-in-time restore.
+    recovery_target: Option<RecoveryTarget>,
+    /// The backup selected on first use, cached so that all calls read the same backup.
+    selected: OnceCell<SelectedBackup>,
+}
+
+impl ArchiveConnector {
+    pub fn new(endpoint: &Endpoint, secrets: &Secrets) -> Result<ArchiveConnector> {
+        let (url, until) = RecoveryTarget::take_from(archive::archive_location(&endpoint.url))
+            .map_err(|why| {
+                let what = format!("invalid archive URL: {why}");
+                Error::permanent(Code::Usage, what)
+            })?;
+        let place = Endpoint {
+            url,
+            password: endpoint.password.clone(),
+        };
+        let planned = archive::parse_planned_url(&endpoint.url);
+        Ok(ArchiveConnector {
+            bucket: StoreFolder::open(&place, secrets)?,
+            // Use a placeholder engine until the plan supplies the real one.
+            engine: planned
+                .as_ref()
+                .map_or(Engine::ALL[0], |planned| planned.engine),
+            backup: planned
+                .as_ref()
+                .map_or(String::new(), |planned| planned.backup.to_owned()),
+            version: planned.map_or(String::new(), |planned| planned.version),
+            recovery_target: until,
+            selected: OnceCell::new(),
+        })
+    }
+
+    async fn open_backup(&self) -> Result<OpenBackup> {
+        self.open_backup_for(None).await
+    }
+
+    /// Opens the backup to read. The first call selects it, based on the tables that `spec`
+    /// requests.
+    async fn open_backup_for(&self, spec: Option<&JobSpec>) -> Result<OpenBackup> {
+        if !self.backup.is_empty() {
+            return OpenBackup::open(&self.bucket, &self.backup).await;
+        }
+        let choosing = self
+            .selected
+            .get_or_try_init(|| Box::pin(self.select_backup(spec)));
+        OpenBackup::open(&self.bucket, &choosing.await?.name).await
+    }
+
+    async fn select_backup(&self, spec: Option<&JobSpec>) -> Result<SelectedBackup> {
+        let wanted = spec
+            .map(|spec| spec.backup_scope().selection)
+            .unwrap_or_default();
+        let name = match (&self.recovery_target, spec) {
+            (Some(until), _) => {
+                point_in_time::find_backup_as_of(&self.bucket, until, &wanted).await?
+            }
+            // A comparison under rules needs the backup that was made with those rules.
+            (None, Some(spec)) if !spec.source.is_archive() && wanted.rules.is_some() => {
+                latest_selection::latest_in_series(&self.bucket, &spec.backup_scope()).await?
+            }
+            (None, _) => {
+                let chosen = latest_selection::select_for_restore(&self.bucket, &wanted).await?;
+                // The URL may name a backup that is unfinished.
+                backup_catalog::resolve_backup(&backup_catalog::backup_folder(
+                    &self.bucket,
+                    &chosen.name,
+                ))
+                .await?;
+                return Ok(chosen);
+            }
+        };
+        Ok(SelectedBackup {
+            name,
+            skipped: None,
+        })
+    }
+
+    async fn check_files(&self, spec: &JobSpec, level: IntegrityLevel) -> Result<()> {
+        self.open_backup_for(Some(spec))
+            .await?
+            .check_files(spec, level)
+            .await
+    }
+
+    /// Returns the folder of the backup that the job writes.
+    fn backup_folder(&self) -> Result<StoreFolder> {
+        if self.backup.is_empty() {
+            let what = "the plan does not specify a backup to write to";
+            Err(Error::permanent(Code::Internal, what))
+        } else {
+            Ok(self.bucket.within(&self.backup))
+        }
+    }
+
+    async fn inspect_target(&self, spec: &JobSpec) -> Result<Inspection> {
+        if self.bucket.name().is_some_and(is_backup_name) {
+            let what = format!(
+                "{} refers to a single backup, which cannot be overwritten; use the URL of \
+                 the archive that contains it",
+                self.bucket.url()
+            );
+            return Err(Error::permanent(Code::TargetRejected, what));
+        }
+        self.bucket.reach(Role::Target).await?;
+        parent_backup::check_database(&self.bucket, &spec.source.url).await?;
+        let facts = EndpointFacts {
+            engine: self.engine,
+            version: self.version.clone(),
+            durable_prepare: true,
+            writers_max: crate::WRITERS_MAX,
+            folds_names: false,
+            archive: Some(self.backup.clone()),
+            schema: None,
+        };
+        Ok(Inspection {
+            facts,
+            tables: Vec::new(),
+            mark: None,
+            objects: Vec::new(),
+            notes: Vec::new(),
+        })
+    }
+
+    async fn inspect_source(&self, spec: &JobSpec) -> Result<Inspection> {
+        let backup = self.open_backup_for(Some(spec)).await?;
+        let schema = &backup.schema;
+        let facts = schema.facts(&backup.name);
+        let mut tables: Vec<TableSchema> = schema
+            .tables
+            .iter()
+            .map(|table| table.schema.clone())
+            .collect();
+        let mut notes: Vec<String> = backup.describe_chain().into_iter().collect();
+        if let Some(SelectedBackup {
+            name,
+            skipped: Some(skipped),
+        }) = self.selected.get()
+        {
+            notes.push(format!(
+                "using backup {name}, because the newer backup {skipped} is partial"
+            ));
+        }
+        if backup
+            .manifest
+            .as_ref()
+            .is_some_and(|manifest| manifest.source.is_partial())
+        {
+            notes.push(
+                "this backup is partial: it was created with table filters or transformation \
+                 rules"
+                    .to_owned(),
+            );
+        }
+        if matches!(self.recovery_target, Some(RecoveryTarget::Time(_))) {
+            let said = (engine_formats(schema.engine).point_in_time_caveat)(&schema.version);
+            notes.extend(said.map(str::to_owned));
+        }
+        let abroad = table_adaptation::is_cross_engine(schema.engine, spec);
+        if !abroad && spec.source.is_archive() {
+            naming::check_schema_renames(&spec.reading(&facts), schema.engine)
+                .map_err(Error::refused)?;
+        }
+        // When a job verifies its own backup, the tables already reflect the job's rules.
+        if abroad || spec.source.is_archive() {
+            notes.extend(
+                table_adaptation::adapt_tables(self, &mut tables, schema.engine, spec).await?,
+            );
+        }
+        Ok(Inspection {
+            facts,
+            tables,
+            mark: Some(WriteCounters(backup.name)),
+            objects: schema.objects_for(spec, &mut notes),
+            notes,
+        })
+    }
+
+    /// Returns the files to read for `request`, grouped by table.
+    async fn files_for_request(
+        &self,
+        backup: &OpenBackup,
+        request: &ReadRequest,
+    ) -> Result<Vec<TableFileSet>> {
+        let schema = &backup.schema;
+        let table = schema.table(&request.table)?;
+        let parted =
+            request.form == CellForm::Canonical && table.schema.member == Some(PartitionRole::Root);
+        let mut tables: Vec<&ArchivedTable> = vec![table];
+        if parted {
+            let all = || schema.tables.iter().map(|table| &table.schema);
+            let root = all().position(|other| other.place() == table.schema.place());
+            let family = TableHierarchy::new(schema.engine, all());
+            let leaves = root.into_iter().flat_map(|root| family.partitions(root));
+            tables.extend(leaves.map(|at| &schema.tables[at]));
+        }
+        let mut files = Vec::new();
+        for table in tables {
+            let layout =
+                ParquetLayout::new(&table.schema, table.form, schema.engine, &schema.objects)?;
+            files.push(TableFileSet {
+                projection: Arc::new(ParquetProjection {
+                    form: request.form,
+                    columns: column_indexes(&layout, &request.canonical)?,
+                }),
+                layout: Arc::new(layout),
+                objects: backup
+                    .data_files(table, requested_partitions(request))
+                    .await?,
+                changes: backup.changes_since_full(table),
+            });
+        }
+        let runs = match request.key.as_slice() {
+            [key] if key == archive::OBJECT_INDEX_KEY => requested_ranges(request),
+            _ => return Ok(files),
+        };
+        let mut no = 0;
+        let mut is_asked = || {
+            no += 1;
+            runs.iter().any(|run| run.contains(&(no - 1)))
+        };
+        for table in &mut files {
+            table.objects.retain(|_| is_asked());
+            if let Some(later) = &mut table.changes {
+                later.slices.retain(|_| is_asked());
+            }
+        }
+        Ok(files)
+    }
+
+    async fn start_backup(&self, work: &DdlRequest) -> Result<()> {
+        let books = BackupJobRecords(self.backup_folder()?);
+        if books.start_record().await?.is_some() {
+            return Ok(());
+        }
+        fault_injection::point(Fault::CreateBeforeBooks).await?;
+        let schema = BackupSchema::from_work(self.engine, self.version.clone(), work);
+        let parent = work.spec.since().map(|since| since.backup.clone());
+        if let Some(parent) = &parent {
+            parent_backup::check_tables(&self.bucket, (&work.spec, parent), &schema).await?;
+        }
+        let text = schema.to_json()?;
+        // Include the epoch: an interrupted attempt may have left a schema file with different
+        // ciphertext.
+        let path = format!("{JOB_RECORDS_PREFIX}/schema-{}.json", work.epoch.0);
+        work.current.still_ours().await?;
+        let schema = books.0.write(&path, text.into()).await?;
+        fault_injection::point(Fault::CreateMidway).await?;
+        work.current.still_ours().await?;
+        let opened = BackupStartRecord {
+            schema,
+            began: current_time(),
+            parent,
+            database: archive::url_database_name(&work.spec.source.url),
+            scope: Some(work.spec.backup_scope()),
+        };
+        books.record_start(&opened).await?;
+        fault_injection::point(Fault::CreateAfterBooks).await
+    }
+}
+
+/// Returns the name for a backup that starts now. Names have one-second resolution, so an
+/// incremental backup waits up to one second to sort after its parent.
+pub async fn new_backup_name(job: &JobUid, spec: &JobSpec) -> String {
+    let before = spec
+        .since()
+        .and_then(|since| backup_start_time(&since.backup));
+    let left = before.map_or(0, |at| (at.0 + 1_000).saturating_sub(current_time().0.0));
+    // A longer wait could only result from clock skew between machines.
+    tokio::time::sleep(Duration::from_millis(left.min(1_000))).await;
+    backup_name(current_time().0, job)
+}
+
+#[async_trait]
+impl Connector for ArchiveConnector {
+    async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection> {
+        match role {
+            Role::Source => self.inspect_source(spec).await,
+            Role::Target => self.inspect_target(spec).await,
+        }
+    }
+
+    async fn sample(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
+        let request = full_table_request(&table, CellForm::Canonical);
+        let files = self
+            .files_for_request(&self.open_backup().await?, &request)
+            .await?;
+        let parts: usize = files.iter().map(TableFileSet::part_count).sum();
+        let buckets = if files.iter().all(TableFileSet::is_splittable) {
+            parts.min(buckets as usize).max(1)
+        } else {
+            1
+        };
+        let bound = |no: usize| KeyBound(vec![(no * parts / buckets).to_string()]);
+        Ok(InspectedTable {
+            schema: table,
+            key: KeySample {
+                columns: vec![archive::OBJECT_INDEX_KEY.to_owned()],
+                bounds: (1..buckets).map(bound).collect(),
+            },
+        })
+    }
+
+    async fn mark(&self) -> Result<Option<WriteCounters>> {
+        Ok(Some(WriteCounters(self.open_backup().await?.name)))
+    }
+
+    async fn count(&self, table: &TableRef, most: u64) -> Result<u64> {
+        let backup = self.open_backup().await?;
+        let same = |kept: &&ArchivedTable| {
+            kept.schema.name == table.name && kept.schema.schema == table.schema
+        };
+        let Some(table) = backup.schema.tables.iter().find(same) else {
+            return Ok(0);
+        };
+        let objects = backup.data_files(table, None).await?;
+        let rows: u64 = objects.iter().map(|object| object.rows).sum();
+        Ok(rows.min(most))
+    }
+
+    async fn read(&self, mut request: ReadRequest) -> Result<Box<dyn SourceReader>> {
+        let backup = self.open_backup().await?;
+        let kept = backup.schema.table(&request.table)?.form;
+        let dynamic = engine_formats(backup.schema.engine).dynamic_typing.as_ref();
+        let dynamic =
+            dynamic.filter(|_| (kept, request.form) == (CellForm::Native, CellForm::Canonical));
+        let reshape = dynamic
+            .map(|dynamic| (dynamic.batch_converter)(&request))
+            .transpose()?;
+        if reshape.is_some() {
+            request.form = CellForm::Native;
+        }
+        let files = self.files_for_request(&backup, &request).await?;
+        Ok(Box::new(ArchiveReader::start(
+            backup.folder,
+            files,
+            reshape,
+            request.room,
+        )))
+    }
+
+    async fn refresh(&self, _: &mut Vec<SchemaObject>, _: &JobSpec) -> Result<()> {
+        Ok(())
+    }
+
+    async fn next_value(&self, table: &TableSchema) -> Result<Option<u64>> {
+        Ok(table.auto_increment)
+    }
+
+    async fn check(&self, request: CheckRequest) -> Vec<Check> {
+        let (end, tried) = match request.role {
+            Role::Source => (
+                CheckScope::Source,
+                self.check_files(&request.spec, IntegrityLevel::Sizes).await,
+            ),
+            Role::Target => {
+                let probe = format!(
+                    ".sterna-check-{}",
+                    connector_base::api::database_identity::random_lock_id()
+                );
+                (CheckScope::Target, self.bucket.prove_create(&probe).await)
+            }
+        };
+        let name = "archive";
+        vec![match tried {
+            Ok(()) => Check::passed(name, end, self.bucket.url()),
+            // A named backup can be restored without the permission to list its files.
+            Err(error) if end == CheckScope::Source && error.failure.code == Code::Privileges => {
+                Check::warning(name, end, Code::Privileges, error.failure.what)
+                    .means("missing backup files cannot be detected before the restore starts")
+            }
+            Err(error) if error.failure.code == Code::ArchiveDamaged => {
+                check_not_run(name, end, error).means("the backup cannot be restored in full")
+            }
+            Err(error) => check_not_run(name, end, error),
+        }]
+    }
+
+    async fn verify_checksums(&self, spec: &JobSpec) -> Result<()> {
+        self.check_files(spec, IntegrityLevel::Checksums).await
+    }
+
+    async fn signs(&self) -> Result<DatabaseIdentity> {
+        Ok(DatabaseIdentity {
+            own: Vec::new(),
+            upstream: Vec::new(),
+            folds_names: false,
+            held: None,
+        })
+    }
+
+    async fn sees(&self, _: &IdentityMarker) -> Result<bool> {
+        Ok(false)
+    }
+
+    fn writable(&self) -> Result<&dyn TargetConnector> {
+        Ok(self)
+    }
+}
+
+#[async_trait]
+impl TargetConnector for ArchiveConnector {
+    async fn occupied(&self, tables: &[TableRef]) -> Result<Vec<TargetTableState>> {
+        // Each job writes a new backup, so no table exists yet.
+        Ok(vec![TargetTableState::Absent; tables.len()])
+    }
+
+    fn ddl(&self, _: &Plan) -> Vec<String> {
+        Vec::new()
+    }
+
+    async fn define(&self, work: DdlRequest) -> Result<()> {
+        match &work.kind {
+            TaskKind::Create => self.start_backup(&work).await,
+            TaskKind::Index { table } => {
+                merge_changes::merge_table(
+                    BackupJobRecords(self.backup_folder()?),
+                    self.engine,
+                    *table,
+                    &work,
+                )
+                .await
+            }
+            // Record the current schema objects. The schema file has them as of the start of the
+            // job.
+            TaskKind::Objects => {
+                let books = BackupJobRecords(self.backup_folder()?);
+                books
+                    .put_if_absent(SCHEMA_OBJECTS_PATH, &archived_objects(&work))
+                    .await
+                    .map(drop)
+            }
+            // Keys and other definitions are already in the schema file.
+            _ => Ok(()),
+        }
+    }
+
+    async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>> {
+        let books = BackupJobRecords(self.backup_folder()?);
+        Ok(Box::new(ArchivePartitionWriter::new(
+            books,
+            txn,
+            table,
+            self.engine,
+        )))
+    }
+
+    async fn discard_partitions(
+        &self,
+        _: &DdlRequest,
+        outdated: &common::protocol::snapshot_task::OutdatedPartitions,
+        rows: &ReadRequest,
+    ) -> Result<()> {
+        let table = crate::store::schema_file::table_folder_name(&rows.table.full_name());
+        BackupJobRecords(self.backup_folder()?)
+            .discard(&table, &outdated.partitions)
+            .await
+    }
+
+    async fn resolve(&self, work: ResolveRequest) -> Result<(u32, u32)> {
+        let folder = if self.backup.is_empty() {
+            open_backup::find_job_backup(&self.bucket, &work.job).await?
+        } else {
+            Some(self.backup_folder()?)
+        };
+        match folder {
+            Some(folder) => finalize::finalize_backup(&self.bucket, folder, &work).await,
+            None => Ok((0, 0)),
+        }
+    }
+
+    async fn discard(&self, _: &str) -> Result<()> {
+        Ok(())
+    }
+
+    async fn applier(&self, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
+        Ok(Box::new(ArchiveApplier::new(
+            BackupJobRecords(self.backup_folder()?),
+            work,
+            self.engine,
+        )))
+    }
+
+    async fn follow_mark(&self, _: &JobUid) -> Result<Option<Checkpoint>> {
+        change_applier::read_checkpoint(&BackupJobRecords(self.backup_folder()?)).await
+    }
+
+    async fn prepared(&self) -> Result<Vec<TxnId>> {
+        Ok(Vec::new())
+    }
+}

@@ -1,0 +1,537 @@
+//! Finalizes a backup when its job ends. First records an outcome for the open epochs of all
+//! partitions. Then publishes the manifest if the job succeeded, or deletes the backup if the job
+//! was cancelled.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::archive::{
+    self, ArchiveTimestamp, BackupKind, BackupSource, DataObject, Manifest, SCHEMA_FILE,
+    StoredObject,
+};
+use common::base::error_code::Code;
+use common::base::fault_injection::Fault;
+use common::base::id::{Millis, PartitionNo, TableNo};
+use common::cdc::Checkpoint;
+use connector_base::shared::fault_injection;
+use connector_base::{Error, ResolveRequest, Result};
+
+use super::backup_catalog::{self, current_time};
+use super::job_records::{
+    BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, PartitionFilesRecord,
+    SCHEMA_OBJECTS_PATH,
+};
+use super::{change_applier, schema_cache};
+use crate::incremental::parent_backup;
+use crate::store::object_operations::StoreFolder;
+use crate::store::schema_file::BackupSchema;
+
+/// Runs the resolve task of a backup job and returns the numbers of committed and aborted
+/// partitions. Idempotent.
+pub async fn finalize_backup(
+    archive: &StoreFolder,
+    folder: StoreFolder,
+    work: &ResolveRequest,
+) -> Result<(u32, u32)> {
+    let books = BackupJobRecords(folder.clone());
+    // Once the manifest exists, the job records are being deleted, so the remaining ones are
+    // unreliable.
+    let mut finished = if work.completes {
+        backup_catalog::find_manifest(&folder).await?
+    } else {
+        None
+    };
+    let mut ended = (0, 0);
+    if finished.is_none() && books.start_record().await?.is_some() {
+        match end_open_epochs(&books, work).await {
+            Ok(closed) => ended = closed,
+            // Another worker may have completed the backup and deleted the job records
+            // concurrently.
+            Err(error) if work.completes => {
+                finished = Some(backup_catalog::find_manifest(&folder).await?.ok_or(error)?);
+            }
+            Err(error) => return Err(error),
+        }
+        fault_injection::point(Fault::ResolveMidway).await?;
+    }
+    if !work.drop_bookkeeping {
+        return Ok(ended);
+    }
+    if !work.completes {
+        fault_injection::point(Fault::ResolveBeforeForget).await?;
+        let name = folder.name().unwrap_or_default().to_owned();
+        if backup_catalog::abandon_backup(archive, &name, current_time().0).await? {
+            backup_catalog::delete_backup(archive, &name).await?;
+        }
+        return fault_injection::point(Fault::ResolveAfterForget)
+            .await
+            .map(|()| ended);
+    }
+    let manifest = match finished {
+        Some(manifest) => manifest,
+        None => complete_backup(&books, work).await?,
+    };
+    fault_injection::point(Fault::ResolveBeforeForget).await?;
+    delete_orphan_files(&folder, &manifest).await?;
+    schema_cache::delete_job_records(&folder).await?;
+    fault_injection::point(Fault::ResolveAfterForget).await?;
+    Ok(ended)
+}
+
+/// Ends the open epochs of all partitions. Returns the numbers of committed and aborted partitions.
+async fn end_open_epochs(books: &BackupJobRecords, work: &ResolveRequest) -> Result<(u32, u32)> {
+    let is_cancelled = work.drop_bookkeeping && !work.completes;
+    let mut ended = (0, 0);
+    for unit in &work.units {
+        let closing = books.end_epochs_before(unit.partition, unit.fence, unit.decided);
+        match closing.await {
+            Ok(Some(_)) => ended.0 += 1,
+            Ok(None) => ended.1 += 1,
+            // A cancelled backup is deleted anyway, and some job records may already be gone.
+            Err(error) if is_cancelled && error.failure.code == Code::ArchiveDamaged => {
+                ended.1 += 1;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(ended)
+}
+
+/// Builds and publishes the manifest. Returns the stored manifest, which another worker may have
+/// published first.
+async fn complete_backup(books: &BackupJobRecords, work: &ResolveRequest) -> Result<Manifest> {
+    match build_manifest(books, work).await {
+        Ok(manifest) => backup_catalog::publish_manifest(&books.0, &manifest).await,
+        // Another worker may have published the manifest and deleted the job records concurrently.
+        Err(error) => backup_catalog::find_manifest(&books.0).await?.ok_or(error),
+    }
+}
+
+/// Returns the initial schema, updated with the final auto-increment values and schema objects,
+/// which the change log does not carry.
+async fn final_schema(books: &BackupJobRecords, noted: &StoredObject) -> Result<BackupSchema> {
+    let text = books.0.read(noted).await?;
+    let mut schema = BackupSchema::parse(&noted.path, &text)?;
+    for table in &mut schema.tables {
+        if table.schema.auto_increment.is_some() {
+            let next = books.next_value(&table.folder).await?;
+            table.schema.auto_increment = table.schema.auto_increment.max(next);
+        }
+    }
+    if let Some(objects) = books.get(SCHEMA_OBJECTS_PATH).await? {
+        schema.objects = objects;
+    }
+    Ok(schema)
+}
+
+/// Builds the error for a missing job record. Ignoring the record would silently omit rows from the
+/// backup.
+fn missing_record_error(books: &BackupJobRecords, note: &str) -> Error {
+    let what = format!(
+        "cannot complete the backup: job record {}/{note} is missing. Check the bucket for a \
+         lifecycle rule that expires objects, then cancel this job and create a new backup",
+        books.0.url()
+    );
+    Error::permanent(Code::ArchiveDamaged, what)
+}
+
+/// Returns the merged files of a table that changed during the copy. Fails if no merge is recorded.
+pub async fn require_merged_files(
+    books: &BackupJobRecords,
+    table: &str,
+) -> Result<Vec<DataObject>> {
+    let noted = books.merged_files(table).await?;
+    noted
+        .ok_or_else(|| missing_record_error(books, &format!("{JOB_RECORDS_PREFIX}/merged/{table}")))
+}
+
+/// Returns the commit records of all partitions. Fails if any is missing.
+async fn require_all_committed(
+    books: &BackupJobRecords,
+    partitions: u32,
+) -> Result<Vec<(PartitionNo, PartitionFilesRecord)>> {
+    let committed = books.committed_partitions().await?;
+    // Partitions are numbered consecutively and are all committed by now. If the job gives no
+    // count, the data files show the highest number.
+    let numbers: BTreeSet<u32> = committed.iter().map(|(no, _)| no.0).collect();
+    let written = books.last_written_partition().await?.map(|no| no.0);
+    let last = numbers.last().copied().max(written);
+    let end = last.map_or(0, |last| last + 1).max(partitions);
+    match (0..end).find(|no| !numbers.contains(no)) {
+        Some(missing) => Err(missing_record_error(
+            books,
+            &format!("job/{missing:05}-e*.ended"),
+        )),
+        None => Ok(committed),
+    }
+}
+
+/// Returns the data files of each table: the merged files if it changed during the copy, otherwise
+/// the copied files.
+async fn collect_data_files(
+    books: &BackupJobRecords,
+    schema: &BackupSchema,
+    mark: Option<&Checkpoint>,
+    partitions: u32,
+) -> Result<Vec<Vec<DataObject>>> {
+    let mut copied: BTreeMap<String, Vec<DataObject>> = BTreeMap::new();
+    for (_, record) in require_all_committed(books, partitions).await? {
+        let objects = copied.entry(record.table).or_default();
+        objects.extend(record.objects);
+    }
+    let mut rows = Vec::with_capacity(schema.tables.len());
+    for (no, table) in (0u32..).map(TableNo).zip(&schema.tables) {
+        let copied = copied.remove(&table.folder).unwrap_or_default();
+        rows.push(if mark.is_some_and(|mark| mark.touched.contains(&no)) {
+            require_merged_files(books, &table.folder).await?
+        } else {
+            copied
+        });
+    }
+    Ok(rows)
+}
+
+/// The kind of a backup, the files of each table, and the list of its transactions.
+type BackupContents = (BackupKind, Vec<Vec<DataObject>>, Vec<DataObject>);
+
+async fn collect_contents(
+    books: &BackupJobRecords,
+    schema: &BackupSchema,
+    (opened, mark): (&BackupStartRecord, Option<&Checkpoint>),
+    partitions: u32,
+) -> Result<BackupContents> {
+    if opened.parent.is_none() {
+        let rows = collect_data_files(books, schema, mark, partitions).await?;
+        return Ok((BackupKind::Full, rows, Vec::new()));
+    }
+    let mut journaled = change_applier::committed_change_files(books).await?;
+    let tables = (0..schema.tables.len() as u32).map(TableNo);
+    let objects = tables.map(|no| journaled.tables.remove(&no).unwrap_or_default());
+    let objects = objects.collect();
+    Ok((BackupKind::Incremental, objects, journaled.transactions))
+}
+
+/// Returns the time, by the source's clock, up to which the backup contains all transactions.
+fn covered_until(kind: BackupKind, mark: &Checkpoint) -> Option<ArchiveTimestamp> {
+    let clock = mark.clock?;
+    Some(ArchiveTimestamp(match kind {
+        // No change in the backup is later than this.
+        BackupKind::Full => clock.max(mark.committed_at),
+        // Some change logs have one-second timestamps, and more transactions may commit within the
+        // last second.
+        BackupKind::Incremental => Millis((clock.0 / 1_000 * 1_000).saturating_sub(1)),
+    }))
+}
+
+async fn build_manifest(books: &BackupJobRecords, work: &ResolveRequest) -> Result<Manifest> {
+    let Some(opened) = books.start_record().await? else {
+        return Err(missing_record_error(books, "job/open"));
+    };
+    let schema = final_schema(books, &opened.schema).await?;
+    // Include the epoch: an interrupted attempt may have left a schema file with different
+    // ciphertext.
+    let path = match work.epoch.0 {
+        0 | 1 => SCHEMA_FILE.to_owned(),
+        epoch => format!("schema-{epoch}.json"),
+    };
+    let mark = change_applier::read_checkpoint(books).await?;
+    let known = (&opened, mark.as_ref());
+    let (kind, objects, transactions) =
+        collect_contents(books, &schema, known, work.partitions).await?;
+    let stored = books.0.write(&path, schema.to_json()?.into()).await?;
+    let tables = schema.tables.iter().zip(objects);
+    let tables = tables.map(|(table, objects)| archive::ManifestTable {
+        name: table.schema.full_name(),
+        rows: objects.iter().map(|object| object.rows).sum(),
+        objects,
+    });
+    let until = mark.as_ref().and_then(|mark| covered_until(kind, mark));
+    let (identity, to) = mark.map_or((None, None), |mark| (mark.identity, Some(mark.position)));
+    let manifest = Manifest {
+        format: kind.format(),
+        sterna: env!("CARGO_PKG_VERSION").to_owned(),
+        kind,
+        parent: opened.parent,
+        job: work.job.to_string(),
+        began: opened.began,
+        ended: current_time(),
+        source: BackupSource {
+            engine: schema.engine,
+            version: schema.version.clone(),
+            identity,
+            database: opened.database,
+            scope: opened.scope,
+        },
+        from: None,
+        to,
+        until,
+        schema: stored,
+        tables: tables.collect(),
+        transactions,
+        notes: Vec::new(),
+    };
+    parent_backup::link_to_parent(&books.0, manifest).await
+}
+
+/// Deletes files that the manifest does not list, such as those of aborted epochs.
+async fn delete_orphan_files(folder: &StoreFolder, manifest: &Manifest) -> Result<()> {
+    let strays = backup_catalog::list_orphan_files(folder, manifest)
+        .await?
+        .into_iter();
+    folder
+        .remove(strays.map(|entry| entry.path).collect())
+        .await
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use common::base::id::{JobUid, TaskNo};
+    use common::plan::LoadSummary;
+    use common::protocol::lease::Epoch;
+    use common::row::digest::Digest;
+    use common::schema::{CellForm, Engine};
+    use connector_base::{ApplierRequest, LeaseCheck, TargetApplier};
+
+    use super::*;
+    use crate::store::schema_file::ArchivedTable;
+
+    fn work() -> ResolveRequest {
+        ResolveRequest {
+            job: JobUid("1".to_owned()),
+            task: TaskNo(0),
+            epoch: Epoch(2),
+            units: Vec::new(),
+            drop_bookkeeping: true,
+            completes: true,
+            partitions: 0,
+        }
+    }
+
+    #[test]
+    fn covered_time_depends_on_backup_kind() {
+        let mark = Checkpoint {
+            clock: Some(Millis(7_100)),
+            committed_at: Millis(7_200),
+            ..Checkpoint::default()
+        };
+        let full = covered_until(BackupKind::Full, &mark);
+        assert_eq!(full, Some(ArchiveTimestamp(Millis(7_200))));
+        let incremental = covered_until(BackupKind::Incremental, &mark);
+        assert_eq!(incremental, Some(ArchiveTimestamp(Millis(6_999))));
+    }
+
+    #[tokio::test]
+    async fn completion_requires_a_record_for_every_partition() {
+        let place = tempfile::tempdir().expect("a folder");
+        let archive = StoreFolder::in_folder(place.path());
+        let folder = archive.within("2026-12-18T170000Z-00000001");
+        let lost = finalize_backup(&archive, folder.clone(), &work()).await;
+        let lost = lost.expect_err("no job records exist");
+        assert_eq!(lost.failure.code, Code::ArchiveDamaged);
+
+        let noted = BackupSchema {
+            engine: Engine::Sqlite,
+            version: "3".to_owned(),
+            default_schema: None,
+            tables: Vec::new(),
+            objects: Vec::new(),
+        };
+        let text = Bytes::from(noted.to_json().expect("a text"));
+        let schema = folder.write("job/schema-1.json", text).await;
+        let opened = BackupStartRecord {
+            schema: schema.expect("written"),
+            began: ArchiveTimestamp::default(),
+            parent: None,
+            database: None,
+            scope: None,
+        };
+        let books = BackupJobRecords(folder.clone());
+        books.record_start(&opened).await.expect("noted");
+        let record = PartitionFilesRecord {
+            table: "t".to_owned(),
+            loaded: LoadSummary::default(),
+            objects: Vec::new(),
+            snapshot: None,
+        };
+        let rows = folder.write("data/t/00002-e1-0.parquet", Bytes::from_static(b"rows"));
+        rows.await.expect("written");
+        for partition in [1, 0, 2].map(PartitionNo) {
+            let prepared = books.prepare(partition, Epoch(1), &record).await;
+            prepared.expect("prepared");
+            let committed = books.commit(partition, Epoch(1)).await;
+            committed.expect("committed");
+            let ended = finalize_backup(&archive, folder.clone(), &work()).await;
+            assert_eq!(ended.is_ok(), partition == PartitionNo(2), "{ended:?}");
+        }
+    }
+
+    /// Creates a backup that is ready to finalize, with one table and one empty committed
+    /// partition.
+    async fn committed_backup(folder: &StoreFolder) -> BackupJobRecords {
+        let table = ArchivedTable {
+            folder: "t".to_owned(),
+            form: CellForm::Native,
+            schema: serde_json::from_value(serde_json::json!({
+                "name": "t", "columns": [], "primary_key": [], "indexes": [], "foreign_keys": [],
+                "auto_increment": null, "rows_estimate": 0, "bytes_estimate": 0
+            }))
+            .expect("a table"),
+        };
+        let noted = BackupSchema {
+            engine: Engine::Sqlite,
+            version: "3".to_owned(),
+            default_schema: None,
+            tables: vec![table],
+            objects: Vec::new(),
+        };
+        let text = Bytes::from(noted.to_json().expect("a text"));
+        let schema = folder.write("job/schema-1.json", text).await;
+        let opened = BackupStartRecord {
+            schema: schema.expect("written"),
+            began: ArchiveTimestamp::default(),
+            parent: None,
+            database: None,
+            scope: None,
+        };
+        let books = BackupJobRecords(folder.clone());
+        books.record_start(&opened).await.expect("noted");
+        let record = PartitionFilesRecord {
+            table: "t".to_owned(),
+            loaded: LoadSummary::default(),
+            objects: Vec::new(),
+            snapshot: None,
+        };
+        let (partition, epoch) = (PartitionNo(0), Epoch(1));
+        let prepared = books.prepare(partition, epoch, &record).await;
+        prepared.expect("prepared");
+        books.commit(partition, epoch).await.expect("committed");
+        books
+    }
+
+    #[tokio::test]
+    async fn missing_partition_without_files_is_detected() {
+        let place = tempfile::tempdir().expect("a folder");
+        let archive = StoreFolder::in_folder(place.path());
+        let folder = archive.within("2026-12-18T170000Z-00000001");
+        committed_backup(&folder).await;
+        for (partitions, is_whole) in [(2, false), (1, true)] {
+            let work = ResolveRequest {
+                partitions,
+                ..work()
+            };
+            let ended = finalize_backup(&archive, folder.clone(), &work).await;
+            assert_eq!(ended.is_ok(), is_whole, "{ended:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn changed_table_requires_a_merge_record() {
+        let place = tempfile::tempdir().expect("a folder");
+        let archive = StoreFolder::in_folder(place.path());
+        let folder = archive.within("2026-12-18T170000Z-00000001");
+        let books = committed_backup(&folder).await;
+        let replay = ApplierRequest {
+            job: work().job,
+            task: TaskNo(1),
+            epoch: Epoch(1),
+            lane: 0,
+            tables: Vec::new(),
+            current: LeaseCheck::always(),
+        };
+        let mut replay = change_applier::ArchiveApplier::new(books.clone(), replay, Engine::Sqlite);
+        replay.begin().await.expect("the first applier starts");
+        let mark = Checkpoint {
+            touched: BTreeSet::from([TableNo(0)]),
+            ..Checkpoint::default()
+        };
+        let mark = serde_json::to_string(&mark).expect("a text");
+        replay.commit(&[(0, mark)]).await.expect("committed");
+        let lost = finalize_backup(&archive, folder.clone(), &work()).await;
+        let lost = lost.expect_err("no merge is recorded").failure;
+        assert!(lost.what.contains("job/merged/t"), "{lost}");
+        books.record_merged_files("t", &[]).await.expect("noted");
+        finalize_backup(&archive, folder, &work())
+            .await
+            .expect("the backup completes");
+    }
+
+    /// Simulates a worker that died while deleting the job records. The remaining records describe
+    /// an empty backup.
+    #[tokio::test]
+    async fn complete_backup_ignores_leftover_job_records() {
+        let place = tempfile::tempdir().expect("a folder");
+        let archive = StoreFolder::in_folder(place.path());
+        let folder = archive.within("2026-12-18T170000Z-00000001");
+        let noted = BackupSchema {
+            engine: Engine::Sqlite,
+            version: "3".to_owned(),
+            default_schema: None,
+            tables: Vec::new(),
+            objects: Vec::new(),
+        };
+        let text = Bytes::from(noted.to_json().expect("a text"));
+        let schema = folder
+            .write(SCHEMA_FILE, text.clone())
+            .await
+            .expect("written");
+        let rows = folder.write("data/t/00000-e1-0.parquet", Bytes::from_static(b"rows"));
+        let object = DataObject {
+            stored: rows.await.expect("written"),
+            rows: 1,
+            digest: Digest::default(),
+            exact: 0,
+        };
+        let manifest = Manifest {
+            format: BackupKind::Full.format(),
+            sterna: "0".to_owned(),
+            kind: BackupKind::Full,
+            parent: None,
+            job: work().job.to_string(),
+            began: ArchiveTimestamp::default(),
+            ended: ArchiveTimestamp::default(),
+            source: BackupSource {
+                engine: Engine::Sqlite,
+                version: "3".to_owned(),
+                identity: None,
+                database: None,
+                scope: None,
+            },
+            from: None,
+            to: None,
+            until: None,
+            schema,
+            tables: vec![archive::ManifestTable {
+                name: "t".to_owned(),
+                rows: 1,
+                objects: vec![object.clone()],
+            }],
+            transactions: Vec::new(),
+            notes: Vec::new(),
+        };
+        let whole = backup_catalog::publish_manifest(&folder, &manifest)
+            .await
+            .expect("whole");
+        let books = BackupJobRecords(folder.clone());
+        let opened = BackupStartRecord {
+            schema: folder
+                .write("job/schema-1.json", text)
+                .await
+                .expect("written"),
+            began: ArchiveTimestamp::default(),
+            parent: None,
+            database: None,
+            scope: None,
+        };
+        books.record_start(&opened).await.expect("noted");
+
+        // A stale worker that reads the leftover records receives the published manifest.
+        let late = complete_backup(&books, &work())
+            .await
+            .expect("the backup is complete");
+        assert_eq!(late, whole);
+        let ended = finalize_backup(&archive, folder.clone(), &work()).await;
+        assert_eq!(ended.expect("repeatable"), (0, 0));
+        assert_eq!(folder.read(&object.stored).await.expect("there"), "rows");
+        assert_eq!(books.start_record().await.expect("asked"), None);
+    }
+}

@@ -1,0 +1,306 @@
+//! Merges staged CDC changes into the data files of a full backup after CDC ends. Files with
+//! deleted or updated rows are rewritten and inserted rows are appended, so a complete full backup
+//! contains only rows.
+//!
+//! The merge is idempotent. New files have unique names and take effect only when the table's file
+//! list is recorded in `job/merged/…`. The first writer wins, which is safe because all attempts
+//! produce the same rows.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use common::archive::DataObject;
+use common::base::error_code::Code;
+use common::base::fault_injection::Fault;
+use common::base::id::TableNo;
+use common::row::batch::RowBatch;
+use common::schema::Engine;
+use connector_base::shared::fault_injection;
+use connector_base::{DdlRequest, Error, Result};
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+
+use super::change_applier;
+use super::change_compaction::{ChangeCompactor, CopiedRowAction, KeyShard, iter_rows};
+use super::job_records::BackupJobRecords;
+use super::partition_writer::{FileUploader, ParquetEncoding, encode_and_store};
+use crate::parquet_file::column_layout::ParquetLayout;
+use crate::parquet_file::decode::{self, ParquetProjection};
+use crate::store::schema_file;
+
+/// Memory limit for the changes of one table. Larger change sets are merged in several passes.
+const SHARD_BYTES_MAX: usize = 48 << 20;
+const SHARDS_MAX: u32 = 1 << 16;
+
+/// Merges the staged changes of one table into its data files.
+struct DataFileMerger {
+    records: BackupJobRecords,
+    table: TableNo,
+    /// Qualified table name for messages.
+    table_name: String,
+    /// The table's folder.
+    folder: String,
+    encoding: Arc<ParquetEncoding>,
+    /// Indexes of the key columns, or empty for a keyless table.
+    key: Vec<usize>,
+    /// Name prefix of new files, built from the task and epoch, such as `m12-e1`.
+    file_prefix: String,
+}
+
+/// Records the table's current auto-increment value and merges its staged changes, unless there are
+/// none or they are already merged.
+pub async fn merge_table(
+    books: BackupJobRecords,
+    engine: Engine,
+    no: TableNo,
+    work: &DdlRequest,
+) -> Result<()> {
+    let missing = || Error::permanent(Code::Internal, format!("table {no} is not in the plan"));
+    let table = work.tables.get(no.0 as usize).ok_or_else(missing)?;
+    let folder = schema_file::table_folder_name(&table.target.full_name());
+    fault_injection::point(Fault::IndexMidway).await?;
+    if let Some(next) = table.target.auto_increment {
+        books.record_next_value(&folder, next).await?;
+    }
+    let is_touched = { change_applier::read_checkpoint(&books).await? }
+        .is_some_and(|mark| mark.touched.contains(&no));
+    if !is_touched || books.merged_files(&folder).await?.is_some() {
+        return Ok(());
+    }
+    let rows = table.rows().copied_columns();
+    let names: Vec<&str> = rows.map(|column| column.name.as_str()).collect();
+    let place = |name: &String| names.iter().position(|known| known == name);
+    let merging = DataFileMerger {
+        encoding: Arc::new(ParquetEncoding::for_table(&books, table, engine).await?),
+        key: table.change_key().iter().filter_map(place).collect(),
+        file_prefix: format!("m{}-e{}", work.task.0, work.epoch.0),
+        table: no,
+        table_name: table.source.full_name(),
+        records: books,
+        folder,
+    };
+    merging.run().await
+}
+
+impl DataFileMerger {
+    async fn run(&self) -> Result<()> {
+        let first = self.compact_first_shard().await?;
+        let of = first.shard().count;
+        let records = self.records.committed_for_table(&self.folder).await?;
+        let records = records.into_iter().flat_map(|(_, record)| record.objects);
+        let mut objects: Vec<DataObject> = records.collect();
+        if first.is_empty() && of == 1 {
+            // Record the unchanged file list too, because a missing record is treated as damage.
+            return self
+                .records
+                .record_merged_files(&self.folder, &objects)
+                .await;
+        }
+        objects = self.merge_shard(objects, first, 0).await?;
+        for no in 1..of {
+            let fold = self
+                .compact_shard(KeyShard {
+                    index: no,
+                    count: of,
+                })
+                .await?;
+            objects = self.merge_shard(objects, fold, no).await?;
+        }
+        self.records
+            .record_merged_files(&self.folder, &objects)
+            .await
+    }
+
+    /// Compacts the first key shard, doubling the shard count until a shard fits in memory.
+    async fn compact_first_shard(&self) -> Result<ChangeCompactor> {
+        let mut fold = ChangeCompactor::new(
+            self.encoding.digest.clone(),
+            self.key.clone(),
+            KeyShard::ALL,
+        );
+        change_applier::for_each_staged_change(&self.records, self.table, |net| {
+            fold.add_changes(&net);
+            let can_be_less = fold.is_shardable() && fold.shard().count < SHARDS_MAX;
+            if can_be_less && fold.bytes() > SHARD_BYTES_MAX {
+                fold.halve_shard();
+            }
+        })
+        .await?;
+        if fold.shard() == KeyShard::ALL || fold.is_shardable() {
+            Ok(fold)
+        } else {
+            self.compact_shard(KeyShard::ALL).await
+        }
+    }
+
+    async fn compact_shard(&self, share: KeyShard) -> Result<ChangeCompactor> {
+        let mut fold = ChangeCompactor::new(self.encoding.digest.clone(), self.key.clone(), share);
+        change_applier::for_each_staged_change(&self.records, self.table, |net| {
+            fold.add_changes(&net)
+        })
+        .await?;
+        Ok(fold)
+    }
+
+    /// Applies the changes of one key shard and returns the table's new file list.
+    async fn merge_shard(
+        &self,
+        objects: Vec<DataObject>,
+        mut fold: ChangeCompactor,
+        no: u32,
+    ) -> Result<Vec<DataObject>> {
+        let (sender, mut batches) = mpsc::channel(1);
+        let storing = FileUploader::new(
+            &self.records,
+            format!("data/{}/{}-{no}", self.folder, self.file_prefix),
+        );
+        let work = Arc::clone(&self.encoding);
+        let encoding =
+            spawn_blocking(move || encode_and_store(&work, &storing, || batches.blocking_recv()));
+        let mut stay = Vec::new();
+        for object in objects {
+            let data = self.records.0.read(&object.stored).await?;
+            let (work, path) = (Arc::clone(&self.encoding), object.stored.path.clone());
+            let (key, sender) = (self.key.clone(), sender.clone());
+            let merging = spawn_blocking(move || {
+                let merged = merge_file(&work.layout, &key, &path, data, &mut fold, &sender);
+                merged.map(|merged| (fold, merged))
+            });
+            let merged = merging.await.map_err(join_error)??;
+            fold = merged.0;
+            match merged.1 {
+                FileMergeOutcome::Unchanged => stay.push(object),
+                FileMergeOutcome::Rewritten => {}
+                // The encoder stops early only on an error, which is returned below.
+                FileMergeOutcome::EncoderClosed => break,
+            }
+        }
+        let columns = self.encoding.layout.columns.len();
+        let coming = spawn_blocking(move || {
+            let missing = fold.unmatched_deletes();
+            let mut rows = EncoderFeed::new(columns, &sender);
+            let all = fold
+                .into_inserted_rows()
+                .all(|row| rows.push(row.iter().map(|cell| cell.as_deref())));
+            if all {
+                rows.flush();
+            }
+            missing
+        });
+        let missing = coming.await.map_err(join_error)?;
+        stay.extend(encoding.await.map_err(join_error)??);
+        match missing {
+            0 => Ok(stay),
+            _ => Err(self.missing_rows_error(missing)),
+        }
+    }
+
+    /// Builds the error for changes that refer to rows missing from the copy.
+    fn missing_rows_error(&self, missing: u64) -> Error {
+        let what = format!(
+            "table {}: {missing} rows that were deleted or updated on the source are missing \
+             from the backup's initial copy",
+            self.table_name
+        );
+        let mut error = Error::permanent(Code::ReplayMismatch, what);
+        error.failure = error.failure.fix("cancel this job and create a new backup");
+        error
+    }
+}
+
+fn join_error(error: tokio::task::JoinError) -> Error {
+    Error::transient(
+        Code::Internal,
+        format!("the task that merges changes into the backup failed: {error}"),
+    )
+}
+
+/// The result of merging changes into one data file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FileMergeOutcome {
+    Unchanged,
+    /// The surviving rows were sent to the encoder for a new file.
+    Rewritten,
+    /// The encoder stopped accepting rows.
+    EncoderClosed,
+}
+
+fn merge_file(
+    layout: &ParquetLayout,
+    key: &[usize],
+    path: &str,
+    data: Bytes,
+    fold: &mut ChangeCompactor,
+    sender: &mpsc::Sender<RowBatch>,
+) -> Result<FileMergeOutcome> {
+    let all: Vec<usize> = (0..layout.columns.len()).collect();
+    let wanted = |columns: &[usize]| ParquetProjection {
+        form: layout.form,
+        columns: columns.to_vec(),
+    };
+    let keys = wanted(if key.is_empty() { &all } else { key });
+    let mut touched = false;
+    decode::decode_file(layout, &keys, path, data.clone(), &mut |batch| {
+        touched = iter_rows(&batch).any(|row| fold.affects_key(&row));
+        !touched
+    })?;
+    if !touched {
+        return Ok(FileMergeOutcome::Unchanged);
+    }
+    let mut kept = EncoderFeed::new(all.len(), sender);
+    let mut is_heard = true;
+    decode::decode_file(layout, &wanted(&all), path, data, &mut |batch| {
+        is_heard = iter_rows(&batch).all(|row| match fold.action_for(&row) {
+            CopiedRowAction::Delete => true,
+            CopiedRowAction::Keep => kept.push(row.into_iter()),
+            CopiedRowAction::Update(cells) => {
+                let mut row = row;
+                for (column, cell) in &cells {
+                    row[*column as usize] = cell.as_deref();
+                }
+                kept.push(row.into_iter())
+            }
+        });
+        is_heard
+    })?;
+    Ok(if is_heard && kept.flush() {
+        FileMergeOutcome::Rewritten
+    } else {
+        FileMergeOutcome::EncoderClosed
+    })
+}
+
+/// Batches rows and sends them to the encoder. Its methods return `false` once the encoder has
+/// stopped.
+struct EncoderFeed<'a> {
+    batch: RowBatch,
+    sender: &'a mpsc::Sender<RowBatch>,
+}
+
+impl EncoderFeed<'_> {
+    fn new(columns: usize, sender: &mpsc::Sender<RowBatch>) -> EncoderFeed<'_> {
+        EncoderFeed {
+            batch: RowBatch::new(columns),
+            sender,
+        }
+    }
+
+    fn push<'c>(&mut self, cells: impl Iterator<Item = Option<&'c [u8]>>) -> bool {
+        for cell in cells {
+            match cell {
+                Some(cell) => self.batch.push(cell),
+                None => self.batch.push_null(),
+            }
+        }
+        if self.batch.columns() == 0 {
+            self.batch.push_bare_row();
+        }
+        !self.batch.is_full() || self.flush()
+    }
+
+    fn flush(&mut self) -> bool {
+        let empty = RowBatch::new(self.batch.columns());
+        let batch = std::mem::replace(&mut self.batch, empty);
+        batch.is_empty() || self.sender.blocking_send(batch).is_ok()
+    }
+}

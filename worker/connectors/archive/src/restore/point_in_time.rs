@@ -1,0 +1,357 @@
+//! Resolves the target time or change log position of a point-in-time restore to a backup and the
+//! number of its transactions to apply.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use common::archive::{ArchiveTimestamp, BackupKind, BackupSelection, is_backup_name};
+use common::base::error_code::Code;
+use common::cdc::{LogOrder, Position};
+use common::engine::archive::{BackupPrefix, BackupRef, RecoveryTarget};
+use common::schema::{CellForm, Engine};
+use connector_base::{Error, Result};
+
+use super::batch_sink::run_blocking;
+use crate::backup::backup_catalog::{
+    self, BackupState, BackupSummary, ChainLink, latest_selection,
+};
+use crate::backup::change_compaction::iter_rows;
+use crate::engine_formats::engine_formats;
+use crate::parquet_file::column_layout::ParquetLayout;
+use crate::parquet_file::decode::{self, ParquetProjection};
+use crate::store::object_operations::StoreFolder;
+
+/// Maximum number of backup chains listed in an error message.
+const LISTED_CHAINS_MAX: usize = 3;
+
+/// Commit time and change log position of a source transaction.
+struct ArchivedCommit {
+    committed_at: ArchiveTimestamp,
+    order: LogOrder,
+}
+
+/// A recovery target in a form that can be compared with backups and transactions.
+#[derive(Clone, Copy)]
+enum RestorePoint {
+    Time(ArchiveTimestamp),
+    Position(LogOrder),
+}
+
+impl RestorePoint {
+    fn from_target(until: &RecoveryTarget, engine: Engine) -> Result<RestorePoint> {
+        match until {
+            RecoveryTarget::Time(time) => Ok(RestorePoint::Time(*time)),
+            RecoveryTarget::Position(text) => {
+                let order = (engine_formats(engine).parse_position)(text);
+                order.map(RestorePoint::Position).ok_or_else(|| {
+                    let what = format!(
+                        "{text:?} is not a valid {} change log position; run `sterna backup \
+                         show` to see the positions of a backup",
+                        engine.title()
+                    );
+                    Error::permanent(Code::Usage, what)
+                })
+            }
+        }
+    }
+
+    /// Returns whether this point is at or after the end of a backup.
+    fn is_after(self, until: ArchiveTimestamp, to: Option<&Position>) -> bool {
+        match self {
+            RestorePoint::Time(time) => until <= time,
+            RestorePoint::Position(order) => to.is_some_and(|to| to.order <= order),
+        }
+    }
+
+    /// Returns whether this point is at or before the end of a backup, so that its chain has all
+    /// earlier transactions.
+    fn is_covered_by(self, until: ArchiveTimestamp, to: Option<&Position>) -> bool {
+        match self {
+            RestorePoint::Time(time) => time <= until,
+            RestorePoint::Position(order) => to.is_some_and(|to| order <= to.order),
+        }
+    }
+
+    fn is_before(self, one: &ArchivedCommit) -> bool {
+        match self {
+            RestorePoint::Time(time) => time < one.committed_at,
+            RestorePoint::Position(order) => order < one.order,
+        }
+    }
+}
+
+/// Finds the backup that covers `until` and returns its name in the format of [`BackupRef`].
+pub async fn find_backup_as_of(
+    archive: &StoreFolder,
+    until: &RecoveryTarget,
+    wanted: &BackupSelection,
+) -> Result<String> {
+    if archive.name().is_some_and(is_backup_name) {
+        let links = backup_catalog::load_chain(archive, "").await?;
+        let asked = RestorePoint::from_target(until, engine_of(&links))?;
+        let found = find_stop_point(&links, asked).await?;
+        let spans = Some(format_recovery_window(&links)).filter(|_| links.len() > 1);
+        return found.ok_or_else(|| not_covered_error(archive, until, spans.as_slice()));
+    }
+    let found = backup_catalog::list_backups(archive).await?;
+    let whole: BTreeMap<&str, &BackupSummary> = { found.iter() }
+        .filter_map(|found| match &found.state {
+            BackupState::Whole(summary) => Some((found.name.as_str(), &**summary)),
+            _ => None,
+        })
+        .collect();
+    let covering = latest_selection::covering_backups(archive, &whole, wanted).await?;
+    let skipped = whole
+        .iter()
+        .rev()
+        .find(|(name, one)| one.kind == BackupKind::Incremental && !covering.contains_key(*name));
+    let skipped = skipped.map(|(name, _)| *name);
+    let whole = covering;
+    let Some((_, newest)) = whole.last_key_value() else {
+        // Fails with the reason why no backup qualifies.
+        latest_selection::select_for_restore(archive, wanted).await?;
+        return Err(not_covered_error(archive, until, &[]));
+    };
+    let asked = RestorePoint::from_target(until, newest.source.engine)?;
+    let mut candidate = None;
+    for (name, summary) in &whole {
+        let fits = summary.kind == BackupKind::Incremental
+            && (summary.source.identity == newest.source.identity
+                || matches!(asked, RestorePoint::Time(_)))
+            && find_base_backup(&whole, name)
+                .is_some_and(|full| asked.is_after(full.until, full.to.as_ref()));
+        if fits {
+            candidate = Some(*name);
+            if asked.is_covered_by(summary.until, summary.to.as_ref()) {
+                break;
+            }
+        }
+    }
+    if let Some(name) = candidate
+        && let Some(found) =
+            find_stop_point(&backup_catalog::load_chain(archive, name).await?, asked).await?
+    {
+        return Ok(found);
+    }
+    if let Some(name) = skipped {
+        let what = format!(
+            "cannot restore to {until}: no backup chain covers that point and has all \
+             requested data; the chain of {name} is a partial backup"
+        );
+        return Err(Error::permanent(Code::AmbiguousBackup, what));
+    }
+    let mut spans = Vec::new();
+    for (name, summary) in whole.iter().rev() {
+        let is_last = !whole
+            .values()
+            .any(|other| other.parent.as_deref() == Some(*name));
+        if summary.kind == BackupKind::Incremental && is_last && spans.len() < LISTED_CHAINS_MAX {
+            spans.push(format_recovery_window(
+                &backup_catalog::load_chain(archive, name).await?,
+            ));
+        }
+    }
+    Err(not_covered_error(archive, until, &spans))
+}
+
+/// Returns the full backup that starts the chain of `name`, or `None` if the chain is broken.
+pub fn find_base_backup<'a>(
+    whole: &BTreeMap<&str, &'a BackupSummary>,
+    name: &str,
+) -> Option<&'a BackupSummary> {
+    let mut found = *whole.get(name)?;
+    // Bound the loop in case the parent links form a cycle.
+    for _ in 0..whole.len() {
+        match &found.parent {
+            Some(parent) => found = *whole.get(parent.as_str())?,
+            None => return Some(found),
+        }
+    }
+    None
+}
+
+fn engine_of(links: &[ChainLink]) -> Engine {
+    let last = links.last();
+    last.map_or(Engine::ALL[0], |last| last.manifest.source.engine)
+}
+
+/// Formats the range of times and positions to which a chain can be restored.
+fn format_recovery_window(links: &[ChainLink]) -> String {
+    let place = |link: &ChainLink| match &link.manifest.to {
+        Some(to) => format!("{} ({})", link.manifest.until(), to.shown()),
+        None => link.manifest.until().to_string(),
+    };
+    let ends = [links.first(), links.last()].into_iter().flatten();
+    ends.map(place).collect::<Vec<_>>().join(" to ")
+}
+
+fn not_covered_error(archive: &StoreFolder, until: &RecoveryTarget, spans: &[String]) -> Error {
+    let what = match spans {
+        [] => format!(
+            "archive {} has no incremental backups, which a point-in-time restore to {until} \
+             requires; run `sterna backup list` to see the available backups",
+            archive.url()
+        ),
+        _ => format!(
+            "archive {} can be restored to any point from {}, which does not include {until}",
+            archive.url(),
+            spans.join(", or from ")
+        ),
+    };
+    Error::permanent(Code::NoSuchBackup, what)
+}
+
+/// Returns the backup and transaction at which a restore to `asked` must stop, or `None` if the
+/// chain does not cover that point.
+async fn find_stop_point(links: &[ChainLink], asked: RestorePoint) -> Result<Option<String>> {
+    let [full, .., last] = links else {
+        // A full backup alone covers no time range: transactions may have committed between its
+        // last change and its completion.
+        return Ok(None);
+    };
+    if !asked.is_after(full.manifest.until(), full.manifest.to.as_ref()) {
+        return Ok(None);
+    }
+    let mut at = full.manifest.until();
+    for link in &links[1..] {
+        for (transactions, one) in (0..).zip(read_transactions(link).await?) {
+            if asked.is_before(&one) {
+                if let RestorePoint::Time(time) = asked {
+                    at = time;
+                }
+                let at = at.to_string();
+                let part = Some(BackupPrefix {
+                    transactions,
+                    at: &at,
+                });
+                let backup = &link.name;
+                return Ok(Some(BackupRef { backup, part }.to_string()));
+            }
+            at = at.max(one.committed_at);
+        }
+    }
+    let is_covered = asked.is_covered_by(last.manifest.until(), last.manifest.to.as_ref());
+    Ok(is_covered.then(|| last.name.clone()))
+}
+
+/// Reads the transaction list of an incremental backup, in commit order.
+async fn read_transactions(link: &ChainLink) -> Result<Vec<ArchivedCommit>> {
+    let layout = Arc::new(ParquetLayout::for_transactions()?);
+    let place = |name: &str| layout.columns.iter().position(|column| column.name == name);
+    let columns: Vec<usize> = ["at", "file", "offset"]
+        .into_iter()
+        .filter_map(place)
+        .collect();
+    let mut all = Vec::new();
+    for object in &link.manifest.transactions {
+        let data = link.folder.read(&object.stored).await?;
+        let (layout, path) = (Arc::clone(&layout), object.stored.path.clone());
+        let wanted = ParquetProjection {
+            form: CellForm::Canonical,
+            columns: columns.clone(),
+        };
+        let some = run_blocking(move || {
+            let (mut some, mut damaged) = (Vec::new(), false);
+            decode::decode_file(&layout, &wanted, &path, data, &mut |batch| {
+                for row in iter_rows(&batch) {
+                    match parse_transaction(&row) {
+                        Some(one) => some.push(one),
+                        None => damaged = true,
+                    }
+                }
+                !damaged
+            })?;
+            if damaged {
+                let what = format!("{path} is not a valid transaction list");
+                Err(Error::permanent(Code::ArchiveDamaged, what))
+            } else {
+                Ok(some)
+            }
+        });
+        all.extend(some.await?);
+    }
+    Ok(all)
+}
+
+fn parse_transaction(row: &[Option<&[u8]>]) -> Option<ArchivedCommit> {
+    let text = |at: usize| std::str::from_utf8((*row.get(at)?)?).ok();
+    Some(ArchivedCommit {
+        committed_at: text(0)?.parse().ok()?,
+        order: LogOrder(text(1)?.parse().ok()?, text(2)?.parse().ok()?),
+    })
+}
+
+#[cfg(test)]
+pub mod tests {
+    use bytes::Bytes;
+    use common::archive::{BackupSource, Manifest, SCHEMA_FILE};
+
+    use super::*;
+
+    const FULL: &str = "2026-12-18T160000Z-00000001";
+    const INCREMENTAL: &str = "2026-12-18T170000Z-00000002";
+
+    fn time(text: &str) -> ArchiveTimestamp {
+        text.parse().expect("a time")
+    }
+
+    /// Creates an empty backup of a source whose clock is behind the worker's clock.
+    pub async fn create_backup(
+        archive: &StoreFolder,
+        name: &str,
+        parent: Option<&str>,
+        until: &str,
+    ) {
+        let folder = archive.within(name);
+        let schema = folder.write(SCHEMA_FILE, Bytes::from_static(b"{}")).await;
+        let kind = match parent {
+            None => BackupKind::Full,
+            Some(_) => BackupKind::Incremental,
+        };
+        let manifest = Manifest {
+            format: kind.format(),
+            sterna: "0".to_owned(),
+            kind,
+            parent: parent.map(str::to_owned),
+            job: name.to_owned(),
+            began: time("2026-12-18 17:00"),
+            ended: time("2026-12-18 17:00"),
+            source: BackupSource {
+                engine: Engine::ALL[0],
+                version: String::new(),
+                identity: None,
+                database: None,
+                scope: None,
+            },
+            from: parent.map(|_| Position::default()),
+            to: Some(Position::default()),
+            until: Some(time(until)),
+            schema: schema.expect("written"),
+            tables: Vec::new(),
+            transactions: Vec::new(),
+            notes: Vec::new(),
+        };
+        backup_catalog::publish_manifest(&folder, &manifest)
+            .await
+            .expect("the manifest is published");
+    }
+
+    #[tokio::test]
+    async fn restore_times_use_the_source_clock() {
+        let place = tempfile::tempdir().expect("a folder");
+        let archive = StoreFolder::in_folder(place.path());
+        create_backup(&archive, FULL, None, "2026-12-18 15:00").await;
+        create_backup(&archive, INCREMENTAL, Some(FULL), "2026-12-18 16:00").await;
+        for (asked, is_known) in [("14:59", false), ("15:30", true), ("16:01", false)] {
+            let until = RecoveryTarget::Time(time(&format!("2026-12-18 {asked}")));
+            let found = find_backup_as_of(&archive, &until, &BackupSelection::default()).await;
+            let found = found.map_err(|error| error.failure.code);
+            let expected = if is_known {
+                Ok(INCREMENTAL.to_owned())
+            } else {
+                Err(Code::NoSuchBackup)
+            };
+            assert_eq!(found, expected, "{asked}");
+        }
+    }
+}

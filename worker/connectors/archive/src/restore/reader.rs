@@ -1,0 +1,154 @@
+//! Streams rows from a backup, one file at a time. Each file is downloaded in full and verified
+//! before any of its rows is returned.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use common::archive::DataObject;
+use common::base::error_code::Code;
+use common::row::batch::RowBatch;
+use connector_base::api::value_format::BatchConverter;
+use connector_base::shared::read::batch_channel;
+use connector_base::{Error, MemoryReservation, Result, SourceReader};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::batch_sink::{DecodedBatchSink, run_blocking};
+use super::incremental_merge::{ChainMerger, IncrementalChanges};
+use crate::parquet_file::column_layout::ParquetLayout;
+use crate::parquet_file::decode::{self, ParquetProjection};
+use crate::store::object_operations::StoreFolder;
+
+/// The backup files to read for one table, with their layout and the requested columns.
+pub struct TableFileSet {
+    pub layout: Arc<ParquetLayout>,
+    pub projection: Arc<ParquetProjection>,
+    pub objects: Vec<DataObject>,
+    /// Changes from incremental backups to merge into the rows.
+    pub changes: Option<IncrementalChanges>,
+}
+
+impl TableFileSet {
+    /// Returns the number of parts to read: data files plus slices of inserted rows.
+    pub fn part_count(&self) -> usize {
+        let slices = self.changes.as_ref().map_or(0, |later| later.slices.len());
+        self.objects.len() + slices
+    }
+
+    /// Returns whether the files and slices can be read independently.
+    pub fn is_splittable(&self) -> bool {
+        self.changes
+            .as_ref()
+            .is_none_or(IncrementalChanges::is_splittable)
+    }
+}
+
+/// The [`SourceReader`] for a backup. Dropping it aborts its background task.
+pub struct ArchiveReader {
+    batches: batch_channel::BatchReceiver,
+    task: Option<AbortOnDropHandle<Result<()>>>,
+}
+
+impl ArchiveReader {
+    /// Starts a task that reads `files` in order and applies the given conversion, if any, to every
+    /// batch.
+    pub fn start(
+        backup: StoreFolder,
+        files: Vec<TableFileSet>,
+        reshape: Option<BatchConverter>,
+        room: MemoryReservation,
+    ) -> ArchiveReader {
+        let (sender, batches) = batch_channel::channel();
+        let sink = DecodedBatchSink::new(sender, reshape);
+        let task = tokio::spawn(read_files(backup, files, sink, room));
+        ArchiveReader {
+            batches,
+            task: Some(AbortOnDropHandle::new(task)),
+        }
+    }
+}
+
+#[async_trait]
+impl SourceReader for ArchiveReader {
+    async fn next(&mut self) -> Result<Option<RowBatch>> {
+        if let Some(batch) = self.batches.recv().await {
+            return Ok(Some(batch));
+        }
+        match self.task.take() {
+            None => Ok(None),
+            Some(task) => match task.await {
+                Ok(ended) => ended.map(|()| None),
+                Err(error) => {
+                    let what = format!("the task that reads the backup failed: {error}");
+                    Err(Error::permanent(Code::Internal, what))
+                }
+            },
+        }
+    }
+}
+
+async fn read_files(
+    backup: StoreFolder,
+    files: Vec<TableFileSet>,
+    mut sink: DecodedBatchSink,
+    room: MemoryReservation,
+) -> Result<()> {
+    // Skip tables with nothing to read, such as sibling table partitions, to avoid loading their
+    // changes.
+    for table in files.into_iter().filter(|table| table.part_count() > 0) {
+        let mut merging = match &table.changes {
+            Some(later) => Some(ChainMerger::begin(later).await?),
+            None => None,
+        };
+        let is_emptied = merging.as_ref().is_some_and(ChainMerger::is_truncated);
+        for object in table.objects.iter().filter(|_| !is_emptied) {
+            // Reserve memory by the compressed size first. Only the file itself gives the
+            // uncompressed row size.
+            let stored = object.stored.bytes / object.rows.max(1);
+            room.make(usize::try_from(stored).unwrap_or(usize::MAX))
+                .await;
+            let data = backup.read(&object.stored).await?;
+            room.make(decode::estimate_largest_row(&data)).await;
+            let (layout, wanted) = (Arc::clone(&table.layout), Arc::clone(&table.projection));
+            let path = object.stored.path.clone();
+            let rows;
+            (rows, merging, sink) = run_blocking(move || {
+                let rows = match &mut merging {
+                    Some(merging) => merging.merge_file((&layout, &wanted), &path, data, &mut sink),
+                    None => decode::decode_file(&layout, &wanted, &path, data, &mut |batch| {
+                        sink.send(batch)
+                    }),
+                };
+                Ok((rows?, merging, sink))
+            })
+            .await?;
+            if !sink.check_open()? {
+                return Ok(());
+            }
+            if rows != object.rows {
+                let path = &object.stored.path;
+                let what = format!(
+                    "backup file {path} has {rows} rows, expected {}",
+                    object.rows
+                );
+                return Err(Error::permanent(Code::ArchiveDamaged, what));
+            }
+        }
+        let (Some(merging), Some(later)) = (merging, table.changes) else {
+            continue;
+        };
+        sink = run_blocking(move || {
+            for no in later.slices {
+                merging.send_inserted_rows(no, (&table.layout, &table.projection), &mut sink)?;
+                if !sink.is_open() {
+                    return Ok(sink);
+                }
+            }
+            merging.finish().map(|()| sink)
+        })
+        .await?;
+        if !sink.check_open()? {
+            return Ok(());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,10 @@
+//! Storage of archive files in local directories and cloud buckets: clients, credentials,
+//! encryption and the schema file.
+
+mod aws_profile;
+mod client_config;
+mod encryption;
+pub mod object_operations;
+mod s3;
+pub(crate) mod schema_file;
+mod url_resolver;

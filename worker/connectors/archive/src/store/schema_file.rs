@@ -1,0 +1,176 @@
+//! The `schema.json` file of a backup: the source's tables and other schema objects, as planned for
+//! a target of the same engine.
+
+use std::collections::BTreeMap;
+
+use common::archive::{excerpt, sha256};
+use common::base::error_code::Code;
+use common::base::limits::MESSAGE_BYTES_MAX;
+use common::plan::{TablePlan, naming};
+use common::schema::{
+    CellForm, EndpointFacts, Engine, SchemaObject, TableSchema, object_dependencies,
+};
+use common::spec::job::JobSpec;
+use connector_base::{DdlRequest, Error, Result};
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of characters of a table name used in its folder name. Leaves room for
+/// three-character escapes.
+const FOLDER_NAME_CHARS_MAX: usize = 40;
+/// Caps the row and byte estimates of a table, so that the planner can add them without overflow.
+const ESTIMATE_MAX: u64 = 1 << 45;
+
+/// The contents of a backup's `schema.json`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BackupSchema {
+    pub engine: Engine,
+    /// Version string reported by the source server.
+    pub version: String,
+    /// The source's default schema, which applies to unqualified tables.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_schema: Option<String>,
+    pub tables: Vec<ArchivedTable>,
+    pub objects: Vec<SchemaObject>,
+}
+
+/// A table definition, with the location and cell form of its rows in the backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ArchivedTable {
+    /// Name of the table's folder under `data/`.
+    pub folder: String,
+    /// Form of the stored cells. Canonical if a transformation rule changed the rows.
+    pub form: CellForm,
+    #[serde(flatten)]
+    pub schema: TableSchema,
+}
+
+impl BackupSchema {
+    pub fn from_work(engine: Engine, version: String, work: &DdlRequest) -> BackupSchema {
+        let kept = |table: &TablePlan| ArchivedTable {
+            folder: table_folder_name(&table.target.full_name()),
+            form: table.form,
+            schema: table.target.clone(),
+        };
+        BackupSchema {
+            engine,
+            version,
+            default_schema: naming::default_schema(&work.spec.source),
+            tables: work.tables.iter().map(kept).collect(),
+            objects: archived_objects(work),
+        }
+    }
+
+    /// Returns the schema objects to restore with the tables that `spec` selects.
+    pub fn objects_for(&self, spec: &JobSpec, notes: &mut Vec<String>) -> Vec<SchemaObject> {
+        let chosen = spec.choose(self.engine, self.tables.iter().map(|table| &table.schema));
+        let mut objects = object_dependencies::objects_for_tables(&self.objects, &chosen, notes);
+        // A SQLite version pragma describes the whole database, so it is optional in a partial
+        // restore.
+        for object in objects.iter_mut().filter(|one| one.kind == "pragma") {
+            object.optional |= spec.restores_some();
+        }
+        objects
+    }
+
+    pub fn to_json(&self) -> Result<Vec<u8>> {
+        serde_json::to_vec_pretty(self)
+            .map_err(|error| Error::permanent(Code::Internal, error.to_string()))
+    }
+
+    pub fn parse(path: &str, text: &[u8]) -> Result<BackupSchema> {
+        let damaged = |why: &str| {
+            let what = format!("cannot read schema file {path}: {}", excerpt(why));
+            Error::permanent(Code::ArchiveDamaged, what)
+        };
+        let mut schema: BackupSchema =
+            serde_json::from_slice(text).map_err(|error| damaged(&error.to_string()))?;
+        // The schema came from a plan, which fit into one message, and a restore sends it to the Raft log.
+        if text.len() > MESSAGE_BYTES_MAX
+            && serde_json::to_vec(&schema).is_ok_and(|compact| compact.len() > MESSAGE_BYTES_MAX)
+        {
+            return Err(damaged("the schema exceeds the maximum size of a job plan"));
+        }
+        for ArchivedTable { schema, .. } in &mut schema.tables {
+            schema.rows_estimate = schema.rows_estimate.min(ESTIMATE_MAX);
+            schema.bytes_estimate = schema.bytes_estimate.min(ESTIMATE_MAX);
+        }
+        Ok(schema)
+    }
+
+    pub fn facts(&self, backup: &str) -> EndpointFacts {
+        EndpointFacts {
+            engine: self.engine,
+            version: self.version.clone(),
+            durable_prepare: true,
+            writers_max: crate::WRITERS_MAX,
+            folds_names: false,
+            archive: Some(backup.to_owned()),
+            schema: self.default_schema.clone(),
+        }
+    }
+
+    /// Returns the table with the same schema and name as `wanted`, or an error if the backup lacks
+    /// it.
+    pub fn table(&self, wanted: &TableSchema) -> Result<&ArchivedTable> {
+        let same = |table: &&ArchivedTable| {
+            table.schema.name == wanted.name && table.schema.schema == wanted.schema
+        };
+        self.tables.iter().find(same).ok_or_else(|| {
+            let what = format!("the backup has no table {}", wanted.full_name());
+            Error::permanent(Code::ArchiveDamaged, what)
+        })
+    }
+}
+
+/// Returns the job's schema objects, with their table dependencies renamed to the names used in the
+/// backup.
+pub fn archived_objects(work: &DdlRequest) -> Vec<SchemaObject> {
+    let called = |table: &TablePlan| (table.source.full_name(), table.target.full_name());
+    let called: BTreeMap<String, String> = work.tables.iter().map(called).collect();
+    let mut objects = work.objects.clone();
+    for name in objects.iter_mut().flat_map(|object| &mut object.needs) {
+        *name = called.get(name).unwrap_or(name).clone();
+    }
+    objects
+}
+
+/// Returns the folder name for a table, such as `orders-1f3a9c02`. The hash keeps names distinct
+/// regardless of how a file system treats case and non-ASCII characters.
+pub fn table_folder_name(name: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "_.".contains(c);
+    let shown = name
+        .chars()
+        .take(FOLDER_NAME_CHARS_MAX)
+        .map(|c| if plain(c) { c } else { '_' });
+    let shown: String = shown.collect();
+    format!("{shown}-{}", &sha256(name.as_bytes())[..8])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn folder_names_are_portable_and_distinct() {
+        assert!(table_folder_name("shop.orders").starts_with("shop.orders-"));
+        let long = table_folder_name(&"ä/".repeat(100));
+        assert!(
+            long.len() == FOLDER_NAME_CHARS_MAX + 9 && long.starts_with("____"),
+            "{long}"
+        );
+        assert_ne!(table_folder_name("Orders"), table_folder_name("orders"));
+    }
+
+    #[test]
+    fn serialized_format_matches_golden_files() {
+        // Serde cannot list these fields. Add a new field to the golden file too.
+        let _ = |ArchivedTable {
+                     folder: _,
+                     form: _,
+                     schema: _,
+                 }: ArchivedTable| ();
+        test_support::golden::GoldenFiles::default()
+            .json::<BackupSchema>("archive/schema")
+            .verify();
+    }
+}

@@ -1,0 +1,152 @@
+//! The interface of a source that supports change data capture (CDC): retaining, reading and
+//! releasing its change log.
+
+use async_trait::async_trait;
+use common::base::error_code::Code;
+use common::base::id::{JobUid, TableNo};
+use common::cdc::{CdcAvailability, LogOrder, LogState, Position, StartPosition};
+use common::plan::TablePlan;
+use common::row::batch::RowBatch;
+use common::schema::TableSchema;
+use common::spec::job::JobSpec;
+
+use super::change_stream::{
+    CaptureSetupRequest, ChangeStream, FetchRequest, SourceTransaction, StreamRequest,
+};
+use super::endpoint_info::CdcResource;
+use super::error::{Error, Result};
+use super::row_reader::{ReadRequest, SourceReader};
+
+/// A source whose changes can be captured from a change log.
+#[async_trait]
+pub trait CdcSource: Send + Sync {
+    /// Reports whether CDC is possible for `tables`, based on server settings, privileges, and
+    /// unlogged data for which the job cannot compensate. Modifies nothing.
+    async fn log_facts(&self, tables: &[TableSchema], spec: &JobSpec) -> Result<CdcAvailability>;
+
+    /// Returns whether the change log contains the rows changed by cascading foreign key actions.
+    /// If not, Sterna emulates these actions (`Cascades`).
+    async fn logs_cascades(&self) -> Result<bool> {
+        Ok(true)
+    }
+
+    /// Reads the current rows whose `columns` equal one of `values`, using the source's comparison
+    /// rules. Called only if the change log omits foreign key cascades.
+    async fn having(
+        &self,
+        request: ReadRequest,
+        columns: &[String],
+        values: &RowBatch,
+    ) -> Result<Box<dyn SourceReader>> {
+        let _ = (request, columns, values);
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "this source does not support searching rows by column value",
+        ))
+    }
+
+    /// Establishes the CDC start position. Creates the replication slot, publication or triggers,
+    /// named after the job, then waits for all open transactions to end.
+    ///
+    /// On timeout, the error names the blocking transactions. May be repeated until the copy
+    /// starts.
+    async fn secure(&self, work: CaptureSetupRequest) -> Result<StartPosition>;
+
+    /// Adds `tables` to the change log of a running CDC job, on engines that require this. Must be
+    /// called before their rows are read. For `sets`, see [`CaptureSetupRequest::sets_identity`].
+    async fn publish(&self, job: &JobUid, tables: &[TablePlan], sets: bool) -> Result<()> {
+        let _ = (job, tables, sets);
+        Ok(())
+    }
+
+    /// Updates the captured tables, on engines whose change log identifies tables by number.
+    /// `tables` lists all tables of the job, with `None` for suspended ones. Changes to the
+    /// reloaded tables in `copied` are logged from this call on.
+    async fn watch(
+        &self,
+        job: &JobUid,
+        tables: &[Option<TablePlan>],
+        copied: &[TableNo],
+    ) -> Result<()> {
+        let _ = (job, tables, copied);
+        Ok(())
+    }
+
+    /// Removes the job's replication slot, publication or triggers, and terminates any session that
+    /// uses them. Succeeds if none exist.
+    async fn release(&self, job: &JobUid) -> Result<()>;
+
+    /// Returns the current end position of the change log.
+    async fn log_end(&self) -> Result<Position>;
+
+    /// Returns the distance of `position` from the end and from the start of the retained change
+    /// log.
+    async fn log_state(&self, job: &JobUid, position: &Position) -> Result<LogState>;
+
+    /// Parses a position given with `--from` and combines it with this server's identity.
+    async fn log_position(&self, text: &str) -> Result<StartPosition>;
+
+    async fn changes(&self, request: StreamRequest) -> Result<Box<dyn ChangeStream>>;
+
+    /// Returns whether the transaction's changes are visible in `snapshot`. See
+    /// [`SourceReader::snapshot`].
+    fn is_in(&self, origin: &SourceTransaction, snapshot: &str) -> Result<bool>;
+
+    /// Returns `position` moved back to the transaction boundary `order`, keeping what it records
+    /// about the catalog. Returns `None` if this engine's streams lose nothing by starting from an
+    /// older position instead.
+    fn rewind(&self, _position: &Position, _order: LogOrder) -> Option<Position> {
+        None
+    }
+
+    /// Opens a snapshot for reading values that the change log omits. Returns `None` if this engine
+    /// always logs complete rows.
+    async fn hold(&self) -> Result<Option<LookupSnapshot>> {
+        Ok(None)
+    }
+
+    /// Marks the job as active on the source, as reported by [`CdcSource::kept`], until the future
+    /// is dropped or fails. Returns immediately on engines that do not track this.
+    async fn attend(&self, job: &JobUid) -> Result<()> {
+        let _ = job;
+        Ok(())
+    }
+
+    /// Enables full row logging (`REPLICA IDENTITY FULL`) on keyless tables, which would otherwise
+    /// reject updates once they are published.
+    async fn identify(&self, tables: &[TableSchema]) -> Result<()> {
+        let _ = tables;
+        Ok(())
+    }
+
+    /// Lists the CDC resources, such as replication slots, that jobs of any Sterna cluster have on
+    /// this source.
+    async fn kept(&self) -> Result<Vec<CdcResource>> {
+        Ok(Vec::new())
+    }
+}
+
+/// A source snapshot for reading values that the change log omits. The snapshot stays open until
+/// this value is dropped.
+pub struct LookupSnapshot {
+    /// Description of the transactions visible in the snapshot. See [`CdcSource::is_in`].
+    pub snapshot: String,
+    /// A log position after all transactions that are visible in the snapshot.
+    pub end: LogOrder,
+    pub past: Box<dyn SnapshotRowFetcher>,
+}
+
+impl LookupSnapshot {
+    /// Returns the snapshot's rows with the requested keys, in any order. Keys without a row are
+    /// ignored.
+    pub async fn fetch(&mut self, request: FetchRequest) -> Result<RowBatch> {
+        self.past.fetch(request).await
+    }
+}
+
+/// Reads rows by key from a source snapshot.
+#[async_trait]
+pub trait SnapshotRowFetcher: Send {
+    /// Returns the snapshot's rows with the requested keys. See [`LookupSnapshot::fetch`].
+    async fn fetch(&mut self, request: FetchRequest) -> Result<RowBatch>;
+}

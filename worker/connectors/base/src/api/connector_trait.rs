@@ -1,0 +1,259 @@
+//! The [`Connector`] trait, which every engine implements to inspect, check and read a database.
+
+use async_trait::async_trait;
+use common::base::error_code::Code;
+use common::plan::Plan;
+use common::plan::preflight_result::Check;
+use common::row::digest::Digest;
+use common::schema::{
+    EndpointFacts, Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema,
+    WriteCounters,
+};
+use common::spec::job::{JobPurpose, JobSpec, TargetMode};
+
+use super::cdc_source::CdcSource;
+use super::database_identity::{DatabaseIdentity, IdentityMarker};
+use super::endpoint_info::{HostInfo, Role, WaitCondition};
+use super::error::{Error, Result};
+use super::large_objects::{LargeObjectChunk, LargeObjectCursor};
+use super::load_probe::LoadProbe;
+use super::row_reader::{ReadRequest, SourceReader};
+use super::snapshot::{Snapshot, SnapshotRequest};
+use super::target::TargetConnector;
+use super::write_block::WriteBlocker;
+use crate::shared::connection::instance_pin::InstancePin;
+use crate::shared::preflight::privilege_visibility::NotVisible;
+use crate::shared::read::row_count::Coverage;
+
+/// The result of inspecting one database.
+#[derive(Debug)]
+pub struct Inspection {
+    pub facts: EndpointFacts,
+    /// The full definitions of all base tables. For a target, only the parts needed to compare
+    /// names.
+    pub tables: Vec<TableSchema>,
+    /// The current write counters, or `None` if the database has no usable write detection.
+    pub mark: Option<WriteCounters>,
+    /// Schema objects other than tables, such as views, triggers and types.
+    pub objects: Vec<SchemaObject>,
+    /// One note for each object that cannot be migrated, even to the same engine.
+    pub notes: Vec<String>,
+}
+
+/// A handle to a database or archive. It is lightweight: each reader and writer opens its own
+/// connection.
+#[async_trait]
+pub trait Connector: Send + Sync {
+    /// Connects, checks that the database can serve as `role`, and reads its catalog. Modifies
+    /// nothing: if a test write would leave a trace, a target's writability is queried instead.
+    async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection>;
+
+    /// Splits `table` into about `buckets` key ranges by sampling its key. The sample is empty if
+    /// the table cannot be split.
+    async fn sample(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable>;
+
+    /// Like [`Connector::sample`], for a table that receives writes during the copy. A key stays in
+    /// the same bucket however its row is modified.
+    async fn sample_living(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
+        self.sample(table, buckets).await
+    }
+
+    /// Splits a fully loaded target table, which receives no writes, into about `parts` key ranges
+    /// for verification. The sample is empty if the table cannot be split.
+    async fn sample_target(&self, table: TableSchema, parts: u32) -> Result<KeySample> {
+        let _ = (table, parts);
+        Ok(KeySample::default())
+    }
+
+    /// Confirms that a source table which [`Connector::inspect`] does not list no longer exists.
+    /// Fails if the table may exist but be invisible to the account.
+    async fn confirm_gone(&self, table: &TableRef) -> Result<()> {
+        let _ = table;
+        Ok(())
+    }
+
+    /// Returns the current write counters, which show later whether the database was modified.
+    /// Returns `None` if they are unavailable.
+    async fn mark(&self) -> Result<Option<WriteCounters>>;
+
+    /// Counts the rows of a target table, up to the limit `most`.
+    async fn count(&self, table: &TableRef, most: u64) -> Result<u64>;
+
+    /// Returns the server's `COUNT(*)` over the ranges of `request`, or `None` for an archive.
+    async fn count_rows(&self, request: ReadRequest) -> Result<Option<u64>> {
+        let _ = request;
+        Ok(None)
+    }
+
+    /// Counts the whole table and the ranges of `request` in one statement. None for an archive.
+    async fn count_coverage(&self, request: ReadRequest) -> Result<Option<Coverage>> {
+        let _ = request;
+        Ok(None)
+    }
+
+    /// Opens a reader that returns each row of `request` once, in no particular order.
+    async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>>;
+
+    /// Opens a consistent snapshot, which needs no privilege beyond reading the tables.
+    async fn snapshot(&self, _: &SnapshotRequest) -> Result<Box<dyn Snapshot>> {
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "this engine does not support snapshots",
+        ))
+    }
+
+    /// Updates `objects` with current state that the change log omits: sequence values and enum
+    /// values.
+    async fn refresh(&self, objects: &mut Vec<SchemaObject>, spec: &JobSpec) -> Result<()>;
+
+    /// Reads the next chunks of large objects, starting at the given cursor. Returns an empty list
+    /// at the end.
+    async fn pieces(&self, read: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
+        let _ = read;
+        Ok(Vec::new())
+    }
+
+    /// Returns the next value of the table's auto-increment column. Returns `None` if there is no
+    /// such column, if it has not generated a value yet, or if the table was dropped, which the CDC
+    /// task detects.
+    async fn next_value(&self, table: &TableSchema) -> Result<Option<u64>>;
+
+    /// Returns statements that recreate this database's accounts and their privileges on another
+    /// server of the same engine. The result contains password hashes and must never be stored.
+    async fn accounts(&self, plan: &Plan, spec: &JobSpec) -> Result<Vec<SchemaObject>> {
+        let _ = (plan, spec);
+        Ok(Vec::new())
+    }
+
+    /// Runs all preflight checks of this database, even if some fail. A check that cannot run is
+    /// reported as failed. Privileges are tested only in ways that leave no trace.
+    async fn check(&self, request: CheckRequest) -> Vec<Check> {
+        let _ = request;
+        Vec::new()
+    }
+
+    /// Describes objects that may exist although the account's privileges hide them from
+    /// [`Connector::inspect`]. `tables` are the visible tables that the job selected.
+    async fn hidden(&self, spec: &JobSpec, tables: &[TableSchema]) -> Result<Vec<NotVisible>> {
+        let _ = (spec, tables);
+        Ok(Vec::new())
+    }
+
+    /// Scans the source's `tables` for a few seconds for rows that violate constraints or are too
+    /// long for indexes of the target engine `to`. Returns no checks if the source is unreachable,
+    /// which another check reports.
+    async fn check_rows(&self, tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
+        let _ = (tables, to);
+        Vec::new()
+    }
+
+    /// Makes every later connection confirm that it reached the pinned server. Files and archives have no server.
+    fn pin_instance(&mut self, pin: InstancePin) {
+        let _ = pin;
+    }
+
+    /// Reads every stored file that the job needs and compares it with its checksum. Only archives have any.
+    async fn verify_checksums(&self, spec: &JobSpec) -> Result<()> {
+        let _ = spec;
+        Ok(())
+    }
+
+    /// Returns the markers that identify this database and the servers from which it replicates.
+    async fn signs(&self) -> Result<DatabaseIdentity>;
+
+    /// Returns whether an identity marker from another endpoint of the same engine also matches
+    /// this database.
+    async fn sees(&self, sign: &IdentityMarker) -> Result<bool>;
+
+    /// Describes the sessions that block Sterna's sessions in this database. Returns `None` if
+    /// there are none or they cannot be identified.
+    async fn waits_for(&self, waiting: WaitCondition) -> Result<Option<String>> {
+        let _ = waiting;
+        Ok(None)
+    }
+
+    /// Opens a dedicated session for measuring the server's load.
+    async fn gauge(&self) -> Result<Box<dyn LoadProbe>> {
+        let what = "this engine has no server whose load can be measured";
+        Err(Error::permanent(Code::NotBuilt, what))
+    }
+
+    /// Returns the server's clock and data directory, if available. The default implementation
+    /// describes an embedded database.
+    async fn machine(&self) -> Result<HostInfo> {
+        Ok(HostInfo::default())
+    }
+
+    /// Returns a checksum of the rows of `request` computed by the server, comparable only with one
+    /// from the same engine. Returns `None` if the server cannot compute a checksum as strong as
+    /// [`Digest`].
+    async fn fold(&self, request: ReadRequest) -> Result<Option<Digest>> {
+        let _ = request;
+        Ok(None)
+    }
+
+    /// Returns the interface for writing to this database. Fails if the engine can only be a
+    /// source.
+    fn writable(&self) -> Result<&dyn TargetConnector> {
+        let what = "this engine cannot be used as a target";
+        Err(Error::permanent(Code::NotBuilt, what))
+    }
+
+    /// Returns the interface for change data capture. Fails if the engine has no change log.
+    fn followable(&self) -> Result<&dyn CdcSource> {
+        let what = "this engine has no change log, so it does not support CDC";
+        Err(Error::permanent(Code::NotBuilt, what))
+    }
+
+    /// Returns the interface for blocking writes during a cutover. Fails if the engine cannot block
+    /// writes.
+    fn guardable(&self) -> Result<&dyn WriteBlocker> {
+        let what = "this engine does not support blocking writes for a cutover";
+        Err(Error::permanent(Code::NotBuilt, what))
+    }
+}
+
+/// The input to a connector's preflight checks ([`Connector::check`]).
+#[derive(Clone, Debug)]
+pub struct CheckRequest {
+    pub role: Role,
+    pub spec: JobSpec,
+    /// The job's selected tables with their source definitions; for a target, under their target
+    /// names. Empty if the source could not be read.
+    pub tables: Vec<TableSchema>,
+    /// The other schema objects that the job will create, as defined on the source.
+    pub objects: Vec<SchemaObject>,
+    /// Facts about the job's other database, if it was reachable.
+    pub other: Option<EndpointFacts>,
+}
+
+impl CheckRequest {
+    /// Returns whether the job writes to its target.
+    pub fn writes(&self) -> bool {
+        match &self.spec.purpose {
+            JobPurpose::Migrate => true,
+            JobPurpose::Verify(_) => false,
+            JobPurpose::Repair(options) => !options.dry_run,
+        }
+    }
+
+    /// Returns whether the job writes rows into existing target tables.
+    pub fn fills(&self) -> bool {
+        match &self.spec.purpose {
+            JobPurpose::Migrate => {
+                matches!(
+                    self.spec.target_mode,
+                    TargetMode::Append | TargetMode::Truncate
+                )
+            }
+            JobPurpose::Verify(_) => false,
+            JobPurpose::Repair(options) => !options.dry_run,
+        }
+    }
+
+    /// Returns whether the job drops and recreates existing target tables, with the objects that
+    /// belong to them.
+    pub fn replaces(&self) -> bool {
+        self.spec.purpose.is_migration() && self.spec.target_mode == TargetMode::Recreate
+    }
+}

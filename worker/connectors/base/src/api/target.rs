@@ -1,0 +1,227 @@
+//! The interface of a target: running DDL, loading partitions with two-phase commit, and applying
+//! changes.
+
+use async_trait::async_trait;
+use common::base::error_code::Code;
+use common::base::id::{JobUid, TaskNo};
+use common::cdc::Checkpoint;
+use common::plan::{LoadSummary, Plan, TablePlan};
+use common::protocol::lease::{Epoch, TxnId};
+use common::protocol::snapshot_task::OutdatedPartitions;
+use common::protocol::task::{ResolveUnit, TaskKind};
+use common::row::batch::RowBatch;
+use common::schema::{SchemaObject, TableRef, TableSchema};
+use common::spec::job::JobSpec;
+
+use super::change_stream::{ApplierRequest, TargetApplier};
+use super::error::{Error, Result};
+use super::large_objects::LargeObjectChunk;
+use super::row_reader::{BatchSize, ReadRequest};
+use crate::shared::lease_validity::LeaseCheck;
+
+/// A database or archive that can be used as a target.
+#[async_trait]
+pub trait TargetConnector: Send + Sync {
+    /// Returns, for each of `tables`, whether it is absent, is empty or contains rows.
+    async fn occupied(&self, tables: &[TableRef]) -> Result<Vec<TargetTableState>>;
+
+    /// Returns the DDL that the plan would run on an empty target, excluding Sterna's metadata
+    /// tables.
+    fn ddl(&self, plan: &Plan) -> Vec<String>;
+
+    /// Tests the plan's DDL without leaving any object behind. Returns `None` if this target does
+    /// not support a dry run.
+    async fn rehearse(&self, _: &Plan) -> Result<Option<DdlDryRunResult>> {
+        Ok(None)
+    }
+
+    /// Runs a DDL task that creates tables, indexes, foreign keys or other objects. Idempotent.
+    ///
+    /// First registers its session in the fence and terminates sessions of older epochs, so that a
+    /// stale worker cannot run DDL later.
+    async fn define(&self, work: DdlRequest) -> Result<()>;
+
+    /// Writes the large object chunks that are missing or different on the target. Returns whether
+    /// any were written.
+    async fn put_pieces(&self, work: &DdlRequest, pieces: &[LargeObjectChunk]) -> Result<bool> {
+        let _ = (work, pieces);
+        let what = "this target cannot store large objects: omit --large-objects";
+        Err(Error::permanent(Code::Usage, what))
+    }
+
+    /// Returns a note for each foreign key of the table that source rows violate, describing how
+    /// the target handled that key.
+    async fn broken_keys(&self, _: &TablePlan) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    /// Returns the definitions of the target's tables, including keys. Empty for an archive, which
+    /// enforces no keys.
+    async fn definitions(&self) -> Result<Vec<TableSchema>> {
+        Ok(Vec::new())
+    }
+
+    /// Creates a writer for one partition's transaction, without modifying the target.
+    async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>>;
+
+    /// Deletes committed partitions, whose rows are `rows`, together with their ledger rows.
+    /// Idempotent: it never deletes a later copy of them.
+    async fn discard_partitions(
+        &self,
+        work: &DdlRequest,
+        outdated: &OutdatedPartitions,
+        rows: &ReadRequest,
+    ) -> Result<()> {
+        let _ = (work, outdated, rows);
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "this target does not support deleting copied partitions",
+        ))
+    }
+
+    /// Ends the job's remaining transactions ([`TaskKind::Resolve`]). Returns the numbers of
+    /// committed and rolled-back transactions.
+    async fn resolve(&self, work: ResolveRequest) -> Result<(u32, u32)>;
+
+    /// Drops a reload's leftover staging tables, whose names or schemas start with `place`.
+    async fn discard(&self, place: &str) -> Result<()>;
+
+    async fn applier(&self, work: ApplierRequest) -> Result<Box<dyn TargetApplier>>;
+
+    /// Returns the number of the job's partitions in the server's ledger. Returns `None` for a file
+    /// or an archive, or if the ledger table is missing, which every write reports.
+    async fn ledger_rows(&self, _: &JobUid) -> Result<Option<u64>> {
+        Ok(None)
+    }
+
+    /// Returns the job's CDC checkpoint stored on this target, or `None` if there is none.
+    async fn follow_mark(&self, job: &JobUid) -> Result<Option<Checkpoint>>;
+
+    /// Lists Sterna's prepared transactions on the server, for `operator txn list` and tests.
+    async fn prepared(&self) -> Result<Vec<TxnId>>;
+}
+
+/// The result of testing a plan's DDL on the target. See [`TargetConnector::rehearse`].
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct DdlDryRunResult {
+    pub refused: Vec<RejectedDefinition>,
+    /// The reason why some definitions could not be tested, if any.
+    pub untried: Option<&'static str>,
+}
+
+/// A definition that the target rejected.
+#[derive(Debug, PartialEq, Eq)]
+pub struct RejectedDefinition {
+    /// The table name or object title by which the job can exclude the definition.
+    pub name: String,
+    /// The rejected part of the definition and the server's error message.
+    pub what: String,
+    pub fixes: Vec<String>,
+}
+
+impl RejectedDefinition {
+    /// Creates a one-line entry from `error`. Removes the server's address, which would otherwise
+    /// repeat in every entry.
+    pub fn new(name: String, part: &str, error: Error) -> RejectedDefinition {
+        let failure = error.failure;
+        let said = failure
+            .server_error()
+            .map_or(&failure.what, |server| &server.message);
+        let said = Vec::from_iter(said.split_whitespace()).join(" ");
+        RejectedDefinition {
+            name,
+            what: format!("{part}: {said}"),
+            fixes: failure.fixes,
+        }
+    }
+}
+
+/// The state of a target table before the job starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TargetTableState {
+    Absent,
+    Empty,
+    HoldsRows,
+}
+
+/// Parameters of a DDL task on the target.
+#[derive(Clone, Debug)]
+pub struct DdlRequest {
+    pub job: JobUid,
+    pub task: TaskNo,
+    pub epoch: Epoch,
+    pub kind: TaskKind,
+    pub spec: JobSpec,
+    pub tables: Vec<TablePlan>,
+    pub objects: Vec<SchemaObject>,
+    /// Lease check to run before every statement that creates or drops an object.
+    pub current: LeaseCheck,
+}
+
+/// Parameters for resolving a job's transactions on the target when the job ends.
+#[derive(Clone, Debug)]
+pub struct ResolveRequest {
+    pub job: JobUid,
+    pub task: TaskNo,
+    pub epoch: Epoch,
+    pub units: Vec<ResolveUnit>,
+    pub drop_bookkeeping: bool,
+    /// Whether the job is completing successfully. See [`TaskKind::Resolve`].
+    pub completes: bool,
+    /// The job's number of partitions, or 0 if unknown because an older version started the job.
+    pub partitions: u32,
+}
+
+/// The state in which older epochs left a partition, as found by [`TargetWriter::begin`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecoveryOutcome {
+    /// The ledger shows that the partition was committed in this epoch, so it need not be copied.
+    Committed(Epoch),
+    /// No older epoch has committed or can still commit, so the partition must be copied.
+    Absent,
+}
+
+/// One partition's transaction on the target. The call order is `begin, load*, prepare, commit |
+/// rollback`. After any error, only rollback is allowed.
+#[async_trait]
+pub trait TargetWriter: Send {
+    /// Recovers from older epochs and starts the transaction:
+    ///
+    /// 1. Terminates the recorded sessions of older epochs.
+    /// 2. Commits the prepared transaction of the `decided` epoch and rolls back all others.
+    /// 3. Raises the fence to this transaction's epoch.
+    /// 4. Reads the ledger, and starts the transaction unless the partition is committed.
+    ///
+    /// Each wait has a short lock timeout, and the whole call has a deadline.
+    async fn begin(&mut self, decided: Option<Epoch>) -> Result<RecoveryOutcome>;
+
+    /// Sets the throttled batch size. While it is small, loading a batch must not leave the server
+    /// deferred work, which throttling could not measure. Most engines never defer work.
+    fn keep_to(&mut self, _portion: BatchSize) {}
+
+    /// Loads all rows of a batch or fails, either here or when the transaction is prepared. A row
+    /// that the server would alter or skip is an error.
+    async fn load(&mut self, batch: RowBatch) -> Result<()>;
+
+    /// Returns whether a load error is a violation of a secondary unique key. Most engines create
+    /// such keys only after the copy and return false.
+    fn met_duplicate(&self, _refused: &Error) -> bool {
+        false
+    }
+
+    /// Records the source snapshot of the rows for the ledger. Must be called before the
+    /// transaction is prepared.
+    fn note_snapshot(&mut self, snapshot: String);
+
+    /// Checks the server's count of loaded rows against `loaded`, updates the fence row (which must
+    /// match exactly one row), inserts the ledger row, and prepares the transaction.
+    async fn prepare(&mut self, loaded: LoadSummary) -> Result<()>;
+
+    /// Commits the transaction. Succeeds once its ledger row is durable, even if the response to
+    /// COMMIT was lost. On a new writer, commits the transaction that an earlier writer prepared.
+    async fn commit(&mut self) -> Result<()>;
+
+    /// Rolls back the transaction. Succeeds if there is none, and never undoes a committed
+    /// transaction.
+    async fn rollback(&mut self) -> Result<()>;
+}

@@ -1,0 +1,272 @@
+//! The interface for blocking all writes except Sterna's own: during a cutover, and afterwards on
+//! the inactive side while it receives replicated changes.
+//!
+//! Every table gets a write-blocking trigger that consults one switch per database, the write
+//! block. Creating the triggers locks each table briefly and can take minutes in total, so it
+//! happens while applications are still running. Enabling the write block takes milliseconds and
+//! survives crashes.
+//!
+//! The triggers do not block DDL, writes to tables created later, or TRUNCATE on engines without
+//! TRUNCATE triggers. These are detected in the source's change log or by
+//! [`WriteBlocker::columns`].
+
+use async_trait::async_trait;
+use common::base::error_code::{Code, ErrorClass, Failure};
+use common::base::id::JobUid;
+use common::cutover::{SequenceValue, WriteBlockMethod};
+use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::{TableRef, TableSchema};
+
+use super::endpoint_info::Role;
+use super::error::{Error, Result};
+use super::external_writes::ExternalWrites;
+use crate::shared::lease_validity::LeaseCheck;
+
+/// A table whose rows are also rows of its parent table.
+#[derive(Clone, Debug)]
+pub struct ChildTable {
+    pub table: TableRef,
+    /// False for an inheritance child.
+    pub is_partition: bool,
+    /// The statement that separates the table from its parent.
+    pub detach_sql: String,
+}
+
+/// Name prefix of all write-blocking triggers. These triggers are never migrated, compared or
+/// counted.
+pub const BLOCK_TRIGGER_PREFIX: &str = "sterna_guard_";
+
+/// A database on which application writes can be blocked. Every method is idempotent, even if an
+/// earlier call was interrupted or made by another worker.
+#[async_trait]
+pub trait WriteBlocker: Send + Sync {
+    /// Runs this database's pre-cutover checks, for blocking writes and for the subsequent steps.
+    /// Modifies nothing. A check that cannot run is reported as failed.
+    async fn findings(&self, work: &WriteBlockRequest, place: CutoverRole) -> Vec<Check>;
+
+    /// Lists the write blocks that cutovers of any job have installed in this database. Modifies
+    /// nothing.
+    async fn gates(&self, role: Role) -> Result<WriteBlockListing> {
+        let _ = role;
+        let what = "this engine cannot list its cutover write blocks";
+        Ok(WriteBlockListing::Unknown(Failure::new(
+            Code::NotBuilt,
+            what,
+        )))
+    }
+
+    /// Installs the write block, enabled if `closed`, and any missing triggers on the job's tables
+    /// and on other tables through which their rows can be written. Blocks other sessions only
+    /// briefly. An existing write block is only switched.
+    async fn arm(&self, work: &WriteBlockRequest, closed: bool) -> Result<()>;
+
+    /// Fails if a write-blocking trigger is missing, since applications could then write
+    /// undetected. May take seconds, so it runs before clients are paused. Engines that can check
+    /// instantly do so in [`WriteBlocker::close`].
+    async fn still_guarded(&self, work: &WriteBlockRequest) -> Result<()> {
+        let _ = work;
+        Ok(())
+    }
+
+    /// Enables the write block and waits until all earlier write transactions have ended. A
+    /// subsequent `CdcSource::log_end` is after every application write.
+    ///
+    /// If writes are blocked externally ([`WriteBlockRequest::stop`]), only waits for those
+    /// transactions.
+    async fn close(&self, work: &WriteBlockRequest) -> Result<()>;
+
+    /// Returns the column names of all tables, including tables outside the job, or nothing if the
+    /// change log reports added columns. Must be one fast query, because it runs while writes are
+    /// blocked.
+    async fn columns(&self, work: &WriteBlockRequest) -> Result<Vec<(TableRef, String)>> {
+        let _ = work;
+        Ok(Vec::new())
+    }
+
+    /// Returns the partitions and inheritance children of the job's tables that are not part of the
+    /// job. Empty if the engine has neither. Must be one fast query, because it also runs while
+    /// writes are blocked.
+    async fn unlisted_children(&self, _work: &WriteBlockRequest) -> Result<Vec<ChildTable>> {
+        Ok(Vec::new())
+    }
+
+    /// Disables the write block, so that applications can write. Succeeds if none is installed.
+    async fn open(&self, work: &WriteBlockRequest) -> Result<()>;
+
+    /// Disables the write block and removes all objects that [`WriteBlocker::arm`] created.
+    /// Succeeds if none exist.
+    async fn disarm(&self, work: &WriteBlockRequest) -> Result<()>;
+
+    /// Returns the next value of every sequence and AUTO_INCREMENT column, even if rows with
+    /// earlier values were deleted.
+    async fn numbers(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>>;
+
+    /// Advances sequences and AUTO_INCREMENT values to `numbers` and past all existing rows. Never
+    /// moves them backward.
+    async fn raise(&self, work: &WriteBlockRequest, numbers: &[SequenceValue]) -> Result<()>;
+
+    /// Like [`WriteBlocker::raise`], for values from a server of the same engine. Sequences that
+    /// are independent of table rows continue from exactly these values.
+    async fn continue_counters(
+        &self,
+        work: &WriteBlockRequest,
+        numbers: &[SequenceValue],
+    ) -> Result<()> {
+        self.raise(work, numbers).await
+    }
+
+    /// Returns a new baseline from which [`WriteBlocker::others`] detects external writes to the
+    /// target's tables. `noted` is the stored baseline. Returns `None` if that baseline is still
+    /// valid or the engine cannot detect such writes.
+    async fn watch(
+        &self,
+        work: &WriteBaselineRequest,
+        noted: Option<&str>,
+    ) -> Result<Option<String>> {
+        let _ = (work, noted);
+        Ok(None)
+    }
+
+    /// Reports whether clients other than Sterna wrote to the tables between the stored baseline
+    /// and the enabling of the write block.
+    async fn others(&self, work: &WriteBlockRequest) -> Result<ExternalWrites> {
+        let _ = work;
+        Ok(ExternalWrites::Unknown(
+            "this engine cannot detect writes by other clients".to_owned(),
+        ))
+    }
+}
+
+/// The write blocks found in a database. See [`WriteBlocker::gates`].
+#[derive(Clone, Debug)]
+pub enum WriteBlockListing {
+    Known(Vec<InstalledWriteBlock>),
+    /// The account cannot determine whether any write block exists.
+    Unknown(Failure),
+}
+
+/// One job's write block, as recorded in the database.
+#[derive(Clone, Debug)]
+pub struct InstalledWriteBlock {
+    /// The job's unique id.
+    pub job: String,
+    /// Whether the write block is disabled, so that applications can write.
+    pub is_open: bool,
+    /// The tables with write-blocking triggers. Empty if no trigger is visible; the write block is
+    /// then assumed to cover the whole database.
+    pub tables: Vec<TableRef>,
+}
+
+/// The target tables on which to detect external writes. See [`WriteBlocker::watch`].
+#[derive(Clone, Debug)]
+pub struct WriteBaselineRequest {
+    pub job: JobUid,
+    /// The key of the fence row that the job's CDC transactions update.
+    pub unit: String,
+    /// All tables of the job, indexed by table number.
+    pub tables: Vec<TableSchema>,
+}
+
+/// Parameters of an operation on a job's write block in one database.
+#[derive(Clone, Debug)]
+pub struct WriteBlockRequest {
+    /// The job's unique id, which names the write block on both sides.
+    pub job: JobUid,
+    /// The job's name, shown in the error that blocked applications receive.
+    pub name: String,
+    /// Whether this database is the job's source or target.
+    pub end: CheckScope,
+    /// Fencing token that increases with every operation on the job's write blocks. A write block
+    /// records the highest token and rejects lower ones, so a stale worker cannot disable it.
+    pub turn: u64,
+    /// All tables of the job as defined in this database, indexed by table number.
+    pub tables: Vec<TableSchema>,
+    /// The method of blocking writes in this database.
+    pub stop: WriteBlockMethod,
+    /// Lease check to run before every statement that creates, changes or drops an object.
+    pub current: LeaseCheck,
+}
+
+/// The role of a database in a cutover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CutoverRole {
+    /// The currently active side. Its writes are blocked, after which it receives the other side's
+    /// changes.
+    Old,
+    /// The side that becomes active. Its writes are blocked until then.
+    New,
+}
+
+impl WriteBlockRequest {
+    /// Returns the error message for blocked writes, truncated to MySQL's limit of 128 characters.
+    pub fn refusal(&self) -> String {
+        let said = format!(
+            "read-only: Sterna moves this database to another server (job {})",
+            self.name
+        );
+        said.chars().take(128).collect()
+    }
+
+    /// Describes what can bypass the write block. `triggers` and `read_only` are the engine's
+    /// descriptions for those two blocking methods.
+    pub fn gaps(&self, triggers: &str, read_only: &str) -> String {
+        let past = match self.stop {
+            WriteBlockMethod::Triggers => triggers,
+            WriteBlockMethod::ReadOnly => read_only,
+            WriteBlockMethod::ByHand | WriteBlockMethod::Hook(_) => {
+                "clients that your hook or manual procedure does not stop"
+            }
+        };
+        format!(
+            "only {past} can bypass the write block; such writes are detected in the change log"
+        )
+    }
+
+    /// Returns the failed check for a database on which `stop = "read-only"` cannot be used.
+    pub fn never_read_only(&self, why: &str, means: &str) -> Check {
+        let fix = "set stop = \"triggers\", or configure a hook, under [cutover] in the job file; \
+             then apply the file with `sterna apply -f`";
+        Check::failed("write-stop-rights", self.end, Code::CutoverRefused, why)
+            .means(format!("with stop = \"read-only\", {means}"))
+            .fix(fix)
+    }
+
+    /// Returns the error for a write block that was already changed with the newer fencing token
+    /// `held`.
+    pub fn passed(&self, held: &str) -> Error {
+        let what = format!(
+            "a newer cutover step changed the write block of job {}: its fencing token is \
+             {held}, but this worker has {}",
+            self.name, self.turn
+        );
+        Error {
+            class: ErrorClass::Fenced,
+            failure: Failure::new(Code::Internal, what),
+        }
+    }
+
+    /// Returns the error for a write block that was removed while the job still needs it.
+    pub fn unguarded(&self) -> Error {
+        let what = format!(
+            "the write block of job {} is missing on the {}: it was removed outside this job",
+            self.name,
+            self.end.word()
+        );
+        Error::permanent(Code::CheckFound, what)
+    }
+
+    /// Returns the error for a timeout of the operation `doing`. `who` lists the blocking sessions,
+    /// if known.
+    pub fn in_the_way(&self, doing: &str, who: &[String]) -> Error {
+        let who = if who.is_empty() {
+            "write transactions that the server does not identify".to_owned()
+        } else {
+            crate::shared::preflight::check_results::format_name_list(who)
+        };
+        let what = format!(
+            "{doing} on the {} timed out waiting for {who}",
+            self.end.word()
+        );
+        Error::transient(Code::OpenTransaction, what)
+    }
+}

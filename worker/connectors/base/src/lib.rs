@@ -1,0 +1,50 @@
+//! The connector API and the code that all connectors share. Only connectors use database drivers.
+//!
+//! Every engine implements [`Connector`] for inspection, preflight checks and reading. An engine
+//! also implements [`TargetConnector`] if it can be a target, [`CdcSource`] if it has a change log,
+//! and [`WriteBlocker`] if it can block writes for a cutover.
+//!
+//! Invariants: every statement has a timeout; every error is classified once, by the engine's
+//! connector; no password appears in an error, a log line or a metric.
+
+pub mod api;
+pub mod shared;
+
+use common::plan::TablePlan;
+use common::spec::job::{Endpoint, ReloadSpec};
+
+pub use self::api::cdc_source::{CdcSource, LookupSnapshot, SnapshotRowFetcher};
+pub use self::api::change_stream::{
+    ApplierRequest, CaptureSetupRequest, ChangeStream, FetchRequest, SourceTransaction,
+    StreamRequest, TableSwap, TargetApplier,
+};
+pub use self::api::connector_trait::{CheckRequest, Connector, Inspection};
+pub use self::api::database_identity::{DatabaseIdentity, IdentityMarker};
+pub use self::api::endpoint_info::{CdcResource, HostInfo, Role, WaitCondition};
+pub use self::api::error::{Error, Result};
+pub use self::api::external_writes::ExternalWrites;
+pub use self::api::load_probe::{LoadProbe, PROBE_LOCK_TIMEOUT};
+pub use self::api::row_reader::{BatchSize, ReadRequest, SourceReader};
+pub use self::api::target::{
+    DdlDryRunResult, DdlRequest, RecoveryOutcome, RejectedDefinition, ResolveRequest,
+    TargetConnector, TargetTableState, TargetWriter,
+};
+use self::api::value_format::ArchiveSupport;
+pub use self::api::write_block::{
+    CutoverRole, WriteBaselineRequest, WriteBlockRequest, WriteBlocker,
+};
+pub use self::shared::connection::instance_pin::InstancePin;
+use self::shared::connection::secrets::Secrets;
+pub use self::shared::lease_validity::LeaseCheck;
+pub use self::shared::preflight::privilege_visibility::{NotVisible, Probed};
+pub use self::shared::read::memory_budget::MemoryReservation;
+pub use self::shared::read::row_count::Coverage;
+pub use self::shared::tls::ClientCertificate;
+
+/// The entry points of an engine's connector, available without a database connection.
+pub struct ConnectorDescriptor {
+    pub open: fn(&Endpoint, &Secrets) -> Result<Box<dyn Connector>>,
+    /// Renames planned tables to their staging names for a reload.
+    pub to_staging: fn(&mut [TablePlan], &ReloadSpec),
+    pub archive_support: ArchiveSupport,
+}

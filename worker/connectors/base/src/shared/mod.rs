@@ -1,0 +1,15 @@
+//! Engine-independent code that connectors share: connections, TLS, preflight checks, reading,
+//! lease checks and recovery.
+
+pub mod byte_search;
+pub mod clock;
+pub mod connection;
+pub mod date_conversion;
+pub mod fault_injection;
+pub mod lease_validity;
+pub mod preflight;
+pub mod read;
+pub mod recovery;
+pub mod row_spool;
+pub mod tls;
+pub mod unit_signal;

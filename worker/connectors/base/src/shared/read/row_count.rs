@@ -1,0 +1,60 @@
+//! Row counts that a server computes: the parts that all engines share.
+//!
+//! A count selects no column and returns one row, so it does not depend on how rows are sent or decoded.
+
+use common::base::error_code::Code;
+use common::base::limits;
+use common::schema::KeyRange;
+
+use crate::api::error::{Error, Result};
+use crate::api::row_reader::ReadRequest;
+
+/// The slowest scan that is not treated as a hung server: 2 MB/s.
+const SCAN_BYTES_PER_MS: u64 = 2_000;
+
+/// Two counts of one table, taken in one statement. They are equal if the key ranges cover the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Coverage {
+    pub table_rows: u64,
+    pub range_rows: u64,
+}
+
+impl Coverage {
+    /// Parses the result of [`coverage_sql`].
+    pub fn parse(row: &[Option<String>]) -> Result<Coverage> {
+        Ok(Coverage {
+            table_rows: parse(row)?,
+            range_rows: parse(row.get(1..).unwrap_or_default())?,
+        })
+    }
+}
+
+/// Combines the `SELECT COUNT(*)` statements of a table and of its ranges into one, which has one snapshot.
+pub fn coverage_sql(table: &str, ranges: &[String]) -> String {
+    format!("SELECT ({table}), ({})", ranges.join(") + ("))
+}
+
+/// Returns the ranges of a request, or one unbounded range if the request reads the whole table.
+pub fn ranges(request: &ReadRequest) -> Vec<KeyRange> {
+    if request.ranges.is_empty() {
+        vec![KeyRange::default()]
+    } else {
+        request.ranges.clone()
+    }
+}
+
+/// Returns the timeout of a count query. It grows with the table size, because the server sends
+/// nothing while counting.
+pub fn deadline_ms(request: &ReadRequest) -> u64 {
+    let bytes = request
+        .table
+        .bytes_estimate
+        .max(request.canonical.bytes_estimate);
+    (limits::TRANSFER_DEADLINE_MS + bytes / SCAN_BYTES_PER_MS).min(limits::DDL_DEADLINE_MS)
+}
+
+/// Parses the first column of a result row. A missing count is an error, never zero.
+pub fn parse(row: &[Option<String>]) -> Result<u64> {
+    let count = row.first().and_then(|cell| cell.as_deref()?.parse().ok());
+    count.ok_or_else(|| Error::permanent(Code::SourceFailed, "SELECT COUNT(*) returned no number"))
+}

@@ -1,0 +1,358 @@
+//! The engine-independent part of applying CDC changes: fencing, call order and checkpoints. Each
+//! connector supplies the statements that write rows.
+//!
+//! Changes are applied exactly once. Rows and checkpoints commit in one transaction, which also
+//! updates the fence row and requires it to still hold this applier's epoch **and** session. If a
+//! commit is in doubt, the caller opens a new applier. Its `begin` raises the fence and waits for
+//! the previous session to end before reading the checkpoints, so they reflect every transaction
+//! that can ever commit.
+
+use async_trait::async_trait;
+use common::base::error_code::Code;
+use common::base::fault_injection::Fault;
+use common::base::id::PartitionNo;
+use common::cdc::net_changes::NetChanges;
+use common::plan::TablePlan;
+use common::row::batch::RowBatch;
+
+use super::metadata_tables::{FenceClaim, MetadataTables, RaiseOutcome, metadata_missing_error};
+use super::{
+    RecoverySession, StatementErrorKind, StatementResult, kill_session, recovery_deadline,
+    wait_before_retry,
+};
+use crate::api::change_stream::{ApplierRequest, StoredCheckpoints, TableSwap, TargetApplier};
+use crate::api::row_search::RowSearch;
+use crate::shared::fault_injection;
+use crate::{Error, Result};
+
+/// The key values of rows that partial updates did not find.
+pub type MissingKeys = Vec<Vec<Vec<u8>>>;
+
+/// The engine-specific operations for applying changes.
+#[async_trait]
+pub trait ApplyBackend: Send + Sync {
+    type Session: RecoverySession;
+
+    /// The statement that starts a transaction. It must also work at the start of a multi-statement
+    /// query.
+    const BEGIN: &'static str;
+
+    /// Opens a session and locates the metadata tables, if they exist.
+    async fn connect(&self) -> Result<(Self::Session, Option<MetadataTables>)>;
+
+    /// Configures the session for writing, after it has acquired the fence.
+    async fn configure_session(&mut self, session: &mut Self::Session) -> Result<()>;
+
+    /// Applies the changes in the current transaction. The SQL text `begin` must be sent before the
+    /// first statement.
+    async fn apply(
+        &mut self,
+        session: &mut Self::Session,
+        begin: &str,
+        changes: NetChanges,
+    ) -> Result<MissingKeys>;
+
+    /// Returns the matching target rows. See [`TargetApplier::search`].
+    async fn search(&self, session: &mut Self::Session, search: &RowSearch) -> Result<RowBatch>;
+
+    /// Returns the SQL expression added to the fence row's counter at commit. It must be positive
+    /// on servers that skip updates which leave a row unchanged.
+    fn fence_increment(&mut self, session: &Self::Session) -> String {
+        let _ = session;
+        "1".to_owned()
+    }
+
+    /// Runs several statements in one round trip and returns the number of rows that each matched
+    /// or inserted.
+    async fn run_all(&self, session: &mut Self::Session, sql: &str) -> StatementResult<Vec<u64>>;
+
+    /// Alters a target table and returns the session. See [`TargetApplier::alter`].
+    async fn alter(
+        &mut self,
+        session: Self::Session,
+        before: Option<&TablePlan>,
+        table: &TablePlan,
+    ) -> Result<Self::Session>;
+
+    /// Swaps in staging tables and returns the session. See [`TargetApplier::exchange`].
+    async fn swap_tables(
+        &mut self,
+        session: Self::Session,
+        tables: &[TableSwap],
+    ) -> Result<Self::Session>;
+
+    /// Detaches a table partition. See [`TargetApplier::detach`].
+    async fn detach(&mut self, session: &mut Self::Session, partition: &TablePlan) -> Result<()> {
+        let _ = (session, partition);
+        Ok(())
+    }
+}
+
+/// The state of an applier's session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ApplierState {
+    /// The applier has not connected yet.
+    Fresh,
+    Ready,
+    /// A transaction is open.
+    Open,
+    /// An operation failed or was cancelled, so the applier is unusable.
+    Poisoned,
+}
+
+/// A [`TargetApplier`] that adds fencing and checkpoints to an engine's apply operations.
+pub struct FencedApplier<E: ApplyBackend> {
+    engine: E,
+    work: ApplierRequest,
+    state: ApplierState,
+    /// The session, the metadata tables, and the claim recorded in the fence row.
+    connection: Option<(E::Session, MetadataTables, FenceClaim)>,
+}
+
+impl<E: ApplyBackend> FencedApplier<E> {
+    pub fn new(engine: E, work: ApplierRequest) -> FencedApplier<E> {
+        FencedApplier {
+            engine,
+            work,
+            state: ApplierState::Fresh,
+            connection: None,
+        }
+    }
+
+    /// Starts an operation if the applier is in one of the states `from`, and returns that state.
+    /// The applier stays poisoned until the operation succeeds, which also covers a dropped future.
+    fn begin_step(&mut self, from: &[ApplierState]) -> Result<ApplierState> {
+        let stage = std::mem::replace(&mut self.state, ApplierState::Poisoned);
+        if from.contains(&stage) {
+            return Ok(stage);
+        }
+        let what = format!(
+            "apply lane {} of job {} is unusable because an earlier operation failed",
+            self.work.lane, self.work.job
+        );
+        Err(Error::transient(Code::Internal, what))
+    }
+}
+
+/// Takes ownership of an apply lane. If the previous session has locked the fence row, its
+/// transaction is about to commit or is hung; that session is terminated and the claim is retried.
+async fn claim_lane<S: RecoverySession>(
+    server: &mut S,
+    books: &MetadataTables,
+    work: &ApplierRequest,
+) -> Result<FenceClaim> {
+    let (deadline, unit) = (recovery_deadline(), work.unit());
+    let claim = FenceClaim {
+        epoch: work.fence(),
+        session: server.id().await?,
+    };
+    loop {
+        let before = books.fence_owner(server, &work.job, &unit).await?;
+        if let Some(held) = before.filter(|held| held.epoch > claim.epoch) {
+            return Err(Error::fenced(held.epoch, claim.epoch));
+        }
+        let raised = books.raise(server, &work.job, &unit, claim, false).await?;
+        if let Some(before) = before {
+            kill_session(server, before.session, deadline).await?;
+        }
+        match raised {
+            RaiseOutcome::Done => return Ok(claim),
+            RaiseOutcome::Higher(held) => return Err(Error::fenced(held, claim.epoch)),
+            RaiseOutcome::MetadataMissing => return Err(metadata_missing_error()),
+            RaiseOutcome::Locked => {
+                wait_before_retry(deadline, || {
+                    format!(
+                        "timed out waiting for the lock on the target's fence row of work unit \
+                     {unit}"
+                    )
+                })
+                .await?;
+            }
+        }
+    }
+}
+
+async fn read_checkpoints<S: RecoverySession>(
+    server: &mut S,
+    books: &MetadataTables,
+    work: &ApplierRequest,
+) -> StatementResult<StoredCheckpoints> {
+    let (job, mut marks) = (&work.job, StoredCheckpoints::default());
+    let lanes = format!(
+        "SELECT lane, mark FROM {} WHERE job = '{job}'",
+        books.checkpoints
+    );
+    for row in server.query(&lanes).await? {
+        if let [Some(lane), Some(mark)] = row.as_slice() {
+            let lane = lane.parse().unwrap_or_default();
+            marks.lanes.insert(lane, mark.clone());
+        }
+    }
+    let snapshots = format!(
+        "SELECT part, snapshot FROM {} WHERE job = '{job}' AND snapshot IS NOT NULL",
+        books.ledger
+    );
+    for row in server.query(&snapshots).await? {
+        if let [Some(part), Some(snapshot)] = row.as_slice() {
+            let part = PartitionNo(part.parse().unwrap_or_default());
+            marks.snapshots.insert(part, snapshot.clone());
+        }
+    }
+    Ok(marks)
+}
+
+#[async_trait]
+impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
+    async fn begin(&mut self) -> Result<StoredCheckpoints> {
+        self.begin_step(&[ApplierState::Fresh, ApplierState::Ready])?;
+        let (mut session, books) = self.engine.connect().await?;
+        let books = books.ok_or_else(metadata_missing_error)?;
+        let claim = claim_lane(&mut session, &books, &self.work).await?;
+        let marks = match read_checkpoints(&mut session, &books, &self.work).await {
+            Err(failed) if failed.kind == Some(StatementErrorKind::NoSuchTable) => {
+                return Err(metadata_missing_error());
+            }
+            marks => marks?,
+        };
+        self.engine.configure_session(&mut session).await?;
+        self.connection = Some((session, books, claim));
+        self.state = ApplierState::Ready;
+        Ok(marks)
+    }
+
+    async fn apply(&mut self, changes: NetChanges) -> Result<MissingKeys> {
+        let begin = match self.begin_step(&[ApplierState::Ready, ApplierState::Open])? {
+            ApplierState::Open => String::new(),
+            _ => format!("{}; ", E::BEGIN),
+        };
+        let Some((session, ..)) = &mut self.connection else {
+            return Err(metadata_missing_error());
+        };
+        let missed = self.engine.apply(session, &begin, changes).await?;
+        self.state = ApplierState::Open;
+        Ok(missed)
+    }
+
+    async fn search(&mut self, search: &RowSearch) -> Result<RowBatch> {
+        let stage = self.begin_step(&[ApplierState::Ready, ApplierState::Open])?;
+        let (session, ..) = self
+            .connection
+            .as_mut()
+            .ok_or_else(metadata_missing_error)?;
+        let found = self.engine.search(session, search).await?;
+        self.state = stage;
+        Ok(found)
+    }
+
+    async fn commit(&mut self, marks: &[(u32, String)]) -> Result<()> {
+        let begin = match self.begin_step(&[ApplierState::Ready, ApplierState::Open])? {
+            ApplierState::Open => String::new(),
+            _ => format!("{}; ", E::BEGIN),
+        };
+        let Some((session, books, claim)) = &mut self.connection else {
+            return Err(metadata_missing_error());
+        };
+        fault_injection::point(Fault::TargetBeforeBooks).await?;
+        let (job, unit) = (&self.work.job, self.work.unit());
+        let counted = self.engine.fence_increment(session);
+        let mut sql = format!(
+            "{begin}UPDATE {} SET n = n + {counted} WHERE job = '{job}' AND unit = '{unit}' AND \
+             epoch = {} AND session = {} AND session_start = {}",
+            books.fence, claim.epoch.0, claim.session.number, claim.session.started
+        );
+        for (lane, mark) in marks {
+            sql.push_str(&format!(
+                "; UPDATE {} SET mark = {} WHERE job = '{job}' AND lane = {lane}",
+                books.checkpoints,
+                E::Session::string_literal(mark)
+            ));
+        }
+        let counts = match self.engine.run_all(session, &sql).await {
+            Err(failed) if failed.kind == Some(StatementErrorKind::NoSuchTable) => {
+                return Err(metadata_missing_error());
+            }
+            counts => counts?,
+        };
+        let counts = counts.get(usize::from(!begin.is_empty())..).unwrap_or(&[]);
+        if counts.first() != Some(&1) {
+            let held = books
+                .fence_owner(session, job, &unit)
+                .await?
+                .ok_or_else(metadata_missing_error)?;
+            if held.epoch > claim.epoch {
+                return Err(Error::fenced(held.epoch, claim.epoch));
+            }
+            let what = format!("another session has taken over work unit {unit} of job {job}");
+            return Err(Error::transient(Code::InDoubt, what));
+        }
+        for (at, (lane, mark)) in marks.iter().enumerate() {
+            if counts.get(at + 1) == Some(&1) {
+                continue;
+            }
+            let insert = format!(
+                "INSERT INTO {} (job, lane, mark) VALUES ('{job}', {lane}, {})",
+                books.checkpoints,
+                E::Session::string_literal(mark)
+            );
+            if session.execute(&insert).await? != 1 {
+                let what = format!(
+                    "the target did not store the CDC checkpoint of work unit {unit} of job \
+                     {job}"
+                );
+                return Err(Error::permanent(Code::TargetRejected, what));
+            }
+        }
+        fault_injection::point(Fault::TargetAfterBooks).await?;
+        session.execute("COMMIT").await?;
+        fault_injection::point(Fault::TargetInDoubt).await?;
+        self.state = ApplierState::Ready;
+        Ok(())
+    }
+
+    async fn rollback(&mut self) -> Result<()> {
+        if let (ApplierState::Open, Some((session, ..))) = (
+            self.begin_step(&[ApplierState::Ready, ApplierState::Open])?,
+            &mut self.connection,
+        ) {
+            session.execute("ROLLBACK").await?;
+        }
+        self.state = ApplierState::Ready;
+        Ok(())
+    }
+
+    async fn alter(&mut self, before: Option<&TablePlan>, table: &TablePlan) -> Result<()> {
+        self.begin_step(&[ApplierState::Ready])?;
+        let Some((session, books, claim)) = self.connection.take() else {
+            return Err(metadata_missing_error());
+        };
+        self.work.current.still_ours().await?;
+        let session = self.engine.alter(session, before, table).await?;
+        self.connection = Some((session, books, claim));
+        self.state = ApplierState::Ready;
+        Ok(())
+    }
+
+    async fn exchange(&mut self, tables: &[TableSwap]) -> Result<()> {
+        self.begin_step(&[ApplierState::Ready])?;
+        let Some((session, books, claim)) = self.connection.take() else {
+            return Err(metadata_missing_error());
+        };
+        self.work.current.still_ours().await?;
+        let session = self.engine.swap_tables(session, tables).await?;
+        self.connection = Some((session, books, claim));
+        self.state = ApplierState::Ready;
+        Ok(())
+    }
+
+    async fn detach(&mut self, partition: &TablePlan) -> Result<()> {
+        self.begin_step(&[ApplierState::Ready])?;
+        let (session, ..) = self
+            .connection
+            .as_mut()
+            .ok_or_else(metadata_missing_error)?;
+        self.work.current.still_ours().await?;
+        self.engine.detach(session, partition).await?;
+        self.state = ApplierState::Ready;
+        Ok(())
+    }
+}

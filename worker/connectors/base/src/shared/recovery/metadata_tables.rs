@@ -1,0 +1,334 @@
+//! Engine-independent SQL for Sterna's metadata tables on the target: fence, ledger and CDC
+//! checkpoints. Each connector locates or creates the tables.
+//!
+//! A fence row records the epoch that may write, and is raised only after all older transactions
+//! have ended. Every transaction *modifies* the row before it prepares, because MariaDB releases
+//! shared locks at XA PREPARE and loses locks on unmodified rows in crash recovery (both measured).
+//! A partition's fence row can be inserted only while the job has another one, so no worker can
+//! start writing after the job has ended.
+
+use common::base::error_code::Code;
+use common::base::fault_injection::Fault;
+use common::base::id::JobUid;
+use common::base::remedy::{Action, Remedy};
+use common::cdc::Checkpoint;
+use common::plan::LoadSummary;
+use common::protocol::lease::{Epoch, TxnId};
+
+use super::{RecoverySession, SessionId, StatementErrorKind, StatementResult};
+use crate::api::change_stream::parse_checkpoint;
+use crate::shared::fault_injection;
+use crate::{Error, Result};
+
+/// The quoted names of Sterna's metadata tables on a target.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MetadataTables {
+    pub fence: String,
+    pub ledger: String,
+    /// The CDC checkpoint table. It does not exist in metadata created by older versions.
+    pub checkpoints: String,
+    /// Whether the metadata tables are in a dedicated database or schema.
+    pub in_own_schema: bool,
+}
+
+/// The epoch and session that own, or want to own, a fence row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FenceClaim {
+    pub epoch: Epoch,
+    pub session: SessionId,
+}
+
+/// The result of an attempt to raise a fence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RaiseOutcome {
+    Done,
+    /// The fence already has this higher epoch.
+    Higher(Epoch),
+    /// The job's metadata no longer exists on the target.
+    MetadataMissing,
+    /// An open or prepared transaction has locked the fence row.
+    Locked,
+}
+
+/// Returns the error for a job whose metadata is missing on the target. This is expected for a
+/// stale worker. For the current owner, it means that the metadata was removed externally and no
+/// write is possible.
+pub fn metadata_missing_error() -> Error {
+    let what = "the job's metadata on the target (tables sterna.fence and sterna.ledger, or \
+         sterna_fence and sterna_ledger) is missing or inaccessible: the job has ended, the \
+         tables were dropped, or a privilege was revoked";
+    let mut error = Error::permanent(Code::TargetRejected, what);
+    let restart = Remedy::step("if the tables were dropped, cancel the job").then(Action::Recreate);
+    error.failure = error
+        .failure
+        .fix("if a privilege was revoked, grant it again and run the same command")
+        .remedy(restart);
+    error
+}
+
+impl MetadataTables {
+    /// Returns whether the fence table has any row for the job.
+    pub async fn contains_job<S: RecoverySession>(
+        &self,
+        server: &mut S,
+        job: &JobUid,
+    ) -> StatementResult<bool> {
+        let sql = format!(
+            "SELECT unit FROM {} WHERE job = '{job}' LIMIT 1",
+            self.fence
+        );
+        Ok(!server.query(&sql).await?.is_empty())
+    }
+
+    /// Returns whether the job has started copying any partition. From then on, a create task must
+    /// not touch its tables.
+    pub async fn has_partitions<S: RecoverySession>(
+        &self,
+        server: &mut S,
+        job: &JobUid,
+    ) -> StatementResult<bool> {
+        let sql = format!(
+            "SELECT unit FROM {} WHERE job = '{job}' AND unit LIKE 'p%' LIMIT 1",
+            self.fence
+        );
+        Ok(!server.query(&sql).await?.is_empty())
+    }
+
+    /// Returns the owner recorded in the fence row of a work unit, such as `p7` or `t3`.
+    pub async fn fence_owner<S: RecoverySession>(
+        &self,
+        server: &mut S,
+        job: &JobUid,
+        unit: &str,
+    ) -> StatementResult<Option<FenceClaim>> {
+        let sql = format!(
+            "SELECT epoch, session, session_start FROM {} WHERE job = '{job}' AND unit = '{unit}'",
+            self.fence
+        );
+        let rows = server.query(&sql).await?;
+        Ok(rows.first().map(|row| parse_claim(row)))
+    }
+
+    /// Returns the epochs and sessions in the fence rows of the job's tasks.
+    pub async fn task_owners<S: RecoverySession>(
+        &self,
+        server: &mut S,
+        job: &JobUid,
+    ) -> StatementResult<Vec<FenceClaim>> {
+        let sql = format!(
+            "SELECT epoch, session, session_start FROM {} WHERE job = '{job}' AND unit LIKE 't%'",
+            self.fence
+        );
+        let rows = server.query(&sql).await?;
+        Ok(rows.iter().map(|row| parse_claim(row)).collect())
+    }
+
+    /// Raises a work unit's fence to `claim`, unless it is already higher. The job's first fence
+    /// row is created only if `first` is true.
+    pub async fn raise<S: RecoverySession>(
+        &self,
+        server: &mut S,
+        job: &JobUid,
+        unit: &str,
+        claim: FenceClaim,
+        first: bool,
+    ) -> StatementResult<RaiseOutcome> {
+        let raised = self.try_raise(server, job, unit, claim, first).await;
+        match raised {
+            Err(failed) if failed.kind == Some(StatementErrorKind::LockWait) => {
+                Ok(RaiseOutcome::Locked)
+            }
+            Err(failed) if failed.kind == Some(StatementErrorKind::NoSuchTable) => {
+                Ok(RaiseOutcome::MetadataMissing)
+            }
+            raised => raised,
+        }
+    }
+
+    async fn try_raise<S: RecoverySession>(
+        &self,
+        server: &mut S,
+        job: &JobUid,
+        unit: &str,
+        FenceClaim { epoch, session }: FenceClaim,
+        first: bool,
+    ) -> StatementResult<RaiseOutcome> {
+        let fence = &self.fence;
+        if self.fence_owner(server, job, unit).await?.is_none() {
+            let values = format!("'{job}', '{unit}', 0, 0, 0, 0");
+            let insert = if first {
+                format!("INSERT INTO {fence} VALUES ({values})")
+            } else {
+                format!(
+                    "INSERT INTO {fence} SELECT {values} FROM {fence} AS other WHERE \
+                     other.job = '{job}' LIMIT 1"
+                )
+            };
+            match server.execute(&insert).await {
+                Ok(0) => return Ok(RaiseOutcome::MetadataMissing),
+                Err(failed) if failed.kind != Some(StatementErrorKind::DuplicateKey) => {
+                    return Err(failed);
+                }
+                _ => {}
+            }
+        }
+        let update = format!(
+            "UPDATE {fence} SET epoch = {0}, session = {1}, session_start = {2} WHERE \
+             job = '{job}' AND unit = '{unit}' AND epoch <= {0}",
+            epoch.0, session.number, session.started
+        );
+        if server.execute(&update).await? == 1 {
+            return Ok(RaiseOutcome::Done);
+        }
+        Ok(match self.fence_owner(server, job, unit).await? {
+            Some(holder) => RaiseOutcome::Higher(holder.epoch),
+            None => RaiseOutcome::MetadataMissing,
+        })
+    }
+
+    /// Returns the epoch in which the transaction's partition was committed, according to the
+    /// ledger.
+    pub async fn committed_epoch<S: RecoverySession>(
+        &self,
+        server: &mut S,
+        txn: &TxnId,
+    ) -> StatementResult<Option<Epoch>> {
+        let sql = format!(
+            "SELECT epoch FROM {} WHERE job = '{}' AND part = {}",
+            self.ledger, txn.job, txn.partition.0
+        );
+        let rows = server.query(&sql).await?;
+        Ok(rows.first().map(|row| Epoch(number_column(row, 0) as u32)))
+    }
+
+    /// Returns the number of committed partitions of a job, or `None` if the ledger was dropped.
+    pub async fn ledger_rows<S: RecoverySession>(
+        &self,
+        server: &mut S,
+        job: &JobUid,
+    ) -> Result<Option<u64>> {
+        let sql = format!("SELECT COUNT(*) FROM {} WHERE job = '{job}'", self.ledger);
+        match server.query(&sql).await {
+            Err(failed) if failed.kind == Some(StatementErrorKind::NoSuchTable) => Ok(None),
+            rows => Ok(Some(number_column(&rows?.concat(), 0))),
+        }
+    }
+
+    /// Runs the last statements of a partition's transaction: updates the fence row, which must
+    /// still have this epoch, and inserts the ledger row.
+    pub async fn record_partition<S: RecoverySession>(
+        &self,
+        server: &mut S,
+        txn: &TxnId,
+        loaded: &LoadSummary,
+        snapshot: Option<&str>,
+    ) -> Result<()> {
+        fault_injection::point(Fault::TargetBeforeBooks).await?;
+        let (job, unit) = (&txn.job, txn.partition.to_string());
+        let update = format!(
+            "UPDATE {} SET n = n + 1 WHERE job = '{job}' AND unit = '{unit}' AND epoch = {}",
+            self.fence, txn.epoch.0
+        );
+        let touched = match server.execute(&update).await {
+            // The metadata tables were dropped, so the job has ended.
+            Err(failed) if failed.kind == Some(StatementErrorKind::NoSuchTable) => {
+                return Err(metadata_missing_error());
+            }
+            touched => touched?,
+        };
+        if touched != 1 {
+            let holder = self.fence_owner(server, job, &unit).await?;
+            return Err(holder.map_or_else(metadata_missing_error, |held| {
+                Error::fenced(held.epoch, txn.epoch)
+            }));
+        }
+        // Ledgers of older versions lack this column, and their jobs never record a snapshot.
+        let (column, value) = match snapshot {
+            Some(snapshot) => (", snapshot", format!(", {}", S::string_literal(snapshot))),
+            None => ("", String::new()),
+        };
+        let insert = format!(
+            "INSERT INTO {} (job, part, epoch, row_count, byte_count, digest{column}) VALUES \
+             ('{job}', {}, {}, {}, {}, '{:032x}'{value})",
+            self.ledger,
+            txn.partition.0,
+            txn.epoch.0,
+            loaded.digest.rows,
+            loaded.bytes,
+            loaded.digest.sum
+        );
+        if server.execute(&insert).await? != 1 {
+            let what = format!(
+                "transaction {txn}: the target did not insert the row into Sterna's ledger \
+                 table"
+            );
+            return Err(Error::permanent(Code::TargetRejected, what));
+        }
+        fault_injection::point(Fault::TargetAfterBooks).await
+    }
+
+    /// Returns the job's CDC checkpoint, or `None` if it has none. The read is not fenced, so only
+    /// observers may use it.
+    pub async fn read_checkpoint<S: RecoverySession>(
+        &self,
+        server: &mut S,
+        job: &JobUid,
+    ) -> Result<Option<Checkpoint>> {
+        let mark = self.read_lane(server, job, 0).await?;
+        mark.as_deref().map(parse_checkpoint).transpose()
+    }
+
+    /// Returns the text stored for one of the job's lanes in the checkpoint table.
+    pub async fn read_lane<S: RecoverySession>(
+        &self,
+        server: &mut S,
+        job: &JobUid,
+        lane: u32,
+    ) -> StatementResult<Option<String>> {
+        let sql = format!(
+            "SELECT mark FROM {} WHERE job = '{job}' AND lane = {lane}",
+            self.checkpoints
+        );
+        let rows = match server.query(&sql).await {
+            Err(failed) if failed.kind == Some(StatementErrorKind::NoSuchTable) => return Ok(None),
+            rows => rows?,
+        };
+        Ok(rows.into_iter().flatten().next().flatten())
+    }
+
+    /// Deletes the job's metadata rows, and drops the metadata tables if no other job uses them.
+    pub async fn remove_job<S: RecoverySession>(
+        &self,
+        server: &mut S,
+        job: &JobUid,
+    ) -> StatementResult<()> {
+        // Delete the fence before the checkpoints, so that no transaction can commit a new
+        // checkpoint afterwards.
+        for table in [&self.ledger, &self.fence, &self.checkpoints] {
+            let sql = format!("DELETE FROM {table} WHERE job = '{job}'");
+            match server.execute(&sql).await {
+                Err(failed) if failed.kind != Some(StatementErrorKind::NoSuchTable) => {
+                    return Err(failed);
+                }
+                _ => {}
+            }
+        }
+        server.drop_metadata_tables(self).await
+    }
+}
+
+fn parse_claim(row: &[Option<String>]) -> FenceClaim {
+    FenceClaim {
+        epoch: Epoch(number_column(row, 0) as u32),
+        session: SessionId {
+            number: number_column(row, 1),
+            started: number_column(row, 2),
+        },
+    }
+}
+
+fn number_column(row: &[Option<String>], at: usize) -> u64 {
+    row.get(at)
+        .and_then(|cell| cell.as_deref()?.parse().ok())
+        .unwrap_or(0)
+}

@@ -1,0 +1,150 @@
+//! Applies source schema changes that cannot reject a row to the target: new tables, new columns,
+//! wider types, changed defaults, and dropped indexes or foreign keys.
+//!
+//! Only the differences from the target's current catalog are applied, so the operation is
+//! idempotent.
+
+use common::base::error_code::Code;
+use common::plan::TablePlan;
+use common::schema::{Column, ColumnDefault};
+use common::spec::job::TargetMode;
+use connector_base::api::change_stream::{changed_defaults, obsolete_indexes};
+use connector_base::{Error, Result, TargetTableState};
+
+use crate::catalog::types::normalize_type;
+use crate::catalog::{create_table_parser, inspection};
+use crate::connection::quote::{database_of, quote_ident, table_name};
+use crate::ddl::leased_session::MysqlDdlSession;
+use crate::ddl::schema_tasks::{self, with_table_context};
+use crate::ddl::sql_builder;
+
+/// Alters a target table from the definition `before` to the definition in `plan`. Creates the
+/// table if it is new or missing.
+pub async fn alter_table(
+    at: &mut MysqlDdlSession,
+    database: &str,
+    before: Option<&TablePlan>,
+    plan: &TablePlan,
+) -> Result<()> {
+    let table = &plan.target;
+    inspection::require_supported_types(table)?;
+    let home = database_of(database, table);
+    let found = schema_tasks::table_occupancy(&mut at.session, home, &table.name).await?;
+    let Some(before) = before.filter(|_| found != TargetTableState::Absent) else {
+        if home != database {
+            at.run_ddl(&sql_builder::create_database_sql(home)).await?;
+        }
+        schema_tasks::create_table(at, database, plan, TargetMode::Append).await?;
+        schema_tasks::create_indexes(at, database, table).await?;
+        return schema_tasks::create_foreign_keys(at, database, table).await;
+    };
+    let there = inspection::existing_columns(&mut at.session, database, table).await?;
+    let mut changes = Vec::new();
+    let mut place = "FIRST".to_owned();
+    for column in &table.columns {
+        let text = column_definition_sql(column, plan);
+        match there.iter().find(|found| found.name == column.name) {
+            None => {
+                require_constant_default(column, plan)?;
+                changes.push(format!("ADD COLUMN {text} {place}"));
+            }
+            Some(found)
+                if normalize_type(&found.native_type) != normalize_type(&column.native_type) =>
+            {
+                changes.push(format!("MODIFY COLUMN {text}"));
+            }
+            Some(_) => {}
+        }
+        place = format!("AFTER {}", quote_ident(&column.name));
+    }
+    for (was, column) in changed_defaults(before, plan) {
+        changes.push(alter_default_clause(was, column, plan));
+    }
+    let (there, kept) = (
+        schema_tasks::foreign_key_names(&mut at.session, database, table).await?,
+        sql_builder::named_foreign_keys(table),
+    );
+    for key in sql_builder::named_foreign_keys(&before.target)
+        .iter()
+        .filter(|key| !kept.contains(key))
+    {
+        if there.iter().any(|name| name.eq_ignore_ascii_case(&key.0)) {
+            changes.push(format!("DROP FOREIGN KEY {}", quote_ident(&key.0)));
+        }
+    }
+    let there = schema_tasks::index_names(&mut at.session, database, table).await?;
+    for index in obsolete_indexes(before, plan) {
+        if there
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(&index.name))
+        {
+            changes.push(format!("DROP INDEX {}", quote_ident(&index.name)));
+        }
+    }
+    if changes.is_empty() {
+        return Ok(());
+    }
+    let name = table_name(database, table);
+    let alter = format!("ALTER TABLE {name} {}", changes.join(", "));
+    let altered = at.run_ddl(&alter).await;
+    altered.map_err(|failed| with_table_context(failed, table))
+}
+
+/// Returns the `ALTER TABLE` clause that sets or drops the default of a column.
+fn alter_default_clause(was: &Column, column: &Column, plan: &TablePlan) -> String {
+    let is_clock = |one: &Column| {
+        one.updates_itself || matches!(one.default, Some(ColumnDefault::CurrentTimestamp { .. }))
+    };
+    let (name, text) = (
+        quote_ident(&column.name),
+        column_definition_sql(column, plan),
+    );
+    // ALTER COLUMN cannot express ON UPDATE. MODIFY is avoided for other columns, because a text
+    // column would inherit the character set of the target table.
+    if is_clock(was) || is_clock(column) {
+        return format!("MODIFY COLUMN {text}");
+    }
+    // After DROP DEFAULT, MySQL rejects inserts that omit the column, even if it is nullable.
+    let is_null = text.contains(" DEFAULT NULL") || plan.target.native_ddl.is_none();
+    match &column.default {
+        Some(value) => {
+            let value = sql_builder::default_sql(value, &column.native_type);
+            format!("ALTER COLUMN {name} SET DEFAULT {value}")
+        }
+        None if column.nullable && is_null => format!("ALTER COLUMN {name} SET DEFAULT NULL"),
+        None => format!("ALTER COLUMN {name} DROP DEFAULT"),
+    }
+}
+
+/// Returns the SQL definition of a column, taken from the source's native DDL if available.
+fn column_definition_sql(column: &Column, plan: &TablePlan) -> String {
+    let start = format!("  {} ", quote_ident(&column.name));
+    let native = plan.target.native_ddl.as_deref().unwrap_or_default();
+    let line = create_table_parser::definition_lines(native)
+        .into_iter()
+        .find(|line| line.starts_with(&start));
+    match line {
+        Some(line) => line.trim().trim_end_matches(',').to_owned(),
+        None => sql_builder::column_sql(column),
+    }
+}
+
+/// Rejects a new column whose values in existing rows cannot be reproduced on the target:
+/// `AUTO_INCREMENT` or a non-constant default.
+fn require_constant_default(column: &Column, plan: &TablePlan) -> Result<()> {
+    let moment = matches!(
+        column.default,
+        Some(ColumnDefault::CurrentTimestamp { .. } | ColumnDefault::Expression(_))
+    );
+    let unknown = column.generated.is_none() && (column.auto_increment || moment);
+    if !unknown {
+        return Ok(());
+    }
+    let what = format!(
+        "cannot add column {}.{} on the target: its default is not a constant, so its values \
+         in existing rows are known only on the source",
+        plan.target.full_name(),
+        column.name
+    );
+    Err(Error::permanent(Code::NotBuilt, what))
+}

@@ -1,0 +1,259 @@
+//! Replaces target tables with their reloaded staging tables.
+//!
+//! A single `RENAME TABLE` swaps all tables. The statement is atomic even if the server crashes, so
+//! readers see either the old tables or the new ones.
+
+use common::base::error_code::ErrorClass;
+use common::base::fault_injection::Fault;
+use common::plan::TablePlan;
+use common::schema::TableSchema;
+use common::spec::job::ReloadSpec;
+use connector_base::shared::fault_injection;
+use connector_base::{Error, Result, TableSwap};
+
+use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
+use crate::connection::session::MysqlSession;
+use crate::cutover;
+use crate::ddl::leased_session::MysqlDdlSession;
+use crate::ddl::sql_builder;
+use crate::error::INVALID_FK_REFERENCE;
+
+/// Suffix of the database that holds replaced tables until they are dropped. They cannot share a
+/// database with the staging tables, which use the same constraint names: foreign key names, and in
+/// MySQL also CHECK names, are unique per database.
+const OLD_DATABASE_SUFFIX: &str = "_old";
+
+/// Redirects the planned target tables to the staging database of the reload.
+pub fn redirect_to_staging(tables: &mut [TablePlan], reload: &ReloadSpec) {
+    for plan in tables {
+        plan.target.schema = Some(reload.schema(plan.target.schema.as_deref()));
+    }
+}
+
+/// Swaps the staging tables into place and drops the replaced tables. `own` lists all tables of the
+/// job.
+pub async fn swap_tables(
+    at: &mut MysqlDdlSession,
+    database: &str,
+    tables: &[TableSwap],
+    own: &[TablePlan],
+) -> Result<()> {
+    let mut moves = Vec::new();
+    for (place, exchange) in tables.iter().enumerate() {
+        let make = sql_builder::create_database_sql(&old_database_name(database, exchange));
+        at.run_ddl(&make).await?;
+        let beside = table_name(database, &exchange.beside.target);
+        if !table_exists(&mut at.session, database, &exchange.beside).await? {
+            continue;
+        }
+        drop_conflicting_constraints(at, database, exchange).await?;
+        let table = table_name(database, &exchange.table.target);
+        if table_exists(&mut at.session, database, &exchange.table).await? {
+            let home = database_of(database, &exchange.table.target);
+            let name = &exchange.table.target.name;
+            for drop in cutover::drop_trigger_statements(&mut at.session, home, name).await? {
+                at.run_ddl(&drop).await?;
+            }
+            moves.push(format!(
+                "{table} TO {}",
+                qualified_old_name(database, place, exchange)
+            ));
+        }
+        moves.push(format!("{beside} TO {table}"));
+    }
+    if !moves.is_empty() {
+        at.run_ddl(&format!("RENAME TABLE {}", moves.join(", ")))
+            .await?;
+    }
+    fault_injection::point(Fault::JoinMidway).await?;
+    drop_replaced_tables(at, database, tables, own)
+        .await
+        .map_err(|error| Error {
+            // The swap has already happened, so only a retry can finish the cleanup.
+            class: ErrorClass::Transient,
+            ..error
+        })
+}
+
+/// Drops constraints of the job's leftover tables whose names would collide with those of the
+/// staging table.
+async fn drop_conflicting_constraints(
+    at: &mut MysqlDdlSession,
+    database: &str,
+    exchange: &TableSwap,
+) -> Result<()> {
+    let (new, table) = (&exchange.beside.target, &exchange.table.target);
+    let home = database_of(database, table);
+    // In MariaDB, CHECK names are scoped to the table and may equal a column name.
+    let kinds = if at.session.info.mariadb {
+        "'FOREIGN KEY'"
+    } else {
+        "'FOREIGN KEY', 'CHECK'"
+    };
+    for old in exchange.left.iter() {
+        if database_of(database, old) != home || old.name == table.name {
+            continue;
+        }
+        let sql = format!(
+            "SELECT o.constraint_type, o.constraint_name FROM information_schema.table_constraints o JOIN \
+             information_schema.table_constraints n ON n.constraint_type = o.constraint_type AND \
+             n.constraint_name = o.constraint_name WHERE o.table_schema = {} AND o.table_name = {} AND \
+             n.table_schema = {} AND n.table_name = {} AND o.constraint_type IN ({kinds})",
+            text_literal(home),
+            text_literal(&old.name),
+            text_literal(database_of(database, new)),
+            text_literal(&new.name)
+        );
+        for row in at.session.query_rows(&sql).await? {
+            let cells: Vec<String> = row.into_iter().flatten().collect();
+            let [kind, name] = cells.as_slice() else {
+                continue;
+            };
+            let (old, name) = (table_name(database, old), quote_ident(name));
+            at.run_ddl(&format!("ALTER TABLE {old} DROP {kind} {name}"))
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Drops the replaced tables and redirects the foreign keys that referenced them to the new tables.
+async fn drop_replaced_tables(
+    at: &mut MysqlDdlSession,
+    database: &str,
+    tables: &[TableSwap],
+    own: &[TablePlan],
+) -> Result<()> {
+    for (place, exchange) in tables.iter().enumerate() {
+        let old = qualified_old_name(database, place, exchange);
+        at.run_ddl(&format!("DROP TABLE IF EXISTS {old}")).await?;
+        // Referencing foreign keys followed the rename of the old table. Renaming the new table to
+        // that name and back, in one statement, moves them to the new table.
+        let table = table_name(database, &exchange.table.target);
+        let adopt = format!("RENAME TABLE {table} TO {old}, {old} TO {table}");
+        while let Err(failed) = at.run_ddl(&adopt).await {
+            let mut drops = Vec::new();
+            if INVALID_FK_REFERENCE.contains(&failed.number) {
+                drops = obsolete_foreign_key_drops(&mut at.session, database, (place, tables), own)
+                    .await?;
+            }
+            if drops.is_empty() {
+                return Err(failed.into());
+            }
+            for drop in drops {
+                at.run_ddl(&drop).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns statements that drop possibly obsolete foreign keys to the replaced table at index
+/// `place`: those of tables that are no longer replicated (dropped or awaiting a reload) and of
+/// tables that no longer reference it.
+///
+/// Used only when some foreign key is incompatible with the new table, for example after a key type
+/// change. MariaDB does not report which one.
+async fn obsolete_foreign_key_drops(
+    session: &mut MysqlSession,
+    database: &str,
+    (place, tables): (usize, &[TableSwap]),
+    own: &[TablePlan],
+) -> Result<Vec<String>> {
+    let exchange = &tables[place];
+    let is_new = |table: &&TableSchema| {
+        tables
+            .iter()
+            .any(|new| new.table.target.place() == table.place())
+    };
+    let is_loose = |table: &&TableSchema| {
+        let mut keys = table.foreign_keys.iter();
+        keys.all(|key| {
+            !key.references_table
+                .eq_ignore_ascii_case(&exchange.table.target.name)
+        })
+    };
+    let loose = own.iter().map(|plan| &plan.target).filter(is_loose);
+    let outdated: Vec<&TableSchema> = { exchange.left.iter().chain(loose) }
+        .filter(|table| !is_new(table))
+        .collect();
+    let sql = format!(
+        "SELECT constraint_schema, table_name, constraint_name FROM information_schema.referential_constraints \
+         WHERE unique_constraint_schema = {} AND referenced_table_name = {}",
+        text_literal(&old_database_name(database, exchange)),
+        text_literal(&old_table_name(place))
+    );
+    let drop = |row: Vec<Option<String>>| {
+        let [Some(schema), Some(name), Some(key)] = row.as_slice() else {
+            return None;
+        };
+        // The server may store names in lower case.
+        let table = outdated.iter().find(|table| {
+            database_of(database, table).eq_ignore_ascii_case(schema)
+                && table.name.eq_ignore_ascii_case(name)
+        })?;
+        Some(format!(
+            "ALTER TABLE {} DROP FOREIGN KEY {}",
+            table_name(database, table),
+            quote_ident(key)
+        ))
+    };
+    Ok(session
+        .query_rows(&sql)
+        .await?
+        .into_iter()
+        .filter_map(drop)
+        .collect())
+}
+
+fn old_database_name(database: &str, exchange: &TableSwap) -> String {
+    format!(
+        "{}{OLD_DATABASE_SUFFIX}",
+        database_of(database, &exchange.beside.target)
+    )
+}
+
+/// Returns the quoted, qualified name that a replaced table has until it is dropped.
+fn qualified_old_name(database: &str, place: usize, exchange: &TableSwap) -> String {
+    let away = old_database_name(database, exchange);
+    format!(
+        "{}.{}",
+        quote_ident(&away),
+        quote_ident(&old_table_name(place))
+    )
+}
+
+fn old_table_name(place: usize) -> String {
+    format!("sterna_old_{place}")
+}
+
+async fn table_exists(
+    session: &mut MysqlSession,
+    database: &str,
+    plan: &TablePlan,
+) -> Result<bool> {
+    let sql = format!(
+        "SELECT 1 FROM information_schema.tables WHERE table_schema = {} AND table_name = {}",
+        text_literal(database_of(database, &plan.target)),
+        text_literal(&plan.target.name)
+    );
+    Ok(session.query_row(&sql).await?.is_some())
+}
+
+/// Drops all staging databases whose names start with the prefix `place`.
+pub async fn drop_staging_databases(session: &mut MysqlSession, place: &str) -> Result<()> {
+    let sql = format!(
+        "SELECT schema_name FROM information_schema.schemata WHERE LEFT(schema_name, {}) = {}",
+        place.len(),
+        text_literal(place)
+    );
+    for row in session.query_rows(&sql).await? {
+        for name in row.into_iter().flatten() {
+            let drop = format!("DROP DATABASE IF EXISTS {}", quote_ident(&name));
+            session
+                .run_with_timeout(&drop, common::base::limits::DDL_DEADLINE_MS)
+                .await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,325 @@
+//! Reads table definitions and the server properties needed for planning.
+//!
+//! A column of unknown type gets the canonical type `Any`, which MySQL does not otherwise use. The
+//! job may exclude its table, so [`require_supported_types`] rejects it only when a selected table
+//! is sampled.
+
+use common::base::error_code::{Code, ErrorClass};
+use common::plan::naming::shell_word;
+use common::schema::{CanonicalType, Column, ColumnDefault, EndpointFacts, Engine, TableSchema};
+use common::spec::job::{self, JobSpec};
+use connector_base::{Error, Inspection, Result, Role};
+
+use super::columns::{read_database_columns, read_table_columns};
+use super::{create_table_parser, database_qualifiers, schema_objects, unicode_repair};
+use crate::connection::quote::{database_of, table_name, text_literal};
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+use crate::ddl::sql_builder;
+use crate::error::{COLUMN_DENIED, MysqlError, NO_SUCH_TABLE, TABLE_DENIED};
+use crate::load::metadata_tables::METADATA_TABLES;
+use crate::load::xa_recovery;
+use crate::read::write_detection;
+
+/// Maximum number of concurrent load transactions. Servers accept more, but storage rarely keeps
+/// up.
+const WRITERS_MAX: u32 = 64;
+
+/// Reads server properties and the catalog: full definitions on a source, and table names on a
+/// target.
+pub async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Inspection> {
+    let purpose = match role {
+        Role::Source => SessionUse::Read,
+        Role::Target => SessionUse::Load,
+    };
+    let mut session = host.open(role, purpose).await?;
+    let folds = session
+        .query_value("SELECT @@lower_case_table_names")
+        .await?;
+    let facts = EndpointFacts {
+        archive: None,
+        folds_names: folds.is_some_and(|folds| folds != "0"),
+        engine: Engine::Mysql,
+        version: session.info.version.clone(),
+        durable_prepare: !session.info.galera,
+        writers_max: WRITERS_MAX,
+        schema: None,
+    };
+    let mut notes = Vec::new();
+    let mut objects = Vec::new();
+    let mark = write_detection::read_write_marker(&mut session).await?;
+    let tables = match role {
+        Role::Source => {
+            let database = current_database(&mut session, &host.database).await?;
+            let tables = read_tables(&mut session, &database, Some(spec), &mut notes).await?;
+            let carried =
+                schema_objects::read_objects(&mut session, &database, spec, &tables).await?;
+            objects = carried.objects;
+            notes.extend(carried.notes);
+            let left = if spec.grants {
+                "global privileges and privileges granted through roles"
+            } else {
+                "accounts and privileges"
+            };
+            notes.push(format!("{left} are not migrated"));
+            tables
+        }
+        Role::Target => {
+            check_target(&mut session, host, &mut notes).await?;
+            list_table_names(&mut session, &host.database).await?
+        }
+    };
+    Ok(Inspection {
+        facts,
+        tables,
+        mark,
+        objects,
+        notes,
+    })
+}
+
+/// Returns the server's name for the current database. On a case-insensitive server, it may differ
+/// in case from the URL.
+pub async fn current_database(session: &mut MysqlSession, typed: &str) -> Result<String> {
+    let called = session.query_value("SELECT DATABASE()").await?;
+    Ok(called.unwrap_or_else(|| typed.to_owned()))
+}
+
+/// Fails unless the target is writable and allows `XA RECOVER`. Adds notes about risky or slow
+/// settings.
+async fn check_target(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    notes: &mut Vec<String>,
+) -> Result<()> {
+    let asked = "SELECT @@read_only, @@innodb_read_only, @@innodb_flush_log_at_trx_commit, \
+                 @@local_infile";
+    let row = session.query_row(asked).await?.unwrap_or_default();
+    let is = |at: usize, value: &str| row.get(at).is_some_and(|c| c.as_deref() == Some(value));
+    let is_off = |at: usize| is(at, "0") || is(at, "OFF");
+    if !is_off(1) || (!is_off(0) && !can_bypass_read_only(session).await?) {
+        let what = format!("{}: the server is read-only", host.name);
+        return Err(Error::permanent(Code::TargetReadOnly, what));
+    }
+    xa_recovery::list_prepared(session).await?;
+    if is(2, "0") {
+        notes.push(
+            "the target has innodb_flush_log_at_trx_commit = 0: a server crash can lose \
+             committed transactions"
+                .to_owned(),
+        );
+    }
+    let explicit = "SELECT @@explicit_defaults_for_timestamp";
+    if session.query_value(explicit).await?.as_deref() == Some("0")
+        && session.run(sql_builder::EXPLICIT_DEFAULTS).await.is_err()
+    {
+        notes.push(
+            "the target has explicit_defaults_for_timestamp off, and the user cannot set it: \
+             a TIMESTAMP column without a default will be updated automatically on every \
+             UPDATE"
+                .to_owned(),
+        );
+    }
+    if is(3, "0") {
+        notes.push(
+            "the target has local_infile off: rows are loaded with INSERT, which is slower"
+                .to_owned(),
+        );
+    }
+    Ok(())
+}
+
+/// Returns whether the user has a privilege that bypasses `read_only`.
+pub async fn can_bypass_read_only(session: &mut MysqlSession) -> Result<bool> {
+    let grants = session.query_rows("SHOW GRANTS").await?;
+    let grants = grants.into_iter().flatten().flatten();
+    let mut global = grants.filter(|grant| grant.contains(" ON *.* "));
+    Ok(global.any(|grant| {
+        ["READ_ONLY ADMIN", "READ ONLY ADMIN", "CONNECTION_ADMIN"]
+            .iter()
+            .any(|right| grant.contains(right))
+            || (grant.contains(" SUPER") || grant.contains("ALL PRIVILEGES"))
+    }))
+}
+
+async fn list_table_names(session: &mut MysqlSession, database: &str) -> Result<Vec<TableSchema>> {
+    let sql = format!(
+        "SELECT table_name FROM information_schema.tables WHERE table_schema = {} AND \
+         table_type <> 'SEQUENCE' ORDER BY table_name",
+        text_literal(database)
+    );
+    let rows = session.query_rows(&sql).await?;
+    let names = rows.into_iter().filter_map(|row| row.into_iter().next()?);
+    Ok(names
+        .filter(|name| !METADATA_TABLES.contains(&name.as_str()))
+        .map(|name| empty_table(&name))
+        .collect())
+}
+
+fn empty_table(name: &str) -> TableSchema {
+    TableSchema {
+        schema: None,
+        member: None,
+        name: name.to_owned(),
+        columns: Vec::new(),
+        primary_key: Vec::new(),
+        indexes: Vec::new(),
+        foreign_keys: Vec::new(),
+        auto_increment: None,
+        native_options: String::new(),
+        native_ddl: None,
+        native_key: None,
+        non_transactional: false,
+        checks: Vec::new(),
+        comment: String::new(),
+        rows_estimate: 0,
+        bytes_estimate: 0,
+    }
+}
+
+/// Reads the definitions of all tables in the database. The server withholds the definition of a
+/// table with only column-level privileges, which is an error if `spec` selects that table.
+pub async fn read_tables(
+    session: &mut MysqlSession,
+    database: &str,
+    spec: Option<&JobSpec>,
+    notes: &mut Vec<String>,
+) -> Result<Vec<TableSchema>> {
+    let sql = format!(
+        "SELECT table_name, table_rows, data_length, auto_increment, engine, table_collation, \
+         table_comment, table_type FROM information_schema.tables WHERE table_schema = {} AND table_type IN \
+         ('BASE TABLE', 'SYSTEM VERSIONED') AND table_name NOT IN ({}) ORDER BY table_name",
+        text_literal(database),
+        METADATA_TABLES.map(text_literal).join(", ")
+    );
+    let rows = session.query_rows(&sql).await?;
+    let mut columns = read_database_columns(session, database).await?;
+    let mut tables = Vec::with_capacity(rows.len());
+    for row in rows {
+        let cell = |at: usize| row.get(at).cloned().flatten();
+        let number = |at: usize| cell(at).and_then(|cell| cell.parse::<u64>().ok());
+        let name = cell(0).unwrap_or_default();
+        let mut table = empty_table(&name);
+        table.columns = columns.remove(&name).unwrap_or_default();
+        table.rows_estimate = number(1).unwrap_or(0);
+        table.bytes_estimate = number(2).unwrap_or(0);
+        table.auto_increment = number(3);
+        if cell(7).as_deref() == Some("SYSTEM VERSIONED") {
+            notes.push(format!(
+                "table {name} is system-versioned: its current rows are copied, not its history"
+            ));
+        }
+        let create = match show_create_table(session, database, &mut table).await {
+            // The table was dropped concurrently.
+            Err(failed) if failed.number == NO_SUCH_TABLE => continue,
+            Err(failed) if is_unreadable(&failed, spec) => {
+                fail_if_selected(failed, &name, spec)?;
+                tables.push(table);
+                continue;
+            }
+            create => create?,
+        };
+        table.foreign_keys =
+            create_table_parser::parse_foreign_keys(&create, database, &name, notes);
+        for column in &mut table.columns {
+            if let Some(ColumnDefault::Expression(text)) = &mut column.default {
+                *text = database_qualifiers::strip_database(text, database);
+            }
+        }
+        let engine = cell(4).unwrap_or_default();
+        let (collation, comment) = (cell(5).unwrap_or_default(), cell(6).unwrap_or_default());
+        table.comment.clone_from(&comment);
+        create_table_parser::parse_create_table(
+            &database_qualifiers::strip_database(&create, database),
+            &mut table,
+        );
+        if let Some(options) = create_table_parser::without_storage_location(&table.native_options)
+        {
+            notes.push(format!(
+                "table {name} has a custom TABLESPACE or DATA DIRECTORY: on the target it is \
+                 created in the default location"
+            ));
+            table.native_options = options;
+        }
+        if !engine.eq_ignore_ascii_case("InnoDB") {
+            notes.push(format!(
+                "table {name}: uses {engine} on the source and InnoDB on the target"
+            ));
+            table.non_transactional = true;
+            table.native_options =
+                sql_builder::innodb_options(&table.native_options, &collation, &comment);
+        }
+        tables.push(table);
+    }
+    Ok(tables)
+}
+
+/// Returns whether a `SHOW CREATE TABLE` error matters only if the job selects the table. Without a
+/// job specification, only privilege errors qualify.
+fn is_unreadable(failed: &MysqlError, spec: Option<&JobSpec>) -> bool {
+    let lasts = failed.number != 0 && failed.error.class == ErrorClass::Permanent;
+    [TABLE_DENIED, COLUMN_DENIED].contains(&failed.number) || (lasts && spec.is_some())
+}
+
+fn fail_if_selected(failed: MysqlError, table: &str, spec: Option<&JobSpec>) -> Result<()> {
+    if !spec.is_some_and(|spec| spec.chooses(table)) {
+        return Ok(());
+    }
+    let mut error = failed.error;
+    let without = format!(
+        "-x {}: exclude this table from the job",
+        shell_word(&job::exact_pattern(table))
+    );
+    error.failure.fixes.push(without);
+    Err(error)
+}
+
+/// Returns the output of `SHOW CREATE TABLE`, repairing corrupted characters there and in the
+/// table's columns.
+async fn show_create_table(
+    session: &mut MysqlSession,
+    database: &str,
+    table: &mut TableSchema,
+) -> std::result::Result<String, MysqlError> {
+    let name = table_name(database, table);
+    let row = session
+        .query_row(&format!("SHOW CREATE TABLE {name}"))
+        .await?;
+    let create = row.and_then(|row| row.into_iter().nth(1)?);
+    unicode_repair::repair_definition(
+        session,
+        &name,
+        &mut table.columns,
+        &create.unwrap_or_default(),
+    )
+    .await
+}
+
+/// Returns the columns that `table` currently has on the server, with exact `ENUM` and `SET`
+/// labels.
+pub async fn existing_columns(
+    session: &mut MysqlSession,
+    database: &str,
+    table: &TableSchema,
+) -> Result<Vec<Column>> {
+    let name = table_name(database, table);
+    let mut there = read_table_columns(session, database_of(database, table), &table.name).await?;
+    for column in &mut there {
+        unicode_repair::repair_enum_labels(session, &name, column).await?;
+    }
+    Ok(there)
+}
+
+/// Fails if a copied column of the table has an unsupported type.
+pub fn require_supported_types(table: &TableSchema) -> Result<()> {
+    let unknown = |column: &&Column| column.canonical == CanonicalType::Any;
+    match table.copied_columns().find(unknown) {
+        None => Ok(()),
+        Some(column) => {
+            let what = format!(
+                "column {}.{} has the unsupported type {}",
+                table.name, column.name, column.native_type
+            );
+            Err(Error::permanent(Code::UnsupportedType, what))
+        }
+    }
+}

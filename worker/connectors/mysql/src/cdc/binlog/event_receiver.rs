@@ -1,0 +1,212 @@
+//! Receives raw binlog events over a replica connection and verifies their checksums, without
+//! interpreting them.
+
+use std::time::Duration;
+
+use common::base::error_code::{Code, ErrorClass};
+use common::base::id::JobUid;
+use common::base::limits;
+use connector_base::{Error, Result, Role};
+use futures::{FutureExt, StreamExt};
+use mysql_async::prelude::Queryable;
+use mysql_async::{BinlogStream, BinlogStreamRequest};
+use mysql_common::binlog::consts::{BinlogChecksumAlg, EventFlags, EventType};
+use mysql_common::binlog::events::Event;
+use tokio::time::timeout;
+
+use super::dump_protocol::BinlogDump;
+use super::position::BinlogCoordinates;
+use super::status_queries::{self, replica_id, replica_uuid};
+use crate::connection::session::{MysqlHost, MysqlSession};
+use crate::error::classify;
+
+/// A replica connection that receives binlog events. Dropping it closes the connection, which the
+/// server notices at its next heartbeat.
+pub struct BinlogReceiver {
+    transport: DumpTransport,
+    name: String,
+}
+
+/// The implementation of the dump protocol in use: Sterna's or the driver's.
+enum DumpTransport {
+    Direct(Box<BinlogDump>),
+    Driver(Box<BinlogStream>),
+}
+
+impl DumpTransport {
+    /// Returns the next event, or `None` if the server has ended the stream. This method is cancel
+    /// safe.
+    async fn next(&mut self) -> Option<mysql_async::Result<Event>> {
+        match self {
+            DumpTransport::Direct(dump) => dump.next().await.transpose(),
+            DumpTransport::Driver(stream) => stream.next().await,
+        }
+    }
+}
+
+impl BinlogReceiver {
+    /// Connects as the job's replica and requests the binlog from `start`.
+    pub async fn open(
+        host: &MysqlHost,
+        mut session: MysqlSession,
+        job: &JobUid,
+        start: &BinlogCoordinates,
+    ) -> Result<BinlogReceiver> {
+        let name = host.name.as_str();
+        if start.offset > u64::from(u32::MAX) {
+            let what = format!(
+                "cannot resume at {start}: the replication protocol supports offsets up to 4 \
+                 GiB, and a single large transaction made this binlog file longer"
+            );
+            return Err(Error::permanent(Code::LogLost, what));
+        }
+        let heartbeat = limits::LOG_HEARTBEAT_MS * 1_000_000;
+        let uuid = replica_uuid(job);
+        // Set both old and new variable names, since servers read different ones. Without
+        // capability 4, MariaDB tries to rewrite events for an older replica and was observed to
+        // fail.
+        let settings = format!(
+            "SET @mariadb_slave_capability = 4, @master_heartbeat_period = {heartbeat}, \
+             @source_heartbeat_period = {heartbeat}, @slave_uuid = '{uuid}', \
+             @replica_uuid = '{uuid}', @source_binlog_checksum = 'ALL'"
+        );
+        let deadline = Duration::from_millis(limits::STATEMENT_DEADLINE_MS);
+        if session.info.mariadb {
+            kill_stalled_dumps(&mut session).await?;
+        } else {
+            // Only MySQL compresses whole transactions and therefore needs the direct reader.
+            let dump = BinlogDump::open(host, &settings, replica_id(job), start);
+            if let Ok(Some(dump)) = timeout(deadline, dump).await {
+                return Ok(BinlogReceiver {
+                    transport: DumpTransport::Direct(Box::new(dump)),
+                    name: name.to_owned(),
+                });
+            }
+        }
+        let mut conn = session.into_conn()?;
+        let request = BinlogStreamRequest::new(replica_id(job))
+            .with_hostname(b"sterna")
+            .with_filename(start.file.as_bytes())
+            .with_pos(start.offset);
+        let opened = timeout(deadline, async {
+            conn.query_drop(settings).await?;
+            conn.get_binlog_stream(request).await
+        });
+        let opened = opened.await;
+        match opened {
+            Ok(Ok(stream)) => Ok(BinlogReceiver {
+                transport: DumpTransport::Driver(Box::new(stream)),
+                name: name.to_owned(),
+            }),
+            Ok(Err(error)) => Err(classify(&error, name, Role::Source).error),
+            Err(_) => {
+                let what = format!("{name}: the binlog dump request timed out");
+                Err(Error::transient(Code::Unreachable, what))
+            }
+        }
+    }
+
+    /// Returns the next event after verifying its checksum.
+    pub async fn next(&mut self) -> Result<Event> {
+        // Most events are already buffered, so avoid creating a timer for them.
+        let event = match self.transport.next().now_or_never() {
+            Some(event) => event,
+            None => {
+                let silence = Duration::from_millis(limits::LOG_SILENCE_MS);
+                let Ok(event) = timeout(silence, self.transport.next()).await else {
+                    let what = format!(
+                        "{}: timed out waiting for a binlog event or heartbeat",
+                        self.name
+                    );
+                    return Err(Error::transient(Code::Unreachable, what));
+                };
+                event
+            }
+        };
+        match event {
+            Some(Ok(event)) => {
+                self.verify_checksum(&event)?;
+                Ok(event)
+            }
+            Some(Err(error)) => Err(self.classify_error(&error)),
+            None => {
+                let what = format!("{}: the server closed the binlog stream", self.name);
+                Err(Error::transient(Code::Unreachable, what))
+            }
+        }
+    }
+
+    fn classify_error(&self, error: &mysql_async::Error) -> Error {
+        let failed = classify(error, &self.name, Role::Source);
+        let mysql_async::Error::Server(server) = error else {
+            return failed.error;
+        };
+        match status_queries::classify_dump_error(server.code, &server.message) {
+            Some(mut failure) => {
+                failure.what = format!("{}: {}", self.name, failure.what);
+                // Retry if the server is shutting down or another session of this job has
+                // connected.
+                let passing = ["slave with the same", "replica with the same", "shutdown"];
+                let class = if passing.iter().any(|words| server.message.contains(words)) {
+                    ErrorClass::Transient
+                } else {
+                    ErrorClass::Permanent
+                };
+                Error { class, failure }
+            }
+            None => failed.error,
+        }
+    }
+
+    fn verify_checksum(&self, event: &Event) -> Result<()> {
+        let (header, footer) = (event.header(), event.footer());
+        let made_up = header.flags().contains(EventFlags::LOG_EVENT_ARTIFICIAL_F);
+        // Events inside a compressed transaction have no checksum, and format description events
+        // use different checksum rules.
+        if made_up
+            || !footer.get_checksum_enabled()
+            || header.event_type_raw() == EventType::FORMAT_DESCRIPTION_EVENT as u8
+            || header.event_type_raw() == EventType::HEARTBEAT_EVENT as u8
+        {
+            return Ok(());
+        }
+        let crc = BinlogChecksumAlg::BINLOG_CHECKSUM_ALG_CRC32;
+        if footer.get_checksum_alg().ok().flatten() != Some(crc) {
+            return Ok(());
+        }
+        let found = event.calc_checksum(crc).to_le_bytes();
+        if event.checksum().is_some_and(|checksum| checksum != found) {
+            let what = format!(
+                "{}: checksum mismatch in the binlog event that ends at offset {}",
+                self.name,
+                header.log_pos()
+            );
+            return Err(Error::transient(Code::SourceFailed, what));
+        }
+        Ok(())
+    }
+}
+
+/// Kills this user's dump sessions that are blocked on writing to a stalled worker.
+///
+/// MariaDB sends nothing to a reconnecting replica until its previous session has ended, and a
+/// blocked session was observed to end only after `net_write_timeout`. The retry after a timeout
+/// therefore kills the connection explicitly.
+async fn kill_stalled_dumps(session: &mut MysqlSession) -> Result<()> {
+    let sql = "SELECT id FROM information_schema.processlist WHERE command = 'Killed' AND state = 'Writing to net' \
+               AND info IS NULL AND user = SUBSTRING_INDEX(USER(), '@', 1)";
+    for id in session
+        .query_rows(sql)
+        .await?
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        match session.run(&format!("KILL CONNECTION {id}")).await {
+            Err(failed) if failed.number == 0 => return Err(failed.into()),
+            // The session may have ended already.
+            _ => {}
+        }
+    }
+    Ok(())
+}

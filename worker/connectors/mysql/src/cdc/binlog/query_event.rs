@@ -1,0 +1,177 @@
+//! Parses binlog query events into Unicode SQL text and the SQL modes needed to tokenize it. The
+//! server logs each statement in the client's character set.
+
+use std::borrow::Cow;
+
+use mysql_common::collations::{Collation, CollationId};
+
+use super::sql_lexer::LexerMode;
+use crate::catalog::charset_conversion::Charset;
+
+/// An SQL statement from a binlog query event, with its session context.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BinlogStatement {
+    /// The session's default database. It may be empty or differ from the database of the affected
+    /// table.
+    pub schema: String,
+    pub text: String,
+    pub dialect: LexerMode,
+    /// Whether the statement may have changed the catalog. MySQL also logs `CREATE … IF NOT EXISTS`
+    /// for an existing table, but without a DDL transaction ID.
+    pub changed: bool,
+}
+
+/// The `ANSI_QUOTES` bit of `sql_mode`.
+const ANSI_QUOTES: u64 = 1 << 2;
+const NO_BACKSLASH_ESCAPES: u64 = 1 << 20;
+
+/// The status variables of a query event that Sterna uses.
+#[derive(Default)]
+struct QueryStatusVariables {
+    sql_mode: u64,
+    /// The collation ID that identifies the client's character set.
+    collation: Option<u16>,
+    has_ddl_xid: bool,
+}
+
+impl BinlogStatement {
+    /// Parses the payload of a query event, or returns `None` if it is malformed. `more` is the
+    /// number of extra header bytes, which `LOAD DATA` events have.
+    pub fn read(data: &[u8], more: usize, mariadb: bool) -> Option<BinlogStatement> {
+        let schema = usize::from(*data.get(8)?);
+        let variables = usize::from(u16::from_le_bytes(data.get(11..13)?.try_into().ok()?));
+        let rest = data.get(13 + more..)?;
+        let (variables, rest) = rest.split_at_checked(variables)?;
+        let (schema, rest) = rest.split_at_checked(schema)?;
+        let words = rest.get(1..)?;
+        let found = read_variables(variables);
+        Some(BinlogStatement {
+            schema: String::from_utf8_lossy(schema).into_owned(),
+            text: decode_sql_text(words, found.collation).into_owned(),
+            dialect: LexerMode {
+                ansi_quotes: found.sql_mode & ANSI_QUOTES != 0,
+                no_backslash_escapes: found.sql_mode & NO_BACKSLASH_ESCAPES != 0,
+                mariadb,
+            },
+            changed: mariadb || found.has_ddl_xid,
+        })
+    }
+}
+
+/// Parses the status variables, a sequence of code and value pairs. Parsing stops at an unknown
+/// code, whose length is unknown; servers have always added new codes at the end.
+fn read_variables(mut data: &[u8]) -> QueryStatusVariables {
+    let mut found = QueryStatusVariables::default();
+    while let Some((code, rest)) = data.split_first() {
+        let counted = |at: usize| rest.get(at).map(|length| usize::from(*length) + 1);
+        let length = match code {
+            0 | 3 | 10 => Some(4),
+            1 | 9 | 17 | 129 => Some(8),
+            2 => counted(0).map(|length| length + 1),
+            4 => Some(6),
+            5 | 6 => counted(0),
+            7 | 8 | 18 => Some(2),
+            11 => counted(0).and_then(|first| Some(first + counted(first)?)),
+            12 => database_list_length(rest),
+            13 | 128 => Some(3),
+            14 | 15 => None,
+            16 | 19 | 20 => Some(1),
+            _ => None,
+        };
+        let Some((value, rest)) = length.and_then(|length| rest.split_at_checked(length)) else {
+            break;
+        };
+        match code {
+            1 => found.sql_mode = value.try_into().map_or(0, u64::from_le_bytes),
+            4 => found.collation = Some(u16::from_le_bytes([value[0], value[1]])),
+            17 => found.has_ddl_xid = true,
+            _ => {}
+        }
+        data = rest;
+    }
+    found
+}
+
+/// Returns the byte length of the updated-databases variable: a count (254 if there are too many to
+/// list), then NUL-terminated names.
+fn database_list_length(data: &[u8]) -> Option<usize> {
+    let (count, rest) = data.split_first()?;
+    if *count == 254 {
+        return Some(1);
+    }
+    let mut ends = rest.iter().enumerate().filter(|(_, byte)| **byte == 0);
+    match count {
+        0 => Some(1),
+        count => ends.nth(usize::from(*count) - 1).map(|(at, _)| at + 2),
+    }
+}
+
+/// Converts SQL text from the client's character set. Invalid bytes become U+FFFD; they can occur
+/// only in literals and comments, because the server accepted all identifiers.
+fn decode_sql_text(words: &[u8], collation: Option<u16>) -> Cow<'_, str> {
+    let charset = collation.and_then(collation_charset);
+    let charset = charset.and_then(|name| Charset::of(Some(name)).flatten());
+    match charset {
+        Some(charset) if !words.is_ascii() => Cow::Owned(charset.lossy(words)),
+        _ => String::from_utf8_lossy(words),
+    }
+}
+
+/// Returns the character set of a collation ID, or `None` if the text can be read as UTF-8.
+fn collation_charset(number: u16) -> Option<&'static str> {
+    // MariaDB numbers its NO PAD collations from 1024, and its Unicode 14 collations from 2048 with
+    // 256 IDs per character set.
+    let number = match number {
+        2048.. => return None,
+        1024.. => number - 1024,
+        _ => number,
+    };
+    let charset = Collation::resolve(CollationId::from(number)).charset;
+    let utf8 = ["utf8", "utf8mb3", "utf8mb4", "binary", "ascii"];
+    (!utf8.contains(&charset)).then_some(charset)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn query_payload(variables: &[u8], words: &[u8]) -> Vec<u8> {
+        let mut data = vec![0; 13];
+        data[8] = 2;
+        data[11] = variables.len() as u8;
+        data.extend(variables);
+        data.extend(b"db\0");
+        data.extend(words);
+        data
+    }
+
+    #[test]
+    fn statements_are_read_in_the_character_set_of_their_session() {
+        let read = |variables: &[u8], words: &[u8]| {
+            BinlogStatement::read(&query_payload(variables, words), 0, true).expect("whole")
+        };
+        let latin1 = [
+            0, 0, 0, 0, 0, 1, 4, 0, 16, 0, 0, 0, 0, 0, 6, 3, b's', b't', b'd', 4, 8, 0, 8, 0, 33, 0,
+        ];
+        let found = read(&latin1, b"truncate getr\xe4nk");
+        assert_eq!(found.text, "truncate getränk");
+        assert_eq!(found.schema, "db");
+        assert!(found.dialect.ansi_quotes && found.dialect.no_backslash_escapes);
+        let found = read(&[4, 33, 0, 33, 0, 33, 0], "truncate getränk".as_bytes());
+        assert_eq!(found.text, "truncate getränk");
+        assert!(!found.dialect.ansi_quotes);
+        // In Shift JIS, the backslash byte 0x5C also occurs inside multibyte characters.
+        let found = read(&[4, 13, 0, 13, 0, 33, 0], b"drop table `\x95\x5c`");
+        assert_eq!(found.text, "drop table `表`");
+    }
+
+    #[test]
+    fn ddl_xid_marks_mysql_catalog_changes() {
+        let with = [12, 2, b'a', 0, b'b', 0, 17, 1, 0, 0, 0, 0, 0, 0, 0];
+        let read =
+            |variables: &[u8]| BinlogStatement::read(&query_payload(variables, b"x"), 0, false);
+        assert!(read(&with).expect("whole").changed);
+        assert!(!read(&with[..6]).expect("whole").changed);
+        assert_eq!(BinlogStatement::read(&[0; 12], 0, false), None);
+    }
+}

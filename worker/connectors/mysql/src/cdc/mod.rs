@@ -1,0 +1,189 @@
+//! Change data capture (CDC) from a MySQL or MariaDB source: opens change streams and queries
+//! binlog positions and current source state. Sterna reads the binlog as a replica and stores
+//! nothing on the source for this purpose.
+
+pub mod binlog;
+pub mod decode;
+pub mod external_write_scan;
+mod indirect_writes;
+pub mod prerequisites;
+pub mod start_position;
+pub mod statement_classifier;
+pub mod stream;
+
+use std::sync::Arc;
+
+use common::base::error_code::Code;
+use common::base::id::JobUid;
+use common::cdc::{CdcAvailability, LogState, Position, StartPosition};
+use common::schema::{SchemaObject, TableRef, TableSchema};
+use common::spec::job::JobSpec;
+use connector_base::{
+    CaptureSetupRequest, ChangeStream, Error, HostInfo, Result, Role, SourceTransaction,
+    StreamRequest,
+};
+
+use self::binlog::event_receiver::BinlogReceiver;
+use self::binlog::position::{BinlogCoordinates, BinlogPosition};
+use self::binlog::status_queries;
+use self::decode::change_batches::ChangeBatchDecoder;
+use self::statement_classifier::TableResolver;
+use self::stream::BinlogChangeStream;
+use crate::connection::quote::{quote_ident, text_literal};
+use crate::connection::server_variables::current_account;
+use crate::connection::session::{MysqlHost, SessionUse};
+use crate::error::NO_SUCH_TABLE;
+
+pub async fn check_cdc_support(
+    host: &MysqlHost,
+    tables: &[TableSchema],
+    spec: &JobSpec,
+) -> Result<CdcAvailability> {
+    prerequisites::check_cdc_prerequisites(host, tables, spec).await
+}
+
+pub async fn logs_cascades(host: &MysqlHost) -> Result<bool> {
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    prerequisites::logs_cascades(&mut session).await
+}
+
+pub async fn start_position(host: &MysqlHost, work: CaptureSetupRequest) -> Result<StartPosition> {
+    start_position::establish_start_position(host, work).await
+}
+
+pub async fn release_source(host: &MysqlHost, job: &JobUid) -> Result<()> {
+    start_position::release_dump_session(host, job).await
+}
+
+pub async fn current_position(host: &MysqlHost) -> Result<Position> {
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    let status = status_queries::binlog_status(&mut session)
+        .await?
+        .ok_or_else(status_queries::binlog_disabled_error)?;
+    Ok(status_queries::coordinates_to_position(&status.end))
+}
+
+pub async fn read_host_info(host: &MysqlHost) -> Result<HostInfo> {
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    let sql = "SELECT CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED), @@datadir";
+    let mut cells = session
+        .query_row(sql)
+        .await?
+        .unwrap_or_default()
+        .into_iter();
+    let clock = cells.next().flatten();
+    Ok(HostInfo {
+        clock_us: clock.and_then(|text| text.parse().ok()),
+        directory: cells.next().flatten(),
+    })
+}
+
+pub async fn position_state(
+    host: &MysqlHost,
+    _job: &JobUid,
+    position: &Position,
+) -> Result<LogState> {
+    start_position::binlog_state(host, position).await
+}
+
+pub async fn resolve_position(host: &MysqlHost, text: &str) -> Result<StartPosition> {
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    let place = status_queries::resolve_user_position(&mut session, text).await?;
+    Ok(StartPosition {
+        position: place.position(),
+        identity: status_queries::server_identity(&mut session).await?,
+    })
+}
+
+pub async fn open_change_stream(
+    host: &MysqlHost,
+    request: StreamRequest,
+) -> Result<Box<dyn ChangeStream>> {
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    let mut after = BinlogPosition::parse(&request.after.text)?;
+    status_queries::validate_position(&mut session, &after, &request.identity).await?;
+    if after.executed.is_none() && session.info.mariadb {
+        after.executed = status_queries::gtids_at(&mut session, &after.point).await?;
+    }
+    let folded = session
+        .query_value("SELECT @@lower_case_table_names")
+        .await?;
+    let folded = folded.as_deref() != Some("0");
+    let mariadb = session.info.mariadb;
+    let database = &host.database;
+    let mut names = TableResolver::new(&request.tables, database, folded, request.choice);
+    names.strangers = request.strangers;
+    let names = Arc::new(names);
+    let rows = ChangeBatchDecoder::new(Arc::new(request.tables), Arc::clone(&names), mariadb);
+    let source = BinlogReceiver::open(host, session, &request.job, after.start()).await?;
+    let identity = request.identity;
+    let stream = BinlogChangeStream::new(host, identity, names, source, rows, after, request.since);
+    Ok(Box::new(stream))
+}
+
+/// Returns whether a transaction is visible in a snapshot, which is identified by its binlog
+/// position.
+pub fn is_in_snapshot(origin: &SourceTransaction, snapshot: &str) -> Result<bool> {
+    let first = snapshot.split(' ').next().unwrap_or_default();
+    let Some(point) = BinlogCoordinates::parse(first) else {
+        let what = format!("snapshot position {snapshot:?} is not a valid binlog position");
+        return Err(Error::permanent(Code::Internal, what));
+    };
+    Ok(origin.order <= point.order())
+}
+
+pub async fn refresh_sequences(host: &MysqlHost, objects: &mut [SchemaObject]) -> Result<()> {
+    if !objects.iter().any(SchemaObject::is_value) {
+        return Ok(());
+    }
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    crate::catalog::schema_objects::refresh_sequence_values(&mut session, &host.database, objects)
+        .await
+}
+
+/// Confirms that an unlisted table was dropped and is not merely hidden by missing privileges.
+/// Grants outlive their table, so selecting from a dropped table reports that it does not exist.
+pub async fn confirm_table_dropped(host: &MysqlHost, table: &TableRef) -> Result<()> {
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    let database = table.schema.as_deref().unwrap_or(&host.database);
+    let other = format!(
+        "SELECT 1 FROM information_schema.tables WHERE table_schema = {} AND table_name = {} AND \
+         table_type NOT IN ('BASE TABLE', 'SYSTEM VERSIONED')",
+        text_literal(database),
+        text_literal(&table.name)
+    );
+    if session.query_row(&other).await?.is_some() {
+        // A view or sequence has replaced the table.
+        return Ok(());
+    }
+    let name = format!("{}.{}", quote_ident(database), quote_ident(&table.name));
+    let Err(failed) = session
+        .query_row(&format!("SELECT 1 FROM {name} LIMIT 0"))
+        .await
+    else {
+        let what = format!(
+            "table {name} was created while Sterna was checking whether it had been dropped"
+        );
+        return Err(Error::transient(Code::SourceFailed, what));
+    };
+    match failed.error.failure.code {
+        _ if failed.number == NO_SUCH_TABLE => Ok(()),
+        Code::Privileges => {
+            let what = format!(
+                "table {name} is no longer visible to the user; without the SELECT privilege, \
+                 Sterna cannot determine whether it was dropped"
+            );
+            let mut error = Error::permanent(Code::Privileges, what);
+            let user = current_account(&mut session).await?;
+            let grant = format!("GRANT SELECT ON {}.* TO {user}", quote_ident(database));
+            error.failure.fixes.push(grant);
+            Err(error)
+        }
+        _ => Err(failed.into()),
+    }
+}
+
+pub async fn source_auto_increment(host: &MysqlHost, table: &TableSchema) -> Result<Option<u64>> {
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    crate::ddl::schema_tasks::next_auto_increment(&mut session, &host.database, table).await
+}

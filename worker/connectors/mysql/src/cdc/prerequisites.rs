@@ -1,0 +1,335 @@
+//! Checks the prerequisites for CDC: binlog settings, replication privileges, and tables whose
+//! changes the binlog does not fully record.
+
+use std::collections::BTreeSet;
+
+use common::base::error_code::{Code, ErrorClass, Failure};
+use common::cdc::{CdcAvailability, foreign_key_cascade};
+use common::schema::TableSchema;
+use common::spec::job::JobSpec;
+use connector_base::shared::preflight::cdc_blockers::CdcBlockers;
+use connector_base::{Error, NotVisible, Probed, Result, Role};
+
+use super::binlog::status_queries;
+use crate::connection::quote::{quote_ident, text_literal};
+use crate::connection::server_variables::{current_account, global_variable};
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+use crate::connection::{amazon_rds, replica_status};
+use crate::error::MysqlError;
+use crate::read::snapshot_position;
+
+/// The privilege required to stream the binlog.
+const BINLOG_PRIVILEGE: &str = "REPLICATION SLAVE";
+
+/// Builds a permanent error, with a remedy, for a binlog that cannot be used for CDC.
+pub fn binlog_unusable_error(what: impl Into<String>, fix: impl Into<String>) -> Error {
+    Error {
+        class: ErrorClass::Permanent,
+        failure: cdc_failure(what, fix),
+    }
+}
+
+fn cdc_failure(what: impl Into<String>, fix: impl Into<String>) -> Failure {
+    Failure::new(Code::LogUnusable, what).fix(fix)
+}
+
+/// Determines whether the binlog can be used for CDC of `tables`. Checks settings, privileges and
+/// tables, and reports the first category that fails.
+pub async fn check_cdc_prerequisites(
+    host: &MysqlHost,
+    tables: &[TableSchema],
+    spec: &JobSpec,
+) -> Result<CdcAvailability> {
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    let mut found = match check_binlog_settings(&mut session).await? {
+        Some(failure) => Some(failure),
+        None => match check_cdc_privileges(&mut session, host, tables).await? {
+            Some(failure) => Some(failure),
+            None => check_cdc_tables(&mut session, host, tables, spec).await?,
+        },
+    };
+    if let Some(failure) = &mut found
+        && amazon_rds::is_rds(&mut session).await
+    {
+        amazon_rds::adapt_remedies(&mut failure.fixes);
+    }
+    Ok(found.map_or(CdcAvailability::Usable, CdcAvailability::Unusable))
+}
+
+async fn check_binlog_settings(session: &mut MysqlSession) -> Result<Option<Failure>> {
+    if session.query_value("SELECT @@log_bin").await?.as_deref() != Some("1") {
+        return Ok(Some(cdc_failure(
+            "binary logging is disabled (log_bin is OFF)",
+            "start the server with --log-bin --server-id=1 --binlog-format=ROW",
+        )));
+    }
+    let wanted = [
+        (
+            "binlog_format",
+            "ROW",
+            "CDC requires row-based binary logging",
+        ),
+        (
+            "binlog_row_image",
+            "FULL",
+            "CDC requires full row images in the binlog",
+        ),
+        (
+            "binlog_row_value_options",
+            "",
+            "CDC requires complete JSON values in the binlog",
+        ),
+    ];
+    let mut wrong = CdcBlockers::default();
+    for (name, value, what) in wanted {
+        let found = global_variable(session, name).await?;
+        if found
+            .as_ref()
+            .is_some_and(|found| !found.eq_ignore_ascii_case(value))
+        {
+            let what = format!("{what}: {name} is {}", found.unwrap_or_default());
+            let fix = format!(
+                "SET GLOBAL {name} = '{value}' (existing sessions keep the old value until \
+                 they reconnect)"
+            );
+            wrong.add(what, Some(fix));
+        }
+    }
+    if !wrong.is_empty() {
+        return Ok(wrong.into_failure());
+    }
+    // A replica writes replicated changes to its own binlog only if log_replica_updates is on.
+    let passes_on = match global_variable(session, "log_replica_updates").await? {
+        None => global_variable(session, "log_slave_updates").await?,
+        known => known,
+    };
+    let is_off = passes_on.is_some_and(|passes_on| passes_on == "OFF");
+    if is_off && session.info.galera {
+        return Ok(Some(cdc_failure(
+            "the server is a Galera node with log_slave_updates OFF, so its binlog lacks \
+             writes from other nodes",
+            "restart the server with --log-slave-updates, or use a node that has this option \
+             as the source",
+        )));
+    }
+    if !is_off {
+        return Ok(None);
+    }
+    Ok(match replica_status::is_replica(session).await? {
+        Probed::Known(false) => None,
+        Probed::Known(true) => Some(cdc_failure(
+            "the server is a replica with log_slave_updates OFF, so its binlog lacks \
+             replicated changes",
+            "restart the server with --log-slave-updates, or use its primary as the source",
+        )),
+        Probed::Unknown(NotVisible { subject, fix }) => Some(cdc_failure(
+            format!("cannot see {subject}, and log_slave_updates is OFF"),
+            fix,
+        )),
+    })
+}
+
+/// Returns whether the server may be a replica. The result is false only if the server is known not
+/// to be one.
+#[deprecated = "cannot tell a replica from an unknown status"]
+pub async fn is_replica(session: &mut MysqlSession) -> bool {
+    !matches!(
+        replica_status::is_replica(session).await,
+        Ok(Probed::Known(false))
+    )
+}
+
+/// Tests each privilege that CDC needs. Returns a failure with a single `GRANT` for all missing
+/// privileges.
+pub async fn check_cdc_privileges(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    tables: &[TableSchema],
+) -> Result<Option<Failure>> {
+    let monitor = if session.info.mariadb {
+        "BINLOG MONITOR"
+    } else {
+        "REPLICATION CLIENT"
+    };
+    let (mut rights, mut denied) = (BTreeSet::new(), Vec::new());
+    match status_queries::binlog_status(session).await {
+        Ok(None) => return Ok(Some(status_queries::binlog_disabled_error().failure)),
+        Ok(Some(status)) if status.filtered => {
+            return Ok(Some(cdc_failure(
+                "the server excludes databases from its binlog (binlog-do-db or \
+                 binlog-ignore-db)",
+                "restart the server without binlog-do-db and binlog-ignore-db",
+            )));
+        }
+        // Opening a stream is the only test that works the same way on MySQL and MariaDB.
+        Ok(Some(_)) => match super::start_position::probe_binlog_access(host).await {
+            Ok(()) => {}
+            // The server reports a missing replication privilege as an authentication failure.
+            Err(error) if [Code::Privileges, Code::AccessDenied].contains(&error.failure.code) => {
+                rights.insert(BINLOG_PRIVILEGE);
+                denied.push("read the binlog");
+            }
+            Err(error) => return Err(error),
+        },
+        Err(failed) if is_privilege_error(&failed) => {
+            // Streaming cannot be tested without a position, so request both privileges.
+            rights.extend([monitor, BINLOG_PRIVILEGE]);
+            denied.push("query the binlog position");
+        }
+        Err(failed) => return Err(failed.into()),
+    }
+    for (sql, right, what) in [
+        ("SHOW BINARY LOGS", monitor, "list binlog files"),
+        (
+            "SELECT COUNT(*) FROM information_schema.innodb_trx",
+            "PROCESS",
+            "list open transactions",
+        ),
+        (
+            "XA RECOVER",
+            "XA_RECOVER_ADMIN",
+            "list prepared transactions",
+        ),
+    ] {
+        match session.query_rows(sql).await {
+            Ok(_) => {}
+            // MySQL reports the missing privilege as XAER_RMERR.
+            Err(failed) if is_privilege_error(&failed) || failed.number == 1401 => {
+                rights.insert(right);
+                denied.push(what);
+            }
+            Err(failed) => return Err(failed.into()),
+        }
+    }
+    if denied.is_empty() {
+        return snapshot_position::check_lock_privilege(session, host, tables).await;
+    }
+    let rights = Vec::from_iter(rights).join(", ");
+    Ok(Some(cdc_failure(
+        format!(
+            "the user lacks the privileges to {}",
+            denied.join(" and to ")
+        ),
+        format!(
+            "GRANT {rights} ON *.* TO {}",
+            current_account(session).await?
+        ),
+    )))
+}
+
+fn is_privilege_error(failed: &MysqlError) -> bool {
+    failed.error.failure.code == Code::Privileges
+}
+
+/// Rechecks tables after a schema change. Returns the failure that now prevents CDC, if any, and
+/// whether the binlog records foreign key cascades.
+pub async fn recheck_altered_tables(
+    host: &MysqlHost,
+    tables: &[TableSchema],
+) -> Result<(Option<Failure>, bool)> {
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    let found = find_unsupported_storage(&mut session, host, tables)
+        .await?
+        .into_failure();
+    Ok((found, logs_cascades(&mut session).await?))
+}
+
+/// Returns whether the binlog records rows changed by foreign key cascades. Since 9.6, MySQL
+/// executes cascades above the storage engine and logs them.
+pub async fn logs_cascades(session: &mut MysqlSession) -> Result<bool> {
+    let native = global_variable(session, "innodb_native_foreign_keys").await?;
+    Ok(native.is_some_and(|native| native == "OFF"))
+}
+
+/// Returns a failure if storage engines, system versioning or foreign key cascades prevent CDC of
+/// any table.
+pub async fn check_cdc_tables(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    tables: &[TableSchema],
+    spec: &JobSpec,
+) -> Result<Option<Failure>> {
+    let mut found = find_unsupported_storage(session, host, tables).await?;
+    if !logs_cascades(session).await? {
+        find_unsupported_cascades(tables, spec, &mut found);
+    }
+    Ok(found.into_failure())
+}
+
+/// Finds tables that prevent CDC because they do not use InnoDB or are system-versioned.
+async fn find_unsupported_storage(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    tables: &[TableSchema],
+) -> Result<CdcBlockers> {
+    // Exclude views, which have no engine. A view may have replaced a planned table.
+    let sql = format!(
+        "SELECT table_name, engine, table_type FROM information_schema.tables WHERE \
+         table_schema = {} AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')",
+        text_literal(&host.database)
+    );
+    let mut found = CdcBlockers::default();
+    for row in session.query_rows(&sql).await? {
+        let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
+        let (name, engine) = (cell(0), cell(1));
+        if !tables.iter().any(|table| table.name == name) {
+            continue;
+        }
+        if !engine.eq_ignore_ascii_case("InnoDB") {
+            let what = format!(
+                "table {name} uses storage engine {engine}, but CDC requires InnoDB \
+                 transactions"
+            );
+            let fix = format!("ALTER TABLE {} ENGINE = InnoDB", quote_ident(&name));
+            found.add_for_table(&name, what, Some(fix));
+        }
+        if cell(2) == "SYSTEM VERSIONED" {
+            let what = format!(
+                "table {name} is system-versioned, which prevents CDC because the binlog \
+                     also contains its history rows"
+            );
+            found.add_for_table(&name, what, None);
+        }
+    }
+    Ok(found)
+}
+
+/// Adds to `found` the foreign keys whose cascading actions the job cannot reproduce. InnoDB does
+/// not log the child rows that a cascade changes.
+fn find_unsupported_cascades(tables: &[TableSchema], spec: &JobSpec, found: &mut CdcBlockers) {
+    let mut explained = BTreeSet::new();
+    for table in tables {
+        for key in &table.foreign_keys {
+            let obstacle = |rule| {
+                Some((
+                    rule,
+                    foreign_key_cascade::unsupported_cascade_reason(spec, tables, table, key)?,
+                ))
+            };
+            let Some((rule, why)) = foreign_key_cascade::cascading_clause(key).and_then(obstacle)
+            else {
+                continue;
+            };
+            let name = &table.name;
+            let mut what = format!("foreign key {} of {name} has {rule}", key.name);
+            if explained.insert(why) {
+                what.push_str(&format!(
+                    ": cascaded changes to {name} are not written to the binlog, and {why}"
+                ));
+            }
+            let columns = |names: &[String]| {
+                let quoted: Vec<String> = names.iter().map(|name| quote_ident(name)).collect();
+                quoted.join(", ")
+            };
+            let fix = format!(
+                "ALTER TABLE {0} DROP FOREIGN KEY {1}, ADD FOREIGN KEY ({2}) REFERENCES {3} ({4})",
+                quote_ident(&table.name),
+                quote_ident(&key.name),
+                columns(&key.columns),
+                quote_ident(&key.references_table),
+                columns(&key.references_columns),
+            );
+            found.add_for_table(name, what, Some(fix));
+        }
+    }
+}

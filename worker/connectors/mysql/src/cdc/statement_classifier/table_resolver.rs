@@ -1,0 +1,99 @@
+//! Resolves table names in the binlog to the job's tables, and recognizes new tables that match the
+//! job's selection.
+
+use std::collections::{BTreeSet, HashMap};
+
+use common::base::id::TableNo;
+use common::plan::TablePlan;
+use common::plan::naming::is_shadow_table;
+use common::spec::job::JobSpec;
+
+use crate::load::metadata_tables::METADATA_TABLES;
+
+/// A lookup from source database and table name to the job's table number.
+pub struct TableResolver {
+    tables: HashMap<(String, String), TableNo>,
+    /// Whether the server compares table names case-insensitively.
+    ignores_case: bool,
+    /// The job's source database, in which new tables can be selected.
+    database: String,
+    selection: Option<JobSpec>,
+    /// Tables that the CDC task already knows about but does not replicate. They are not reported
+    /// as new.
+    pub strangers: BTreeSet<String>,
+}
+
+impl TableResolver {
+    pub fn new(
+        tables: &[TablePlan],
+        database: &str,
+        folded: bool,
+        choice: Option<JobSpec>,
+    ) -> TableResolver {
+        let mut names = TableResolver {
+            tables: HashMap::new(),
+            ignores_case: folded,
+            database: database.to_owned(),
+            selection: choice,
+            strangers: BTreeSet::new(),
+        };
+        for (no, table) in tables.iter().enumerate() {
+            let schema = table.source.schema.as_deref().unwrap_or(database);
+            let key = (
+                names.normalize_case(schema),
+                names.normalize_case(&table.source.name),
+            );
+            names.tables.insert(key, TableNo(no as u32));
+        }
+        names
+    }
+
+    pub fn find(&self, schema: &str, name: &str) -> Option<TableNo> {
+        let key = (self.normalize_case(schema), self.normalize_case(name));
+        self.tables.get(&key).copied()
+    }
+
+    /// Finds a table by its lower-case name, regardless of the server's case sensitivity.
+    pub fn find_folded(&self, (schema, name): &(String, String)) -> Option<TableNo> {
+        let same = |known: &(String, String)| {
+            known.0.to_lowercase() == *schema && known.1.to_lowercase() == *name
+        };
+        let mut tables = self.tables.iter();
+        tables.find(|(known, _)| same(known)).map(|(_, no)| *no)
+    }
+
+    pub fn all(&self) -> Vec<TableNo> {
+        let mut all: Vec<TableNo> = self.tables.values().copied().collect();
+        all.sort_unstable();
+        all
+    }
+
+    /// Returns all job tables in the given database.
+    pub fn of_database(&self, schema: &str) -> Vec<TableNo> {
+        let schema = self.normalize_case(schema);
+        let there = self.tables.iter().filter(|((ours, _), _)| *ours == schema);
+        there.map(|(_, no)| *no).collect()
+    }
+
+    /// Returns whether a table matches the job's selection but is not yet part of the job.
+    pub fn is_new(&self, schema: &str, name: &str) -> bool {
+        let Some(choice) = &self.selection else {
+            return false;
+        };
+        let chosen = |name: &str| !choice.select(&[name]).0.is_empty();
+        self.normalize_case(schema) == self.normalize_case(&self.database)
+            && self.find(schema, name).is_none()
+            && !self.strangers.contains(name)
+            && !METADATA_TABLES.contains(&name)
+            && chosen(name)
+            && !is_shadow_table(name, |of| self.find(schema, of).is_some() || !chosen(of))
+    }
+
+    fn normalize_case(&self, name: &str) -> String {
+        if self.ignores_case {
+            name.to_lowercase()
+        } else {
+            name.to_owned()
+        }
+    }
+}

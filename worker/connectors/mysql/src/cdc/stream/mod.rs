@@ -1,0 +1,403 @@
+//! Assembles binlog events into a stream of committed transactions.
+//!
+//! Transactions up to the resume position are skipped. Prepared XA transactions are buffered until
+//! they commit or roll back, so reading may have to start before the resume position.
+
+pub mod event_handlers;
+pub mod schema_drift;
+pub mod transaction_buffer;
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use common::base::error_code::Code;
+use common::base::id::{Millis, TableNo};
+use common::base::limits;
+use common::cdc::{ChangeOp, LogOrder, Position};
+use connector_base::api::change_stream::{
+    ChangeEvent, ChangeStream, SchemaChangeEvent, SourceTransaction,
+};
+use connector_base::{Error, Result, Role};
+use mysql_common::binlog::events::{Event as Raw, FormatDescriptionEvent};
+
+use self::transaction_buffer::{BufferedEvents, EventGroup, Gtid};
+use super::binlog::event_receiver::BinlogReceiver;
+use super::binlog::position::{BinlogCoordinates, BinlogPosition};
+use super::binlog::status_queries;
+use super::decode::change_batches::{ChangeBatchDecoder, TableIdCache};
+use super::indirect_writes::StoredPrograms;
+use super::statement_classifier::{TableResolver, Xid};
+use crate::connection::session::{MysqlHost, SessionUse};
+
+/// Interval between position reports while no table of the job changes.
+const IDLE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which an idle stream checks that the binlog has not been reset or truncated.
+const RESET_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A change stream that delivers committed transactions from the binlog.
+pub struct BinlogChangeStream {
+    /// The source server, for catalog and status queries.
+    pub(super) host: MysqlHost,
+    /// The expected identity of the source server.
+    identity: String,
+    pub(super) receiver: BinlogReceiver,
+    pub(super) names: Arc<TableResolver>,
+    pub(super) table_ids: TableIdCache,
+    pub(super) fde: Option<FormatDescriptionEvent<'static>>,
+    /// The binlog coordinates just after the current event.
+    pub(super) cursor: BinlogCoordinates,
+    /// The resume position. Transactions up to this position are not delivered again.
+    resume_after: BinlogPosition,
+    /// The position after the last transaction that was read.
+    pub(super) progress: BinlogPosition,
+    /// For each reloaded table, the position up to which its changes are skipped.
+    pub(super) since: BTreeMap<TableNo, LogOrder>,
+    /// The server's triggers and routines, loaded when statement-based DML is first seen.
+    pub(super) programs: Option<StoredPrograms>,
+    /// Schema drift to report after all queued events. It is the last event of the stream.
+    pub(super) drift: Option<SchemaChangeEvent>,
+    pub(super) group: Option<EventGroup>,
+    prepared_xa: HashMap<Xid, EventGroup>,
+    pub(super) decoder: ChangeBatchDecoder,
+    replay: Option<PendingDelivery>,
+    out: VecDeque<ChangeEvent>,
+    reported_at: Instant,
+    reported_order: LogOrder,
+    /// The position at which the consumer requested a report through [`ChangeStream::tell_at`], or
+    /// zero if none.
+    awaited: LogOrder,
+    reset_checked_at: Instant,
+    ended: bool,
+}
+
+/// A committed transaction that is being decoded and delivered.
+struct PendingDelivery {
+    frames: BufferedEvents,
+    commit: ChangeEvent,
+}
+
+impl BinlogChangeStream {
+    pub fn new(
+        host: &MysqlHost,
+        identity: String,
+        names: Arc<TableResolver>,
+        source: BinlogReceiver,
+        rows: ChangeBatchDecoder,
+        after: BinlogPosition,
+        since: BTreeMap<TableNo, LogOrder>,
+    ) -> BinlogChangeStream {
+        BinlogChangeStream {
+            host: host.clone(),
+            identity,
+            receiver: source,
+            names,
+            table_ids: TableIdCache::default(),
+            fde: None,
+            cursor: after.start().clone(),
+            progress: after.clone(),
+            resume_after: after,
+            since,
+            programs: None,
+            drift: None,
+            group: None,
+            prepared_xa: HashMap::new(),
+            decoder: rows,
+            replay: None,
+            out: VecDeque::new(),
+            reported_at: Instant::now(),
+            reported_order: LogOrder::default(),
+            awaited: LogOrder::default(),
+            reset_checked_at: Instant::now(),
+            ended: false,
+        }
+    }
+
+    /// Returns whether the current event is at or before the resume position.
+    pub(super) fn is_already_applied(&self) -> bool {
+        self.cursor.order() <= self.resume_after.point.order()
+    }
+
+    /// Ends the current event group with the outcome `how`. `seconds` is the event's Unix
+    /// timestamp.
+    pub(super) async fn end_group(&mut self, how: GroupOutcome, seconds: u32) -> Result<()> {
+        let Some(mut group) = self.group.take() else {
+            let what = format!(
+                "the transaction that ends at binlog position {} has no begin event",
+                self.cursor
+            );
+            return Err(Error::permanent(Code::SourceFailed, what));
+        };
+        let before = self.progress.position();
+        self.record_transaction(group.gtid.as_ref(), seconds);
+        match how {
+            GroupOutcome::Commit => self.commit(group, before, seconds).await,
+            GroupOutcome::Rollback if self.is_already_applied() => Ok(()),
+            GroupOutcome::Rollback => self
+                .report_group_drift(&mut group, before, true)
+                .await
+                .map(drop),
+            GroupOutcome::Prepare(xid) => {
+                self.prepared_xa.insert(xid, group);
+                self.update_restart_point();
+                Ok(())
+            }
+            GroupOutcome::XaCommit(xid) => match self.prepared_xa.remove(&xid) {
+                Some(mut prepared) => {
+                    prepared.at_ms = group.at_ms;
+                    self.update_restart_point();
+                    self.commit(prepared, before, seconds).await
+                }
+                None => self.handle_unmatched_xa_commit(&xid),
+            },
+            GroupOutcome::XaRollback(xid) => {
+                self.prepared_xa.remove(&xid);
+                self.update_restart_point();
+                Ok(())
+            }
+        }
+    }
+
+    /// Advances the stream's position and GTID set past a transaction.
+    pub(super) fn record_transaction(&mut self, gtid: Option<&Gtid>, seconds: u32) {
+        if self.is_already_applied() {
+            return;
+        }
+        self.progress.point = self.cursor.clone();
+        if seconds > 0 {
+            self.progress.at = u64::from(seconds);
+        }
+        match (gtid, &mut self.progress.executed) {
+            (Some(Gtid::Mariadb(domain, server, number)), Some(executed)) => {
+                executed.add_mariadb(*domain, *server, *number);
+            }
+            (Some(Gtid::Mysql(source, number)), Some(executed)) => {
+                executed.add_mysql(source, *number);
+            }
+            _ => {}
+        }
+    }
+
+    /// Sets the restart coordinates to the start of the oldest prepared XA transaction that is
+    /// relevant to the job.
+    fn update_restart_point(&mut self) {
+        let names_ours = |group: &EventGroup| {
+            group
+                .notices
+                .iter()
+                .any(|notice| !notice.touched.tables.is_empty())
+        };
+        let matters =
+            |group: &&EventGroup| !group.is_empty() || names_ours(group) || self.progress.given;
+        let starts = self
+            .prepared_xa
+            .values()
+            .filter(matters)
+            .map(|group| &group.start);
+        self.progress.from = starts.min_by_key(|start| start.order()).cloned();
+    }
+
+    /// Handles an `XA COMMIT` whose prepare was not read. The copy already contains its rows,
+    /// because Sterna waited for all transactions prepared before the start position. With a
+    /// user-supplied position there was no such wait, so this is an error.
+    fn handle_unmatched_xa_commit(&self, xid: &Xid) -> Result<()> {
+        if !self.progress.given || self.is_already_applied() {
+            return Ok(());
+        }
+        let what = format!(
+            "XA transaction {xid} commits at binlog position {} but was prepared before the \
+             --from position; use a position before that transaction began",
+            self.cursor
+        );
+        Err(Error::permanent(Code::LogLost, what))
+    }
+
+    async fn commit(
+        &mut self,
+        mut group: EventGroup,
+        before: Position,
+        seconds: u32,
+    ) -> Result<()> {
+        if self.is_already_applied()
+            || self.report_group_drift(&mut group, before, false).await?
+            || group.is_empty()
+        {
+            return Ok(());
+        }
+        let passed = self.skipped_tables();
+        self.decoder.begin(passed);
+        let at = Millis(group.at_ms.unwrap_or_else(|| estimate_commit_ms(seconds)));
+        self.out.push_back(ChangeEvent::Begin(SourceTransaction {
+            xid: 0,
+            order: self.cursor.order(),
+        }));
+        let commit = ChangeEvent::Commit {
+            position: self.progress.position(),
+            at,
+        };
+        self.reported_order = self.cursor.order();
+        self.reported_at = Instant::now();
+        let frames = group.into_frames().await?;
+        self.replay = Some(PendingDelivery { frames, commit });
+        self.decode().await
+    }
+
+    /// Decodes the committed transaction until at least one event is ready for delivery.
+    async fn decode(&mut self) -> Result<()> {
+        let (Some(replay), Some(fde)) = (&mut self.replay, &self.fde) else {
+            return Ok(());
+        };
+        let before = self.out.len();
+        while self.out.len() <= before {
+            let Some((number, data)) = replay.frames.next().await? else {
+                self.out
+                    .extend(self.decoder.finish().map(ChangeEvent::Rows));
+                self.out
+                    .extend(self.replay.take().map(|replay| replay.commit));
+                return Ok(());
+            };
+            let full = self.decoder.take(fde, number, data)?;
+            self.out.extend(full.map(ChangeEvent::Rows));
+        }
+        Ok(())
+    }
+
+    /// Delivers a standalone `TRUNCATE` as a transaction of its own.
+    pub(super) fn emit_truncate(&mut self, table: TableNo, seconds: u32) {
+        let (gtid, at_ms) =
+            { self.group.take() }.map_or((None, None), |group| (group.gtid, group.at_ms));
+        self.record_transaction(gtid.as_ref(), seconds);
+        if self.is_already_applied() || self.is_skipped(table) {
+            return;
+        }
+        let at = Millis(at_ms.unwrap_or_else(|| estimate_commit_ms(seconds)));
+        let order = self.cursor.order();
+        self.out
+            .push_back(ChangeEvent::Begin(SourceTransaction { xid: 0, order }));
+        let mut batch = self.decoder.empty(table);
+        batch.ops.push(ChangeOp::Truncate);
+        self.out.push_back(ChangeEvent::Rows(batch));
+        let position = self.progress.position();
+        self.out.push_back(ChangeEvent::Commit { position, at });
+    }
+
+    /// Skips a standalone statement that does not affect the job.
+    pub(super) fn skip_statement(&mut self, seconds: u32) {
+        let gtid = self.group.take().and_then(|group| group.gtid);
+        self.record_transaction(gtid.as_ref(), seconds);
+    }
+
+    /// Reports that the binlog was read up to the transaction boundary `at`, if a periodic report
+    /// is due, the consumer awaits that position, or the binlog ends there.
+    pub(super) fn report_idle(&mut self, at: &BinlogCoordinates, is_end: bool) {
+        let order = at.order();
+        if self.group.is_some() || order < self.resume_after.point.order() {
+            return;
+        }
+        let moved = order > self.reported_order;
+        let is_awaited = self.reported_order < self.awaited && self.awaited <= order;
+        let is_due =
+            is_awaited || (is_end && moved) || self.reported_at.elapsed() >= IDLE_REPORT_INTERVAL;
+        if !is_due {
+            return;
+        }
+        self.progress.point = at.clone();
+        self.reported_at = Instant::now();
+        self.reported_order = order;
+        let position = self.progress.position();
+        self.out.push_back(ChangeEvent::Idle { position });
+    }
+
+    /// Returns whether the stream has reached the position that the consumer awaits. Without this
+    /// check, the report would wait for the next heartbeat.
+    fn reached_awaited_position(&self) -> bool {
+        let may_be =
+            self.reported_order < self.awaited && self.fde.is_some() && self.group.is_none();
+        may_be && self.cursor.order() >= self.awaited.max(self.resume_after.point.order())
+    }
+
+    /// Handles a heartbeat by reporting the position. Periodically checks for a binlog reset, after
+    /// which the server would send heartbeats forever.
+    pub(super) async fn handle_heartbeat(&mut self) -> Result<()> {
+        let here = self.cursor.clone();
+        self.report_idle(&here, true);
+        if self.group.is_some() || self.reset_checked_at.elapsed() < RESET_CHECK_INTERVAL {
+            return Ok(());
+        }
+        self.reset_checked_at = Instant::now();
+        let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
+        status_queries::require_binlog_reaches(&mut session, &here, &self.identity).await
+    }
+
+    /// Spills the current transaction to disk if buffered events exceed the memory limit.
+    pub(super) async fn enforce_memory_limit(&mut self) -> Result<()> {
+        let Some(group) = &mut self.group else {
+            return Ok(());
+        };
+        // Large prepared transactions were already spilled while they were being read.
+        let held: usize = if group.in_memory() > limits::SPOOL_MEMORY_BYTES / 8 {
+            self.prepared_xa.values().map(EventGroup::in_memory).sum()
+        } else {
+            return Ok(());
+        };
+        if group.in_memory() + held > limits::SPOOL_MEMORY_BYTES {
+            group.spill().await
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// The outcome that ends an event group.
+pub(super) enum GroupOutcome {
+    Commit,
+    Rollback,
+    Prepare(Xid),
+    XaCommit(Xid),
+    XaRollback(Xid),
+}
+
+/// Converts a binlog timestamp to milliseconds, using the middle of that second.
+fn estimate_commit_ms(seconds: u32) -> u64 {
+    u64::from(seconds) * 1_000 + 500
+}
+
+#[async_trait]
+impl ChangeStream for BinlogChangeStream {
+    async fn next(&mut self) -> Result<ChangeEvent> {
+        loop {
+            if let Some(event) = self.out.pop_front() {
+                return Ok(event);
+            }
+            if self.replay.is_some() {
+                self.decode().await?;
+                continue;
+            }
+            if let Some(drift) = self.drift.take() {
+                self.ended = true;
+                return Ok(ChangeEvent::Drift(drift));
+            }
+            if self.ended {
+                let what = "the change stream was read again after it ended with schema drift";
+                return Err(Error::permanent(Code::Internal, what));
+            }
+            if self.reached_awaited_position() {
+                let here = self.cursor.clone();
+                self.report_idle(&here, false);
+                continue;
+            }
+            let event: Raw = self.receiver.next().await?;
+            self.handle_event(&event).await?;
+        }
+    }
+
+    fn tell_at(&mut self, place: LogOrder) {
+        self.awaited = place;
+    }
+
+    /// Does nothing, because binlog retention does not depend on acknowledgments.
+    async fn confirm(&mut self, _position: &Position) -> Result<()> {
+        Ok(())
+    }
+}

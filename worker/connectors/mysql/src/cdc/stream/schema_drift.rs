@@ -1,0 +1,206 @@
+//! Reports schema drift to the CDC task: DDL, statement-based DML and table maps that disagree with
+//! the plan.
+//!
+//! A standalone statement is reported with the position after it. Drift inside a transaction is
+//! reported with the position before the transaction, and none of its changes are delivered. The
+//! affected tables are reloaded, and the transaction is read again for the other tables.
+
+use std::collections::BTreeSet;
+
+use common::base::error_code::{Code, ErrorClass};
+use common::base::id::TableNo;
+use common::cdc::Position;
+use connector_base::api::change_stream::{DdlEffect, SchemaChangeEvent, is_change_skipped};
+use connector_base::{Error, Result};
+
+use super::BinlogChangeStream;
+use super::transaction_buffer::{DriftNotice, EventGroup};
+use crate::cdc::indirect_writes::StoredPrograms;
+use crate::cdc::prerequisites;
+use crate::cdc::statement_classifier::{AffectedTables, DmlStatement};
+
+impl BinlogChangeStream {
+    /// Returns whether changes to `table` at the current position are skipped because a later
+    /// reload already contains them.
+    pub(super) fn is_skipped(&self, table: TableNo) -> bool {
+        is_change_skipped(&self.since, table, self.cursor.order())
+    }
+
+    pub(super) fn skipped_tables(&self) -> BTreeSet<TableNo> {
+        let tables = self.since.keys().copied();
+        tables.filter(|table| self.is_skipped(*table)).collect()
+    }
+
+    /// Handles a statement whose effect row events do not describe. Inside a transaction, the
+    /// report is deferred until the transaction ends.
+    pub(super) async fn handle_notice(&mut self, notice: DriftNotice, seconds: u32) -> Result<()> {
+        if let Some(group) = self.group.as_mut().filter(|group| group.begun) {
+            group.notices.push(notice);
+            return Ok(());
+        }
+        let gtid = self.group.take().and_then(|group| group.gtid);
+        self.record_transaction(gtid.as_ref(), seconds);
+        if self.is_already_applied() {
+            Ok(())
+        } else {
+            self.report_drift(notice, self.progress.position())
+                .await
+                .map(drop)
+        }
+    }
+
+    /// Handles statement-based DML by reporting every job table that it may have changed, directly
+    /// or through triggers, routines and cascades.
+    pub(super) async fn handle_statement_dml(
+        &mut self,
+        written: &DmlStatement,
+        sql: &str,
+        seconds: u32,
+    ) -> Result<()> {
+        // DML outside a transaction comes from the server itself, which empties MEMORY tables after
+        // a restart. It fires no triggers.
+        let is_alone = self.group.as_ref().is_none_or(|group| !group.begun);
+        let is_ours = |(schema, name): &(String, String)| self.names.find(schema, name).is_some();
+        if is_alone
+            && written
+                .to
+                .as_ref()
+                .is_some_and(|to| !to.iter().any(is_ours))
+        {
+            self.skip_statement(seconds);
+            return Ok(());
+        }
+        let mut tables = Vec::new();
+        // An XA transaction prepared before the resume position may commit after it.
+        if !self.is_already_applied() || !is_alone {
+            if self.programs.is_none() {
+                self.programs = Some(StoredPrograms::load(&self.host).await?);
+            }
+            if let Some(programs) = &self.programs {
+                tables = programs.affected_tables(&self.names, written)?;
+            }
+        }
+        let touched = AffectedTables {
+            tables,
+            new: Vec::new(),
+            effect: DdlEffect::Rows,
+            added: None,
+            why: "the binlog contains this statement instead of the changed rows; run SET \
+                 GLOBAL binlog_format = 'ROW' and reconnect existing sessions"
+                .to_owned(),
+            cascades: false,
+        };
+        self.handle_notice(DriftNotice::new(touched, sql, false), seconds)
+            .await
+    }
+
+    /// Reports drift found in a transaction before any of its changes are delivered. Returns true
+    /// if the transaction must be withheld.
+    pub(super) async fn report_group_drift(
+        &mut self,
+        group: &mut EventGroup,
+        before: Position,
+        is_rollback: bool,
+    ) -> Result<bool> {
+        let misfits = std::mem::take(&mut group.misfits);
+        for (table, what) in misfits.into_iter().filter(|_| !is_rollback) {
+            let touched = AffectedTables {
+                tables: vec![table],
+                new: Vec::new(),
+                effect: DdlEffect::Rows,
+                added: None,
+                why: "the table had a different definition when these rows were logged".to_owned(),
+                cascades: false,
+            };
+            let notice =
+                DriftNotice::new(touched, &format!("according to the binlog, {what}"), false);
+            if self.report_drift(notice, before.clone()).await? {
+                return Ok(true);
+            }
+        }
+        // Report new tables last, because they do not require reading the transaction again.
+        group
+            .notices
+            .sort_by_key(|notice| notice.touched.tables.is_empty());
+        for notice in std::mem::take(&mut group.notices) {
+            let counts = notice.stays || !is_rollback;
+            if !counts {
+                continue;
+            }
+            let position = if notice.touched.tables.is_empty() {
+                self.progress.position()
+            } else {
+                before.clone()
+            };
+            if self.report_drift(notice, position).await? {
+                return Ok(self
+                    .drift
+                    .as_ref()
+                    .is_some_and(|drift| !drift.tables.is_empty()));
+            }
+        }
+        Ok(false)
+    }
+
+    /// Queues a drift event for the affected tables, except those reloaded after this position.
+    /// Returns false if nothing remains to report.
+    async fn report_drift(&mut self, notice: DriftNotice, position: Position) -> Result<bool> {
+        let DriftNotice {
+            mut touched,
+            statement,
+            ..
+        } = notice;
+        touched.tables.retain(|table| !self.is_skipped(*table));
+        if touched.tables.is_empty() && touched.new.is_empty() {
+            return Ok(false);
+        }
+        if touched.cascades || touched.effect == DdlEffect::Rows {
+            self.recheck_tables(&mut touched).await?;
+        }
+        let mut names: Vec<String> = touched
+            .tables
+            .iter()
+            .map(|no| self.decoder.name(*no))
+            .collect();
+        names.extend(touched.new.iter().cloned());
+        self.drift = Some(SchemaChangeEvent {
+            position,
+            tables: touched.tables,
+            new: touched.new,
+            effect: touched.effect,
+            added: touched.added,
+            name: names.join(", "),
+            statement,
+            why: touched.why,
+        });
+        Ok(true)
+    }
+
+    /// Fails if the altered tables no longer support CDC. Requires a reload if a new foreign key
+    /// has cascades that the binlog does not record.
+    async fn recheck_tables(&mut self, touched: &mut AffectedTables) -> Result<()> {
+        if touched.tables.is_empty() {
+            return Ok(());
+        }
+        let tables: Vec<_> = touched
+            .tables
+            .iter()
+            .map(|no| self.decoder.source(*no))
+            .collect();
+        let (found, logs_cascades) =
+            prerequisites::recheck_altered_tables(&self.host, &tables).await?;
+        if let Some(mut failure) = found {
+            debug_assert_eq!(failure.code, Code::LogUnusable);
+            failure.what = format!("{} (since binlog position {})", failure.what, self.cursor);
+            let class = ErrorClass::Permanent;
+            return Err(Error { class, failure });
+        }
+        if touched.cascades && !logs_cascades {
+            (touched.effect, touched.added) = (DdlEffect::Rows, None);
+            touched.why =
+                "a foreign key was added whose cascaded changes are not written to the binlog"
+                    .to_owned();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,17 @@
+//! Connections and sessions: authentication, TLS, protocol framing, SQL quoting and queries about
+//! server state.
+
+pub(crate) mod amazon_rds;
+pub(crate) mod galera;
+mod handshake;
+pub(crate) mod load_probe;
+pub(crate) mod lock_waits;
+pub(crate) mod open_transactions;
+pub(crate) mod packet_framing;
+pub(crate) mod privileges;
+pub(crate) mod quote;
+pub(crate) mod replica_status;
+pub(crate) mod server_variables;
+pub(crate) mod session;
+pub(crate) mod text_protocol;
+mod tls;

@@ -1,0 +1,29 @@
+//! Reads global server variables and the session's account name.
+
+use super::session::MysqlSession;
+use crate::error::MysqlError;
+
+/// Returns the value of a global variable, or `None` if the server does not have it.
+pub async fn global_variable(
+    session: &mut MysqlSession,
+    name: &str,
+) -> Result<Option<String>, MysqlError> {
+    let sql = format!("SHOW GLOBAL VARIABLES LIKE '{name}'");
+    let row = session.query_row(&sql).await?;
+    Ok(row.and_then(|row| row.into_iter().nth(1).flatten()))
+}
+
+/// Returns the session's account as `'user'@'host'`, for use in `GRANT` statements.
+pub async fn current_account(session: &mut MysqlSession) -> Result<String, MysqlError> {
+    let user = session.query_value("SELECT CURRENT_USER()").await?;
+    let user = user.unwrap_or_default();
+    Ok(match user.rsplit_once('@') {
+        Some((user, from)) => format!("{}@{}", quote_account_part(user), quote_account_part(from)),
+        None => quote_account_part(&user),
+    })
+}
+
+/// Encloses a user or host name in single quotes.
+fn quote_account_part(words: &str) -> String {
+    format!("'{}'", words.replace('\'', "''"))
+}

@@ -1,0 +1,48 @@
+//! Identifies the MySQL or MariaDB server behind a connection. The members of a Galera cluster count as one server,
+//! because every session waits for the commits of the other members.
+
+use connector_base::shared::connection::instance_pin::{InstanceObservation, number_column};
+
+use super::{MysqlHost, MysqlSession};
+use crate::error::MysqlError;
+
+/// A query for the server's runtime identity and clock. MariaDB has no `server_uuid` and skips
+/// versioned comments for 5.7.
+pub const INSTANCE_QUERY: &str = "SELECT CONCAT_WS(' ', @@hostname, 'port', @@port, @@datadir, 'server_id', @@GLOBAL.server_id \
+    /*!50700 , @@server_uuid */), UNIX_TIMESTAMP() * 1000";
+pub const GALERA_INSTANCE_QUERY: &str = "SELECT CONCAT_WS(' ', 'cluster', @@wsrep_cluster_name, 'wsrep_on', @@wsrep_on), UNIX_TIMESTAMP() * 1000";
+
+/// Fails if the session reached a different server instance than the job expects.
+pub async fn verify_instance(
+    host: &MysqlHost,
+    session: &mut MysqlSession,
+) -> Result<(), MysqlError> {
+    let Some(pin) = &host.instance else {
+        return Ok(());
+    };
+    let (sighting_sql, persistent_sql) = match (session.info.galera, session.info.mariadb) {
+        (true, _) => (GALERA_INSTANCE_QUERY, "SELECT @@wsrep_cluster_name"),
+        (false, true) => (INSTANCE_QUERY, "SELECT @@GLOBAL.server_id"),
+        (false, false) => (INSTANCE_QUERY, "SELECT @@server_uuid"),
+    };
+    let sighting =
+        InstanceObservation::parse(&session.query_row(sighting_sql).await?.unwrap_or_default());
+    if pin.recognizes(&sighting) {
+        return Ok(());
+    }
+    // A container that is recreated on the same data gets a new host name.
+    let uptime = session
+        .query_row("SHOW GLOBAL STATUS LIKE 'Uptime'")
+        .await?;
+    let uptime_ms = number_column(&uptime.unwrap_or_default(), 1) * 1_000;
+    // Both times are whole seconds. A server that started in the second of the last observation may
+    // already have been running then.
+    let started_at_ms = sighting.seen_at_ms.saturating_sub(uptime_ms + 1);
+    let persistent_id = session
+        .query_value(persistent_sql)
+        .await?
+        .unwrap_or_default();
+    let found = sighting.into_instance(persistent_id, started_at_ms);
+    pin.confirm(&host.name, found)
+        .map_err(|error| MysqlError { number: 0, error })
+}

@@ -1,0 +1,648 @@
+//! SQL sessions with fixed settings and timeouts.
+//!
+//! Every variable that could change the meaning of a statement is set explicitly; optional ones are
+//! skipped if the server or account does not support them. On Galera, a session waits for other
+//! nodes' commits before reading. Sessions are never pooled, and an interrupted session is closed
+//! immediately.
+
+pub(super) mod instance_identity;
+mod url_parser;
+
+use std::time::{Duration, Instant};
+
+use common::base::error_code::{Code, ErrorClass, Failure};
+use common::base::limits;
+use connector_base::shared::connection::lazy_timeout::with_lazy_timeout;
+use connector_base::shared::connection::statement_counts;
+use connector_base::{Error, Role};
+use futures::FutureExt;
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, Params, QueryResult, Statement, TextProtocol, Value};
+use tokio::time::{sleep, timeout};
+
+use super::handshake::MysqlConnectOptions;
+use super::quote::{quote_ident, sql_to_utf8};
+use crate::error::{CANNOT_CONVERT_STRING, MysqlError, NO_SUCH_VARIABLE, classify};
+
+/// The strict `sql_mode` of Sterna's sessions. It allows zero and invalid dates, and preserves 0 in
+/// `AUTO_INCREMENT` columns, so that source values can be copied unchanged.
+pub const SQL_MODE: &str = "STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,\
+                            NO_ENGINE_SUBSTITUTION,ERROR_FOR_DIVISION_BY_ZERO";
+/// The non-strict variant of [`SQL_MODE`], which stores invalid values with a warning. Loads that
+/// use it must check the warnings.
+pub const SQL_MODE_LAX: &str = "NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION";
+
+/// Initial delay before listing transactions again. InnoDB refreshes the list only after it has
+/// been unread for 0.1 s.
+const LIST_RETRY_DELAY: Duration = Duration::from_millis(130);
+
+/// A result row as text, with `None` for NULL.
+pub type TextRow = Vec<Option<String>>;
+
+fn value_to_text(value: Option<Value>) -> Option<String> {
+    match value {
+        Some(Value::Bytes(bytes)) => Some(sql_to_utf8(bytes)),
+        _ => None,
+    }
+}
+
+/// The connection settings of an endpoint. It holds the password and therefore does not implement
+/// `Debug`.
+#[derive(Clone)]
+pub struct MysqlHost {
+    pub options: MysqlConnectOptions,
+    /// The database named in the URL.
+    pub database: String,
+    /// `user@host:port/database`, for messages.
+    pub name: String,
+    /// Whether the URL has `local-infile=off`, which forces loading with literal `INSERT`
+    /// statements.
+    pub no_infile: bool,
+    /// The server that every connection must reach. None outside a job.
+    pub instance: Option<connector_base::InstancePin>,
+}
+
+/// The purpose of a session, which determines its settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SessionUse {
+    /// Reading rows, the catalog or the binlog position.
+    Read,
+    /// Writing rows and metadata tables, and resolving prepared transactions.
+    Load,
+    /// Running DDL statements.
+    Ddl,
+}
+
+/// The affected row count and warning count of a statement.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StatementOutcome {
+    /// Rows matched or inserted.
+    pub affected: u64,
+    pub warnings: u16,
+}
+
+impl StatementOutcome {
+    /// Returns the outcome of the connection's last statement.
+    fn from_conn(conn: &Conn) -> StatementOutcome {
+        StatementOutcome {
+            affected: conn.affected_rows(),
+            warnings: conn.get_warnings(),
+        }
+    }
+}
+
+/// Server and connection properties that are read when a session opens.
+#[derive(Clone, Debug)]
+pub struct MysqlServerInfo {
+    pub version: String,
+    pub mariadb: bool,
+    pub local_infile: bool,
+    pub max_allowed_packet: usize,
+    pub connection_id: u64,
+    /// Whether the server is a Galera cluster node.
+    pub galera: bool,
+}
+
+/// A driver connection with fixed session settings and a timeout on every statement.
+pub struct MysqlSession {
+    /// The driver connection, or `None` after a timeout or fatal error.
+    conn: Option<Conn>,
+    name: String,
+    role: Role,
+    /// Whether the last query still has unread rows.
+    streaming: bool,
+    /// Timeout for each response while streaming rows, in milliseconds.
+    pub read_deadline_ms: u64,
+    pub info: MysqlServerInfo,
+}
+
+impl MysqlHost {
+    /// Connects, applies the session settings for `purpose`, and verifies the server's identity.
+    pub async fn open(&self, role: Role, purpose: SessionUse) -> Result<MysqlSession, MysqlError> {
+        let late = || MysqlError::timed_out(&self.name, "connecting");
+        let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
+        let conn = match timeout(deadline, self.options.connect_driver()).await {
+            Err(_) => return Err(late()),
+            Ok(Err(error)) => {
+                let failed = classify(&error, &self.name, role);
+                let error = failed.error.or_make(role, &quote_ident(&self.database));
+                return Err(MysqlError { error, ..failed });
+            }
+            Ok(Ok(conn)) => conn,
+        };
+        // Count the driver's eventual COM_QUIT, which the server includes in `Questions`.
+        statement_counts::record_statement(&self.name);
+        let mut session = MysqlSession {
+            conn: Some(conn),
+            name: self.name.clone(),
+            role,
+            streaming: false,
+            read_deadline_ms: limits::TRANSFER_DEADLINE_MS,
+            info: MysqlServerInfo {
+                version: String::new(),
+                mariadb: false,
+                local_infile: false,
+                max_allowed_packet: 0,
+                connection_id: 0,
+                galera: false,
+            },
+        };
+        session.configure(purpose).await?;
+        instance_identity::verify_instance(self, &mut session).await?;
+        session.info.local_infile &= !self.no_infile;
+        Ok(session)
+    }
+}
+
+impl MysqlSession {
+    async fn configure(&mut self, purpose: SessionUse) -> Result<(), MysqlError> {
+        // LIMIT overrides sql_select_limit, which has not been reset yet.
+        let asked = "SELECT @@version, @@local_infile, @@max_allowed_packet, CONNECTION_ID(), \
+                     @@log_bin LIMIT 1";
+        let row = self.query_row(asked).await?.unwrap_or_default();
+        let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
+        self.info = MysqlServerInfo {
+            mariadb: cell(0).contains("MariaDB"),
+            version: cell(0),
+            local_infile: cell(1) == "1",
+            max_allowed_packet: cell(2).parse().unwrap_or(1 << 20),
+            connection_id: cell(3).parse().unwrap_or(0),
+            galera: false,
+        };
+        // InnoDB rejects writes in READ COMMITTED with statement-based binary logging.
+        let writes = purpose != SessionUse::Read && cell(4) == "1";
+        let isolation = if writes && self.logs_statements().await? {
+            "REPEATABLE READ"
+        } else {
+            "READ COMMITTED"
+        };
+        let version = self.info.version.clone();
+        for sql in session_setup_sql(self.info.mariadb, &version, purpose, isolation) {
+            self.run(&sql).await?;
+        }
+        if may_be_galera(&version) {
+            self.info.galera = configure_galera(self).await?;
+        }
+        self.apply_optional_settings(purpose).await
+    }
+
+    async fn logs_statements(&mut self) -> Result<bool, MysqlError> {
+        // Avoid SHOW VARIABLES, which makes the server evaluate all variables.
+        let format = match self
+            .query_value("SELECT @@SESSION.binlog_format LIMIT 1")
+            .await
+        {
+            Err(failed) if failed.number == NO_SUCH_VARIABLE => None,
+            format => format?,
+        };
+        Ok(format.is_some_and(|format| format.eq_ignore_ascii_case("STATEMENT")))
+    }
+
+    /// Runs a statement that returns no rows, with the default timeout.
+    pub async fn run(&mut self, sql: &str) -> Result<StatementOutcome, MysqlError> {
+        self.run_with_timeout(sql, limits::STATEMENT_DEADLINE_MS)
+            .await
+    }
+
+    /// Runs a statement that returns no rows. A timeout closes the session.
+    pub async fn run_with_timeout(
+        &mut self,
+        sql: &str,
+        deadline_ms: u64,
+    ) -> Result<StatementOutcome, MysqlError> {
+        self.run_bytes(sql.as_bytes(), sql, deadline_ms).await
+    }
+
+    /// Runs a statement that may contain raw binary values. `named` is the text that identifies it
+    /// in a timeout error.
+    pub async fn run_bytes(
+        &mut self,
+        sql: &[u8],
+        named: &str,
+        deadline_ms: u64,
+    ) -> Result<StatementOutcome, MysqlError> {
+        statement_counts::record_statement(&self.name);
+        let conn = self.conn()?;
+        let ran = timeout(Duration::from_millis(deadline_ms), conn.query_drop(sql)).await;
+        let done = StatementOutcome::from_conn(conn);
+        self.handle_result(ran, named)?;
+        Ok(done)
+    }
+
+    /// Runs several statements that return no rows in one round trip, stopping at the first error.
+    pub async fn run_all(
+        &mut self,
+        sql: &str,
+        deadline_ms: u64,
+    ) -> Result<Vec<StatementOutcome>, MysqlError> {
+        let name = self.name.clone();
+        let conn = self.conn()?;
+        let ran = timeout(Duration::from_millis(deadline_ms), async {
+            // The server counts each statement separately in `Questions`.
+            statement_counts::record_statement(&name);
+            let mut result = conn.query_iter(sql).await?;
+            let mut all = Vec::new();
+            loop {
+                all.push(StatementOutcome {
+                    affected: result.affected_rows(),
+                    warnings: result.warnings(),
+                });
+                if result.is_empty() {
+                    result.drop_result().await?;
+                    return Ok(all);
+                }
+                statement_counts::record_statement(&name);
+                result.next().await?;
+            }
+        })
+        .await;
+        self.handle_result(ran, sql)
+    }
+
+    /// Starts a statement whose rows are then fetched by [`MysqlSession::next_row`].
+    pub async fn start(&mut self, sql: &str) -> Result<(), MysqlError> {
+        statement_counts::record_statement(&self.name);
+        let deadline = Duration::from_millis(self.read_deadline_ms);
+        let conn = self.conn()?;
+        let ran = timeout(deadline, async {
+            // The result stays pending on the connection; `next_row` picks it up there.
+            conn.query_iter(sql).await.map(drop)
+        })
+        .await;
+        self.streaming = true;
+        self.handle_result(ran, sql)
+    }
+
+    /// Returns the next row of the query started by [`MysqlSession::start`].
+    pub async fn next_row(&mut self) -> Result<Option<Vec<Value>>, MysqlError> {
+        let deadline = Duration::from_millis(self.read_deadline_ms);
+        let conn = self.conn()?;
+        let mut result: QueryResult<'_, 'static, TextProtocol> = QueryResult::new(conn);
+        let row = with_lazy_timeout(deadline, result.next()).await;
+        let row = self.handle_result(row, "reading rows")?;
+        self.streaming = row.is_some();
+        Ok(row.map(mysql_async::Row::unwrap))
+    }
+
+    /// Runs a query with a small result and returns all rows as text.
+    pub async fn query_rows(&mut self, sql: &str) -> Result<Vec<TextRow>, MysqlError> {
+        self.query_with_timeout(sql, limits::STATEMENT_DEADLINE_MS)
+            .await
+    }
+
+    /// Runs a query with the given timeout and returns all rows as text.
+    ///
+    /// MySQL 9.7 fails to list sessions or transactions while any running statement contains a
+    /// character outside utf8mb3, such as an emoji. Such queries are retried until the timeout.
+    pub async fn query_with_timeout(
+        &mut self,
+        sql: &str,
+        deadline_ms: u64,
+    ) -> Result<Vec<TextRow>, MysqlError> {
+        let deadline = Instant::now() + Duration::from_millis(deadline_ms);
+        let mut wait = LIST_RETRY_DELAY;
+        loop {
+            let asked = self.rows_once(sql, deadline_ms).await;
+            match asked {
+                Err(failed)
+                    if failed.number == CANNOT_CONVERT_STRING && reads_session_list(sql) =>
+                {
+                    if Instant::now() + wait > deadline {
+                        return Err(session_list_error(failed));
+                    }
+                    sleep(wait).await;
+                    wait = (wait * 2).min(Duration::from_secs(1));
+                }
+                asked => return asked,
+            }
+        }
+    }
+
+    async fn rows_once(&mut self, sql: &str, deadline_ms: u64) -> Result<Vec<TextRow>, MysqlError> {
+        let rows = self.raw_rows(sql, deadline_ms).await?;
+        Ok(rows
+            .into_iter()
+            .map(|row| row.unwrap_raw().into_iter().map(value_to_text).collect())
+            .collect())
+    }
+
+    async fn raw_rows(
+        &mut self,
+        sql: &str,
+        deadline_ms: u64,
+    ) -> Result<Vec<mysql_async::Row>, MysqlError> {
+        statement_counts::record_statement(&self.name);
+        let conn = self.conn()?;
+        let deadline = Duration::from_millis(deadline_ms);
+        let rows = timeout(deadline, conn.query(sql)).await;
+        self.handle_result(rows, sql)
+    }
+
+    /// Runs a query and returns the values of the first column that has one of `names`. Column
+    /// positions in `SHOW` output vary between versions.
+    pub async fn query_column(
+        &mut self,
+        sql: &str,
+        names: &[&str],
+    ) -> Result<Vec<Option<String>>, MysqlError> {
+        let rows = self.raw_rows(sql, limits::STATEMENT_DEADLINE_MS).await?;
+        let cell = |row: mysql_async::Row| {
+            let columns = row.columns();
+            let named = |column: &mysql_async::Column| names.contains(&&*column.name_str());
+            let place = columns.iter().position(named)?;
+            row.unwrap_raw()
+                .into_iter()
+                .nth(place)
+                .and_then(value_to_text)
+        };
+        Ok(rows.into_iter().map(cell).collect())
+    }
+
+    /// Runs a query and returns its first row.
+    pub async fn query_row(&mut self, sql: &str) -> Result<Option<TextRow>, MysqlError> {
+        Ok(self.query_rows(sql).await?.into_iter().next())
+    }
+
+    /// Runs a query and returns the first value of its first row.
+    pub async fn query_value(&mut self, sql: &str) -> Result<Option<String>, MysqlError> {
+        Ok(self
+            .query_row(sql)
+            .await?
+            .and_then(|row| row.into_iter().next().flatten()))
+    }
+
+    /// Sets the input for the next `LOAD DATA LOCAL` on this session.
+    pub fn set_infile(&mut self, data: mysql_async::InfileData) -> Result<(), MysqlError> {
+        // The driver requires a Sync future, and the stream is not Sync.
+        let data = std::sync::Mutex::new(Some(data));
+        self.conn()?.set_infile_handler(async move {
+            let taken = data.lock().ok().and_then(|mut data| data.take());
+            taken.ok_or_else(|| {
+                mysql_async::Error::from(std::io::Error::other(
+                    "the LOAD DATA input was requested twice",
+                ))
+            })
+        });
+        Ok(())
+    }
+
+    /// Returns the driver connection, for protocol commands other than SQL statements.
+    pub fn into_conn(mut self) -> Result<Conn, MysqlError> {
+        self.conn()?;
+        self.conn
+            .take()
+            .ok_or_else(|| MysqlError::timed_out(&self.name, "connection already closed"))
+    }
+
+    /// Returns false if a timeout or fatal error has closed the session.
+    pub fn is_alive(&self) -> bool {
+        self.conn.is_some()
+    }
+
+    fn conn(&mut self) -> Result<&mut Conn, MysqlError> {
+        let name = &self.name;
+        self.conn.as_mut().ok_or_else(|| MysqlError {
+            number: 0,
+            error: Error::transient(
+                Code::Unreachable,
+                format!("{name}: the connection is closed"),
+            ),
+        })
+    }
+
+    /// Classifies the result of a driver call. Closes the session after a timeout or fatal error.
+    fn handle_result<T>(
+        &mut self,
+        answer: Result<mysql_async::Result<T>, tokio::time::error::Elapsed>,
+        what: &str,
+    ) -> Result<T, MysqlError> {
+        match answer {
+            Ok(Ok(value)) => Ok(value),
+            Ok(Err(error)) => {
+                if error.is_fatal() {
+                    self.close();
+                }
+                Err(classify(&error, &self.name, self.role))
+            }
+            Err(_) => {
+                self.close();
+                let what: String = what.chars().take(60).collect();
+                Err(MysqlError::timed_out(&self.name, &what))
+            }
+        }
+    }
+
+    /// Closes the socket immediately, abandoning any statement in progress.
+    pub fn close(&mut self) {
+        if let Some(mut conn) = self.conn.take() {
+            // On drop, the driver would drain a pending result of any size in a background task.
+            // Cancelling a driver call marks the connection as broken, which skips that.
+            let _ = conn.ping().now_or_never();
+        }
+    }
+}
+
+impl Drop for MysqlSession {
+    fn drop(&mut self) {
+        // The driver closes an idle connection with COM_QUIT, so the server logs no aborted
+        // connection.
+        if self.streaming {
+            self.close();
+        }
+    }
+}
+
+/// Returns the statements that set every variable that could change the meaning of other
+/// statements. Values are explicit, because `SET SESSION x = DEFAULT` restores the global value.
+pub fn session_setup_sql(
+    mariadb: bool,
+    version: &str,
+    purpose: SessionUse,
+    isolation: &str,
+) -> [String; 3] {
+    let settings = match (mariadb, version) {
+        // For system_versioning_asof alone, DEFAULT means "now" and not the global value.
+        (true, _) => {
+            "max_statement_time = 0, max_error_count = 64 \
+             /*M!100202 , check_constraint_checks = 1, max_recursive_iterations = 1000 */ \
+             /*M!100304 , system_versioning_asof = DEFAULT, idle_transaction_timeout = 0, \
+             idle_readonly_transaction_timeout = 0, idle_write_transaction_timeout = 0 */ \
+             /*M!100502 , sql_if_exists = 0 */"
+        }
+        (false, version) if version.starts_with("5.") => "max_execution_time = 0",
+        // The dictionary's row estimates may be a day old otherwise.
+        (false, _) => "max_execution_time = 0, information_schema_stats_expiry = 0",
+    };
+    let lock_wait = limits::LOCK_WAIT_MS.div_ceil(1_000);
+    let foreign_keys = u8::from(purpose == SessionUse::Read);
+    // `@sterna_pass` lets Sterna's writes bypass the write-blocking triggers.
+    let pass = match purpose {
+        SessionUse::Read => "",
+        // Without KEEP, MariaDB refuses to add a unique key to a system-versioned table after
+        // loading.
+        SessionUse::Load | SessionUse::Ddl => {
+            ", @sterna_pass = 1 /*M!100304 , system_versioning_alter_history = KEEP */"
+        }
+    };
+    // unique_checks stays on: turning it off together with foreign_key_checks lost rows of
+    // earlier, successful statements (MariaDB, measured).
+    let settings = format!(
+        "SET SESSION time_zone = '+00:00', character_set_results = NULL, autocommit = 1, \
+         sql_mode = '{SQL_MODE}', \
+         lock_wait_timeout = {lock_wait}, innodb_lock_wait_timeout = {lock_wait}, \
+         net_read_timeout = 600, net_write_timeout = 600, wait_timeout = 3600, \
+         sql_auto_is_null = 0, sql_select_limit = 18446744073709551615, sql_safe_updates = 0, \
+         sql_big_selects = 1, sql_notes = 1, completion_type = 'NO_CHAIN', lc_messages = 'en_US', \
+         max_sort_length = CAST(GREATEST(@@max_sort_length, 1024) AS UNSIGNED), \
+         sql_quote_show_create = 1, unique_checks = 1, \
+         foreign_key_checks = {foreign_keys}, {settings}{pass}"
+    );
+    [
+        "SET NAMES utf8mb4".to_owned(),
+        settings,
+        format!("SET SESSION TRANSACTION ISOLATION LEVEL {isolation}"),
+    ]
+}
+
+/// Returns whether a query reads `innodb_trx` or `processlist`, which expose other sessions'
+/// statements.
+fn reads_session_list(sql: &str) -> bool {
+    ["innodb_trx", "processlist"]
+        .iter()
+        .any(|list| sql.contains(list))
+}
+
+fn session_list_error(mut failed: MysqlError) -> MysqlError {
+    failed.error.class = ErrorClass::Transient;
+    failed.error.failure.what.push_str(
+        ": MySQL cannot list sessions or transactions while a running statement contains \
+         characters outside utf8mb3; wait for that statement, or find it with SHOW \
+         PROCESSLIST and kill it",
+    );
+    failed
+}
+
+/// Adds a remedy to an error.
+pub fn with_fix(mut failed: MysqlError, fix: String) -> MysqlError {
+    let failure: &mut Failure = &mut failed.error.failure;
+    failure.fixes.push(fix);
+    failed
+}
+
+/// The statement that makes reads, updates and deletes on a Galera node wait for earlier commits
+/// from other nodes.
+pub const GALERA_SYNC_WAIT: &str = "SET SESSION wsrep_sync_wait = 3, wsrep_dirty_reads = 0";
+
+/// Returns whether a version string could belong to a Galera node. Stock MySQL versions have no
+/// suffix.
+pub fn may_be_galera(version: &str) -> bool {
+    version.contains('-')
+}
+
+/// Returns whether the server is a Galera node and, if so, enables causal reads for the session.
+pub async fn configure_galera(session: &mut MysqlSession) -> Result<bool, MysqlError> {
+    let asked = "SELECT @@wsrep_on, @@wsrep_provider";
+    let row = match session.query_row(asked).await {
+        // Servers without Galera do not have these variables.
+        Err(failed) if failed.number != 0 => return Ok(false),
+        row => row?.unwrap_or_default(),
+    };
+    let cell = |at: usize| row.get(at).and_then(Option::as_deref).unwrap_or_default();
+    let is_member = cell(0) == "1" && !["", "none"].contains(&cell(1));
+    if is_member {
+        session.run(GALERA_SYNC_WAIT).await?;
+    }
+    Ok(is_member)
+}
+
+impl MysqlSession {
+    /// Prepares a statement with `?` placeholders. It is valid until the session ends.
+    pub async fn prepare(&mut self, sql: &str) -> Result<Statement, MysqlError> {
+        let deadline = Duration::from_millis(limits::STATEMENT_DEADLINE_MS);
+        let prepared = timeout(deadline, self.conn()?.prep(sql)).await;
+        self.handle_result(prepared, sql)
+    }
+
+    /// Executes a prepared statement for all parameter `rows`, in bulk if the server supports it.
+    /// Otherwise rows are executed one by one and the outcome covers only the last. `named`
+    /// identifies the statement in a timeout error.
+    pub async fn run_batch(
+        &mut self,
+        statement: &Statement,
+        rows: Vec<Vec<Value>>,
+        named: &str,
+    ) -> Result<StatementOutcome, MysqlError> {
+        statement_counts::record_statement(&self.name);
+        let conn = self.conn()?;
+        let deadline = Duration::from_millis(limits::TRANSFER_DEADLINE_MS);
+        // The driver would copy a plain vector.
+        let rows = rows.into_iter().map(Params::Positional);
+        let ran = timeout(deadline, conn.exec_batch(statement, rows)).await;
+        let done = StatementOutcome::from_conn(conn);
+        self.handle_result(ran, named)?;
+        Ok(done)
+    }
+}
+
+impl MysqlSession {
+    /// Applies the optional session settings for `purpose`, ignoring those that the server rejects.
+    /// Fails only on connection errors.
+    pub async fn apply_optional_settings(&mut self, purpose: SessionUse) -> Result<(), MysqlError> {
+        let settings = if self.info.mariadb {
+            optional_mariadb_settings(purpose)
+        } else {
+            optional_mysql_settings(purpose)
+        };
+        // One round trip is enough unless the server rejects one of them.
+        if settings.len() > 1 && self.try_set(&settings.join(", ")).await? {
+            return Ok(());
+        }
+        for setting in settings {
+            self.try_set(setting).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the server accepted the assignments.
+    async fn try_set(&mut self, assignments: &str) -> Result<bool, MysqlError> {
+        match self.run(&format!("SET SESSION {assignments}")).await {
+            Err(failed) if failed.number == 0 => Err(failed),
+            result => Ok(result.is_ok()),
+        }
+    }
+}
+
+/// Returns the optional settings for MariaDB, whose variables were added in minor releases or are
+/// deprecated.
+fn optional_mariadb_settings(purpose: SessionUse) -> &'static [&'static str] {
+    match purpose {
+        SessionUse::Read => &[],
+        // A rounded value is only reported as a note.
+        SessionUse::Load => &["note_verbosity = 'basic'"],
+        SessionUse::Ddl => &[
+            "alter_algorithm = 'DEFAULT'",
+            "old_mode = 'UTF8_IS_UTF8MB3'",
+        ],
+    }
+}
+
+/// Returns the optional settings that stop MySQL 8 and later from implicitly changing or hiding
+/// parts of table definitions. Some require `SESSION_VARIABLES_ADMIN`; `sterna check` reports when
+/// that matters.
+fn optional_mysql_settings(purpose: SessionUse) -> &'static [&'static str] {
+    match purpose {
+        // An invisible primary key that is in the binlog but hidden in the catalog would look like
+        // schema drift.
+        SessionUse::Read => &[
+            "show_gipk_in_create_table_and_information_schema = 1",
+            "show_create_table_verbosity = 0",
+        ],
+        SessionUse::Load => &["max_error_count = 1024"],
+        SessionUse::Ddl => &[
+            "show_gipk_in_create_table_and_information_schema = 1",
+            "sql_generate_invisible_primary_key = 0",
+            "sql_require_primary_key = 0",
+            "restrict_fk_on_non_standard_key = 0",
+        ],
+    }
+}

@@ -1,0 +1,616 @@
+//! Cutover support: installs, activates and removes the write block.
+//!
+//! Each table gets three row-level triggers that read the job's control row in `sterna_gate` with a
+//! shared lock. A writer holds that lock until its transaction ends, so updating the row waits for
+//! all writers, and later writes fail regardless of snapshot age. With a non-locking `SELECT`,
+//! nearly every measured cutover had late writes.
+//!
+//! Foreign key cascades fire no triggers, so parent tables are blocked too. On MariaDB, a prepared
+//! XA transaction releases the lock but can still commit, so Sterna waits for those separately.
+
+mod active_writers;
+mod blocked_tables;
+mod external_writes;
+mod read_only_mode;
+mod readiness_checks;
+mod sequences;
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use common::base::error_code::{Code, ErrorClass};
+use common::base::fault_injection::Fault;
+use common::base::limits;
+use common::cutover::{SequenceValue, WriteBlockMethod};
+use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::TableRef;
+use connector_base::api::write_block::{
+    BLOCK_TRIGGER_PREFIX, InstalledWriteBlock, WriteBlockListing,
+};
+use connector_base::shared::fault_injection;
+use connector_base::{
+    CutoverRole, Error, ExternalWrites, Result, Role, WriteBaselineRequest, WriteBlockRequest,
+    WriteBlocker,
+};
+use futures::future::try_join_all;
+use tokio::time::{Instant, sleep};
+
+use self::blocked_tables::{BlockedTables, tables_to_block};
+use crate::MysqlConnector;
+use crate::connection::quote::{quote_ident, text_literal};
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+use crate::error::{DUPLICATE_KEY, LOCK_WAIT_TIMEOUT, MysqlError, NO_SUCH_TABLE};
+use crate::load::metadata_tables;
+
+/// Name of the write block's control table, which has one row per job.
+const CONTROL_TABLE: &str = "sterna_gate";
+/// Number of sessions that create or drop write-blocking triggers in parallel.
+const DDL_SESSIONS: usize = 4;
+/// Delay between attempts to get a table's metadata lock. New queries on the table queue behind
+/// each attempt.
+const TABLE_LOCK_RETRY_DELAY: Duration = Duration::from_millis(400);
+/// Delay between attempts to lock the write block's control row.
+const BLOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Maximum time to wait for prepared XA transactions to commit or roll back.
+const PREPARED_WAIT: Duration = Duration::from_secs(3);
+
+const DEADLOCK: u16 = 1213;
+/// The control row state in which the write-blocking triggers allow writes.
+const OPEN: u8 = 0;
+const CLOSED: u8 = 1;
+
+const TRIGGER_EXISTS: u16 = 1359;
+const NO_SUCH_TRIGGER: u16 = 1360;
+/// The DML events that each need a write-blocking trigger.
+const TRIGGER_EVENTS: [&str; 3] = ["INSERT", "UPDATE", "DELETE"];
+
+/// A (database, table) pair.
+type BlockedTableName = (String, String);
+
+async fn open_session(host: &MysqlHost, work: &WriteBlockRequest) -> Result<MysqlSession> {
+    let role = match work.end {
+        CheckScope::Target => Role::Target,
+        CheckScope::Source | CheckScope::Both => Role::Source,
+    };
+    let mut session = host.open(role, SessionUse::Ddl).await?;
+    // One second is the shortest timeout available.
+    session
+        .run("SET SESSION lock_wait_timeout = 1, innodb_lock_wait_timeout = 1")
+        .await?;
+    Ok(session)
+}
+
+/// Returns the quoted, qualified name of the write block's control table.
+fn control_table(host: &MysqlHost) -> String {
+    format!(
+        "{}.{}",
+        quote_ident(&host.database),
+        quote_ident(CONTROL_TABLE)
+    )
+}
+
+fn is_lock_conflict(failed: &MysqlError) -> bool {
+    [LOCK_WAIT_TIMEOUT, DEADLOCK].contains(&failed.number)
+}
+
+/// An installed write-blocking trigger.
+struct InstalledTrigger {
+    /// The quoted, qualified trigger name.
+    name: String,
+    table: BlockedTableName,
+    event: String,
+}
+
+/// Lists the job's write-blocking triggers for this endpoint. Source and target may share a server,
+/// so triggers are matched by the control table that they read.
+///
+/// If `tables` is given, only their databases are searched. Without a filter on
+/// `event_object_schema`, MariaDB reads the triggers of every table.
+async fn list_triggers(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    tables: Option<&BlockedTables>,
+) -> Result<Vec<InstalledTrigger>> {
+    let prefix = format!("{BLOCK_TRIGGER_PREFIX}{}", work.job);
+    let within: Vec<String> = match tables {
+        Some(tables) => { tables.databases().into_iter() }
+            .map(|database| format!("event_object_schema = {} AND ", text_literal(&database)))
+            .collect(),
+        None => vec![String::new()],
+    };
+    let mut rows = Vec::new();
+    for within in within {
+        let sql = format!(
+            "SELECT trigger_schema, trigger_name, event_object_schema, event_object_table, \
+             event_manipulation, action_statement FROM information_schema.triggers WHERE {within}\
+             LEFT(trigger_name, {}) = {}",
+            prefix.len(),
+            text_literal(&prefix)
+        );
+        let found = session.query_with_timeout(&sql, limits::CATALOG_DEADLINE_MS);
+        rows.extend(found.await?);
+    }
+    let gates = control_table(host);
+    let guard = |row: Vec<Option<String>>| {
+        let row: Vec<String> = row.into_iter().map(Option::unwrap_or_default).collect();
+        let cell = |at: usize| row.get(at).cloned().unwrap_or_default();
+        cell(5).contains(&gates).then(|| InstalledTrigger {
+            name: format!("{}.{}", quote_ident(&cell(0)), quote_ident(&cell(1))),
+            table: (cell(2), cell(3)),
+            event: cell(4),
+        })
+    };
+    Ok(rows.into_iter().filter_map(guard).collect())
+}
+
+/// Returns the `CREATE TRIGGER` statements for the missing write-blocking triggers.
+fn missing_trigger_sql(
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    tables: &BlockedTables,
+    there: &[InstalledTrigger],
+) -> Vec<String> {
+    let number = |guard: &InstalledTrigger| -> Option<usize> {
+        let digits = guard.name.trim_end_matches('`').rsplit('_').next()?;
+        digits.parse().ok()
+    };
+    let mut next = there.iter().filter_map(number).max().unwrap_or(0);
+    let (gates, job) = (control_table(host), &work.job);
+    let refusal = text_literal(&work.refusal());
+    let mut make = Vec::new();
+    for (event, table) in tables.missing_triggers(there) {
+        next += 1;
+        let (database, name) = (quote_ident(&table.0), quote_ident(&table.1));
+        let guard = quote_ident(&format!("{BLOCK_TRIGGER_PREFIX}{job}_{next}"));
+        make.push(format!(
+            "CREATE TRIGGER {database}.{guard} BEFORE {event} ON {database}.{name} FOR EACH ROW BEGIN \
+             DECLARE shut INT DEFAULT 0; IF @sterna_pass IS NULL THEN SELECT closed INTO shut FROM \
+             {gates} WHERE job = '{job}' LOCK IN SHARE MODE; IF shut = 1 THEN SIGNAL SQLSTATE 'HY000' \
+             SET MYSQL_ERRNO = 1290, MESSAGE_TEXT = {refusal}; END IF; END IF; END"
+        ));
+    }
+    make
+}
+
+/// Runs statements that each lock one table, retrying those that hit a lock timeout. Fails if none
+/// succeeds within the time limit.
+async fn run_with_lock_retries(
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    doing: &str,
+    all: Vec<String>,
+) -> Result<()> {
+    let patience = Duration::from_millis(limits::TRIGGER_LOCK_TIMEOUT_MS);
+    let mut deadline = Instant::now() + patience;
+    let mut left = all;
+    while !left.is_empty() {
+        let count = left.len();
+        let share = count.div_ceil(DDL_SESSIONS);
+        let each = left
+            .chunks(share)
+            .map(|some| try_statements(host, work, some));
+        let again = try_join_all(each).await?;
+        left = again.into_iter().flatten().collect();
+        if left.is_empty() {
+            return Ok(());
+        }
+        if left.len() < count {
+            deadline = Instant::now() + patience;
+        }
+        if Instant::now() >= deadline {
+            let mut session = open_session(host, work).await?;
+            let who = active_writers::describe_writers(&mut session, 0).await?;
+            return Err(work.in_the_way(doing, &who));
+        }
+        sleep(TABLE_LOCK_RETRY_DELAY).await;
+    }
+    Ok(())
+}
+
+/// Runs each statement once and returns those that failed on a lock conflict.
+async fn try_statements(
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    some: &[String],
+) -> Result<Vec<String>> {
+    let mut session = open_session(host, work).await?;
+    let mut again = Vec::new();
+    for sql in some {
+        work.current.still_ours().await?;
+        match session
+            .run_with_timeout(sql, limits::TRANSFER_DEADLINE_MS)
+            .await
+        {
+            Err(failed) if is_lock_conflict(&failed) => again.push(sql.clone()),
+            // The table was dropped, or another worker has already run the statement.
+            Err(failed)
+                if [NO_SUCH_TABLE, TRIGGER_EXISTS, NO_SUCH_TRIGGER].contains(&failed.number) => {}
+            Err(failed) => return Err(readiness_checks::with_trust_remedy(failed)),
+            Ok(_) => {}
+        }
+    }
+    Ok(again)
+}
+
+/// Creates the control table and the job's row if missing. Returns whether the row has the state
+/// `closed` and a fencing token no newer than the caller's.
+async fn ensure_control_row(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    closed: u8,
+) -> Result<bool> {
+    let gates = control_table(host);
+    work.current.still_ours().await?;
+    let create = format!(
+        "CREATE TABLE IF NOT EXISTS {gates} (job CHAR(32) NOT NULL PRIMARY KEY, closed TINYINT NOT NULL, \
+         turn BIGINT UNSIGNED NOT NULL) ENGINE=InnoDB DEFAULT CHARACTER SET ascii COLLATE ascii_bin"
+    );
+    session.run(&create).await?;
+    work.current.still_ours().await?;
+    let row = format!(
+        "INSERT INTO {gates} (job, closed, turn) VALUES ('{}', {closed}, {})",
+        work.job, work.turn
+    );
+    match session.run(&row).await {
+        Err(failed) if failed.number == DUPLICATE_KEY => {
+            let is_so = format!(
+                "SELECT 1 FROM {gates} WHERE job = '{}' AND closed = {closed} AND turn <= {}",
+                work.job, work.turn
+            );
+            Ok(session.query_row(&is_so).await?.is_some())
+        }
+        made => {
+            made?;
+            Ok(true)
+        }
+    }
+}
+
+async fn install_write_block(
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    closed: bool,
+) -> Result<()> {
+    let mut session = open_session(host, work).await?;
+    let state = if closed { CLOSED } else { OPEN };
+    // Skip the update if the state is already correct. It would wait for current writers and stall
+    // new ones.
+    if !ensure_control_row(&mut session, host, work, state).await? {
+        set_block_state(&mut session, host, work, state).await?;
+    }
+    let tables = tables_to_block(&mut session, host, work).await?;
+    let there = list_triggers(&mut session, host, work, Some(&tables)).await?;
+    let make = missing_trigger_sql(host, work, &tables, &there);
+    if !make.is_empty() {
+        if !closed {
+            active_writers::wait_for_old_snapshots(&mut session).await?;
+        }
+        run_with_lock_retries(host, work, "creating write-blocking triggers", make).await?;
+        let there = list_triggers(&mut session, host, work, Some(&tables)).await?;
+        if !missing_trigger_sql(host, work, &tables, &there).is_empty() {
+            let what = "some write-blocking triggers are still missing: tables were created or \
+                 dropped concurrently, or the user lacks the TRIGGER privilege";
+            return Err(Error::transient(Code::CheckFound, what));
+        }
+    }
+    if closed {
+        // Ordinary writers have ended: updating the control row or creating the triggers waited for
+        // them.
+        wait_for_prepared(&mut session, work).await
+    } else {
+        Ok(())
+    }
+}
+
+/// Sets the state of the control row, waiting for open write transactions to end. Fails if the row
+/// has a newer fencing token.
+async fn set_block_state(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    closed: u8,
+) -> Result<()> {
+    let deadline = Instant::now() + Duration::from_millis(limits::WRITE_BLOCK_WAIT_MS);
+    let (gates, job, turn) = (control_table(host), &work.job, work.turn);
+    let update = format!(
+        "UPDATE {gates} SET closed = {closed}, turn = {turn} WHERE job = '{job}' AND turn <= {turn}"
+    );
+    loop {
+        work.current.still_ours().await?;
+        match session.run(&update).await {
+            Ok(done) if done.affected > 0 => return Ok(()),
+            Ok(_) => break,
+            Err(failed) if is_lock_conflict(&failed) && Instant::now() < deadline => {
+                sleep(BLOCK_RETRY_DELAY).await
+            }
+            Err(failed) if is_lock_conflict(&failed) => {
+                let who = active_writers::describe_writers(session, 0).await?;
+                return Err(work.in_the_way("changing the write block state", &who));
+            }
+            Err(failed) => return Err(failed.into()),
+        }
+    }
+    let held = format!("SELECT turn FROM {gates} WHERE job = '{job}'");
+    match session.query_value(&held).await? {
+        Some(held) => Err(work.passed(&held)),
+        None => Err(work.unguarded()),
+    }
+}
+
+async fn verify_triggers(host: &MysqlHost, work: &WriteBlockRequest) -> Result<()> {
+    let mut session = open_session(host, work).await?;
+    let tables = tables_to_block(&mut session, host, work).await?;
+    let there = list_triggers(&mut session, host, work, Some(&tables)).await?;
+    if tables.missing_triggers(&there).is_empty() {
+        return Ok(());
+    }
+    let mut error = work.unguarded();
+    let end = work.end.word();
+    error.failure.what = format!(
+        "write-blocking triggers of job {} are missing on the {end}",
+        work.name
+    );
+    Err(error)
+}
+
+async fn block_writes(host: &MysqlHost, work: &WriteBlockRequest) -> Result<()> {
+    let mut session = open_session(host, work).await?;
+    match work.stop {
+        WriteBlockMethod::Triggers => activate_triggers(&mut session, host, work).await?,
+        WriteBlockMethod::ReadOnly => {
+            read_only_mode::enable_read_only(&mut session, host, work).await?
+        }
+        WriteBlockMethod::ByHand | WriteBlockMethod::Hook(_) => {
+            active_writers::wait_for_writers(&mut session, work).await?
+        }
+    }
+    wait_for_prepared(&mut session, work).await
+}
+
+/// Makes the installed triggers reject writes, and flushes that state to disk.
+async fn activate_triggers(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+) -> Result<()> {
+    if !has_control_row(session, host, work).await? {
+        return Err(work.unguarded());
+    }
+    set_block_state(session, host, work, CLOSED).await?;
+    fault_injection::point(Fault::CutoverCloseMidway).await?;
+    ensure_durable(session).await
+}
+
+/// Flushes the redo log unless commits already do, so that the write block state survives a host
+/// crash.
+async fn ensure_durable(session: &mut MysqlSession) -> Result<()> {
+    let flushed = "SELECT @@GLOBAL.innodb_flush_log_at_trx_commit";
+    if session.query_value(flushed).await?.as_deref() == Some("1") {
+        return Ok(());
+    }
+    flush_engine_logs(session).await
+}
+
+/// Flushes InnoDB's redo log if the user has the privilege. The cutover checks warn about state
+/// that a crash could otherwise lose.
+async fn flush_engine_logs(session: &mut MysqlSession) -> Result<()> {
+    match session.run("FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS").await {
+        // A connection error may mean that the server has just crashed.
+        Err(failed) if failed.error.class == ErrorClass::Transient => Err(failed.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Returns whether the job has a write block control row in this database.
+async fn has_control_row(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+) -> Result<bool> {
+    let sql = format!(
+        "SELECT 1 FROM {} WHERE job = '{}'",
+        control_table(host),
+        work.job
+    );
+    match session.query_row(&sql).await {
+        Err(failed) if failed.number == NO_SUCH_TABLE => Ok(false),
+        row => Ok(row?.is_some()),
+    }
+}
+
+/// Waits for the XA transactions that were already prepared when writes were blocked. They can
+/// still commit, except with trigger-based blocking on MySQL, where they hold the control row lock.
+async fn wait_for_prepared(session: &mut MysqlSession, work: &WriteBlockRequest) -> Result<()> {
+    if !session.info.mariadb && work.stop.is_triggers() {
+        return Ok(());
+    }
+    let deadline = Instant::now() + PREPARED_WAIT;
+    let mut left = readiness_checks::list_external_prepared(session).await?;
+    while !left.is_empty() && Instant::now() < deadline {
+        sleep(BLOCK_RETRY_DELAY).await;
+        let now = readiness_checks::list_external_prepared(session).await?;
+        left.retain(|xid| now.contains(xid));
+    }
+    if left.is_empty() {
+        return Ok(());
+    }
+    let mut error = work.in_the_way("blocking writes", &left);
+    error.class = ErrorClass::Permanent;
+    let fix = "find the transaction with XA RECOVER, then end it with XA COMMIT or XA ROLLBACK as \
+         its application requires";
+    error.failure.fixes.push(fix.to_owned());
+    Err(error)
+}
+
+async fn unblock_writes(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+) -> Result<()> {
+    if !has_control_row(session, host, work).await?
+        || read_only_mode::disable_read_only(session, host, work).await?
+    {
+        return Ok(());
+    }
+    set_block_state(session, host, work, OPEN).await
+}
+
+async fn remove_write_block(host: &MysqlHost, work: &WriteBlockRequest) -> Result<()> {
+    let mut session = open_session(host, work).await?;
+    unblock_writes(&mut session, host, work).await?;
+    // Drop the triggers first. Without the control table, they would fail every write.
+    let there = list_triggers(&mut session, host, work, None).await?;
+    let drops = there.iter();
+    let drops = drops.map(|guard| format!("DROP TRIGGER IF EXISTS {}", guard.name));
+    run_with_lock_retries(
+        host,
+        work,
+        "dropping write-blocking triggers",
+        drops.collect(),
+    )
+    .await?;
+    let gates = control_table(host);
+    if has_control_row(&mut session, host, work).await? {
+        work.current.still_ours().await?;
+        let forget = format!("DELETE FROM {gates} WHERE job = '{}'", work.job);
+        session.run(&forget).await?;
+    }
+    // Drop an empty control table even if another worker emptied it, since that worker may have
+    // crashed.
+    let left = format!("SELECT COUNT(*) FROM {gates}");
+    let left = match session.query_value(&left).await {
+        Err(failed) if failed.number == NO_SUCH_TABLE => None,
+        left => left?,
+    };
+    if left.as_deref() != Some("0") {
+        return Ok(());
+    }
+    // Lock the table, because another job may be installing its write block.
+    session.run(&format!("LOCK TABLES {gates} WRITE")).await?;
+    let dropped = metadata_tables::drop_if_empty(&mut session, &[&gates]).await;
+    session.run("UNLOCK TABLES").await?;
+    dropped?;
+    Ok(())
+}
+
+/// Returns the statements that drop a table's write-blocking triggers. A table with triggers cannot
+/// be renamed into another database.
+pub async fn drop_trigger_statements(
+    session: &mut MysqlSession,
+    database: &str,
+    table: &str,
+) -> Result<Vec<String>> {
+    let sql = format!(
+        "SELECT trigger_name FROM information_schema.triggers WHERE event_object_schema = {} AND \
+         event_object_table = {} AND LEFT(trigger_name, {}) = {}",
+        text_literal(database),
+        text_literal(table),
+        BLOCK_TRIGGER_PREFIX.len(),
+        text_literal(BLOCK_TRIGGER_PREFIX)
+    );
+    let names = session
+        .query_rows(&sql)
+        .await?
+        .into_iter()
+        .flatten()
+        .flatten();
+    let drop = |name: String| {
+        let (database, name) = (quote_ident(database), quote_ident(&name));
+        format!("DROP TRIGGER IF EXISTS {database}.{name}")
+    };
+    Ok(names.map(drop).collect())
+}
+
+/// Lists the write blocks of all jobs in this database. Reads the control table directly, because
+/// `information_schema` silently hides tables.
+async fn list_write_blocks(host: &MysqlHost, role: Role) -> Result<WriteBlockListing> {
+    let mut session = host.open(role, SessionUse::Read).await?;
+    let sql = format!("SELECT job, closed = {OPEN} FROM {}", control_table(host));
+    let rows = match session.query_rows(&sql).await {
+        Err(failed) if failed.number == NO_SUCH_TABLE => Vec::new(),
+        Err(failed) if failed.error.failure.code == Code::Privileges => {
+            return Ok(WriteBlockListing::Unknown(failed.error.failure));
+        }
+        rows => rows?,
+    };
+    let cell =
+        |row: &[Option<String>], at: usize| row.get(at).cloned().flatten().unwrap_or_default();
+    let mut found = Vec::new();
+    for row in rows {
+        let job = cell(&row, 0);
+        let sql = format!(
+            "SELECT event_object_schema, event_object_table, action_statement FROM \
+             information_schema.triggers WHERE LOCATE({}, trigger_name) = 1",
+            text_literal(&format!("{BLOCK_TRIGGER_PREFIX}{job}"))
+        );
+        let mut triggers = session
+            .query_with_timeout(&sql, limits::CATALOG_DEADLINE_MS)
+            .await?;
+        // The job's source and target may both be on this server.
+        triggers.retain(|trigger| cell(trigger, 2).contains(&control_table(host)));
+        let tables = triggers.iter().map(|trigger| TableRef {
+            schema: Some(cell(trigger, 0)),
+            name: cell(trigger, 1),
+        });
+        found.push(InstalledWriteBlock {
+            job,
+            is_open: cell(&row, 1) == "1",
+            tables: tables.collect(),
+        });
+    }
+    Ok(WriteBlockListing::Known(found))
+}
+
+#[async_trait]
+impl WriteBlocker for MysqlConnector {
+    async fn findings(&self, work: &WriteBlockRequest, place: CutoverRole) -> Vec<Check> {
+        readiness_checks::run_cutover_checks(&self.host, work, place).await
+    }
+
+    async fn gates(&self, role: Role) -> Result<WriteBlockListing> {
+        list_write_blocks(&self.host, role).await
+    }
+
+    async fn arm(&self, work: &WriteBlockRequest, closed: bool) -> Result<()> {
+        install_write_block(&self.host, work, closed).await
+    }
+
+    async fn still_guarded(&self, work: &WriteBlockRequest) -> Result<()> {
+        verify_triggers(&self.host, work).await
+    }
+
+    async fn close(&self, work: &WriteBlockRequest) -> Result<()> {
+        block_writes(&self.host, work).await
+    }
+
+    async fn open(&self, work: &WriteBlockRequest) -> Result<()> {
+        let mut session = open_session(&self.host, work).await?;
+        unblock_writes(&mut session, &self.host, work).await
+    }
+
+    async fn disarm(&self, work: &WriteBlockRequest) -> Result<()> {
+        remove_write_block(&self.host, work).await
+    }
+
+    async fn numbers(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {
+        sequences::read_next_values(&self.host, work).await
+    }
+
+    async fn raise(&self, work: &WriteBlockRequest, numbers: &[SequenceValue]) -> Result<()> {
+        sequences::advance_next_values(&self.host, work, numbers).await
+    }
+
+    async fn watch(
+        &self,
+        _work: &WriteBaselineRequest,
+        noted: Option<&str>,
+    ) -> Result<Option<String>> {
+        external_writes::update_baseline(&self.host, noted).await
+    }
+
+    async fn others(&self, work: &WriteBlockRequest) -> Result<ExternalWrites> {
+        external_writes::detect_external_writes(&self.host, work).await
+    }
+}

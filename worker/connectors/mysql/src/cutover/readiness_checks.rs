@@ -1,0 +1,322 @@
+//! Readiness checks before a cutover: conditions that would prevent blocking writes, let writes
+//! bypass the block, or break reverse replication.
+
+use std::time::Duration;
+
+use common::base::error_code::Code;
+use common::cutover::WriteBlockMethod;
+use common::plan::preflight_result::Check;
+use common::protocol::lease::TxnId;
+use connector_base::shared::preflight::check_results::{
+    check_not_run, format_name_list, with_fixes,
+};
+use connector_base::{CutoverRole, Error, Probed, Result, WriteBlockRequest};
+use tokio::time::sleep;
+
+use super::active_writers::describe_writers;
+use super::read_only_mode;
+use crate::connection::galera;
+use crate::connection::privileges::Grants;
+use crate::connection::quote::{database_of, quote_ident, text_literal};
+use crate::connection::replica_status::is_replica;
+use crate::connection::server_variables::{current_account, global_variable};
+use crate::connection::session::{MysqlHost, MysqlSession};
+use crate::error::{BINLOG_REQUIRES_SUPER, MysqlError};
+use crate::preflight::object_privileges::TRUST_FUNCTION_CREATORS;
+use crate::preflight::target_triggers;
+
+/// The age at which an open write transaction fails the check, because it could extend write
+/// downtime indefinitely.
+const LONG_SECONDS: u32 = 10;
+/// The time that prepared transactions get to end before they are reported. Applications that use
+/// XA always have some short-lived ones.
+const PREPARED_GRACE_PERIOD: Duration = Duration::from_millis(300);
+
+/// Runs the cutover readiness checks for the old or new side, without changing anything.
+pub async fn run_cutover_checks(
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    place: CutoverRole,
+) -> Vec<Check> {
+    let session = match super::open_session(host, work).await {
+        Ok(session) => session,
+        Err(error) => return vec![check_not_run("write-stop", work.end, error)],
+    };
+    let mut ask = MysqlCutoverChecker {
+        host,
+        work,
+        session,
+    };
+    let mut checks = Vec::new();
+    let answer = match work.stop {
+        WriteBlockMethod::Triggers => ask.check_privileges().await,
+        WriteBlockMethod::ReadOnly if place == CutoverRole::Old => {
+            read_only_mode::check_read_only_method(&mut ask.session, host, work).await
+        }
+        // Writes are blocked externally, or were blocked when this side became inactive.
+        _ => Ok(ask.passed(
+            "write-stop-rights",
+            "writes on this side are blocked without triggers",
+        )),
+    };
+    checks.push(ask.finish_check("write-stop-rights", answer));
+    let answer = ask.check_long_transactions().await;
+    checks.push(ask.finish_check("write-stop-transactions", answer));
+    let answer = ask.check_prepared().await;
+    checks.push(ask.finish_check("write-stop-prepared", answer));
+    let answer = ask.check_durability().await;
+    checks.push(ask.finish_check("write-stop-durability", answer));
+    match place {
+        CutoverRole::Old => {
+            if work.stop.is_triggers() {
+                checks.push(ask.passed(
+                    "write-stop-cost",
+                    "the write-blocking triggers add about 0.05 ms per changed row until they \
+                     are removed",
+                ));
+            }
+            let answer = ask.check_replicated_writes().await;
+            checks.push(ask.finish_check("write-stop-gaps", answer));
+            let answer = ask.check_reverse_triggers().await;
+            checks.push(ask.finish_check("way-back-triggers", answer));
+        }
+        CutoverRole::New => {
+            let answer = ask.check_other_writers().await;
+            checks.push(ask.finish_check("other-writers", answer));
+        }
+    }
+    checks
+}
+
+/// The session and parameters for the cutover readiness checks.
+struct MysqlCutoverChecker<'a> {
+    host: &'a MysqlHost,
+    work: &'a WriteBlockRequest,
+    session: MysqlSession,
+}
+
+impl MysqlCutoverChecker<'_> {
+    fn finish_check(&self, name: &str, answer: Result<Check>) -> Check {
+        answer.unwrap_or_else(|error| check_not_run(name, self.work.end, error))
+    }
+
+    fn passed(&self, name: &str, found: impl Into<String>) -> Check {
+        Check::passed(name, self.work.end, found)
+    }
+
+    fn failed(&self, name: &str, code: Code, found: impl Into<String>) -> Check {
+        Check::failed(name, self.work.end, code, found)
+    }
+
+    async fn check_privileges(&mut self) -> Result<Check> {
+        let name = "write-stop-rights";
+        let grants = Grants::current(&mut self.session).await?;
+        let database = &self.host.database;
+        let grantee = current_account(&mut self.session).await?;
+        let mut lacking = Vec::new();
+        let mut fixes = Vec::new();
+        for right in ["CREATE", "DROP", "TRIGGER"] {
+            // Roles are assumed to grant the privilege. If they do not, creating the triggers
+            // fails.
+            if !grants.might_allow(right, database) {
+                lacking.push(right.to_owned());
+                let database = quote_ident(database);
+                fixes.push(format!("GRANT {right} ON {database}.* TO {grantee}"));
+            }
+        }
+        // With binary logging, creating and dropping triggers requires SUPER.
+        let trusted = global_variable(&mut self.session, "log_bin_trust_function_creators").await?;
+        let logged = global_variable(&mut self.session, "log_bin").await?;
+        let is = |value: &Option<String>, wanted: &str| value.as_deref() == Some(wanted);
+        let is_super = grants.might_allow_globally("SUPER");
+        if is(&logged, "ON") && !is(&trusted, "ON") && !is_super {
+            lacking.push("SUPER (required for triggers when binary logging is enabled)".to_owned());
+            fixes.push(TRUST_FUNCTION_CREATORS.to_owned());
+        }
+        if lacking.is_empty() {
+            return Ok(self.passed(
+                name,
+                "the user has the privileges to block and unblock writes",
+            ));
+        }
+        let found = format!("{grantee} lacks {}", format_name_list(&lacking));
+        let check = self.failed(name, Code::Privileges, found);
+        let check = check.means(
+            "the cutover blocks writes with triggers, which the user must be able to create \
+             and drop",
+        );
+        Ok(with_fixes(check, fixes))
+    }
+
+    async fn check_long_transactions(&mut self) -> Result<Check> {
+        let name = "write-stop-transactions";
+        let who = describe_writers(&mut self.session, LONG_SECONDS).await?;
+        if who.is_empty() {
+            let found =
+                format!("no write transaction has been open for more than {LONG_SECONDS} s");
+            return Ok(self.passed(name, found));
+        }
+        let sessions = who.iter().filter_map(|who| who.split(' ').nth(1));
+        let fixes: Vec<String> = sessions.map(|id| format!("KILL {id}")).collect();
+        let check = self
+            .failed(name, Code::OpenTransaction, format_name_list(&who))
+            .means(
+                "writes would be blocked until these transactions end; wait for them or kill \
+                 them, then retry the cutover",
+            );
+        Ok(with_fixes(check, fixes))
+    }
+
+    async fn check_prepared(&mut self) -> Result<Check> {
+        let name = "write-stop-prepared";
+        let mut left = list_external_prepared(&mut self.session).await?;
+        if !left.is_empty() {
+            sleep(PREPARED_GRACE_PERIOD).await;
+            let now = list_external_prepared(&mut self.session).await?;
+            left.retain(|xid| now.contains(xid));
+        }
+        if left.is_empty() {
+            return Ok(self.passed(name, "there are no unresolved prepared transactions"));
+        }
+        let means = if self.session.info.mariadb {
+            "a prepared transaction can commit despite the write block, and its changes would \
+             be missing on the new side"
+        } else {
+            "a prepared transaction holds its locks until it is resolved, which prevents \
+             activating the write block"
+        };
+        Ok(self
+            .failed(name, Code::OpenTransaction, format_name_list(&left))
+            .means(means)
+            .fix(
+                "find the transaction with XA RECOVER, then end it with XA COMMIT or XA \
+                 ROLLBACK as its application requires",
+            ))
+    }
+
+    async fn check_durability(&mut self) -> Result<Check> {
+        let name = "write-stop-durability";
+        let setting = "innodb_flush_log_at_trx_commit";
+        let value = global_variable(&mut self.session, setting).await?;
+        let value = value.unwrap_or_default();
+        let found = format!("{setting} is {value}");
+        if value == "1" {
+            return Ok(self.passed(name, found));
+        }
+        Ok(Check::warning(name, self.work.end, Code::CheckFound, found)
+            .means("a host crash could undo the write block and allow writes again")
+            .fix(format!("SET GLOBAL {setting} = 1")))
+    }
+
+    /// Fails if the server receives changes through replication or Galera, because those changes
+    /// fire no triggers.
+    async fn check_replicated_writes(&mut self) -> Result<Check> {
+        let name = "write-stop-gaps";
+        let members = galera::cluster_size(&mut self.session).await?;
+        if members > 1 {
+            let found = format!("the server is one of {members} members of a Galera cluster");
+            return Ok(self
+                .failed(name, Code::CheckFound, found)
+                .means(
+                    "other nodes can still accept writes briefly after this node blocks them, \
+                     and those changes could be missing on the new side",
+                )
+                .fix("-- stop the other cluster nodes until the cutover is complete"));
+        }
+        let replicates = match is_replica(&mut self.session).await? {
+            Probed::Known(replicates) => replicates,
+            Probed::Unknown(unknown) => {
+                let means = "replicated changes bypass the write block and would be missing on the \
+                     new side";
+                return Ok(unknown.failed(name, self.work.end, means));
+            }
+        };
+        if !replicates {
+            let found = self.work.gaps(
+                "DDL and TRUNCATE",
+                "writes by accounts with SUPER or CONNECTION_ADMIN",
+            );
+            return Ok(self.passed(name, found));
+        }
+        let check = self.failed(name, Code::CheckFound, "the server is a replica");
+        Ok(check
+            .means(
+                "triggers cannot block replicated changes, so changes could arrive after the \
+                 cutover and be missing on the new side",
+            )
+            .fix(if self.session.info.mariadb {
+                "STOP SLAVE"
+            } else {
+                "STOP REPLICA"
+            }))
+    }
+
+    /// Fails if triggers would fire on changes applied by reverse replication. MySQL cannot disable
+    /// triggers for a session.
+    async fn check_reverse_triggers(&mut self) -> Result<Check> {
+        let name = "way-back-triggers";
+        let tables = self.work.tables.iter();
+        let names: Vec<(&str, &str)> = tables
+            .map(|table| (database_of(&self.host.database, table), table.name.as_str()))
+            .collect();
+        let Some((acting, fixes)) =
+            target_triggers::describe_triggers(&mut self.session, &names).await?
+        else {
+            return Ok(self.passed(
+                name,
+                "no trigger fires on changes applied by reverse replication",
+            ));
+        };
+        let check = self
+            .failed(name, Code::CheckFound, format_name_list(&acting))
+            .means(
+                "these triggers would repeat effects that the replicated changes already include, \
+             so reverse replication is not possible while they exist",
+            );
+        Ok(with_fixes(check, fixes))
+    }
+
+    /// Fails if other users have uncommitted writes on the inactive side. Sessions of Sterna's user
+    /// are assumed to belong to Sterna.
+    async fn check_other_writers(&mut self) -> Result<Check> {
+        let name = "other-writers";
+        let sql = format!(
+            "SELECT CONCAT('session ', p.id, ' of ', p.user) FROM information_schema.innodb_trx t JOIN \
+             information_schema.processlist p ON p.id = t.trx_mysql_thread_id WHERE t.trx_rows_modified \
+             > 0 AND p.db = {} AND p.user <> SUBSTRING_INDEX(USER(), '@', 1)",
+            text_literal(&self.host.database)
+        );
+        let rows = self.session.query_rows(&sql).await?;
+        let who: Vec<String> = rows.into_iter().flatten().flatten().collect();
+        if who.is_empty() {
+            return Ok(self.passed(name, "no other user is currently writing to the database"));
+        }
+        let check = self.failed(name, Code::CheckFound, format_name_list(&who));
+        Ok(check.means(
+            "writes by other sessions make the source and target differ; allow only Sterna to \
+             write to this side until the cutover is complete",
+        ))
+    }
+}
+
+/// Converts a trigger DDL error, adding the `log_bin_trust_function_creators` remedy if it applies.
+pub fn with_trust_remedy(failed: MysqlError) -> Error {
+    let mut error = failed.error;
+    if failed.number == BINLOG_REQUIRES_SUPER {
+        error.failure.fixes.push(TRUST_FUNCTION_CREATORS.to_owned());
+    }
+    error
+}
+
+/// Describes the prepared XA transactions that do not belong to Sterna.
+pub async fn list_external_prepared(session: &mut MysqlSession) -> Result<Vec<String>> {
+    let rows = session.query_rows("XA RECOVER").await?;
+    // Columns: formatID, gtrid_length, bqual_length, data.
+    let name = |row: Vec<Option<String>>| {
+        let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
+        let (length, data) = (cell(1).parse().unwrap_or(0), cell(3));
+        let is_ours = data.get(..length).and_then(TxnId::parse).is_some();
+        (!is_ours).then(|| format!("the prepared XA transaction {data} (format {})", cell(0)))
+    };
+    Ok(rows.into_iter().filter_map(name).collect())
+}

@@ -1,0 +1,254 @@
+//! Reads and advances `AUTO_INCREMENT` counters and MariaDB sequences during a cutover. Row
+//! replication does not transfer their state.
+
+use std::collections::BTreeMap;
+
+use common::base::id::TableNo;
+use common::base::limits;
+use common::cutover::SequenceValue;
+use common::schema::TableSchema;
+use connector_base::{Result, WriteBlockRequest};
+
+use super::flush_engine_logs;
+use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
+use crate::connection::session::{MysqlHost, MysqlSession, SQL_MODE, SQL_MODE_LAX};
+
+/// Maximum number of tables that are queried by name; with more, the whole database is queried. The
+/// server opens every queried table while writes are blocked.
+const MAX_TABLES_BY_NAME: usize = 200;
+/// Maximum number of tables or sequences in one statement.
+const OBJECTS_PER_STATEMENT: usize = 50;
+
+/// Returns the name of the table's `AUTO_INCREMENT` column.
+fn auto_increment_column(table: &TableSchema) -> Option<&str> {
+    let mut columns = table.columns.iter();
+    let column = columns.find(|column| column.auto_increment)?;
+    Some(&column.name)
+}
+
+/// Returns the next `AUTO_INCREMENT` value of each given table that has one.
+async fn read_auto_increments(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    these: &[TableNo],
+) -> Result<BTreeMap<TableNo, u64>> {
+    let mut databases: BTreeMap<&str, BTreeMap<&str, TableNo>> = BTreeMap::new();
+    for no in these {
+        let table = work.tables.get(no.0 as usize);
+        if let Some(table) = table.filter(|table| auto_increment_column(table).is_some()) {
+            let database = database_of(&host.database, table);
+            let tables = databases.entry(database).or_default();
+            tables.insert(&table.name, *no);
+        }
+    }
+    let mut known: BTreeMap<TableNo, u64> = BTreeMap::new();
+    for (database, tables) in databases {
+        let mut sql = format!(
+            "SELECT table_name, auto_increment FROM information_schema.tables WHERE table_schema = {} AND \
+             auto_increment IS NOT NULL",
+            text_literal(database)
+        );
+        if tables.len() <= MAX_TABLES_BY_NAME {
+            let names: Vec<String> = tables.keys().map(|name| text_literal(name)).collect();
+            sql.push_str(&format!(" AND table_name IN ({})", names.join(", ")));
+        }
+        let rows = session
+            .query_with_timeout(&sql, limits::CATALOG_DEADLINE_MS)
+            .await?;
+        for row in rows {
+            let mut cells = row.into_iter().flatten();
+            let (Some(name), Some(next)) = (cells.next(), cells.next()) else {
+                continue;
+            };
+            let no = tables.get(name.as_str()).copied();
+            known.extend(no.zip(next.parse::<u64>().ok()));
+        }
+    }
+    Ok(known)
+}
+
+/// Opens all `AUTO_INCREMENT` tables so that the catalog is accurate. For a table not opened
+/// recently, MySQL reports the last value as the next one, which the new side would reuse if that
+/// row was deleted.
+async fn open_tables(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+) -> Result<()> {
+    let tables = work.tables.iter();
+    let tables = tables.filter(|table| auto_increment_column(table).is_some());
+    let each = tables.map(|table| {
+        let name = table_name(&host.database, table);
+        format!("SELECT 1 FROM {name} WHERE FALSE")
+    });
+    let each: Vec<String> = each.collect();
+    for some in each.chunks(OBJECTS_PER_STATEMENT) {
+        let sql = some.join(" UNION ALL ");
+        session
+            .query_with_timeout(&sql, limits::CATALOG_DEADLINE_MS)
+            .await?;
+    }
+    Ok(())
+}
+
+/// Returns the names of the MariaDB sequences in the endpoint's database.
+async fn list_sequences(session: &mut MysqlSession, host: &MysqlHost) -> Result<Vec<String>> {
+    if !session.info.mariadb {
+        return Ok(Vec::new());
+    }
+    let sql = format!(
+        "SELECT table_name FROM information_schema.tables WHERE table_schema = {} AND table_type = \
+         'SEQUENCE'",
+        text_literal(&host.database)
+    );
+    let rows = session.query_rows(&sql).await?;
+    Ok(rows.into_iter().flatten().flatten().collect())
+}
+
+/// Returns the next value of every `AUTO_INCREMENT` counter and sequence.
+pub async fn read_next_values(
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+) -> Result<Vec<SequenceValue>> {
+    let mut session = super::open_session(host, work).await?;
+    if !session.info.mariadb {
+        open_tables(&mut session, host, work).await?;
+    }
+    let all: Vec<TableNo> = (0..work.tables.len() as u32).map(TableNo).collect();
+    let counters = read_auto_increments(&mut session, host, work, &all).await?;
+    let number = |(table, next): (TableNo, u64)| {
+        let name = auto_increment_column(work.tables.get(table.0 as usize)?)?.to_owned();
+        let table = Some(table);
+        Some(SequenceValue { table, name, next })
+    };
+    let mut numbers: Vec<SequenceValue> = counters.into_iter().filter_map(number).collect();
+    let database = quote_ident(&host.database);
+    for some in list_sequences(&mut session, host)
+        .await?
+        .chunks(OBJECTS_PER_STATEMENT)
+    {
+        let each = some.iter().enumerate().map(|(at, name)| {
+            // Skip cached values, which the server may already have issued.
+            let name = quote_ident(name);
+            format!("SELECT {at}, next_not_cached_value FROM {database}.{name}")
+        });
+        let sql = each.collect::<Vec<_>>().join(" UNION ALL ");
+        for row in session.query_rows(&sql).await? {
+            let cell = |at: usize| row.get(at)?.as_ref()?.parse::<i64>().ok();
+            let name = cell(0).and_then(|at| some.get(usize::try_from(at).ok()?));
+            numbers.extend(name.zip(cell(1)).map(|(name, next)| SequenceValue {
+                table: None,
+                name: name.clone(),
+                next: next.cast_unsigned(),
+            }));
+        }
+    }
+    Ok(numbers)
+}
+
+/// Advances `AUTO_INCREMENT` counters and sequences to `numbers`, never backwards. InnoDB itself
+/// keeps counters above the existing rows.
+pub async fn advance_next_values(
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    numbers: &[SequenceValue],
+) -> Result<()> {
+    let mut session = super::open_session(host, work).await?;
+    let wanted = numbers.iter();
+    let wanted = wanted.filter_map(|number| Some((number.table?, number.next)));
+    let wanted: BTreeMap<TableNo, u64> = wanted.collect();
+    let behind = lagging_counters(&mut session, host, work, &wanted).await?;
+    if !behind.is_empty() {
+        advance_by_insert(&mut session, host, work, &behind).await?;
+        // Fall back to ALTER TABLE where the dummy row was rejected, for example by a CHECK
+        // constraint.
+        for (no, next) in lagging_counters(&mut session, host, work, &behind).await? {
+            work.current.still_ours().await?;
+            let name = table_name(&host.database, &work.tables[no.0 as usize]);
+            let alter = format!("ALTER TABLE {name} AUTO_INCREMENT = {next}");
+            session
+                .run_with_timeout(&alter, limits::TRANSFER_DEADLINE_MS)
+                .await?;
+        }
+    }
+    if !wanted.is_empty() {
+        // A rolled-back insert is flushed only with the next commit, which may not happen before a
+        // crash. This also flushes counters advanced by a worker that failed.
+        flush_engine_logs(&mut session).await?;
+    }
+    let loose = numbers.iter().filter(|number| number.table.is_none());
+    let loose: Vec<&SequenceValue> = loose.collect();
+    if loose.is_empty() {
+        return Ok(());
+    }
+    let there = list_sequences(&mut session, host).await?;
+    let database = quote_ident(&host.database);
+    let moves = loose.iter().filter(|number| there.contains(&number.name));
+    let moves = moves.map(|number| {
+        let (name, next) = (quote_ident(&number.name), number.next.cast_signed());
+        format!("SETVAL({database}.{name}, {next}, 0)")
+    });
+    let moves: Vec<String> = moves.collect();
+    for some in moves.chunks(OBJECTS_PER_STATEMENT) {
+        work.current.still_ours().await?;
+        // SETVAL never moves a sequence backwards.
+        session.run(&format!("DO {}", some.join(", "))).await?;
+    }
+    Ok(())
+}
+
+/// Returns the entries of `wanted` whose `AUTO_INCREMENT` counter is still too low.
+async fn lagging_counters(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    wanted: &BTreeMap<TableNo, u64>,
+) -> Result<BTreeMap<TableNo, u64>> {
+    let these: Vec<TableNo> = wanted.keys().copied().collect();
+    let now = read_auto_increments(session, host, work, &these).await?;
+    let is_behind = |no: &TableNo, next: u64| {
+        let table = work.tables.get(no.0 as usize);
+        // A counter that has never been used may not be reported.
+        table.is_some_and(|table| auto_increment_column(table).is_some())
+            && now.get(no).copied().unwrap_or(1) < next
+    };
+    let behind = wanted.iter().filter(|(no, next)| is_behind(no, **next));
+    Ok(behind.map(|(no, next)| (*no, *next)).collect())
+}
+
+/// Advances each counter by inserting a row with the preceding value and rolling it back. The new
+/// counter survives the rollback and a crash. `ALTER TABLE` would take about 30 ms per table and
+/// wait for readers. Each table uses its own transaction, so a concurrent applier waits for at most
+/// one.
+async fn advance_by_insert(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    behind: &BTreeMap<TableNo, u64>,
+) -> Result<()> {
+    // In non-strict mode, NOT NULL columns get implicit defaults.
+    let lax = format!("SET SESSION sql_mode = '{SQL_MODE_LAX}'");
+    session.run(&lax).await?;
+    work.current.still_ours().await?;
+    for (no, next) in behind {
+        let table = &work.tables[no.0 as usize];
+        let Some(column) = auto_increment_column(table) else {
+            continue;
+        };
+        let (name, column) = (table_name(&host.database, table), quote_ident(column));
+        let row = format!(
+            "BEGIN; INSERT INTO {name} ({column}) VALUES ({}); ROLLBACK",
+            next - 1
+        );
+        match session.run_all(&row, limits::STATEMENT_DEADLINE_MS).await {
+            Err(failed) if failed.number == 0 => return Err(failed.into()),
+            // The caller detects a rejected insert by reading the counter again.
+            _ => {}
+        }
+    }
+    session.run("ROLLBACK").await?;
+    let strict = format!("SET SESSION sql_mode = '{SQL_MODE}'");
+    session.run(&strict).await?;
+    Ok(())
+}

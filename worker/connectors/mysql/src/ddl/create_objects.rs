@@ -1,0 +1,454 @@
+//! Creates views, triggers, routines, events and sequences on the target, each with its original
+//! session settings.
+//!
+//! An object that fails on a missing dependency is retried after the others. An existing object
+//! with the same name is replaced in recreate mode. In other modes it is kept if its definition is
+//! equal, and is an error otherwise.
+
+use std::collections::BTreeSet;
+
+use common::base::error_code::ErrorClass;
+use common::base::fault_injection::Fault;
+use common::schema::{Engine, ObjectStage, SchemaObject};
+use common::spec::job::TargetMode;
+use common::sql::lexer::Syntax;
+use connector_base::shared::fault_injection;
+use connector_base::shared::preflight::object_conflicts::{
+    self, KindConflict, reject_kind_conflicts,
+};
+use connector_base::{DdlRequest, Result};
+
+use super::leased_session::MysqlDdlSession;
+use crate::catalog::database_qualifiers;
+use crate::catalog::inspection::current_database;
+use crate::catalog::schema_objects::{self, parse_definer};
+use crate::connection::quote::{parse_quoted, quote_ident, text_literal};
+use crate::connection::session::{MysqlSession, SQL_MODE};
+use crate::error::{MISSING_DEPENDENCY, MysqlError, SPECIFIC_ACCESS_DENIED};
+use crate::load::metadata_tables::METADATA_TABLES;
+
+/// Creates the objects of `stage` in `database`. Existing objects are replaced only in recreate
+/// mode.
+pub async fn create_objects(
+    at: &mut MysqlDdlSession,
+    database: &str,
+    work: &DdlRequest,
+    stage: ObjectStage,
+) -> Result<()> {
+    let objects = work.objects.iter();
+    let mut waiting: Vec<&SchemaObject> = objects.filter(|o| o.stage == stage).collect();
+    if waiting.is_empty() {
+        return Ok(());
+    }
+    let there = existing_objects(&mut at.session, database, work).await?;
+    at.session
+        .run(&format!("USE {}", quote_ident(database)))
+        .await?;
+    // A recreated sequence would reissue values that tables outside the job already use.
+    let is_kept = |one: &SchemaObject| {
+        one.kind == "sequence"
+            && find_existing(one, &there).is_some_and(|found| is_same_definition(found, one))
+    };
+    if waiting.iter().any(|one| is_kept(one)) && has_unrelated_tables(&mut at.session, work).await?
+    {
+        waiting.retain(|one| !is_kept(one));
+    }
+    loop {
+        let mut left = Vec::new();
+        let mut last: Option<(MysqlError, &SchemaObject)> = None;
+        for object in &waiting {
+            let made = match object_state(object, &there, work, at.is_retry)? {
+                TargetObjectState::Done => Ok(()),
+                TargetObjectState::Absent => create_object(at, database, object, 0).await,
+                TargetObjectState::Defined => {
+                    create_object(at, database, object, definition_statement_count(object)).await
+                }
+                TargetObjectState::Replaceable => replace_object(at, database, object).await,
+            };
+            restore_session_settings(&mut at.session).await?;
+            match made {
+                Ok(()) => fault_injection::point(Fault::ObjectsMidway).await?,
+                Err(failed) if object.optional && failed.error.class == ErrorClass::Permanent => {
+                    left.push(*object);
+                }
+                Err(failed) if MISSING_DEPENDENCY.contains(&failed.number) => {
+                    left.push(*object);
+                    last = Some((failed, object));
+                }
+                Err(failed) => return Err(with_object_context(failed, object).into()),
+            }
+        }
+        if left.is_empty() || left.len() == waiting.len() {
+            return last.map_or(Ok(()), |(failed, object)| {
+                Err(with_object_context(failed, object).into())
+            });
+        }
+        waiting = left;
+    }
+}
+
+/// Returns whether the current database contains tables outside the job.
+async fn has_unrelated_tables(session: &mut MysqlSession, work: &DdlRequest) -> Result<bool> {
+    let sql = "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() AND table_type \
+               NOT IN ('VIEW', 'SEQUENCE')";
+    let own = work.tables.iter().map(|table| table.target.name.as_str());
+    let own: BTreeSet<&str> = own.chain(METADATA_TABLES).collect();
+    let mut names = session
+        .query_rows(sql)
+        .await?
+        .into_iter()
+        .flatten()
+        .flatten();
+    Ok(names.any(|name| !own.contains(name.as_str())))
+}
+
+/// Fails with a list of the existing target objects that conflict with the job's objects. Runs
+/// before anything is created.
+pub async fn reject_conflicting_objects(
+    session: &mut MysqlSession,
+    database: &str,
+    work: &DdlRequest,
+) -> Result<()> {
+    if work.spec.reload.is_some() {
+        return Ok(());
+    }
+    reject_kind_conflicts(&list_name_conflicts(session, database, &work.objects).await?)?;
+    if work.objects.is_empty() || work.spec.target_mode == TargetMode::Recreate {
+        return Ok(());
+    }
+    let there = existing_objects(session, database, work).await?;
+    let is_other = |object: &&SchemaObject| {
+        find_existing(object, &there).is_some_and(|found| !is_same_definition(found, object))
+    };
+    // Sequence values cannot conflict: they are not definitions, and the server never lowers them.
+    let is_made = |one: &&SchemaObject| !one.is_value() && !work.spec.leaves_alone(one);
+    let made = work.objects.iter().filter(is_made);
+    let others: Vec<&SchemaObject> = made.filter(is_other).collect();
+    if others.is_empty() {
+        Ok(())
+    } else {
+        Err(object_conflicts::object_conflict_error(&others))
+    }
+}
+
+/// The state of a planned object on the target.
+enum TargetObjectState {
+    Absent,
+    /// The definition exists; only state such as a sequence value remains to be set.
+    Defined,
+    Done,
+    /// An object with this name exists and is to be replaced.
+    Replaceable,
+}
+
+fn object_state(
+    object: &SchemaObject,
+    there: &[SchemaObject],
+    work: &DdlRequest,
+    again: bool,
+) -> Result<TargetObjectState> {
+    let recreate = work.spec.target_mode == TargetMode::Recreate;
+    // A sequence value always exists and is always set again.
+    match find_existing(object, there).filter(|_| !object.is_value()) {
+        None => Ok(TargetObjectState::Absent),
+        // A reload keeps the object from the initial copy, even if the source has changed it.
+        Some(_) if work.spec.reload.is_some() => Ok(TargetObjectState::Done),
+        Some(_) if work.spec.leaves_alone(object) => Ok(TargetObjectState::Done),
+        Some(_) if recreate => Ok(TargetObjectState::Replaceable),
+        Some(found) if is_same_definition(found, object) => Ok(TargetObjectState::Defined),
+        // An earlier attempt created the object, and this server formats its definition
+        // differently.
+        Some(_) if again => Ok(TargetObjectState::Done),
+        Some(_) => Err(object_conflicts::object_conflict_error(&[object])),
+    }
+}
+
+async fn existing_objects(
+    session: &mut MysqlSession,
+    database: &str,
+    work: &DdlRequest,
+) -> Result<Vec<SchemaObject>> {
+    let exists = format!(
+        "SELECT 1 FROM information_schema.schemata WHERE schema_name = {}",
+        text_literal(database)
+    );
+    if session.query_row(&exists).await?.is_none() {
+        return Ok(Vec::new());
+    }
+    // The server qualifies names outside the current database.
+    session
+        .run(&format!("USE {}", quote_ident(database)))
+        .await?;
+    let database = current_database(session, database).await?;
+    Ok(
+        schema_objects::read_objects(session, &database, &work.spec, &[])
+            .await?
+            .objects,
+    )
+}
+
+/// Finds target objects that have the name of a planned object but a different kind. Tables, views
+/// and sequences share one namespace.
+pub async fn list_name_conflicts<'a>(
+    session: &mut MysqlSession,
+    database: &str,
+    objects: &'a [SchemaObject],
+) -> Result<Vec<KindConflict<'a>>> {
+    let relations = object_conflicts::relations_by_name(objects);
+    if relations.is_empty() {
+        return Ok(Vec::new());
+    }
+    let sql = format!(
+        "SELECT table_name, IF(table_type IN ('VIEW', 'SEQUENCE'), LOWER(table_type), 'table'), table_name \
+         FROM information_schema.tables WHERE table_schema = {}",
+        text_literal(database)
+    );
+    let rows = session.query_rows(&sql).await?;
+    let removal = |kind: &str, name: &str| {
+        let (database, name) = (quote_ident(database), quote_ident(name));
+        format!("SET foreign_key_checks = 0; DROP {kind} {database}.{name}")
+    };
+    Ok(object_conflicts::find_kind_conflicts(
+        &relations, &rows, removal,
+    ))
+}
+
+fn find_existing<'a>(object: &SchemaObject, there: &'a [SchemaObject]) -> Option<&'a SchemaObject> {
+    let is_it = |found: &&SchemaObject| {
+        let same_name = match object.kind.as_str() {
+            "procedure" | "function" | "event" => found.name.eq_ignore_ascii_case(&object.name),
+            _ => found.name == object.name,
+        };
+        found.kind == object.kind && same_name
+    };
+    there.iter().find(is_it)
+}
+
+/// Returns whether two definitions are equal apart from `DEFINER` and `SQL SECURITY`, which
+/// [`with_known_definer`] may rewrite.
+fn is_same_definition(a: &SchemaObject, b: &SchemaObject) -> bool {
+    let bare = |object: &SchemaObject| -> Vec<String> {
+        let defining = object
+            .statements
+            .iter()
+            .take(definition_statement_count(object));
+        defining.map(|sql| without_security_clauses(sql)).collect()
+    };
+    bare(a) == bare(b)
+}
+
+fn without_security_clauses(sql: &str) -> String {
+    let head = match parse_definer(sql) {
+        Some((_, clause)) => format!("{}{}", &sql[..clause.start], &sql[clause.end..]),
+        None => sql.to_owned(),
+    };
+    let words = head.split_whitespace().collect::<Vec<_>>().join(" ");
+    words
+        .replacen(" SQL SECURITY DEFINER", "", 1)
+        .replacen(" SQL SECURITY INVOKER", "", 1)
+}
+
+/// Returns how many leading statements define the object. The remaining statement of a sequence
+/// sets its value.
+fn definition_statement_count(object: &SchemaObject) -> usize {
+    match object.kind.as_str() {
+        "sequence" => 1,
+        _ => object.statements.len(),
+    }
+}
+
+/// Restores Sterna's session settings after an object's statements have changed them.
+async fn restore_session_settings(session: &mut MysqlSession) -> Result<()> {
+    if !session.is_alive() {
+        return Ok(());
+    }
+    session.run("SET NAMES utf8mb4").await?;
+    let pinned = format!(
+        "SET SESSION character_set_results = NULL, time_zone = '+00:00', sql_mode = '{SQL_MODE}'"
+    );
+    session.run(&pinned).await?;
+    Ok(())
+}
+
+async fn replace_object(
+    at: &mut MysqlDdlSession,
+    database: &str,
+    object: &SchemaObject,
+) -> std::result::Result<(), MysqlError> {
+    for statement in &object.undo {
+        at.run_ddl(statement).await?;
+    }
+    create_object(at, database, object, 0).await
+}
+
+/// Runs the statements of an object, skipping the first `done`.
+async fn create_object(
+    at: &mut MysqlDdlSession,
+    database: &str,
+    object: &SchemaObject,
+    done: usize,
+) -> std::result::Result<(), MysqlError> {
+    for statement in object.statements.iter().skip(done) {
+        let statement = database_qualifiers::fill_placeholder(statement, database);
+        let statement = with_known_definer(&mut at.session, &statement).await?;
+        match (at.run_ddl(&statement).await, parse_definer(&statement)) {
+            // Managed services do not grant the privilege to set another account as the definer.
+            (Err(failed), Some((_, clause))) if failed.number == SPECIFIC_ACCESS_DENIED => {
+                at.run_ddl(&without_definer(&statement, clause)).await?;
+            }
+            (made, _) => made?,
+        }
+    }
+    Ok(())
+}
+
+/// Returns the statement unchanged if its definer exists on the target. Otherwise removes `DEFINER`
+/// and uses `SQL SECURITY INVOKER`, because Sterna's account may have far more privileges than the
+/// original definer.
+async fn with_known_definer(
+    session: &mut MysqlSession,
+    statement: &str,
+) -> std::result::Result<String, MysqlError> {
+    let Some((account, clause)) = parse_definer(statement) else {
+        return Ok(statement.to_owned());
+    };
+    let (user, length) = parse_quoted(account.as_bytes());
+    let (host, _) = parse_quoted(account[length..].trim_start_matches('@').as_bytes());
+    let (user, host) = (
+        String::from_utf8_lossy(&user),
+        String::from_utf8_lossy(&host),
+    );
+    let sql = format!(
+        "SELECT COUNT(*) FROM mysql.user WHERE user = {} AND host = {}",
+        text_literal(&user),
+        text_literal(&host)
+    );
+    let is_known = match session.query_value(&sql).await {
+        Ok(count) => count.as_deref() != Some("0"),
+        // Without access to `mysql.user`, only the current account is known to exist.
+        Err(failed) if failed.number != 0 => {
+            let me = session.query_value("SELECT CURRENT_USER()").await?;
+            me == Some(format!("{user}@{host}"))
+        }
+        Err(failed) => return Err(failed),
+    };
+    Ok(if is_known {
+        statement.to_owned()
+    } else {
+        without_definer(statement, clause)
+    })
+}
+
+fn without_definer(statement: &str, clause: std::ops::Range<usize>) -> String {
+    let (head, tail) = (&statement[..clause.start], &statement[clause.end..]);
+    let tail = tail.trim_start();
+    if let Some(tail) = tail.strip_prefix("SQL SECURITY DEFINER") {
+        return format!("{head}SQL SECURITY INVOKER{tail}");
+    }
+    if tail.starts_with("PACKAGE ") {
+        return format!("{head}{}", package_with_invoker(tail));
+    }
+    let routines = ["PROCEDURE ", "FUNCTION ", "AGGREGATE FUNCTION "];
+    if !routines.iter().any(|start| tail.starts_with(start)) {
+        return format!("{head}{tail}");
+    }
+    // The server prints each routine characteristic on its own line, after the parameters.
+    if tail.contains("\n    SQL SECURITY INVOKER\n") {
+        format!("{head}{tail}")
+    } else {
+        format!("{head}{}", routine_with_invoker(tail))
+    }
+}
+
+/// Inserts `SQL SECURITY INVOKER` after the name of a package.
+fn package_with_invoker(package: &str) -> String {
+    let open = package.find(['`', '"']).unwrap_or(package.len());
+    let (_, length) = parse_quoted(&package.as_bytes()[open..]);
+    let (name, rest) = package.split_at(open + length);
+    if rest.trim_start().starts_with("SQL SECURITY INVOKER") {
+        return package.to_owned();
+    }
+    format!("{name} SQL SECURITY INVOKER{rest}")
+}
+
+/// Inserts `SQL SECURITY INVOKER` after a routine's parameter list and, for a function, its return
+/// type.
+fn routine_with_invoker(routine: &str) -> String {
+    let Some(close) = parameter_list_end(routine) else {
+        return routine.to_owned();
+    };
+    let (head, tail) = routine.split_at(close + 1);
+    // Matches RETURNS, and RETURN for functions created in ORACLE mode.
+    let returns = tail.trim_start().starts_with("RETURN");
+    // The return type extends to the end of the line.
+    let end = if returns {
+        tail.find('\n').unwrap_or(tail.len())
+    } else {
+        0
+    };
+    let (kind, body) = tail.split_at(end);
+    format!(
+        "{head}{kind}\n    SQL SECURITY INVOKER{}{body}",
+        if body.starts_with('\n') { "" } else { "\n" }
+    )
+}
+
+/// Returns the byte offset of the parenthesis that closes the parameter list.
+fn parameter_list_end(routine: &str) -> Option<usize> {
+    let syntax = Syntax {
+        backslash_escapes: false,
+        ..Engine::Mysql.syntax()
+    };
+    Some(syntax.parenthesized(routine)?.end)
+}
+
+fn with_object_context(mut failed: MysqlError, object: &SchemaObject) -> MysqlError {
+    let what = &mut failed.error.failure.what;
+    *what = format!("{} {}: {what}", object.kind, object.name);
+    failed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removing_definer_sets_invoker_security() {
+        let bare = |sql: &str| without_definer(sql, parse_definer(sql).expect("there").1);
+        assert_eq!(
+            bare(
+                "CREATE ALGORITHM=MERGE DEFINER=`a`@`b` SQL SECURITY DEFINER VIEW `v` AS select 1"
+            ),
+            "CREATE ALGORITHM=MERGE SQL SECURITY INVOKER VIEW `v` AS select 1"
+        );
+        assert_eq!(
+            bare(
+                "CREATE DEFINER=`a`@`b` FUNCTION `f`(a DECIMAL(3,1)) RETURNS int(11)\n    DETERMINISTIC\nRETURN a"
+            ),
+            "CREATE FUNCTION `f`(a DECIMAL(3,1)) RETURNS int(11)\n    SQL SECURITY INVOKER\n    DETERMINISTIC\nRETURN a"
+        );
+        assert_eq!(
+            bare("CREATE DEFINER=`a`@`b` PROCEDURE `p`()\nBEGIN SELECT 1; END"),
+            "CREATE PROCEDURE `p`()\n    SQL SECURITY INVOKER\nBEGIN SELECT 1; END"
+        );
+        assert_eq!(
+            bare(
+                "CREATE DEFINER=\"a\"@\"b\" FUNCTION \"f\"() RETURN int(11)\nAS BEGIN RETURN 1; END"
+            ),
+            "CREATE FUNCTION \"f\"() RETURN int(11)\n    SQL SECURITY INVOKER\nAS BEGIN RETURN 1; END"
+        );
+        assert_eq!(
+            bare(
+                "CREATE DEFINER=\"a\"@\"b\" PACKAGE BODY \"p\" AS PROCEDURE q AS BEGIN NULL; END; END"
+            ),
+            "CREATE PACKAGE BODY \"p\" SQL SECURITY INVOKER AS PROCEDURE q AS BEGIN NULL; END; END"
+        );
+        // The form stored for a session with ANSI_QUOTES.
+        assert_eq!(
+            bare(
+                "CREATE DEFINER=\"a\"@\"b\" TRIGGER \"t\" BEFORE INSERT ON \"x\" FOR EACH ROW SET @a = 1"
+            ),
+            "CREATE TRIGGER \"t\" BEFORE INSERT ON \"x\" FOR EACH ROW SET @a = 1"
+        );
+    }
+}

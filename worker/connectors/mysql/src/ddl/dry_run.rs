@@ -1,0 +1,118 @@
+//! Tests a plan's DDL on the target without lasting effects.
+//!
+//! MySQL cannot roll back DDL, so tables are created as temporary tables, and views, triggers and
+//! routines are only parsed. Foreign keys are not tested: temporary tables cannot have them, and
+//! planning already checks InnoDB's restrictions.
+
+use common::plan::Plan;
+use common::schema::{SchemaObject, TableSchema};
+use connector_base::{DdlDryRunResult, RejectedDefinition, Result, Role};
+
+use super::sql_builder;
+use crate::catalog::database_qualifiers;
+use crate::connection::quote::{table_name, text_literal};
+use crate::connection::session::{MysqlHost, MysqlSession, SQL_MODE, SessionUse};
+use crate::error::{MysqlError, SYNTAX_ERROR};
+use crate::preflight::PROBE_NAME;
+
+/// Server errors that a permanent table with the same definition would also cause.
+const DEFINITION_ERRORS: &[u16] = &[
+    1166, 1063, 1074, 1083, 1818, // invalid column name, specifier, length, labels or width
+    1067, 1101, 1294, // invalid default or ON UPDATE
+    1115, 1273, 4161, 1305,
+    1128, // an unknown character set, collation, type, function or full-text parser
+    1582, 1901, 3102, 3758, 3763, 3767, 3770, 3772,
+    3814, // a construct that is not allowed in an expression
+    1069, 1070, 1117, 1118, // too many keys, key parts, columns or bytes per row
+    1071, 1089, 1170, // a key that is too long or unsupported for its column
+];
+
+/// Tests the plan's definitions and returns those that the target rejects.
+pub async fn dry_run_ddl(host: &MysqlHost, plan: &Plan) -> Result<DdlDryRunResult> {
+    let mut session = host.open(Role::Target, SessionUse::Ddl).await?;
+    // Use the same setting as the create task.
+    let _ = session.run(sql_builder::EXPLICIT_DEFAULTS).await;
+    let mut rehearsed = DdlDryRunResult::default();
+    for table in &plan.tables {
+        let name = table.source.full_name();
+        match try_table(&mut session, &host.database, &table.target).await {
+            Ok(()) => {}
+            Err(failed) if failed.number == 0 => return Err(failed.into()),
+            Err(failed)
+                if failed.number == SYNTAX_ERROR || DEFINITION_ERRORS.contains(&failed.number) =>
+            {
+                let about = format!("table {name}");
+                rehearsed
+                    .refused
+                    .push(RejectedDefinition::new(name, &about, failed.error));
+            }
+            Err(_) => rehearsed.untried = Some("some tables cannot be created as temporary tables"),
+        }
+    }
+    let is_needed = |object: &&SchemaObject| !object.optional && !object.is_state();
+    for object in plan.objects.iter().filter(is_needed) {
+        match check_syntax(&mut session, &host.database, object).await {
+            Err(failed) if failed.number == 0 => return Err(failed.into()),
+            Err(failed) if failed.number == SYNTAX_ERROR => {
+                let name = object.title();
+                rehearsed
+                    .refused
+                    .push(RejectedDefinition::new(name.clone(), &name, failed.error));
+            }
+            // Other errors, such as missing tables or a statement that cannot be prepared, occur
+            // after successful parsing.
+            _ => {}
+        }
+    }
+    Ok(rehearsed)
+}
+
+async fn try_table(
+    session: &mut MysqlSession,
+    database: &str,
+    table: &TableSchema,
+) -> std::result::Result<(), MysqlError> {
+    // The table's database may not exist yet, and its name may be in use.
+    let table = TableSchema {
+        schema: None,
+        name: PROBE_NAME.to_owned(),
+        ..table.clone()
+    };
+    let (name, create) = (
+        table_name(database, &table),
+        sql_builder::create_table_sql(database, &table),
+    );
+    let temporary = create.replacen("CREATE TABLE", "CREATE TEMPORARY TABLE", 1);
+    session.run(&temporary).await?;
+    let items = table.indexes.iter().map(sql_builder::index_sql);
+    let items = items.filter(|item| !create.contains(item.as_str()));
+    let mut tried = Ok(());
+    for change in sql_builder::add_index_clauses(&table, items.collect()) {
+        if tried.is_ok() {
+            let alter = format!("ALTER TABLE {name} {change}");
+            tried = session.run(&alter).await.map(drop);
+        }
+    }
+    let dropped = session.run(&format!("DROP TEMPORARY TABLE {name}")).await;
+    tried.and(dropped.map(drop))
+}
+
+/// Checks an object's syntax by preparing its `CREATE` statement under its own `sql_mode`.
+async fn check_syntax(
+    session: &mut MysqlSession,
+    database: &str,
+    object: &SchemaObject,
+) -> std::result::Result<(), MysqlError> {
+    let ours = format!("SET SESSION sql_mode = '{SQL_MODE}'");
+    session.run(&ours).await?;
+    for statement in &object.statements {
+        if statement.starts_with("SET SESSION sql_mode") {
+            session.run(statement).await?;
+        } else if statement.starts_with("CREATE ") {
+            let words = text_literal(&database_qualifiers::fill_placeholder(statement, database));
+            session.run(&format!("SET @tried = {words}")).await?;
+            session.run("PREPARE tried FROM @tried").await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,7 @@
+//! Generates, tests and runs the DDL that creates tables and other objects on a target.
+
+pub(crate) mod create_objects;
+pub(crate) mod dry_run;
+pub(crate) mod leased_session;
+pub(crate) mod schema_tasks;
+pub(crate) mod sql_builder;

@@ -1,0 +1,352 @@
+//! The MySQL and MariaDB connector.
+//!
+//! It implements the connector traits for schema inspection, reading, bulk loading, change data
+//! capture (CDC) and cutover. Both flavors share one implementation, which detects their
+//! differences at run time.
+
+mod apply;
+pub mod catalog;
+pub mod cdc;
+mod connection;
+mod cutover;
+mod ddl;
+mod error;
+pub mod load;
+mod preflight;
+mod read;
+
+use async_trait::async_trait;
+use common::base::id::JobUid;
+use common::cdc::{CdcAvailability, Checkpoint, LogState, Position, StartPosition};
+use common::plan::preflight_result::Check;
+use common::plan::{Plan, TablePlan};
+use common::protocol::lease::TxnId;
+use common::protocol::snapshot_task::OutdatedPartitions;
+use common::row::batch::RowBatch;
+use common::row::digest::Digest;
+use common::schema::{
+    Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema, WriteCounters,
+};
+use common::spec::job::{Endpoint, JobSpec};
+use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
+use connector_base::api::value_format::ArchiveSupport;
+use connector_base::shared::connection::secrets::Secrets;
+use connector_base::shared::preflight::privilege_visibility::NotVisible;
+use connector_base::shared::recovery::{job_lock, resolve_transactions};
+use connector_base::{
+    ApplierRequest, CaptureSetupRequest, CdcSource, ChangeStream, CheckRequest, Connector,
+    ConnectorDescriptor, DatabaseIdentity, DdlRequest, HostInfo, IdentityMarker, Inspection,
+    LoadProbe, ReadRequest, ResolveRequest, Result, Role, SourceReader, SourceTransaction,
+    StreamRequest, TargetApplier, TargetConnector, TargetTableState, TargetWriter, WaitCondition,
+    WriteBlocker,
+};
+
+use self::catalog::{inspection, object_visibility, roles_and_grants, value_format};
+use self::cdc::binlog::position;
+use self::connection::session::{MysqlHost, SessionUse};
+use self::connection::{load_probe, lock_waits, quote};
+use self::ddl::{dry_run, schema_tasks, sql_builder};
+use self::load::{discard_partitions, metadata_tables, partition_writer, xa_recovery};
+use self::preflight::{constraint_violations, same_database};
+use self::read::reader::{self, row_count};
+use self::read::{checksum, key_sampling, snapshot, write_detection};
+
+/// A connector for one MySQL or MariaDB database.
+#[derive(Clone)]
+pub struct MysqlConnector {
+    host: MysqlHost,
+}
+
+impl MysqlConnector {
+    pub fn new(endpoint: &Endpoint, secrets: &Secrets) -> Result<MysqlConnector> {
+        Ok(MysqlConnector {
+            host: MysqlHost::new(endpoint, secrets.password(endpoint)?)?,
+        })
+    }
+}
+
+/// The warning for point-in-time restores of MariaDB backups. MariaDB logs only the time of a
+/// transaction's last statement, whereas MySQL also logs the commit time.
+const COMMIT_TIME_WARNING: &str = "MariaDB's binlog records when a transaction's last statement started, not when it \
+     committed: transactions still running at the requested time may be included; use \
+     --to-position for an exact result";
+
+pub const KIND: ConnectorDescriptor = ConnectorDescriptor {
+    open: |endpoint, secrets| Ok(Box::new(MysqlConnector::new(endpoint, secrets)?)),
+    to_staging: apply::redirect_to_staging,
+    archive_support: ArchiveSupport {
+        value_format: value_format::column_value_format,
+        dynamic_typing: None,
+        parse_position: position::parse_position_order,
+        point_in_time_caveat: |version| version.contains("MariaDB").then_some(COMMIT_TIME_WARNING),
+    },
+};
+
+#[async_trait]
+impl Connector for MysqlConnector {
+    async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection> {
+        inspection::inspect(&self.host, role, spec).await
+    }
+
+    async fn sample(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
+        inspection::require_supported_types(&table)?;
+        let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
+        let key =
+            key_sampling::sample_key_bounds(&mut session, &self.host.database, &table, buckets)
+                .await?;
+        Ok(InspectedTable { schema: table, key })
+    }
+
+    async fn sample_target(&self, table: TableSchema, parts: u32) -> Result<KeySample> {
+        let mut session = self.host.open(Role::Target, SessionUse::Read).await?;
+        key_sampling::sample_key_bounds(&mut session, &self.host.database, &table, parts).await
+    }
+
+    async fn confirm_gone(&self, table: &TableRef) -> Result<()> {
+        cdc::confirm_table_dropped(&self.host, table).await
+    }
+
+    async fn mark(&self) -> Result<Option<WriteCounters>> {
+        let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
+        write_detection::read_write_marker(&mut session).await
+    }
+
+    async fn count(&self, table: &TableRef, most: u64) -> Result<u64> {
+        let mut session = self.host.open(Role::Target, SessionUse::Read).await?;
+        let database = table.schema.as_deref().unwrap_or(&self.host.database);
+        let name = format!(
+            "{}.{}",
+            quote::quote_ident(database),
+            quote::quote_ident(&table.name)
+        );
+        let sql = format!("SELECT COUNT(*) FROM (SELECT 1 FROM {name} LIMIT {most}) AS rows_of_it");
+        let rows = session.query_value(&sql).await?;
+        Ok(rows.and_then(|rows| rows.parse().ok()).unwrap_or(0))
+    }
+
+    async fn count_rows(&self, request: ReadRequest) -> Result<Option<u64>> {
+        let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
+        row_count::count_on_session(&mut session, &self.host, &request)
+            .await
+            .map(Some)
+    }
+
+    async fn count_coverage(
+        &self,
+        request: ReadRequest,
+    ) -> Result<Option<connector_base::Coverage>> {
+        row_count::count_coverage(&self.host, &request)
+            .await
+            .map(Some)
+    }
+
+    async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
+        Ok(Box::new(
+            reader::MysqlReader::open(&self.host, &request).await?,
+        ))
+    }
+
+    async fn check(&self, request: CheckRequest) -> Vec<Check> {
+        preflight::run_checks(&self.host, &request).await
+    }
+
+    async fn hidden(&self, _: &JobSpec, tables: &[TableSchema]) -> Result<Vec<NotVisible>> {
+        object_visibility::find_hidden_objects(&self.host, tables).await
+    }
+
+    async fn check_rows(&self, tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
+        constraint_violations::check_source_rows(&self.host, tables, to).await
+    }
+
+    async fn fold(&self, request: ReadRequest) -> Result<Option<Digest>> {
+        checksum::compute_checksum(&self.host, &request).await
+    }
+
+    async fn machine(&self) -> Result<HostInfo> {
+        cdc::read_host_info(&self.host).await
+    }
+
+    async fn snapshot(&self, request: &SnapshotRequest) -> Result<Box<dyn Snapshot>> {
+        Ok(Box::new(
+            snapshot::open_snapshot(&self.host, request).await?,
+        ))
+    }
+
+    async fn refresh(&self, objects: &mut Vec<SchemaObject>, _: &JobSpec) -> Result<()> {
+        cdc::refresh_sequences(&self.host, objects).await
+    }
+
+    async fn accounts(&self, plan: &Plan, _: &JobSpec) -> Result<Vec<SchemaObject>> {
+        roles_and_grants::read_accounts(&self.host, plan).await
+    }
+
+    async fn waits_for(&self, waiting: WaitCondition) -> Result<Option<String>> {
+        lock_waits::describe_blockers(&self.host, waiting).await
+    }
+
+    async fn gauge(&self) -> Result<Box<dyn LoadProbe>> {
+        Ok(Box::new(load_probe::open_load_probe(&self.host).await?))
+    }
+
+    async fn next_value(&self, table: &TableSchema) -> Result<Option<u64>> {
+        cdc::source_auto_increment(&self.host, table).await
+    }
+
+    fn pin_instance(&mut self, pin: connector_base::InstancePin) {
+        self.host.instance = Some(pin);
+    }
+
+    async fn signs(&self) -> Result<DatabaseIdentity> {
+        same_database::read_identity_markers(&self.host).await
+    }
+
+    async fn sees(&self, sign: &IdentityMarker) -> Result<bool> {
+        same_database::matches_identity_marker(&self.host, sign).await
+    }
+
+    fn writable(&self) -> Result<&dyn TargetConnector> {
+        Ok(self)
+    }
+
+    fn followable(&self) -> Result<&dyn CdcSource> {
+        Ok(self)
+    }
+
+    fn guardable(&self) -> Result<&dyn WriteBlocker> {
+        Ok(self)
+    }
+}
+
+#[async_trait]
+impl TargetConnector for MysqlConnector {
+    async fn occupied(&self, tables: &[TableRef]) -> Result<Vec<TargetTableState>> {
+        let mut session = self.host.open(Role::Target, SessionUse::Read).await?;
+        let mut found = Vec::with_capacity(tables.len());
+        for table in tables {
+            let database = table.schema.as_deref().unwrap_or(&self.host.database);
+            found.push(schema_tasks::table_occupancy(&mut session, database, &table.name).await?);
+        }
+        Ok(found)
+    }
+
+    async fn definitions(&self) -> Result<Vec<TableSchema>> {
+        let mut session = self.host.open(Role::Target, SessionUse::Read).await?;
+        let database = inspection::current_database(&mut session, &self.host.database).await?;
+        inspection::read_tables(&mut session, &database, None, &mut Vec::new()).await
+    }
+
+    fn ddl(&self, plan: &Plan) -> Vec<String> {
+        sql_builder::plan_statements(&self.host.database, plan)
+    }
+
+    async fn rehearse(&self, plan: &Plan) -> Result<Option<connector_base::DdlDryRunResult>> {
+        dry_run::dry_run_ddl(&self.host, plan).await.map(Some)
+    }
+
+    async fn define(&self, work: DdlRequest) -> Result<()> {
+        schema_tasks::run_ddl_task(&self.host, work).await
+    }
+
+    async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>> {
+        Ok(Box::new(partition_writer::open_writer(
+            &self.host, txn, &table,
+        )))
+    }
+
+    async fn discard_partitions(
+        &self,
+        work: &DdlRequest,
+        outdated: &OutdatedPartitions,
+        rows: &ReadRequest,
+    ) -> Result<()> {
+        discard_partitions::discard_partitions(&self.host, work, outdated, rows).await
+    }
+
+    async fn resolve(&self, work: ResolveRequest) -> Result<(u32, u32)> {
+        let mut session = self.host.open(Role::Target, SessionUse::Load).await?;
+        // First kill any create task, which may be about to create the metadata tables.
+        job_lock::kill_holder(&mut session, &work.job).await?;
+        let books = metadata_tables::find_metadata(&mut session, &self.host.database).await?;
+        resolve_transactions::run(session, books, work).await
+    }
+
+    async fn discard(&self, place: &str) -> Result<()> {
+        let mut session = self.host.open(Role::Target, SessionUse::Ddl).await?;
+        apply::drop_staging_databases(&mut session, place).await
+    }
+
+    async fn applier(&self, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
+        apply::open_applier(&self.host, work)
+    }
+
+    async fn ledger_rows(&self, job: &JobUid) -> Result<Option<u64>> {
+        let mut session = self.host.open(Role::Target, SessionUse::Load).await?;
+        match metadata_tables::find_metadata(&mut session, &self.host.database).await? {
+            Some(books) => books.ledger_rows(&mut session, job).await,
+            None => Ok(None),
+        }
+    }
+
+    async fn follow_mark(&self, job: &JobUid) -> Result<Option<Checkpoint>> {
+        let mut session = self.host.open(Role::Target, SessionUse::Load).await?;
+        match metadata_tables::find_metadata(&mut session, &self.host.database).await? {
+            Some(books) => books.read_checkpoint(&mut session, job).await,
+            None => Ok(None),
+        }
+    }
+
+    async fn prepared(&self) -> Result<Vec<TxnId>> {
+        let mut session = self.host.open(Role::Target, SessionUse::Load).await?;
+        Ok(xa_recovery::list_prepared(&mut session).await?)
+    }
+}
+
+#[async_trait]
+impl CdcSource for MysqlConnector {
+    async fn log_facts(&self, tables: &[TableSchema], spec: &JobSpec) -> Result<CdcAvailability> {
+        cdc::check_cdc_support(&self.host, tables, spec).await
+    }
+
+    async fn logs_cascades(&self) -> Result<bool> {
+        cdc::logs_cascades(&self.host).await
+    }
+
+    async fn having(
+        &self,
+        request: ReadRequest,
+        columns: &[String],
+        values: &RowBatch,
+    ) -> Result<Box<dyn SourceReader>> {
+        Ok(Box::new(
+            apply::search_source(&self.host, &request, columns, values).await?,
+        ))
+    }
+
+    async fn secure(&self, work: CaptureSetupRequest) -> Result<StartPosition> {
+        cdc::start_position(&self.host, work).await
+    }
+
+    async fn release(&self, job: &JobUid) -> Result<()> {
+        cdc::release_source(&self.host, job).await
+    }
+
+    async fn log_end(&self) -> Result<Position> {
+        cdc::current_position(&self.host).await
+    }
+
+    async fn log_state(&self, job: &JobUid, position: &Position) -> Result<LogState> {
+        cdc::position_state(&self.host, job, position).await
+    }
+
+    async fn log_position(&self, text: &str) -> Result<StartPosition> {
+        cdc::resolve_position(&self.host, text).await
+    }
+
+    async fn changes(&self, request: StreamRequest) -> Result<Box<dyn ChangeStream>> {
+        cdc::open_change_stream(&self.host, request).await
+    }
+
+    fn is_in(&self, origin: &SourceTransaction, snapshot: &str) -> Result<bool> {
+        cdc::is_in_snapshot(origin, snapshot)
+    }
+}

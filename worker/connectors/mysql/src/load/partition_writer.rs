@@ -1,0 +1,141 @@
+//! Writes one partition to the target in an XA transaction. The shared `TwoPhaseWriter` orders the
+//! steps and handles recovery. Galera has no XA, so there the transaction stays open until the
+//! commit decision and is lost with its session.
+//!
+//! `LOAD DATA LOCAL` reports changed or skipped rows only as warnings, even in strict mode, and
+//! MariaDB allows `XA PREPARE` after a failed statement. Row and warning counts are therefore
+//! checked after every load, and any error makes the writer unusable.
+
+use async_trait::async_trait;
+use common::base::error_code::Code;
+use common::base::limits;
+use common::plan::TablePlan;
+use common::protocol::lease::TxnId;
+use common::row::batch::RowBatch;
+use common::state::Decision;
+use connector_base::shared::recovery::RecoverySession;
+use connector_base::shared::recovery::metadata_tables::MetadataTables;
+use connector_base::shared::recovery::two_phase_writer::{LoadBackend, TwoPhaseWriter};
+use connector_base::{Error, Result, Role};
+
+use super::{BulkInsert, MysqlTableLoader, metadata_tables, xa_recovery};
+use crate::connection::galera;
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+
+/// The target server and table loader for one partition's transaction.
+pub struct XaPartitionLoader {
+    host: MysqlHost,
+    loader: MysqlTableLoader,
+    /// The bulk `INSERT` prepared on the load session, if supported.
+    bulk: Option<BulkInsert>,
+}
+
+pub fn open_writer(
+    host: &MysqlHost,
+    txn: TxnId,
+    table: &TablePlan,
+) -> TwoPhaseWriter<XaPartitionLoader> {
+    let branch = XaPartitionLoader {
+        host: host.clone(),
+        loader: MysqlTableLoader::new(&host.database, &table.target, table.form),
+        bulk: None,
+    };
+    TwoPhaseWriter::new(branch, txn)
+}
+
+/// Opens a load session on the target and locates the metadata tables, if they exist.
+pub async fn connect_target(host: &MysqlHost) -> Result<(MysqlSession, Option<MetadataTables>)> {
+    let mut session = host.open(Role::Target, SessionUse::Load).await?;
+    let books = metadata_tables::find_metadata(&mut session, &host.database).await?;
+    Ok((session, books))
+}
+
+#[async_trait]
+impl LoadBackend for XaPartitionLoader {
+    type Session = MysqlSession;
+
+    async fn connect(&mut self) -> Result<(MysqlSession, Option<MetadataTables>)> {
+        connect_target(&self.host).await
+    }
+
+    async fn open(&mut self, session: &mut MysqlSession, txn: &TxnId) -> Result<()> {
+        self.loader.configure_session(session).await?;
+        galera::enable_streaming_replication(session).await?;
+        if !self.host.no_infile {
+            self.bulk = self.loader.prepare_bulk(session).await?;
+        }
+        let begin = if session.info.galera {
+            "START TRANSACTION".to_owned()
+        } else {
+            format!("XA START {}", xa_recovery::xid_literal(txn))
+        };
+        session.run(&begin).await?;
+        Ok(())
+    }
+
+    async fn load(&mut self, session: &mut MysqlSession, batch: RowBatch) -> Result<()> {
+        match &mut self.bulk {
+            Some(bulk) => self.loader.load_bulk(bulk, session, batch).await,
+            None => self.loader.load_batch(session, batch).await,
+        }
+    }
+
+    async fn check(&mut self, _session: &mut MysqlSession) -> Result<()> {
+        Ok(())
+    }
+
+    async fn prepare(&mut self, session: &mut MysqlSession, txn: &TxnId) -> Result<()> {
+        if session.info.galera {
+            return Ok(());
+        }
+        let xid = xa_recovery::xid_literal(txn);
+        session.run(&format!("XA END {xid}")).await?;
+        let prepare = format!("XA PREPARE {xid}");
+        session
+            .run_with_timeout(&prepare, limits::BEGIN_DEADLINE_MS)
+            .await?;
+        Ok(())
+    }
+
+    async fn commit(
+        &mut self,
+        session: &mut MysqlSession,
+        books: &MetadataTables,
+        txn: &TxnId,
+    ) -> bool {
+        if !session.info.galera {
+            return matches!(session.end_prepared(txn, Decision::Commit).await, Ok(true));
+        }
+        let commit = session.run_with_timeout("COMMIT", limits::BEGIN_DEADLINE_MS);
+        if commit.await.is_err() {
+            return false;
+        }
+        matches!(books.committed_epoch(session, txn).await, Ok(Some(epoch)) if epoch == txn.epoch)
+    }
+
+    async fn rollback(&mut self, session: &mut MysqlSession, txn: &TxnId) -> bool {
+        if session.info.galera {
+            let rollback = session.run_with_timeout("ROLLBACK", limits::BEGIN_DEADLINE_MS);
+            return rollback.await.is_ok();
+        }
+        let xid = xa_recovery::xid_literal(txn);
+        // XA END fails if the transaction has already ended. Only the result of XA ROLLBACK
+        // matters.
+        let _ = session.run(&format!("XA END {xid}")).await;
+        let rollback = format!("XA ROLLBACK {xid}");
+        let ended = session.run_with_timeout(&rollback, limits::BEGIN_DEADLINE_MS);
+        ended.await.is_ok()
+    }
+
+    fn lost_transaction_error(&self, session: &MysqlSession, txn: &TxnId) -> Error {
+        if session.info.galera {
+            let what = format!(
+                "transaction {txn} was rolled back because its session ended or it conflicted \
+                 with another Galera node; the partition must be copied again"
+            );
+            return Error::transient(Code::TargetRejected, what);
+        }
+        let what = format!("transaction {txn} is neither committed nor prepared on the target");
+        Error::transient(Code::InDoubt, what)
+    }
+}

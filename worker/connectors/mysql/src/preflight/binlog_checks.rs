@@ -1,0 +1,237 @@
+//! Preflight checks for CDC: binlog settings, privileges, table support, replica logging and
+//! retention.
+
+use common::base::error_code::{Code, Failure};
+use common::plan::preflight_result::{Check, CheckOutcome};
+use connector_base::shared::preflight::check_results::with_fixes;
+use connector_base::{Probed, Result};
+
+use super::check_context::{MysqlCheckContext, column_text};
+use crate::cdc::binlog::retention::{RetentionSetting, read_retention};
+use crate::cdc::prerequisites;
+use crate::connection::amazon_rds;
+use crate::connection::replica_status::is_replica;
+use crate::connection::server_variables::{current_account, global_variable};
+
+/// Minimum recommended binlog retention, so that files are not purged before the copy and catch-up
+/// finish.
+const RETENTION_MIN_SECONDS: u64 = 86_400;
+/// A pessimistic copy rate in bytes per second, used to estimate the required binlog retention.
+const SLOW_COPY_BYTES_PER_SECOND: u64 = 10 << 20;
+
+pub async fn run_binlog_checks(ask: &mut MysqlCheckContext<'_>) -> Vec<Check> {
+    if !ask.wants_cdc() {
+        return vec![ask.passed("binary-log", "the job does not read the binlog")];
+    }
+    let mut checks = Vec::new();
+    let answer = check_binlog_enabled(ask).await;
+    let is_there = matches!(&answer, Ok(check) if check.code.is_none());
+    checks.push(ask.finish_check("binary-log", answer).await);
+    if !is_there {
+        return checks;
+    }
+    for (name, variable, wanted, holds) in [
+        (
+            "binlog-format",
+            "binlog_format",
+            "ROW",
+            "statements instead of rows",
+        ),
+        (
+            "binlog-row-image",
+            "binlog_row_image",
+            "FULL",
+            "incomplete row images",
+        ),
+        (
+            "binlog-json",
+            "binlog_row_value_options",
+            "",
+            "partial JSON updates",
+        ),
+    ] {
+        let answer = check_binlog_variable(ask, name, (variable, wanted), holds).await;
+        checks.push(ask.finish_check(name, answer).await);
+    }
+    let answer = check_binlog_privileges(ask).await;
+    checks.push(ask.finish_check("log-rights", answer).await);
+    let answer = check_binlog_tables(ask).await;
+    checks.push(ask.finish_check("log-tables", answer).await);
+    let answer = check_replica_logging(ask).await;
+    checks.push(ask.finish_check("replica", answer).await);
+    let answer = check_retention(ask).await;
+    checks.push(ask.finish_check("log-retention", answer).await);
+    checks
+}
+
+async fn check_binlog_enabled(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+    let name = "binary-log";
+    let row = ask.query_row("SELECT @@log_bin").await?;
+    if column_text(&row, 0) == "1" {
+        return Ok(ask.passed(name, "binary logging is enabled"));
+    }
+    let check = ask.cdc_unavailable(
+        name,
+        "log_bin is OFF",
+        "CDC is not possible without a binlog",
+    );
+    let fix = "-- start the server with --log-bin --server-id=1 --binlog-format=ROW";
+    Ok(check.fix(fix))
+}
+
+async fn check_binlog_variable(
+    ask: &mut MysqlCheckContext<'_>,
+    name: &str,
+    (variable, wanted): (&str, &str),
+    holds: &str,
+) -> Result<Check> {
+    let found = match global_variable(&mut ask.session, variable).await? {
+        None => {
+            return Ok(ask.passed(
+                name,
+                format!("this server does not have the variable {variable}"),
+            ));
+        }
+        Some(found) => found,
+    };
+    let said = match found.as_str() {
+        "" => format!("{variable} is empty"),
+        found => format!("{variable} is {found}"),
+    };
+    if found.eq_ignore_ascii_case(wanted) {
+        return Ok(ask.passed(name, said));
+    }
+    let why = format!("the binlog contains {holds} (a new setting applies only to new sessions)");
+    let check = ask.cdc_unavailable(name, said, &why);
+    Ok(check.fix(format!("SET GLOBAL {variable} = '{wanted}'")))
+}
+
+async fn check_binlog_privileges(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+    let name = "log-rights";
+    let refused =
+        prerequisites::check_cdc_privileges(&mut ask.session, ask.host, &ask.request.tables)
+            .await?;
+    Ok(match refused {
+        None => ask.passed(name, "the user can read the binlog (tested)"),
+        Some(failure) => failure_to_check(
+            ask,
+            name,
+            failure,
+            "the user lacks a privilege that CDC requires",
+        ),
+    })
+}
+
+async fn check_binlog_tables(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+    let name = "log-tables";
+    let (tables, spec) = (&ask.request.tables, &ask.request.spec);
+    let found = prerequisites::check_cdc_tables(&mut ask.session, ask.host, tables, spec).await?;
+    Ok(match found {
+        None => ask.passed(
+            name,
+            "all changes to the selected tables are in the binlog or can be derived from it",
+        ),
+        Some(failure) => failure_to_check(
+            ask,
+            name,
+            failure,
+            "changes to these tables cannot be replicated from the binlog",
+        ),
+    })
+}
+
+fn failure_to_check(ask: &MysqlCheckContext<'_>, name: &str, failure: Failure, why: &str) -> Check {
+    let Failure { what, fixes, .. } = failure;
+    with_fixes(ask.cdc_unavailable(name, what, why), fixes)
+}
+
+async fn check_replica_logging(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+    let name = "replica";
+    let galera = ask.session.info.galera;
+    let status = if galera {
+        Probed::Known(true)
+    } else {
+        is_replica(&mut ask.session).await?
+    };
+    let what = match status {
+        Probed::Known(false) => return Ok(ask.passed(name, "the server is not a replica")),
+        Probed::Known(true) if galera => "a member of a Galera cluster",
+        Probed::Known(true) => "a replica",
+        Probed::Unknown(_) => "possibly a replica",
+    };
+    let passes_on = match global_variable(&mut ask.session, "log_replica_updates").await? {
+        None => global_variable(&mut ask.session, "log_slave_updates").await?,
+        known => known,
+    };
+    if passes_on.as_deref() != Some("OFF") {
+        let found = format!("the server is {what} and writes replicated changes to its binlog");
+        return Ok(ask.passed(name, found));
+    }
+    if let Probed::Unknown(unknown) = status {
+        let why = "log_slave_updates is OFF, so the binlog would lack replicated changes";
+        let found = format!("cannot see {}", unknown.subject);
+        let check = ask.cdc_unavailable(name, found, why);
+        return Ok(match check.grade {
+            CheckOutcome::Failed => check.fix(unknown.fix),
+            _ => unknown.warning(name, ask.side, &check.means),
+        });
+    }
+    let found = format!("the server is {what} and log_slave_updates is OFF");
+    let (why, other) = if galera {
+        (
+            "the binlog lacks writes made on other cluster nodes",
+            "a node that has this option",
+        )
+    } else {
+        (
+            "the binlog lacks changes replicated from the primary",
+            "its primary",
+        )
+    };
+    let check = ask.cdc_unavailable(name, found, why);
+    Ok(check.fix(format!(
+        "-- restart the server with --log-slave-updates, or use {other} as the source"
+    )))
+}
+
+async fn check_retention(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+    let name = "log-retention";
+    let rule = read_retention(&mut ask.session).await?;
+    if rule.by != RetentionSetting::Service && amazon_rds::is_rds(&mut ask.session).await {
+        let grantee = current_account(&mut ask.session).await?;
+        let found = "the user cannot read the binlog retention setting of Amazon RDS";
+        return Ok(ask
+            .warning(name, Code::LogLost, found)
+            .means(
+                "if retention is short, the binlog may be purged during the copy or a pause, \
+                 and the job must start over",
+            )
+            .fix(format!(
+                "GRANT SELECT ON mysql.rds_configuration TO {grantee}"
+            )));
+    }
+    let Some(kept) = rule.seconds else {
+        return Ok(ask.passed(
+            name,
+            "binlog files are retained until they are purged manually",
+        ));
+    };
+    let bytes: u64 = { ask.request.tables.iter() }
+        .map(|table| table.bytes_estimate)
+        .sum();
+    let wanted = RETENTION_MIN_SECONDS.max(bytes / SLOW_COPY_BYTES_PER_SECOND * 2);
+    let found = match kept {
+        0 => "Amazon RDS purges binlog files as soon as it has backed them up".to_owned(),
+        _ => format!("binlog retention is {} h", kept / 3_600),
+    };
+    if kept >= wanted {
+        return Ok(ask.passed(name, found));
+    }
+    Ok(ask
+        .warning(name, Code::LogLost, found)
+        .means(
+            "if the copy or a pause exceeds binlog retention, required files are purged and \
+             the job must start over",
+        )
+        .fix(rule.set(wanted)))
+}

@@ -1,0 +1,115 @@
+//! The session and helper methods shared by all preflight checks.
+
+use common::base::error_code::Code;
+use common::cdc::FollowMode;
+use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
+use common::spec::job::JobPurpose;
+use connector_base::shared::preflight::check_results::check_not_run;
+use connector_base::{CheckRequest, Probed, Result, Role};
+
+use crate::cdc::binlog::status_queries::SqlResult;
+use crate::connection::privileges::classify_probe;
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+use crate::error::MysqlError;
+
+/// The name of a nonexistent object, used to test privileges without side effects. A statement on
+/// it fails with either a privilege error or another error, such as a missing table.
+pub const PROBE_NAME: &str = "sterna_check_probe";
+
+/// The server session and request against which preflight checks run.
+pub struct MysqlCheckContext<'a> {
+    pub host: &'a MysqlHost,
+    pub request: &'a CheckRequest,
+    pub side: CheckScope,
+    pub session: MysqlSession,
+}
+
+pub async fn open_check_session(host: &MysqlHost, role: Role) -> Result<MysqlSession> {
+    let purpose = match role {
+        Role::Source => SessionUse::Read,
+        Role::Target => SessionUse::Load,
+    };
+    Ok(host.open(role, purpose).await?)
+}
+
+impl MysqlCheckContext<'_> {
+    /// Returns the result of a check, converting an error into a failed check. Reconnects if the
+    /// session was lost.
+    pub async fn finish_check(&mut self, name: &str, answer: Result<Check>) -> Check {
+        if !self.session.is_alive()
+            && let Ok(session) = open_check_session(self.host, self.request.role).await
+        {
+            self.session = session;
+        }
+        match answer {
+            Ok(check) => check,
+            Err(error) => check_not_run(name, self.side, error),
+        }
+    }
+
+    pub fn passed(&self, name: &str, found: impl Into<String>) -> Check {
+        Check::passed(name, self.side, found)
+    }
+
+    pub fn warning(&self, name: &str, code: Code, found: impl Into<String>) -> Check {
+        Check::warning(name, self.side, code, found)
+    }
+
+    pub fn failed(&self, name: &str, code: Code, found: impl Into<String>) -> Check {
+        Check::failed(name, self.side, code, found)
+    }
+
+    /// Returns whether the job uses CDC when the source supports it.
+    pub fn wants_cdc(&self) -> bool {
+        let migrates = matches!(self.request.spec.purpose, JobPurpose::Migrate);
+        migrates && self.request.spec.follow != FollowMode::Off
+    }
+
+    /// Reports a condition that prevents CDC: a failure if the job requires CDC, or a warning if it
+    /// can use a snapshot instead.
+    pub fn cdc_unavailable(&self, name: &str, found: impl Into<String>, why: &str) -> Check {
+        let check = self.failed(name, Code::LogUnusable, found);
+        match self.request.spec.follow {
+            FollowMode::PointInTime | FollowMode::Live if self.wants_cdc() => {
+                check.means(format!("{why}; this job requires CDC"))
+            }
+            _ => Check {
+                grade: CheckOutcome::Warning,
+                ..check.means(format!("{why}; a consistent snapshot is read instead"))
+            },
+        }
+    }
+
+    /// Runs a query and returns its rows as strings, with NULL as the empty string.
+    pub async fn query_rows(&mut self, sql: &str) -> SqlResult<Vec<Vec<String>>> {
+        let rows = self.session.query_rows(sql).await?;
+        let texts = |row: Vec<Option<String>>| row.into_iter().map(Option::unwrap_or_default);
+        Ok(rows.into_iter().map(|row| texts(row).collect()).collect())
+    }
+
+    /// Runs a query and returns its first row, or an empty vector if there is none.
+    pub async fn query_row(&mut self, sql: &str) -> SqlResult<Vec<String>> {
+        let rows = self.query_rows(sql).await?;
+        Ok(rows.into_iter().next().unwrap_or_default())
+    }
+
+    /// Runs a query about `subject` like [`MysqlCheckContext::query_rows`]. If access is denied,
+    /// returns an unknown result with the `GRANT` for `privilege`.
+    pub async fn probe(
+        &mut self,
+        sql: &str,
+        subject: &str,
+        privilege: &str,
+    ) -> Result<Probed<Vec<Vec<String>>>> {
+        let result = self.query_rows(sql).await;
+        classify_probe(&mut self.session, result, subject, privilege).await
+    }
+}
+
+pub fn column_text(row: &[String], at: usize) -> &str {
+    row.get(at).map_or("", String::as_str)
+}
+
+pub fn is_privilege_error(failed: &MysqlError) -> bool {
+    failed.error.failure.code == Code::Privileges
+}

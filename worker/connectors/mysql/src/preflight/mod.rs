@@ -1,0 +1,57 @@
+//! Preflight checks of a MySQL or MariaDB source or target.
+//!
+//! Each check is a function that returns one named [`Check`]. A check that cannot run is reported
+//! as failed. Checks leave nothing behind: privileges are tested with statements that always fail
+//! for another reason.
+
+mod binlog_checks;
+mod check_context;
+pub(crate) mod constraint_violations;
+pub(crate) mod object_privileges;
+pub(crate) mod same_database;
+mod server;
+mod source;
+mod target;
+pub(crate) mod target_triggers;
+
+use common::plan::preflight_result::{Check, CheckScope};
+use connector_base::shared::preflight::check_results::check_not_run;
+use connector_base::{CheckRequest, Role};
+
+pub use self::check_context::PROBE_NAME;
+use self::check_context::{MysqlCheckContext, open_check_session};
+use crate::connection::amazon_rds;
+use crate::connection::session::MysqlHost;
+
+/// Runs all preflight checks for the server's role as source or target.
+pub async fn run_checks(host: &MysqlHost, request: &CheckRequest) -> Vec<Check> {
+    let end = match request.role {
+        Role::Source => CheckScope::Source,
+        Role::Target => CheckScope::Target,
+    };
+    let session = match open_check_session(host, request.role).await {
+        Ok(session) => session,
+        // The caller reports the same connection failure in the `reachable` check.
+        Err(error) => return vec![check_not_run("version", end, error)],
+    };
+    let mut ask = MysqlCheckContext {
+        host,
+        request,
+        side: end,
+        session,
+    };
+    let mut checks = server::run_server_checks(&mut ask).await;
+    match request.role {
+        Role::Source => {
+            checks.extend(source::run_source_checks(&mut ask).await);
+            checks.extend(binlog_checks::run_binlog_checks(&mut ask).await);
+        }
+        Role::Target => checks.extend(target::run_target_checks(&mut ask).await),
+    }
+    if amazon_rds::is_rds(&mut ask.session).await {
+        for check in &mut checks {
+            amazon_rds::adapt_remedies(&mut check.fixes);
+        }
+    }
+    checks
+}

@@ -1,0 +1,226 @@
+//! Checks that views, triggers, routines and events can be created on the target. They are created
+//! only after the copy and need additional privileges and settings.
+
+use std::collections::BTreeSet;
+
+use common::base::error_code::{Code, ErrorClass};
+use common::plan::preflight_result::Check;
+use common::schema::SchemaObject;
+use connector_base::shared::preflight::check_results::{format_name_list, object_conflict_check};
+use connector_base::shared::preflight::object_conflicts::reject_kind_conflicts;
+use connector_base::{Probed, Result};
+
+use super::check_context::{MysqlCheckContext, PROBE_NAME, column_text, is_privilege_error};
+use crate::catalog::schema_objects::parse_definer;
+use crate::connection::privileges::{Grants, classify_probe};
+use crate::connection::quote::{quote_ident, text_literal};
+use crate::connection::server_variables::{current_account, global_variable};
+use crate::ddl::create_objects::list_name_conflicts;
+use crate::error::BINLOG_REQUIRES_SUPER;
+
+/// The statement that allows accounts without `SUPER` to create triggers and functions while binary
+/// logging is enabled.
+pub const TRUST_FUNCTION_CREATORS: &str = "SET GLOBAL log_bin_trust_function_creators = 1";
+/// Characteristics that declare a stored function safe for replication.
+const SAFE_CHARACTERISTICS: [&str; 3] = ["DETERMINISTIC", "NO SQL", "READS SQL DATA"];
+
+pub async fn check_objects(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+    let name = "objects";
+    let found =
+        list_name_conflicts(&mut ask.session, &ask.host.database, &ask.request.objects).await?;
+    if let Err(error) = reject_kind_conflicts(&found) {
+        return object_conflict_check(error);
+    }
+    let missing = objects_to_create(ask).await?;
+    if missing.is_empty() {
+        return Ok(ask.passed(name, "no objects other than tables need to be created"));
+    }
+    let grants = Grants::current(&mut ask.session).await?;
+    let rights: BTreeSet<&str> = { missing.iter() }
+        .filter_map(|object| required_privilege(&object.kind))
+        .collect();
+    let database = &ask.host.database;
+    let lacks = |right: &&str| !grants.might_allow(right, database);
+    let lacking: Vec<&str> = rights.into_iter().filter(lacks).collect();
+    if !lacking.is_empty() {
+        let (rights, database) = (lacking.join(", "), quote_ident(database));
+        let grantee = current_account(&mut ask.session).await?;
+        return Ok(ask
+            .failed(
+                name,
+                Code::Privileges,
+                format!("the user lacks these privileges: {rights}"),
+            )
+            .means(
+                "the job creates the source's views, triggers, routines and events after \
+                 copying the data",
+            )
+            .fix(format!("GRANT {rights} ON {database}.* TO {grantee}")));
+    }
+    let refused = rejected_by_binlog_rules(ask, &missing).await?;
+    if refused.is_empty() {
+        return check_definers(ask, name, &missing).await;
+    }
+    let found = format!(
+        "log_bin_trust_function_creators is OFF, so the server will refuse to create {}",
+        format_name_list(&refused)
+    );
+    let means = "with binary logging enabled, creating triggers and functions requires SUPER, and \
+         functions must be declared DETERMINISTIC, NO SQL or READS SQL DATA";
+    let check = ask.failed(name, Code::CheckFound, found);
+    Ok(check.means(means).fix(TRUST_FUNCTION_CREATORS))
+}
+
+/// Warns about definers that exist on the target but cannot read the target database, as is common
+/// when both databases share a server. This is not a failure, because the privileges can be granted
+/// after the job.
+async fn check_definers(
+    ask: &mut MysqlCheckContext<'_>,
+    name: &str,
+    missing: &[SchemaObject],
+) -> Result<Check> {
+    let made = missing.iter().filter(|_| !ask.request.spec.grants);
+    let made = made.filter_map(|object| object.statements.last());
+    let as_definer = made.filter(|sql| !sql.contains("SQL SECURITY INVOKER"));
+    let accounts = BTreeSet::from_iter(as_definer.filter_map(|sql| Some(parse_definer(sql)?.0)));
+    let (database, mut powerless) = (&ask.host.database, Vec::new());
+    let mut hidden = None;
+    for account in accounts {
+        let shown = match ask.query_rows(&format!("SHOW GRANTS FOR {account}")).await {
+            // A definer that the target lacks is replaced.
+            Err(failed)
+                if failed.error.class == ErrorClass::Permanent && !is_privilege_error(&failed) =>
+            {
+                continue;
+            }
+            shown => shown,
+        };
+        let subject = "the privileges of definers";
+        match classify_probe(&mut ask.session, shown, subject, "SELECT ON mysql.*").await? {
+            Probed::Unknown(unknown) => hidden = Some(unknown),
+            Probed::Known(rows) => {
+                let grants = Grants::parse(&rows.concat(), ask.session.info.mariadb);
+                if !grants.might_allow("SELECT", database) {
+                    powerless.push(account.to_owned());
+                }
+            }
+        }
+    }
+    if powerless.is_empty() {
+        let means = "views, triggers and routines that keep their definer may fail at the target";
+        return Ok(match hidden {
+            Some(unknown) => unknown.warning(name, ask.side, means),
+            None => ask.passed(name, "views, triggers and routines can be created"),
+        });
+    }
+    let (accounts, database) = (powerless.join(", "), quote_ident(database));
+    let found = format!(
+        "views, triggers or routines have definers without SELECT on {database}: {accounts}"
+    );
+    Ok(ask
+        .warning(name, Code::Privileges, found)
+        .means(
+            "these objects will fail on the target, and a view that uses another view or a \
+             function will stop the job after the copy",
+        )
+        .fix(format!(
+            "GRANT SELECT, EXECUTE ON {database}.* TO {accounts}"
+        ))
+        .fix(
+            "-- also grant the definers their other source privileges, such as TRIGGER, or \
+             use --grants to migrate them",
+        ))
+}
+
+fn required_privilege(kind: &str) -> Option<&'static str> {
+    Some(match kind {
+        "view" => "CREATE VIEW",
+        "trigger" => "TRIGGER",
+        "function" | "procedure" | "package" | "package body" | "library" => "CREATE ROUTINE",
+        "event" => "EVENT",
+        _ => return None,
+    })
+}
+
+/// Returns the objects that the job must create: all of them in recreate mode, otherwise those
+/// missing on the target.
+async fn objects_to_create(ask: &mut MysqlCheckContext<'_>) -> Result<Vec<SchemaObject>> {
+    let mut objects = ask.request.objects.clone();
+    if objects.is_empty() || ask.request.replaces() {
+        return Ok(objects);
+    }
+    let mut there = Vec::new();
+    for (kind, catalogue, name, schema) in [
+        ("'view'", "views", "table_name", "table_schema"),
+        ("'trigger'", "triggers", "trigger_name", "trigger_schema"),
+        (
+            "LOWER(routine_type)",
+            "routines",
+            "routine_name",
+            "routine_schema",
+        ),
+        ("'event'", "events", "event_name", "event_schema"),
+    ] {
+        let database = text_literal(&ask.host.database);
+        let sql = format!(
+            "SELECT {kind}, {name} FROM information_schema.{catalogue} WHERE {schema} = {database}"
+        );
+        there.extend(ask.query_rows(&sql).await?);
+    }
+    let is_there = |object: &SchemaObject| {
+        let mut there = there.iter();
+        there.any(|row| column_text(row, 0) == object.kind && column_text(row, 1) == object.name)
+    };
+    objects.retain(|object| !is_there(object));
+    Ok(objects)
+}
+
+/// Returns the triggers and functions that the server would reject because of its binary logging
+/// restrictions.
+async fn rejected_by_binlog_rules(
+    ask: &mut MysqlCheckContext<'_>,
+    missing: &[SchemaObject],
+) -> Result<Vec<String>> {
+    let logged = missing
+        .iter()
+        .filter(|object| ["trigger", "function"].contains(&object.kind.as_str()));
+    let logged: Vec<&SchemaObject> = logged.collect();
+    let trusted = global_variable(&mut ask.session, "log_bin_trust_function_creators").await?;
+    let writes = global_variable(&mut ask.session, "log_bin").await?;
+    if logged.is_empty() || trusted.as_deref() != Some("OFF") || writes.as_deref() != Some("ON") {
+        return Ok(Vec::new());
+    }
+    // Probe with a trigger on a nonexistent table, except on Galera, where every node would log the
+    // error.
+    let probe = format!(
+        "{}.{}",
+        quote_ident(&ask.host.database),
+        quote_ident(PROBE_NAME)
+    );
+    let sql = format!("CREATE TRIGGER {probe} BEFORE INSERT ON {probe} FOR EACH ROW SET @x = 1");
+    let takes_none = if ask.session.info.galera {
+        false
+    } else {
+        match ask.session.run(&sql).await {
+            Err(failed) if failed.number == 0 => return Err(failed.into()),
+            Err(failed) => failed.number == BINLOG_REQUIRES_SUPER,
+            Ok(_) => false,
+        }
+    };
+    let refused = logged
+        .into_iter()
+        .filter(|object| takes_none || (object.kind == "function" && !is_replication_safe(object)));
+    Ok(refused
+        .map(|object| format!("{} {}", object.kind, object.name))
+        .collect())
+}
+
+/// Returns whether a function is declared safe for replication. The server prints each
+/// characteristic on its own line.
+fn is_replication_safe(function: &SchemaObject) -> bool {
+    let declared = function.statements.last();
+    declared.is_some_and(|sql| {
+        sql.lines()
+            .any(|line| SAFE_CHARACTERISTICS.contains(&line.trim()))
+    })
+}

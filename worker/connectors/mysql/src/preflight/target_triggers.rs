@@ -1,0 +1,190 @@
+//! Detects triggers on target tables. MySQL cannot disable triggers, so Sterna refuses to write to
+//! a table on which one would fire.
+
+use std::collections::BTreeSet;
+
+use common::base::error_code::Code;
+use common::plan::TablePlan;
+use common::plan::preflight_result::Check;
+use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
+use connector_base::shared::preflight::check_results::{
+    format_name_list, label_target_fix, with_fixes,
+};
+use connector_base::{Error, Result};
+
+use super::check_context::{MysqlCheckContext, column_text};
+use crate::connection::privileges::Grants;
+use crate::connection::quote::{quote_ident, text_literal};
+use crate::connection::server_variables::current_account;
+use crate::connection::session::{MysqlHost, MysqlSession};
+
+/// A (database, table) pair.
+type DatabaseAndTable<'a> = (&'a str, &'a str);
+
+/// The triggers that would fire on writes to the target tables, and the remedies.
+struct FiringTriggers {
+    triggers: Vec<String>,
+    fixes: Vec<String>,
+}
+
+pub(super) async fn check_triggers(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+    let name = "triggers";
+    if !ask.request.writes() || ask.request.replaces() {
+        return Ok(ask.passed(name, "no trigger fires on the job's writes"));
+    }
+    let (host, tables) = (ask.host, &ask.request.tables);
+    let names = tables.iter().map(|table| {
+        let database = table.schema.as_deref().unwrap_or(&host.database);
+        (database, table.name.as_str())
+    });
+    let names: Vec<DatabaseAndTable<'_>> = names.collect();
+    let Some(acting) = possible_triggers(&mut ask.session, &names).await? else {
+        return Ok(ask.passed(name, "no trigger fires on the job's writes"));
+    };
+    let found = format!(
+        "{} would fire on the job's writes",
+        format_name_list(&acting.triggers)
+    );
+    let check = if ask.request.fills() {
+        ask.failed(name, Code::CheckFound, found)
+    } else {
+        ask.warning(name, Code::CheckFound, found)
+    };
+    let means = "copied rows already include the effects of the source's triggers, so target triggers \
+         would apply those effects twice";
+    Ok(with_fixes(check.means(means), acting.fixes))
+}
+
+/// Fails if a visible trigger exists on any of `tables`. Writing sessions call this because a
+/// trigger may have been created after preflight. Hidden triggers are ignored, so tables that the
+/// job created need no `TRIGGER` privilege.
+pub async fn reject_triggers(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    tables: &[TablePlan],
+) -> Result<()> {
+    let names = tables.iter().map(|plan| {
+        let database = plan.target.schema.as_deref().unwrap_or(&host.database);
+        (database, plan.target.name.as_str())
+    });
+    let Some(acting) = visible_triggers(session, &names.collect::<Vec<_>>()).await? else {
+        return Ok(());
+    };
+    let named = format_name_list(&acting.triggers);
+    let what = format!("{named} would fire on the job's writes to the target");
+    let mut error = Error::permanent(Code::CheckFound, what);
+    error.failure.fixes = acting.fixes.into_iter().map(label_target_fix).collect();
+    Err(error)
+}
+
+/// Returns descriptions of the triggers that may fire on `tables` and the remedies, or `None` if
+/// there are no such triggers.
+pub async fn describe_triggers(
+    session: &mut MysqlSession,
+    tables: &[DatabaseAndTable<'_>],
+) -> Result<Option<(Vec<String>, Vec<String>)>> {
+    let acting = possible_triggers(session, tables).await?;
+    Ok(acting.map(|acting| (acting.triggers, acting.fixes)))
+}
+
+/// Returns the visible triggers on `tables`. If there are none, reports whether the account could
+/// have missed hidden ones.
+async fn possible_triggers(
+    session: &mut MysqlSession,
+    tables: &[DatabaseAndTable<'_>],
+) -> Result<Option<FiringTriggers>> {
+    match visible_triggers(session, tables).await? {
+        None => hidden_triggers(session, tables).await,
+        listed => Ok(listed),
+    }
+}
+
+async fn visible_triggers(
+    session: &mut MysqlSession,
+    tables: &[DatabaseAndTable<'_>],
+) -> Result<Option<FiringTriggers>> {
+    let databases: BTreeSet<&str> = tables.iter().map(|(database, _)| *database).collect();
+    if databases.is_empty() {
+        return Ok(None);
+    }
+    let list: Vec<String> = databases
+        .iter()
+        .map(|database| text_literal(database))
+        .collect();
+    let sql = format!(
+        "SELECT event_object_schema, event_object_table, trigger_name FROM \
+         information_schema.triggers WHERE event_object_schema IN ({}) ORDER BY 1, 2, 3",
+        list.join(", ")
+    );
+    let same = |one: &str, two: &str| one.to_lowercase() == two.to_lowercase();
+    let mut triggers = Vec::new();
+    let mut fixes = Vec::new();
+    let mut dumped = BTreeSet::new();
+    for row in session.query_rows(&sql).await? {
+        let row: Vec<String> = row.into_iter().map(Option::unwrap_or_default).collect();
+        let (database, table, trigger) = (
+            column_text(&row, 0),
+            column_text(&row, 1),
+            column_text(&row, 2),
+        );
+        if trigger.starts_with(BLOCK_TRIGGER_PREFIX) {
+            continue;
+        }
+        if !{ tables.iter() }.any(|(home, name)| same(home, database) && same(name, table)) {
+            continue;
+        }
+        triggers.push(format!("trigger {trigger} on {table}"));
+        dumped.insert(common::base::shell_quoting::shell_word(database));
+        fixes.push(format!(
+            "DROP TRIGGER {}.{}",
+            quote_ident(database),
+            quote_ident(trigger)
+        ));
+    }
+    let keep = dumped.iter().map(|database| {
+        format!(
+            "-- first save the triggers so that you can recreate them after the job: \
+             mariadb-dump (or mysqldump) --triggers --no-data --no-create-info {database} > \
+             triggers.sql"
+        )
+    });
+    let found = !fixes.is_empty();
+    let fixes = keep.chain(fixes).collect();
+    Ok(found.then_some(FiringTriggers { triggers, fixes }))
+}
+
+/// Reports an existing table on which the account lacks the `TRIGGER` privilege. Its triggers are
+/// hidden but still fire.
+async fn hidden_triggers(
+    session: &mut MysqlSession,
+    tables: &[DatabaseAndTable<'_>],
+) -> Result<Option<FiringTriggers>> {
+    let grants = Grants::current(session).await?;
+    let mut hidden = tables.to_vec();
+    hidden.retain(|(database, table)| !grants.on_table("TRIGGER", database, table));
+    let lacking = BTreeSet::from_iter(hidden.iter().map(|(database, _)| *database));
+    let mut there = Vec::new();
+    for (database, table) in hidden {
+        let asked = format!(
+            "SELECT 1 FROM information_schema.tables WHERE table_schema = {} AND table_name = {}",
+            text_literal(database),
+            text_literal(table)
+        );
+        if session.query_row(&asked).await?.is_some() {
+            there.push(format!(
+                "any triggers on {table}, which the user lacks the privilege to see,"
+            ));
+            break;
+        }
+    }
+    if there.is_empty() {
+        return Ok(None);
+    }
+    let grantee = current_account(session).await?;
+    let fix =
+        |database: &&str| format!("GRANT TRIGGER ON {}.* TO {grantee}", quote_ident(database));
+    Ok(Some(FiringTriggers {
+        triggers: there,
+        fixes: lacking.iter().map(fix).collect(),
+    }))
+}

@@ -1,0 +1,8 @@
+//! Reads table data: key range sampling, row streaming, snapshots, checksums and write detection.
+
+pub(crate) mod checksum;
+pub(crate) mod key_sampling;
+pub(crate) mod reader;
+pub(crate) mod snapshot;
+pub(crate) mod snapshot_position;
+pub(crate) mod write_detection;

@@ -1,0 +1,427 @@
+//! Streams and counts table rows with one `SELECT` per key range, on a single connection using the
+//! text protocol.
+//!
+//! No transaction is normally held, because a long snapshot would delay InnoDB purge. The
+//! exceptions are tables without a key, reads that the server also counts, and reads in a borrowed
+//! snapshot session.
+
+pub(crate) mod row_count;
+
+use async_trait::async_trait;
+use common::base::error_code::Code;
+use common::base::limits;
+use common::row::batch::RowBatch;
+use common::schema::{CellForm, KeyBound, KeyRange};
+use connector_base::{
+    BatchSize, Error, MemoryReservation, ReadRequest, Result, Role, SourceReader,
+};
+use mysql_async::Value;
+
+use super::snapshot_position;
+use crate::catalog::types;
+use crate::connection::quote::{push_hex, quote_ident, table_name};
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+use crate::connection::text_protocol::TextProtocolClient;
+use crate::error::MysqlError;
+
+/// Maximum number of bytes of a value shown in an error message.
+const MAX_DISPLAY_BYTES: usize = 40;
+/// Statements that start the transaction of a counted read. The first query takes the snapshot,
+/// after acquiring the table's metadata lock.
+const BEGIN_COUNTED: [&str; 2] = [
+    "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+    "START TRANSACTION READ ONLY",
+];
+
+/// A [`SourceReader`] that streams key ranges of one table as row batches.
+pub struct MysqlReader {
+    server_count: Option<u64>,
+    /// The connection, or `None` after all rows have been read.
+    link: Option<ReadConnection>,
+    /// Whether the connection is kept open for [`MysqlReader::into_connection`].
+    is_borrowed: bool,
+    /// Queries that have not started yet, in reverse order.
+    pending: Vec<String>,
+    running: bool,
+    validator: ReadValidator,
+    /// The binlog position of the snapshot in which the rows are read, if any.
+    snapshot: Option<String>,
+    portion: BatchSize,
+}
+
+/// A connection for reading rows: the direct protocol client or a driver session.
+pub enum ReadConnection {
+    Direct(Box<TextProtocolClient>),
+    /// A driver session, used for a snapshot with a binlog position or when the direct client
+    /// cannot authenticate.
+    Driver(MysqlSession),
+}
+
+impl ReadConnection {
+    /// Runs a statement that returns no rows.
+    pub async fn run(&mut self, sql: &str) -> std::result::Result<(), MysqlError> {
+        match self {
+            ReadConnection::Direct(rows) => rows.start(sql).await,
+            ReadConnection::Driver(session) => session.run(sql).await.map(drop),
+        }
+    }
+
+    /// Returns the server's row count if the request asks for it.
+    async fn count(&mut self, host: &MysqlHost, request: &ReadRequest) -> Result<Option<u64>> {
+        match self {
+            _ if !request.counted => Ok(None),
+            ReadConnection::Direct(rows) => row_count::count_on_direct_client(rows, host, request)
+                .await
+                .map(Some),
+            ReadConnection::Driver(session) => row_count::count_on_session(session, host, request)
+                .await
+                .map(Some),
+        }
+    }
+
+    /// Sets the memory budget from which long rows reserve space.
+    async fn with_budget(self, room: MemoryReservation) -> ReadConnection {
+        match self {
+            ReadConnection::Direct(rows) => {
+                ReadConnection::Direct(Box::new(rows.with_budget(room)))
+            }
+            driver => {
+                room.make_as_estimated().await;
+                driver
+            }
+        }
+    }
+}
+
+/// The table and column details needed to validate values as they are read.
+struct ReadValidator {
+    table: String,
+    columns: Vec<ValidatedColumn>,
+}
+
+struct ValidatedColumn {
+    name: String,
+    /// The column's character set, if the server converts its values to UTF-8.
+    converted_from: Option<String>,
+}
+
+impl MysqlReader {
+    fn new(link: ReadConnection, database: &str, request: &ReadRequest) -> Result<MysqlReader> {
+        let expected = ReadValidator::from_request(request)?;
+        let mut waiting = range_queries(database, request);
+        waiting.reverse();
+        Ok(MysqlReader {
+            server_count: None,
+            link: Some(link),
+            is_borrowed: false,
+            pending: waiting,
+            running: false,
+            validator: expected,
+            snapshot: None,
+            portion: request.portion.clone(),
+        })
+    }
+
+    /// Creates a reader for the rows that satisfy an SQL condition.
+    pub fn with_condition(
+        session: MysqlSession,
+        database: &str,
+        request: &ReadRequest,
+        condition: &str,
+    ) -> Result<MysqlReader> {
+        Ok(MysqlReader {
+            pending: vec![format!(
+                "{} WHERE {condition}",
+                select_sql(database, request)
+            )],
+            ..MysqlReader::new(ReadConnection::Driver(session), database, request)?
+        })
+    }
+
+    /// Connects, and counts the rows of a counted read in the transaction that reads them.
+    pub async fn open(host: &MysqlHost, request: &ReadRequest) -> Result<MysqlReader> {
+        let mut reader = MysqlReader::connect(host, request).await?;
+        if let Some(link) = &mut reader.link {
+            if request.counted && !request.pinned {
+                for sql in BEGIN_COUNTED {
+                    link.run(sql).await?;
+                }
+            }
+            reader.server_count = link.count(host, request).await?;
+        }
+        Ok(reader)
+    }
+
+    /// Reads in the open transaction of `link`.
+    pub async fn in_transaction(
+        link: ReadConnection,
+        host: &MysqlHost,
+        request: &ReadRequest,
+    ) -> Result<MysqlReader> {
+        let mut link = link.with_budget(request.room.clone()).await;
+        Ok(MysqlReader {
+            is_borrowed: true,
+            server_count: link.count(host, request).await?,
+            ..MysqlReader::new(link, &host.database, request)?
+        })
+    }
+
+    /// Discards the remaining rows of the current query and returns the borrowed connection, or
+    /// `None` if it failed.
+    pub async fn into_connection(mut self) -> Option<ReadConnection> {
+        self.pending.clear();
+        while self.next().await.ok()?.is_some() {}
+        Some(self.link?.with_budget(MemoryReservation::default()).await)
+    }
+
+    /// Connects and, if requested, takes a snapshot with a known binlog position.
+    async fn connect(host: &MysqlHost, request: &ReadRequest) -> Result<MysqlReader> {
+        if !request.pinned
+            && let Some(rows) = TextProtocolClient::open(host, Role::Source).await
+        {
+            tracing::debug!(table = %request.table.name, "reading with the direct protocol client");
+            let rows = Box::new(rows.with_budget(request.room.clone()));
+            return MysqlReader::new(ReadConnection::Direct(rows), &host.database, request);
+        }
+        tracing::debug!(table = %request.table.name, "reading through the driver");
+        request.room.make_as_estimated().await;
+        let mut session = host.open(Role::Source, SessionUse::Read).await?;
+        let snapshot = if request.pinned {
+            Some(snapshot_position::begin_table_snapshot(host, &mut session, &request.table).await?)
+        } else {
+            None
+        };
+        let mut reader =
+            MysqlReader::new(ReadConnection::Driver(session), &host.database, request)?;
+        reader.snapshot = snapshot;
+        Ok(reader)
+    }
+}
+
+/// Reads a small result into one batch, within the caller's session and transaction. `which` is the
+/// SQL after `WHERE`.
+pub async fn read_matching_rows(
+    session: &mut MysqlSession,
+    database: &str,
+    request: &ReadRequest,
+    which: &str,
+) -> Result<RowBatch> {
+    let expected = ReadValidator::from_request(request)?;
+    let mut batch = RowBatch::new(expected.columns.len());
+    let select = select_sql(database, request);
+    session.start(&format!("{select} WHERE {which}")).await?;
+    while let Some(row) = session.next_row().await? {
+        append_driver_row(&expected, &mut batch, row)?;
+    }
+    Ok(batch)
+}
+
+/// Validates a row from the driver and appends it to `batch`.
+fn append_driver_row(
+    expected: &ReadValidator,
+    batch: &mut RowBatch,
+    row: Vec<Value>,
+) -> Result<()> {
+    for (at, cell) in row.into_iter().enumerate() {
+        match cell {
+            Value::NULL => batch.push_null(),
+            Value::Bytes(bytes) => {
+                expected.check(at, &bytes)?;
+                batch.push(&bytes);
+            }
+            // The text protocol returns only NULL and bytes, so this should not occur.
+            other => batch.push(other.as_sql(true).as_bytes()),
+        }
+    }
+    Ok(())
+}
+
+impl ReadValidator {
+    fn from_request(request: &ReadRequest) -> Result<ReadValidator> {
+        let converted = |column| match request.form {
+            CellForm::Canonical => types::non_utf8_charset(column).map(str::to_owned),
+            CellForm::Native => None,
+        };
+        let columns: Vec<ValidatedColumn> = request
+            .table
+            .copied_columns()
+            .map(|column| ValidatedColumn {
+                name: column.name.clone(),
+                converted_from: converted(column),
+            })
+            .collect();
+        let table = request.table.name.clone();
+        if columns.is_empty() {
+            let what = format!("table {table} has no columns to copy");
+            return Err(Error::permanent(Code::UnsupportedTable, what));
+        }
+        Ok(ReadValidator { table, columns })
+    }
+
+    /// Fails if a value exceeds the size limit or could not be converted to UTF-8 without loss.
+    fn check(&self, at: usize, bytes: &[u8]) -> Result<()> {
+        let Some(column) = self.columns.get(at) else {
+            return Ok(());
+        };
+        let place = || format!("{}.{}", self.table, column.name);
+        if bytes.len() > limits::CELL_BYTES_MAX {
+            let what = format!(
+                "column {} contains a value of {} bytes, which exceeds the value size limit",
+                place(),
+                bytes.len()
+            );
+            return Err(Error::permanent(Code::UnsupportedType, what));
+        }
+        if let Some(charset) = &column.converted_from
+            && std::str::from_utf8(bytes).is_err()
+        {
+            let mut shown = String::new();
+            let raw = bytes.strip_suffix(b"\xFF").unwrap_or(bytes);
+            push_hex(&raw[..raw.len().min(MAX_DISPLAY_BYTES)], &mut shown);
+            let what = format!(
+                "column {} contains text that cannot be converted from character set \
+                 {charset} to Unicode: X'{shown}'",
+                place()
+            );
+            return Err(Error::permanent(Code::NotRepresentable, what));
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl SourceReader for MysqlReader {
+    async fn next(&mut self) -> Result<Option<RowBatch>> {
+        let mut batch = RowBatch::up_to(self.validator.columns.len(), self.portion.bytes());
+        let expected = &self.validator;
+        while let Some(link) = &mut self.link
+            && !batch.is_full()
+        {
+            if !self.running {
+                let Some(sql) = self.pending.pop() else {
+                    if let Some(ReadConnection::Direct(rows)) =
+                        self.link.take_if(|_| !self.is_borrowed)
+                    {
+                        rows.close().await;
+                    }
+                    break;
+                };
+                match link {
+                    ReadConnection::Direct(rows) => rows.start(&sql).await?,
+                    ReadConnection::Driver(session) => session.start(&sql).await?,
+                }
+            }
+            self.running = match link {
+                ReadConnection::Direct(rows) => {
+                    let look = |at, cell: &[u8]| expected.check(at, cell);
+                    !rows.fill(&mut batch, look).await?
+                }
+                ReadConnection::Driver(session) => match session.next_row().await? {
+                    Some(row) => {
+                        append_driver_row(expected, &mut batch, row)?;
+                        true
+                    }
+                    None => false,
+                },
+            };
+        }
+        Ok((!batch.is_empty()).then_some(batch))
+    }
+
+    fn server_count(&self) -> Option<u64> {
+        self.server_count
+    }
+
+    fn snapshot(&self) -> Option<String> {
+        self.snapshot.clone()
+    }
+}
+
+fn select_sql(database: &str, request: &ReadRequest) -> String {
+    let list: Vec<String> = request
+        .table
+        .copied_columns()
+        .map(|column| types::select_expression(column, request.form))
+        .collect();
+    format!(
+        "SELECT /* sterna */ {} FROM {}",
+        list.join(", "),
+        table_name(database, &request.table)
+    )
+}
+
+/// Returns one `SELECT` per key range, or one for the whole table if there are no ranges.
+fn range_queries(database: &str, request: &ReadRequest) -> Vec<String> {
+    let select = select_sql(database, request);
+    if request.ranges.is_empty() {
+        return vec![select];
+    }
+    let conditions = request
+        .ranges
+        .iter()
+        .map(|range| range_condition(&request.key, range));
+    conditions
+        .map(|condition| match condition {
+            None => select.clone(),
+            Some(condition) => format!("{select} WHERE {condition}"),
+        })
+        .collect()
+}
+
+/// Returns the SQL condition for `from <= key < until`, or `None` for an unbounded range.
+pub fn range_condition(key: &[String], range: &KeyRange) -> Option<String> {
+    let from = range
+        .from
+        .as_ref()
+        .map(|bound| bound_condition(key, bound, ">", ">="));
+    let until = range
+        .until
+        .as_ref()
+        .map(|bound| bound_condition(key, bound, "<", "<"));
+    match (from, until) {
+        (None, None) => None,
+        (Some(one), None) | (None, Some(one)) => Some(one),
+        (Some(from), Some(until)) => Some(format!("({from}) AND ({until})")),
+    }
+}
+
+/// Returns a comparison of a key prefix with `bound`, expanded as
+/// `a >= x AND (a > x OR (a = x AND …))`. The server uses an index for this form, but not for
+/// `(a, b) >= (x, y)`.
+fn bound_condition(key: &[String], bound: &KeyBound, strict: &str, last: &str) -> String {
+    let columns: Vec<String> = key.iter().map(|name| quote_ident(name)).collect();
+    let parts: Vec<(&String, &String)> = columns.iter().zip(&bound.0).collect();
+    let Some(((column, value), before)) = parts.split_last() else {
+        return "TRUE".to_owned();
+    };
+    let mut condition = format!("{column} {last} {value}");
+    for (column, value) in before.iter().rev() {
+        condition = format!(
+            "{column} {strict}= {value} AND ({column} {strict} {value} OR ({column} = {value} AND {condition}))"
+        );
+    }
+    condition
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bound(values: &[&str]) -> KeyBound {
+        KeyBound(values.iter().map(|value| (*value).to_owned()).collect())
+    }
+
+    #[test]
+    fn ranges_are_half_open_and_may_name_a_prefix_of_the_key() {
+        let key = ["a".to_owned(), "b".to_owned()];
+        let range = KeyRange {
+            from: Some(bound(&["1", "2"])),
+            until: Some(bound(&["3"])),
+        };
+        assert_eq!(
+            range_condition(&key, &range).expect("bounded"),
+            "(`a` >= 1 AND (`a` > 1 OR (`a` = 1 AND `b` >= 2))) AND (`a` < 3)"
+        );
+        assert_eq!(range_condition(&key, &KeyRange::default()), None);
+    }
+}

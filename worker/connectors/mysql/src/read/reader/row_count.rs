@@ -1,0 +1,66 @@
+//! Counts rows with `COUNT(*)` over the same key ranges that a reader reads.
+
+use common::schema::KeyRange;
+use connector_base::shared::read::row_count::{self, Coverage, deadline_ms};
+use connector_base::{ReadRequest, Result, Role};
+
+use super::range_condition;
+use crate::connection::quote::table_name;
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+use crate::connection::text_protocol::TextProtocolClient;
+
+/// Counts the rows in the requested ranges, within the session's transaction if one is open.
+pub async fn count_on_session(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    request: &ReadRequest,
+) -> Result<u64> {
+    let mut count = 0;
+    for sql in count_queries(host, request) {
+        let result = session
+            .query_with_timeout(&sql, deadline_ms(request))
+            .await?;
+        count += row_count::parse(&result.concat())?;
+    }
+    Ok(count)
+}
+
+/// Counts the rows in the requested ranges on a direct protocol connection.
+pub async fn count_on_direct_client(
+    rows: &mut TextProtocolClient,
+    host: &MysqlHost,
+    request: &ReadRequest,
+) -> Result<u64> {
+    let mut count = 0;
+    for sql in count_queries(host, request) {
+        count += row_count::parse(&rows.row_with_timeout(&sql, 1, deadline_ms(request)).await?)?;
+    }
+    Ok(count)
+}
+
+/// Counts the whole table and the requested ranges in one statement, to check that the ranges cover
+/// every row.
+pub async fn count_coverage(host: &MysqlHost, request: &ReadRequest) -> Result<Coverage> {
+    let sql = row_count::coverage_sql(&count_sql(host, request), &count_queries(host, request));
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    let result = session
+        .query_with_timeout(&sql, deadline_ms(request))
+        .await?;
+    Coverage::parse(&result.concat())
+}
+
+fn count_queries(host: &MysqlHost, request: &ReadRequest) -> Vec<String> {
+    let select = count_sql(host, request);
+    let statement = |range: &KeyRange| match range_condition(&request.key, range) {
+        None => select.clone(),
+        Some(condition) => format!("{select} WHERE {condition}"),
+    };
+    row_count::ranges(request).iter().map(statement).collect()
+}
+
+fn count_sql(host: &MysqlHost, request: &ReadRequest) -> String {
+    format!(
+        "SELECT COUNT(*) FROM {}",
+        table_name(&host.database, &request.table)
+    )
+}

@@ -1,0 +1,238 @@
+//! Takes a snapshot for reading one table, together with its exact binlog position. Tables without
+//! a key need this, because their changes cannot be replayed idempotently.
+//!
+//! **MariaDB** takes the snapshot and position under its commit ordering lock, and reports the
+//! position as `Binlog_snapshot_*`.
+//!
+//! **MySQL** reports no position, and logs a transaction before committing it in InnoDB. Sterna
+//! uses two methods:
+//!
+//! 1. *Without locks.* The position and `gtid_executed` must be equal before and after the
+//!    snapshot, and `gtid_owned` must be empty in between. A transaction owns its GTID from before
+//!    it is logged until it has committed, when the GTID moves atomically to `gtid_executed`. A
+//!    commit that overlaps the snapshot therefore changes one of the three values and causes a
+//!    retry.
+//! 2. *With a table lock*, if the binlog is never idle or has no GTIDs. A second session holds
+//!    `LOCK TABLES t READ` for a few milliseconds. The lock waits for the table's writers to
+//!    commit. New writers queue behind it, so the wait is limited to one second. This requires the
+//!    `LOCK TABLES` privilege.
+//!
+//! Non-transactional tables have no snapshot and are read under such a lock.
+
+use std::time::Duration;
+
+use common::base::error_code::{Code, Failure};
+use common::schema::TableSchema;
+use connector_base::{Error, Result, Role};
+use tokio::time::sleep;
+
+use crate::connection::galera;
+use crate::connection::quote::{quote_ident, text_literal};
+use crate::connection::server_variables::current_account;
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+use crate::error::{NO_SUCH_TABLE, TABLE_DENIED};
+
+/// Number of attempts to take a snapshot without a table lock.
+const LOCK_FREE_ATTEMPTS: u32 = 10;
+/// Number of attempts to lock the table. Each waits one second, followed by a two-second pause for
+/// queued writers.
+const LOCK_ATTEMPTS: u32 = 15;
+const BEGIN_SNAPSHOT: &str = "START TRANSACTION WITH CONSISTENT SNAPSHOT";
+
+/// Checks before the copy that tables without a key can be locked, by probing a nonexistent table.
+/// The check is skipped if GTIDs are enabled, because a lock is then rarely needed.
+pub async fn check_lock_privilege(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    tables: &[TableSchema],
+) -> Result<Option<Failure>> {
+    let keyless = tables.iter().find(|table| table.change_key().is_empty());
+    let Some(table) = keyless.filter(|_| !session.info.mariadb) else {
+        return Ok(None);
+    };
+    if has_gtids(session).await? {
+        return Ok(None);
+    }
+    let database = quote_ident(&host.database);
+    let probe = format!("LOCK TABLES {database}.`sterna_no_table` READ");
+    let failed = match session.run(&probe).await {
+        Ok(_) => return Ok(None),
+        // The server checks the database-level LOCK TABLES privilege first, so a table-level error
+        // means that it is granted.
+        Err(failed) if matches!(failed.number, TABLE_DENIED | NO_SUCH_TABLE) => return Ok(None),
+        Err(failed) if failed.number == 0 => return Err(failed.into()),
+        Err(failed) => failed,
+    };
+    let what = format!(
+        "table {} has no key, so it must be locked briefly when its copy starts, but LOCK \
+         TABLES failed: {}",
+        table.name, failed.error.failure.what
+    );
+    let mut failure = Failure::new(Code::LogUnusable, what);
+    let allows = lock_remedy(session, &host.database, failed.number).await?;
+    failure.fixes.extend(allows);
+    Ok(Some(
+        failure.fix(format!("-- or add a primary key to {}", table.name)),
+    ))
+}
+
+/// Returns the remedy for the error number of a failed `LOCK TABLES`, if one is known.
+async fn lock_remedy(
+    session: &mut MysqlSession,
+    database: &str,
+    refused: u16,
+) -> Result<Option<String>> {
+    // ER_DBACCESS_DENIED_ERROR, ER_TABLEACCESS_DENIED_ERROR
+    if matches!(refused, 1044 | TABLE_DENIED) {
+        let (database, grantee) = (quote_ident(database), current_account(session).await?);
+        let grant = format!("GRANT LOCK TABLES ON {database}.* TO {grantee}");
+        return Ok(Some(grant));
+    }
+    // Percona XtraDB Cluster rejects table locks in its default mode.
+    let strict = galera::find_restriction(session).await?;
+    let strict = strict.filter(|strict| !strict.keyless_only);
+    Ok(strict.map(|strict| format!("{} -- on every cluster node", strict.fix)))
+}
+
+/// Starts a snapshot in `session` for reading `table`, and returns its binlog position as
+/// `file:offset`.
+pub async fn begin_table_snapshot(
+    host: &MysqlHost,
+    session: &mut MysqlSession,
+    table: &TableSchema,
+) -> Result<String> {
+    let database = table.schema.as_deref().unwrap_or(&host.database);
+    let isolation = "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ";
+    session.run(isolation).await?;
+    if !is_transactional(session, database, &table.name).await? {
+        lock_table(session, database, &table.name).await?;
+        return binlog_end(session).await;
+    }
+    if session.info.mariadb {
+        session.run(BEGIN_SNAPSHOT).await?;
+        return mariadb_snapshot_position(session).await;
+    }
+    for attempt in 0..LOCK_FREE_ATTEMPTS {
+        if let Some(place) = try_lock_free_snapshot(session).await? {
+            return Ok(place);
+        }
+        session.run("ROLLBACK").await?;
+        sleep(Duration::from_millis(1 << attempt.min(5))).await;
+    }
+    let mut locker = host.open(Role::Source, SessionUse::Read).await?;
+    lock_table(&mut locker, database, &table.name).await?;
+    session.run(BEGIN_SNAPSHOT).await?;
+    let place = binlog_end(session).await?;
+    locker.run("UNLOCK TABLES").await?;
+    Ok(place)
+}
+
+async fn is_transactional(session: &mut MysqlSession, database: &str, table: &str) -> Result<bool> {
+    let sql = format!(
+        "SELECT e.transactions FROM information_schema.tables t JOIN information_schema.engines e \
+         ON e.engine = t.engine WHERE t.table_schema = {} AND t.table_name = {}",
+        text_literal(database),
+        text_literal(table)
+    );
+    Ok(session.query_value(&sql).await?.as_deref() == Some("YES"))
+}
+
+/// Returns the binlog position that MariaDB reports for the session's snapshot.
+async fn mariadb_snapshot_position(session: &mut MysqlSession) -> Result<String> {
+    let rows = session
+        .query_rows("SHOW STATUS LIKE 'binlog_snapshot_%'")
+        .await?;
+    let cell = |name: &str| {
+        let mut rows = rows.iter();
+        let row = rows.find(|row| {
+            let found = row.first().and_then(Option::as_deref);
+            found.is_some_and(|found| found.eq_ignore_ascii_case(name))
+        });
+        row.and_then(|row| row.get(1)?.clone()).unwrap_or_default()
+    };
+    let (file, offset) = (
+        cell("binlog_snapshot_file"),
+        cell("binlog_snapshot_position"),
+    );
+    if file.is_empty() {
+        Err(binlog_disabled_error())
+    } else {
+        Ok(format!("{file}:{offset}"))
+    }
+}
+
+async fn has_gtids(session: &mut MysqlSession) -> Result<bool> {
+    let mode = session.query_value("SELECT @@GLOBAL.gtid_mode").await?;
+    Ok(mode.as_deref() == Some("ON"))
+}
+
+/// Starts a snapshot without locks. Returns its binlog position, or `None` if a concurrent commit
+/// or missing GTIDs make it uncertain.
+async fn try_lock_free_snapshot(session: &mut MysqlSession) -> Result<Option<String>> {
+    let executed = "SELECT @@GLOBAL.gtid_executed";
+    // A transaction without a GTID shows up in neither set.
+    if !has_gtids(session).await? {
+        return Ok(None);
+    }
+    let before = (
+        binlog_end(session).await?,
+        session.query_value(executed).await?,
+    );
+    session.run(BEGIN_SNAPSHOT).await?;
+    let owned = session.query_value("SELECT @@GLOBAL.gtid_owned").await?;
+    let after = (
+        binlog_end(session).await?,
+        session.query_value(executed).await?,
+    );
+    let certain = before == after && owned.is_none_or(|owned| owned.is_empty());
+    Ok(certain.then_some(after.0))
+}
+
+/// Returns the current end of the binlog as `file:offset`.
+async fn binlog_end(session: &mut MysqlSession) -> Result<String> {
+    let mut status = session.query_row("SHOW MASTER STATUS").await;
+    if matches!(&status, Err(failed) if failed.number != 0) {
+        status = session.query_row("SHOW BINARY LOG STATUS").await;
+    }
+    let row = status?.ok_or_else(binlog_disabled_error)?;
+    let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
+    Ok(format!("{}:{}", cell(0), cell(1)))
+}
+
+/// Takes a read lock on a table in this session, retrying after lock wait timeouts.
+async fn lock_table(session: &mut MysqlSession, database: &str, table: &str) -> Result<()> {
+    let name = format!("{}.{}", quote_ident(database), quote_ident(table));
+    session.run("SET SESSION lock_wait_timeout = 1").await?;
+    for attempt in 1.. {
+        match session.run(&format!("LOCK TABLES {name} READ")).await {
+            Ok(_) => break,
+            // ER_LOCK_WAIT_TIMEOUT
+            Err(failed) if failed.number == 1205 && attempt < LOCK_ATTEMPTS => {
+                sleep(Duration::from_secs(2)).await;
+            }
+            Err(failed) if failed.number == 1205 => {
+                let what = format!(
+                    "cannot lock table {name} because a write transaction on it is still \
+                     open; a table without a key needs the lock to determine the binlog \
+                     position of its snapshot"
+                );
+                return Err(Error::transient(Code::OpenTransaction, what));
+            }
+            Err(failed) if failed.number == 0 => return Err(failed.into()),
+            Err(failed) => {
+                let mut error = failed.error;
+                let allows = lock_remedy(session, database, failed.number).await?;
+                error.failure.fixes.extend(allows);
+                return Err(error);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn binlog_disabled_error() -> Error {
+    Error::permanent(
+        Code::LogUnusable,
+        "binary logging is disabled on the source (log_bin is OFF)",
+    )
+}

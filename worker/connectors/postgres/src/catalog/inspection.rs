@@ -1,0 +1,276 @@
+//! Inspects a source or target database: verifies that it can serve in that role, and reads its
+//! tables and other objects from the system catalogs. Inspection changes nothing.
+
+use std::collections::BTreeSet;
+
+use common::base::error_code::Code;
+use common::plan::naming;
+use common::schema::{EndpointFacts, Engine, TableSchema};
+use common::spec::job::JobSpec;
+use connector_base::shared::preflight::check_results::format_name_list;
+use connector_base::{Error, Inspection, Result, Role};
+
+use super::objects;
+use super::objects::missing_deps::{self, MissingDependencies};
+use super::tables::{self, CatalogTable};
+use super::{sequence_privileges, unlogged_tables};
+use crate::connection::quote::{ident, quote_literal};
+use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+use crate::read::write_detection;
+
+/// Oldest supported server version, as `server_version_num`.
+const VERSION_MIN: u32 = 140_000;
+/// Maximum number of concurrent load transactions. More would rarely help, because the disks are
+/// the limit.
+const WRITERS_MAX: u32 = 32;
+/// Number of connections and prepared transactions reserved for other applications.
+const RESERVED_FOR_OTHERS: u32 = 5;
+
+/// Reads the server's properties, tables and schema objects for planning. Implements
+/// `Connector::inspect`.
+pub async fn inspect(host: &PgEndpoint, role: Role, spec: &JobSpec) -> Result<Inspection> {
+    let mut session = host.open(role, PgPurpose::Read).await?;
+    session.set_search_path(&[&host.schema]).await?;
+    if session.server.version_num < VERSION_MIN {
+        let what = format!(
+            "{}: PostgreSQL {} is not supported; version 14 or newer is required",
+            host.name, session.server.version
+        );
+        return Err(Error::permanent(Code::NotBuilt, what));
+    }
+    match role {
+        Role::Source => inspect_source(&mut session, host, spec).await,
+        Role::Target => inspect_target(&mut session, host).await,
+    }
+}
+
+fn endpoint_facts(session: &PgSession, writers_max: u32) -> EndpointFacts {
+    EndpointFacts {
+        archive: None,
+        folds_names: false,
+        engine: Engine::Postgres,
+        version: session.server.version.clone(),
+        durable_prepare: session.server.max_prepared_transactions > 0,
+        writers_max,
+        schema: None,
+    }
+}
+
+async fn inspect_source(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    spec: &JobSpec,
+) -> Result<Inspection> {
+    // A missing `public` schema is normal: many databases drop it and use other schemas.
+    if host.schema != "public" {
+        check_schema(session, host).await?;
+    }
+    // Take the write detection marker before reading anything else.
+    let mark = write_detection::read_write_marker(session).await?;
+    let mut notes = Vec::new();
+    let same_engine = spec.target.engine() == Some(Engine::Postgres);
+    let mut found = tables::read_tables(session, &host.schema, !same_engine, &mut notes).await?;
+    match same_engine {
+        true => naming::check_schema_renames(spec, Engine::Postgres).map_err(Error::refused)?,
+        false if spec.large_objects => {
+            let what = "large objects can be copied only to a PostgreSQL target";
+            let mut error = Error::permanent(Code::Usage, what);
+            let fix = "remove --large-objects (large_objects in the job file)";
+            error.failure.fixes.push(fix.to_owned());
+            return Err(error);
+        }
+        false => {}
+    }
+    let mut left_out = excluded_table_oids(spec, &found);
+    if session.server.in_recovery {
+        unlogged_tables::exclude_unlogged(&mut found, &mut left_out, spec, same_engine)?;
+    }
+    check_unreadable_sequences(session, &found, &left_out, same_engine, &mut notes).await?;
+    let mut all = objects::read_objects(session).await?;
+    if spec.target.is_archive() {
+        objects::record_dependencies(session, &mut all, &found).await?;
+    }
+    let wanting = if same_engine {
+        missing_deps::find_missing_dependencies(session, &left_out).await?
+    } else {
+        MissingDependencies::new()
+    };
+    let objects = objects::filter_by_dependencies(all, &left_out, &wanting, &mut notes);
+    for found in &found {
+        if let Some(needs) = wanting.get(&found.oid) {
+            let table = found.table.full_name();
+            notes.push(format!(
+                "table {table} depends on {needs}, which is not migrated: create the \
+                 dependency on the target, or exclude the table with -x"
+            ));
+        }
+    }
+    objects::add_unmigrated_notes(session, spec, &mut notes).await?;
+    Ok(Inspection {
+        facts: endpoint_facts(session, WRITERS_MAX),
+        tables: found.into_iter().map(|found| found.table).collect(),
+        mark,
+        objects,
+        notes,
+    })
+}
+
+/// Fails if the job needs the value of a sequence that the user cannot read. If `carried` is set,
+/// meaning that standalone sequences are migrated, adds a note about the other unreadable
+/// sequences.
+async fn check_unreadable_sequences(
+    session: &mut PgSession,
+    found: &[CatalogTable],
+    left_out: &[u32],
+    carried: bool,
+    notes: &mut Vec<String>,
+) -> Result<()> {
+    let mut chosen: BTreeSet<u32> = found.iter().map(|found| found.oid).collect();
+    left_out.iter().for_each(|oid| _ = chosen.remove(oid));
+    let unreadable = sequence_privileges::find_unreadable(session)
+        .await?
+        .into_iter();
+    let (absent, denied): (Vec<_>, _) = unreadable.partition(|one| one.is_absent);
+    for sequence in absent.iter().filter(|one| one.is_needed(&chosen, carried)) {
+        let name = &sequence.name;
+        notes.push(format!(
+            "not migrated: value of unlogged sequence {name}, which is not available on a \
+             standby"
+        ));
+    }
+    let (needed, others): (Vec<_>, _) = denied
+        .into_iter()
+        .partition(|one| one.is_needed(&chosen, carried));
+    if carried && !others.is_empty() {
+        let names: Vec<String> = others.into_iter().map(|one| one.name).collect();
+        notes.push(format!(
+            "not migrated: value of sequence {}, which the user cannot read and no table of \
+             the job uses",
+            format_name_list(&names)
+        ));
+    }
+    sequence_privileges::require_readable(&needed)
+}
+
+/// Fails if the default schema does not exist, so that a misspelled name is not mistaken for an
+/// empty database.
+async fn check_schema(session: &mut PgSession, host: &PgEndpoint) -> Result<()> {
+    let name = quote_literal(&host.schema);
+    let there = format!("SELECT nspname::text FROM pg_catalog.pg_namespace WHERE nspname = {name}");
+    match session.scalar(&there).await? {
+        Some(_) => Ok(()),
+        None => {
+            let what = format!("{} has no schema {}", host.name, host.schema);
+            let mut error = Error::permanent(Code::NoSuchDatabase, what);
+            let fix = "select an existing schema by adding ?schema=NAME to the URL";
+            error.failure.fixes.push(fix.to_owned());
+            Err(error)
+        }
+    }
+}
+
+/// Returns the OIDs of the tables that the job does not select.
+fn excluded_table_oids(spec: &JobSpec, found: &[CatalogTable]) -> Vec<u32> {
+    let chosen = spec.choose(Engine::Postgres, found.iter().map(|found| &found.table));
+    let left = { found.iter() }.filter(|found| !chosen.contains(&found.table.full_name()));
+    left.map(|found| found.oid).collect()
+}
+
+async fn inspect_target(session: &mut PgSession, host: &PgEndpoint) -> Result<Inspection> {
+    let mut notes = Vec::new();
+    check_writable(session, host).await?;
+    let max_prepared = session.server.max_prepared_transactions;
+    let connections = "SELECT setting FROM pg_settings WHERE name = 'max_connections'";
+    let connections = session.scalar(connections).await?;
+    let connections: u32 = connections.and_then(|c| c.parse().ok()).unwrap_or(100);
+    let mut writers_max = WRITERS_MAX.min(connections.saturating_sub(RESERVED_FOR_OTHERS) / 2);
+    match max_prepared {
+        0 => notes.push(
+            "the target has max_prepared_transactions = 0: a partition is copied again if its \
+             worker fails before the commit. To enable two-phase commit, run ALTER SYSTEM SET \
+             max_prepared_transactions = 64; then restart the server"
+                .to_owned(),
+        ),
+        some => {
+            writers_max = writers_max.min(some.saturating_sub(RESERVED_FOR_OTHERS).max(some / 2))
+        }
+    }
+    Ok(Inspection {
+        facts: endpoint_facts(session, writers_max.max(1)),
+        tables: existing_tables(session, &host.schema).await?,
+        mark: None,
+        objects: Vec::new(),
+        notes,
+    })
+}
+
+async fn check_writable(session: &mut PgSession, host: &PgEndpoint) -> Result<()> {
+    // This session was explicitly made read-only, so read the role or database default from
+    // `reset_val`.
+    let read_only = "SELECT reset_val FROM pg_settings WHERE name = \
+                     'default_transaction_read_only'";
+    let read_only = session.scalar(read_only).await?;
+    if session.server.in_recovery || read_only.as_deref() == Some("on") {
+        let what = if session.server.in_recovery {
+            format!(
+                "{}: the server is a standby and cannot be a target",
+                host.name
+            )
+        } else {
+            format!(
+                "{}: the target is read-only, because default_transaction_read_only is on",
+                host.name
+            )
+        };
+        return Err(Error::permanent(Code::TargetReadOnly, what));
+    }
+    let schema = quote_literal(&host.schema);
+    let rights = format!(
+        "SELECT has_database_privilege(current_database(), 'CREATE')::text, (SELECT \
+         has_schema_privilege(oid, 'CREATE')::text FROM pg_namespace WHERE nspname = {schema}), \
+         current_user::text"
+    );
+    let row = session.row(&rights).await?.unwrap_or_default();
+    let cell = |at: usize| row.get(at).cloned().flatten();
+    let (database, schema, user) = (cell(0), cell(1), cell(2).unwrap_or_default());
+    let (what, fix) = match (database.as_deref(), schema.as_deref()) {
+        // The metadata tables can be created. Preflight checks the schemas of the job's tables
+        // separately.
+        (_, Some("true")) | (Some("true"), _) => return Ok(()),
+        (_, Some(_)) => (
+            format!(
+                "role {user} lacks the privilege to create tables in schema {}",
+                host.schema
+            ),
+            format!(
+                "GRANT CREATE, USAGE ON SCHEMA {} TO {}",
+                ident(&host.schema),
+                ident(&user)
+            ),
+        ),
+        (_, None) => (
+            format!(
+                "schema {} does not exist, and role {user} lacks the privilege to create it",
+                host.schema
+            ),
+            format!(
+                "GRANT CREATE ON DATABASE {} TO {}",
+                ident(&host.database),
+                ident(&user)
+            ),
+        ),
+    };
+    let mut error = Error::permanent(Code::Privileges, what);
+    error.failure.fixes.push(fix);
+    Err(error)
+}
+
+/// Returns the definitions of the tables that exist on a target.
+pub async fn existing_tables(
+    session: &mut PgSession,
+    default_schema: &str,
+) -> Result<Vec<TableSchema>> {
+    let mut notes = Vec::new();
+    let found = tables::read_tables(session, default_schema, false, &mut notes).await?;
+    Ok(found.into_iter().map(|found| found.table).collect())
+}

@@ -1,0 +1,454 @@
+//! Reads a database's non-table schema objects with their DDL. On the source, these are the objects
+//! to migrate; on the target, the objects that already exist.
+
+pub(super) mod missing_deps;
+mod post_data_queries;
+mod pre_data_queries;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::base::limits;
+use common::schema::{ObjectStage, SchemaObject};
+use common::spec::job::JobSpec;
+use connector_base::Result;
+use serde::Deserialize;
+
+use self::missing_deps::MissingDependencies;
+use self::pre_data_queries::{IS_PLAIN_AGGREGATE, IS_SUPERUSER_CAST, ObjectQuery};
+use super::queries::{USER_SCHEMAS, not_in_extension, query_as};
+use super::sequence_privileges::IS_READABLE;
+use super::tables::CatalogTable;
+use crate::connection::quote::quote_literal;
+use crate::connection::session::PgSession;
+
+/// Maximum number of object names that a note lists per kind.
+const NAMES_SHOWN_MAX: i64 = 10;
+
+#[derive(Debug, Deserialize)]
+struct ObjectRow {
+    kind: String,
+    name: String,
+    relation: Option<u32>,
+    own: Option<u32>,
+    at: Option<u32>,
+    needs: Option<Vec<u32>>,
+    statements: Vec<String>,
+    undo: Vec<String>,
+}
+
+/// A schema object with the OIDs of the relations on which it depends.
+#[derive(Debug)]
+pub struct CatalogObject {
+    pub object: SchemaObject,
+    /// OID of the table or view to which the object belongs.
+    relation: Option<u32>,
+    /// The object's own OID, if it is a view.
+    view_oid: Option<u32>,
+    /// For a view, the OIDs of the relations that it reads.
+    reads: Vec<u32>,
+    /// The object's OID, which reflects creation order, or 0 if the query does not return it.
+    catalog_oid: u32,
+}
+
+impl CatalogObject {
+    /// Returns the OID under which the object appears in `pg_depend`, or 0 if unknown.
+    pub fn oid(&self) -> u32 {
+        self.view_oid.unwrap_or(self.catalog_oid)
+    }
+}
+
+#[derive(Debug, Deserialize)]
+struct SequenceRow {
+    name: String,
+    relation: Option<u32>,
+    identity: bool,
+}
+
+#[derive(Debug, Deserialize)]
+struct SequenceStateRow {
+    last_value: i64,
+    is_called: bool,
+}
+
+#[derive(Debug, Deserialize)]
+struct UnmigratedKindRow {
+    kind: String,
+    count: u64,
+    names: String,
+}
+
+/// Reads all non-table objects in approximate dependency order. Retries during creation resolve the
+/// remaining dependencies.
+pub async fn read_objects(session: &mut PgSession) -> Result<Vec<CatalogObject>> {
+    let mut found = Vec::new();
+    let mut groups = pre_data_queries::pre_data_queries();
+    if let Some(made) = groups.last_mut() {
+        made.push(ObjectQuery::new(
+            "pg_operator",
+            pre_data_queries::operators_query(),
+        ));
+        made.push(ObjectQuery::new("pg_cast", pre_data_queries::casts_query()));
+    }
+    let after_data = post_data_queries::post_data_queries();
+    let there = matching_prechecks(session, groups.iter().flatten().chain(&after_data)).await?;
+    let is_due = |query: &&ObjectQuery| there.contains(query.precheck.as_str());
+    for group in &groups {
+        let mut made = Vec::new();
+        for query in group.iter().filter(is_due) {
+            read_into(&mut made, session, &query.sql, ObjectStage::BeforeTables).await?;
+        }
+        made.sort_by_key(|found| found.catalog_oid);
+        found.append(&mut made);
+    }
+    read_sequence_values(&mut found, session).await?;
+    for query in after_data.iter().filter(is_due) {
+        read_into(&mut found, session, &query.sql, ObjectStage::AfterData).await?;
+    }
+    Ok(found)
+}
+
+/// Evaluates the [`ObjectQuery::precheck`] of all queries in one statement, and returns those that
+/// match a row.
+async fn matching_prechecks<'a>(
+    session: &mut PgSession,
+    queries: impl Iterator<Item = &'a ObjectQuery>,
+) -> Result<BTreeSet<&'a str>> {
+    let asked = BTreeSet::from_iter(queries.map(|query| query.precheck.as_str()));
+    let each = { asked.iter() }.map(|rows| format!("EXISTS (SELECT FROM pg_catalog.{rows})::text"));
+    let sql = format!("SELECT {}", Vec::from_iter(each).join(", "));
+    let answer = session
+        .rows_within(&sql, limits::CATALOG_DEADLINE_MS)
+        .await?;
+    let said = asked.into_iter().zip(answer.into_iter().flatten());
+    let there = said.filter(|(_, said)| said.as_deref() == Some("true"));
+    Ok(there.map(|(rows, _)| rows).collect())
+}
+
+/// Reads enum types and sequence values, which change without a row event, in the same format as
+/// during inspection.
+pub async fn read_enums_and_sequences(session: &mut PgSession) -> Result<Vec<SchemaObject>> {
+    let mut found = Vec::new();
+    let enums = pre_data_queries::enums_query();
+    read_into(&mut found, session, &enums, ObjectStage::BeforeTables).await?;
+    read_sequence_values(&mut found, session).await?;
+    Ok(found.into_iter().map(|found| found.object).collect())
+}
+
+async fn read_into(
+    found: &mut Vec<CatalogObject>,
+    session: &mut PgSession,
+    sql: &str,
+    stage: ObjectStage,
+) -> Result<()> {
+    let rows: Vec<ObjectRow> = query_as(session, sql).await?;
+    found.extend(rows.into_iter().map(|row| CatalogObject {
+        object: SchemaObject {
+            kind: row.kind,
+            name: row.name,
+            stage,
+            statements: row.statements,
+            undo: row.undo,
+            optional: false,
+            needs: Vec::new(),
+        },
+        relation: row.relation,
+        view_oid: row.own,
+        reads: row.needs.unwrap_or_default(),
+        catalog_oid: row.at.unwrap_or(0),
+    }));
+    Ok(())
+}
+
+/// Appends the value of every readable sequence to `found`, including the sequences of identity
+/// columns.
+async fn read_sequence_values(
+    found: &mut Vec<CatalogObject>,
+    session: &mut PgSession,
+) -> Result<()> {
+    let sql = format!(
+        "SELECT c.oid::regclass::text AS name, d.refobjid::int8 AS relation, coalesce(d.deptype = \
+         'i', false) AS identity FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+         LEFT JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND d.objid = c.oid AND \
+         d.refclassid = 'pg_class'::regclass AND d.refobjsubid > 0 AND d.deptype IN ('a', 'i') \
+         WHERE c.relkind = 'S' AND {USER_SCHEMAS} AND {} AND {IS_READABLE} ORDER BY c.oid",
+        not_in_extension("pg_class", "c.oid")
+    );
+    let sequences: Vec<SequenceRow> = query_as(session, &sql).await?;
+    for some in sequences.chunks(100) {
+        let each = some.iter().enumerate();
+        let each = each.map(|(at, sequence)| {
+            let name = &sequence.name;
+            format!("SELECT {at} AS at, last_value, is_called FROM {name}")
+        });
+        let union: Vec<String> = each.collect();
+        let sql = format!("{} ORDER BY at", union.join(" UNION ALL "));
+        let rows: Vec<SequenceStateRow> = query_as(session, &sql).await?;
+        let both = some.iter().zip(rows);
+        found.extend(both.map(|(sequence, value)| sequence_value_object(sequence, &value)));
+    }
+    Ok(())
+}
+
+fn sequence_value_object(sequence: &SequenceRow, value: &SequenceStateRow) -> CatalogObject {
+    let name = quote_literal(&sequence.name);
+    let set = format!("{}, {}", value.last_value, value.is_called);
+    // A table created without native DDL may have a differently named sequence, which the index
+    // task sets.
+    let statement = if sequence.identity {
+        format!(
+            "SELECT pg_catalog.setval(s, {set}) FROM pg_catalog.to_regclass({name}) AS s WHERE s \
+             IS NOT NULL"
+        )
+    } else {
+        format!("SELECT pg_catalog.setval({name}, {set})")
+    };
+    CatalogObject {
+        object: SchemaObject {
+            kind: "value of sequence".to_owned(),
+            name: sequence.name.clone(),
+            stage: ObjectStage::AfterData,
+            statements: vec![statement],
+            undo: Vec::new(),
+            optional: false,
+            needs: Vec::new(),
+        },
+        // A non-identity sequence is created even if its table is excluded.
+        relation: sequence.relation.filter(|_| sequence.identity),
+        view_oid: None,
+        reads: Vec::new(),
+        catalog_oid: 0,
+    }
+}
+
+/// Sets [`SchemaObject::needs`] of each object to the names of the tables and views on which it
+/// depends.
+pub async fn record_dependencies(
+    session: &mut PgSession,
+    found: &mut [CatalogObject],
+    tables: &[CatalogTable],
+) -> Result<()> {
+    let further = missing_deps::table_dependencies(session).await?;
+    let views = found
+        .iter()
+        .filter_map(|item| Some((item.view_oid?, item.object.name.clone())));
+    let tables = tables.iter().map(|one| (one.oid, one.table.full_name()));
+    let names: BTreeMap<u32, String> = views.chain(tables).collect();
+    for item in found {
+        let further = further.get(&item.oid()).into_iter().flatten();
+        let needed = item.relation.iter().chain(further);
+        item.object.needs = needed.filter_map(|oid| names.get(oid).cloned()).collect();
+    }
+    Ok(())
+}
+
+/// Removes the objects that depend on excluded tables, directly or through views, with a note for
+/// each. Objects with other unmigrated dependencies (`wanting`) become optional, because the target
+/// may already have those dependencies.
+pub fn filter_by_dependencies(
+    found: Vec<CatalogObject>,
+    left_out: &[u32],
+    wanting: &MissingDependencies,
+    notes: &mut Vec<String>,
+) -> Vec<SchemaObject> {
+    let mut gone: BTreeSet<u32> = left_out.iter().copied().collect();
+    let touches = |item: &CatalogObject, gone: &BTreeSet<u32>| {
+        let mut relations = item.relation.iter().chain(&item.reads);
+        relations.any(|oid| gone.contains(oid))
+    };
+    // A view may read a view that comes later in the list.
+    loop {
+        let views = found.iter().filter(|item| touches(item, &gone));
+        let more: Vec<u32> = views
+            .filter_map(|item| item.view_oid)
+            .filter(|oid| !gone.contains(oid))
+            .collect();
+        if more.is_empty() {
+            break;
+        }
+        gone.extend(more);
+    }
+    let mut kept = Vec::with_capacity(found.len());
+    for mut item in found {
+        let (kind, name) = (&item.object.kind, &item.object.name);
+        if touches(&item, &gone) {
+            notes.push(format!(
+                "{kind} {name} is not migrated: it depends on a table that is not copied"
+            ));
+            continue;
+        }
+        let mut numbers = [Some(item.catalog_oid), item.view_oid, item.relation].into_iter();
+        if let Some(needs) = numbers.find_map(|oid| wanting.get(&oid?)) {
+            notes.push(format!(
+                "{kind} {name} depends on {needs}, which is not migrated: the object is \
+                 created only if the dependency already exists on the target"
+            ));
+            item.object.optional = true;
+        }
+        kept.push(item.object);
+    }
+    kept
+}
+
+/// Adds one note for each kind of object that exists on the source but is not migrated.
+pub async fn add_unmigrated_notes(
+    session: &mut PgSession,
+    spec: &JobSpec,
+    notes: &mut Vec<String>,
+) -> Result<()> {
+    let kinds: Vec<UnmigratedKindRow> = query_as(session, &unmigrated_objects_query()).await?;
+    for UnmigratedKindRow { kind, count, names } in kinds {
+        let more = match u64::try_from(NAMES_SHOWN_MAX) {
+            Ok(shown) if count > shown => format!(" and {} more", count - shown),
+            _ => String::new(),
+        };
+        notes.push(format!("not migrated: {kind} {names}{more}"));
+    }
+    notes.extend(extension_data_note(session).await?);
+    let objects = session
+        .scalar("SELECT count(*)::text FROM pg_largeobject_metadata")
+        .await?;
+    if let Some(count) = objects.filter(|count| count != "0") {
+        let what = if spec.target.is_archive() {
+            "not in the backup, which stores only the columns that hold their OIDs"
+        } else if spec.large_objects {
+            "copied separately from the tables: CDC does not include them"
+        } else {
+            "not copied without --large-objects: only the columns that hold their OIDs are \
+             copied"
+        };
+        notes.push(format!("{count} large objects are {what}"));
+    }
+    let roles = "SELECT string_agg(DISTINCT quote_ident(r.rolname), ', ') FROM pg_policy p JOIN \
+                 pg_roles r ON r.oid = ANY (p.polroles)";
+    let roles = session.scalar(roles).await?;
+    if let Some(roles) = roles.filter(|_| !spec.grants) {
+        notes.push(format!(
+            "row-level security policies refer to roles that must exist on the target: {roles}"
+        ));
+    }
+    let rights = if spec.grants {
+        "owners, default privileges, privileges on types"
+    } else {
+        "roles, owners, privileges"
+    };
+    notes.push(format!(
+        "{rights}, security labels, tablespaces, and the database's comment and settings are \
+         not migrated: the target user owns all created objects"
+    ));
+    Ok(())
+}
+
+/// Returns a note about user data in extension configuration tables, such as PostGIS reference
+/// systems or pg_cron jobs. Those rows are not copied, because the extension is newly created on
+/// the target.
+async fn extension_data_note(session: &mut PgSession) -> Result<Option<String>> {
+    let kept = "SELECT x.extname::text, k.id::regclass::text, k.condition FROM pg_extension x CROSS JOIN LATERAL \
+                unnest(x.extconfig, x.extcondition) AS k(id, condition) JOIN pg_class c ON c.oid = k.id AND \
+                c.relkind IN ('r', 'p') ORDER BY 1, 2";
+    let mut found = Vec::new();
+    for row in session.rows(kept).await? {
+        let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
+        let (extension, table) = (cell(0), cell(1));
+        let any = format!("SELECT EXISTS (SELECT FROM {table} {})::text", cell(2));
+        let any = match session.scalar(&any).await {
+            // Assume that an unreadable table contains rows.
+            Err(_) if session.is_alive() => true,
+            any => any?.as_deref() == Some("true"),
+        };
+        if any {
+            found.push(format!("{table} (extension {extension})"));
+        }
+    }
+    let found = found.join(", ");
+    Ok((!found.is_empty())
+        .then(|| format!("not migrated: user data in extension configuration tables: {found}")))
+}
+
+fn unmigrated_objects_query() -> String {
+    let scoped = |kind: &str, class: &str, prefix: &str, rest: &str| {
+        let own = not_in_extension(class, "x.oid");
+        format!(
+            "SELECT '{kind}' AS kind, x.{prefix}name::text AS name FROM {class} x JOIN \
+             pg_namespace n ON n.oid = x.{prefix}namespace WHERE {USER_SCHEMAS} AND {own}{rest}"
+        )
+    };
+    let aggregate = format!(
+        " AND x.prokind = 'a' AND NOT EXISTS (SELECT FROM pg_aggregate g, pg_proc p WHERE \
+         g.aggfnoid = x.oid AND p.oid = x.oid AND {IS_PLAIN_AGGREGATE})"
+    );
+    let range = " AND x.typtype = 'r' AND EXISTS (SELECT FROM pg_range r WHERE r.rngtypid = x.oid \
+                 AND r.rngcanonical <> 0)";
+    let base = " AND x.typtype = 'b' AND x.typelem = 0";
+    let mut queries = vec![
+        scoped("foreign table", "pg_class", "rel", " AND x.relkind = 'f'"),
+        scoped("base type", "pg_type", "typ", base),
+        scoped(
+            "range type with a canonical function",
+            "pg_type",
+            "typ",
+            range,
+        ),
+        scoped("aggregate", "pg_proc", "pro", &aggregate),
+        scoped("operator class", "pg_opclass", "opc", ""),
+        scoped("operator family", "pg_opfamily", "opf", ""),
+        scoped("conversion", "pg_conversion", "con", ""),
+        scoped("text search parser", "pg_ts_parser", "prs", ""),
+        scoped("text search template", "pg_ts_template", "tmpl", ""),
+    ];
+    queries.extend(unmigrated_global_queries());
+    format!(
+        "SELECT kind, count(*) AS count, (array_to_string((array_agg(name ORDER BY name))\
+         [1:{NAMES_SHOWN_MAX}], ', ')) AS names FROM ({}) AS things(kind, name) GROUP BY kind \
+         ORDER BY kind",
+        queries.join(" UNION ALL ")
+    )
+}
+
+/// Returns the queries for unmigrated object kinds that do not belong to a schema.
+fn unmigrated_global_queries() -> Vec<String> {
+    let global = |kind: &str, class: &str, name: &str, rest: &str| {
+        let own = not_in_extension(class, "x.oid");
+        format!(
+            "SELECT '{kind}', {name} FROM {class} x WHERE x.oid >= 16384 AND {own}{rest} AND NOT EXISTS \
+             (SELECT FROM pg_depend i WHERE i.classid = '{class}'::regclass AND i.objid = x.oid \
+             AND i.deptype = 'i')"
+        )
+    };
+    vec![
+        global(
+            "cast",
+            "pg_cast",
+            "format('(%s AS %s)', format_type(x.castsource, NULL), format_type(x.casttarget, NULL))",
+            &format!(" AND ({IS_SUPERUSER_CAST})"),
+        ),
+        global("language", "pg_language", "x.lanname::text", ""),
+        global(
+            "foreign data wrapper",
+            "pg_foreign_data_wrapper",
+            "x.fdwname::text",
+            "",
+        ),
+        global("foreign server", "pg_foreign_server", "x.srvname::text", ""),
+        global(
+            "publication",
+            "pg_publication",
+            "x.pubname::text",
+            // Exclude Sterna's own publications.
+            " AND x.pubname !~ '^sterna_[0-9a-f]{32}$'",
+        ),
+        global(
+            "subscription",
+            "pg_subscription",
+            "x.subname::text",
+            " AND x.subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())",
+        ),
+        global("event trigger", "pg_event_trigger", "x.evtname::text", ""),
+        global("access method", "pg_am", "x.amname::text", ""),
+        global(
+            "transform",
+            "pg_transform",
+            "format_type(x.trftype, NULL)",
+            "",
+        ),
+    ]
+}

@@ -1,0 +1,480 @@
+//! Reads table definitions from the system catalogs into [`TableSchema`]s. Tables are returned in
+//! creation order: parents before their child tables and table partitions.
+
+pub(crate) mod catalog_rows;
+mod native_ddl;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::schema::{
+    CanonicalType, CheckConstraint, Column, ForeignKey, GeneratedExpression, Index, IndexColumn,
+    PartialIndex, PartitionRole, TableSchema,
+};
+use connector_base::Result;
+use serde::Deserialize;
+
+use self::catalog_rows::{ColumnRow, ConstraintRow, RelationRow};
+use self::native_ddl::TableCatalogRows;
+use super::queries::{self, ENUM_VALUES_QUERY, query_as};
+use super::sequence_privileges::{self, UnreadableSequence};
+use super::types::{PgBaseType, canonical_type, parse_default};
+use crate::connection::session::PgSession;
+
+/// Separator in native DDL between CREATE INDEX and the statement that attaches the index to its
+/// parent index.
+pub const ATTACH_SEPARATOR: &str = ";\n/* once both are there */ ";
+
+#[derive(Debug, Deserialize)]
+struct IndexRow {
+    relation: u32,
+    name: String,
+    sql: String,
+    unique: bool,
+    valid: bool,
+    definition: String,
+    constraint: Option<String>,
+    options: Option<String>,
+    parent: Option<String>,
+    columns: Option<Vec<IndexColumnRow>>,
+    /// The predicate of a partial index.
+    condition: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct IndexColumnRow {
+    name: String,
+    descending: bool,
+}
+
+#[derive(Debug, Deserialize)]
+struct EnumValuesRow {
+    r#type: u32,
+    labels: Vec<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct SequenceNextRow {
+    oid: u32,
+    next: Option<i64>,
+}
+
+/// A table definition with its OID.
+#[derive(Debug)]
+pub struct CatalogTable {
+    pub oid: u32,
+    /// True for an unlogged table, whose changes are not written to the WAL.
+    pub unlogged: bool,
+    pub table: TableSchema,
+}
+
+/// Reads all user tables. Set `whole` for a copy to another engine, where a partitioned table is
+/// one table whose size estimates include all its partitions.
+pub async fn read_tables(
+    session: &mut PgSession,
+    default_schema: &str,
+    whole: bool,
+    notes: &mut Vec<String>,
+) -> Result<Vec<CatalogTable>> {
+    let relations: Vec<RelationRow> = query_as(session, &queries::tables_query()).await?;
+    let mut columns: Vec<ColumnRow> = query_as(session, &queries::columns_query(None)).await?;
+    if columns.iter().any(ColumnRow::is_money) {
+        let digits = read_money_scale(session).await?;
+        let money = columns.iter_mut().filter(|column| column.is_money());
+        money.for_each(|column| column.typmod = digits.into());
+    }
+    let constraints: Vec<ConstraintRow> = query_as(session, &queries::constraints_query()).await?;
+    let indexes: Vec<IndexRow> = query_as(session, &queries::indexes_query()).await?;
+    let labels: Vec<EnumValuesRow> = query_as(session, ENUM_VALUES_QUERY).await?;
+    let labels: EnumValuesByType = labels.into_iter().map(|l| (l.r#type, l.labels)).collect();
+    let unreadable = sequence_privileges::find_unreadable(session).await?;
+    let values = sequence_values(session, &columns, &unreadable).await?;
+    let mut columns = group_by_relation(columns, |column| column.relation);
+    let mut constraints = group_by_relation(constraints, |constraint| constraint.relation);
+    let mut indexes = group_by_relation(indexes, |index| index.relation);
+    let names: BTreeMap<u32, String> = relations.iter().map(|r| (r.oid, r.sql.clone())).collect();
+    if whole {
+        notes.extend(
+            relations
+                .iter()
+                .filter_map(|heir| inheritance_note(heir, &names)),
+        );
+        notes.extend(
+            relations
+                .iter()
+                .filter(|r| r.root && !r.partition)
+                .map(partitioning_note),
+        );
+        let all = columns.values().flatten();
+        notes.extend(all.filter_map(|column| increment_note(column, &names)));
+    } else {
+        notes.extend(
+            relations
+                .iter()
+                .filter_map(|heir| column_order_note(heir, &columns)),
+        );
+    }
+    let mut found = Vec::with_capacity(relations.len());
+    for relation in sort_parents_first(relations) {
+        let columns = columns.remove(&relation.oid).unwrap_or_default();
+        let constraints = constraints.remove(&relation.oid).unwrap_or_default();
+        let parents = relation.parents.iter().filter_map(|oid| names.get(oid));
+        let parts = TableCatalogRows {
+            relation: &relation,
+            columns: &columns,
+            constraints: &constraints,
+            parents: parents.map(String::as_str).collect(),
+            version_num: session.server.version_num,
+        };
+        let mut table = build_table(&parts, &labels, default_schema);
+        if whole {
+            table
+                .foreign_keys
+                .retain(|key| native_ddl::is_enforced(key, &relation.sql, notes));
+        }
+        set_estimates(&mut table, &relation, whole);
+        table.auto_increment = next_auto_increment(&columns, &values);
+        for index in indexes.remove(&relation.oid).unwrap_or_default() {
+            if index.valid {
+                table.indexes.push(build_index(index))
+            } else {
+                notes.push(format!(
+                    "index {} is invalid: invalid indexes are not migrated",
+                    index.sql
+                ))
+            }
+        }
+        found.push(CatalogTable {
+            oid: relation.oid,
+            unlogged: relation.unlogged && !relation.root,
+            table,
+        });
+    }
+    Ok(found)
+}
+
+/// Returns the number of fractional digits of `money` under the database's `lc_monetary`.
+pub async fn read_money_scale(session: &mut PgSession) -> Result<u8> {
+    session.run("RESET lc_monetary").await?;
+    let digits = session
+        .scalar("SELECT scale('0'::money::numeric)::text")
+        .await?;
+    session.run("SET lc_monetary = 'C'").await?;
+    Ok(digits.and_then(|digits| digits.parse().ok()).unwrap_or(2))
+}
+
+/// Returns a note for a child table: other engines have no inheritance, so queries on its parents
+/// will not include its rows.
+fn inheritance_note(heir: &RelationRow, names: &BTreeMap<u32, String>) -> Option<String> {
+    let parents = heir.parents.iter().filter_map(|oid| names.get(oid));
+    let parents: Vec<&str> = parents.map(String::as_str).collect();
+    let inherits = !heir.partition && !parents.is_empty();
+    inherits.then(|| {
+        format!(
+            "table {} inherits from {}: inheritance is not migrated to another engine, so \
+             each target table contains only its own rows",
+            heir.sql,
+            parents.join(", ")
+        )
+    })
+}
+
+/// Returns a note if a child table's column order cannot be reproduced. A column added later to a
+/// parent comes last in existing children, but CREATE TABLE puts inherited columns first.
+fn column_order_note(
+    heir: &RelationRow,
+    columns: &BTreeMap<u32, Vec<ColumnRow>>,
+) -> Option<String> {
+    if heir.partition || heir.parents.is_empty() {
+        return None;
+    }
+    let of = |oid: &u32| {
+        columns
+            .get(oid)
+            .into_iter()
+            .flatten()
+            .map(|column| &column.name)
+    };
+    let mut seen = BTreeSet::new();
+    let made = heir.parents.iter().chain([&heir.oid]).flat_map(of);
+    made.filter(|name| seen.insert(*name))
+        .ne(of(&heir.oid))
+        .then(|| {
+            format!(
+                "table {} has a different column order on the target, with inherited columns \
+             first: this affects SELECT * and INSERT without a column list",
+                heir.sql
+            )
+        })
+}
+
+fn partitioning_note(root: &RelationRow) -> String {
+    format!(
+        "table {} is partitioned: on another engine it becomes a single table with the rows \
+         of all its partitions",
+        root.sql
+    )
+}
+
+/// Returns a note for a serial or identity column whose increment is not 1, the increment that
+/// other engines use.
+fn increment_note(column: &ColumnRow, names: &BTreeMap<u32, String>) -> Option<String> {
+    let step = column.seq_increment.as_deref()?;
+    let counts = is_auto_increment(column) && step != "1";
+    let table = names.get(&column.relation).filter(|_| counts)?;
+    Some(format!(
+        "column {table}.{} has a sequence increment of {step}: on another engine the \
+         increment becomes 1",
+        column.name
+    ))
+}
+
+/// Reads the columns of one table. Returns an empty list if the table does not exist.
+pub async fn read_columns(session: &mut PgSession, relation: &str) -> Result<Vec<ColumnRow>> {
+    let relation = format!(
+        "to_regclass({})",
+        crate::connection::quote::quote_literal(relation)
+    );
+    query_as(session, &queries::columns_query(Some(&relation))).await
+}
+
+/// Reads the next value of a table's first serial or identity column. Implements
+/// `Connector::next_value`.
+pub async fn read_next_value(session: &mut PgSession, relation: &str) -> Result<Option<u64>> {
+    let columns = read_columns(session, relation).await?;
+    let values = sequence_values(session, &columns, &[]).await?;
+    Ok(next_auto_increment(&columns, &values))
+}
+
+/// Looks up the next value of the first serial or identity column in `values`.
+fn next_auto_increment(columns: &[ColumnRow], values: &BTreeMap<u32, i64>) -> Option<u64> {
+    let mut counting = columns.iter().filter(|column| is_auto_increment(column));
+    let sequence = counting.find_map(|column| column.sequence)?;
+    u64::try_from(*values.get(&sequence)?).ok()
+}
+
+type EnumValuesByType = BTreeMap<u32, Vec<String>>;
+
+fn group_by_relation<T>(rows: Vec<T>, key: impl Fn(&T) -> u32) -> BTreeMap<u32, Vec<T>> {
+    let mut map: BTreeMap<u32, Vec<T>> = BTreeMap::new();
+    for row in rows {
+        map.entry(key(&row)).or_default().push(row);
+    }
+    map
+}
+
+/// Sorts parents before their children, and otherwise preserves the order.
+fn sort_parents_first(relations: Vec<RelationRow>) -> Vec<RelationRow> {
+    let mut depth: BTreeMap<u32, u32> = relations.iter().map(|r| (r.oid, 0)).collect();
+    // Inheritance has no cycles, so the loop ends after one pass per level.
+    loop {
+        let mut moved = false;
+        for relation in &relations {
+            let above = relation.parents.iter().filter_map(|oid| depth.get(oid));
+            let wanted = above.map(|depth| depth + 1).max().unwrap_or(0);
+            if depth.get(&relation.oid) != Some(&wanted) {
+                depth.insert(relation.oid, wanted);
+                moved = true;
+            }
+        }
+        if !moved {
+            break;
+        }
+    }
+    let mut relations = relations;
+    relations.sort_by_key(|relation| depth.get(&relation.oid).copied());
+    relations
+}
+
+fn build_table(
+    parts: &TableCatalogRows<'_>,
+    labels: &EnumValuesByType,
+    default_schema: &str,
+) -> TableSchema {
+    let relation = parts.relation;
+    let in_default = |schema: &String| schema == default_schema;
+    let primary = parts.constraints.iter().find(|c| c.r#type == "p");
+    let foreign = parts.constraints.iter().filter(|c| c.r#type == "f");
+    let schema_of = |schema: &Option<String>| schema.clone().filter(|s| !in_default(s));
+    TableSchema {
+        name: relation.name.clone(),
+        schema: schema_of(&Some(relation.schema.clone())),
+        member: match (relation.partition, relation.root) {
+            (true, _) => Some(PartitionRole::Leaf),
+            (false, true) => Some(PartitionRole::Root),
+            (false, false) => None,
+        },
+        columns: parts
+            .columns
+            .iter()
+            .map(|c| build_column(c, labels))
+            .collect(),
+        primary_key: primary
+            .and_then(|key| key.columns.clone())
+            .unwrap_or_default(),
+        indexes: Vec::new(),
+        foreign_keys: foreign
+            .map(|key| build_foreign_key(key, schema_of(&key.references_schema)))
+            .collect(),
+        auto_increment: None,
+        native_options: String::new(),
+        native_ddl: Some(native_ddl::native_create_table(parts)),
+        native_key: native_ddl::native_primary_key(parts),
+        non_transactional: false,
+        checks: build_checks(parts),
+        comment: relation.comment.clone().unwrap_or_default(),
+        rows_estimate: 0,
+        bytes_estimate: 0,
+    }
+}
+
+/// Sets a table's row and size estimates. For a table that was never analyzed, the row count is
+/// derived from its size and column count.
+fn set_estimates(table: &mut TableSchema, relation: &RelationRow, whole: bool) {
+    if relation.root && !whole {
+        return;
+    }
+    table.bytes_estimate = relation.bytes;
+    table.rows_estimate = relation.rows.max(relation.leaf_rows);
+    if table.rows_estimate == 0 {
+        let width = 28 + 8 * table.columns.len() as u64;
+        table.rows_estimate = relation.bytes / width;
+    }
+}
+
+/// Returns whether the column is an identity or serial column.
+fn is_auto_increment(column: &ColumnRow) -> bool {
+    let expression = column.expression.as_deref().unwrap_or_default();
+    let serial = column.sequence.is_some() && expression.starts_with("nextval(");
+    !column.identity.is_empty() || serial
+}
+
+fn build_column(row: &ColumnRow, labels: &EnumValuesByType) -> Column {
+    let raw = PgBaseType {
+        name: &row.base_name,
+        kind: &row.base_type,
+        builtin: row.builtin,
+        typmod: row.typmod,
+    };
+    let canonical: CanonicalType = canonical_type(&raw, labels.get(&row.base));
+    let generated = row.expression.clone().filter(|_| !row.generated.is_empty());
+    let default = row.expression.as_deref().filter(|_| generated.is_none());
+    Column {
+        updates_itself: false,
+        name: row.name.clone(),
+        native_type: row.r#type.clone(),
+        default: default.map(|expression| parse_default(expression, &canonical)),
+        canonical,
+        nullable: !row.not_null,
+        auto_increment: is_auto_increment(row),
+        charset: None,
+        collation: row.collation.clone(),
+        generated: generated.map(|expression| GeneratedExpression {
+            expression,
+            stored: row.generated == "s",
+        }),
+        comment: row.comment.clone().unwrap_or_default(),
+    }
+}
+
+fn build_checks(parts: &TableCatalogRows<'_>) -> Vec<CheckConstraint> {
+    let checks = parts
+        .constraints
+        .iter()
+        .filter(|c| c.r#type == "c" && c.valid);
+    let read = checks.filter_map(|check| {
+        let definition = check.definition.strip_prefix("CHECK (")?;
+        let (expression, _) = definition.rsplit_once(')')?;
+        Some(CheckConstraint {
+            name: check.name.clone(),
+            expression: expression.to_owned(),
+        })
+    });
+    read.collect()
+}
+
+fn build_foreign_key(row: &ConstraintRow, references_schema: Option<String>) -> ForeignKey {
+    let rule = |letter: &str| {
+        let rule = match letter {
+            "c" => "CASCADE",
+            "n" => "SET NULL",
+            "d" => "SET DEFAULT",
+            "r" => "RESTRICT",
+            _ => "NO ACTION",
+        };
+        rule.to_owned()
+    };
+    ForeignKey {
+        deferred: row.definition.contains("INITIALLY DEFERRED"),
+        name: row.name.clone(),
+        columns: row.columns.clone().unwrap_or_default(),
+        references_schema,
+        references_table: row.references_table.clone().unwrap_or_default(),
+        references_columns: row.references_columns.clone().unwrap_or_default(),
+        on_delete: rule(&row.on_delete),
+        on_update: rule(&row.on_update),
+        native: Some(row.definition.clone()),
+    }
+}
+
+fn build_index(row: IndexRow) -> Index {
+    let mut native = row.constraint.unwrap_or(row.definition);
+    if let Some(options) = &row.options {
+        native.push_str(&format!(";\nALTER INDEX {} SET ({options})", row.sql));
+    }
+    if let Some(parent) = &row.parent {
+        let attach = format!("ALTER INDEX {parent} ATTACH PARTITION {}", row.sql);
+        native.push_str(ATTACH_SEPARATOR);
+        native.push_str(&attach);
+    }
+    let parts = row.columns.unwrap_or_default().into_iter();
+    let parts: Vec<IndexColumn> = parts
+        .map(|part| IndexColumn {
+            name: part.name,
+            prefix: None,
+            descending: part.descending,
+        })
+        .collect();
+    let (columns, partial) = match row.condition {
+        Some(condition) => {
+            let columns = parts;
+            (Vec::new(), Some(PartialIndex { columns, condition }))
+        }
+        None => (parts, None),
+    };
+    Index {
+        name: row.name,
+        unique: row.unique,
+        columns,
+        native: Some(native),
+        partial,
+    }
+}
+
+/// Returns the next values of the sequences owned by `columns`, keyed by sequence OID.
+async fn sequence_values(
+    session: &mut PgSession,
+    columns: &[ColumnRow],
+    except: &[UnreadableSequence],
+) -> Result<BTreeMap<u32, i64>> {
+    let except: BTreeSet<u32> = except.iter().map(|one| one.oid).collect();
+    let sequences = columns.iter().filter(|column| is_auto_increment(column));
+    let queries: Vec<String> = sequences
+        .filter_map(|column| {
+            let oid = column.sequence.filter(|oid| !except.contains(oid))?;
+            let name = column.sequence_sql.as_ref()?;
+            let step = column.seq_increment.as_deref().unwrap_or("1");
+            Some(format!(
+                "SELECT {oid}::int8 AS oid, CASE WHEN NOT is_called THEN last_value WHEN \
+                 last_value::numeric + ({step}) BETWEEN 0 AND 9223372036854775807 THEN last_value \
+                 + ({step}) END AS next FROM {name}"
+            ))
+        })
+        .collect();
+    let mut values = BTreeMap::new();
+    for some in queries.chunks(100) {
+        let rows: Vec<SequenceNextRow> = query_as(session, &some.join(" UNION ALL ")).await?;
+        let known = rows.into_iter();
+        values.extend(known.filter_map(|row| Some((row.oid, row.next?))));
+    }
+    Ok(values)
+}

@@ -1,0 +1,132 @@
+//! Catalog lookups for the change stream: type names, generated columns and partition hierarchies.
+//! They use a separate SQL session, which reconnects after a failure.
+
+use connector_base::{Result, Role};
+use serde::Deserialize;
+
+use super::decode::generated_columns::GeneratedColumnRow;
+use super::decode::pgoutput::RelationColumn;
+use super::decode::tuple_decoder::ColumnTypeRow;
+use crate::catalog::queries::query_as;
+use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+
+/// A reconnecting session for the change stream's catalog lookups.
+pub struct StreamCatalog {
+    host: PgEndpoint,
+    session: Option<PgSession>,
+}
+
+/// A schema-qualified table name.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct RelationName {
+    pub schema: String,
+    pub name: String,
+}
+
+#[derive(Debug, Deserialize)]
+struct LeafPartitionRow {
+    oid: u32,
+}
+
+impl StreamCatalog {
+    pub fn new(host: &PgEndpoint, session: PgSession) -> StreamCatalog {
+        StreamCatalog {
+            host: host.clone(),
+            session: Some(session),
+        }
+    }
+
+    pub async fn session(&mut self) -> Result<&mut PgSession> {
+        let alive = self.session.take().filter(PgSession::is_alive);
+        let session = match alive {
+            Some(session) => session,
+            None => open_catalog_session(&self.host).await?,
+        };
+        Ok(self.session.insert(session))
+    }
+
+    /// Returns the type of each column, formatted as during inspection.
+    pub async fn column_types(&mut self, columns: &[RelationColumn]) -> Result<Vec<ColumnTypeRow>> {
+        if columns.is_empty() {
+            return Ok(Vec::new());
+        }
+        let list: Vec<String> = columns
+            .iter()
+            .enumerate()
+            .map(|(at, column)| format!("({at}, {}::oid, {})", column.type_oid, column.modifier))
+            .collect();
+        let sql = format!(
+            "SELECT format_type(v.type, v.modifier) AS type, (WITH RECURSIVE d AS (SELECT oid, \
+             typtype, typbasetype, typname, typnamespace FROM pg_type WHERE oid = v.type UNION ALL \
+             SELECT u.oid, u.typtype, u.typbasetype, u.typname, u.typnamespace FROM d JOIN pg_type \
+             u ON u.oid = d.typbasetype WHERE d.typtype = 'd') SELECT typname FROM d WHERE typtype \
+             <> 'd' AND typnamespace = 'pg_catalog'::regnamespace) AS base FROM (VALUES {}) v(at, \
+             type, modifier) ORDER BY v.at",
+            list.join(", ")
+        );
+        query_as(self.session().await?, &sql).await
+    }
+
+    /// Returns the current definitions of a relation's generated columns.
+    pub async fn generated_columns(&mut self, oid: u32) -> Result<Vec<GeneratedColumnRow>> {
+        let sql = format!(
+            "SELECT a.attname::text AS name, format_type(a.atttypid, a.atttypmod) AS type, \
+             a.atttypid::int8 AS type_oid, a.atttypmod AS modifier, pg_get_expr(d.adbin, d.adrelid) AS \
+             expression, (SELECT coalesce(json_agg(json_build_object('name', i.attname::text, 'type', \
+             format_type(i.atttypid, i.atttypmod), 'collation', CASE WHEN i.attcollation <> 0 THEN \
+             i.attcollation::regcollation::text END) ORDER BY i.attnum), '[]') FROM pg_attribute i WHERE \
+             i.attrelid = a.attrelid AND i.attnum <> a.attnum AND EXISTS (SELECT FROM pg_depend p WHERE \
+             p.refclassid = 'pg_class'::regclass AND p.refobjid = i.attrelid AND p.refobjsubid = i.attnum \
+             AND ((p.classid = 'pg_class'::regclass AND p.objid = a.attrelid AND p.objsubid = a.attnum) OR \
+             (p.classid = 'pg_attrdef'::regclass AND p.objid = d.oid)))) AS inputs FROM pg_attribute a JOIN \
+             pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum WHERE a.attrelid = {oid}::oid AND \
+             a.attgenerated <> '' AND NOT a.attisdropped ORDER BY a.attnum"
+        );
+        query_as(self.session().await?, &sql).await
+    }
+
+    /// Returns the partitioned tables above a relation, nearest first. The list is empty if the
+    /// relation has been dropped.
+    pub async fn partition_ancestors(&mut self, oid: u32) -> Result<Vec<RelationName>> {
+        let sql = format!(
+            "SELECT n.nspname::text AS schema, c.relname::text AS name FROM \
+             pg_partition_ancestors({oid}::oid) WITH ORDINALITY a(oid, at) JOIN pg_class c ON \
+             c.oid = a.oid JOIN pg_namespace n ON n.oid = c.relnamespace WHERE a.oid <> {oid}::oid \
+             ORDER BY a.at"
+        );
+        query_as(self.session().await?, &sql).await
+    }
+
+    /// Returns the current snapshot if the relation does not exist in it, and `None` otherwise.
+    pub async fn snapshot_if_absent(&mut self, oid: u32) -> Result<Option<String>> {
+        let sql = format!(
+            "SELECT pg_current_snapshot()::text WHERE NOT EXISTS (SELECT FROM pg_class WHERE oid = \
+             {oid}::oid)"
+        );
+        Ok(self.session().await?.scalar(&sql).await?)
+    }
+
+    /// Returns the OIDs of a partitioned table's leaf partitions.
+    pub async fn leaf_partitions(&mut self, root: &RelationName) -> Result<Vec<u32>> {
+        let root = crate::connection::quote::qualified(&root.schema, &root.name);
+        let sql = format!(
+            "SELECT relid::int8 AS oid FROM pg_partition_tree({}::regclass) WHERE isleaf",
+            crate::connection::quote::quote_literal(&root)
+        );
+        let leaves: Vec<LeafPartitionRow> = query_as(self.session().await?, &sql).await?;
+        Ok(leaves.into_iter().map(|leaf| leaf.oid).collect())
+    }
+
+    /// Returns the number of fractional digits of `money` in the source database.
+    pub async fn money_digits(&mut self) -> Result<u8> {
+        crate::catalog::tables::read_money_scale(self.session().await?).await
+    }
+}
+
+/// Opens a source session with the `set_search_path` of inspection, so that names are formatted the
+/// same way.
+pub async fn open_catalog_session(host: &PgEndpoint) -> Result<PgSession> {
+    let mut session = host.open(Role::Source, PgPurpose::Read).await?;
+    session.set_search_path(&[&host.schema]).await?;
+    Ok(session)
+}

@@ -1,0 +1,586 @@
+//! The PostgreSQL change stream: turns `pgoutput` messages from a replication slot into row changes
+//! of the job's tables, and reports schema changes and unexpected tables.
+//!
+//! The server sends complete transactions in commit order, and prepared transactions only after
+//! COMMIT PREPARED. Positions always lie between transactions.
+
+pub(crate) mod catalog_lookup;
+mod decode;
+pub(crate) mod position;
+pub(crate) mod prerequisites;
+pub(crate) mod replica_identity;
+pub(crate) mod replication_slot;
+mod schema_poll;
+mod slot_receiver;
+pub(crate) mod source_operations;
+pub(crate) mod toast_fetch;
+pub(crate) mod wal_end;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use common::base::error_code::Code;
+use common::base::id::{Millis, TableNo};
+use common::base::limits;
+use common::cdc::{ChangeBatch, LogOrder, Position};
+use common::plan::TablePlan;
+use common::schema::{CellForm, PartitionRole};
+use connector_base::api::change_stream::{
+    ChangeEvent, DdlEffect, SKIP_ALL_CHANGES, SchemaChangeEvent, is_change_skipped,
+};
+use connector_base::{ChangeStream, Error, Result, SourceTransaction, StreamRequest};
+use pgwire_replication::client::ReplicationEvent;
+use tokio::time::Instant;
+
+use self::catalog_lookup::{RelationName, StreamCatalog};
+use self::decode::batching::PgChangeBatcher;
+use self::decode::generated_columns::{GeneratedColumnRow, GeneratedColumns};
+use self::decode::pgoutput::{self, PgOutputMessage, RelationMessage};
+use self::decode::tuple_decoder::{self, RelationMismatch, TupleDecoder};
+use self::position::SlotIdentity;
+pub use self::replica_identity::add_to_publication;
+use self::schema_poll::SchemaPoller;
+use self::slot_receiver::{ReplicationStart, SlotReceiver};
+use crate::connection::session::PgEndpoint;
+
+/// PostgreSQL's timestamp epoch, 2000-01-01, in Unix milliseconds.
+const PG_EPOCH_MS: i64 = 946_684_800_000;
+/// Interval between idle events while no changes arrive.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Time to wait for more data before reporting that the stream has caught up.
+const CAUGHT_UP_WAIT: Duration = Duration::from_millis(2);
+/// Time without any message after which the stream checks that its replication slot is still
+/// active.
+const LIVENESS_CHECK_AFTER: Duration = Duration::from_secs(30);
+
+/// The [`ChangeStream`] for PostgreSQL logical replication.
+pub struct PgChangeStream {
+    receiver: SlotReceiver,
+    catalog: StreamCatalog,
+    poller: SchemaPoller,
+    default_schema: String,
+    tables: Vec<TablePlan>,
+    since: BTreeMap<TableNo, LogOrder>,
+    ignored_tables: BTreeSet<String>,
+    slot: String,
+    /// True for an incremental backup, which must be able to restore every point in time.
+    keeps_history: bool,
+    money_digits: u8,
+    relations: BTreeMap<u32, RelationMapping>,
+    generated: BTreeMap<TableNo, GeneratedColumns>,
+    transaction: Option<StreamedTransaction>,
+    batcher: PgChangeBatcher,
+    ready: VecDeque<ChangeEvent>,
+    /// The LSN up to which all changes have been delivered or skipped.
+    position: u64,
+    /// True if the position has advanced since it was last reported.
+    has_advanced: bool,
+    start_lsn: u64,
+    last_received: Instant,
+    /// The time at which the last event was returned to the consumer.
+    last_emitted: Instant,
+}
+
+/// The way in which a replicated relation maps to the job's tables.
+#[derive(Debug)]
+enum RelationMapping {
+    Table(Box<TupleDecoder>),
+    /// The relation does not match the plan, so its rows cannot be delivered.
+    Drifted {
+        table: Option<TableNo>,
+        name: String,
+        statement: String,
+    },
+    Unsupported(Error),
+    /// The relation has since been dropped, and its rows are skipped.
+    Dropped,
+}
+
+/// The source transaction whose messages are being received.
+#[derive(Debug)]
+struct StreamedTransaction {
+    origin: SourceTransaction,
+    /// True if the transaction precedes the start position and is already applied to the target.
+    is_applied: bool,
+    /// True once the Begin event has been queued for the consumer.
+    begin_emitted: bool,
+}
+
+/// Verifies the server, replication slot and publication, and starts streaming after the requested
+/// position. Implements `CdcSource::changes`.
+pub async fn open_stream(
+    host: &PgEndpoint,
+    request: StreamRequest,
+) -> Result<Box<dyn ChangeStream>> {
+    let wanted = SlotIdentity::parse(&request.identity)?;
+    let mut session = catalog_lookup::open_catalog_session(host).await?;
+    let found = replication_slot::read_identity(&mut session, host, &wanted.slot).await?;
+    wanted.ensure_same_server(&found, &host.name)?;
+    let LogOrder(_, after) = request.after.order;
+    replication_slot::check_slot(&mut session, &wanted.slot, after).await?;
+    let numbered = (0u32..).map(TableNo).zip(&request.tables);
+    let followed = numbered.filter(|(no, _)| request.since.get(no) != Some(&SKIP_ALL_CHANGES));
+    let names = followed.map(|(_, plan)| {
+        let schema = host.schema_of(plan.source.schema.as_deref());
+        crate::connection::quote::qualified(schema, &plan.source.name)
+    });
+    let names: Vec<String> = names.collect();
+    // The job's own publication tracks tables by OID, and schema polling checks its membership.
+    let is_own = wanted.slot == replication_slot::slot_name(&request.job);
+    let names: &[String] = if is_own { &[] } else { &names };
+    replication_slot::check_publication(&mut session, &wanted.slot, names).await?;
+    let publication = is_own.then(|| wanted.slot.clone());
+    let mut looks =
+        SchemaPoller::new(host, publication, &request.after).skip_suspended(&request.since);
+    let native = |plan: &TablePlan| plan.form == CellForm::Native;
+    let start = ReplicationStart {
+        host,
+        identity: &wanted,
+        publication: &wanted.slot,
+        from: after,
+        retain_from: request.kept_from.map(|LogOrder(_, lsn)| lsn),
+    };
+    let feed = SlotReceiver::open(start, &mut session).await?;
+    let mut catalog = StreamCatalog::new(host, session);
+    let money_digits = if request.tables.iter().all(native) {
+        2
+    } else {
+        catalog.money_digits().await?
+    };
+    looks.poll(&mut catalog, &request.tables).await?;
+    Ok(Box::new(PgChangeStream {
+        receiver: feed,
+        catalog,
+        poller: looks,
+        default_schema: host.schema.clone(),
+        tables: request.tables,
+        since: request.since,
+        ignored_tables: request.strangers,
+        slot: wanted.slot,
+        keeps_history: request.kept_from.is_some(),
+        money_digits,
+        relations: BTreeMap::new(),
+        generated: BTreeMap::new(),
+        transaction: None,
+        batcher: PgChangeBatcher::default(),
+        ready: VecDeque::new(),
+        position: after,
+        has_advanced: false,
+        start_lsn: after,
+        last_received: Instant::now(),
+        last_emitted: Instant::now(),
+    }))
+}
+
+#[async_trait]
+impl ChangeStream for PgChangeStream {
+    async fn next(&mut self) -> Result<ChangeEvent> {
+        loop {
+            if let Some(event) = self.ready.pop_front() {
+                self.last_emitted = Instant::now();
+                return Ok(event);
+            }
+            if self.transaction.is_none() {
+                if self.poller.is_due() {
+                    self.poller.poll(&mut self.catalog, &self.tables).await?;
+                }
+                if let Some(drift) = self.poller.due_drift(self.position, self.position) {
+                    return Ok(ChangeEvent::Drift(drift));
+                }
+            }
+            // Frequent keepalives can prevent the timeout below, so the idle interval is also
+            // checked here.
+            if self.transaction.is_none() && self.last_emitted.elapsed() >= IDLE_INTERVAL {
+                return Ok(self.idle_event());
+            }
+            let wait = if self.has_advanced && self.transaction.is_none() {
+                CAUGHT_UP_WAIT
+            } else {
+                IDLE_INTERVAL
+            };
+            match self.receiver.next(wait).await? {
+                Some(event) => {
+                    self.last_received = Instant::now();
+                    self.handle_event(event).await?;
+                }
+                None => {
+                    self.check_liveness().await?;
+                    if self.transaction.is_none() {
+                        return Ok(self.idle_event());
+                    }
+                }
+            }
+        }
+    }
+
+    async fn confirm(&mut self, position: &Position) -> Result<()> {
+        self.receiver.confirm(position.order.1);
+        Ok(())
+    }
+}
+
+impl PgChangeStream {
+    async fn handle_event(&mut self, event: ReplicationEvent) -> Result<()> {
+        match event {
+            ReplicationEvent::Begin { final_lsn, xid, .. } => {
+                let commit = final_lsn.as_u64();
+                let drift = self.poller.due_drift(commit, self.position);
+                self.ready.extend(drift.map(ChangeEvent::Drift));
+                self.transaction = Some(StreamedTransaction {
+                    origin: SourceTransaction {
+                        xid: u64::from(xid),
+                        // Positions lie between transactions, so a transaction sorts after the LSN
+                        // at which its commit record starts.
+                        order: LogOrder(0, commit + 1),
+                    },
+                    // An applied transaction's commit record starts before the stored position,
+                    // which is the end of a commit.
+                    is_applied: commit < self.start_lsn,
+                    begin_emitted: false,
+                });
+            }
+            ReplicationEvent::XLogData { data, .. } => self.handle_message(&data).await?,
+            ReplicationEvent::Commit {
+                end_lsn,
+                commit_time_micros,
+                ..
+            } => self.commit(end_lsn.as_u64(), commit_time_micros).await?,
+            // Ignore keepalives within a transaction, where the LSN can be ahead of undelivered
+            // changes.
+            ReplicationEvent::KeepAlive { wal_end, .. } if self.transaction.is_none() => {
+                self.advance_to(wal_end.as_u64());
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn idle_event(&mut self) -> ChangeEvent {
+        self.has_advanced = false;
+        self.last_emitted = Instant::now();
+        let position = self.poller.position(self.position);
+        ChangeEvent::Idle { position }
+    }
+
+    fn advance_to(&mut self, to: u64) {
+        if to > self.position {
+            self.position = to;
+            self.has_advanced = true;
+        }
+    }
+
+    async fn commit(&mut self, end: u64, micros: i64) -> Result<()> {
+        let Some(open) = self.transaction.take() else {
+            return Ok(());
+        };
+        let batches = self.batcher.finish();
+        self.emit_batches(batches).await?;
+        self.advance_to(end);
+        if open.begin_emitted {
+            let ms = micros.div_euclid(1_000).saturating_add(PG_EPOCH_MS);
+            self.ready.push_back(ChangeEvent::Commit {
+                position: self.poller.position(end),
+                at: Millis(u64::try_from(ms).unwrap_or(0)),
+            });
+            self.has_advanced = false;
+        }
+        Ok(())
+    }
+
+    async fn handle_message(&mut self, data: &[u8]) -> Result<()> {
+        let oid = match pgoutput::parse(data)? {
+            // A Relation message is sent only once, so it must be processed even in a skipped
+            // transaction.
+            PgOutputMessage::Relation(relation) => {
+                let known = self.resolve_relation(&relation).await?;
+                self.relations.insert(relation.oid, known);
+                return Ok(());
+            }
+            PgOutputMessage::Other => return Ok(()),
+            PgOutputMessage::Insert { relation, .. }
+            | PgOutputMessage::Update { relation, .. }
+            | PgOutputMessage::Delete { relation, .. } => relation,
+            PgOutputMessage::Truncate { relations } => return self.truncate(&relations).await,
+        };
+        if self
+            .transaction
+            .as_ref()
+            .is_some_and(|open| open.is_applied)
+            || self.is_skipped(oid)
+        {
+            return Ok(());
+        }
+        self.begin_change(oid)?;
+        let Some(RelationMapping::Table(table)) = self.relations.get(&oid) else {
+            return Ok(());
+        };
+        match pgoutput::parse(data)? {
+            PgOutputMessage::Insert { new, .. } => self.batcher.insert(table, new)?,
+            PgOutputMessage::Update { old, tuples, .. } => {
+                self.batcher.update(table, old, tuples)?
+            }
+            PgOutputMessage::Delete { old, tuple, .. } => self.batcher.delete(table, old, tuple)?,
+            _ => {}
+        }
+        let full: Vec<ChangeBatch> = self.batcher.drain_full().collect();
+        self.emit_batches(full).await
+    }
+
+    /// Returns whether the current transaction's changes to a relation are skipped, because it is
+    /// dropped, outside the job, suspended or already reloaded past this point.
+    fn is_skipped(&self, oid: u32) -> bool {
+        let table = match self.relations.get(&oid) {
+            Some(RelationMapping::Dropped) => return true,
+            Some(RelationMapping::Table(table)) => Some(table.no),
+            Some(RelationMapping::Drifted { table, name, .. }) => {
+                if table.is_none() && self.is_outside_job(name) {
+                    return true;
+                }
+                *table
+            }
+            _ => None,
+        };
+        let order = self
+            .transaction
+            .as_ref()
+            .map_or(LogOrder::default(), |open| open.origin.order);
+        table.is_some_and(|no| is_change_skipped(&self.since, no, order))
+    }
+
+    /// Queues the Begin event before the transaction's first deliverable change, or a schema change
+    /// event if the relation does not match the plan.
+    fn begin_change(&mut self, oid: u32) -> Result<()> {
+        let Some(open) = &mut self.transaction else {
+            let what = "the replication stream sent a row change outside a transaction";
+            return Err(Error::permanent(Code::SourceFailed, what));
+        };
+        match self.relations.get(&oid) {
+            Some(RelationMapping::Table(_) | RelationMapping::Dropped) => {}
+            Some(RelationMapping::Unsupported(error)) => return Err(error.clone()),
+            // This can be reported within a transaction, because the consumer rolls back to its
+            // start.
+            Some(RelationMapping::Drifted {
+                table,
+                name,
+                statement,
+            }) => self.ready.push_back(ChangeEvent::Drift(SchemaChangeEvent {
+                position: self.poller.position(self.position),
+                tables: table.iter().copied().collect(),
+                new: Vec::new(),
+                effect: DdlEffect::Columns,
+                added: None,
+                name: name.clone(),
+                statement: statement.clone(),
+                why: "the table's current definition does not match the job's plan".to_owned(),
+            })),
+            None => {
+                let what = format!(
+                    "the replication stream sent a change for relation OID {oid} without a \
+                     preceding Relation message"
+                );
+                return Err(Error::permanent(Code::SourceFailed, what));
+            }
+        }
+        if !open.begin_emitted
+            && matches!(self.relations.get(&oid), Some(RelationMapping::Table(_)))
+        {
+            open.begin_emitted = true;
+            self.ready
+                .push_back(ChangeEvent::Begin(open.origin.clone()));
+        }
+        Ok(())
+    }
+
+    async fn truncate(&mut self, oids: &[u32]) -> Result<()> {
+        if self
+            .transaction
+            .as_ref()
+            .is_some_and(|open| open.is_applied)
+        {
+            return Ok(());
+        }
+        let mut roots = BTreeSet::new();
+        for oid in oids
+            .iter()
+            .filter(|oid| !self.is_skipped(**oid))
+            .collect::<Vec<_>>()
+        {
+            self.begin_change(*oid)?;
+            match self.relations.get(oid) {
+                Some(RelationMapping::Table(table)) if table.is_partition => {
+                    roots.insert((table.no, table.column_count()));
+                }
+                Some(RelationMapping::Table(table)) => {
+                    self.batcher.truncate(table.no, table.column_count())
+                }
+                _ => {}
+            }
+        }
+        for (no, columns) in roots {
+            let Some(plan) = self.tables.get(no.0 as usize) else {
+                continue;
+            };
+            let root = RelationName {
+                schema: (plan.source.schema.clone()).unwrap_or(self.default_schema.clone()),
+                name: plan.source.name.clone(),
+            };
+            let leaves = self.catalog.leaf_partitions(&root).await?;
+            if !leaves.iter().all(|leaf| oids.contains(leaf)) {
+                self.ready.push_back(ChangeEvent::Drift(SchemaChangeEvent {
+                    position: self.poller.position(self.position),
+                    tables: vec![no],
+                    new: Vec::new(),
+                    effect: DdlEffect::Rows,
+                    added: None,
+                    name: plan.source.full_name(),
+                    statement: "some, but not all, of its table partitions were truncated"
+                        .to_owned(),
+                    why: "the WAL does not record which rows were removed".to_owned(),
+                }));
+                return Ok(());
+            }
+            self.batcher.truncate(no, columns);
+        }
+        Ok(())
+    }
+
+    /// Maps a Relation message to a job table, and checks its columns against the plan.
+    async fn resolve_relation(&mut self, relation: &RelationMessage) -> Result<RelationMapping> {
+        let mut is_part = false;
+        let mut at =
+            tuple_decoder::find_planned_table(&self.tables, &self.default_schema, relation);
+        if at.is_none() {
+            let above = self.catalog.partition_ancestors(relation.oid).await?;
+            at = self.find_planned_root(&above);
+            is_part = at.is_some();
+        }
+        let Some((at, plan)) = at.and_then(|at| Some((at, self.tables.get(at)?))) else {
+            return self.resolve_unplanned(relation).await;
+        };
+        let name = plan.source.full_name();
+        let mut generated = Vec::new();
+        if relation.columns.len() != plan.source.copied_columns().count() {
+            generated = self.catalog.generated_columns(relation.oid).await?;
+        }
+        let mut columns = relation.columns.clone();
+        columns.extend(generated.iter().map(GeneratedColumnRow::to_relation_column));
+        let types = self.catalog.column_types(&columns).await?;
+        let (no, digits) = (TableNo(at as u32), self.money_digits);
+        let facts = (&types[..], &generated[..]);
+        let statement = match TupleDecoder::new(no, plan, relation, facts, is_part, digits) {
+            Ok(table) => {
+                let computed = table.missing_generated(generated);
+                if self.register_generated(no, is_part, computed) {
+                    return Ok(RelationMapping::Table(Box::new(table)));
+                }
+                "its table partitions use different expressions for generated columns".to_owned()
+            }
+            Err(RelationMismatch::Drift(statement)) => statement,
+            Err(RelationMismatch::Unsupported(error)) => {
+                return Ok(RelationMapping::Unsupported(error));
+            }
+        };
+        Ok(RelationMapping::Drifted {
+            table: Some(no),
+            name,
+            statement,
+        })
+    }
+
+    /// Returns the index of the job table among the ancestors `above` that is copied together with
+    /// all its partitions.
+    fn find_planned_root(&self, above: &[RelationName]) -> Option<usize> {
+        self.tables.iter().position(|plan| {
+            let schema = plan.source.schema.as_ref();
+            let name = RelationName {
+                schema: schema.unwrap_or(&self.default_schema).clone(),
+                name: plan.source.name.clone(),
+            };
+            let whole =
+                plan.form == CellForm::Canonical && plan.source.member == Some(PartitionRole::Root);
+            whole && above.contains(&name)
+        })
+    }
+
+    /// After a long silence, fails if the replication slot is no longer active or a transaction has
+    /// stalled.
+    async fn check_liveness(&mut self) -> Result<()> {
+        if self.last_received.elapsed() < LIVENESS_CHECK_AFTER {
+            return Ok(());
+        }
+        let sql = format!(
+            "SELECT active::text FROM pg_catalog.pg_replication_slots WHERE slot_name = {}",
+            crate::connection::quote::quote_literal(&self.slot)
+        );
+        let active = self.catalog.session().await?.scalar(&sql).await?;
+        if active.as_deref() != Some("true") {
+            let what = format!("replication slot {} is no longer active", self.slot);
+            return Err(Error::transient(Code::Unreachable, what));
+        }
+        let within = Duration::from_millis(limits::TRANSFER_DEADLINE_MS);
+        if self.transaction.is_some() && self.last_received.elapsed() > within {
+            let what = "the source stopped sending replication data in the middle of a transaction";
+            return Err(Error::transient(Code::Unreachable, what));
+        }
+        Ok(())
+    }
+}
+
+impl PgChangeStream {
+    /// Classifies a replicated relation that is neither a job table nor currently a partition of
+    /// one.
+    ///
+    /// The WAL records a relation's name but not its parent. If it held rows of the job before it
+    /// was dropped, renamed or detached, a catalog poll finds that a job table has changed.
+    async fn resolve_unplanned(&mut self, relation: &RelationMessage) -> Result<RelationMapping> {
+        let name = format!("{}.{}", relation.schema, relation.name);
+        let is_gone = self.is_dropped(relation.oid).await?;
+        if is_gone || !self.is_outside_job(&name) {
+            let changed = self
+                .poller
+                .first_changed_table(&mut self.catalog, &self.tables);
+            if let Some((no, name, statement)) = changed.await? {
+                return Ok(RelationMapping::Drifted {
+                    table: Some(no),
+                    name,
+                    statement,
+                });
+            }
+        }
+        // The relation was created and dropped since the last poll, or its table is already
+        // suspended, so its rows can be skipped. An incremental backup still needs them for
+        // point-in-time restore.
+        if is_gone && !self.keeps_history {
+            return Ok(RelationMapping::Dropped);
+        }
+        Ok(RelationMapping::Drifted {
+            table: None,
+            name,
+            statement:
+                "the table is not part of the job; it was created, renamed or attached after \
+                 planning"
+                    .to_owned(),
+        })
+    }
+
+    /// Returns whether the table is known to be outside the job.
+    fn is_outside_job(&self, name: &str) -> bool {
+        let default = format!("{}.", self.default_schema);
+        let bare = name.strip_prefix(&default).unwrap_or(name);
+        [name, bare]
+            .iter()
+            .any(|name| self.ignored_tables.contains(*name))
+    }
+
+    /// Returns whether the relation has been dropped. Absence from the catalog counts only if the
+    /// current transaction is already visible, because a commit reaches the WAL before other
+    /// sessions see it.
+    async fn is_dropped(&mut self, oid: u32) -> Result<bool> {
+        let snapshot = self.catalog.snapshot_if_absent(oid).await?;
+        match (&self.transaction, snapshot) {
+            (Some(open), Some(snapshot)) => position::snapshot_contains(&open.origin, &snapshot),
+            _ => Ok(false),
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! CDC positions: LSNs with the catalog state stored alongside them, the identity of the server and
+//! replication slot to which they belong, and transaction visibility in snapshots.
+
+use std::collections::BTreeMap;
+
+use common::base::error_code::Code;
+use common::base::id::JobUid;
+use common::cdc::{LogOrder, Position};
+use connector_base::{Error, Result, SourceTransaction};
+
+/// The state of the source catalog at the last schema poll, stored with a position.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PolledCatalogState {
+    /// The snapshot of the last poll in the server's text format, or empty before the first poll.
+    pub snapshot: String,
+    /// Hash of the OIDs of the job's tables.
+    pub tables_hash: String,
+    /// Hash of the leaf partition OIDs of each partitioned table that is copied as one table, keyed
+    /// by table number.
+    pub partitions: BTreeMap<u32, String>,
+}
+
+/// Returns the position that follows all WAL before `lsn`.
+pub fn lsn_position(lsn: u64) -> Position {
+    Position {
+        order: LogOrder(0, lsn),
+        text: format_lsn(lsn),
+    }
+}
+
+/// Returns the position for `lsn` with the catalog state appended after a tab: `LSN SNAPSHOT
+/// OBJECTS TABLE:PARTITIONS …`.
+pub fn with_catalog_state(lsn: u64, known: &PolledCatalogState) -> Position {
+    let mut position = lsn_position(lsn);
+    if !known.snapshot.is_empty() {
+        let (seen, objects) = (&known.snapshot, &known.tables_hash);
+        position.text.push_str(&format!("\t{seen} {objects}"));
+        for (table, partitions) in &known.partitions {
+            position.text.push_str(&format!(" {table}:{partitions}"));
+        }
+    }
+    position
+}
+
+/// Extracts the catalog state from a position's text. The state is empty for positions written by
+/// older Sterna versions.
+pub fn parse_catalog_state(text: &str) -> PolledCatalogState {
+    let (_, known) = text.split_once('\t').unwrap_or_default();
+    let mut words = known.split(' ');
+    let mut word = || words.next().unwrap_or_default().to_owned();
+    let (seen, objects) = (word(), word());
+    let partitions = words.filter_map(|word| {
+        let (table, partitions) = word.split_once(':')?;
+        Some((table.parse().ok()?, partitions.to_owned()))
+    });
+    PolledCatalogState {
+        snapshot: seen,
+        tables_hash: objects,
+        partitions: partitions.collect(),
+    }
+}
+
+/// Formats an LSN as the server does, for example `16/B374D848`.
+pub fn format_lsn(lsn: u64) -> String {
+    format!("{:X}/{:X}", lsn >> 32, lsn & 0xffff_ffff)
+}
+
+/// Parses an LSN such as `16/B374D848`.
+pub fn parse_lsn(text: &str) -> Option<u64> {
+    let (high, low) = text.split_once('/')?;
+    let half = |digits: &str| match digits.len() {
+        1..=8 => u64::from_str_radix(digits, 16).ok(),
+        _ => None,
+    };
+    Some(half(high)? << 32 | half(low)?)
+}
+
+/// Parses the text of a position into its sort key.
+pub fn parse_order(text: &str) -> Option<LogOrder> {
+    let lsn = text.split('\t').next().and_then(parse_lsn)?;
+    Some(LogOrder(0, lsn))
+}
+
+/// Parses an LSN from a query result, and fails if it is missing or invalid.
+pub fn require_lsn(cell: Option<String>) -> Result<u64> {
+    cell.as_deref().and_then(parse_lsn).ok_or_else(|| {
+        let what = "the server did not return a valid LSN";
+        Error::permanent(Code::Internal, what)
+    })
+}
+
+/// The cluster, timeline, database and replication slot to which a position belongs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlotIdentity {
+    pub system: String,
+    pub timeline: String,
+    pub slot: String,
+    pub database: String,
+}
+
+impl SlotIdentity {
+    /// Formats the identity as `system/timeline/slot/database`. The database is last, because its
+    /// name can contain any character.
+    pub fn encode(&self) -> String {
+        let SlotIdentity {
+            system,
+            timeline,
+            slot,
+            database,
+        } = self;
+        format!("{system}/{timeline}/{slot}/{database}")
+    }
+
+    pub fn parse(text: &str) -> Result<SlotIdentity> {
+        let mut parts = text.splitn(4, '/').map(str::to_owned);
+        let mut part = || parts.next();
+        match (part(), part(), part(), part()) {
+            (Some(system), Some(timeline), Some(slot), Some(database)) => Ok(SlotIdentity {
+                system,
+                timeline,
+                slot,
+                database,
+            }),
+            _ => {
+                let what = format!("{text:?} is not a valid PostgreSQL server identity");
+                Err(Error::permanent(Code::SourceOther, what))
+            }
+        }
+    }
+
+    /// Fails unless `found` has the same system identifier, timeline and database. The slot is not
+    /// compared.
+    pub fn ensure_same_server(&self, found: &SlotIdentity, name: &str) -> Result<()> {
+        let server = |of: &SlotIdentity| {
+            format!(
+                "system {} on timeline {}, database {}",
+                of.system, of.timeline, of.database
+            )
+        };
+        let (wanted, found) = (server(self), server(found));
+        if wanted == found {
+            return Ok(());
+        }
+        let what = format!("{name} is now {found}, but the data was copied from {wanted}");
+        Err(Error::permanent(Code::SourceOther, what))
+    }
+}
+
+/// A transaction snapshot, parsed from the output of `pg_current_snapshot()`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct XidSnapshot {
+    /// All transactions below this ID have ended.
+    xmin: u64,
+    /// Transactions with this ID or higher are not visible.
+    xmax: u64,
+    /// The transactions between the two bounds that were in progress.
+    pub in_progress: Vec<u64>,
+}
+
+impl XidSnapshot {
+    pub fn parse(text: &str) -> Result<XidSnapshot> {
+        let read = || {
+            let mut parts = text.splitn(3, ':');
+            let from = parts.next()?.parse().ok()?;
+            let until = parts.next()?.parse().ok()?;
+            let open: Option<Vec<u64>> = match parts.next()? {
+                "" => Some(Vec::new()),
+                list => list.split(',').map(|xid| xid.parse().ok()).collect(),
+            };
+            let open = open?;
+            Some(XidSnapshot {
+                xmin: from,
+                xmax: until,
+                in_progress: open,
+            })
+        };
+        read().ok_or_else(|| {
+            let what = format!("{text:?} is not a valid PostgreSQL snapshot");
+            Error::permanent(Code::Internal, what)
+        })
+    }
+
+    /// Returns whether a transaction's changes are visible in this snapshot. The WAL has only the
+    /// low 32 bits of the ID, which is widened to the 64-bit value nearest to the snapshot.
+    pub fn is_visible(&self, xid: u32) -> bool {
+        let distance = xid.wrapping_sub(self.xmax as u32) as i32;
+        let full = self.xmax.saturating_add_signed(i64::from(distance));
+        full < self.xmax && (full < self.xmin || !self.in_progress.contains(&full))
+    }
+}
+
+/// Returns whether a replicated transaction is visible in `snapshot`. Implements
+/// `CdcSource::is_in`.
+pub fn snapshot_contains(origin: &SourceTransaction, snapshot: &str) -> Result<bool> {
+    let snapshot = XidSnapshot::parse(snapshot)?;
+    match u32::try_from(origin.xid) {
+        Ok(xid) => Ok(snapshot.is_visible(xid)),
+        Err(_) => {
+            let what = format!("{} is not a valid 32-bit transaction ID", origin.xid);
+            Err(Error::permanent(Code::Internal, what))
+        }
+    }
+}
+
+/// Returns the name of a job's replication slot and publication.
+pub fn slot_name(job: &JobUid) -> String {
+    format!("sterna_{job}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lsn_text_round_trips() {
+        for lsn_ in [0, 1, 0x0151_3b70_0000_00ff, u64::MAX] {
+            assert_eq!(parse_lsn(&format_lsn(lsn_)), Some(lsn_));
+        }
+        for wrong in ["", "0", "0/", "0/123456789", "x/1", "+1/1x"] {
+            assert_eq!(parse_lsn(wrong), None, "{wrong}");
+        }
+        assert!(lsn_position(0x1_0000_0000).order > lsn_position(0xffff_ffff).order);
+    }
+
+    #[test]
+    fn catalog_state_round_trips_in_position() {
+        let known = PolledCatalogState {
+            snapshot: "730:735:731,733".to_owned(),
+            tables_hash: "c4".to_owned(),
+            partitions: [(3, "9f".to_owned()), (12, "a0".to_owned())].into(),
+        };
+        let position = with_catalog_state(0x1_0000_00ff, &known);
+        assert_eq!(position.text, "1/FF\t730:735:731,733 c4 3:9f 12:a0");
+        assert_eq!(
+            (position.shown(), super::parse_catalog_state(&position.text)),
+            ("1/FF", known)
+        );
+        assert_eq!(
+            super::parse_catalog_state("1/FF"),
+            PolledCatalogState::default()
+        );
+        assert_eq!(
+            with_catalog_state(0xff, &PolledCatalogState::default()),
+            super::lsn_position(0xff)
+        );
+    }
+
+    #[test]
+    fn snapshot_sees_only_finished_transactions() {
+        let snapshot = XidSnapshot::parse("100:110:100,105").expect("valid");
+        let visible: Vec<u32> = (98..113).filter(|xid| snapshot.is_visible(*xid)).collect();
+        assert_eq!(visible, [98, 99, 101, 102, 103, 104, 106, 107, 108, 109]);
+        assert!(XidSnapshot::parse("1:2").is_err() && XidSnapshot::parse("a:b:").is_err());
+    }
+
+    #[test]
+    fn visibility_handles_xid_wraparound() {
+        let epoch = 1u64 << 32;
+        let text = format!("{}:{}:{}", epoch - 2, epoch + 5, epoch + 4);
+        let snapshot = XidSnapshot::parse(&text).expect("valid");
+        assert!(
+            snapshot.is_visible(u32::MAX)
+                && snapshot.is_visible(3)
+                && snapshot.is_visible(3_000_000_000)
+        );
+        assert!(
+            !snapshot.is_visible(4)
+                && !snapshot.is_visible(5)
+                && !snapshot.is_visible(2_000_000_000)
+        );
+    }
+
+    #[test]
+    fn identity_round_trips_and_detects_timeline_change() {
+        let identity = SlotIdentity {
+            system: "7".to_owned(),
+            timeline: "1".to_owned(),
+            slot: "s".to_owned(),
+            database: "a/b".to_owned(),
+        };
+        let read = SlotIdentity::parse(&identity.encode()).expect("as written");
+        assert_eq!(read, identity);
+        let other = SlotIdentity {
+            timeline: "2".to_owned(),
+            ..identity.clone()
+        };
+        let error = identity
+            .ensure_same_server(&other, "h")
+            .expect_err("another timeline");
+        assert_eq!(error.failure.code, Code::SourceOther);
+        assert!(SlotIdentity::parse("7/1/s").is_err());
+    }
+}

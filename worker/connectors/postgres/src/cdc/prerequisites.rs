@@ -1,0 +1,332 @@
+//! Tests whether a source and its tables meet the prerequisites of CDC, and suggests statements
+//! that fix any problems. Nothing is modified.
+
+use common::base::error_code::Failure;
+use common::plan::TablePlan;
+use common::schema::{CellForm, PartitionRole, TableSchema};
+use connector_base::Result;
+use connector_base::shared::preflight::cdc_blockers::CdcBlockers;
+use serde::Deserialize;
+
+use crate::catalog::queries::query_as;
+use crate::connection::quote::{ident, quote_literal};
+use crate::connection::session::{PgEndpoint, PgSession};
+use crate::connection::{managed_services, replication};
+
+/// Number of tables per catalog query.
+const TABLES_PER_QUERY: usize = 500;
+
+#[derive(Debug, Deserialize)]
+struct ReplicationSettingsRow {
+    wal_level: String,
+    may_replicate: bool,
+    may_create: bool,
+    user: String,
+    slots: i64,
+    slots_max: i64,
+    senders: i64,
+    senders_max: i64,
+}
+
+/// The replication properties of a relation that stores rows: an ordinary table or a leaf
+/// partition.
+#[derive(Debug, Deserialize)]
+pub struct LeafRelation {
+    /// Index of the job table that this relation is, or is a partition of.
+    pub at: usize,
+    /// The quoted, schema-qualified name.
+    pub name: String,
+    pub persistence: String,
+    /// The replica identity setting (`pg_class.relreplident`).
+    replica_identity: String,
+    pub owner: String,
+    pub is_owner: bool,
+    /// The role that Sterna is connected as.
+    connected_role: String,
+    /// The columns of the replica identity index, which the WAL records for old rows.
+    identity: Option<Vec<String>>,
+    /// True if the table has virtual generated columns (PostgreSQL 18). These cannot be published,
+    /// so the server rejects updates if the table is published with REPLICA IDENTITY FULL.
+    has_virtual: bool,
+}
+
+impl LeafRelation {
+    /// Returns whether REPLICA IDENTITY FULL is a possible fix: it is not set yet, and would not
+    /// make the server reject updates.
+    pub fn can_set_full_identity(&self) -> bool {
+        !self.has_virtual && self.replica_identity != "f"
+    }
+}
+
+/// Returns all unmet CDC prerequisites as one failure, or `None` if there are none. `sets` is true
+/// if the job may set REPLICA IDENTITY FULL.
+pub async fn unmet_prerequisites(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    tables: &[TableSchema],
+    sets: bool,
+) -> Result<Option<Failure>> {
+    let (mut found, mut may_set) = (CdcBlockers::default(), false);
+    if session.server.version_num < 140_000 {
+        let version = &session.server.version;
+        found.add(
+            format!("PostgreSQL {version} is not supported; version 14 or newer is required"),
+            None,
+        );
+    } else if session.server.in_recovery {
+        let fix = "use the primary server in the source URL".to_owned();
+        found.add(
+            "the server is a standby, and CDC requires a primary".to_owned(),
+            Some(fix),
+        );
+    } else {
+        check_server(session, host, &mut found).await?;
+        if found.is_empty()
+            && let Some(what) = replication::detect_pooler_rejection(host).await
+        {
+            found.add(what, Some(replication::POOLER_REMEDY.to_owned()));
+        }
+        for relation in leaf_relations(session, host, tables).await? {
+            if let Some(table) = tables.get(relation.at) {
+                may_set |= check_relation(table, &relation, sets, &mut found);
+            }
+        }
+    }
+    let Some(mut failure) = found.into_failure() else {
+        return Ok(None);
+    };
+    failure.what = format!("{}: {}", host.name, failure.what);
+    if let Some(role) = managed_services::detect_service_role(session).await {
+        managed_services::adapt_remedies(&mut failure.fixes, &role);
+    }
+    if may_set {
+        let fix = "or use --set-replica-identity, which sets REPLICA IDENTITY FULL while the job \
+             runs and restores the previous setting afterwards";
+        failure.fixes.push(fix.to_owned());
+    }
+    Ok(Some(failure))
+}
+
+async fn check_server(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    found: &mut CdcBlockers,
+) -> Result<()> {
+    let sql = "SELECT current_setting('wal_level') AS wal_level, r.rolsuper OR r.rolreplication OR \
+         EXISTS (SELECT FROM pg_catalog.pg_roles x WHERE x.rolname = 'rds_replication' AND \
+         pg_has_role(x.oid, 'MEMBER')) AS may_replicate, \
+         has_database_privilege(current_database(), 'CREATE') AS may_create, \
+         current_user::text AS user, (SELECT count(*) FROM pg_catalog.pg_replication_slots) AS \
+         slots, current_setting('max_replication_slots')::int8 AS slots_max, (SELECT count(*) FROM \
+         pg_catalog.pg_stat_replication) AS senders, current_setting('max_wal_senders')::int8 AS \
+         senders_max FROM pg_catalog.pg_roles r WHERE r.rolname = current_user";
+    let server: Vec<ReplicationSettingsRow> = query_as(session, sql).await?;
+    let Some(server) = server.into_iter().next() else {
+        return Ok(());
+    };
+    let user = ident(&server.user);
+    if server.wal_level != "logical" {
+        let fix = "ALTER SYSTEM SET wal_level = logical; -- then restart the server";
+        let what = format!(
+            "wal_level is {}, but CDC requires logical",
+            server.wal_level
+        );
+        found.add(what, Some(fix.to_owned()));
+    }
+    if !server.may_replicate {
+        let what = format!("role {} lacks the REPLICATION attribute", server.user);
+        found.add(what, Some(format!("ALTER ROLE {user} REPLICATION")));
+    }
+    if !server.may_create {
+        let database = ident(&host.database);
+        let what = format!(
+            "role {} lacks the CREATE privilege on database {database}, which is needed to \
+             create a publication",
+            server.user
+        );
+        let fix = format!("GRANT CREATE ON DATABASE {database} TO {user}");
+        found.add(what, Some(fix));
+    }
+    for (what, setting, used, max) in [
+        (
+            "slots",
+            "max_replication_slots",
+            server.slots,
+            server.slots_max,
+        ),
+        (
+            "senders",
+            "max_wal_senders",
+            server.senders,
+            server.senders_max,
+        ),
+    ] {
+        if used >= max {
+            let fix = format!(
+                "ALTER SYSTEM SET {setting} = {}; -- then restart the server",
+                max + 5
+            );
+            let what = format!("all replication {what} are in use ({setting} is {max})");
+            found.add(what, Some(fix));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the ordinary tables and leaf partitions that store the rows of `tables`.
+pub async fn leaf_relations(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    tables: &[TableSchema],
+) -> Result<Vec<LeafRelation>> {
+    let mut all = Vec::new();
+    for (chunk, some) in tables.chunks(TABLES_PER_QUERY).enumerate() {
+        for mut relation in query_leaf_relations(session, host, some).await? {
+            relation.at += chunk * TABLES_PER_QUERY;
+            all.push(relation);
+        }
+    }
+    Ok(all)
+}
+
+async fn query_leaf_relations(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    tables: &[TableSchema],
+) -> Result<Vec<LeafRelation>> {
+    let list: Vec<String> = tables
+        .iter()
+        .enumerate()
+        .map(|(at, table)| {
+            let schema = host.schema_of(table.schema.as_deref());
+            format!(
+                "({at}, {}, {})",
+                quote_literal(schema),
+                quote_literal(&table.name)
+            )
+        })
+        .collect();
+    // The settings of the leaf partitions count, because they store the rows. A direct join with
+    // `pg_partition_tree` would scan all of `pg_class` for each table.
+    let sql = format!(
+        "SELECT v.at, format('%I.%I', n.nspname, c.relname) AS name, c.relpersistence::text AS \
+         persistence, c.relreplident::text AS replica_identity, pg_get_userbyid(c.relowner)::text \
+         AS owner, pg_has_role(c.relowner, 'USAGE') AS is_owner, current_user::text AS connected_role, (SELECT \
+         array_agg(a.attname::text) FROM pg_index i JOIN pg_attribute a ON a.attrelid = \
+         i.indrelid AND a.attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1]) AND \
+         a.attgenerated = '' WHERE i.indrelid = c.oid AND i.indisvalid AND i.indimmediate AND CASE \
+         c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END) AS \
+         identity, EXISTS (SELECT FROM pg_attribute g WHERE g.attrelid = c.oid AND g.attgenerated = 'v' \
+         AND NOT g.attisdropped) AS has_virtual FROM (VALUES {}) v(at, schema, name) JOIN pg_namespace t ON t.nspname = v.schema \
+         JOIN pg_class r ON r.relnamespace = t.oid AND r.relname = v.name AND r.relkind IN ('r', \
+         'p') JOIN pg_class c ON c.oid = ANY (CASE r.relkind WHEN 'r' THEN \
+         ARRAY[r.oid] ELSE ARRAY(SELECT relid::oid FROM pg_partition_tree(r.oid) WHERE isleaf) END) AND \
+         c.relkind = 'r' JOIN pg_namespace n ON n.oid = c.relnamespace ORDER BY v.at, \
+         name",
+        list.join(", ")
+    );
+    let mut relations: Vec<LeafRelation> = query_as(session, &sql).await?;
+    let mut seen = std::collections::BTreeSet::new();
+    // A table partition is listed once under its root, and once more if it is itself a job table.
+    relations.retain(|relation| {
+        let member = tables.get(relation.at).map(|table| table.member.as_ref());
+        let by_root = member == Some(Some(&PartitionRole::Root));
+        member.is_some() && seen.insert((relation.name.clone(), by_root))
+    });
+    Ok(relations)
+}
+
+/// Adds a relation's unmet prerequisites to `found`. Returns whether `--set-replica-identity` would
+/// fix one of them.
+fn check_relation(
+    table: &TableSchema,
+    relation: &LeafRelation,
+    sets: bool,
+    found: &mut CdcBlockers,
+) -> bool {
+    let name = &relation.name;
+    if relation.persistence != "p" {
+        let fix = format!("ALTER TABLE {name} SET LOGGED; -- or exclude the table with -x");
+        found.add(
+            format!("table {name} is unlogged, so its changes are not written to the WAL"),
+            Some(fix),
+        );
+        return false;
+    }
+    if !relation.is_owner {
+        let what = format!(
+            "table {name} is owned by {}, and only its owner can add it to a publication",
+            relation.owner
+        );
+        let fix = format!(
+            "GRANT {} TO {}",
+            ident(&relation.owner),
+            ident(&relation.connected_role)
+        );
+        found.add(what, Some(fix));
+    }
+    let settable = relation.can_set_full_identity();
+    let Some(lacks) = identity_problem(table, relation).filter(|_| !(sets && settable)) else {
+        return false;
+    };
+    found.add(lacks, Some(identity_remedy(relation)));
+    settable
+}
+
+/// Describes why a relation's replica identity cannot identify changed rows, or returns `None` if
+/// it can.
+pub fn identity_problem(table: &TableSchema, relation: &LeafRelation) -> Option<String> {
+    let name = &relation.name;
+    if relation.replica_identity == "f" {
+        return relation.has_virtual.then(|| {
+            format!(
+                "table {name} has REPLICA IDENTITY FULL and a virtual generated column: \
+                 publishing it would make UPDATE and DELETE fail on the source"
+            )
+        });
+    }
+    let key = default_change_key(table);
+    let none = Vec::new();
+    let identity = relation.identity.as_ref().unwrap_or(&none);
+    if key.is_empty() || identity.is_empty() {
+        return Some(format!(
+            "table {name} has no replica identity with a usable key: after it is published, \
+             UPDATE and DELETE would fail on the source or not identify the changed row"
+        ));
+    }
+    let holds = key.iter().all(|column| identity.contains(column));
+    (!holds).then(|| {
+        format!(
+            "the replica identity of table {name} ({}) does not include all of its key \
+             columns ({})",
+            identity.join(", "),
+            key.join(", ")
+        )
+    })
+}
+
+/// Returns the statement that gives a relation a usable replica identity.
+pub fn identity_remedy(relation: &LeafRelation) -> String {
+    let name = &relation.name;
+    if relation.has_virtual {
+        format!("ALTER TABLE {name} REPLICA IDENTITY DEFAULT; -- requires a primary key")
+    } else {
+        format!("ALTER TABLE {name} REPLICA IDENTITY FULL")
+    }
+}
+
+/// Returns the columns that [`TablePlan::change_key`] selects for a table without a transformation
+/// rule.
+fn default_change_key(table: &TableSchema) -> Vec<String> {
+    let plan = TablePlan {
+        binary: false,
+        source: table.clone(),
+        shaped: None,
+        target: table.clone(),
+        form: CellForm::Native,
+        split: common::plan::partitioner::TableSplit::Whole,
+        columns: Vec::new(),
+        rule: None,
+    };
+    plan.change_key()
+}

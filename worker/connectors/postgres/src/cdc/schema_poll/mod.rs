@@ -1,0 +1,350 @@
+//! Polls the source catalog for schema changes to the job's tables. Logical decoding reveals a
+//! change only with the table's next row, and many changes not at all: ALTER TYPE … USING, a
+//! re-added column, a dropped partition or a renamed enum value.
+//!
+//! A catalog row is new if its `xmin` is not visible in the previous poll's snapshot. That snapshot
+//! is stored in the stream's positions, so changes made while CDC is stopped are also found.
+//!
+//! A change is reported at the end of the WAL as of the poll, which is certain to follow the DDL.
+//! Changes that affect neither rows nor their meaning are ignored: defaults, NOT NULL, statistics,
+//! indexes, privileges, VACUUM FULL, CLUSTER, new empty partitions and added enum values.
+
+mod query;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use common::base::id::TableNo;
+use common::cdc::{LogOrder, Position};
+use common::plan::TablePlan;
+use common::schema::{CanonicalType, CellForm, PartitionRole};
+use connector_base::Result;
+use connector_base::api::change_stream::{DdlEffect, SchemaChangeEvent};
+use serde::Deserialize;
+use tokio::time::Instant;
+
+use super::catalog_lookup::StreamCatalog;
+use super::decode::tuple_decoder::describe_columns;
+use super::position::{self, PolledCatalogState};
+use super::wal_end::current_wal_end;
+use crate::catalog::queries::query_as;
+use crate::connection::session::PgEndpoint;
+
+/// Minimum interval between polls. The interval is also at least [`POLL_DURATION_FACTOR`] times the
+/// duration of the last poll.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const POLL_DURATION_FACTOR: u32 = 30;
+
+/// The state of schema change polling for one change stream.
+pub struct SchemaPoller {
+    host: PgEndpoint,
+    /// The job's own publication, if it has one. Membership is by OID, so it identifies a table
+    /// across renames.
+    publication: Option<String>,
+    /// Suspended tables, which are not polled because they will be reloaded.
+    suspended: BTreeSet<TableNo>,
+    state: PolledCatalogState,
+    next_poll: Instant,
+    pending: Option<PendingSchemaChanges>,
+}
+
+struct PendingSchemaChanges {
+    /// The end of the WAL after the poll.
+    lsn: u64,
+    state: PolledCatalogState,
+    changes: Vec<DetectedTableChange>,
+}
+
+/// A schema change detected on one table.
+struct DetectedTableChange {
+    no: TableNo,
+    name: String,
+    effect: DdlEffect,
+    statement: String,
+    reason: &'static str,
+}
+
+#[derive(Debug, Deserialize)]
+struct SchemaPollRow {
+    seen: String,
+    objects: String,
+    tables: Vec<PolledTable>,
+}
+
+/// The poll result for a table that may have changed.
+#[derive(Debug, Deserialize)]
+struct PolledTable {
+    no: u32,
+    found: bool,
+    /// True if the table's `pg_class` row has changed for any reason.
+    is_touched: bool,
+    is_renamed: bool,
+    is_made: bool,
+    is_partition: bool,
+    is_published: bool,
+    /// True if a column was added after another was dropped. Like the next field, which reports a
+    /// table rewrite, it is `None` unless column entries have changed.
+    made_again: Option<bool>,
+    rewritten: Option<bool>,
+    /// The current columns as (name, type, is generated).
+    columns: Option<Vec<(String, String, bool)>>,
+    /// The user-defined column types whose catalog entries have changed.
+    types: Option<Vec<PolledType>>,
+    /// Hash of the leaf partitions that already existed at the previous poll. The next field is the
+    /// hash of all current ones.
+    before: Option<String>,
+    now: Option<String>,
+    came: Option<Vec<AttachedPartition>>,
+}
+
+#[derive(Debug, Deserialize)]
+struct PolledType {
+    name: String,
+    /// The enum values, or `None` for a composite type.
+    labels: Option<Vec<String>>,
+    /// True if an existing enum value was renamed. A rename of the newest value cannot be
+    /// distinguished from an addition.
+    is_renamed: bool,
+}
+
+/// A newly attached table partition, with the transaction and command that attached it.
+#[derive(Debug, Deserialize)]
+struct AttachedPartition {
+    name: String,
+    xid: String,
+    command: i64,
+}
+
+impl SchemaPoller {
+    pub fn new(host: &PgEndpoint, publication: Option<String>, after: &Position) -> SchemaPoller {
+        SchemaPoller {
+            host: host.clone(),
+            publication,
+            suspended: BTreeSet::new(),
+            state: position::parse_catalog_state(&after.text),
+            next_poll: Instant::now(),
+            pending: None,
+        }
+    }
+
+    pub fn skip_suspended(mut self, since: &BTreeMap<TableNo, LogOrder>) -> SchemaPoller {
+        let always = since.iter().filter(|(_, order)| order.0 == u64::MAX);
+        self.suspended = always.map(|(no, _)| *no).collect();
+        self
+    }
+
+    /// Returns the position for `lsn`, including the catalog state of the last poll.
+    pub fn position(&self, lsn: u64) -> Position {
+        position::with_catalog_state(lsn, &self.state)
+    }
+
+    pub fn is_due(&self) -> bool {
+        self.pending.is_none() && Instant::now() >= self.next_poll
+    }
+
+    pub async fn poll(&mut self, catalog: &mut StreamCatalog, plans: &[TablePlan]) -> Result<()> {
+        let began = Instant::now();
+        let followed = (0u32..).zip(plans);
+        let followed = followed.filter(|(no, _)| !self.suspended.contains(&TableNo(*no)));
+        let publication = self.publication.as_deref();
+        let sql = query::poll_query(&self.host, followed, &self.state, publication);
+        let answers: Vec<SchemaPollRow> = query_as(catalog.session().await?, &sql).await?;
+        let mut known = PolledCatalogState::default();
+        let mut told = Vec::new();
+        for answer in answers {
+            let others = ![String::new(), answer.objects.clone()].contains(&self.state.tables_hash);
+            (known.snapshot, known.tables_hash) = (answer.seen, answer.objects);
+            for seen in answer.tables {
+                let Some(plan) = plans.get(seen.no as usize) else {
+                    continue;
+                };
+                let before = self.state.partitions.get(&seen.no);
+                let mut found = detect_table_change(plan, &seen, others, before);
+                if found.is_none() {
+                    found = detect_type_change(plans, &seen);
+                }
+                if found.is_none() {
+                    found = detect_attached_rows(catalog, &seen).await?;
+                }
+                told.extend(found.map(|(effect, statement, why)| DetectedTableChange {
+                    no: TableNo(seen.no),
+                    name: plan.source.full_name(),
+                    effect,
+                    statement,
+                    reason: why,
+                }));
+                known.partitions.extend(seen.now.map(|now| (seen.no, now)));
+            }
+        }
+        told.sort_by_key(|told| told.no);
+        if told.is_empty() {
+            self.state = known;
+        } else {
+            let at = current_wal_end(&self.host).await?.order.1;
+            self.pending = Some(PendingSchemaChanges {
+                lsn: at,
+                state: known,
+                changes: told,
+            });
+        }
+        self.next_poll = Instant::now() + POLL_INTERVAL.max(began.elapsed() * POLL_DURATION_FACTOR);
+        Ok(())
+    }
+
+    /// Polls immediately, and returns the number and name of the first changed table with a
+    /// description of the change.
+    pub async fn first_changed_table(
+        &mut self,
+        catalog: &mut StreamCatalog,
+        plans: &[TablePlan],
+    ) -> Result<Option<(TableNo, String, String)>> {
+        self.pending = None;
+        self.poll(catalog, plans).await?;
+        let told = self
+            .pending
+            .as_ref()
+            .and_then(|found| found.changes.first());
+        Ok(told.map(|told| (told.no, told.name.clone(), told.statement.clone())))
+    }
+
+    /// Returns the detected schema changes once the stream has reached their LSN. `place` is the
+    /// stream's current LSN, and `position` is the end of the changes delivered so far.
+    pub fn due_drift(&self, place: u64, position: u64) -> Option<SchemaChangeEvent> {
+        let found = self.pending.as_ref().filter(|found| place >= found.lsn)?;
+        let all = |part: fn(&DetectedTableChange) -> &str| {
+            let mut parts: Vec<&str> = found.changes.iter().map(part).collect();
+            let mut said = std::collections::BTreeSet::new();
+            parts.retain(|part| said.insert(*part));
+            parts.join(", ")
+        };
+        Some(SchemaChangeEvent {
+            position: position::with_catalog_state(position.max(found.lsn), &found.state),
+            tables: found.changes.iter().map(|told| told.no).collect(),
+            new: Vec::new(),
+            effect: found.changes.iter().map(|told| told.effect).max()?,
+            added: None,
+            name: all(|told| &told.name),
+            statement: all(|told| &told.statement),
+            why: all(|told| told.reason),
+        })
+    }
+}
+
+type ChangeVerdict = Option<(DdlEffect, String, &'static str)>;
+
+const NOT_LOGGED: &str =
+    "logical replication does not report how this change affected existing rows";
+
+/// Compares a polled table with its plan, and returns the change, if any. `others` is true if the
+/// OID of any job table has changed since the previous poll.
+fn detect_table_change(
+    plan: &TablePlan,
+    seen: &PolledTable,
+    others: bool,
+    partitions: Option<&String>,
+) -> ChangeVerdict {
+    let rows = |statement: &str| Some((DdlEffect::Rows, statement.to_owned(), NOT_LOGGED));
+    if !seen.found {
+        return rows("the table was dropped or renamed");
+    }
+    if seen.is_made || (seen.is_renamed && (others || !seen.is_published)) {
+        return rows("the table was replaced by another table with the same name");
+    }
+    if !seen.is_published {
+        return rows("the table was removed from the job's publication");
+    }
+    if let Some(columns) = &seen.columns {
+        let planned: Vec<(&str, &str)> = { plan.source.copied_columns() }
+            .map(|column| (&*column.name, &*column.native_type))
+            .collect();
+        // Generated columns count only if they are copied, as they are to another engine.
+        let is_named = |name: &str| planned.iter().any(|(known, _)| *known == name);
+        let columns = { columns.iter() }.filter(|(name, _, made)| !made || is_named(name));
+        let columns = columns.map(|(name, native, _)| (name.as_str(), native.as_str()));
+        let columns: Vec<(&str, &str)> = columns.collect();
+        let kept = { columns.iter().copied() }.filter(|column| planned.contains(column));
+        let kept: Vec<(&str, &str)> = kept.collect();
+        let now = describe_columns(columns.iter().copied());
+        if kept != planned {
+            return rows(&now);
+        }
+        if seen.made_again == Some(true) {
+            return rows("a column was dropped and added again");
+        }
+        if seen.rewritten == Some(true) {
+            return rows("the table was rewritten with different values or columns");
+        }
+        if columns.len() > kept.len() {
+            return Some((DdlEffect::Columns, now, "columns were added"));
+        }
+    }
+    let is_leaf = plan.source.member == Some(PartitionRole::Leaf);
+    if seen.is_touched && is_leaf != seen.is_partition {
+        return rows(if is_leaf {
+            "the table was detached from its partitioned table"
+        } else {
+            "the table was attached as a partition"
+        });
+    }
+    if partitions.is_some_and(|before| seen.before.as_ref() != Some(before)) {
+        return rows("a table partition was dropped or detached");
+    }
+    None
+}
+
+/// Returns a change if a column's enum or composite type was altered in a way that affects existing
+/// values.
+fn detect_type_change(plans: &[TablePlan], seen: &PolledTable) -> ChangeVerdict {
+    let now = seen
+        .types
+        .iter()
+        .flatten()
+        .find(|now| affects_existing_values(plans, now))?;
+    let has = match &now.labels {
+        Some(labels) => format!("the enum values {}", labels.join(", ")),
+        None => "different attributes".to_owned(),
+    };
+    let statement = format!("type {} now has {has}", now.name);
+    Some((DdlEffect::Columns, statement, NOT_LOGGED))
+}
+
+/// Returns whether a type change affects existing rows. Adding enum values does not.
+fn affects_existing_values(plans: &[TablePlan], now: &PolledType) -> bool {
+    let mut columns = plans.iter().flat_map(|plan| &plan.source.columns);
+    let column = columns.find(|column| column.native_type == now.name);
+    match (column.map(|column| &column.canonical), &now.labels) {
+        (Some(CanonicalType::Enum { values }), Some(labels)) => {
+            let mut left = labels.iter();
+            !values.iter().all(|value| left.any(|label| label == value))
+        }
+        (_, Some(_)) => now.is_renamed,
+        (_, None) => true,
+    }
+}
+
+/// Returns a change if a table partition was attached with existing rows, which logical decoding
+/// does not deliver.
+async fn detect_attached_rows(
+    catalog: &mut StreamCatalog,
+    seen: &PolledTable,
+) -> Result<ChangeVerdict> {
+    for partition in seen.came.iter().flatten() {
+        let AttachedPartition { name, xid, command } = partition;
+        let sql = format!(
+            "SELECT 1::text FROM ONLY {name} WHERE age(xmin) > age('{xid}'::xid) OR (xmin = \
+             '{xid}'::xid AND cmin::text::int8 < {command}) LIMIT 1"
+        );
+        if catalog.session().await?.scalar(&sql).await?.is_some() {
+            let statement =
+                format!("table {name} was attached as a partition while it already contained rows");
+            return Ok(Some((DdlEffect::Rows, statement, NOT_LOGGED)));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns whether a partitioned table is copied as one table, so that its partitions are not
+/// separate job tables.
+fn includes_partitions(plan: &TablePlan) -> bool {
+    plan.form == CellForm::Canonical && plan.source.member == Some(PartitionRole::Root)
+}

@@ -1,0 +1,245 @@
+//! Receives raw events from a replication slot and acknowledges positions. The connection has the
+//! same value format settings as the table reader. This module does not interpret the events.
+
+use std::time::Duration;
+
+use common::base::error_code::Code;
+use common::base::limits;
+use connector_base::shared::connection::instance_pin::InstanceObservation;
+use connector_base::shared::connection::socket_relay::Relay;
+use connector_base::{Error, Result};
+use futures::FutureExt;
+use pgwire_replication::client::{ReplicationClient, ReplicationEvent};
+use pgwire_replication::config::ReplicationConfig;
+use pgwire_replication::error::PgWireError;
+use pgwire_replication::lsn::Lsn;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::position::SlotIdentity;
+use super::replication_slot;
+use crate::connection::copy_format::column_codec::VALUE_FORMAT_SETTINGS;
+use crate::connection::replication;
+use crate::connection::session::instance_identity::RUNTIME_ID_QUERY;
+use crate::connection::session::{PgEndpoint, PgSession};
+
+/// Interval between standby status updates to the server. Keepalive requests are answered
+/// immediately.
+const STATUS_INTERVAL: Duration = Duration::from_millis(500);
+/// Capacity of the queue between the connection and the decoder. It is small because a message
+/// holds a row of any size, but large enough to amortize task wakeups.
+const MESSAGES_MAX: usize = 32;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Time to wait before terminating another session that uses the replication slot. A dead worker's
+/// session ends immediately, and a short lookup by another task finishes within this time.
+const SLOT_GRACE_PERIOD: Duration = Duration::from_secs(3);
+
+/// An active logical replication connection.
+pub struct SlotReceiver {
+    client: ReplicationClient,
+    name: String,
+    retains_wal: bool,
+    _relay: Relay,
+}
+
+/// The server, replication slot, publication and LSN from which streaming starts.
+pub struct ReplicationStart<'a> {
+    pub host: &'a PgEndpoint,
+    pub identity: &'a SlotIdentity,
+    pub publication: &'a str,
+    pub from: u64,
+    /// If set, the replication slot is never advanced past this LSN.
+    pub retain_from: Option<u64>,
+}
+
+impl SlotReceiver {
+    /// Starts streaming from the replication slot. A session that still uses the slot after the
+    /// grace period belongs to a previous owner of the task, and is terminated.
+    pub async fn open(
+        start: ReplicationStart<'_>,
+        session: &mut PgSession,
+    ) -> Result<SlotReceiver> {
+        let began = Instant::now();
+        let deadline = began + Duration::from_millis(limits::BEGIN_DEADLINE_MS);
+        let slot = &start.identity.slot;
+        loop {
+            let mut ending = false;
+            while replication_slot::is_slot_active(session, slot).await?
+                && Instant::now() < deadline
+            {
+                if !ending && began.elapsed() >= SLOT_GRACE_PERIOD {
+                    replication_slot::terminate_slot_user(session, slot).await?;
+                    ending = true;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+            let within = Duration::from_millis(limits::STATEMENT_DEADLINE_MS);
+            let error = match timeout(within, try_open(&start, session)).await {
+                Ok(Ok(feed)) => return Ok(feed),
+                Ok(Err(StartReplicationError::SlotInUse(error))) => error,
+                Ok(Err(StartReplicationError::Other(error))) => return Err(error),
+                Err(_) => {
+                    let name = &start.host.name;
+                    let what =
+                        format!("{name}: timed out waiting for a response to START_REPLICATION");
+                    return Err(Error::transient(Code::Unreachable, what));
+                }
+            };
+            if Instant::now() >= deadline {
+                return Err(error);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the next event, or `None` if none arrives within `wait`.
+    pub async fn next(&mut self, wait: Duration) -> Result<Option<ReplicationEvent>> {
+        let received = match self.client.recv().now_or_never() {
+            Some(received) => received,
+            None => match timeout(wait, self.client.recv()).await {
+                Ok(received) => received,
+                Err(_) => return Ok(None),
+            },
+        };
+        match received {
+            Ok(Some(event)) => Ok(Some(event)),
+            Ok(None) => {
+                let what = format!("{}: the replication stream ended unexpectedly", self.name);
+                Err(Error::transient(Code::Unreachable, what))
+            }
+            Err(error) => Err(classify_stream_error(&error, &self.name)),
+        }
+    }
+
+    /// Acknowledges `lsn`, so that the server can remove older WAL. Does nothing if the slot must
+    /// not advance.
+    pub fn confirm(&self, lsn: u64) {
+        if !self.retains_wal {
+            self.client.update_applied_lsn(Lsn::from_u64(lsn));
+        }
+    }
+}
+
+impl Drop for SlotReceiver {
+    fn drop(&mut self) {
+        // Abort without waiting for the server, so that the slot is free for the next reader.
+        self.client.abort();
+    }
+}
+
+enum StartReplicationError {
+    SlotInUse(Error),
+    Other(Error),
+}
+
+impl From<Error> for StartReplicationError {
+    fn from(error: Error) -> StartReplicationError {
+        StartReplicationError::Other(error)
+    }
+}
+
+async fn try_open(
+    start: &ReplicationStart<'_>,
+    session: &PgSession,
+) -> std::result::Result<SlotReceiver, StartReplicationError> {
+    let name = start.host.name.clone();
+    let named = |error: PgWireError| classify_stream_error(&error, &name);
+    let (mut client, relay) = replication::connect_replication(start.host, streaming_config(start))
+        .await
+        .map_err(Error::from)?;
+    client
+        .simple_query(VALUE_FORMAT_SETTINGS)
+        .await
+        .map_err(named)?;
+    if session.server.server_encoding == "SQL_ASCII" {
+        let sql = "SET client_encoding = 'SQL_ASCII'";
+        client.simple_query(sql).await.map_err(named)?;
+    }
+    let system = client.identify_system().await.map_err(named)?;
+    let found = SlotIdentity {
+        system: system.system_id,
+        timeline: system.timeline.to_string(),
+        slot: start.identity.slot.clone(),
+        database: system.dbname.unwrap_or_default(),
+    };
+    start.identity.ensure_same_server(&found, &name)?;
+    confirm_instance(start.host, &mut client).await?;
+    client.start().await.map_err(named)?;
+    match client.wait_started().await {
+        Ok(()) => Ok(SlotReceiver {
+            client: *client,
+            name,
+            retains_wal: start.retain_from.is_some(),
+            _relay: relay,
+        }),
+        Err(PgWireError::Server(said)) if said.contains("55006") => {
+            let what = format!("{name}: {said}");
+            Err(StartReplicationError::SlotInUse(Error::transient(
+                Code::SourceFailed,
+                what,
+            )))
+        }
+        Err(error) => Err(StartReplicationError::Other(classify_stream_error(
+            &error, &name,
+        ))),
+    }
+}
+
+fn streaming_config(start: &ReplicationStart<'_>) -> ReplicationConfig {
+    replication::replication_config(start.host, &start.identity.slot, start.publication)
+        .with_start_lsn(Lsn::from_u64(start.from))
+        .with_ack_lsn(Lsn::from_u64(start.retain_from.unwrap_or(start.from)))
+        .with_status_interval(STATUS_INTERVAL)
+        .with_wakeup_interval(STATUS_INTERVAL)
+        .with_buffer_size(MESSAGES_MAX)
+}
+
+/// Fails if the replication connection reached a different server than the job's other connections.
+/// The error is transient, because the next attempt starts with a driver session, which recognizes
+/// a restart.
+async fn confirm_instance(host: &PgEndpoint, client: &mut ReplicationClient) -> Result<()> {
+    let Some(pin) = host.instance.as_ref().filter(|pin| !pin.is_unidentified()) else {
+        return Ok(());
+    };
+    let result = client.simple_query(RUNTIME_ID_QUERY).await;
+    let row = result
+        .map_err(|error| classify_stream_error(&error, &host.name))?
+        .concat();
+    let texts = row
+        .iter()
+        .map(|cell| Some(String::from_utf8_lossy(cell.as_ref()?).into_owned()));
+    let sighting = InstanceObservation::parse(&texts.collect::<Vec<_>>());
+    if pin.recognizes(&sighting) {
+        return Ok(());
+    }
+    let what = format!(
+        "{}: the replication connection reached a different server ({}) than the job's other connections",
+        host.name, sighting.runtime_id
+    );
+    Err(Error::transient(Code::SourceOther, what))
+}
+
+/// Maps a replication client error to a retry class and error code, keeping the server's message.
+fn classify_stream_error(error: &PgWireError, name: &str) -> Error {
+    let what = format!("{name}: {error}");
+    let PgWireError::Server(said) = error else {
+        return match error {
+            PgWireError::MessageTooLarge { .. } => Error::permanent(Code::UnsupportedType, what),
+            PgWireError::Protocol(_) => Error::permanent(Code::SourceFailed, what),
+            _ => Error::transient(Code::Unreachable, what),
+        };
+    };
+    let is = |states: &[&str]| states.iter().any(|state| said.contains(state));
+    if is(&["SQLSTATE 28"]) {
+        Error::permanent(Code::AccessDenied, what)
+    } else if is(&["SQLSTATE 42501"]) {
+        Error::permanent(Code::Privileges, what)
+    } else if is(&["SQLSTATE 42704", "SQLSTATE 58P01", "SQLSTATE 55000"]) {
+        // The slot or publication does not exist, required WAL was removed, or the slot was
+        // invalidated.
+        Error::permanent(Code::LogLost, what)
+    } else if is(&["SQLSTATE 57P", "SQLSTATE 08", "SQLSTATE 53"]) {
+        Error::transient(Code::Unreachable, what)
+    } else {
+        Error::transient(Code::SourceFailed, what)
+    }
+}

@@ -1,0 +1,186 @@
+//! The source-side entry points of CDC: prerequisites, creating and releasing the replication slot,
+//! WAL positions and lag, opening the change stream, and rereading state that logical decoding
+//! omits.
+
+use common::base::error_code::Code;
+use common::base::id::JobUid;
+use common::cdc::{CdcAvailability, LogState, Position, StartPosition};
+use common::schema::{SchemaObject, TableSchema};
+use common::spec::job::JobSpec;
+use common::transform::table_schema;
+use connector_base::{
+    CaptureSetupRequest, ChangeStream, Error, HostInfo, Result, Role, SourceTransaction,
+    StreamRequest,
+};
+
+use super::{catalog_lookup, position, prerequisites, replication_slot};
+use crate::catalog::{objects, sequence_privileges, tables};
+use crate::connection::quote::{qualified, quote_literal};
+use crate::connection::session::{PgEndpoint, PgPurpose};
+
+/// Margin subtracted from the flush LSN. An idle server can leave its last WAL record partly
+/// written for a while, and no stream can advance past that record.
+const PARTIAL_RECORD_BYTES: u64 = 16 << 10;
+
+pub async fn cdc_availability(
+    host: &PgEndpoint,
+    tables: &[TableSchema],
+    sets: bool,
+) -> Result<CdcAvailability> {
+    let mut session = host.open(Role::Source, PgPurpose::Read).await?;
+    Ok(
+        match prerequisites::unmet_prerequisites(&mut session, host, tables, sets).await? {
+            Some(failure) => CdcAvailability::Unusable(failure),
+            None => CdcAvailability::Usable,
+        },
+    )
+}
+
+pub async fn establish_start_position(
+    host: &PgEndpoint,
+    work: CaptureSetupRequest,
+) -> Result<StartPosition> {
+    replication_slot::set_up_replication(host, work).await
+}
+
+pub async fn release_slot(host: &PgEndpoint, job: &JobUid) -> Result<()> {
+    replication_slot::tear_down_replication(host, job).await
+}
+
+pub async fn read_host_info(host: &PgEndpoint) -> Result<HostInfo> {
+    let mut session = host.open(Role::Source, PgPurpose::Read).await?;
+    // Most roles cannot read `data_directory`.
+    let sql = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint::text, CASE WHEN \
+               pg_has_role('pg_read_all_settings', 'MEMBER') THEN current_setting('data_directory') \
+               END";
+    let mut cells = session.row(sql).await?.unwrap_or_default().into_iter();
+    let clock = cells.next().flatten();
+    Ok(HostInfo {
+        clock_us: clock.and_then(|text| text.parse().ok()),
+        directory: cells.next().flatten(),
+    })
+}
+
+pub async fn read_wal_state(
+    host: &PgEndpoint,
+    job: &JobUid,
+    position: &Position,
+) -> Result<LogState> {
+    let mut session = host.open(Role::Source, PgPurpose::Read).await?;
+    let slot = replication_slot::slot_name(job);
+    let sql = format!(
+        "SELECT pg_catalog.pg_current_wal_insert_lsn()::text, (SELECT CASE WHEN \
+         safe_wal_size < 0 THEN 0 ELSE safe_wal_size END::text FROM pg_catalog.pg_replication_slots \
+         WHERE slot_name = {}), pg_catalog.pg_current_wal_flush_lsn()::text",
+        quote_literal(&slot)
+    );
+    let row = session.row(&sql).await?.unwrap_or_default();
+    let mut cells = row.into_iter();
+    let end = position::require_lsn(cells.next().flatten())?;
+    let headroom = cells.next().flatten();
+    let flushed = position::require_lsn(cells.next().flatten())?;
+    Ok(LogState {
+        behind_bytes: end.saturating_sub(position.order.1),
+        headroom_bytes: headroom.and_then(|bytes| bytes.parse().ok()),
+        headroom_ms: None,
+        end: position::lsn_position(flushed.saturating_sub(PARTIAL_RECORD_BYTES)).order,
+    })
+}
+
+/// Parses a `--from` position of the form `slot@LSN`, and verifies that the replication slot and a
+/// publication with the same name exist.
+pub async fn resolve_start_position(host: &PgEndpoint, wanted: &str) -> Result<StartPosition> {
+    let usage = |why: String| {
+        let mut error = Error::permanent(Code::Usage, format!("--from {wanted:?}: {why}"));
+        let fix = "SELECT slot_name || '@' || confirmed_flush_lsn FROM pg_replication_slots";
+        error.failure.fixes.push(fix.to_owned());
+        error
+    };
+    let Some((slot, lsn)) = wanted.rsplit_once('@') else {
+        let why = "a PostgreSQL position must have the form SLOT@LSN, for example \
+             `orders@16/B374D848`";
+        return Err(usage(why.to_owned()));
+    };
+    let Some(lsn) = position::parse_lsn(lsn) else {
+        return Err(usage(format!(
+            "{lsn:?} is not a valid LSN; expected a value such as 16/B374D848"
+        )));
+    };
+    let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
+    if slot.is_empty() || !slot.bytes().all(plain) {
+        return Err(usage(format!(
+            "{slot:?} is not a valid replication slot name; only lower-case letters, digits \
+             and underscores are allowed"
+        )));
+    }
+    let mut session = host.open(Role::Source, PgPurpose::Read).await?;
+    replication_slot::check_slot(&mut session, slot, lsn).await?;
+    let there = format!(
+        "SELECT 1::text FROM pg_catalog.pg_publication WHERE pubname = {}",
+        quote_literal(slot)
+    );
+    if session.scalar(&there).await?.is_none() {
+        let why = format!(
+            "publication {slot} does not exist; the replication slot needs a publication with \
+             the same name"
+        );
+        return Err(usage(why));
+    }
+    Ok(StartPosition {
+        position: position::lsn_position(lsn),
+        identity: replication_slot::read_identity(&mut session, host, slot)
+            .await?
+            .encode(),
+    })
+}
+
+pub async fn open_change_stream(
+    host: &PgEndpoint,
+    request: StreamRequest,
+) -> Result<Box<dyn ChangeStream>> {
+    super::open_stream(host, request).await
+}
+
+/// Moves a position back to `lsn` but keeps its catalog snapshot. With an older snapshot, the DDL
+/// that caused a reload would be reported again.
+pub fn rewind(position: &Position, lsn: u64) -> Position {
+    position::with_catalog_state(lsn, &position::parse_catalog_state(&position.text))
+}
+
+pub fn is_visible_in_snapshot(origin: &SourceTransaction, snapshot: &str) -> Result<bool> {
+    position::snapshot_contains(origin, snapshot)
+}
+
+/// Updates `objects` with the source's current enum and sequence values, which logical decoding
+/// does not deliver.
+pub async fn refresh_objects(
+    host: &PgEndpoint,
+    objects: &mut [SchemaObject],
+    spec: &JobSpec,
+) -> Result<()> {
+    let mut session = catalog_lookup::open_catalog_session(host).await?;
+    // Fail if a privilege has been revoked, instead of keeping a stale sequence value.
+    let mut unreadable = sequence_privileges::find_unreadable(&mut session).await?;
+    unreadable.retain(|one| {
+        objects
+            .iter()
+            .any(|object| object.is_value() && object.name == one.name)
+    });
+    sequence_privileges::require_readable(&unreadable)?;
+    let now = objects::read_enums_and_sequences(&mut session).await?;
+    let now = table_schema::rename_object_schemas(now, spec, &mut Vec::new());
+    for object in objects {
+        let same = |other: &&SchemaObject| other.kind == object.kind && other.name == object.name;
+        if let Some(found) = now.iter().find(same) {
+            object.statements.clone_from(&found.statements);
+        }
+    }
+    Ok(())
+}
+
+pub async fn next_sequence_value(host: &PgEndpoint, table: &TableSchema) -> Result<Option<u64>> {
+    let mut session = catalog_lookup::open_catalog_session(host).await?;
+    let schema = host.schema_of(table.schema.as_deref());
+    let relation = qualified(schema, &table.name);
+    tables::read_next_value(&mut session, &relation).await
+}

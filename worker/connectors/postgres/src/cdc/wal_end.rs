@@ -1,0 +1,27 @@
+//! Determines the current end of the WAL.
+
+use common::base::error_code::Code;
+use common::cdc::Position;
+use connector_base::{Result, Role};
+
+use super::position;
+use crate::connection::session::{PgEndpoint, PgPurpose};
+use crate::read::write_detection;
+
+/// Returns a position after every commit acknowledged so far. It is the LSN of a newly committed
+/// logical message, so a stream reaches it promptly even on an otherwise idle server.
+pub async fn current_wal_end(host: &PgEndpoint) -> Result<Position> {
+    let mut session = host.open(Role::Source, PgPurpose::Load).await?;
+    // Do not wait for a synchronous standby, which may be down.
+    session.run("SET synchronous_commit = local").await?;
+    let end = match write_detection::emit_wal_message(&mut session).await {
+        Err(failed) if failed.error.failure.code == Code::Privileges => {
+            // Use the insert LSN, because commits with `synchronous_commit = off` may not be
+            // flushed yet.
+            let sql = "SELECT pg_catalog.pg_current_wal_insert_lsn()::text";
+            session.scalar(sql).await?
+        }
+        end => end?,
+    };
+    Ok(position::lsn_position(position::require_lsn(end)?))
+}

@@ -1,0 +1,168 @@
+//! Chooses how each column is selected and how its values are converted between COPY text and the
+//! canonical format.
+//!
+//! In native form, a value is the COPY text including escapes, and is loaded unchanged. In
+//! canonical form, the SELECT list converts what SQL can, and a [`CopyCodec`] describes the
+//! remaining client-side conversion.
+
+use common::schema::{CanonicalType, CellForm, Column};
+
+use crate::connection::quote::ident;
+
+/// The SET statements that fix every setting that affects the text format of values.
+pub const VALUE_FORMAT_SETTINGS: &str = "SET standard_conforming_strings = on; SET search_path = \
+     pg_catalog; SET client_encoding = 'UTF8'; SET TimeZone = 'UTC'; SET DateStyle = 'ISO, YMD'; \
+     SET IntervalStyle = 'postgres'; SET extra_float_digits = 3; SET bytea_output = 'hex'; \
+     SET xmloption = content; SET lc_monetary = 'C'; SET array_nulls = on; SET row_security = off; \
+     SET quote_all_identifiers = off; SET xmlbinary = base64; SET client_min_messages = notice";
+
+/// The category of a column type, derived from its name in DDL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TypeCategory {
+    Boolean,
+    Integer,
+    Text,
+    Bytea,
+    Bit,
+    Money,
+    Timestamp,
+    TimestampTz,
+    /// A type whose output is already canonical, such as numeric, date, uuid or json.
+    Plain,
+    /// Any other type name, including arrays, domains, enums and other user-defined types.
+    Other,
+}
+
+/// Classifies a type name as written in DDL.
+pub fn type_category(native_type: &str) -> TypeCategory {
+    let lower = native_type.trim().to_ascii_lowercase();
+    let lower = lower.strip_prefix("pg_catalog.").unwrap_or(&lower);
+    if lower.ends_with(']') {
+        return TypeCategory::Other;
+    }
+    let word: String = lower
+        .chars()
+        .take_while(|c| c.is_ascii_alphanumeric())
+        .collect();
+    let rest = &lower[word.len()..];
+    let zone = rest.contains("with time zone");
+    match word.as_str() {
+        "boolean" | "bool" => TypeCategory::Boolean,
+        "smallint" | "integer" | "bigint" | "int" | "int2" | "int4" | "int8" => {
+            TypeCategory::Integer
+        }
+        "text" | "varchar" => TypeCategory::Text,
+        "character" if rest.trim_start().starts_with("varying") => TypeCategory::Text,
+        "bytea" => TypeCategory::Bytea,
+        "bit" if !rest.trim_start().starts_with("varying") => TypeCategory::Bit,
+        "money" => TypeCategory::Money,
+        "timestamptz" => TypeCategory::TimestampTz,
+        "timestamp" if zone => TypeCategory::TimestampTz,
+        "timestamp" => TypeCategory::Timestamp,
+        "numeric" | "decimal" | "real" | "double" | "float4" | "float8" | "date" | "time"
+        | "interval" | "uuid" | "json" | "jsonb" | "inet" | "cidr" | "oid" => TypeCategory::Plain,
+        _ => TypeCategory::Other,
+    }
+}
+
+/// The client-side conversion between a value and its COPY text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyCodec {
+    /// Native form: the COPY text is passed through with its escapes.
+    Escaped,
+    Text,
+    /// Raw bytes, written as `\x…` in COPY text.
+    Hex,
+    /// An integer, written in COPY text as a bit string of the given width.
+    Bits(usize),
+}
+
+/// Returns the codec for a column whose values are exchanged in `form` with the given canonical
+/// type.
+pub fn codec_for(column: &Column, canonical: &CanonicalType, form: CellForm) -> CopyCodec {
+    if form == CellForm::Native {
+        return CopyCodec::Escaped;
+    }
+    match (type_category(&column.native_type), canonical) {
+        (TypeCategory::Bytea, _) | (TypeCategory::Other, CanonicalType::Bytes { .. }) => {
+            CopyCodec::Hex
+        }
+        (TypeCategory::Bit | TypeCategory::Other, CanonicalType::Bit { width }) => {
+            CopyCodec::Bits(bit_width(&column.native_type).unwrap_or(usize::from(*width)))
+        }
+        _ => CopyCodec::Text,
+    }
+}
+
+/// Returns the length n of a `bit(n)` type, 1 for plain `bit`, or `None` for other types.
+pub fn bit_width(native_type: &str) -> Option<usize> {
+    if type_category(native_type) != TypeCategory::Bit {
+        return None;
+    }
+    match native_type.split_once('(') {
+        None => Some(1),
+        Some((_, rest)) => rest.trim_end_matches(')').trim().parse().ok(),
+    }
+}
+
+/// Returns the SELECT expression that reads a column in the requested form.
+pub fn select_expression(column: &Column, canonical: &CanonicalType, form: CellForm) -> String {
+    let name = ident(&column.name);
+    if form == CellForm::Native {
+        return name;
+    }
+    let kind = type_category(&column.native_type);
+    let zoned = format!("({name}::timestamptz AT TIME ZONE 'UTC')");
+    match (canonical, kind) {
+        (CanonicalType::Bool, TypeCategory::Boolean | TypeCategory::Other)
+        | (CanonicalType::Int { .. } | CanonicalType::Bit { .. }, TypeCategory::Boolean) => {
+            format!("{name}::bool::int4")
+        }
+        // Casting xml to text would keep the XML declaration, which may name the wrong encoding.
+        (CanonicalType::Text { .. }, TypeCategory::Other) if column.native_type == "xml" => name,
+        // The cast removes the padding of `char(n)`, and does not change arrays or other types.
+        (CanonicalType::Text { .. }, TypeCategory::Other) => format!("{name}::text"),
+        (CanonicalType::Bytes { .. }, TypeCategory::Other) => format!("{name}::bytea"),
+        (
+            CanonicalType::Numeric | CanonicalType::Decimal { .. },
+            TypeCategory::Money | TypeCategory::Other,
+        ) => {
+            format!("{name}::numeric")
+        }
+        (CanonicalType::Timestamp { .. }, TypeCategory::TimestampTz | TypeCategory::Other)
+        | (CanonicalType::DateTime { .. }, TypeCategory::TimestampTz) => zoned,
+        // Another engine parses the short form of a real as a double, which can then exceed its
+        // largest float.
+        (CanonicalType::Float32, TypeCategory::Plain) => format!("{name}::float8"),
+        (CanonicalType::Year, TypeCategory::Integer) => format!("lpad({name}::text, 4, '0')"),
+        _ => name,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn classifies_type_names_and_aliases() {
+        for (spelling, expected) in [
+            ("timestamp(3) with time zone", TypeCategory::TimestampTz),
+            ("timestamp without time zone", TypeCategory::Timestamp),
+            ("character varying(10)", TypeCategory::Text),
+            ("character(3)", TypeCategory::Other),
+            ("bpchar", TypeCategory::Other),
+            ("bit varying(8)", TypeCategory::Other),
+            ("bit(8)", TypeCategory::Bit),
+            ("integer[]", TypeCategory::Other),
+            ("\"Odd\".\"boolean\"", TypeCategory::Other),
+            ("\"char\"", TypeCategory::Other),
+            ("double precision", TypeCategory::Plain),
+        ] {
+            assert_eq!(type_category(spelling), expected, "{spelling}");
+        }
+        assert_eq!(
+            (bit_width("bit"), bit_width("bit(12)"), bit_width("d")),
+            (Some(1), Some(12), None)
+        );
+    }
+}

@@ -1,0 +1,14 @@
+//! Connections to PostgreSQL: startup and TLS, sessions and pooling, quoting, the COPY formats and
+//! server monitoring.
+
+pub mod copy_format;
+pub(crate) mod load_probe;
+pub(crate) mod lock_waits;
+pub(crate) mod managed_services;
+pub(crate) mod quote;
+pub(crate) mod replication;
+pub(crate) mod session;
+pub(crate) mod session_settings;
+pub(crate) mod startup;
+pub(crate) mod stats_visibility;
+mod tls;

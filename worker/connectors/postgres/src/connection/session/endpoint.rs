@@ -1,0 +1,244 @@
+//! Parses a PostgreSQL endpoint URL and opens sessions to it, reusing pooled connections where
+//! possible.
+
+use std::time::Duration;
+
+use common::base::error_code::Code;
+use common::base::id::JobUid;
+use common::base::limits;
+use common::spec::job::Endpoint;
+use connector_base::shared::connection::percent_decoding::decode;
+use connector_base::shared::connection::secrets::Password;
+use connector_base::shared::connection::statement_counts;
+use connector_base::{Error, Role};
+use tokio::time::{Instant, sleep, timeout};
+use url::Url;
+
+use super::pool::{self, PoolTicket};
+use super::{PgPurpose, PgSession, pooler_detection};
+use crate::connection::quote::ident;
+use crate::connection::startup::{DriverConnection, PostgresConnectOptions};
+use crate::connection::tls::TlsOptions;
+use crate::error::{PgError, TOO_MANY_CONNECTIONS};
+
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// A PostgreSQL database and the settings for connecting to it. It does not implement `Debug`,
+/// because it holds the password.
+#[derive(Clone)]
+pub struct PgEndpoint {
+    pub options: PostgresConnectOptions,
+    pub database: String,
+    /// The default schema: the URL's `?schema=` parameter, or `public`.
+    pub schema: String,
+    /// The endpoint as `user@host:port/database`, for messages.
+    pub name: String,
+    /// The connection pool key, a hash of the URL and password.
+    pub pool_key: u128,
+    /// The server instance that every connection must reach, or `None` outside a job.
+    pub instance: Option<connector_base::InstancePin>,
+}
+
+impl PgEndpoint {
+    /// Parses
+    /// `postgres://user@host:port/database?schema=…&sslmode=…&sslrootcert=…&host=/socket/dir`.
+    pub fn new(endpoint: &Endpoint, password: Password) -> Result<PgEndpoint, Error> {
+        let usage = |what: &str| {
+            let what = format!("invalid PostgreSQL URL: {what}");
+            Error::permanent(Code::Usage, what)
+        };
+        let url = Url::parse(&endpoint.url).map_err(|error| usage(&error.to_string()))?;
+        let text = |part: &str| {
+            decode(part).ok_or_else(|| usage("a percent-encoded component is not valid UTF-8"))
+        };
+        let user = match url.username() {
+            "" => {
+                return Err(usage(
+                    "the user name is missing (expected postgres://USER@HOST/DATABASE)",
+                ));
+            }
+            user => text(user)?,
+        };
+        let mut host = match url.host() {
+            None => "localhost".to_owned(),
+            Some(url::Host::Ipv6(address)) => address.to_string(),
+            Some(host) => text(&host.to_string())?,
+        };
+        let port = url.port().unwrap_or(5432);
+        let database = text(url.path().trim_start_matches('/'))?;
+        if database.is_empty() {
+            return Err(usage(
+                "the database name is missing (expected postgres://USER@HOST/DATABASE)",
+            ));
+        }
+        let mut schema = "public".to_owned();
+        let (mut tls, mut address) = (TlsOptions::default(), None);
+        for (key, value) in url.query_pairs() {
+            match (key.as_ref(), value.as_ref()) {
+                ("schema", "") => return Err(usage("the schema parameter is empty")),
+                ("schema", name) => schema = name.to_owned(),
+                ("host", directory) if directory.starts_with('/') => host = directory.to_owned(),
+                ("hostaddr", text) => {
+                    address = Some(
+                        text.parse()
+                            .map_err(|_| usage("hostaddr is not an IP address"))?,
+                    )
+                }
+                ("sslrootcert", path) => tls.root_certificate = Some(path.into()),
+                ("sslcert", path) => tls.certificate = Some(path.into()),
+                ("sslkey", path) => tls.key = Some(path.into()),
+                ("sslmode", mode) => tls.mode = Some(mode.to_owned()),
+                ("channel_binding", policy) => tls.channel_binding = Some(policy.to_owned()),
+                (other, _) => return Err(usage(&format!("unsupported parameter {other:?}"))),
+            }
+        }
+        let whose = pool::compute_pool_key(endpoint, password.current()?.as_ref());
+        let link = PostgresConnectOptions {
+            host,
+            address,
+            port,
+            user,
+            database: database.clone(),
+            password,
+            tls: tls.resolve().map_err(|why| usage(&why))?,
+            options: std::env::var("PGOPTIONS").unwrap_or_default(),
+        };
+        let name = format!("{}@{}:{port}/{database}", link.user, link.destination());
+        Ok(PgEndpoint {
+            options: link,
+            database,
+            schema,
+            name,
+            pool_key: whose,
+            instance: None,
+        })
+    }
+
+    /// Returns `schema`, or the endpoint's default schema for `None`.
+    pub fn schema_of<'a>(&'a self, schema: Option<&'a str>) -> &'a str {
+        schema.unwrap_or(&self.schema)
+    }
+
+    /// Opens a driver connection without applying any session settings.
+    async fn connect(&self, role: Role) -> Result<DriverConnection, PgError> {
+        // The server counts session startup as a transaction.
+        statement_counts::record_statement(&self.name);
+        let connected = Box::pin(self.options.connect_driver()).await;
+        connected.map_err(|error| error.classify(&self.name, role))
+    }
+
+    /// Returns a session configured for `purpose`, from the pool or newly connected.
+    pub async fn open(&self, role: Role, purpose: PgPurpose) -> Result<PgSession, PgError> {
+        match self.take_pooled(role, purpose, None).await {
+            Some(session) => Ok(session),
+            None => self.connect_session(role, purpose, false).await,
+        }
+    }
+
+    /// Returns a target session that will be recorded in the job's fence. Only the same job can
+    /// reuse it, and only for the same purpose.
+    pub async fn open_for_job(
+        &self,
+        job: &JobUid,
+        purpose: PgPurpose,
+    ) -> Result<PgSession, PgError> {
+        let job = (job.clone(), purpose);
+        let mut session = match self.take_pooled(Role::Target, purpose, Some(&job)).await {
+            Some(session) => session,
+            None => self.connect_session(Role::Target, purpose, false).await?,
+        };
+        if let Some(ticket) = &mut session.ticket {
+            ticket.job = Some(job);
+        }
+        Ok(session)
+    }
+
+    async fn take_pooled(
+        &self,
+        role: Role,
+        purpose: PgPurpose,
+        job: Option<&(JobUid, PgPurpose)>,
+    ) -> Option<PgSession> {
+        let (conn, ticket) = pool::DRIVER_POOL.take(self.pool_key, job)?;
+        let pinned = PgSession::initialize(self, conn, Some(ticket), role, purpose);
+        let session = timeout(pool::REUSE_TIMEOUT, pinned).await;
+        let session = session.ok().and_then(Result::ok);
+        if session.is_none() {
+            // If one pooled connection is dead, the others probably are too.
+            pool::close_idle(self.pool_key);
+        }
+        session
+    }
+
+    /// Closes the pooled connections and opens a new session, so that the current role and database
+    /// settings apply.
+    pub async fn open_new(&self, role: Role, purpose: PgPurpose) -> Result<PgSession, PgError> {
+        self.connect_session(role, purpose, pool::close_idle(self.pool_key))
+            .await
+    }
+
+    /// Connects and configures a session. `made_room` means that pooled connections were just
+    /// closed; the server may still count them, so a connection limit error is retried briefly.
+    async fn connect_session(
+        &self,
+        role: Role,
+        purpose: PgPurpose,
+        mut made_room: bool,
+    ) -> Result<PgSession, PgError> {
+        let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
+        let started = Instant::now();
+        let mut conn = loop {
+            let failed = match timeout(deadline, self.connect(role)).await {
+                Err(_) => return Err(PgError::timed_out(&self.name, "the connection attempt")),
+                Ok(Err(failed)) => failed,
+                Ok(Ok(conn)) => break conn,
+            };
+            made_room |= pool::close_idle(self.pool_key);
+            let is_full = failed.sqlstate == TOO_MANY_CONNECTIONS;
+            if !(is_full && made_room && started.elapsed() < pool::REUSE_TIMEOUT) {
+                let error = failed.error.or_make(role, &ident(&self.database));
+                return Err(PgError { error, ..failed });
+            }
+            sleep(RETRY_DELAY).await;
+        };
+        pooler_detection::reject_transaction_pooler(&self.name, &mut conn, self.connect(role))
+            .await?;
+        let ticket = pooler_detection::has_dedicated_sessions(&self.name)
+            .then(|| PoolTicket::new(self.pool_key));
+        PgSession::initialize(self, conn, ticket, role, purpose).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse_endpoint(url: &str) -> Result<PgEndpoint, Error> {
+        let endpoint = Endpoint::new(url);
+        PgEndpoint::new(&endpoint, Password::default())
+    }
+
+    #[test]
+    fn decodes_percent_escapes_in_urls() {
+        let found = parse_endpoint("postgresql://a%40b@[::1]/my%20db?schema=S%22x&sslmode=disable");
+        let found = found.expect("valid");
+        let read = (found.name.as_str(), found.schema.as_str());
+        assert_eq!(read, ("a@b@::1:5432/my db", "S\"x"));
+        let socket =
+            parse_endpoint("postgres://u@localhost/db?host=/run/postgresql").expect("valid");
+        assert_eq!(socket.name, "u@/run/postgresql:5432/db");
+    }
+
+    #[test]
+    fn invalid_urls_are_usage_errors() {
+        for url in [
+            "postgres://h/db",
+            "postgres://u@h",
+            "postgres://u@h/db?colour=red",
+            "postgres://u@h/db?sslmode=maybe",
+        ] {
+            let error = parse_endpoint(url).err().expect(url);
+            assert_eq!(error.failure.code, Code::Usage, "{url}");
+        }
+    }
+}

@@ -1,0 +1,459 @@
+//! SQL sessions with fixed settings and a timeout on every response. Every setting that affects the
+//! meaning of a statement or the format of a value is set explicitly.
+//!
+//! A session that is dropped after successful work returns to the pool. After an error, or in the
+//! middle of a statement or transaction, it is closed instead.
+
+mod endpoint;
+pub(crate) mod instance_identity;
+pub(crate) mod pool;
+pub(crate) mod pooler_detection;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use common::base::limits;
+use connector_base::shared::connection::lazy_timeout::with_lazy_timeout;
+use connector_base::shared::connection::statement_counts;
+use connector_base::{Error, Role};
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use sqlx::postgres::{PgConnection, PgRow};
+use sqlx::{AssertSqlSafe, Row, ValueRef};
+use tokio::time::timeout;
+
+pub use self::endpoint::PgEndpoint;
+use self::pool::PoolTicket;
+use super::quote::{ident, quote_literal};
+pub use super::session_settings::PgPurpose;
+use super::session_settings::{
+    BYPASS_CUTOVER_READ_ONLY, HAS_SQL_FUNCTIONS, RESTORE_SEARCH_PATH, server_specific_settings,
+    session_settings,
+};
+use super::startup::DriverConnection;
+use crate::error::{CopyInError, PgError, classify};
+
+/// A result row of text values, with `None` for NULL.
+pub type TextRow = Vec<Option<String>>;
+
+/// Query for the schemas that contain extensions.
+const EXTENSION_SCHEMAS_QUERY: &str = "SELECT DISTINCT n.nspname::text FROM pg_catalog.pg_extension x JOIN \
+    pg_catalog.pg_namespace n ON n.oid = x.extnamespace WHERE n.nspname <> 'pg_catalog' ORDER BY 1";
+
+/// Properties of the server and backend, read when a session is opened.
+#[derive(Clone, Debug, Default)]
+pub struct PgServerInfo {
+    pub version: String,
+    /// The server's `server_version_num`, such as 150020 for 15.20.
+    pub version_num: u32,
+    pub server_encoding: String,
+    /// True if the server is a standby.
+    pub in_recovery: bool,
+    pub max_prepared_transactions: u32,
+    /// The backend's process ID. Together with its start time (microseconds since 1970), it
+    /// identifies the session uniquely.
+    pub pid: u64,
+    pub started_us: u64,
+    /// True if the database has user-defined functions written in SQL.
+    pub has_sql_functions: bool,
+}
+
+/// A configured connection to PostgreSQL, with a timeout on every statement.
+pub struct PgSession {
+    /// The connection, or `None` if it is closed or lent to a COPY.
+    conn: Option<DriverConnection>,
+    name: String,
+    role: Role,
+    /// True while a statement is running or after one was interrupted. No other statement can be
+    /// sent in this state.
+    busy: bool,
+    in_transaction: bool,
+    /// The permission to return to the pool, or `None` if the session is closed after use.
+    ticket: Option<PoolTicket>,
+    /// True if recovery may terminate this session because of unfinished work. Such a session is
+    /// not returned to the pool.
+    pub may_be_killed: bool,
+    /// Maximum time to wait for more data while reading rows.
+    pub read_deadline_ms: u64,
+    pub server: PgServerInfo,
+}
+
+impl Drop for PgSession {
+    fn drop(&mut self) {
+        if let (Some(conn), Some(ticket)) = (self.conn.take(), self.ticket.take())
+            && !self.busy
+            && !self.in_transaction
+            && !self.may_be_killed
+        {
+            let name = std::mem::take(&mut self.name);
+            pool::recycle(conn, ticket, name, self.server.version_num);
+        }
+    }
+}
+
+impl PgSession {
+    async fn initialize(
+        host: &PgEndpoint,
+        conn: DriverConnection,
+        ticket: Option<PoolTicket>,
+        role: Role,
+        purpose: PgPurpose,
+    ) -> Result<PgSession, PgError> {
+        let mut session = PgSession {
+            conn: Some(conn),
+            name: host.name.clone(),
+            role,
+            busy: false,
+            read_deadline_ms: limits::TRANSFER_DEADLINE_MS,
+            in_transaction: false,
+            ticket: None,
+            may_be_killed: false,
+            server: PgServerInfo::default(),
+        };
+        session.apply_settings(purpose, &host.schema).await?;
+        instance_identity::confirm_instance(host, &mut session).await?;
+        session.ticket = ticket;
+        Ok(session)
+    }
+
+    /// Prevents other jobs from reusing this session. Called before the session is recorded in a
+    /// fence row, because the next owner of that row terminates it.
+    pub fn restrict_to_job(&mut self) {
+        self.ticket.take_if(|ticket| ticket.job.is_none());
+    }
+
+    async fn apply_settings(&mut self, purpose: PgPurpose, schema: &str) -> Result<(), PgError> {
+        self.run(&session_settings(purpose, self.role)).await?;
+        self.read_server_info().await?;
+        let mut more =
+            server_specific_settings(self.server.version_num, &self.server.server_encoding);
+        if self.server.has_sql_functions {
+            more.push(RESTORE_SEARCH_PATH);
+        }
+        if purpose != PgPurpose::Read {
+            more.push(BYPASS_CUTOVER_READ_ONLY);
+        }
+        self.run(&more.join("; ")).await?;
+        if self.server.version_num >= 140_000 {
+            // Not every platform supports this setting. Without it, the server detects a lost
+            // client on its next write.
+            let _ = self
+                .run("SET client_connection_check_interval = 5000")
+                .await;
+        }
+        match purpose {
+            PgPurpose::Ddl => self.set_search_path(&[schema]).await?,
+            PgPurpose::Load => {
+                // The operators of an extension's types are in the extension's schema.
+                let extensions = self.rows(EXTENSION_SCHEMAS_QUERY).await?;
+                let extensions: Vec<String> = extensions.into_iter().flatten().flatten().collect();
+                let path = std::iter::once(schema).chain(extensions.iter().map(String::as_str));
+                self.set_search_path(&path.collect::<Vec<_>>()).await?;
+            }
+            PgPurpose::Read => {}
+        }
+        Ok(())
+    }
+
+    async fn read_server_info(&mut self) -> Result<(), PgError> {
+        // Querying the `pg_stat_activity` view would cost more than the rest of the session setup.
+        let asked = format!(
+            "SELECT current_setting('server_version'), \
+            current_setting('server_version_num'), current_setting('server_encoding'), \
+            pg_is_in_recovery()::text, current_setting('max_prepared_transactions'), \
+            pg_backend_pid()::text, (SELECT (extract(epoch FROM backend_start) * 1000000)::int8::text \
+            FROM pg_catalog.pg_stat_get_activity(pg_backend_pid())), {HAS_SQL_FUNCTIONS}"
+        );
+        let row = self.row(&asked).await?.unwrap_or_default();
+        let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
+        self.server = PgServerInfo {
+            version: cell(0),
+            version_num: cell(1).parse().unwrap_or(0),
+            server_encoding: cell(2),
+            in_recovery: cell(3) == "true",
+            max_prepared_transactions: cell(4).parse().unwrap_or(0),
+            pid: cell(5).parse().unwrap_or(0),
+            started_us: cell(6).parse().unwrap_or(0),
+            has_sql_functions: cell(7) == "true",
+        };
+        Ok(())
+    }
+
+    /// Sets `set_search_path` to `schemas`, which are searched after `pg_catalog`.
+    pub async fn set_search_path(&mut self, schemas: &[&str]) -> Result<(), PgError> {
+        let path: Vec<String> = schemas.iter().map(|schema| ident(schema)).collect();
+        let sql = format!(
+            "SELECT pg_catalog.set_config('search_path', {}, false)",
+            quote_literal(&path.join(", "))
+        );
+        self.run(&sql).await?;
+        Ok(())
+    }
+
+    /// Runs a statement with the default timeout, and returns the number of affected rows.
+    pub async fn run(&mut self, sql: &str) -> Result<u64, PgError> {
+        self.run_within(sql, limits::STATEMENT_DEADLINE_MS).await
+    }
+
+    /// Runs a statement and returns the number of affected rows. A timeout closes the session.
+    pub async fn run_within(&mut self, sql: &str, deadline_ms: u64) -> Result<u64, PgError> {
+        self.track_transaction(sql);
+        let conn = self.begin_statement()?;
+        let deadline = Duration::from_millis(deadline_ms);
+        let ran = timeout(deadline, trusted_sql(sql).execute(conn)).await;
+        Ok(self.finish_statement(ran, sql)?.rows_affected())
+    }
+
+    /// Runs several statements in one round trip, and returns the affected rows of each. Stops at
+    /// the first error.
+    pub async fn run_all(&mut self, sql: &str, deadline_ms: u64) -> Result<Vec<u64>, PgError> {
+        self.track_transaction(sql);
+        let conn = self.begin_statement()?;
+        let each = trusted_sql(sql).execute_many(conn);
+        let each = each.map(|done| done.map(|done| done.rows_affected()));
+        let ran = timeout(Duration::from_millis(deadline_ms), each.try_collect()).await;
+        self.finish_statement(ran, sql)
+    }
+
+    /// Runs a query with a small result under the default timeout, and returns all rows as text.
+    pub async fn rows(&mut self, sql: &str) -> Result<Vec<TextRow>, PgError> {
+        self.rows_within(sql, limits::STATEMENT_DEADLINE_MS).await
+    }
+
+    /// Runs a query with a small result under the given timeout, and returns all rows as text.
+    pub async fn rows_within(
+        &mut self,
+        sql: &str,
+        deadline_ms: u64,
+    ) -> Result<Vec<TextRow>, PgError> {
+        self.track_transaction(sql);
+        let conn = self.begin_statement()?;
+        let deadline = Duration::from_millis(deadline_ms);
+        let rows = timeout(deadline, trusted_sql(sql).fetch_all(conn)).await;
+        let rows: Vec<PgRow> = self.finish_statement(rows, sql)?;
+        Ok(rows.iter().map(to_text_row).collect())
+    }
+
+    /// Runs a query and returns its first row.
+    pub async fn row(&mut self, sql: &str) -> Result<Option<TextRow>, PgError> {
+        Ok(self.rows(sql).await?.into_iter().next())
+    }
+
+    /// Runs a query and returns the first column of its first row, or `None` for NULL or an empty
+    /// result.
+    pub async fn scalar(&mut self, sql: &str) -> Result<Option<String>, PgError> {
+        let row = self.row(sql).await?;
+        Ok(row.and_then(|row| row.into_iter().next().flatten()))
+    }
+
+    /// Takes the connection out of the session for a COPY FROM STDIN.
+    /// [`PgSession::restore_connection`] returns it.
+    pub fn take_connection(&mut self) -> Result<DriverConnection, PgError> {
+        self.track_transaction("COPY");
+        self.begin_statement()?;
+        self.busy = false;
+        self.conn
+            .take()
+            .ok_or_else(|| PgError::unreachable(self.name.clone()))
+    }
+
+    /// Returns the result of a COPY and puts its connection back, unless the error made the
+    /// connection unusable.
+    pub fn restore_connection<T>(
+        &mut self,
+        (conn, ended): (DriverConnection, Result<T, CopyInError>),
+    ) -> Result<T, Error> {
+        let failed = match ended {
+            Ok(value) => {
+                self.conn = Some(conn);
+                return Ok(value);
+            }
+            Err(CopyInError::Encoding(error)) => return Err(error),
+            Err(CopyInError::Driver(error)) => classify(&error, &self.name, self.role),
+        };
+        self.ticket = None;
+        if !failed.is_fatal() {
+            self.conn = Some(conn);
+        }
+        Err(failed.into())
+    }
+
+    /// Returns a timeout error for the operation `what`.
+    pub fn timeout_error(&self, what: &str) -> Error {
+        PgError::timed_out(&self.name, what).into()
+    }
+
+    /// Starts COPY TO STDOUT and returns its raw output. The session cannot run other statements
+    /// until the output has been read to its end.
+    pub async fn copy_out(&mut self, sql: &str) -> Result<CopyOutStream<'_>, PgError> {
+        self.track_transaction(sql);
+        let (name, role) = (self.name.clone(), self.role);
+        let deadline = Duration::from_millis(self.read_deadline_ms);
+        self.begin_statement()?;
+        let Some(conn) = self.conn.as_mut() else {
+            return Err(PgError::unreachable(name));
+        };
+        match timeout(deadline, conn.copy_out_raw(sql)).await {
+            Err(_) => Err(PgError::timed_out(&name, "COPY TO STDOUT")),
+            Ok(Err(error)) => Err(classify(&error, &name, role)),
+            Ok(Ok(stream)) => Ok(CopyOutStream {
+                stream,
+                busy: &mut self.busy,
+                deadline,
+                name,
+                role,
+            }),
+        }
+    }
+
+    /// Tracks whether a transaction is open, and counts Sterna's transactions as the server does,
+    /// so that throttling can exclude them.
+    fn track_transaction(&mut self, sql: &str) {
+        if !self.in_transaction {
+            statement_counts::record_statement(&self.name);
+        }
+        if sets_savepoint(sql) {
+            statement_counts::record_savepoint(&self.name);
+        }
+        self.in_transaction = leaves_transaction_open(sql, self.in_transaction);
+    }
+
+    /// Returns whether the session can run another statement, which is false after a disconnect or
+    /// an interrupted statement.
+    pub fn is_alive(&self) -> bool {
+        self.conn.is_some() && !self.busy
+    }
+
+    /// Returns the connection and marks it busy until [`PgSession::answered`] is called or a COPY
+    /// ends.
+    fn begin_statement(&mut self) -> Result<&mut PgConnection, PgError> {
+        if self.busy {
+            self.close();
+        }
+        match &mut self.conn {
+            Some(conn) => {
+                self.busy = true;
+                Ok(conn)
+            }
+            None => {
+                let what = format!("{}: the connection is closed", self.name);
+                Err(PgError::unreachable(what))
+            }
+        }
+    }
+
+    /// Classifies a statement's result. Closes the session on any failure other than an ordinary
+    /// server error.
+    fn finish_statement<T>(
+        &mut self,
+        answer: Result<sqlx::Result<T>, tokio::time::error::Elapsed>,
+        what: &str,
+    ) -> Result<T, PgError> {
+        let failed = match answer {
+            Ok(Ok(value)) => {
+                self.busy = false;
+                return Ok(value);
+            }
+            Ok(Err(error)) => classify(&error, &self.name, self.role),
+            Err(_) => {
+                let what: String = what.chars().take(60).collect();
+                PgError::timed_out(&self.name, &what)
+            }
+        };
+        self.ticket = None;
+        if failed.is_fatal() {
+            self.close()
+        } else {
+            self.busy = false
+        }
+        Err(failed)
+    }
+
+    /// Closes the socket immediately, even if a statement is running.
+    pub fn close(&mut self) {
+        // Dropping the driver's connection neither sends nor waits for anything.
+        self.conn = None;
+    }
+}
+
+/// Returns whether a transaction is open after `sql`, given whether one `was` open before.
+/// Recognizes only the statement forms that Sterna generates.
+fn leaves_transaction_open(sql: &str, was: bool) -> bool {
+    let ends = sql.ends_with("COMMIT") || sql.ends_with("ROLLBACK");
+    (was || sql.starts_with("BEGIN")) && !ends && !sql.starts_with("PREPARE TRANSACTION")
+}
+
+fn sets_savepoint(sql: &str) -> bool {
+    let sql = sql.strip_prefix("BEGIN; ").unwrap_or(sql);
+    sql.starts_with("SAVEPOINT")
+}
+
+/// Marks a string as safe SQL for the driver. This is the only place that does so; callers must
+/// have quoted all names and values.
+fn trusted_sql(sql: &str) -> sqlx::RawSql {
+    sqlx::raw_sql(AssertSqlSafe(sql))
+}
+
+/// The output stream of [`PgSession::copy_out`].
+pub struct CopyOutStream<'a> {
+    stream: BoxStream<'a, sqlx::Result<Bytes>>,
+    busy: &'a mut bool,
+    deadline: Duration,
+    name: String,
+    role: Role,
+}
+
+impl CopyOutStream<'_> {
+    /// Returns the next chunk of data, or `None` at the end, after which the session is usable
+    /// again.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, PgError> {
+        match with_lazy_timeout(self.deadline, self.stream.next()).await {
+            Err(_) => Err(PgError::timed_out(&self.name, "COPY TO STDOUT")),
+            Ok(Some(Ok(piece))) => Ok(Some(piece)),
+            Ok(Some(Err(error))) => Err(classify(&error, &self.name, self.role)),
+            Ok(None) => {
+                *self.busy = false;
+                Ok(None)
+            }
+        }
+    }
+}
+
+fn to_text_row(row: &PgRow) -> TextRow {
+    let cell = |at: usize| {
+        let value = row.try_get_raw(at).ok().filter(|value| !value.is_null())?;
+        let bytes = value.as_bytes().ok()?;
+        Some(String::from_utf8_lossy(bytes).into_owned())
+    };
+    (0..row.len()).map(cell).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn statements_of_one_transaction_count_once() {
+        let mut open = false;
+        let mut begun = |sql: &str| {
+            let begins = !open;
+            open = leaves_transaction_open(sql, open);
+            begins
+        };
+        let set = [
+            ("SELECT 1", true),
+            ("BEGIN; SAVEPOINT sterna_set; DELETE FROM t", true),
+            ("ROLLBACK TO SAVEPOINT sterna_set", false),
+            ("COMMIT", false),
+            ("BEGIN", true),
+            ("INSERT INTO t VALUES ('COMMIT')", false),
+            ("PREPARE TRANSACTION 'x'", false),
+            ("COMMIT PREPARED 'x'", true),
+            ("SELECT 1", true),
+        ];
+        for (sql, begins) in set {
+            assert_eq!(begun(sql), begins, "{sql}");
+        }
+        assert!(sets_savepoint(set[1].0) && !sets_savepoint(set[2].0));
+    }
+}

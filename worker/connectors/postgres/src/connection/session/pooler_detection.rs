@@ -1,0 +1,94 @@
+//! Detects transaction poolers, such as PgBouncer, that share one server session among clients. The
+//! job's settings and locks would leak to those clients.
+//!
+//! Detection compares backend process IDs before any setting is changed. Poolers in session mode
+//! are supported.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use common::base::error_code::Code;
+use common::base::limits;
+use connector_base::Error;
+use sqlx::PgConnection;
+use tokio::time::timeout;
+
+use crate::connection::startup::DriverConnection;
+use crate::error::PgError;
+
+/// Number of process ID comparisons. On a busy pool, a single comparison can miss the sharing by
+/// chance.
+const SAMPLES: usize = 3;
+
+/// Endpoints that are known to give each connection a dedicated server session.
+static DEDICATED_ENDPOINTS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+/// Returns whether the endpoint `name` has been verified to provide dedicated server sessions.
+pub fn has_dedicated_sessions(name: &str) -> bool {
+    let own = DEDICATED_ENDPOINTS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
+    own.contains(name)
+}
+
+/// Fails if the unconfigured connection `conn` shares its server session with other clients.
+/// `other` opens a second connection for comparison.
+pub async fn reject_transaction_pooler(
+    name: &str,
+    conn: &mut PgConnection,
+    other: impl Future<Output = Result<DriverConnection, PgError>>,
+) -> Result<(), PgError> {
+    if has_dedicated_sessions(name) {
+        return Ok(());
+    }
+    let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
+    // Ignore connection failures here; the job reports them when it connects.
+    match timeout(deadline, async {
+        is_shared(conn, other.await.ok()?).await.ok()
+    })
+    .await
+    {
+        Ok(Some(true)) => Err(transaction_pooler_error(name)),
+        Ok(Some(false)) => {
+            let mut own = DEDICATED_ENDPOINTS
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            own.insert(name.to_owned());
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn is_shared(conn: &mut PgConnection, mut other: DriverConnection) -> sqlx::Result<bool> {
+    let own = backend_pid(conn).await?;
+    let mut shared = false;
+    for _ in 0..SAMPLES {
+        shared |= backend_pid(&mut other).await? == own || backend_pid(conn).await? != own;
+    }
+    Ok(shared)
+}
+
+async fn backend_pid(conn: &mut PgConnection) -> sqlx::Result<i32> {
+    let asked = sqlx::query_scalar("SELECT pg_catalog.pg_backend_pid()");
+    asked.persistent(false).fetch_one(conn).await
+}
+
+fn transaction_pooler_error(name: &str) -> PgError {
+    let what = format!(
+        "{name}: the connection goes through a pooler that shares server sessions among \
+         clients (such as PgBouncer with pool_mode = transaction), so the job's session \
+         settings would leak to other clients"
+    );
+    let mut error = Error::permanent(Code::CheckFound, what);
+    error.failure.fixes = vec![
+        "use the address of the PostgreSQL server in the URL instead of the pooler".to_owned(),
+        "or connect through a pool with pool_mode = session".to_owned(),
+    ];
+    PgError {
+        // There is no SQLSTATE, because the server itself rejected nothing.
+        sqlstate: String::new(),
+        error,
+    }
+}

@@ -1,0 +1,90 @@
+//! The settings that every session applies, so that no server, database or role default changes the
+//! meaning of a statement or the format of a value.
+
+use common::base::limits;
+use connector_base::Role;
+
+use super::copy_format::column_codec::VALUE_FORMAT_SETTINGS;
+
+/// The purpose of a session, which determines its settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PgPurpose {
+    /// Read-only access to rows, catalogs and WAL positions.
+    Read,
+    /// Loading rows, updating the fence and ledger, and ending prepared transactions.
+    Load,
+    /// Running DDL. Unqualified names resolve to the default schema.
+    Ddl,
+}
+
+/// Statement that restores the user's `set_search_path` if an index calls an SQL function. The
+/// planner parses that function's body even to read the table, and the body may use unqualified
+/// names. The statement is slow in a new session, so driver sessions run it only if
+/// [`HAS_SQL_FUNCTIONS`] is true.
+pub const RESTORE_SEARCH_PATH: &str = "SELECT pg_catalog.set_config('search_path', 'pg_catalog, ' || reset_val, \
+    false) FROM pg_catalog.pg_settings WHERE name = 'search_path' AND reset_val <> '' AND EXISTS \
+    (SELECT FROM pg_catalog.pg_depend d JOIN pg_catalog.pg_proc p ON p.oid = d.refobjid JOIN \
+    pg_catalog.pg_language l ON l.oid = p.prolang AND l.lanname = 'sql' JOIN pg_catalog.pg_index i \
+    ON i.indexrelid = d.objid WHERE d.classid = 'pg_catalog.pg_class'::regclass AND d.refclassid = \
+    'pg_catalog.pg_proc'::regclass AND p.oid >= 16384 AND p.proconfig IS NULL)";
+
+/// SQL expression that tests for user-defined functions in the SQL language, whose OID is always
+/// 14.
+pub const HAS_SQL_FUNCTIONS: &str = "EXISTS (SELECT FROM pg_catalog.pg_proc WHERE prolang = 14 AND oid >= \
+    16384 AND proconfig IS NULL)::text";
+
+/// Statement that makes the session writable if a Sterna cutover made the database read-only. A
+/// read-only default set by an administrator is respected.
+pub const BYPASS_CUTOVER_READ_ONLY: &str = "SELECT pg_catalog.set_config('default_transaction_read_only', 'off', false) WHERE \
+    current_setting('default_transaction_read_only') = 'on' AND EXISTS (SELECT FROM pg_catalog.pg_proc WHERE \
+    proname LIKE 'sterna\\_gate\\_%' AND prosrc LIKE '-- read-only%')";
+
+/// Returns the SET statements that fix every setting that could change the meaning of a statement.
+pub fn session_settings(purpose: PgPurpose, role: Role) -> String {
+    let (lock_wait_ms, read_only) = match (purpose, role) {
+        (PgPurpose::Read, _) => (limits::STATEMENT_DEADLINE_MS, "on"),
+        // Sterna must be able to remove its objects from a source that was made permanently
+        // read-only.
+        (_, Role::Source) => (limits::LOCK_WAIT_MS, "off"),
+        // A temporarily read-only target is not written to.
+        (_, Role::Target) => (limits::LOCK_WAIT_MS, "DEFAULT"),
+    };
+    // Sterna's own writes bypass the write-blocking triggers.
+    let pass = match purpose {
+        PgPurpose::Read => "",
+        PgPurpose::Load | PgPurpose::Ddl => "; SET sterna.pass = 'on'",
+    };
+    // Timeouts are enforced by the client, because `statement_timeout` would include the time that
+    // a COPY waits for the worker.
+    format!(
+        "{VALUE_FORMAT_SETTINGS}; SET statement_timeout = 0; \
+         SET lock_timeout = {lock_wait_ms}; SET idle_in_transaction_session_timeout = 0; \
+         SET default_transaction_isolation = 'read committed'; \
+         SET default_transaction_read_only = {read_only}; \
+         SET default_transaction_deferrable = off; SET jit = off; SET exit_on_error = off; \
+         SET transform_null_equals = off; SET gin_fuzzy_search_limit = 0; \
+         SET constraint_exclusion = partition; SET backslash_quote = safe_encoding{pass}"
+    )
+}
+
+/// Returns the additional session settings that depend on the server's version, encoding and
+/// configuration.
+pub fn server_specific_settings(version_num: u32, encoding: &str) -> Vec<&'static str> {
+    let mut more = Vec::new();
+    if version_num >= 140_000 {
+        more.push("SET idle_session_timeout = 0");
+    }
+    if version_num >= 170_000 {
+        more.push("SET transaction_timeout = 0");
+    }
+    // Transfer SQL_ASCII text without conversion.
+    if encoding == "SQL_ASCII" {
+        more.push("SET client_encoding = 'SQL_ASCII'");
+    }
+    // An acknowledged commit must survive a crash.
+    more.push(
+        "SELECT set_config('synchronous_commit', 'on', false) \
+         WHERE current_setting('synchronous_commit') = 'off'",
+    );
+    more
+}

@@ -1,0 +1,42 @@
+//! Determines whether `pg_stat_activity` and `pg_stat_replication` are fully visible to the current
+//! role.
+//!
+//! Without `pg_read_all_stats`, sessions of other roles are listed with NULL as their state, type
+//! and times, so a condition on those columns silently skips them.
+
+use connector_base::{NotVisible, Probed, Result};
+
+use super::quote::ident;
+use super::session::{PgEndpoint, PgSession};
+
+/// Returns `Probed::Known` if the state of every client session that meets `condition` is visible.
+/// The condition may use `pid`, `datname`, `usename` and `application_name`, which every role can
+/// read.
+pub async fn probe_session_visibility(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    condition: &str,
+    subject: &str,
+) -> Result<Probed<()>> {
+    // Background processes lack a database or a user.
+    let sql = format!(
+        "SELECT bool_or(backend_type IS NULL)::text FROM pg_catalog.pg_stat_activity WHERE datid IS NOT NULL \
+         AND usesysid IS NOT NULL AND pid <> pg_backend_pid() AND (backend_type IS NULL OR state = 'disabled') \
+         AND {condition}"
+    );
+    Ok(match session.scalar(&sql).await?.as_deref() {
+        None => Probed::Known(()),
+        Some("true") => Probed::Unknown(missing_stats_privilege(host, subject)),
+        Some(_) => {
+            let fix = "ALTER SYSTEM SET track_activities = on; -- then reload the server";
+            Probed::Unknown(NotVisible::new(subject, fix))
+        }
+    })
+}
+
+/// Reports that `subject` is hidden because the role lacks `pg_read_all_stats`, with the GRANT that
+/// fixes it.
+pub fn missing_stats_privilege(host: &PgEndpoint, subject: &str) -> NotVisible {
+    let user = ident(&host.options.user);
+    NotVisible::new(subject, format!("GRANT pg_read_all_stats TO {user}"))
+}

@@ -1,0 +1,85 @@
+//! Resolves the TLS options of a PostgreSQL URL, which have the same meaning as in libpq.
+
+use std::path::{Path, PathBuf};
+
+use connector_base::shared::tls::{ClientCertificate, TlsConfig, TlsVerification, TrustRoots};
+
+/// The requirement level of a security feature: TLS or channel binding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SecurityPolicy {
+    Disable,
+    Prefer,
+    Require,
+}
+
+/// The TLS parameters as given in the URL.
+#[derive(Default)]
+pub struct TlsOptions {
+    pub mode: Option<String>,
+    pub channel_binding: Option<String>,
+    pub root_certificate: Option<PathBuf>,
+    pub certificate: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+}
+
+/// The validated TLS and channel binding settings of an endpoint.
+#[derive(Clone, Debug)]
+pub struct PgTlsSettings {
+    pub encryption: SecurityPolicy,
+    pub channel_binding: SecurityPolicy,
+    pub config: TlsConfig,
+}
+
+impl TlsOptions {
+    /// Validates the TLS parameters and applies defaults. Certificate files that the URL does not
+    /// name are taken from the worker's environment variables. The error describes the invalid
+    /// parameter.
+    pub fn resolve(self) -> Result<PgTlsSettings, String> {
+        let variable = |name| {
+            std::env::var_os(name)
+                .filter(|value| !value.is_empty())
+                .map(PathBuf::from)
+        };
+        let (mut encryption, mut verify) = match self.mode.as_deref().unwrap_or("prefer") {
+            "disable" => (SecurityPolicy::Disable, TlsVerification::Nothing),
+            "allow" | "prefer" => (SecurityPolicy::Prefer, TlsVerification::Nothing),
+            "require" if self.root_certificate.is_none() => {
+                (SecurityPolicy::Require, TlsVerification::Nothing)
+            }
+            "require" | "verify-ca" => (SecurityPolicy::Require, TlsVerification::Chain),
+            "verify-full" => (SecurityPolicy::Require, TlsVerification::ChainAndName),
+            _ => {
+                return Err(
+                    "sslmode must be disable, allow, prefer, require, verify-ca or verify-full"
+                        .to_owned(),
+                );
+            }
+        };
+        let roots = match self.root_certificate.or_else(|| variable("PGSSLROOTCERT")) {
+            None => TrustRoots::Public,
+            Some(path) if path == Path::new("system") => TrustRoots::System,
+            Some(path) => TrustRoots::Named(vec![path]),
+        };
+        if roots == TrustRoots::System && encryption != SecurityPolicy::Disable {
+            (encryption, verify) = (SecurityPolicy::Require, TlsVerification::ChainAndName);
+        }
+        // libpq defaults to `prefer`, which stops no attacker but fails behind a proxy that terminates TLS.
+        let channel_binding = match self.channel_binding.as_deref().unwrap_or("disable") {
+            "disable" => SecurityPolicy::Disable,
+            "prefer" => SecurityPolicy::Prefer,
+            "require" => SecurityPolicy::Require,
+            _ => return Err("channel_binding must be disable, prefer or require".to_owned()),
+        };
+        let client = ClientCertificate::of(self.certificate, self.key)?
+            .or_else(|| ClientCertificate::of(variable("PGSSLCERT"), variable("PGSSLKEY")).ok()?);
+        Ok(PgTlsSettings {
+            encryption,
+            channel_binding,
+            config: TlsConfig {
+                verify,
+                roots,
+                client,
+            },
+        })
+    }
+}

@@ -1,0 +1,533 @@
+//! Blocks application writes to a database during cutover.
+//!
+//! Each table gets a statement-level trigger with negligible overhead, and all triggers call one
+//! function. Writes are blocked by replacing that function, which locks no table and takes effect
+//! regardless of a transaction's snapshot. The function body records the fencing token of the last
+//! change.
+//!
+//! A transaction that locks a table after the replacement sees the new function, but one that
+//! already held its lock may not. Those transactions are awaited, as CREATE INDEX CONCURRENTLY
+//! does. LOCK TABLE would also work, but it could wait hours for VACUUM.
+
+pub(crate) mod external_writes;
+mod late_schema_changes;
+mod read_only_mode;
+mod readiness_checks;
+mod sequences;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use common::base::fault_injection::Fault;
+use common::base::limits;
+use common::cutover::{SequenceValue, WriteBlockMethod};
+use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::{TableRef, TableSchema};
+use connector_base::api::write_block::{
+    BLOCK_TRIGGER_PREFIX, ChildTable, InstalledWriteBlock, WriteBlockListing,
+};
+use connector_base::shared::fault_injection;
+use connector_base::{
+    CutoverRole, ExternalWrites, Result, Role, WriteBaselineRequest, WriteBlockRequest,
+    WriteBlocker,
+};
+use serde::Deserialize;
+use tokio::time::{Instant, sleep};
+
+use crate::Postgres;
+use crate::catalog::queries::query_as;
+use crate::connection::lock_waits;
+use crate::connection::quote::{ident, qualified, quote_literal};
+use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+use crate::error::{LOCK_NOT_AVAILABLE, UNDEFINED_TABLE};
+use crate::load::metadata_tables;
+
+/// Custom SQLSTATE raised when the write block is changed with an outdated fencing token.
+const STALE_TOKEN: &str = "SG001";
+/// Lock timeout for creating or dropping a write-blocking trigger. It is short because other
+/// sessions queue behind the lock request.
+const LOCK_WAIT_MS: u64 = 100;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(400);
+/// Interval between polls for writing transactions that are still open.
+const POLL_INTERVAL: Duration = Duration::from_millis(3);
+
+/// Condition on `pg_locks l` that matches the table locks of writing transactions.
+const IS_WRITE_LOCK: &str = "l.locktype = 'relation' AND l.granted AND l.mode IN ('RowExclusiveLock', \
+     'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') AND l.database = (SELECT oid FROM \
+     pg_catalog.pg_database WHERE datname = current_database())";
+
+/// A table that needs a write-blocking trigger.
+#[derive(Debug, Deserialize)]
+struct BlockedTable {
+    name: String,
+    oid: u32,
+    has_guard: bool,
+}
+
+/// Sets REPLICA IDENTITY FULL on the tables that have no primary key. Implements
+/// `CdcSource::identify`.
+pub async fn set_full_identity(host: &PgEndpoint, tables: &[TableSchema]) -> Result<()> {
+    let mut session = host.open_new(Role::Source, PgPurpose::Ddl).await?;
+    for table in tables.iter().filter(|table| table.primary_key.is_empty()) {
+        let name = qualified(host.schema_of(table.schema.as_deref()), &table.name);
+        let sql = format!("ALTER TABLE {name} REPLICA IDENTITY FULL");
+        session.run(&sql).await?;
+    }
+    Ok(())
+}
+
+async fn open_session(host: &PgEndpoint, work: &WriteBlockRequest) -> Result<PgSession> {
+    let role = match work.end {
+        CheckScope::Target => Role::Target,
+        CheckScope::Source | CheckScope::Both => Role::Source,
+    };
+    Ok(host.open_new(role, PgPurpose::Ddl).await?)
+}
+
+/// Returns the unqualified name of the job's write block function.
+fn block_function_name(work: &WriteBlockRequest) -> String {
+    format!("sterna_gate_{}", work.job)
+}
+
+fn block_trigger_name(work: &WriteBlockRequest) -> String {
+    format!("{BLOCK_TRIGGER_PREFIX}{}", work.job)
+}
+
+/// Returns the qualified name of the write block function, or `None` if it is not installed.
+async fn find_function(
+    session: &mut PgSession,
+    work: &WriteBlockRequest,
+) -> Result<Option<String>> {
+    let sql = format!(
+        "SELECT format('%I.%I', n.nspname, p.proname) FROM pg_catalog.pg_proc p JOIN \
+         pg_catalog.pg_namespace n ON n.oid = p.pronamespace WHERE p.proname = {} LIMIT 1",
+        quote_literal(&block_function_name(work))
+    );
+    Ok(session.scalar(&sql).await?)
+}
+
+/// Returns the qualified table names as an SQL `text[]` expression.
+fn table_names_array(host: &PgEndpoint, tables: &[TableSchema]) -> String {
+    let name = |table: &TableSchema| {
+        quote_literal(&qualified(
+            host.schema_of(table.schema.as_deref()),
+            &table.name,
+        ))
+    };
+    let names: Vec<String> = tables.iter().map(name).collect();
+    format!("ARRAY[{}]::text[]", names.join(", "))
+}
+
+/// Returns the job's tables with their partitions and ancestors. All need a trigger: a statement
+/// can write to other tables in the hierarchy, but fires only the statement triggers of the table
+/// that it names.
+async fn tables_to_block(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    work: &WriteBlockRequest,
+) -> Result<Vec<BlockedTable>> {
+    let sql = format!(
+        "WITH RECURSIVE named AS MATERIALIZED (SELECT to_regclass(n)::oid AS oid FROM unnest({}) n), \
+         above(oid) AS (SELECT oid FROM named WHERE oid IS NOT NULL UNION SELECT i.inhparent FROM above \
+         JOIN pg_inherits i ON i.inhrelid = above.oid) SELECT c.oid::regclass::text AS name, c.oid::int8 \
+         AS oid, EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = c.oid AND g.tgname = {} AND \
+         g.tgenabled = 'O') AS has_guard FROM (SELECT oid FROM above UNION SELECT p.relid::oid FROM named, \
+         pg_partition_tree(named.oid::regclass) p) t JOIN pg_class c ON c.oid = t.oid AND c.relkind IN \
+         ('r', 'p', 'f') ORDER BY c.oid",
+        table_names_array(host, &work.tables),
+        quote_literal(&block_trigger_name(work))
+    );
+    query_as(session, &sql).await
+}
+
+/// Returns the state label of the write block function, and the PL/pgSQL that rejects writes from
+/// non-Sterna sessions (empty while writes are allowed).
+fn function_body_parts(work: &WriteBlockRequest, closed: bool) -> (&'static str, String) {
+    let refuse = format!(
+        "IF pg_catalog.current_setting('sterna.pass', true) IS DISTINCT FROM 'on' THEN RAISE EXCEPTION \
+         USING ERRCODE = 'read_only_sql_transaction', MESSAGE = {}, HINT = 'Try again in a few seconds; \
+         if it lasts, connect to the new server.'; END IF; ",
+        quote_literal(&work.refusal())
+    );
+    if closed {
+        ("closed", refuse)
+    } else {
+        ("open", String::new())
+    }
+}
+
+/// Returns a DO block that checks the fencing token and replaces the write block function. Both
+/// happen in one statement, so that a worker cannot stall between them.
+///
+/// `also` runs in the same transaction, and only if the function still exists: after a newer
+/// attempt has removed it, nothing would undo that statement.
+fn replace_function_sql(
+    function: &str,
+    work: &WriteBlockRequest,
+    (state, refuse): (&str, &str),
+    also: &str,
+) -> String {
+    let turn = work.turn;
+    let body = format!("-- {state} by turn {turn}\nBEGIN {refuse}RETURN NULL; END");
+    let create = format!(
+        "CREATE OR REPLACE FUNCTION {function}() RETURNS trigger LANGUAGE plpgsql AS {}",
+        quote_literal(&body)
+    );
+    let name = quote_literal(&block_function_name(work));
+    let gone = if also.is_empty() {
+        ""
+    } else {
+        " OR held IS NULL"
+    };
+    let block = format!(
+        "DECLARE held numeric; BEGIN PERFORM pg_catalog.pg_advisory_xact_lock(\
+         pg_catalog.hashtextextended({name}, 0)); SELECT max(substring(prosrc, 'by turn \
+         ([0-9]+)')::numeric) INTO held FROM pg_catalog.pg_proc WHERE proname = {name}; IF held > {turn}{gone} \
+         THEN RAISE EXCEPTION USING ERRCODE = '{STALE_TOKEN}', MESSAGE = coalesce(held::text, '?'); END IF; EXECUTE \
+         {}; {also} END",
+        quote_literal(&create)
+    );
+    format!("DO {}", quote_literal(&block))
+}
+
+async fn set_blocked(
+    session: &mut PgSession,
+    function: &str,
+    work: &WriteBlockRequest,
+    closed: bool,
+) -> Result<()> {
+    let (state, refuse) = function_body_parts(work, closed);
+    replace_function(session, function, work, (state, &refuse), "").await
+}
+
+/// Replaces the write block function, and runs the optional statement `also` in the same
+/// transaction. Fails if the function already has a newer fencing token.
+async fn replace_function(
+    session: &mut PgSession,
+    function: &str,
+    work: &WriteBlockRequest,
+    stands: (&str, &str),
+    also: &str,
+) -> Result<()> {
+    let also = match also {
+        "" => String::new(),
+        sql => format!("EXECUTE {};", quote_literal(sql)),
+    };
+    work.current.still_ours().await?;
+    match session
+        .run(&replace_function_sql(function, work, stands, &also))
+        .await
+    {
+        Ok(_) => Ok(()),
+        Err(failed) if failed.sqlstate == STALE_TOKEN => {
+            // The function raises the current fencing token as its message.
+            let held = failed.error.server_message();
+            Err(work.passed(held.split(' ').next().unwrap_or_default()))
+        }
+        Err(failed) => Err(failed.into()),
+    }
+}
+
+/// Returns the qualified name under which the write block function exists or will be created.
+/// Prefers the `sterna` schema if privileges allow.
+async fn function_location(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    work: &WriteBlockRequest,
+) -> Result<String> {
+    if let Some(function) = find_function(session, work).await? {
+        return Ok(function);
+    }
+    work.current.still_ours().await?;
+    let schema = format!(
+        "CREATE SCHEMA IF NOT EXISTS {}",
+        ident(metadata_tables::METADATA_SCHEMA)
+    );
+    let _ = session.run(&schema).await;
+    let may = format!(
+        "SELECT has_schema_privilege(n.oid, 'CREATE')::text FROM pg_catalog.pg_namespace n WHERE \
+         n.nspname = {}",
+        quote_literal(metadata_tables::METADATA_SCHEMA)
+    );
+    let schema = match session.scalar(&may).await?.as_deref() {
+        Some("true") => metadata_tables::METADATA_SCHEMA,
+        _ => host.schema.as_str(),
+    };
+    Ok(qualified(schema, &block_function_name(work)))
+}
+
+/// Runs statements that each lock one table, with a short lock timeout. Retries those that time
+/// out, and fails if none succeeds within the time limit.
+async fn run_with_lock_retries(
+    session: &mut PgSession,
+    work: &WriteBlockRequest,
+    doing: &str,
+    mut left: Vec<String>,
+) -> Result<()> {
+    let patience = Duration::from_millis(limits::TRIGGER_LOCK_TIMEOUT_MS);
+    let mut deadline = Instant::now() + patience;
+    let timeout = format!("SET lock_timeout = {LOCK_WAIT_MS}");
+    session.run(&timeout).await?;
+    while !left.is_empty() {
+        let mut again = Vec::new();
+        for sql in std::mem::take(&mut left) {
+            work.current.still_ours().await?;
+            match session.run(&sql).await {
+                Err(failed) if failed.sqlstate == LOCK_NOT_AVAILABLE => again.push(sql),
+                // The table was dropped concurrently.
+                Err(failed) if failed.sqlstate == UNDEFINED_TABLE => {}
+                done => {
+                    done?;
+                    deadline = Instant::now() + patience;
+                }
+            }
+        }
+        left = again;
+        if left.is_empty() {
+            break;
+        }
+        if Instant::now() >= deadline {
+            let open = lock_waits::open_transactions(session).await?;
+            let who: Vec<String> = open.into_iter().map(|open| open.description).collect();
+            return Err(work.in_the_way(doing, &who));
+        }
+        sleep(LOCK_RETRY_DELAY).await;
+    }
+    session
+        .run(&format!("SET lock_timeout = {}", limits::LOCK_WAIT_MS))
+        .await?;
+    Ok(())
+}
+
+/// Returns the virtual IDs of the transactions that hold a write lock on one of the tables.
+async fn writing_transactions(session: &mut PgSession, oids: &str) -> Result<BTreeSet<String>> {
+    let sql = format!(
+        "SELECT DISTINCT l.virtualtransaction FROM pg_catalog.pg_locks l WHERE {IS_WRITE_LOCK} AND \
+         l.relation = ANY ({oids})"
+    );
+    let rows = session.rows(&sql).await?;
+    Ok(rows.into_iter().flatten().flatten().collect())
+}
+
+/// Waits for the end of every transaction that currently holds a write lock on the tables.
+async fn wait_for_writers(
+    session: &mut PgSession,
+    work: &WriteBlockRequest,
+    tables: &[BlockedTable],
+) -> Result<()> {
+    let oids = readiness_checks::oid_array_literal(tables);
+    let deadline = Instant::now() + Duration::from_millis(limits::WRITE_BLOCK_WAIT_MS);
+    let mut left = writing_transactions(session, &oids).await?;
+    while !left.is_empty() {
+        if Instant::now() >= deadline {
+            let who = readiness_checks::describe_writers(session, &left).await?;
+            return Err(work.in_the_way("blocking writes", &who));
+        }
+        sleep(POLL_INTERVAL).await;
+        let now = writing_transactions(session, &oids).await?;
+        left.retain(|writer| now.contains(writer));
+    }
+    Ok(())
+}
+
+async fn install_write_block(
+    host: &PgEndpoint,
+    work: &WriteBlockRequest,
+    closed: bool,
+) -> Result<()> {
+    let mut session = open_session(host, work).await?;
+    let function = function_location(&mut session, host, work).await?;
+    set_blocked(&mut session, &function, work, closed).await?;
+    let tables = tables_to_block(&mut session, host, work).await?;
+    let name = ident(&block_trigger_name(work));
+    let missing = tables.iter().filter(|table| !table.has_guard);
+    let make = missing.map(|table| {
+        format!(
+            "CREATE OR REPLACE TRIGGER {name} BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON {} FOR EACH \
+             STATEMENT EXECUTE FUNCTION {function}()",
+            table.name
+        )
+    });
+    let make = make.collect();
+    run_with_lock_retries(&mut session, work, "creating write-blocking triggers", make).await?;
+    if closed {
+        wait_for_writers(&mut session, work, &tables).await
+    } else {
+        Ok(())
+    }
+}
+
+async fn block_writes(host: &PgEndpoint, work: &WriteBlockRequest) -> Result<()> {
+    let mut session = open_session(host, work).await?;
+    let tables = tables_to_block(&mut session, host, work).await?;
+    match work.stop {
+        WriteBlockMethod::Triggers => activate_triggers(&mut session, work, &tables).await?,
+        WriteBlockMethod::ReadOnly => {
+            read_only_mode::enable_read_only(&mut session, host, work).await?
+        }
+        WriteBlockMethod::ByHand | WriteBlockMethod::Hook(_) => {}
+    }
+    wait_for_writers(&mut session, work, &tables).await
+}
+
+/// Makes the installed triggers reject writes.
+async fn activate_triggers(
+    session: &mut PgSession,
+    work: &WriteBlockRequest,
+    tables: &[BlockedTable],
+) -> Result<()> {
+    let Some(function) = find_function(session, work).await? else {
+        return Err(work.unguarded());
+    };
+    // Check first, so that applications are not blocked for a cutover that cannot succeed.
+    if let Some(bare) = tables.iter().find(|table| !table.has_guard) {
+        let mut error = work.unguarded();
+        error.failure.what = format!(
+            "the write-blocking trigger of table {} is missing or disabled",
+            bare.name
+        );
+        return Err(error);
+    }
+    set_blocked(session, &function, work, true).await?;
+    fault_injection::point(Fault::CutoverCloseMidway).await?;
+    Ok(())
+}
+
+async fn unblock_writes(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    work: &WriteBlockRequest,
+) -> Result<Option<String>> {
+    let function = find_function(session, work).await?;
+    if let Some(function) = &function
+        && !read_only_mode::disable_read_only(session, host, work, function).await?
+    {
+        set_blocked(session, function, work, false).await?;
+    }
+    Ok(function)
+}
+
+async fn remove_write_block(host: &PgEndpoint, work: &WriteBlockRequest) -> Result<()> {
+    let mut session = open_session(host, work).await?;
+    let function = unblock_writes(&mut session, host, work).await?;
+    let drops = format!(
+        "SELECT format('DROP TRIGGER IF EXISTS %I ON %s', tgname, tgrelid::regclass) FROM \
+         pg_catalog.pg_trigger WHERE tgname = {}",
+        quote_literal(&block_trigger_name(work))
+    );
+    let drops = session.rows(&drops).await?.into_iter().flatten().flatten();
+    let drops = drops.collect();
+    run_with_lock_retries(
+        &mut session,
+        work,
+        "dropping write-blocking triggers",
+        drops,
+    )
+    .await?;
+    let Some(function) = function else {
+        return Ok(());
+    };
+    work.current.still_ours().await?;
+    let drop = format!("DROP FUNCTION IF EXISTS {function}()");
+    session.run(&drop).await?;
+    // A failure is harmless: the schema stays if it contains other objects or has another owner.
+    let drop = format!(
+        "DROP SCHEMA IF EXISTS {}",
+        ident(metadata_tables::METADATA_SCHEMA)
+    );
+    let _ = session.run(&drop).await;
+    Ok(())
+}
+
+/// Lists the write blocks of all jobs in this database. Requires no special privileges.
+async fn list_write_blocks(host: &PgEndpoint, role: Role) -> Result<WriteBlockListing> {
+    #[derive(Deserialize)]
+    struct WriteBlockRow {
+        job: String,
+        is_open: bool,
+        tables: Option<Vec<TableRef>>,
+    }
+    let mut session = host.open(role, PgPurpose::Read).await?;
+    let sql = "SELECT substring(p.proname::text, '^sterna_gate_(.*)') AS job, p.prosrc ~ '^-- (open|writable)' \
+               AS is_open, (SELECT json_agg(json_build_object('schema', n.nspname, 'name', c.relname)) FROM \
+               pg_catalog.pg_trigger g JOIN pg_catalog.pg_class c ON c.oid = g.tgrelid JOIN \
+               pg_catalog.pg_namespace n ON n.oid = c.relnamespace WHERE g.tgfoid = p.oid) AS tables FROM \
+               pg_catalog.pg_proc p WHERE p.proname ~ '^sterna_gate_'";
+    let rows: Vec<WriteBlockRow> = query_as(&mut session, sql).await?;
+    let gates = rows.into_iter().map(|row| InstalledWriteBlock {
+        job: row.job,
+        is_open: row.is_open,
+        tables: row.tables.unwrap_or_default(),
+    });
+    Ok(WriteBlockListing::Known(gates.collect()))
+}
+
+#[async_trait]
+impl WriteBlocker for Postgres {
+    async fn findings(&self, work: &WriteBlockRequest, place: CutoverRole) -> Vec<Check> {
+        readiness_checks::run_cutover_checks(&self.host, work, place).await
+    }
+
+    async fn gates(&self, role: Role) -> Result<WriteBlockListing> {
+        list_write_blocks(&self.host, role).await
+    }
+
+    async fn arm(&self, work: &WriteBlockRequest, closed: bool) -> Result<()> {
+        install_write_block(&self.host, work, closed).await
+    }
+
+    async fn close(&self, work: &WriteBlockRequest) -> Result<()> {
+        block_writes(&self.host, work).await
+    }
+
+    async fn columns(&self, work: &WriteBlockRequest) -> Result<Vec<(TableRef, String)>> {
+        let mut session = open_session(&self.host, work).await?;
+        late_schema_changes::read_column_names(&mut session, &self.host).await
+    }
+
+    async fn unlisted_children(&self, work: &WriteBlockRequest) -> Result<Vec<ChildTable>> {
+        late_schema_changes::find_unlisted_children(&self.host, work).await
+    }
+
+    async fn open(&self, work: &WriteBlockRequest) -> Result<()> {
+        let mut session = open_session(&self.host, work).await?;
+        unblock_writes(&mut session, &self.host, work)
+            .await
+            .map(drop)
+    }
+
+    async fn disarm(&self, work: &WriteBlockRequest) -> Result<()> {
+        remove_write_block(&self.host, work).await
+    }
+
+    async fn numbers(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {
+        sequences::read_next_values(&self.host, work).await
+    }
+
+    async fn raise(&self, work: &WriteBlockRequest, numbers: &[SequenceValue]) -> Result<()> {
+        sequences::advance_to_values(&self.host, work, numbers, sequences::ValueOrigin::Counters)
+            .await
+    }
+
+    async fn continue_counters(
+        &self,
+        work: &WriteBlockRequest,
+        numbers: &[SequenceValue],
+    ) -> Result<()> {
+        sequences::advance_to_values(&self.host, work, numbers, sequences::ValueOrigin::Sequences)
+            .await
+    }
+
+    async fn watch(
+        &self,
+        work: &WriteBaselineRequest,
+        noted: Option<&str>,
+    ) -> Result<Option<String>> {
+        external_writes::take_baseline(&self.host, work, noted).await
+    }
+
+    async fn others(&self, work: &WriteBlockRequest) -> Result<ExternalWrites> {
+        external_writes::detect_external_writes(&self.host, work).await
+    }
+}

@@ -1,0 +1,470 @@
+//! Creates schema objects such as types, functions and views, together with the tables, in
+//! dependency order. An object that fails on a missing dependency is retried after the others,
+//! until a pass makes no progress. An existing object must match the plan.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::base::error_code::{Code, ErrorClass};
+use common::base::fault_injection::Fault;
+use common::plan::TablePlan;
+use common::schema::{Engine, ObjectStage, SchemaObject};
+use common::spec::job::{JobSpec, TargetMode};
+use connector_base::shared::fault_injection;
+use connector_base::shared::preflight::check_results::label_target_fix;
+use connector_base::shared::preflight::object_conflicts::{
+    self, KindConflict, reject_kind_conflicts,
+};
+use connector_base::{DdlRequest, Error, Result};
+
+use super::staging_tables::{BOUNDS_CONSTRAINT, partition_bounds};
+use super::{
+    CreateOutcome, DdlSession, create_table, enum_values, outdated_types, sequence_values,
+    sql_builder,
+};
+use crate::catalog::objects;
+use crate::connection::quote::quote_literal;
+use crate::connection::session::PgSession;
+
+/// A table or other schema object to create.
+enum CreateItem<'a> {
+    Object(&'a SchemaObject),
+    Table(&'a TablePlan),
+}
+
+/// The DDL of the objects that exist on the target, keyed by kind and name.
+pub type ExistingObjects = BTreeMap<(String, String), Vec<String>>;
+
+/// Creates the tables and the objects on which they depend.
+pub async fn create_tables_and_dependencies(at: &mut DdlSession, work: &DdlRequest) -> Result<()> {
+    let mut there = existing_objects_for_job(&mut at.session, &work.spec, &work.objects).await?;
+    if work.spec.reload.is_some() {
+        sync_enum_values(at, work, &mut there).await?;
+        accept_changed_objects(at, work, &mut there).await?;
+    }
+    let before = objects_in_stage(work, ObjectStage::BeforeTables).map(CreateItem::Object);
+    let items = before
+        .chain(work.tables.iter().map(CreateItem::Table))
+        .collect();
+    let mode = Some(work.spec.target_mode);
+    let left = create_with_retries(at, mode, items, &there).await?;
+    // Failed objects are retried only if an objects task follows. For a reload, the parent job
+    // creates them.
+    let has_later = objects_in_stage(work, ObjectStage::AfterData)
+        .next()
+        .is_some()
+        || work.spec.reload.is_some();
+    for (item, error) in left {
+        match item {
+            // A routine may depend on a view, which is created after the copy.
+            CreateItem::Object(object)
+                if object.optional || (has_later && can_be_postponed(object)) => {}
+            _ => return Err(error),
+        }
+    }
+    if work.spec.reload.is_some() {
+        for copy in &work.tables {
+            add_bounds_constraint(at, copy).await;
+        }
+    }
+    Ok(())
+}
+
+/// Accepts existing objects during a reload even if the source has changed them since the initial
+/// copy. An outdated type is renamed so that the new one can be created; other objects are updated
+/// or reported when the job ends.
+async fn accept_changed_objects(
+    at: &mut DdlSession,
+    work: &DdlRequest,
+    there: &mut ExistingObjects,
+) -> Result<()> {
+    for object in objects_in_stage(work, ObjectStage::BeforeTables) {
+        let Some(found) = there.get_mut(&object_key(object)) else {
+            continue;
+        };
+        let is_replaced = object.kind == "type" && found.first() != object.statements.first();
+        found.clone_from(&object.statements);
+        if is_replaced && outdated_types::rename_outdated_type(at, object, &work.tables).await? {
+            there.remove(&object_key(object));
+        }
+    }
+    Ok(())
+}
+
+/// Updates existing enum types with the values that were added or renamed on the source since the
+/// initial copy.
+async fn sync_enum_values(
+    at: &mut DdlSession,
+    work: &DdlRequest,
+    there: &mut ExistingObjects,
+) -> Result<()> {
+    for object in work.objects.iter().filter(|object| object.kind == "type") {
+        let Some(found) = there.get_mut(&object_key(object)) else {
+            continue;
+        };
+        let (Some(before), Some(now)) = (found.first(), object.statements.first()) else {
+            continue;
+        };
+        if before == now {
+            continue;
+        }
+        if let Some(statements) = enum_values::alter_enum_statements(before, now) {
+            for statement in &statements {
+                at.execute(statement).await?;
+            }
+            found[0].clone_from(now);
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a planned object conflicts with an existing one or needs a missing role, so that the
+/// problem is found before the target is modified. Returns the existing objects.
+pub async fn ensure_no_conflicts(
+    session: &mut PgSession,
+    spec: &JobSpec,
+    objects: &[SchemaObject],
+) -> Result<ExistingObjects> {
+    // With --grants, the job creates the roles itself.
+    if !spec.grants {
+        ensure_policy_roles_exist(session, objects).await?;
+    }
+    if spec.reload.is_none() {
+        reject_kind_conflicts(&find_name_conflicts(session, objects).await?)?;
+    }
+    let there = existing_objects_for_job(session, spec, objects).await?;
+    // During a reload, enum types may have gained values since the parent job created them.
+    let is_asked =
+        |object: &&SchemaObject| spec.reload.is_none() || object.stage == ObjectStage::AfterData;
+    for object in objects.iter().filter(is_asked) {
+        target_object_state(object, &there, Some(spec.target_mode))?;
+    }
+    Ok(there)
+}
+
+/// Returns the target relations that have the name of a planned object of a different kind. Tables,
+/// views and sequences share one namespace.
+async fn find_name_conflicts<'a>(
+    session: &mut PgSession,
+    objects: &'a [SchemaObject],
+) -> Result<Vec<KindConflict<'a>>> {
+    let relations = object_conflicts::relations_by_name(objects);
+    if relations.is_empty() {
+        return Ok(Vec::new());
+    }
+    let sql = "SELECT c.oid::regclass::text, o.type, o.identity FROM pg_catalog.pg_class c, \
+               pg_catalog.pg_identify_object(c.tableoid, c.oid, 0) o WHERE c.relkind IN ('r', 'p', 'f', 'v', 'm', 'S')";
+    let rows = session.rows(sql).await?;
+    let removal = |kind: &str, name: &str| format!("DROP {kind} {name} CASCADE");
+    Ok(object_conflicts::find_kind_conflicts(
+        &relations, &rows, removal,
+    ))
+}
+
+/// Fails if a policy names a role that the target lacks. Roles belong to the cluster, so they are
+/// not copied with the database.
+async fn ensure_policy_roles_exist(
+    session: &mut PgSession,
+    objects: &[SchemaObject],
+) -> Result<()> {
+    let policies = objects.iter().filter(|object| object.kind == "policy");
+    let named: BTreeSet<&str> = policies.flat_map(policy_roles).collect();
+    let mut missing = Vec::new();
+    for role in named {
+        let there = format!(
+            "SELECT pg_catalog.to_regrole({})::text",
+            quote_literal(role)
+        );
+        if session.scalar(&there).await?.is_none() {
+            missing.push(role);
+        }
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let what = format!(
+        "row-level security policies refer to roles that do not exist on the target: {}",
+        missing.join(", ")
+    );
+    let mut error = Error::permanent(Code::CheckFound, what);
+    let fixes = missing.iter().map(|role| format!("CREATE ROLE {role}"));
+    error.failure.fixes.extend(fixes);
+    Err(error)
+}
+
+/// Extracts the role names from `CREATE POLICY … AS … FOR … TO a, "b" USING (…)`, the format that
+/// catalog inspection generates.
+fn policy_roles(policy: &SchemaObject) -> Vec<&str> {
+    let create = policy.statements.first().map_or("", String::as_str);
+    let kinds = [" AS PERMISSIVE FOR ", " AS RESTRICTIVE FOR "];
+    let rest = kinds.iter().find_map(|kind| create.split_once(kind));
+    let Some((_, list)) = rest.and_then(|(_, rest)| rest.split_once(" TO ")) else {
+        return Vec::new();
+    };
+    let ends = [" USING (", " WITH CHECK ("];
+    let end = ends.iter().filter_map(|end| list.find(end)).min();
+    let list = &list[..end.unwrap_or(list.len())];
+    list.split(", ").filter(|role| *role != "PUBLIC").collect()
+}
+
+/// Creates the post-data objects, and any earlier objects that were postponed because they depend
+/// on them.
+pub async fn create_post_data_objects(at: &mut DdlSession, work: &DdlRequest) -> Result<()> {
+    let mut there = read_existing_objects(&mut at.session, &work.objects).await?;
+    sync_enum_values(at, work, &mut there).await?;
+    let late =
+        objects_in_stage(work, ObjectStage::BeforeTables).filter(|object| can_be_postponed(object));
+    let suited = sequence_values::with_safe_sequence_values(at, work).await?;
+    let all = late.chain(
+        suited
+            .iter()
+            .filter(|object| object.stage == ObjectStage::AfterData),
+    );
+    let items = all.map(CreateItem::Object).collect();
+    let left = create_with_retries(at, None, items, &there).await?;
+    let is_needed = |(item, _): &(CreateItem<'_>, Error)| !matches!(item, CreateItem::Object(object) if object.optional);
+    match left.into_iter().find(is_needed) {
+        Some((_, error)) => Err(error),
+        None => Ok(()),
+    }
+}
+
+/// Creates objects that an index may depend on, such as extensions, and that were added to the
+/// source after the tables were created. Returns `false` if there are none.
+pub async fn create_index_dependencies(at: &mut DdlSession, work: &DdlRequest) -> Result<bool> {
+    const INDEX_DEPENDENCY_KINDS: [&str; 10] = [
+        "schema",
+        "extension",
+        "collation",
+        "text search dictionary",
+        "text search configuration",
+        "type",
+        "domain",
+        "function",
+        "operator",
+        "cast",
+    ];
+    let came = |object: &&SchemaObject| {
+        object.optional && INDEX_DEPENDENCY_KINDS.contains(&object.kind.as_str())
+    };
+    let items: Vec<CreateItem<'_>> = work
+        .objects
+        .iter()
+        .filter(came)
+        .map(CreateItem::Object)
+        .collect();
+    if items.is_empty() {
+        return Ok(false);
+    }
+    let there = read_existing_objects(&mut at.session, &work.objects).await?;
+    create_with_retries(at, None, items, &there).await?;
+    Ok(true)
+}
+
+fn objects_in_stage(work: &DdlRequest, stage: ObjectStage) -> impl Iterator<Item = &SchemaObject> {
+    let objects = work.objects.iter();
+    objects.filter(move |object| object.stage == stage)
+}
+
+fn can_be_postponed(object: &SchemaObject) -> bool {
+    matches!(
+        object.kind.as_str(),
+        "function" | "procedure" | "aggregate" | "operator" | "cast"
+    )
+}
+
+pub fn object_key(object: &SchemaObject) -> (String, String) {
+    (object.kind.clone(), object.name.clone())
+}
+
+pub async fn read_existing_objects(
+    session: &mut PgSession,
+    wanted: &[SchemaObject],
+) -> Result<ExistingObjects> {
+    if wanted.is_empty() {
+        return Ok(ExistingObjects::new());
+    }
+    let found = objects::read_objects(session).await?;
+    let found = found.into_iter().map(|found| found.object);
+    Ok(found.map(|o| (object_key(&o), o.statements)).collect())
+}
+
+/// Reads the existing objects, treating those that the job does not manage
+/// ([`JobSpec::leaves_alone`]) as matching the plan.
+async fn existing_objects_for_job(
+    session: &mut PgSession,
+    spec: &JobSpec,
+    wanted: &[SchemaObject],
+) -> Result<ExistingObjects> {
+    let mut there = read_existing_objects(session, wanted).await?;
+    for object in wanted.iter().filter(|object| spec.leaves_alone(object)) {
+        if let Some(found) = there.get_mut(&object_key(object)) {
+            found.clone_from(&object.statements);
+        }
+    }
+    Ok(there)
+}
+
+/// The state of a planned object on the target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum TargetObjectState {
+    Absent,
+    AsPlanned,
+    /// The object exists with a different definition and must be replaced.
+    Different,
+}
+
+/// Compares a planned object with the target. If `mode` is `None`, any existing object counts as
+/// matching: the create task checked it or an earlier attempt created it, and another server
+/// version may format its DDL differently.
+fn target_object_state(
+    object: &SchemaObject,
+    there: &ExistingObjects,
+    mode: Option<TargetMode>,
+) -> Result<TargetObjectState> {
+    // An object without undo statements is a setting, and is always applied again.
+    let found = there
+        .get(&object_key(object))
+        .filter(|_| !object.undo.is_empty());
+    match (found, mode) {
+        (None, _) => Ok(TargetObjectState::Absent),
+        (Some(_), None) => Ok(TargetObjectState::AsPlanned),
+        (Some(statements), _) if is_same_definition(statements, &object.statements) => {
+            Ok(TargetObjectState::AsPlanned)
+        }
+        (Some(_), Some(TargetMode::Recreate)) => Ok(TargetObjectState::Different),
+        (Some(_), Some(_)) => {
+            let what = format!(
+                "{} {} already exists on the target with a different definition",
+                object.kind, object.name
+            );
+            let mut error = Error::permanent(Code::TargetDiffers, what);
+            let drop = label_target_fix(object.undo.join("; "));
+            error.failure.fixes.push(drop);
+            Err(error)
+        }
+    }
+}
+
+/// Returns whether two statement lists define the same object, ignoring formatting differences
+/// between server versions.
+pub fn is_same_definition(one: &[String], two: &[String]) -> bool {
+    let dialect = Engine::Postgres.dialect();
+    one == two || dialect.is_respelled(&one.join(";"), &two.join(";"))
+}
+
+async fn create_with_retries<'a>(
+    at: &mut DdlSession,
+    mode: Option<TargetMode>,
+    items: Vec<CreateItem<'a>>,
+    there: &ExistingObjects,
+) -> Result<Vec<(CreateItem<'a>, Error)>> {
+    // Select the fault point by task rather than by object, because functions are created in both
+    // stages.
+    let midway = match mode {
+        Some(_) => Fault::CreateMidway,
+        None => Fault::ObjectsMidway,
+    };
+    let mut pending = items;
+    loop {
+        let before = pending.len();
+        let mut left = Vec::new();
+        for item in pending {
+            let made = match &item {
+                CreateItem::Table(table) => create_table(at, table, mode.unwrap_or_default()).await,
+                CreateItem::Object(object) => {
+                    let stands = target_object_state(object, there, mode)?;
+                    create_object(at, object, stands).await
+                }
+            };
+            match made? {
+                CreateOutcome::Done => fault_injection::point(midway).await?,
+                CreateOutcome::MissingDependency(error) => left.push((item, error)),
+            }
+        }
+        if left.is_empty() || left.len() == before {
+            return Ok(left);
+        }
+        pending = left.into_iter().map(|(item, _)| item).collect();
+    }
+}
+
+async fn create_object(
+    at: &mut DdlSession,
+    object: &SchemaObject,
+    stands: TargetObjectState,
+) -> Result<CreateOutcome> {
+    match stands {
+        TargetObjectState::AsPlanned => return Ok(CreateOutcome::Done),
+        TargetObjectState::Different => drop_object(at, object).await?,
+        TargetObjectState::Absent => {}
+    }
+    let made = try_create(at, &sql_builder::object_script(object)).await;
+    let named = |mut error: Error| {
+        let what = &mut error.failure.what;
+        *what = format!("{} {}: {what}", object.kind, object.name);
+        error
+    };
+    match made {
+        Ok(CreateOutcome::MissingDependency(error)) => {
+            Ok(CreateOutcome::MissingDependency(named(error)))
+        }
+        Err(error) if object.optional && error.class == ErrorClass::Permanent => {
+            Ok(CreateOutcome::MissingDependency(named(error)))
+        }
+        Err(error) => Err(named(error)),
+        done => done,
+    }
+}
+
+async fn drop_object(at: &mut DdlSession, object: &SchemaObject) -> Result<()> {
+    for statement in &object.undo {
+        at.execute(statement).await?;
+    }
+    Ok(())
+}
+
+/// Runs DDL, reporting a missing dependency as a retryable outcome instead of an error.
+pub async fn try_create(at: &mut DdlSession, sql: &str) -> Result<CreateOutcome> {
+    match at.execute(sql).await {
+        Ok(()) => Ok(CreateOutcome::Done),
+        Err(failed) if is_missing_dependency(&failed.sqlstate) => {
+            Ok(CreateOutcome::MissingDependency(failed.error))
+        }
+        Err(failed) => Err(failed.into()),
+    }
+}
+
+/// Returns whether a SQLSTATE indicates that a dependency is missing or not ready yet.
+pub fn is_missing_dependency(sqlstate: &str) -> bool {
+    matches!(
+        sqlstate,
+        // Undefined schema, table, object, function or column; an unpopulated materialized view; a
+        // shell type.
+        "3F000" | "42P01" | "42704" | "42883" | "42703" | "55000" | "42P16" | "42809" | "42P17"
+    )
+}
+
+/// Adds the partition bounds as a CHECK constraint to an empty staging table, so that ATTACH
+/// PARTITION can skip its table scan during the swap. A failure is ignored, because it only brings
+/// back that scan.
+async fn add_bounds_constraint(at: &mut DdlSession, copy: &TablePlan) {
+    let place = partition_bounds(copy);
+    // The bounds of a default partition depend on all other partitions.
+    let Some((partition, bounds)) = place.filter(|(_, bounds)| *bounds != "DEFAULT") else {
+        return;
+    };
+    let sql = format!(
+        "SELECT pg_get_partition_constraintdef(oid) FROM pg_catalog.pg_class WHERE oid = to_regclass({}) AND \
+         pg_get_expr(relpartbound, oid) = {}",
+        quote_literal(partition),
+        quote_literal(bounds)
+    );
+    if let Ok(Some(check)) = at.session.scalar(&sql).await {
+        let copy = sql_builder::qualified_table_name(&copy.target, &at.schema);
+        let add = format!("ALTER TABLE {copy} ADD CONSTRAINT {BOUNDS_CONSTRAINT} CHECK ({check})");
+        if let Err(failed) = at.execute(&add).await {
+            tracing::debug!(%copy, error = %failed.error, "cannot add the bounds constraint to the staging table; ATTACH PARTITION will \
+                 scan it instead");
+        }
+    }
+}

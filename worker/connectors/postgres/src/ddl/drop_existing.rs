@@ -1,0 +1,182 @@
+//! Drops the job's existing tables and objects for `--target-mode recreate`, including job objects
+//! that depend on them, such as a function that returns a table's row type. If an object outside
+//! the job depends on them, the task fails before anything is dropped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::base::error_code::Code;
+use common::base::remedy::{Remedy, StepKind};
+use common::schema::{ObjectStage, SchemaObject};
+use common::spec::job::JobSpec;
+use common::verify::schema_drift;
+use connector_base::shared::preflight::check_results::format_name_list;
+use connector_base::{DdlRequest, Error, Result};
+use serde::Deserialize;
+
+use super::create_objects::{is_same_definition, object_key};
+use super::{DdlSession, query_first_column, sql_builder};
+use crate::catalog::objects::{self, CatalogObject};
+use crate::catalog::queries::query_as;
+use crate::connection::session::PgSession;
+
+/// `pg_depend` condition that leads from an internal component to its owner, such as from a view's
+/// rule to the view.
+const TO_OWNER: &str = "d.deptype = 'i'";
+/// `pg_depend` condition that leads from an object to its tables, such as from a constraint to its
+/// table or from a view to the tables that it reads.
+const TO_TABLES: &str = "(d.deptype IN ('i', 'a') OR d.classid = 'pg_rewrite'::regclass AND d.refclassid = \
+                      'pg_class'::regclass)";
+
+/// An object that `DROP … CASCADE` would remove and that is not a component of another dropped
+/// object.
+#[derive(Debug, Deserialize)]
+struct CascadedObject {
+    id: u32,
+    /// The server's description of the object, such as `view totals`.
+    title: String,
+    /// The statement that drops the object, or `None` for kinds whose removal could destroy data or
+    /// columns.
+    removal: Option<String>,
+}
+
+/// Drops the job's tables and objects. Drops nothing if an object outside the job depends on them.
+pub async fn drop_for_recreate(at: &mut DdlSession, work: &DdlRequest) -> Result<()> {
+    let tables = work.tables.iter().map(|plan| &plan.target);
+    let numbers = sql_builder::oid_array(tables.clone(), &at.schema);
+    let doomed = objects_to_drop(&mut at.session, &work.spec, &numbers, &work.objects).await?;
+    let undo = |stage| {
+        let objects = doomed.iter().rev().filter(move |one| one.stage == stage);
+        objects.flat_map(|one| one.undo.clone())
+    };
+    // A relation that is now a table on the source may still be a view on the target.
+    let views = format!(
+        "SELECT format('DROP %sVIEW IF EXISTS %s', CASE relkind WHEN 'm' THEN 'MATERIALIZED ' END, oid::regclass) FROM \
+         pg_catalog.pg_class WHERE oid = ANY ({numbers}) AND relkind IN ('v', 'm')"
+    );
+    let views = query_first_column(&mut at.session, &views).await?;
+    // Drop all tables in one statement, because they may reference each other.
+    let names: Vec<String> = tables
+        .map(|table| sql_builder::qualified_table_name(table, &at.schema))
+        .collect();
+    let tables = (!names.is_empty()).then(|| format!("DROP TABLE IF EXISTS {}", names.join(", ")));
+    let all = undo(ObjectStage::AfterData).chain(views).chain(tables);
+    let all: Vec<String> = all.chain(undo(ObjectStage::BeforeTables)).collect();
+    // CASCADE is required because no order always works: a column default may call a function that
+    // takes another table's row type.
+    for statement in all {
+        at.execute(&format!("{statement} CASCADE")).await?;
+    }
+    Ok(())
+}
+
+/// Returns the target's versions of the `planned` objects that must be dropped together with
+/// `tables`, an SQL array of OIDs.
+///
+/// # Errors
+///
+/// Fails with [`Code::TargetNotEmpty`] if an object outside the job would also be dropped.
+pub async fn objects_to_drop(
+    session: &mut PgSession,
+    spec: &JobSpec,
+    tables: &str,
+    planned: &[SchemaObject],
+) -> Result<Vec<SchemaObject>> {
+    let planned: BTreeMap<_, _> = planned.iter().map(|one| (object_key(one), one)).collect();
+    let mut own = match planned.len() {
+        0 => Vec::new(),
+        _ => objects::read_objects(session).await?,
+    };
+    own.retain(|one| !one.object.undo.is_empty() && planned.contains_key(&object_key(&one.object)));
+    let is_replaced = |CatalogObject { object, .. }: &CatalogObject| {
+        let planned = planned[&object_key(object)];
+        let is_due = object.stage == ObjectStage::AfterData
+            || !is_same_definition(&object.statements, &planned.statements);
+        is_due && !spec.leaves_alone(planned)
+    };
+    let replaced = own.iter().filter(|one| is_replaced(one));
+    let replaced: Vec<String> = replaced.map(|one| one.oid().to_string()).collect();
+    let roots = format!("({tables} || '{{{}}}'::oid[])", replaced.join(","));
+    let taken: Vec<CascadedObject> = query_as(session, &cascaded_objects_query(&roots)).await?;
+    let numbers: BTreeSet<u32> = own.iter().map(CatalogObject::oid).collect();
+    let (ours, others): (Vec<_>, Vec<_>) = taken.iter().partition(|one| numbers.contains(&one.id));
+    if !others.is_empty() {
+        return Err(dependents_error(session, spec, &roots, &others).await?);
+    }
+    let ours: BTreeSet<u32> = ours.iter().map(|one| one.id).collect();
+    own.retain(|one| is_replaced(one) || ours.contains(&one.oid()));
+    Ok(own.into_iter().map(|one| one.object).collect())
+}
+
+/// Returns the recursive CTE `goes`: the `roots`, their dependents, and the objects reached from
+/// those through the condition `up`. A table loses only the dependent column (`sub`), whereas a
+/// view or composite type is dropped entirely.
+fn dependency_closure_cte(roots: &str, up: &str) -> String {
+    format!(
+        "WITH RECURSIVE goes(class, id, sub) AS (SELECT refclassid, refobjid, 0 FROM pg_depend WHERE refobjid = ANY \
+         ({roots}) UNION SELECT n.class, n.id, CASE WHEN n.class = 'pg_class'::regclass AND (SELECT relkind FROM \
+         pg_class WHERE oid = n.id) IN ('r', 'p', 'f') AND NOT n.up THEN n.sub ELSE 0 END FROM goes g CROSS JOIN \
+         LATERAL (SELECT d.classid, d.objid, d.objsubid, false FROM pg_depend d WHERE d.refclassid = g.class AND \
+         d.refobjid = g.id AND g.sub IN (0, d.refobjsubid) UNION ALL SELECT d.refclassid, d.refobjid, 0, true FROM \
+         pg_depend d WHERE d.classid = g.class AND d.objid = g.id AND d.objsubid = g.sub AND {up}) n(class, id, sub, up))"
+    )
+}
+
+/// Returns the query that lists each [`CascadedObject`] for the OID array `roots`.
+fn cascaded_objects_query(roots: &str) -> String {
+    let removal = "CASE g.class WHEN 'pg_constraint'::regclass THEN (SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', \
+         conrelid::regclass, conname) FROM pg_constraint WHERE oid = g.id AND conrelid <> 0) ELSE (SELECT format('DROP \
+         %s IF EXISTS %s CASCADE', upper(o.type), o.identity) FROM pg_identify_object(g.class, g.id, g.sub) o WHERE \
+         o.type IN ('view', 'materialized view', 'policy', 'rule', 'trigger')) END";
+    format!(
+        "{}, parts AS (SELECT d.classid, d.objid, d.objsubid FROM goes g JOIN pg_depend d ON d.refclassid = g.class AND \
+         d.refobjid = g.id AND g.sub IN (0, d.refobjsubid) AND d.deptype <> 'n' UNION SELECT class, id, sub FROM goes \
+         WHERE id = ANY ({roots}) OR sub <> 0 AND id IN (SELECT id FROM goes WHERE sub = 0)) SELECT g.id::int8, \
+         pg_describe_object(g.class, g.id, g.sub) AS title, {removal} AS removal FROM (TABLE goes EXCEPT TABLE parts) g \
+         ORDER BY 2",
+        dependency_closure_cte(roots, TO_OWNER)
+    )
+}
+
+async fn dependents_error(
+    session: &mut PgSession,
+    spec: &JobSpec,
+    roots: &str,
+    others: &[&CascadedObject],
+) -> Result<Error> {
+    let titles: Vec<String> = others.iter().map(|one| one.title.clone()).collect();
+    let what = format!(
+        "cannot drop the job's tables and objects, because objects outside the job depend on \
+         them: {}",
+        format_name_list(&titles)
+    );
+    let mut error = Error::permanent(Code::TargetNotEmpty, what);
+    if !spec.include.is_empty() || !spec.exclude.is_empty() {
+        let together = format!(
+            "{} SELECT DISTINCT CASE WHEN n.nspname = current_schema() THEN '' ELSE n.nspname || '.' END || c.relname \
+             FROM goes g JOIN pg_class c ON g.class = 'pg_class'::regclass AND c.oid = g.id AND c.relkind IN ('r', 'p') \
+             JOIN pg_namespace n ON n.oid = c.relnamespace ORDER BY 1",
+            dependency_closure_cte(roots, TO_TABLES)
+        );
+        let together = query_first_column(session, &together).await?.join(",");
+        let together = schema_drift::recopy_remedy(&together, spec, false);
+        let steps = [
+            format!("-- if the dependent objects were also copied from the source, run {together}"),
+            "-- or copy the whole database with --target-mode recreate".to_owned(),
+        ];
+        error
+            .failure
+            .add_remedies(steps.map(|step| Remedy::new(StepKind::RecreateTables, step)));
+    }
+    let fixes = &mut error.failure.fixes;
+    let removals = others.iter().map(|one| one.removal.as_deref());
+    fixes.push(match removals.collect::<Option<Vec<&str>>>() {
+        Some(all) => format!(
+            "-- if the dependent objects are not needed, run at the target: {}",
+            all.join("; ")
+        ),
+        None => "-- drop the dependent objects at the target if they are not needed, or copy to \
+             another database or schema"
+            .to_owned(),
+    });
+    Ok(error)
+}

@@ -1,0 +1,225 @@
+//! Tests a plan's DDL on the target by creating its tables, keys and objects, without rows, in one
+//! transaction that is rolled back.
+
+mod function_search_path;
+
+use common::plan::{Plan, TablePlan};
+use common::schema::table_hierarchy::TableHierarchy;
+use common::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
+use connector_base::{
+    DdlDryRunResult, LeaseCheck, RejectedDefinition, Result, Role, TargetTableState,
+};
+
+use super::create_objects::{
+    ExistingObjects, is_missing_dependency, object_key, read_existing_objects,
+};
+use super::{DDL_SETTINGS, DdlSession, sql_builder, table_occupancy};
+use crate::connection::quote::ident;
+use crate::connection::session::{PgEndpoint, PgPurpose};
+use crate::error::{PgError, UNDEFINED_TABLE};
+
+/// Query that tests whether the server's lock table is half full. The dry run holds a lock on every
+/// object that it creates, and all sessions share that table.
+const LOCK_TABLE_HALF_FULL: &str = "SELECT (2 * count(*) > current_setting('max_locks_per_transaction')::int * \
+     current_setting('max_connections')::int)::text FROM pg_catalog.pg_locks";
+/// Number of statements between checks of the lock table.
+const LOCK_CHECK_INTERVAL: usize = 40;
+
+/// One DDL statement of the dry run.
+struct DryRunStep {
+    /// The table or object that the user can exclude if the statement is rejected.
+    name: String,
+    description: String,
+    sql: String,
+    /// True if the job can continue when this statement fails.
+    optional: bool,
+}
+
+/// Runs the plan's DDL in a transaction that is rolled back, and returns the rejected definitions.
+/// Returns `None` if the dry run would involve existing tables. Implements
+/// `TargetConnector::rehearse`.
+pub async fn dry_run_ddl(host: &PgEndpoint, plan: &Plan) -> Result<Option<DdlDryRunResult>> {
+    let mut session = host.open_new(Role::Target, PgPurpose::Ddl).await?;
+    // The dry run would lock existing tables and scan them for every index.
+    for table in &plan.tables {
+        if table_occupancy(&mut session, host, &table.target.place()).await?
+            != TargetTableState::Absent
+        {
+            return Ok(None);
+        }
+    }
+    let same_engine = plan.source.engine == Engine::Postgres;
+    if same_engine && has_unplanned_parents(plan) {
+        return Ok(None);
+    }
+    let there = read_existing_objects(&mut session, &plan.objects).await?;
+    session.run(DDL_SETTINGS).await?;
+    session.run("BEGIN READ WRITE").await?;
+    let mut at = DdlSession {
+        session,
+        lease: LeaseCheck::always(),
+        schema: host.schema.clone(),
+        same_engine,
+    };
+    let (left, untried) = run_with_retries(&mut at, plan_steps(plan, &there, &host.schema)).await?;
+    let is_made =
+        |one: &&SchemaObject| one.kind == "function" && !there.contains_key(&object_key(one));
+    let made = plan.objects.iter().filter(is_made);
+    let made = Vec::from_iter(made.map(|function| function.name.as_str()));
+    let mut rehearsed = classify_failures(left, untried);
+    // After an incomplete dry run, a function could fail only because an object is missing.
+    if rehearsed.untried.is_none() && !made.is_empty() {
+        rehearsed
+            .refused
+            .extend(function_search_path::find_search_path_failures(&mut at, plan, &made).await?);
+    }
+    at.session.run("ROLLBACK").await?;
+    Ok(Some(rehearsed))
+}
+
+fn has_unplanned_parents(plan: &Plan) -> bool {
+    let tables: Vec<&TableSchema> = plan.tables.iter().map(|table| &table.source).collect();
+    let family = TableHierarchy::new(Engine::Postgres, tables.iter().copied());
+    tables.iter().enumerate().any(|(at, table)| {
+        let kin = Engine::Postgres.dialect().kin(table);
+        kin.is_some_and(|kin| kin.parents.len() > family.above(at).count())
+    })
+}
+
+fn plan_steps(plan: &Plan, there: &ExistingObjects, home: &str) -> Vec<DryRunStep> {
+    let same_engine = plan.source.engine == Engine::Postgres;
+    // Skip data-changing statements: sequence values are not rolled back, and refreshing a
+    // materialized view can have side effects.
+    let is_tried =
+        |object: &&SchemaObject| !object.is_state() && !there.contains_key(&object_key(object));
+    let objects = |stage: ObjectStage| {
+        let objects = plan.objects.iter().filter(is_tried);
+        let objects = objects.filter(move |object| object.stage == stage);
+        objects.map(|object| DryRunStep {
+            name: object.title(),
+            description: object.title(),
+            sql: sql_builder::object_script(object),
+            optional: object.optional,
+        })
+    };
+    let schemas = sql_builder::target_schemas(&plan.tables, home).into_iter();
+    let mut steps = Vec::from_iter(schemas.map(|schema| DryRunStep {
+        name: format!("schema {schema}"),
+        description: String::new(),
+        sql: format!("CREATE SCHEMA IF NOT EXISTS {}", ident(&schema)),
+        // A user who cannot create the schema may still be able to use it.
+        optional: true,
+    }));
+    steps.extend(objects(ObjectStage::BeforeTables));
+    let create = |table| table_step(table, "table", sql_builder::create_table_sql(table, home));
+    // Create table partitions first: one attached after its parent is indexed would get an index
+    // automatically.
+    let members = plan.tables.iter().filter(|one| one.target.member.is_some());
+    steps.extend(members.map(create));
+    for table in &plan.tables {
+        steps.extend(table.target.member.is_none().then(|| create(table)));
+        let key = sql_builder::add_primary_key_sql(table, home);
+        steps.extend(key.map(|sql| table_step(table, "primary key of", sql)));
+        for made in sql_builder::index_statements(table, same_engine, home) {
+            let index = format!("index {} of", made.name);
+            steps.push(table_step(table, &index, made.create));
+        }
+    }
+    for table in &plan.tables {
+        for made in sql_builder::index_statements(table, same_engine, home) {
+            let index = format!("index {} of", made.name);
+            steps.extend(made.attach.map(|sql| table_step(table, &index, sql)));
+        }
+    }
+    for table in &plan.tables {
+        for (name, sql) in sql_builder::foreign_key_statements(table, same_engine, home) {
+            steps.push(table_step(table, &format!("foreign key {name} of"), sql));
+        }
+    }
+    steps.extend(objects(ObjectStage::AfterData));
+    steps
+}
+
+fn table_step(table: &TablePlan, part: &str, sql: String) -> DryRunStep {
+    let name = table.source.full_name();
+    DryRunStep {
+        description: format!("{part} {name}"),
+        name,
+        sql,
+        optional: false,
+    }
+}
+
+/// Runs the steps, retrying failures until a pass makes no progress. Returns the remaining failures
+/// and, if the run stopped early, the reason.
+async fn run_with_retries(
+    at: &mut DdlSession,
+    mut pending: Vec<DryRunStep>,
+) -> Result<(Vec<(DryRunStep, PgError)>, Option<&'static str>)> {
+    loop {
+        let (before, mut left) = (pending.len(), Vec::new());
+        for (place, step) in pending.into_iter().enumerate() {
+            let is_asked = (place + 1).is_multiple_of(LOCK_CHECK_INTERVAL);
+            if is_asked && at.session.scalar(LOCK_TABLE_HALF_FULL).await?.as_deref() == Some("true")
+            {
+                let why = "max_locks_per_transaction is too low to create all objects in one \
+                     transaction";
+                return Ok((left, Some(why)));
+            }
+            at.session.run("SAVEPOINT tried").await?;
+            match at.execute(&step.sql).await {
+                Ok(()) => at.session.run("RELEASE tried").await?,
+                Err(failed) if failed.is_fatal() => return Err(failed.into()),
+                Err(failed) => {
+                    left.push((step, failed));
+                    at.session.run("ROLLBACK TO tried; RELEASE tried").await?
+                }
+            };
+        }
+        if left.is_empty() || left.len() == before {
+            return Ok((left, None));
+        }
+        pending = left.into_iter().map(|(step, _)| step).collect();
+    }
+}
+
+/// Keeps only the failures that would certainly recur in the real job, so that a valid job is never
+/// rejected.
+fn classify_failures(
+    mut left: Vec<(DryRunStep, PgError)>,
+    mut untried: Option<&'static str>,
+) -> DdlDryRunResult {
+    left.retain(|(step, _)| !step.optional);
+    let all = left.len();
+    left.retain(|(_, failed)| is_definition_error(&failed.sqlstate));
+    if left.len() < all {
+        untried = untried.or(Some(
+            "some statements failed for reasons unrelated to their definition",
+        ));
+    }
+    if untried.is_some() {
+        // The missing dependency may be one of the untested objects.
+        left.retain(|(_, failed)| !is_missing_dependency(&failed.sqlstate));
+    }
+    let lacks_table = |failed: &PgError| failed.sqlstate == UNDEFINED_TABLE;
+    if !left.iter().all(|(_, failed)| lacks_table(failed)) {
+        // Missing-table errors are only a consequence of the other failures.
+        left.retain(|(_, failed)| !lacks_table(failed));
+    }
+    let refused = |(step, failed): (DryRunStep, PgError)| {
+        RejectedDefinition::new(step.name, &step.description, failed.error)
+    };
+    DdlDryRunResult {
+        refused: left.into_iter().map(refused).collect(),
+        untried,
+    }
+}
+
+/// Returns whether a SQLSTATE indicates an invalid or unsupported definition. Missing privileges
+/// and duplicate names are left to other checks.
+fn is_definition_error(sqlstate: &str) -> bool {
+    const REPORTED_ELSEWHERE: [&str; 5] = ["42501", "42710", "42723", "42P06", "42P07"];
+    let classes = ["0A", "22", "42", "54", "55000"];
+    classes.iter().any(|class| sqlstate.starts_with(class))
+        && !REPORTED_ELSEWHERE.contains(&sqlstate)
+}

@@ -1,0 +1,108 @@
+//! Advances sequences after a copy and during a cutover.
+//!
+//! A sequence keeps its bounds and its offset within its increment. It never moves backwards unless it cycles.
+//! Values that leave no room for a successor, such as a placeholder row with id 2147483647, are ignored.
+
+use connector_base::Result;
+use serde::Deserialize;
+
+use crate::catalog::queries::query_as;
+use crate::connection::quote::{ident, quote_literal};
+use crate::connection::session::PgSession;
+
+/// Matches a default that is a `nextval` call and casts only, and captures the sequence's name. `pg_depend` is not
+/// enough: it has no entry for `nextval('name'::text)`, which schemas from before PostgreSQL 8.1 still use.
+const NEXTVAL_DEFAULT: &str = "^[(]*nextval[(]+'((?:[^']|'')+)'[:a-z )]+$";
+/// First key of the advisory lock that serializes tasks whose tables share a sequence.
+const ADVISORY_LOCK_CLASS: i32 = 0x5354_5351;
+
+/// A column and a sequence that it owns or takes its default from.
+#[derive(Debug, Deserialize)]
+pub struct SequenceColumn {
+    /// The sequence name, quoted for SQL.
+    pub sequence: String,
+    /// Zero-based position of the table in the list given to [`sequence_columns`].
+    pub table_index: u32,
+    pub column: String,
+    pub is_indexed: bool,
+    pub cycles: bool,
+    /// The table name, quoted for SQL.
+    table: String,
+    is_numeric: bool,
+    increment: i64,
+    /// The last value that both the sequence and the column's type can hold.
+    last_usable: i64,
+}
+
+/// Returns the sequence-backed columns of `tables`, an SQL array of qualified table names.
+pub async fn sequence_columns(
+    session: &mut PgSession,
+    tables: &str,
+) -> Result<Vec<SequenceColumn>> {
+    let sql = format!(
+        "WITH t AS MATERIALIZED (SELECT to_regclass(name)::oid AS oid, no FROM unnest({tables}) WITH ORDINALITY \
+         u(name, no)), link AS MATERIALIZED (\
+         SELECT t.oid, t.no, o.refobjsubid AS attnum, o.objid AS sequence FROM t JOIN pg_depend o ON o.refobjid = t.oid \
+         AND o.refclassid = 'pg_class'::regclass AND o.classid = 'pg_class'::regclass AND o.deptype IN ('a', 'i') \
+         UNION SELECT t.oid, t.no, d.adnum, to_regclass(replace(substring(pg_get_expr(d.adbin, d.adrelid) FROM {}), \
+         '''''', ''''))::oid FROM t JOIN pg_attrdef d ON d.adrelid = t.oid) \
+         SELECT q.seqrelid::regclass::text AS sequence, link.no - 1 AS table_index, a.attname AS column, \
+         link.oid::regclass::text AS table, q.seqincrement AS increment, q.seqcycle AS cycles, \
+         y.typcategory = 'N' AS is_numeric, EXISTS (SELECT FROM pg_index i WHERE i.indrelid = link.oid \
+         AND i.indkey[0] = a.attnum AND i.indpred IS NULL AND i.indisvalid) AS is_indexed, \
+         CASE WHEN q.seqincrement > 0 THEN least(q.seqmax, w.max) ELSE greatest(q.seqmin, -w.max - 1) END AS last_usable \
+         FROM link JOIN pg_sequence q ON q.seqrelid = link.sequence \
+         JOIN pg_attribute a ON a.attrelid = link.oid AND a.attnum = link.attnum JOIN pg_type y ON y.oid = a.atttypid \
+         LEFT JOIN (VALUES (2, 32767), (4, 2147483647)) w(bytes, max) ON w.bytes = y.typlen \
+         ORDER BY link.no, a.attnum, q.seqrelid",
+        quote_literal(NEXTVAL_DEFAULT)
+    );
+    query_as(session, &sql).await
+}
+
+/// Returns SQL that makes `sequence` continue at `next`, the value of its counterpart on another
+/// PostgreSQL server. A sequence that is already ahead is unchanged unless `may_rewind` is set.
+pub fn continue_at(sequence: &str, next: i128, may_rewind: bool) -> String {
+    set_next(sequence, &next.to_string(), may_rewind)
+}
+
+impl SequenceColumn {
+    /// Returns SQL that advances the sequence to at least `counter`, the source's ascending
+    /// counter, and, if `scan_rows` is set, past the column's values. Returns `None` if neither
+    /// bound is available.
+    pub fn advance(&self, counter: Option<u64>, scan_rows: bool) -> Option<String> {
+        let (increment, last) = (i128::from(self.increment), i128::from(self.last_usable));
+        let counter = counter.filter(|next| increment > 0 && i128::from(*next) <= last);
+        let mut distances = Vec::from_iter(counter.map(|next| format!("{next} - s.next")));
+        if scan_rows && self.is_numeric {
+            let (column, table, limit) = (ident(&self.column), &self.table, last - increment);
+            distances.push(if increment > 0 {
+                format!("(SELECT floor(max({column})::numeric) + 1 FROM {table} WHERE {column} <= {limit}) - s.next")
+            } else {
+                format!("s.next - (SELECT ceil(min({column})::numeric) - 1 FROM {table} WHERE {column} >= {limit})")
+            });
+        }
+        if distances.is_empty() {
+            return None;
+        }
+        let (distances, step) = (distances.join(", "), increment.abs());
+        let next =
+            format!("s.next + div(greatest(0, {distances}) + {step} - 1, {step}) * ({increment})");
+        Some(set_next(&self.sequence, &next, false))
+    }
+}
+
+/// Returns two statements that lock the sequence and set its next value; they must run in one
+/// transaction. `next` may refer to `s.next`, the current next value.
+fn set_next(sequence: &str, next: &str, may_rewind: bool) -> String {
+    let oid = format!("{}::regclass", quote_literal(sequence));
+    let moves = if may_rewind { "<>" } else { ">" };
+    format!(
+        "SELECT pg_catalog.pg_advisory_xact_lock({ADVISORY_LOCK_CLASS}, {oid}::oid::int4); \
+         SELECT pg_catalog.setval({oid}, least(greatest(v.next, q.seqmin), q.seqmax)::int8, \
+         v.next NOT BETWEEN q.seqmin AND q.seqmax) FROM pg_catalog.pg_sequence q, \
+         LATERAL (SELECT last_value::numeric + is_called::int * q.seqincrement AS next FROM {sequence}) s, \
+         LATERAL (SELECT ({next})::numeric AS next OFFSET 0) v \
+         WHERE q.seqrelid = {oid} AND (v.next - s.next) * q.seqincrement {moves} 0"
+    )
+}

@@ -1,0 +1,122 @@
+//! Truncates the job's tables in one statement, as the foreign keys between them require.
+//! PostgreSQL also requires referencing tables outside the job to be truncated, which is done only
+//! if they are empty.
+
+use common::base::error_code::Code;
+use connector_base::{Error, Result};
+
+use super::DdlSession;
+use crate::connection::quote::quote_literal;
+use crate::connection::session::PgSession;
+
+/// A table to truncate: its quoted name and its entry in the TRUNCATE list, such as `ONLY x`.
+pub struct TruncateItem {
+    pub name: String,
+    pub clause: String,
+}
+
+pub async fn truncate_tables(at: &mut DdlSession, tables: &[TruncateItem]) -> Result<()> {
+    if tables.is_empty() {
+        return Ok(());
+    }
+    let all = tables.iter();
+    let all = all.map(|table| format!("{}::regclass", quote_literal(&table.name)));
+    let all = format!("ARRAY[{}]::oid[]", all.collect::<Vec<_>>().join(", "));
+    let others = find_referencing_tables(&mut at.session, &all).await?;
+    let own = tables.iter().map(|table| table.clause.as_str());
+    let how: Vec<&str> = own.chain(others.iter().map(|other| &*other.name)).collect();
+    let truncate = format!("TRUNCATE TABLE {}", how.join(", "));
+    // Disable TRUNCATE triggers. If the role lacks that privilege, preflight has confirmed that
+    // there are none.
+    let quiet = at
+        .session
+        .run("SET session_replication_role = replica")
+        .await;
+    at.execute(&with_emptiness_check(&truncate, &others))
+        .await?;
+    if quiet.is_ok() {
+        let again = "SET session_replication_role = origin";
+        at.session.run(again).await?;
+    }
+    Ok(())
+}
+
+/// Fails if a non-empty table outside `all` references a table in it. `all` is an SQL array of
+/// table OIDs.
+pub async fn ensure_referencing_tables_empty(session: &mut PgSession, all: &str) -> Result<()> {
+    find_referencing_tables(session, all).await.map(drop)
+}
+
+struct ReferencingTable {
+    name: String,
+    /// True for a partitioned table. Its partitions hold the rows and are listed separately.
+    is_partitioned: bool,
+}
+
+/// Returns the other tables that reference the tables in `all`, directly or indirectly, excluding
+/// partitions of those tables. Fails if any of them contains rows.
+async fn find_referencing_tables(
+    session: &mut PgSession,
+    all: &str,
+) -> Result<Vec<ReferencingTable>> {
+    let sql = format!(
+        "WITH RECURSIVE r(oid) AS (SELECT unnest({all}) UNION SELECT c.conrelid FROM r JOIN pg_catalog.pg_constraint \
+         c ON c.confrelid = r.oid AND c.contype = 'f') SELECT format('%I.%I', n.nspname, t.relname), (t.relkind = 'p')::text FROM r JOIN \
+         pg_catalog.pg_class t ON t.oid = r.oid JOIN pg_catalog.pg_namespace n ON n.oid = t.relnamespace WHERE r.oid \
+         <> ALL ({all}) AND NOT EXISTS (SELECT FROM pg_catalog.pg_partition_ancestors(r.oid) a(relid) WHERE \
+         a.relid::oid = ANY ({all})) ORDER BY 1"
+    );
+    let rows = session.rows(&sql).await?;
+    let other = |row: Vec<Option<String>>| {
+        let mut cells = row.into_iter().flatten();
+        let name = cells.next()?;
+        let is_root = cells.next()? == "true";
+        Some(ReferencingTable {
+            name,
+            is_partitioned: is_root,
+        })
+    };
+    let others: Vec<ReferencingTable> = rows.into_iter().filter_map(other).collect();
+    let mut filled = Vec::new();
+    for ReferencingTable { name, .. } in others.iter().filter(|other| !other.is_partitioned) {
+        let holds = format!("SELECT EXISTS (SELECT FROM {name})::text");
+        if session.scalar(&holds).await?.as_deref() == Some("true") {
+            filled.push(name.clone());
+        }
+    }
+    if filled.is_empty() {
+        return Ok(others);
+    }
+    let names = filled.join(", ");
+    let what = format!(
+        "cannot truncate the job's tables, because non-empty tables outside the job reference \
+         them: {names}"
+    );
+    let mut error = Error::permanent(Code::TargetNotEmpty, what);
+    error.failure.fixes = vec![
+        format!("if their rows are not needed, run at the target: TRUNCATE TABLE {names}"),
+        "or include the referencing tables in the job: remove them from -x, or add them with -t"
+            .to_owned(),
+    ];
+    Err(error)
+}
+
+/// Wraps TRUNCATE in a block that locks the referencing tables and confirms that they are still
+/// empty.
+fn with_emptiness_check(truncate: &str, others: &[ReferencingTable]) -> String {
+    if others.is_empty() {
+        return truncate.to_owned();
+    }
+    let looks: String = { others.iter() }
+        .filter(|other| !other.is_partitioned)
+        .map(|ReferencingTable { name, .. }| {
+            let what = quote_literal(&format!("cannot truncate: referencing table {name} is no longer empty"));
+            format!(
+                "LOCK TABLE {name} IN ACCESS EXCLUSIVE MODE; IF EXISTS (SELECT FROM {name}) THEN RAISE EXCEPTION USING \
+                 MESSAGE = {what}; END IF; "
+            )
+        })
+        .collect();
+    let body = format!("BEGIN {looks}{truncate}; END");
+    format!("DO {}", quote_literal(&body))
+}

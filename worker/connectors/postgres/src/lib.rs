@@ -1,0 +1,362 @@
+//! The connector for PostgreSQL 14 and newer, as source and target.
+//!
+//! Rows are read and loaded with COPY, partitions are committed with prepared transactions, and CDC
+//! uses logical replication with `pgoutput`. This file implements the connector traits by
+//! delegating to the submodules.
+
+mod apply;
+mod catalog;
+mod cdc;
+pub mod connection;
+mod cutover;
+mod ddl;
+mod error;
+mod load;
+mod preflight;
+mod read;
+
+use async_trait::async_trait;
+use common::base::id::JobUid;
+use common::cdc::{CdcAvailability, Checkpoint, LogOrder, LogState, Position, StartPosition};
+use common::plan::preflight_result::Check;
+use common::plan::{Plan, TablePlan};
+use common::protocol::lease::TxnId;
+use common::protocol::snapshot_task::OutdatedPartitions;
+use common::row::digest::Digest;
+use common::schema::{
+    Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema, WriteCounters,
+};
+use common::spec::job::{Endpoint, JobSpec};
+use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
+use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
+use connector_base::api::value_format::ArchiveSupport;
+use connector_base::shared::connection::secrets::Secrets;
+use connector_base::shared::preflight::privilege_visibility::NotVisible;
+use connector_base::shared::recovery::{job_lock, resolve_transactions};
+use connector_base::{
+    ApplierRequest, CaptureSetupRequest, CdcResource, CdcSource, ChangeStream, CheckRequest,
+    Connector, ConnectorDescriptor, DatabaseIdentity, DdlRequest, HostInfo, IdentityMarker,
+    Inspection, LoadProbe, LookupSnapshot, ReadRequest, ResolveRequest, Result, Role, SourceReader,
+    SourceTransaction, StreamRequest, TargetApplier, TargetConnector, TargetTableState,
+    TargetWriter, WaitCondition, WriteBlocker,
+};
+
+use self::catalog::{inspection, roles_and_grants, unlogged_tables, value_format};
+use self::cdc::{position, replication_slot, source_operations, toast_fetch, wal_end};
+use self::connection::session::{PgEndpoint, PgPurpose};
+use self::connection::{load_probe, lock_waits, quote};
+use self::ddl::{dry_run, foreign_keys, sql_builder, staging_tables};
+use self::load::{
+    discard_partitions, large_objects, metadata_tables, partition_writer, two_phase_commit,
+};
+use self::preflight::{constraint_violations, same_database};
+use self::read::reader::{self, row_count};
+use self::read::{checksum, key_sampling, snapshot, write_detection};
+
+/// The connector for one PostgreSQL database.
+#[derive(Clone)]
+pub struct Postgres {
+    host: PgEndpoint,
+}
+
+impl Postgres {
+    pub fn new(endpoint: &Endpoint, secrets: &Secrets) -> Result<Postgres> {
+        Ok(Postgres {
+            host: PgEndpoint::new(endpoint, secrets.password(endpoint)?)?,
+        })
+    }
+}
+
+pub const KIND: ConnectorDescriptor = ConnectorDescriptor {
+    open: |endpoint, secrets| Ok(Box::new(Postgres::new(endpoint, secrets)?)),
+    to_staging: staging_tables::plan_staging_tables,
+    archive_support: ArchiveSupport {
+        value_format: value_format::column_format,
+        dynamic_typing: None,
+        parse_position: position::parse_order,
+        point_in_time_caveat: |_| None,
+    },
+};
+
+#[async_trait]
+impl Connector for Postgres {
+    async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection> {
+        inspection::inspect(&self.host, role, spec).await
+    }
+
+    async fn sample(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
+        let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
+        let key =
+            key_sampling::sample_key_bounds(&mut session, &self.host, &table, buckets).await?;
+        Ok(InspectedTable { schema: table, key })
+    }
+
+    async fn sample_target(&self, table: TableSchema, parts: u32) -> Result<KeySample> {
+        let mut session = self.host.open(Role::Target, PgPurpose::Read).await?;
+        key_sampling::ctid_bounds(&mut session, &self.host, &table, parts).await
+    }
+
+    async fn mark(&self) -> Result<Option<WriteCounters>> {
+        let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
+        Ok(write_detection::read_write_marker(&mut session).await?)
+    }
+
+    async fn count(&self, table: &TableRef, most: u64) -> Result<u64> {
+        let mut session = self.host.open(Role::Target, PgPurpose::Read).await?;
+        let schema = self.host.schema_of(table.schema.as_deref());
+        let name = quote::qualified(schema, &table.name);
+        let sql =
+            format!("SELECT count(*)::text FROM (SELECT 1 FROM {name} LIMIT {most}) AS rows_of_it");
+        let rows = session.scalar(&sql).await?;
+        Ok(rows.and_then(|rows| rows.parse().ok()).unwrap_or(0))
+    }
+
+    async fn count_rows(&self, request: ReadRequest) -> Result<Option<u64>> {
+        let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
+        row_count::count_on_session(&mut session, &self.host, &request)
+            .await
+            .map(Some)
+    }
+
+    async fn count_coverage(
+        &self,
+        request: ReadRequest,
+    ) -> Result<Option<connector_base::Coverage>> {
+        row_count::count_coverage(&self.host, &request)
+            .await
+            .map(Some)
+    }
+
+    async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
+        Ok(Box::new(
+            reader::PostgresReader::open(&self.host, &request).await?,
+        ))
+    }
+
+    async fn fold(&self, request: ReadRequest) -> Result<Option<Digest>> {
+        checksum::compute_checksum(&self.host, &request).await
+    }
+
+    async fn machine(&self) -> Result<HostInfo> {
+        source_operations::read_host_info(&self.host).await
+    }
+
+    async fn snapshot(&self, request: &SnapshotRequest) -> Result<Box<dyn Snapshot>> {
+        Ok(Box::new(
+            snapshot::open_snapshot(&self.host, request).await?,
+        ))
+    }
+
+    async fn refresh(&self, objects: &mut Vec<SchemaObject>, spec: &JobSpec) -> Result<()> {
+        source_operations::refresh_objects(&self.host, objects, spec).await
+    }
+
+    async fn pieces(&self, read: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
+        let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
+        large_objects::read_chunks(&mut session, read).await
+    }
+
+    async fn accounts(&self, _: &Plan, spec: &JobSpec) -> Result<Vec<SchemaObject>> {
+        roles_and_grants::read_roles(&self.host, spec).await
+    }
+
+    async fn waits_for(&self, waiting: WaitCondition) -> Result<Option<String>> {
+        lock_waits::describe_blockers(&self.host, waiting).await
+    }
+
+    async fn gauge(&self) -> Result<Box<dyn LoadProbe>> {
+        Ok(Box::new(load_probe::open_load_probe(&self.host).await?))
+    }
+
+    async fn next_value(&self, table: &TableSchema) -> Result<Option<u64>> {
+        source_operations::next_sequence_value(&self.host, table).await
+    }
+
+    async fn check(&self, request: CheckRequest) -> Vec<Check> {
+        preflight::run_preflight(&self.host, &request).await
+    }
+
+    async fn hidden(&self, spec: &JobSpec, _: &[TableSchema]) -> Result<Vec<NotVisible>> {
+        unlogged_tables::unreadable_on_standby(&self.host, spec).await
+    }
+
+    async fn check_rows(&self, tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
+        constraint_violations::check_rows(&self.host, tables, to).await
+    }
+
+    fn pin_instance(&mut self, pin: connector_base::InstancePin) {
+        self.host.instance = Some(pin);
+    }
+
+    async fn signs(&self) -> Result<DatabaseIdentity> {
+        same_database::identity_markers(&self.host).await
+    }
+
+    async fn sees(&self, sign: &IdentityMarker) -> Result<bool> {
+        same_database::matches_marker(&self.host, sign).await
+    }
+
+    fn writable(&self) -> Result<&dyn TargetConnector> {
+        Ok(self)
+    }
+
+    fn followable(&self) -> Result<&dyn CdcSource> {
+        Ok(self)
+    }
+
+    fn guardable(&self) -> Result<&dyn WriteBlocker> {
+        Ok(self)
+    }
+}
+
+#[async_trait]
+impl TargetConnector for Postgres {
+    async fn occupied(&self, tables: &[TableRef]) -> Result<Vec<TargetTableState>> {
+        let mut session = self.host.open(Role::Target, PgPurpose::Read).await?;
+        let mut found = Vec::with_capacity(tables.len());
+        for table in tables {
+            found.push(ddl::table_occupancy(&mut session, &self.host, table).await?);
+        }
+        Ok(found)
+    }
+
+    async fn definitions(&self) -> Result<Vec<TableSchema>> {
+        let mut session = self.host.open(Role::Target, PgPurpose::Read).await?;
+        let schema = &self.host.schema;
+        session.set_search_path(&[schema]).await?;
+        inspection::existing_tables(&mut session, schema).await
+    }
+
+    fn ddl(&self, plan: &Plan) -> Vec<String> {
+        sql_builder::plan_statements(plan, &self.host.schema)
+    }
+
+    async fn rehearse(&self, plan: &Plan) -> Result<Option<connector_base::DdlDryRunResult>> {
+        dry_run::dry_run_ddl(&self.host, plan).await
+    }
+
+    async fn define(&self, work: DdlRequest) -> Result<()> {
+        ddl::run_ddl_task(&self.host, work).await
+    }
+
+    async fn put_pieces(&self, work: &DdlRequest, pieces: &[LargeObjectChunk]) -> Result<bool> {
+        large_objects::write_chunks(&self.host, work, pieces).await
+    }
+
+    async fn broken_keys(&self, table: &TablePlan) -> Result<Vec<String>> {
+        foreign_keys::describe_broken_keys(&self.host, table).await
+    }
+
+    async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>> {
+        Ok(Box::new(partition_writer::open_writer(
+            &self.host, txn, &table,
+        )))
+    }
+
+    async fn discard_partitions(
+        &self,
+        work: &DdlRequest,
+        outdated: &OutdatedPartitions,
+        rows: &ReadRequest,
+    ) -> Result<()> {
+        discard_partitions::delete_partitions(&self.host, work, outdated, rows).await
+    }
+
+    async fn resolve(&self, work: ResolveRequest) -> Result<(u32, u32)> {
+        let mut session = self.host.open(Role::Target, PgPurpose::Load).await?;
+        // Terminate any stale create task first, because it may be about to create the metadata
+        // tables.
+        job_lock::kill_holder(&mut session, &work.job).await?;
+        let books = metadata_tables::find(&mut session, &self.host).await?;
+        resolve_transactions::run(session, books, work).await
+    }
+
+    async fn discard(&self, place: &str) -> Result<()> {
+        let mut session = self.host.open(Role::Target, PgPurpose::Ddl).await?;
+        apply::drop_staging_schemas(&mut session, place).await
+    }
+
+    async fn applier(&self, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
+        apply::open_applier(&self.host, work)
+    }
+
+    async fn ledger_rows(&self, job: &JobUid) -> Result<Option<u64>> {
+        let mut session = self.host.open(Role::Target, PgPurpose::Load).await?;
+        match metadata_tables::find(&mut session, &self.host).await? {
+            Some(books) => books.ledger_rows(&mut session, job).await,
+            None => Ok(None),
+        }
+    }
+
+    async fn follow_mark(&self, job: &JobUid) -> Result<Option<Checkpoint>> {
+        let mut session = self.host.open(Role::Target, PgPurpose::Load).await?;
+        match metadata_tables::find(&mut session, &self.host).await? {
+            Some(books) => books.read_checkpoint(&mut session, job).await,
+            None => Ok(None),
+        }
+    }
+
+    async fn prepared(&self) -> Result<Vec<TxnId>> {
+        let mut session = self.host.open(Role::Target, PgPurpose::Load).await?;
+        Ok(two_phase_commit::list_prepared(&mut session).await?)
+    }
+}
+
+#[async_trait]
+impl CdcSource for Postgres {
+    async fn log_facts(&self, tables: &[TableSchema], spec: &JobSpec) -> Result<CdcAvailability> {
+        source_operations::cdc_availability(&self.host, tables, spec.set_replica_identity).await
+    }
+
+    async fn secure(&self, work: CaptureSetupRequest) -> Result<StartPosition> {
+        source_operations::establish_start_position(&self.host, work).await
+    }
+
+    async fn publish(&self, job: &JobUid, tables: &[TablePlan], sets: bool) -> Result<()> {
+        cdc::add_to_publication(&self.host, job, tables, sets).await
+    }
+
+    async fn release(&self, job: &JobUid) -> Result<()> {
+        source_operations::release_slot(&self.host, job).await
+    }
+
+    async fn log_end(&self) -> Result<Position> {
+        wal_end::current_wal_end(&self.host).await
+    }
+
+    async fn log_state(&self, job: &JobUid, position: &Position) -> Result<LogState> {
+        source_operations::read_wal_state(&self.host, job, position).await
+    }
+
+    async fn log_position(&self, text: &str) -> Result<StartPosition> {
+        source_operations::resolve_start_position(&self.host, text).await
+    }
+
+    async fn changes(&self, request: StreamRequest) -> Result<Box<dyn ChangeStream>> {
+        source_operations::open_change_stream(&self.host, request).await
+    }
+
+    fn rewind(&self, position: &Position, order: LogOrder) -> Option<Position> {
+        Some(source_operations::rewind(position, order.1))
+    }
+
+    fn is_in(&self, origin: &SourceTransaction, snapshot: &str) -> Result<bool> {
+        source_operations::is_visible_in_snapshot(origin, snapshot)
+    }
+
+    async fn hold(&self) -> Result<Option<LookupSnapshot>> {
+        Ok(Some(toast_fetch::hold_snapshot(&self.host).await?))
+    }
+
+    async fn attend(&self, job: &JobUid) -> Result<()> {
+        replication_slot::hold_liveness_lock(&self.host, job).await
+    }
+
+    async fn identify(&self, tables: &[TableSchema]) -> Result<()> {
+        cutover::set_full_identity(&self.host, tables).await
+    }
+
+    async fn kept(&self) -> Result<Vec<CdcResource>> {
+        replication_slot::list_slots(&self.host).await
+    }
+}

@@ -1,0 +1,73 @@
+//! Deletes the rows of committed partitions from the target, so that they can be copied again.
+//! Implements `TargetConnector::discard_partitions`.
+
+use common::base::limits;
+use common::protocol::snapshot_task::OutdatedPartitions;
+use connector_base::shared::recovery::metadata_tables::metadata_missing_error;
+use connector_base::shared::recovery::{self, discard_partitions};
+use connector_base::{DdlRequest, ReadRequest, Result, Role};
+
+use super::metadata_tables;
+use crate::connection::quote::{qualified, quote_literal};
+use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+use crate::read::reader::range_condition;
+
+pub async fn delete_partitions(
+    host: &PgEndpoint,
+    work: &DdlRequest,
+    outdated: &OutdatedPartitions,
+    rows: &ReadRequest,
+) -> Result<()> {
+    let mut session = host.open(Role::Target, PgPurpose::Load).await?;
+    let books = metadata_tables::find(&mut session, host)
+        .await?
+        .ok_or_else(metadata_missing_error)?;
+    recovery::register_ddl_session(&mut session, &books, work).await?;
+    let name = qualified(
+        host.schema_of(rows.table.schema.as_deref()),
+        &rows.table.name,
+    );
+    let triggers_off = session
+        .run("SET session_replication_role = replica")
+        .await
+        .is_ok();
+    if !triggers_off && has_delete_triggers(&mut session, &name).await? {
+        return Err(discard_partitions::would_fire_triggers(rows));
+    }
+    // ONLY excludes child tables. The job's rows are deleted through a partitioned table only if
+    // they were loaded through it.
+    let sql = format!(
+        "SELECT relkind::text FROM pg_catalog.pg_class WHERE oid = {}::regclass",
+        quote_literal(&name)
+    );
+    let is_partitioned = session.scalar(&sql).await?.as_deref() == Some("p");
+    let only = if is_partitioned && rows.form == common::schema::CellForm::Canonical {
+        ""
+    } else {
+        "ONLY "
+    };
+    let statements = if outdated.key.is_none() && work.spec.makes_tables() && !is_partitioned {
+        vec![format!("TRUNCATE ONLY {name}")]
+    } else {
+        discard_partitions::row_delete_sql(&format!("{only}{name}"), rows, range_condition)
+    };
+    session.run("BEGIN").await?;
+    if discard_partitions::delete_ledger_rows(&mut session, &books, &work.job, outdated).await? {
+        for sql in statements {
+            session.run_within(&sql, limits::DDL_DEADLINE_MS).await?;
+        }
+    }
+    session.run("COMMIT").await?;
+    Ok(())
+}
+
+/// Returns whether the table has enabled DELETE triggers, including those of foreign keys that
+/// reference it.
+async fn has_delete_triggers(session: &mut PgSession, table: &str) -> Result<bool> {
+    let sql = format!(
+        "SELECT '1' FROM pg_catalog.pg_trigger WHERE tgrelid = {}::regclass AND tgtype & 8 <> 0 AND tgenabled IN ('O', \
+         'A') LIMIT 1",
+        quote_literal(table)
+    );
+    Ok(session.row(&sql).await?.is_some())
+}

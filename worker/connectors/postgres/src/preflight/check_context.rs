@@ -1,0 +1,155 @@
+//! The context shared by all preflight checks of one server, with helpers to run queries and build
+//! results.
+
+use common::base::error_code::Code;
+use common::cdc::FollowMode;
+use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
+use common::schema::TableSchema;
+use common::spec::job::JobPurpose;
+use connector_base::shared::preflight::check_results::check_not_run;
+use connector_base::{CheckRequest, Result, Role};
+
+use crate::connection::quote::{qualified, quote_literal};
+use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+
+/// The session and request with which preflight checks run.
+pub struct PostgresChecker<'a> {
+    pub host: &'a PgEndpoint,
+    pub request: &'a CheckRequest,
+    pub end: CheckScope,
+    pub session: PgSession,
+}
+
+/// The degree to which a job depends on CDC.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum WalRequirement {
+    /// The job does not read the WAL.
+    Unused,
+    /// The job uses CDC if it is available.
+    Optional,
+    Required,
+}
+
+/// Opens a session for checks: read-only on a source, and writable on a target so that write
+/// privileges can be tested.
+pub async fn open_check_session(host: &PgEndpoint, role: Role) -> Result<PgSession> {
+    let purpose = match role {
+        Role::Source => PgPurpose::Read,
+        Role::Target => PgPurpose::Ddl,
+    };
+    let mut session = host.open_new(role, purpose).await?;
+    session.set_search_path(&[&host.schema]).await?;
+    Ok(session)
+}
+
+impl PostgresChecker<'_> {
+    /// Returns a check's result, converting an error into a failed check. Reconnects if the check
+    /// left the session broken.
+    pub async fn finish_check(&mut self, name: &str, answer: Result<Check>) -> Check {
+        if !self.session.is_alive()
+            && let Ok(session) = open_check_session(self.host, self.request.role).await
+        {
+            self.session = session;
+        }
+        match answer {
+            Ok(check) => check,
+            Err(error) => check_not_run(name, self.end, error),
+        }
+    }
+
+    pub fn passed(&self, name: &str, found: impl Into<String>) -> Check {
+        Check::passed(name, self.end, found)
+    }
+
+    pub fn warning(&self, name: &str, code: Code, found: impl Into<String>) -> Check {
+        Check::warning(name, self.end, code, found)
+    }
+
+    pub fn failed(&self, name: &str, code: Code, found: impl Into<String>) -> Check {
+        Check::failed(name, self.end, code, found)
+    }
+
+    pub fn wal_requirement(&self) -> WalRequirement {
+        match (&self.request.spec.purpose, self.request.spec.follow) {
+            (JobPurpose::Verify(_) | JobPurpose::Repair(_), _) | (_, FollowMode::Off) => {
+                WalRequirement::Unused
+            }
+            (_, FollowMode::Auto) => WalRequirement::Optional,
+            (_, FollowMode::PointInTime | FollowMode::Live) => WalRequirement::Required,
+        }
+    }
+
+    /// Reports a problem that prevents CDC: as a failure if the job requires CDC, and as a warning
+    /// otherwise.
+    pub fn cdc_unavailable(&self, name: &str, found: impl Into<String>, why: &str) -> Check {
+        let check = self.failed(name, Code::LogUnusable, found);
+        match self.wal_requirement() {
+            WalRequirement::Required => check.means(format!("{why}; this job requires CDC")),
+            WalRequirement::Optional | WalRequirement::Unused => Check {
+                grade: CheckOutcome::Warning,
+                ..check.means(format!(
+                    "{why}; the job will copy a consistent snapshot instead of using CDC"
+                ))
+            },
+        }
+    }
+
+    /// Returns the quoted, schema-qualified name of `table`.
+    pub fn qualified_name(&self, table: &TableSchema) -> String {
+        qualified(self.host.schema_of(table.schema.as_deref()), &table.name)
+    }
+
+    /// Returns the job's table names as an SQL `text[]` expression, or `None` if the job has no
+    /// tables.
+    pub fn table_names_array(&self) -> Option<String> {
+        let tables = self.request.tables.iter();
+        let list: Vec<String> = tables
+            .map(|table| quote_literal(&self.qualified_name(table)))
+            .collect();
+        (!list.is_empty()).then(|| format!("ARRAY[{}]::text[]", list.join(", ")))
+    }
+
+    /// Runs a query and returns its rows as text, with NULL as an empty string.
+    pub async fn query_rows(&mut self, sql: &str) -> Result<Vec<Vec<String>>> {
+        let rows = self.session.rows(sql).await?;
+        let texts = |row: Vec<Option<String>>| row.into_iter().map(Option::unwrap_or_default);
+        Ok(rows.into_iter().map(|row| texts(row).collect()).collect())
+    }
+
+    /// Runs a query and returns its first row, or an empty row if there is none.
+    pub async fn query_row(&mut self, sql: &str) -> Result<CheckRow> {
+        Ok(CheckRow(
+            self.query_rows(sql)
+                .await?
+                .into_iter()
+                .next()
+                .unwrap_or_default(),
+        ))
+    }
+
+    /// Returns the `reset_val` of a server setting, which ignores SET commands in this session.
+    pub async fn setting(&mut self, name: &str) -> Result<String> {
+        let sql = format!(
+            "SELECT coalesce(reset_val, '') FROM pg_catalog.pg_settings WHERE name = {}",
+            quote_literal(name)
+        );
+        Ok(self.session.scalar(&sql).await?.unwrap_or_default())
+    }
+}
+
+/// A result row of text values, accessed by column position.
+pub struct CheckRow(Vec<String>);
+
+impl CheckRow {
+    pub fn text(&self, at: usize) -> &str {
+        self.0.get(at).map_or("", String::as_str)
+    }
+
+    pub fn is_true(&self, at: usize) -> bool {
+        self.text(at) == "true"
+    }
+
+    pub fn number(&self, at: usize) -> i64 {
+        self.text(at).parse().unwrap_or(0)
+    }
+}

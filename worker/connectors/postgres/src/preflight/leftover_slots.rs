@@ -1,0 +1,74 @@
+//! Checks the source for replication slots and publications left by jobs that no longer run. The
+//! server retains WAL for an inactive slot until the disk is full.
+
+use common::base::error_code::Code;
+use common::plan::preflight_result::Check;
+use connector_base::Result;
+use connector_base::shared::preflight::check_results::{format_name_list, with_fixes};
+
+use super::check_context::PostgresChecker;
+use crate::cdc::replica_identity;
+use crate::cdc::replication_slot::has_running_job_sql;
+use crate::connection::quote::{ident, quote_literal};
+
+pub async fn check_leftovers(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+    let name = "left-behind";
+    if ask.session.server.in_recovery {
+        return Ok(ask.passed(name, "not applicable: CDC is not used on a standby"));
+    }
+    if ask.request.spec.chain.is_some() {
+        return Ok(ask.passed(
+            name,
+            "not applicable: incremental backups continue from the replication slot kept on \
+             the source",
+        ));
+    }
+    let slots = format!(
+        "SELECT slot_name::text, pg_size_pretty(pg_wal_lsn_diff(pg_current_wal_lsn(), restart_lsn)) FROM \
+         pg_catalog.pg_replication_slots WHERE NOT active AND slot_name ~ '^sterna_[0-9a-f]{{32}}' AND \
+         database = current_database() AND NOT {} ORDER BY 1",
+        has_running_job_sql("slot_name::text")
+    );
+    let publications = format!(
+        "SELECT pubname::text FROM pg_catalog.pg_publication WHERE pubname ~ '^sterna_[0-9a-f]{{32}}' AND \
+         NOT EXISTS (SELECT FROM pg_catalog.pg_replication_slots WHERE slot_name = pubname AND active) \
+         AND NOT {} ORDER BY 1",
+        has_running_job_sql("pubname::text")
+    );
+    let (mut found, mut fixes) = (Vec::new(), Vec::new());
+    for row in ask.query_rows(&slots).await? {
+        let cell = |at: usize| row.get(at).map_or("", String::as_str);
+        found.push(format!(
+            "replication slot {} retains {} of WAL",
+            cell(0),
+            cell(1)
+        ));
+        let slot = quote_literal(cell(0));
+        fixes.push(format!(
+            "SELECT pg_drop_replication_slot({})",
+            slot.trim_start()
+        ));
+    }
+    let publications = ask.query_rows(&publications).await?;
+    for publication in publications.into_iter().flatten() {
+        if found.is_empty() {
+            found.push(format!("publication {publication}"));
+        }
+        // The publication records the previous replica identities of its tables.
+        let before =
+            replica_identity::restore_identity_statements(&mut ask.session, &publication).await?;
+        fixes.push(format!("DROP PUBLICATION {}", ident(&publication)));
+        fixes.extend(before);
+    }
+    if found.is_empty() {
+        return Ok(ask.passed(name, "no leftover Sterna replication slots or publications"));
+    }
+    let check = ask
+        .warning(name, Code::CheckFound, format_name_list(&found))
+        .means(
+            "these belong to a stopped CDC job or to incremental backups; keep them if the job or \
+         the backups will continue; otherwise drop them, because they are not removed \
+         automatically and retained WAL will fill the source's disk",
+        );
+    Ok(with_fixes(check, fixes))
+}

@@ -1,0 +1,60 @@
+//! Preflight checks of a PostgreSQL source or target.
+//!
+//! Each check is a function that returns one named [`Check`]. If its query fails, that check is
+//! reported as failed. Checks leave nothing behind: privileges are tested in transactions that are
+//! rolled back.
+
+mod check_context;
+pub(crate) mod constraint_violations;
+mod leftover_slots;
+mod logical_replication;
+pub(crate) mod same_database;
+mod schema_objects;
+mod schema_privileges;
+mod server;
+mod source;
+mod target;
+mod target_triggers;
+
+use common::plan::preflight_result::{Check, CheckScope};
+use connector_base::shared::preflight::check_results::check_not_run;
+use connector_base::{CheckRequest, Role};
+
+use self::check_context::{PostgresChecker, open_check_session};
+use crate::connection::managed_services;
+use crate::connection::session::PgEndpoint;
+
+/// Runs all preflight checks for the server's role in the job. Implements `Connector::check`.
+pub async fn run_preflight(host: &PgEndpoint, request: &CheckRequest) -> Vec<Check> {
+    let end = match request.role {
+        Role::Source => CheckScope::Source,
+        Role::Target => CheckScope::Target,
+    };
+    let session = match open_check_session(host, request.role).await {
+        Ok(session) => session,
+        // The caller has already reported the connection failure in the `reachable` check.
+        Err(error) => return vec![check_not_run("version", end, error)],
+    };
+    let mut ask = PostgresChecker {
+        host,
+        request,
+        end,
+        session,
+    };
+    let mut checks = server::run_server_checks(&mut ask).await;
+    match request.role {
+        Role::Source => {
+            checks.extend(source::run_source_checks(&mut ask).await);
+            checks.extend(logical_replication::run_cdc_checks(&mut ask).await);
+            let answer = leftover_slots::check_leftovers(&mut ask).await;
+            checks.push(ask.finish_check("left-behind", answer).await);
+        }
+        Role::Target => checks.extend(target::run_target_checks(&mut ask).await),
+    }
+    if let Some(role) = managed_services::detect_service_role(&mut ask.session).await {
+        for check in &mut checks {
+            managed_services::adapt_remedies(&mut check.fixes, &role);
+        }
+    }
+    checks
+}

@@ -1,0 +1,124 @@
+//! Checks that the job's non-table objects can be created on the target: the required extensions,
+//! locales, dictionary files and roles exist, and no conflicting object has the same name.
+
+use common::base::error_code::Code;
+use common::plan::naming::shell_word;
+use common::plan::preflight_result::Check;
+use common::schema::SchemaObject;
+use common::spec::job;
+use connector_base::Result;
+use connector_base::shared::preflight::check_results::{
+    format_name_list, object_conflict_check, with_fixes,
+};
+
+use super::check_context::PostgresChecker;
+use crate::connection::quote::ident;
+use crate::ddl::create_objects::{ExistingObjects, ensure_no_conflicts, object_key};
+use crate::ddl::sql_builder;
+
+/// Object kinds that depend on no table and can therefore be created as a test, in creation order.
+const TESTABLE_KINDS: [&str; 4] = ["schema", "extension", "collation", "text search dictionary"];
+/// SQLSTATEs that indicate that an object with the same name already exists.
+const DUPLICATE_SQLSTATES: [&str; 2] = ["42710", "23505"];
+
+pub async fn check_objects(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+    let name = "objects";
+    let request = ask.request;
+    if request.objects.is_empty() || ask.session.server.in_recovery {
+        return Ok(ask.passed(name, "the job creates no objects other than tables"));
+    }
+    let there = match ensure_no_conflicts(&mut ask.session, &request.spec, &request.objects).await {
+        Ok(there) => there,
+        Err(error) => return object_conflict_check(error),
+    };
+    let refused = try_create_objects(ask, &there).await?;
+    let Some((_, code, _)) = refused.first() else {
+        return Ok(ask.passed(
+            name,
+            "the target has the prerequisites of the source's schema objects (tested and \
+             rolled back)",
+        ));
+    };
+    let found: Vec<String> = { refused.iter() }
+        .map(|(object, _, why)| format!("{} {}: {why}", object.kind, object.name))
+        .collect();
+    let check = ask.failed(name, *code, format_name_list(&found));
+    let check = check.means(
+        "these objects cannot be created on the target, and migrated tables, views or \
+         functions may depend on them",
+    );
+    Ok(with_fixes(
+        check,
+        refused
+            .iter()
+            .map(|(object, code, _)| remedy_for(object, *code, &ask.host.database)),
+    ))
+}
+
+/// Creates the missing objects in a transaction that is rolled back. Returns the objects that the
+/// server rejected, with error code and message.
+async fn try_create_objects<'a>(
+    ask: &mut PostgresChecker<'a>,
+    there: &ExistingObjects,
+) -> Result<Vec<(&'a SchemaObject, Code, String)>> {
+    let objects = ask.request.objects.iter();
+    let objects: Vec<&SchemaObject> = objects
+        .filter(|one| {
+            TESTABLE_KINDS.contains(&one.kind.as_str()) && !there.contains_key(&object_key(one))
+        })
+        .collect();
+    let mut refused = Vec::new();
+    if objects.iter().all(|object| object.kind == "schema") {
+        return Ok(refused);
+    }
+    let schema = format!("CREATE SCHEMA IF NOT EXISTS {}", ident(&ask.host.schema));
+    ask.session.run("BEGIN READ WRITE").await?;
+    let statements = objects
+        .into_iter()
+        .map(|object| (Some(object), sql_builder::object_script(object)));
+    for (object, sql) in [(None, schema)].into_iter().chain(statements) {
+        let Err(failed) = ask.session.run(&format!("SAVEPOINT tried; {sql}")).await else {
+            continue;
+        };
+        if !ask.session.is_alive() {
+            return Err(failed.into());
+        }
+        ask.session.run("ROLLBACK TO tried").await?;
+        // A separate check reports missing schema privileges.
+        let object = object.filter(|object| object.kind != "schema");
+        if let Some(object) =
+            object.filter(|_| !DUPLICATE_SQLSTATES.contains(&failed.sqlstate.as_str()))
+        {
+            let failure = failed.error.failure;
+            let code = match failure.code {
+                Code::Privileges => Code::Privileges,
+                _ => Code::CheckFound,
+            };
+            refused.push((object, code, failure.what));
+        }
+    }
+    ask.session.run("ROLLBACK").await?;
+    Ok(refused)
+}
+
+fn remedy_for(object: &SchemaObject, code: Code, database: &str) -> String {
+    let create = object.statements.first().map_or("", String::as_str);
+    match (code, object.kind.as_str()) {
+        (Code::Privileges, _) => format!("{create}; -- run as a superuser in database {database}"),
+        (_, "extension") => format!(
+            "-- install extension {} on the target host, or exclude it with -x {}",
+            object.name,
+            shell_word(&job::exact_pattern(&object.title()))
+        ),
+        (_, "collation") => {
+            format!(
+                "-- install the locale on the target host so that this statement succeeds: \
+                 {create}"
+            )
+        }
+        _ => format!(
+            "-- install the dictionary files on the target host so that this statement \
+             succeeds: {create}"
+        ),
+    }
+}

@@ -1,0 +1,411 @@
+//! Preflight checks that apply to both source and target servers: version, encoding, collations,
+//! settings, open transactions and connection limits.
+
+use common::base::error_code::Code;
+use common::plan::preflight_result::{Check, CheckScope};
+use common::throttle::{self, Replica};
+use connector_base::shared::preflight::check_results::{format_name_list, with_fixes};
+use connector_base::{NotVisible, Probed, Result};
+
+use super::check_context::PostgresChecker;
+use crate::connection::quote::ident;
+use crate::connection::stats_visibility;
+
+/// Oldest supported server version, as `server_version_num`.
+const VERSION_MIN: u32 = 140_000;
+/// Age after which an open transaction is reported as long-running.
+const LONG_TRANSACTION_SECONDS: u32 = 60;
+/// Time after which a session that is idle in a transaction is reported as possibly abandoned.
+const IDLE_TRANSACTION_SECONDS: u32 = 5;
+/// Number of free connections that a job with a few workers needs.
+const CONNECTIONS_MIN: i64 = 12;
+
+pub async fn run_server_checks(ask: &mut PostgresChecker<'_>) -> Vec<Check> {
+    let mut checks = vec![check_version(ask), check_encoding(ask)];
+    let answer = check_collations(ask).await;
+    checks.push(ask.finish_check("collations", answer).await);
+    let answer = check_time_zone(ask).await;
+    checks.push(ask.finish_check("time-zone", answer).await);
+    let answer = check_timeouts(ask).await;
+    checks.push(ask.finish_check("timeouts", answer).await);
+    let answer = check_prepared_transactions(ask).await;
+    checks.push(ask.finish_check("prepared-transactions", answer).await);
+    let answer = check_long_transactions(ask).await;
+    checks.push(ask.finish_check("long-transactions", answer).await);
+    let answer = check_connections(ask).await;
+    checks.push(ask.finish_check("connections", answer).await);
+    if let Some(answer) = check_throttle_statistics(ask).await.transpose() {
+        checks.push(ask.finish_check("throttle", answer).await);
+    }
+    if let Some(answer) = check_damaged_pages(ask).await.transpose() {
+        checks.push(ask.finish_check("damaged-pages", answer).await);
+    }
+    checks
+}
+
+/// Warns if the job has a load or lag limit for this server that the role lacks the privileges to
+/// measure.
+async fn check_throttle_statistics(ask: &mut PostgresChecker<'_>) -> Result<Option<Check>> {
+    let here = match ask.end {
+        CheckScope::Target => throttle::MonitoredSide::Target,
+        CheckScope::Source | CheckScope::Both => throttle::MonitoredSide::Source,
+    };
+    let limits = &ask.request.spec.throttle;
+    let is_listed =
+        |replica: &Replica| matches!(replica, Replica::Listed { end, .. } if *end == here);
+    let is_limited = !limits.max_load.of(here).is_empty()
+        || !limits.critical_load.of(here).is_empty()
+        || limits.replicas.iter().any(is_listed);
+    let sql = "SELECT pg_has_role('pg_read_all_stats', 'USAGE')::text";
+    if !is_limited || ask.query_row(sql).await?.is_true(0) {
+        return Ok(None);
+    }
+    let unknown = stats_visibility::missing_stats_privilege(
+        ask.host,
+        "the load of other roles or replica lag",
+    );
+    let means =
+        "the job runs at a tenth of its speed while active_sessions or lag cannot be measured";
+    Ok(Some(unknown.warning("throttle", ask.end, means)))
+}
+
+/// Warns of settings that turn read errors into missing or wrong rows. Only a superuser can set them,
+/// usually to salvage data, so sessions keep them.
+async fn check_damaged_pages(ask: &mut PostgresChecker<'_>) -> Result<Option<Check>> {
+    let sql = "SELECT name FROM unnest(ARRAY['zero_damaged_pages', 'ignore_checksum_failure']) name \
+               WHERE current_setting(name) = 'on'";
+    Ok(ask.session.scalar(sql).await?.map(|setting| {
+        let subject = format!("whether pages are damaged, because {setting} is on");
+        let fix = format!("ALTER SYSTEM SET {setting} = off; -- then reload the server");
+        let means = "rows of a damaged page would be missing or wrong without an error";
+        NotVisible::new(subject, fix).warning("damaged-pages", ask.end, means)
+    }))
+}
+
+/// Fails if a definition of a SQL_ASCII source is not UTF-8: sessions decode such bytes as U+FFFD.
+fn check_definition_encoding(ask: &PostgresChecker<'_>) -> Option<Check> {
+    let is_damaged = |text: &String| text.contains(char::REPLACEMENT_CHARACTER);
+    let mut names = Vec::new();
+    if ask.request.spec.purpose.is_migration() && ask.request.spec.makes_tables() {
+        let tables = ask.request.tables.iter();
+        let tables =
+            tables.filter(|table| serde_json::to_string(table).is_ok_and(|all| is_damaged(&all)));
+        names.extend(tables.map(|table| format!("table {}", table.full_name())));
+    }
+    let objects = ask.request.objects.iter();
+    let objects = objects.filter(|object| object.statements.iter().any(is_damaged));
+    names.extend(objects.map(|object| object.title()));
+    if names.is_empty() {
+        return None;
+    }
+    let found = format!(
+        "server_encoding is SQL_ASCII, and these definitions contain bytes that are not UTF-8: {}",
+        format_name_list(&names)
+    );
+    let check = ask
+        .failed("encoding", Code::UnsupportedTable, found)
+        .means(
+            "these bytes would be replaced at the target, which changes what the definitions mean",
+        )
+        .fix("-- redefine them in UTF-8, or exclude them with -x and copy them with pg_dump");
+    Some(check)
+}
+
+fn check_version(ask: &PostgresChecker<'_>) -> Check {
+    let found = format!("PostgreSQL {}", ask.session.server.version);
+    if ask.session.server.version_num >= VERSION_MIN {
+        ask.passed("version", found)
+    } else {
+        ask.failed("version", Code::NotBuilt, found)
+            .means("PostgreSQL versions before 14 are not supported")
+            .fix("upgrade the server to PostgreSQL 14 or newer")
+    }
+}
+
+fn check_encoding(ask: &PostgresChecker<'_>) -> Check {
+    let encoding = ask.session.server.server_encoding.clone();
+    if encoding == "SQL_ASCII"
+        && ask.end == CheckScope::Source
+        && let Some(failed) = check_definition_encoding(ask)
+    {
+        return failed;
+    }
+    let found = format!("server_encoding is {encoding}");
+    match (encoding.as_str(), ask.end) {
+        ("UTF8", _) => ask.passed("encoding", found),
+        ("SQL_ASCII", CheckScope::Source) => ask
+            .warning("encoding", Code::CheckFound, found)
+            .means(
+                "SQL_ASCII does not define an encoding, so text is copied byte for byte; a \
+                 value that is not valid UTF-8 stops the job if the target requires UTF-8",
+            )
+            .fix("dump the database and restore it into one with ENCODING 'UTF8'"),
+        (_, CheckScope::Source) => ask.passed(
+            "encoding",
+            format!("{found}; the server converts text to UTF8 when it is read"),
+        ),
+        _ => {
+            let new = format!("{}_utf8", ask.host.database);
+            let name = ident(&new);
+            ask.warning("encoding", Code::CheckFound, found)
+                .means(
+                    "the job fails if a row contains a character that the target's encoding \
+                     cannot represent",
+                )
+                .fix(format!(
+                    "CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'"
+                ))
+                .fix(format!("-- then use database {new} in the target URL"))
+        }
+    }
+}
+
+/// Warns about collation version mismatches. After a collation library upgrade, existing indexes
+/// may be in the wrong order, so queries can miss rows.
+async fn check_collations(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+    let name = "collations";
+    // Looking up the actual version of every collation is slow, so only user-defined collations and
+    // those in use are checked.
+    let mut sql = "WITH used AS MATERIALIZED (SELECT c.oid, format('%I.%I', n.nspname, c.collname) \
+         AS name, c.collversion FROM pg_catalog.pg_collation c JOIN pg_catalog.pg_namespace n ON \
+         n.oid = c.collnamespace WHERE c.collversion IS NOT NULL AND (n.nspname <> 'pg_catalog' OR \
+         c.oid IN (SELECT a.attcollation FROM pg_catalog.pg_attribute a WHERE a.attrelid >= 16384))) \
+         SELECT name, collversion, pg_collation_actual_version(oid), 'ALTER COLLATION ' || name || \
+         ' REFRESH VERSION' FROM used WHERE collversion <> pg_collation_actual_version(oid)"
+        .to_owned();
+    if ask.session.server.version_num >= 150_000 {
+        sql.push_str(
+            " UNION ALL SELECT format('database %I', datname), datcollversion, \
+             pg_database_collation_actual_version(oid), format('ALTER DATABASE %I REFRESH \
+             COLLATION VERSION', datname) FROM pg_catalog.pg_database WHERE datname = \
+             current_database() AND datcollversion IS NOT NULL AND datcollversion <> \
+             pg_database_collation_actual_version(oid)",
+        );
+    }
+    let rows = ask.query_rows(&sql).await?;
+    if rows.is_empty() {
+        return Ok(ask.passed(
+            name,
+            "all recorded collation versions match the installed versions",
+        ));
+    }
+    let cell = |row: &[String], at: usize| row.get(at).cloned().unwrap_or_default();
+    let other: Vec<String> = rows
+        .iter()
+        .map(|row| {
+            let (made, now) = (cell(row, 1), cell(row, 2));
+            format!(
+                "{} was created with collation version {made}, but version {now} is installed",
+                cell(row, 0)
+            )
+        })
+        .collect();
+    let reindex = format!("REINDEX DATABASE {}", ident(&ask.host.database));
+    let check = ask
+        .warning(name, Code::CheckFound, format_name_list(&other))
+        .means(
+            "text indexes may not match the server's current sort order, so rows can be \
+             missed or read twice",
+        )
+        .fix(reindex);
+    Ok(with_fixes(check, rows.iter().map(|row| cell(row, 3))))
+}
+
+async fn check_time_zone(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+    let zone = ask.setting("TimeZone").await?;
+    let found = format!("TimeZone is {zone}; Sterna's sessions always use UTC");
+    Ok(ask.passed("time-zone", found))
+}
+
+/// Lists the timeouts configured for the role or database. The check is informational, because
+/// Sterna's sessions override them.
+async fn check_timeouts(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+    let sql = "SELECT name || ' = ' || reset_val FROM pg_catalog.pg_settings WHERE name IN \
+         ('statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout', \
+         'idle_session_timeout', 'transaction_timeout') AND reset_val <> '0' ORDER BY 1";
+    let set: Vec<String> = ask.query_rows(sql).await?.into_iter().flatten().collect();
+    let found = if set.is_empty() {
+        "no timeout is set for this role".to_owned()
+    } else {
+        format!(
+            "{}; Sterna overrides these timeouts in its own sessions",
+            set.join(", ")
+        )
+    };
+    Ok(ask.passed("timeouts", found))
+}
+
+async fn check_prepared_transactions(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+    let name = "prepared-transactions";
+    let sql = "SELECT gid, database::text, owner::text, date_trunc('second', prepared)::text, \
+         (database = current_database())::text, 'ROLLBACK PREPARED ' || quote_literal(gid) FROM \
+         pg_catalog.pg_prepared_xacts ORDER BY prepared";
+    let rows = ask.query_rows(sql).await?;
+    let mut found = Vec::new();
+    let mut fixes = Vec::new();
+    for row in &rows {
+        let cell = |at: usize| row.get(at).map_or("", String::as_str);
+        let (gid, here) = (cell(0), cell(4) == "true");
+        // A prepared transaction in another database blocks only the creation of a replication
+        // slot.
+        if !here && ask.end == CheckScope::Target {
+            continue;
+        }
+        let (database, owner, since) = (cell(1), cell(2), cell(3));
+        found.push(format!(
+            "transaction {gid}, prepared by {owner} in database {database} at {since}"
+        ));
+        fixes.push(match (gid.starts_with("sterna/"), here) {
+            (true, _) => format!(
+                "-- {gid}: run `sterna operator txn list` to find the job that owns this \
+                 transaction"
+            ),
+            (false, true) => cell(5).to_owned(),
+            (false, false) => format!("{}; -- in database {database}", cell(5)),
+        });
+    }
+    if found.is_empty() {
+        return Ok(ask.passed(name, "no prepared transactions are pending"));
+    }
+    let means = match ask.end {
+        CheckScope::Target => {
+            "a prepared transaction holds its locks until it is committed or rolled back, \
+             even across restarts; a job that needs those locks waits and then fails"
+        }
+        _ => {
+            "a prepared transaction blocks the creation of a replication slot, so CDC cannot \
+             start until it ends; its uncommitted changes are not copied"
+        }
+    };
+    let check = ask
+        .warning(name, Code::OpenTransaction, format_name_list(&found))
+        .means(format!(
+            "{means}. To keep its changes, use COMMIT PREPARED instead of rolling it back"
+        ));
+    Ok(with_fixes(check, fixes))
+}
+
+async fn check_long_transactions(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+    let name = "long-transactions";
+    // Details of other sessions are NULL if the role lacks the privilege to see them.
+    let sql = format!(
+        "SELECT pid::text, usename::text, coalesce(state, ''), date_trunc('second', \
+         xact_start)::text FROM pg_catalog.pg_stat_activity WHERE datname = current_database() AND \
+         backend_type = 'client backend' AND pid <> pg_backend_pid() AND application_name <> \
+         'sterna' AND xact_start IS NOT NULL AND (xact_start < clock_timestamp() - interval \
+         '{LONG_TRANSACTION_SECONDS} s' OR state LIKE 'idle in transaction%' AND state_change < \
+         clock_timestamp() - interval '{IDLE_TRANSACTION_SECONDS} s') ORDER BY xact_start"
+    );
+    let rows = ask.query_rows(&sql).await?;
+    if rows.is_empty() {
+        // Every open transaction holds a lock, and locks are visible to all roles.
+        let open = "datname = current_database() AND application_name <> 'sterna' AND \
+                    pid IN (SELECT pid FROM pg_catalog.pg_locks)";
+        let subject = "the age of open transactions";
+        return Ok(
+            match stats_visibility::probe_session_visibility(
+                &mut ask.session,
+                ask.host,
+                open,
+                subject,
+            )
+            .await?
+            {
+                Probed::Known(()) => ask.passed(
+                    name,
+                    format!(
+                        "no open transaction is idle or older than {LONG_TRANSACTION_SECONDS} s"
+                    ),
+                ),
+                Probed::Unknown(unknown) => unknown.warning(
+                    name,
+                    ask.end,
+                    "a long-running transaction could block the job",
+                ),
+            },
+        );
+    }
+    let cell = |row: &[String], at: usize| row.get(at).cloned().unwrap_or_default();
+    let found: Vec<String> = rows
+        .iter()
+        .map(|row| {
+            let (pid, user, state, since) =
+                (cell(row, 0), cell(row, 1), cell(row, 2), cell(row, 3));
+            format!(
+                "session {pid} of user {user} ({state}) has had a transaction open since \
+                 {since}"
+            )
+        })
+        .collect();
+    let means = match ask.end {
+        CheckScope::Target => {
+            "the locks of a long-running transaction can block the job, and the transaction \
+             prevents VACUUM from removing dead rows"
+        }
+        _ => {
+            "a CDC job waits for all open transactions to end before it starts copying, and \
+             fails after several minutes"
+        }
+    };
+    let check = ask
+        .warning(name, Code::OpenTransaction, format_name_list(&found))
+        .means(means);
+    let ends = rows
+        .iter()
+        .map(|row| format!("SELECT pg_terminate_backend({})", cell(row, 0)));
+    Ok(with_fixes(check, ends))
+}
+
+async fn check_connections(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+    let name = "connections";
+    let sql = "SELECT (current_setting('max_connections')::int8 - CASE WHEN r.rolsuper THEN 0 ELSE \
+         current_setting('superuser_reserved_connections')::int8 END - (SELECT count(*) FROM \
+         pg_catalog.pg_stat_activity WHERE backend_type = 'client backend' OR backend_type IS \
+         NULL))::text, CASE WHEN r.rolconnlimit >= 0 AND NOT r.rolsuper THEN r.rolconnlimit - \
+         (SELECT count(*) FROM pg_catalog.pg_stat_activity WHERE usesysid = r.oid) END::text, CASE \
+         WHEN d.datconnlimit >= 0 AND NOT r.rolsuper THEN d.datconnlimit - (SELECT count(*) FROM \
+         pg_catalog.pg_stat_activity WHERE datid = d.oid) END::text, r.rolname::text, \
+         current_setting('max_connections') FROM pg_catalog.pg_roles r, pg_catalog.pg_database d \
+         WHERE r.rolname = current_user AND d.datname = current_database()";
+    let line = ask.query_row(sql).await?;
+    let (role, database) = (ident(line.text(3)), ident(&ask.host.database));
+    let max = line.number(4) + 50;
+    let limits = [
+        (
+            0,
+            "max_connections",
+            format!("ALTER SYSTEM SET max_connections = {max}; -- then restart the server"),
+        ),
+        (
+            1,
+            "the role's CONNECTION LIMIT",
+            format!("ALTER ROLE {role} CONNECTION LIMIT -1"),
+        ),
+        (
+            2,
+            "the database's CONNECTION LIMIT",
+            format!("ALTER DATABASE {database} CONNECTION LIMIT -1"),
+        ),
+    ];
+    let mut found = Vec::new();
+    let mut fixes = Vec::new();
+    for (at, what, fix) in limits {
+        if !line.text(at).is_empty() && line.number(at) < CONNECTIONS_MIN {
+            let left = line.number(at).max(0);
+            found.push(format!(
+                "{what} allows only {left} more connections, and a job typically needs \
+                 {CONNECTIONS_MIN}"
+            ));
+            fixes.push(fix);
+        }
+    }
+    if found.is_empty() {
+        let found = format!("{} of {} connections are free", line.text(0), line.text(4));
+        return Ok(ask.passed(name, found));
+    }
+    let check = ask.warning(name, Code::CheckFound, found.join("; ")).means(
+        "each worker slot uses its own connection, plus one for catalog queries; use \
+             fewer worker slots or raise the connection limit",
+    );
+    Ok(with_fixes(check, fixes))
+}

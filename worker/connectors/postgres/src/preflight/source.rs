@@ -1,0 +1,215 @@
+//! Preflight checks that the source can be read completely: standby status, SELECT privileges,
+//! row-level security and invalid indexes.
+
+use common::base::error_code::{Code, Failure};
+use common::plan::preflight_result::Check;
+use connector_base::Result;
+use connector_base::shared::preflight::check_results::{format_name_list, with_fixes};
+
+use super::check_context::{PostgresChecker, WalRequirement};
+use crate::connection::quote::{ident, idents, quote_literal};
+
+pub async fn run_source_checks(ask: &mut PostgresChecker<'_>) -> Vec<Check> {
+    let mut checks = vec![check_standby(ask)];
+    let tried = test_read_access(ask).await;
+    let (rights, rows) = match tried {
+        Ok(tried) => (
+            check_privileges(ask, &tried).await,
+            Ok(check_row_security(ask, &tried)),
+        ),
+        Err(error) => (Err(error.clone()), Err(error)),
+    };
+    checks.push(ask.finish_check("privileges", rights).await);
+    checks.push(ask.finish_check("row-security", rows).await);
+    let answer = check_invalid_indexes(ask).await;
+    checks.push(ask.finish_check("indexes", answer).await);
+    checks
+}
+
+/// Reports a source that is a standby, which can be copied but cannot be used for CDC.
+fn check_standby(ask: &PostgresChecker<'_>) -> Check {
+    let name = "read-only";
+    if !ask.session.server.in_recovery {
+        return ask.passed(name, "the server is a primary");
+    }
+    let found = "the server is a standby";
+    let fix = "-- use the primary server in the source URL";
+    match ask.wal_requirement() {
+        WalRequirement::Unused => ask
+            .warning(name, Code::CheckFound, found)
+            .means("a recovery conflict on the standby can cancel long-running reads")
+            .fix(fix),
+        _ => ask
+            .cdc_unavailable(name, found, "CDC can read changes only from a primary")
+            .fix(fix),
+    }
+}
+
+/// The result of testing read access to the job's tables.
+struct ReadAccess {
+    denied: Vec<DeniedTable>,
+    table_count: usize,
+}
+
+struct DeniedTable {
+    schema: String,
+    /// The quoted, schema-qualified table name.
+    table: String,
+    message: String,
+    row_security: bool,
+}
+
+/// Runs `SELECT … LIMIT 0` on every table, which requires the same privileges as reading all rows.
+async fn test_read_access(ask: &mut PostgresChecker<'_>) -> Result<ReadAccess> {
+    let tables: Vec<(String, String, String)> = ask
+        .request
+        .tables
+        .iter()
+        .map(|table| {
+            let columns = idents(table.copied_columns().map(|column| column.name.as_str()));
+            let schema = ask.host.schema_of(table.schema.as_deref()).to_owned();
+            let sql = ask.qualified_name(table);
+            (
+                schema,
+                sql.clone(),
+                format!("SELECT {columns} FROM ONLY {sql} LIMIT 0"),
+            )
+        })
+        .collect();
+    let mut refused = Vec::new();
+    for (schema, table, sql) in &tables {
+        let failed = match ask.session.rows(sql).await {
+            Ok(_) => continue,
+            Err(failed) => failed,
+        };
+        let Failure { code, what, .. } = &failed.error.failure;
+        if *code != Code::Privileges {
+            return Err(failed.into());
+        }
+        // Row security and a missing privilege share one SQLSTATE.
+        let secured = format!(
+            "SELECT CASE WHEN has_schema_privilege({}, 'USAGE') THEN row_security_active({}::text) END::text",
+            quote_literal(schema),
+            quote_literal(table)
+        );
+        refused.push(DeniedTable {
+            schema: schema.clone(),
+            table: table.clone(),
+            row_security: ask.query_row(&secured).await?.is_true(0),
+            message: what.clone(),
+        });
+    }
+    Ok(ReadAccess {
+        denied: refused,
+        table_count: tables.len(),
+    })
+}
+
+async fn check_privileges(ask: &mut PostgresChecker<'_>, tried: &ReadAccess) -> Result<Check> {
+    let name = "privileges";
+    let refused: Vec<&DeniedTable> = tried
+        .denied
+        .iter()
+        .filter(|one| !one.row_security)
+        .collect();
+    let user = ident(&ask.host.options.user);
+    if refused.is_empty() {
+        let found = format!("all tables ({}) are readable", tried.table_count);
+        return Ok(ask.passed(name, found));
+    }
+    let mut fixes = Vec::new();
+    for one in &refused {
+        let usage = format!(
+            "SELECT has_schema_privilege({}, 'USAGE')::text",
+            quote_literal(&one.schema)
+        );
+        if !ask.query_row(&usage).await?.is_true(0) {
+            let fix = format!("GRANT USAGE ON SCHEMA {} TO {user}", ident(&one.schema));
+            if !fixes.contains(&fix) {
+                fixes.push(fix);
+            }
+        }
+        // Table privileges cannot be tested without USAGE on the schema, so both grants are
+        // suggested.
+        fixes.push(format!("GRANT SELECT ON {} TO {user}", one.table));
+    }
+    let names: Vec<String> = refused.iter().map(|one| one.table.clone()).collect();
+    let said = refused.first().map_or("", |one| one.message.as_str());
+    let check = ask
+        .failed(
+            name,
+            Code::Privileges,
+            format!(
+                "role {user} cannot read {} ({said})",
+                format_name_list(&names)
+            ),
+        )
+        .means("these tables cannot be copied or verified");
+    Ok(with_fixes(check, fixes))
+}
+
+/// Fails if row-level security applies to a job table. Sessions set `row_security = off`, so
+/// reading such a table raises an error instead of omitting rows.
+fn check_row_security(ask: &PostgresChecker<'_>, tried: &ReadAccess) -> Check {
+    let name = "row-security";
+    let hidden = tried.denied.iter().filter(|one| one.row_security);
+    let names: Vec<String> = hidden.map(|one| one.table.clone()).collect();
+    if names.is_empty() {
+        return ask.passed(name, "row-level security hides no rows from this role");
+    }
+    let user = ident(&ask.host.options.user);
+    ask.failed(
+        name,
+        Code::Privileges,
+        format!(
+            "row-level security policies hide rows of {} from role {user}",
+            format_name_list(&names)
+        ),
+    )
+    .means(
+        "Sterna does not read these tables, because the hidden rows would be missing from the \
+         copy",
+    )
+    .fix(format!("ALTER ROLE {user} BYPASSRLS"))
+    .fix(
+        "-- if BYPASSRLS cannot be granted, connect as the table owner or exclude the tables \
+         with -x",
+    )
+}
+
+async fn check_invalid_indexes(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+    let name = "indexes";
+    let list: Vec<String> = ask
+        .request
+        .tables
+        .iter()
+        .map(|table| quote_literal(&ask.qualified_name(table)))
+        .collect();
+    if list.is_empty() {
+        return Ok(ask.passed(name, "the job has no tables"));
+    }
+    let sql = format!(
+        "SELECT i.indexrelid::regclass::text, format('REINDEX INDEX %s', \
+         i.indexrelid::regclass) FROM pg_catalog.pg_index i WHERE NOT (i.indisvalid AND \
+         i.indisready) AND i.indrelid = ANY (ARRAY(SELECT to_regclass(n) FROM \
+         unnest(ARRAY[{}]::text[]) n)) ORDER BY 1",
+        list.join(", ")
+    );
+    let rows = ask.query_rows(&sql).await?;
+    if rows.is_empty() {
+        return Ok(ask.passed(name, "every index is valid"));
+    }
+    let cell = |row: &[String], at: usize| row.get(at).cloned().unwrap_or_default();
+    let names: Vec<String> = rows.iter().map(|row| cell(row, 0)).collect();
+    let check = ask
+        .warning(
+            name,
+            Code::CheckFound,
+            format!("invalid indexes: {}", format_name_list(&names)),
+        )
+        .means(
+            "an invalid index, usually left by a failed CREATE INDEX CONCURRENTLY, is not \
+             migrated; rebuild it on the source if the target needs it",
+        );
+    Ok(with_fixes(check, rows.iter().map(|row| cell(row, 1))))
+}

@@ -1,0 +1,184 @@
+//! Reads a SELECT through a suspended portal, a limited number of rows at a time, and converts the
+//! rows to the COPY format.
+//!
+//! Throttled jobs use this instead of COPY, which runs megabytes ahead into the socket buffers. A
+//! portal limits how much work the server does at once and makes that work measurable.
+
+use crate::connection::copy_format::binary_copy;
+use crate::connection::copy_format::text_copy::escape;
+
+/// The Sync message, which ends any current statement. The server always responds to it.
+pub const SYNC: [u8; 5] = [b'S', 0, 0, 0, 4];
+
+/// Size of the largest integer field in a DataRow message. With this many bytes available, decoding
+/// always makes progress.
+pub const LENGTH_FIELD_BYTES: usize = 4;
+
+/// The state of an open portal whose rows are converted to the COPY format.
+pub struct Portal {
+    binary: bool,
+    /// True once the binary COPY header has been emitted.
+    header_written: bool,
+    /// The progress within a partly converted text row.
+    row: Option<DataRowProgress>,
+}
+
+/// The position within a DataRow message, which has a field count followed by each field's length
+/// (-1 for NULL) and bytes.
+struct DataRowProgress {
+    field_count: u16,
+    /// Number of fields whose length has been read.
+    fields_started: u16,
+    /// Bytes still to be read of the current field.
+    bytes_left: usize,
+}
+
+impl Portal {
+    pub fn new(binary: bool) -> Portal {
+        Portal {
+            binary,
+            header_written: false,
+            row: None,
+        }
+    }
+
+    /// Converts a DataRow message, or its next chunk, to the COPY format, replacing the contents of
+    /// `out`. Returns the number of input bytes consumed, which excludes an incomplete length field
+    /// and anything after the row.
+    pub fn convert_row(&mut self, piece: &[u8], out: &mut Vec<u8>) -> usize {
+        out.clear();
+        if !self.binary {
+            let mut rest = piece;
+            while self.step(&mut rest, out).is_some() {}
+            return piece.len() - rest.len();
+        }
+        if !self.header_written {
+            binary_copy::write_header(out);
+            self.header_written = true;
+        }
+        out.extend_from_slice(piece);
+        piece.len()
+    }
+
+    pub fn is_between_rows(&self) -> bool {
+        self.row.is_none()
+    }
+
+    /// Consumes one count, length or run of field bytes. Returns `None` at the end of the row or of
+    /// the input.
+    fn step(&mut self, rest: &mut &[u8], out: &mut Vec<u8>) -> Option<()> {
+        match &mut self.row {
+            None => {
+                let (cells, after) = rest.split_first_chunk()?;
+                let cells = u16::from_be_bytes(*cells);
+                (self.row, *rest) = (
+                    Some(DataRowProgress {
+                        field_count: cells,
+                        fields_started: 0,
+                        bytes_left: 0,
+                    }),
+                    after,
+                );
+            }
+            Some(row) if row.bytes_left > 0 => {
+                let (bytes, after) = rest.split_at(row.bytes_left.min(rest.len()));
+                escape(bytes, out);
+                (row.bytes_left, *rest) = (row.bytes_left - bytes.len(), after);
+                return (row.bytes_left == 0).then_some(());
+            }
+            Some(row) if row.fields_started < row.field_count => {
+                let (length, after) = rest.split_first_chunk()?;
+                if row.fields_started > 0 {
+                    out.push(b'\t');
+                }
+                (row.fields_started, *rest) = (row.fields_started + 1, after);
+                match usize::try_from(i32::from_be_bytes(*length)) {
+                    Ok(bytes) => row.bytes_left = bytes,
+                    Err(_) => out.extend_from_slice(b"\\N"),
+                }
+            }
+            Some(_) => {
+                out.push(b'\n');
+                self.row = None;
+                return None;
+            }
+        }
+        Some(())
+    }
+
+    /// Returns the COPY trailer, which is empty in the text format.
+    pub fn into_trailer(self) -> Vec<u8> {
+        let mut out = Vec::new();
+        if self.header_written {
+            binary_copy::write_trailer(&mut out);
+        }
+        out
+    }
+}
+
+/// Returns the Parse and Bind messages that open the unnamed portal.
+pub fn parse_and_bind(select: &str, binary: bool) -> Vec<u8> {
+    let mut out = Vec::with_capacity(select.len() + 32);
+    let parse = [&b"\0"[..], select.as_bytes(), b"\0\0\0"].concat();
+    write_message(b'P', &parse, &mut out);
+    // No parameters, and one format for all columns.
+    let bind = [0, 0, 0, 0, 0, 0, 0, 1, 0, u8::from(binary)];
+    write_message(b'B', &bind, &mut out);
+    out
+}
+
+/// Returns the Execute and Flush messages that request the next `rows` rows, or all remaining rows
+/// for 0.
+pub fn execute_and_flush(rows: u32) -> Vec<u8> {
+    let mut out = Vec::with_capacity(16);
+    let [a, b, c, d] = rows.to_be_bytes();
+    write_message(b'E', &[0, a, b, c, d], &mut out);
+    write_message(b'H', &[], &mut out);
+    out
+}
+
+fn write_message(kind: u8, body: &[u8], out: &mut Vec<u8>) {
+    out.push(kind);
+    out.extend_from_slice(&(body.len() as u32 + 4).to_be_bytes());
+    out.extend_from_slice(body);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_rows_convert_to_copy_format() {
+        let row = b"\0\x03\0\0\0\x04a\tb\\\xff\xff\xff\xff\0\0\0\0";
+        let is_whole = |row: &[u8], out: &mut Vec<u8>| {
+            let mut portal = Portal::new(false);
+            portal.convert_row(row, out) == row.len() && portal.is_between_rows()
+        };
+        let mut out = b"before".to_vec();
+        assert!(is_whole(row, &mut out));
+        assert_eq!(out, b"a\\tb\\\\\t\\N\t\n");
+        for size in LENGTH_FIELD_BYTES..row.len() {
+            let (mut portal, mut at, mut all, mut told) =
+                (Portal::new(false), 0, Vec::new(), Vec::new());
+            while at < row.len() {
+                at += portal.convert_row(&row[at..row.len().min(at + size)], &mut told);
+                all.extend_from_slice(&told);
+            }
+            assert_eq!(all, out, "in chunks of {size} bytes");
+        }
+        assert!(is_whole(&[0, 0], &mut out));
+        assert_eq!(out, b"\n", "a table without columns");
+        for broken in [&row[..row.len() - 1], &row[..9], &[0], &[0, 0, 1]] {
+            assert!(!is_whole(broken, &mut out), "{broken:?}");
+        }
+    }
+
+    #[test]
+    fn messages_have_correct_length_fields() {
+        assert_eq!(execute_and_flush(7), b"E\0\0\0\x09\0\0\0\0\x07H\0\0\0\x04");
+        let opened = parse_and_bind("SELECT 1", true);
+        assert_eq!(&opened[..5], b"P\0\0\0\x10");
+        assert_eq!(&opened[17..22], b"B\0\0\0\x0e");
+        assert_eq!(opened.len(), 32);
+    }
+}

@@ -1,0 +1,522 @@
+//! Reads a table's key ranges one after another on one connection, with
+//! `COPY (SELECT …) TO STDOUT`. A throttled job fetches the SELECT in small portions instead.
+//!
+//! Each range normally has its own snapshot, because a long-lived snapshot holds back vacuum on the
+//! source and a throttled range can take minutes. A pinned read uses one snapshot for all ranges
+//! and reports it, so that CDC can tell which transactions it includes.
+
+pub(crate) mod row_count;
+
+use std::ops::DerefMut;
+use std::pin::Pin;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use common::base::limits;
+use common::row::batch::RowBatch;
+use common::schema::{CellForm, Column, KeyBound, KeyRange, PartitionRole};
+use connector_base::{BatchSize, Error, ReadRequest, Result, Role, SourceReader};
+use tokio::sync::mpsc;
+
+use super::bulk_connection::{FillStatus, PgBulkConnection};
+use crate::connection::copy_format::text_copy::{CopyField, adopt_row, decode_row};
+use crate::connection::copy_format::{binary_copy, column_codec};
+use crate::connection::quote::{ident, idents, qualified};
+use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+
+/// Statement that restores the database's `lc_monetary`, which determines the scale of `money`
+/// values.
+pub const RESET_MONEY_LOCALE: &str = "RESET lc_monetary";
+pub const BEGIN_SNAPSHOT: &str = "BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY";
+/// Query for the current snapshot. As the first statement of a transaction, it establishes the
+/// snapshot for all later reads.
+const SNAPSHOT_QUERY: &str = "SELECT pg_catalog.pg_current_snapshot()::text";
+/// Assumed row size until the first rows have been read.
+const INITIAL_ROW_BYTES: usize = 1 << 10;
+/// Round-trip time per portion in a throttled transfer. Each multiple of this latency adds one more
+/// portion per request.
+pub const LATENCY_STEP: Duration = Duration::from_millis(2);
+
+/// The [`SourceReader`] for PostgreSQL tables.
+pub struct PostgresReader {
+    server_count: Option<u64>,
+    in_transaction: bool,
+    /// The active read, or `None` once all rows have been returned.
+    transport: Option<ReadTransport>,
+    snapshot: Option<String>,
+}
+
+/// The connection type through which rows are read.
+enum ReadTransport {
+    Bulk(Box<BulkRead>),
+    /// The SQL driver, used if a bulk connection cannot be opened.
+    Driver(DriverRead),
+}
+
+/// A sequence of SELECT statements read on a bulk connection.
+struct BulkRead {
+    conn: PgBulkConnection,
+    /// SELECT statements that have not started, in reverse order.
+    pending: Vec<String>,
+    /// The status of the current statement.
+    status: FillStatus,
+    decoder: CopyOutDecoder,
+    portion: BatchSize,
+    /// Average row size of the last batch.
+    row_bytes: usize,
+}
+
+/// A read through the SQL driver. It makes progress only while the caller awaits a batch.
+struct DriverRead {
+    /// The future that reads the rows, or `None` once it has finished.
+    transfer: Option<Pin<Box<dyn Future<Output = Result<()>> + Send>>>,
+    batches: mpsc::Receiver<RowBatch>,
+}
+
+/// The statements, decoder and batch size for a read through the SQL driver.
+struct DriverReadPlan {
+    decoder: CopyOutDecoder,
+    selects: Vec<String>,
+    portion: BatchSize,
+}
+
+/// Incremental decoder of COPY output. The server currently sends one row per message, but the
+/// decoder accepts rows split at any byte.
+struct CopyOutDecoder {
+    table: String,
+    fields: Vec<CopyField>,
+    /// The start of a row whose remaining bytes have not arrived yet.
+    partial_row: Vec<u8>,
+    /// The decoder for the binary COPY format, or `None` for the text format.
+    binary: Option<binary_copy::BinaryCopyDecoder>,
+}
+
+impl PostgresReader {
+    pub async fn open(host: &PgEndpoint, request: &ReadRequest) -> Result<PostgresReader> {
+        if let Some(rows) = PgBulkConnection::open(host, Role::Source).await {
+            return PostgresReader::on_bulk(rows, host, request, false).await;
+        }
+        let session = host.open(Role::Source, PgPurpose::Read).await?;
+        PostgresReader::on_session(Box::new(session), host, request, false).await
+    }
+
+    /// Creates a reader on a bulk connection. If `in_transaction` is set, the caller has begun the
+    /// transaction and the reader commits it.
+    pub async fn on_bulk(
+        rows: PgBulkConnection,
+        host: &PgEndpoint,
+        request: &ReadRequest,
+        in_transaction: bool,
+    ) -> Result<PostgresReader> {
+        tracing::debug!(table = %request.table.name, "reading through the bulk connection");
+        let (lines, selects) = plan_read(host, request, range_conditions(request));
+        let rows = rows.with_memory_budget(request.room.clone());
+        let mut copies =
+            BulkRead::new(rows, lines, selects, request.form == CellForm::Canonical).await?;
+        copies.portion = request.portion.clone();
+        let mut snapshot = None;
+        if request.pinned {
+            snapshot = Some(copies.pin_snapshot().await?);
+        } else if request.counted && !in_transaction {
+            copies.conn.run(BEGIN_SNAPSHOT).await?;
+        }
+        let mut server_count = None;
+        if request.counted {
+            let counted = row_count::count_on_bulk(&mut copies.conn, host, request).await;
+            server_count =
+                Some(counted.map_err(|error| with_table_name(&copies.decoder.table, error))?);
+        }
+        Ok(PostgresReader {
+            server_count,
+            in_transaction: in_transaction || request.pinned || request.counted,
+            transport: Some(ReadTransport::Bulk(Box::new(copies))),
+            snapshot,
+        })
+    }
+
+    /// Creates a reader on a driver session. Any transaction stays open for the lifetime of the
+    /// session.
+    pub async fn on_session(
+        mut session: impl DerefMut<Target = PgSession> + Send + 'static,
+        host: &PgEndpoint,
+        request: &ReadRequest,
+        in_transaction: bool,
+    ) -> Result<PostgresReader> {
+        tracing::debug!(table = %request.table.name, "reading through the SQL driver");
+        request.room.make_as_estimated().await;
+        if request.form == CellForm::Canonical {
+            session.run(RESET_MONEY_LOCALE).await?;
+        }
+        if (request.pinned || request.counted) && !in_transaction {
+            session.run(BEGIN_SNAPSHOT).await?;
+        }
+        let (mut snapshot, mut server_count) = (None, None);
+        if request.pinned {
+            snapshot = session.scalar(SNAPSHOT_QUERY).await?;
+        }
+        if request.counted {
+            server_count = Some(row_count::count_on_session(&mut session, host, request).await?);
+        }
+        let (lines, selects) = plan_read(host, request, range_conditions(request));
+        let work = DriverReadPlan {
+            decoder: lines,
+            selects,
+            portion: request.portion.clone(),
+        };
+        let (full, batches) = mpsc::channel(1);
+        let pump = DriverRead {
+            transfer: Some(Box::pin(async move {
+                stream_batches(&mut session, work, full).await
+            })),
+            batches,
+        };
+        Ok(PostgresReader {
+            server_count,
+            in_transaction,
+            transport: Some(ReadTransport::Driver(pump)),
+            snapshot,
+        })
+    }
+}
+
+fn range_conditions(request: &ReadRequest) -> Vec<Option<String>> {
+    connector_base::shared::read::row_count::ranges(request)
+        .iter()
+        .map(|range| range_condition(&request.key, range))
+        .collect()
+}
+
+/// Reads the rows that match each of `conditions`, in the session's open transaction.
+pub async fn read_matching_rows(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    request: &ReadRequest,
+    conditions: Vec<String>,
+) -> Result<RowBatch> {
+    let conditions = conditions.into_iter().map(Some).collect();
+    let (mut lines, selects) = plan_read(host, request, conditions);
+    let table = format!("table {}", lines.table);
+    let named = |failed: crate::error::PgError| failed.context(&table);
+    let mut batch = RowBatch::new(lines.fields.len());
+    for select in &selects {
+        let mut pieces = session
+            .copy_out(&lines.copy_sql(select))
+            .await
+            .map_err(named)?;
+        while let Some(piece) = pieces.next().await.map_err(named)? {
+            lines.decode(&piece, &mut batch)?;
+        }
+    }
+    Ok(batch)
+}
+
+#[async_trait]
+impl SourceReader for PostgresReader {
+    async fn next(&mut self) -> Result<Option<RowBatch>> {
+        let batch = match &mut self.transport {
+            None => None,
+            Some(ReadTransport::Bulk(copies)) => copies.next().await?,
+            Some(ReadTransport::Driver(pump)) => pump.next().await?,
+        };
+        if batch.is_none()
+            && let Some(ReadTransport::Bulk(mut copies)) = self.transport.take()
+            // All rows have been read, so a failed COMMIT only prevents reuse of the connection.
+            && (!self.in_transaction || copies.conn.run("COMMIT").await.is_ok())
+        {
+            copies.conn.return_to_pool();
+        }
+        Ok(batch)
+    }
+
+    fn server_count(&self) -> Option<u64> {
+        self.server_count
+    }
+
+    fn snapshot(&self) -> Option<String> {
+        self.snapshot.clone()
+    }
+}
+
+impl BulkRead {
+    async fn new(
+        mut rows: PgBulkConnection,
+        lines: CopyOutDecoder,
+        mut selects: Vec<String>,
+        own_locale: bool,
+    ) -> Result<BulkRead> {
+        if own_locale {
+            rows.run(RESET_MONEY_LOCALE).await?;
+        }
+        selects.reverse();
+        Ok(BulkRead {
+            conn: rows,
+            pending: selects,
+            status: FillStatus::Ended,
+            decoder: lines,
+            portion: BatchSize::default(),
+            row_bytes: INITIAL_ROW_BYTES,
+        })
+    }
+
+    /// Begins the transaction for all following reads, and returns its snapshot.
+    async fn pin_snapshot(&mut self) -> Result<String> {
+        let sql = format!("{BEGIN_SNAPSHOT}; COPY ({SNAPSHOT_QUERY}) TO STDOUT");
+        self.conn.send_query(&sql).await?;
+        let mut line = Vec::new();
+        let reading = self.conn.fill(|piece| {
+            line.extend_from_slice(piece);
+            Ok(false)
+        });
+        reading.await?;
+        Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
+    }
+
+    async fn next(&mut self) -> Result<Option<RowBatch>> {
+        let mut batch = RowBatch::up_to(self.decoder.fields.len(), self.portion.bytes());
+        while !batch.is_full() {
+            if self.status == FillStatus::Suspended && !batch.is_empty() {
+                // Return the batch, so that throttling can pause before more rows are requested.
+                break;
+            }
+            if self.status == FillStatus::Ended {
+                let Some(select) = self.pending.pop() else {
+                    break;
+                };
+                if self.portion.is_small() {
+                    let binary = self.decoder.binary.is_some();
+                    self.conn.open_portal(&select, binary).await?;
+                    self.status = FillStatus::Suspended;
+                } else {
+                    self.conn
+                        .send_query(&self.decoder.copy_sql(&select))
+                        .await?;
+                }
+            }
+            if self.status == FillStatus::Suspended {
+                self.conn.request_rows(self.fetch_size()).await?;
+                self.portion.on_the_way(self.conn.round_trip());
+            }
+            let lines = &mut self.decoder;
+            let read = self.conn.fill(|piece| {
+                lines.decode(piece, &mut batch)?;
+                Ok(batch.is_full())
+            });
+            self.status = read
+                .await
+                .map_err(|error| with_table_name(&self.decoder.table, error))?;
+        }
+        if let Some(bytes) = batch.bytes().checked_div(batch.rows()) {
+            // Empty values also take space in a batch.
+            self.row_bytes = bytes.max(batch.columns() * 8).max(1);
+        }
+        Ok((!batch.is_empty()).then_some(batch))
+    }
+
+    /// Returns the number of rows to request next, or 0 for all remaining rows.
+    fn fetch_size(&self) -> u32 {
+        if !self.portion.is_small() {
+            return 0;
+        }
+        let times = 1 + (self.conn.round_trip().as_micros() / LATENCY_STEP.as_micros()) as usize;
+        let bytes = self.portion.bytes().saturating_mul(times);
+        (bytes.min(limits::BATCH_BYTES) / self.row_bytes).max(1) as u32
+    }
+}
+
+impl DriverRead {
+    async fn next(&mut self) -> Result<Option<RowBatch>> {
+        while let Some(pump) = &mut self.transfer {
+            tokio::select! {
+                biased;
+                Some(batch) = self.batches.recv() => return Ok(Some(batch)),
+                ended = pump => {
+                    self.transfer = None;
+                    ended?;
+                }
+            }
+        }
+        Ok(self.batches.recv().await)
+    }
+}
+
+impl CopyOutDecoder {
+    /// Wraps `select` in a COPY statement with this decoder's format.
+    fn copy_sql(&self, select: &str) -> String {
+        let options = if self.binary.is_some() {
+            " (FORMAT binary)"
+        } else {
+            ""
+        };
+        format!("COPY ({select}) TO STDOUT{options}")
+    }
+
+    fn decode(&mut self, piece: &[u8], batch: &mut RowBatch) -> Result<()> {
+        if let Some(decoder) = &mut self.binary {
+            return decoder.decode(&self.table, piece, batch);
+        }
+        let mut rest = piece;
+        while let Some(end) = memchr::memchr(b'\n', rest) {
+            let (line, after) = (&rest[..end], &rest[end + 1..]);
+            if self.partial_row.is_empty() {
+                decode_row(&self.table, &self.fields, line, batch)?;
+            } else {
+                self.partial_row.extend_from_slice(line);
+                let line = std::mem::take(&mut self.partial_row);
+                adopt_row(&self.table, &self.fields, line, batch)?;
+            }
+            rest = after;
+        }
+        self.partial_row.extend_from_slice(rest);
+        Ok(())
+    }
+}
+
+fn with_table_name(table: &str, mut error: Error) -> Error {
+    let what = &mut error.failure.what;
+    if !what.starts_with(table) {
+        *what = format!("table {table}: {what}");
+    }
+    error
+}
+
+/// Runs the COPY statements and sends their rows to `full` in batches. Dropping the future before
+/// it completes makes the connection unusable.
+async fn stream_batches(
+    session: &mut PgSession,
+    mut work: DriverReadPlan,
+    full: mpsc::Sender<RowBatch>,
+) -> Result<()> {
+    let table = format!("table {}", work.decoder.table);
+    let named = |failed: crate::error::PgError| failed.context(&table);
+    let (columns, portion) = (work.decoder.fields.len(), work.portion);
+    let empty = || RowBatch::up_to(columns, portion.bytes());
+    let mut batch = empty();
+    for select in &work.selects {
+        let copy = work.decoder.copy_sql(select);
+        let mut pieces = session.copy_out(&copy).await.map_err(named)?;
+        while let Some(piece) = pieces.next().await.map_err(named)? {
+            work.decoder.decode(&piece, &mut batch)?;
+            if batch.is_full() {
+                let ready = std::mem::replace(&mut batch, empty());
+                if full.send(ready).await.is_err() {
+                    return Ok(());
+                }
+                // Let the consumer take the batch before more rows are read.
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+    if !batch.is_empty() {
+        // A closed channel means that the reader was dropped.
+        let _ = full.send(batch).await;
+    }
+    Ok(())
+}
+
+/// Returns the row decoder and the SELECT statements for a read request.
+fn plan_read(
+    host: &PgEndpoint,
+    request: &ReadRequest,
+    conditions: Vec<Option<String>>,
+) -> (CopyOutDecoder, Vec<String>) {
+    let pairs: Vec<(&Column, &Column)> = request
+        .table
+        .copied_columns()
+        .zip(request.canonical.copied_columns())
+        .collect();
+    let fields = pairs.iter().map(|(column, rows)| CopyField {
+        name: column.name.clone(),
+        shape: column_codec::codec_for(column, &rows.canonical, request.form),
+    });
+    let lines = CopyOutDecoder {
+        table: request.table.full_name(),
+        fields: fields.collect(),
+        partial_row: Vec::new(),
+        binary: request.binary.then(binary_copy::BinaryCopyDecoder::default),
+    };
+    (lines, select_statements(host, request, &pairs, conditions))
+}
+
+/// Returns one SELECT per condition. A `None` condition selects all rows.
+fn select_statements(
+    host: &PgEndpoint,
+    request: &ReadRequest,
+    pairs: &[(&Column, &Column)],
+    conditions: Vec<Option<String>>,
+) -> Vec<String> {
+    let table = &request.table;
+    let list: Vec<String> = pairs
+        .iter()
+        .map(|(column, rows)| {
+            column_codec::select_expression(column, &rows.canonical, request.form)
+        })
+        .collect();
+    // Read through a partitioned table only if its partitions are not separate job tables.
+    // Inheritance children are always separate.
+    let whole = request.form == CellForm::Canonical && table.member == Some(PartitionRole::Root);
+    let select = format!(
+        "SELECT {} FROM {}{}",
+        list.join(", "),
+        if whole { "" } else { "ONLY " },
+        qualified(host.schema_of(table.schema.as_deref()), &table.name)
+    );
+    let of = |condition: Option<String>| match condition {
+        None => select.clone(),
+        Some(condition) => format!("{select} WHERE {condition}"),
+    };
+    conditions.into_iter().map(of).collect()
+}
+
+/// Returns the SQL condition `from <= key < until`, or `None` for an unbounded range. The literals
+/// are untyped, so they take the column's type and the sort order of its index.
+pub fn range_condition(key: &[String], range: &KeyRange) -> Option<String> {
+    let sides = [(&range.from, ">="), (&range.until, "<")];
+    let parts: Vec<String> = sides
+        .into_iter()
+        .filter_map(|(bound, operator)| Some(bound_condition(key, bound.as_ref()?, operator)))
+        .collect();
+    (!parts.is_empty()).then(|| parts.join(" AND "))
+}
+
+/// Returns the comparison `key <op> bound` over a prefix of the key's columns.
+fn bound_condition(key: &[String], bound: &KeyBound, operator: &str) -> String {
+    match (key, bound.0.as_slice()) {
+        (_, []) | ([], _) => "TRUE".to_owned(),
+        ([column, ..], [value]) => format!("{} {operator} {value}", ident(column)),
+        (columns @ [column, ..], values @ [value, ..]) => {
+            // The planner does not recognize two row comparisons as a range. It estimates a middle
+            // range at a quarter of the table and may choose a full scan, so the bound on the first
+            // column is repeated.
+            let first = format!("{} {}= {value}", ident(column), &operator[..1]);
+            let columns = columns.iter().take(values.len()).map(String::as_str);
+            format!(
+                "{first} AND ({}) {operator} ({})",
+                idents(columns),
+                values.join(", ")
+            )
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bound(values: &[&str]) -> KeyBound {
+        KeyBound(values.iter().map(|value| (*value).to_owned()).collect())
+    }
+
+    #[test]
+    fn ranges_are_half_open_and_may_name_a_prefix_of_the_key() {
+        let key = ["a".to_owned(), "b".to_owned()];
+        let range = KeyRange {
+            from: Some(bound(&["'1'", "'2'"])),
+            until: Some(bound(&["'3'"])),
+        };
+        assert_eq!(
+            range_condition(&key, &range).expect("bounded"),
+            "\"a\" >= '1' AND (\"a\", \"b\") >= ('1', '2') AND \"a\" < '3'"
+        );
+        assert_eq!(range_condition(&key, &KeyRange::default()), None);
+    }
+}

@@ -1,0 +1,221 @@
+//! Reads all tables in one exported snapshot. One session per worker holds the snapshot and exports
+//! it again, so that it outlives the worker that took it; each read imports it in a separate
+//! session.
+//!
+//! TRUNCATE and table rewrites are not MVCC-safe: afterwards an older snapshot sees an empty table.
+//! Locking every table for the whole copy would queue the application behind any DDL statement, so
+//! each read checks its table instead. Only protected tables are locked. The holding session reads
+//! those, because another session would wait behind blocked DDL.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use common::protocol::snapshot_task::TableCount;
+use common::schema::{CellForm, PartitionRole, TableRef, TableSchema};
+use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
+use connector_base::api::snapshot::{
+    Snapshot, SnapshotRequest, snapshot_lost_error, table_invalidated_error,
+};
+use connector_base::shared::read::snapshot_pool::SnapshotPool;
+use connector_base::{Error, ReadRequest, Result, Role, SourceReader};
+
+use super::bulk_connection::PgBulkConnection;
+use super::reader::{BEGIN_SNAPSHOT, PostgresReader, row_count};
+use crate::connection::copy_format::column_codec::VALUE_FORMAT_SETTINGS;
+use crate::connection::quote::{qualified, quote_literal};
+use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+use crate::load::large_objects;
+
+/// An exported snapshot and the session that keeps it alive.
+pub struct ExportedSnapshot {
+    host: PgEndpoint,
+    id: String,
+    holder: Arc<SnapshotPool<PgSession>>,
+    protected: Vec<TableRef>,
+}
+
+pub async fn open_snapshot(
+    host: &PgEndpoint,
+    request: &SnapshotRequest,
+) -> Result<ExportedSnapshot> {
+    let mut session = host.open(Role::Source, PgPurpose::Read).await?;
+    let (begin, wait) = match &request.import {
+        Some(id) => (import_sql(id), " NOWAIT"),
+        None => (BEGIN_SNAPSHOT.to_owned(), ""),
+    };
+    session.run(&begin).await?;
+    // LOCK does not take the transaction's snapshot.
+    for table in &request.protected {
+        let name = qualified_name(host, table);
+        session
+            .run(&format!("LOCK TABLE {name} IN ACCESS SHARE MODE{wait}"))
+            .await?;
+    }
+    let id = session
+        .scalar("SELECT pg_catalog.pg_export_snapshot()")
+        .await?;
+    Ok(ExportedSnapshot {
+        host: host.clone(),
+        id: id.ok_or_else(|| snapshot_lost_error("pg_export_snapshot() returned no snapshot"))?,
+        holder: SnapshotPool::new(vec![session], PgSession::is_alive),
+        protected: request.protected.iter().map(TableSchema::place).collect(),
+    })
+}
+
+fn import_sql(id: &str) -> String {
+    format!(
+        "{BEGIN_SNAPSHOT}; SET TRANSACTION SNAPSHOT {}",
+        quote_literal(id)
+    )
+}
+
+fn qualified_name(host: &PgEndpoint, table: &TableSchema) -> String {
+    qualified(host.schema_of(table.schema.as_deref()), &table.name)
+}
+
+impl ExportedSnapshot {
+    fn is_protected(&self, request: &ReadRequest) -> bool {
+        self.protected.contains(&request.table.place())
+    }
+
+    /// Returns the error to report for a failed snapshot import: the loss of the holding session if
+    /// that is the cause, and otherwise `error`.
+    async fn import_failed(&self, error: Error) -> Error {
+        self.keep_alive().await.err().unwrap_or(error)
+    }
+
+    async fn imported_session(&self) -> Result<PgSession> {
+        let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
+        match session.run(&import_sql(&self.id)).await {
+            Ok(_) => Ok(session),
+            Err(failed) => Err(self.import_failed(failed.into()).await),
+        }
+    }
+
+    /// Returns a query that locks the table and its partitions, and compares the catalog rows that
+    /// the snapshot sees with the current catalog, which `regclass` and the functions see.
+    /// [`is_covered`] interprets its result.
+    fn table_check_query(&self, request: &ReadRequest) -> String {
+        let table = &request.table;
+        let name = qualified_name(&self.host, table);
+        let (oid, relname) = (
+            format!("{}::regclass::oid", quote_literal(&name)),
+            quote_literal(&table.name),
+        );
+        let same_file = "c.relfilenode = coalesce(pg_catalog.pg_relation_filenode(c.oid), 0)";
+        if request.form == CellForm::Native || table.member != Some(PartitionRole::Root) {
+            return format!(
+                "SELECT (c.relname = {relname} AND {same_file})::text, (c.relkind <> 'f')::text, (SELECT 1 FROM ONLY \
+                 {name} LIMIT 0) FROM pg_catalog.pg_class c WHERE c.oid = {oid}"
+            );
+        }
+        format!(
+            "WITH RECURSIVE was(oid) AS (SELECT oid FROM pg_catalog.pg_class WHERE oid = {oid} AND relname = \
+             {relname} UNION SELECT i.inhrelid FROM pg_catalog.pg_inherits i JOIN was ON i.inhparent = was.oid) SELECT \
+             bool_and(was.oid IS NOT NULL AND tree.relid IS NOT NULL AND {same_file})::text, bool_and(c.relkind <> \
+             'f')::text, (SELECT 1 FROM {name} LIMIT 0) FROM was FULL JOIN pg_catalog.pg_partition_tree({oid}) tree ON \
+             tree.relid::oid = was.oid JOIN pg_catalog.pg_class c ON c.oid = coalesce(was.oid, tree.relid::oid)"
+        )
+    }
+
+    async fn check_table(&self, session: &mut PgSession, request: &ReadRequest) -> Result<bool> {
+        let row = session.row(&self.table_check_query(request)).await?;
+        is_covered(request, &row.unwrap_or_default())
+    }
+
+    async fn count_table(
+        &self,
+        session: &mut PgSession,
+        request: &ReadRequest,
+    ) -> Result<TableCount> {
+        Ok(TableCount {
+            in_snapshot: self.check_table(session, request).await?,
+            rows: row_count::count_on_session(session, &self.host, request).await?,
+        })
+    }
+}
+
+/// Returns whether the snapshot covers all rows of the table, which is false if some are in foreign
+/// tables. Fails if the table was truncated, rewritten or replaced after the snapshot.
+fn is_covered(request: &ReadRequest, checked: &[Option<String>]) -> Result<bool> {
+    let is_true = |at: usize| checked.get(at).and_then(Option::as_deref) == Some("true");
+    if !is_true(0) {
+        return Err(table_invalidated_error(
+            &request.table,
+            "it was truncated, rewritten or replaced",
+        ));
+    }
+    Ok(is_true(1))
+}
+
+#[async_trait]
+impl Snapshot for ExportedSnapshot {
+    fn sessions(&self) -> u32 {
+        1
+    }
+
+    fn export(&self) -> Option<String> {
+        Some(self.id.clone())
+    }
+
+    async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
+        let host = &self.host;
+        let reader = if self.is_protected(&request) {
+            let mut session = self.holder.borrow().await?;
+            // The previous read may have changed a setting, or aborted the transaction.
+            session
+                .run(VALUE_FORMAT_SETTINGS)
+                .await
+                .map_err(|failed| snapshot_lost_error(&failed.error.failure.what))?;
+            self.check_table(&mut session, &request).await?;
+            PostgresReader::on_session(session, host, &request, true).await?
+        } else if let Some(mut rows) = PgBulkConnection::open(host, Role::Source).await {
+            if let Err(error) = rows.run(&import_sql(&self.id)).await {
+                return Err(self.import_failed(error).await);
+            }
+            let check = self.table_check_query(&request);
+            let checked = rows
+                .row_within(&check, common::base::limits::TRANSFER_DEADLINE_MS)
+                .await?;
+            is_covered(&request, &checked)?;
+            PostgresReader::on_bulk(rows, host, &request, true).await?
+        } else {
+            let mut session = self.imported_session().await?;
+            self.check_table(&mut session, &request).await?;
+            PostgresReader::on_session(Box::new(session), host, &request, true).await?
+        };
+        Ok(Box::new(reader))
+    }
+
+    async fn count(&self, requests: &[ReadRequest]) -> Result<Vec<TableCount>> {
+        let mut session = self.imported_session().await?;
+        let mut counts = Vec::with_capacity(requests.len());
+        for request in requests {
+            counts.push(if self.is_protected(request) {
+                let mut holder = self.holder.borrow().await?;
+                self.count_table(&mut holder, request).await?
+            } else {
+                self.count_table(&mut session, request).await?
+            });
+        }
+        session.run("COMMIT").await?;
+        Ok(counts)
+    }
+
+    async fn pieces(&self, read: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
+        let mut session = self.imported_session().await?;
+        let pieces = large_objects::read_chunks(&mut session, read).await?;
+        session.run("COMMIT").await?;
+        Ok(pieces)
+    }
+
+    async fn keep_alive(&self) -> Result<()> {
+        for mut session in self.holder.borrow_idle() {
+            if let Err(failed) = session.run("SELECT 1").await {
+                session.close();
+                return Err(snapshot_lost_error(&failed.error.failure.what));
+            }
+        }
+        self.holder.check()
+    }
+}

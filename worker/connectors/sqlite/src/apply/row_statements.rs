@@ -1,0 +1,278 @@
+//! Builds and runs the statements that apply one table's changes to a SQLite target. Keys are
+//! compared with the affinity and collation of their columns. A row of a keyless table is matched
+//! by exact comparison of all values, with NULL equal to NULL.
+
+use common::base::error_code::Code;
+use common::cdc::net_changes::RowPatch;
+use common::plan::TablePlan;
+use common::row::batch::RowBatch;
+use connector_base::{Error, Result};
+
+use crate::catalog::rowid::rowid_name;
+use crate::catalog::value_conversion::excerpt_value;
+use crate::connection::session::{SqliteParams, SqliteSession, args, quote};
+use crate::connection::value_types::SqliteValue;
+use crate::load::batch_insert::{BatchInserter, PARAMETERS_MAX};
+
+/// Inserts, updates, deletes and looks up the rows of one target table.
+pub struct SqliteTableApplier {
+    pub insert: BatchInserter,
+    /// Indexes of the key columns among the copied columns, in key order.
+    key: Vec<usize>,
+    column_names: Vec<String>,
+    rowid: Option<String>,
+}
+
+/// The encoded cells of one key.
+type KeyCells = Vec<Vec<u8>>;
+
+impl SqliteTableApplier {
+    pub fn new(plan: &TablePlan) -> SqliteTableApplier {
+        let insert = BatchInserter::new(plan);
+        let names = insert.column_names().map(str::to_owned).collect();
+        let rows: Vec<&str> = { plan.rows().copied_columns() }
+            .map(|column| column.name.as_str())
+            .collect();
+        let key = plan.change_key();
+        let places: Vec<usize> = key
+            .iter()
+            .filter_map(|name| rows.iter().position(|row| row == name))
+            .collect();
+        SqliteTableApplier {
+            // Treat the table as keyless unless all key columns are copied.
+            key: if places.len() == key.len() {
+                places
+            } else {
+                Vec::new()
+            },
+            insert,
+            column_names: names,
+            rowid: rowid_name(&plan.target),
+        }
+    }
+
+    pub fn has_key(&self) -> bool {
+        !self.key.is_empty()
+    }
+
+    pub fn truncate_sql(&self) -> String {
+        format!("DELETE FROM {}", quote(self.insert.table()))
+    }
+
+    /// Extracts the key cells from full rows.
+    pub fn extract_keys(&self, rows: &RowBatch) -> Result<RowBatch> {
+        let mut keys = RowBatch::new(self.key.len());
+        let cells: Vec<Option<&[u8]>> = rows.cells().collect();
+        for row in cells.chunks(self.column_names.len().max(1)) {
+            for place in &self.key {
+                match row[*place] {
+                    Some(cell) => keys.push(cell),
+                    None => keys.push_null(),
+                }
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Deletes rows by key or, in a keyless table, one matching row per entry. If `strict` is set,
+    /// a missing row is an error.
+    pub async fn delete(
+        &self,
+        session: &mut SqliteSession,
+        rows: &RowBatch,
+        strict: bool,
+    ) -> Result<()> {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        if !self.has_key() {
+            return self.delete_keyless(session, rows, strict).await;
+        }
+        let values = self.decode_keys(rows)?;
+        let width = self.key.len();
+        let most = 1 << (PARAMETERS_MAX / width).max(1).ilog2();
+        let mut left = &values[..];
+        let mut deleted = 0;
+        if strict {
+            session
+                .run_timed("SAVEPOINT sterna_delete", args([]))
+                .await?;
+        }
+        while !left.is_empty() {
+            let count: usize = most.min(1 << (left.len() / width).ilog2());
+            let (chunk, rest) = left.split_at(count * width);
+            left = rest;
+            let filter = self.key_condition(chunk);
+            let sql = format!("DELETE FROM {} WHERE {filter}", quote(self.insert.table()));
+            deleted += session.run(&sql, chunk.to_vec()).await?;
+        }
+        if !strict {
+            return Ok(());
+        }
+        if deleted != rows.rows() as u64 {
+            session
+                .run_timed("ROLLBACK TO sterna_delete", args([]))
+                .await?;
+            let missing = self
+                .find_key(session, rows, false)
+                .await?
+                .unwrap_or_default();
+            return Err(self.mismatch_error(
+                &missing,
+                "cannot be updated or deleted because it does not exist on the target",
+            ));
+        }
+        session
+            .run_timed("RELEASE sterna_delete", args([]))
+            .await
+            .map(drop)
+    }
+
+    async fn delete_keyless(
+        &self,
+        session: &mut SqliteSession,
+        rows: &RowBatch,
+        strict: bool,
+    ) -> Result<()> {
+        let table = quote(self.insert.table());
+        let Some(rowid) = self.rowid.as_deref().map(quote) else {
+            let what = format!(
+                "cannot delete rows from table {table}: it has neither a key nor an \
+                 accessible rowid"
+            );
+            return Err(Error::permanent(Code::ReplayMismatch, what));
+        };
+        let values = self.insert.decode_batch(rows)?;
+        for row in values.chunks(self.column_names.len().max(1)) {
+            let mut arguments = SqliteParams::default();
+            let mut terms = Vec::new();
+            for (name, value) in self.column_names.iter().zip(row) {
+                let name = quote(name);
+                terms.push(format!("t.{name} COLLATE BINARY IS ?"));
+                arguments.push(value.clone());
+                if self.insert.is_native() {
+                    terms.push(format!("typeof(t.{name}) = '{}'", value.type_name()));
+                }
+            }
+            let sql = format!(
+                "DELETE FROM {table} WHERE {rowid} IN (SELECT t.{rowid} FROM {table} AS t \
+                 WHERE {} LIMIT 1)",
+                terms.join(" AND ")
+            );
+            let deleted = session.run(&sql, arguments).await?;
+            if strict && deleted != 1 {
+                let shown: Vec<String> = row.iter().map(excerpt_value).collect();
+                let what = format!(
+                    "table {}: the row ({}) cannot be deleted because it does not exist on \
+                     the target",
+                    self.insert.table(),
+                    shown.join(", ")
+                );
+                return Err(Error::permanent(Code::ReplayMismatch, what));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the first key in `keys` that exists on the target or, if the flag is false, the
+    /// first that is missing.
+    pub async fn find_key(
+        &self,
+        session: &mut SqliteSession,
+        keys: &RowBatch,
+        there: bool,
+    ) -> Result<Option<KeyCells>> {
+        let cells: Vec<Option<&[u8]>> = keys.cells().collect();
+        for key in cells.chunks(self.key.len().max(1)) {
+            let key: KeyCells = key
+                .iter()
+                .map(|cell| cell.unwrap_or_default().to_vec())
+                .collect();
+            if self.row_exists(session, &key).await? == there {
+                return Ok(Some(key));
+            }
+        }
+        Ok(None)
+    }
+
+    pub async fn row_exists(&self, session: &mut SqliteSession, key: &KeyCells) -> Result<bool> {
+        let values = self.decode_key(key)?;
+        let filter = self.key_condition(&values);
+        let sql = format!(
+            "SELECT 1 FROM {} WHERE {filter}",
+            quote(self.insert.table())
+        );
+        Ok(session.query_row(&sql, values).await?.is_some())
+    }
+
+    /// Builds the `UPDATE` statement and parameters for a partial update.
+    pub fn update_sql(&self, patch: &RowPatch) -> Result<(String, SqliteParams)> {
+        let mut arguments = SqliteParams::default();
+        let mut terms = Vec::new();
+        for (place, cell) in &patch.cells {
+            let value = self.insert.decode_cell(*place as usize, cell.as_deref())?;
+            let name = quote(&self.column_names[*place as usize]);
+            terms.push(format!("{name} = ?"));
+            arguments.push(value.to_value());
+        }
+        let key = self.decode_key(&patch.key)?;
+        let sql = format!(
+            "UPDATE OR ABORT {} SET {} WHERE {}",
+            quote(self.insert.table()),
+            terms.join(", "),
+            self.key_condition(&key)
+        );
+        arguments.extend(key);
+        Ok((sql, arguments))
+    }
+
+    pub fn mismatch_error(&self, key: &KeyCells, why: &str) -> Error {
+        let values = self.decode_key(key).unwrap_or_default();
+        let shown: Vec<String> = { self.key.iter().zip(&values) }
+            .map(|(place, value)| {
+                format!("{} = {}", self.column_names[*place], excerpt_value(value))
+            })
+            .collect();
+        let what = format!(
+            "table {}: the row {} {why}",
+            self.insert.table(),
+            shown.join(", ")
+        );
+        Error::permanent(Code::ReplayMismatch, what)
+    }
+
+    fn decode_key(&self, key: &KeyCells) -> Result<Vec<SqliteValue>> {
+        let cells = self.key.iter().zip(key);
+        cells
+            .map(|(place, cell)| Ok(self.insert.decode_cell(*place, Some(cell))?.to_value()))
+            .collect()
+    }
+
+    fn decode_keys(&self, keys: &RowBatch) -> Result<Vec<SqliteValue>> {
+        let cells = keys.cells().zip(self.key.iter().cycle());
+        cells
+            .map(|(cell, place)| Ok(self.insert.decode_cell(*place, cell)?.to_value()))
+            .collect()
+    }
+
+    /// Builds a parameterized condition that matches any of `keys`.
+    fn key_condition(&self, keys: &[SqliteValue]) -> String {
+        let names: Vec<String> = { self.key.iter() }
+            .map(|place| quote(&self.column_names[*place]))
+            .collect();
+        let table = quote(self.insert.table());
+        match names.as_slice() {
+            [name] => {
+                let marks = vec!["?"; keys.len()];
+                format!("{table}.{name} IN ({})", marks.join(","))
+            }
+            names => {
+                let columns: Vec<String> =
+                    names.iter().map(|name| format!("{table}.{name}")).collect();
+                let row = format!("({})", vec!["?"; names.len()].join(","));
+                let rows = vec![row; keys.len() / names.len().max(1)];
+                format!("({}) IN (VALUES {})", columns.join(", "), rows.join(","))
+            }
+        }
+    }
+}

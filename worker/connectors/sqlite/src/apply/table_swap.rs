@@ -1,0 +1,148 @@
+//! Replaces tables with their reloaded staging tables in one transaction: drops the old table,
+//! renames the staging table, then creates the indexes and restores the triggers. Indexes come
+//! after the drop because their names must be unique in the database.
+
+use common::base::error_code::Code;
+use common::base::limits;
+use common::plan::TablePlan;
+use common::schema::{Engine, TableSchema};
+use common::spec::job::ReloadSpec;
+use connector_base::{Error, Result, TableSwap};
+
+use crate::connection::session::{SqliteSession, args, cell, quote};
+use crate::ddl::schema_tasks;
+
+/// Redirects the plans in `tables` to the staging tables of `reload`.
+pub fn use_staging_tables(tables: &mut [TablePlan], reload: &ReloadSpec) {
+    for plan in tables {
+        let name = format!("{}_{}", reload.place, plan.target.name);
+        plan.source.native_ddl =
+            { plan.source.native_ddl.as_deref() }.map(|sql| rename_in_create(sql, &name));
+        plan.target.name = name;
+    }
+}
+
+/// Replaces the object name in a `CREATE TABLE` or `CREATE INDEX` statement. SQLite stores the
+/// leading keywords normalized and the rest as written.
+fn rename_in_create(sql: &str, name: &str) -> String {
+    const PREFIXES: [&str; 3] = ["CREATE TABLE ", "CREATE INDEX ", "CREATE UNIQUE INDEX "];
+    let parts = |start: &&'static str| Some((*start, sql.strip_prefix(*start)?));
+    let Some((start, rest)) = PREFIXES.iter().find_map(parts) else {
+        return sql.to_owned();
+    };
+    let (_, after_name) = Engine::Sqlite.syntax().split_first(rest);
+    format!("{start}{}{after_name}", quote(name))
+}
+
+/// Swaps the tables within the open transaction. A missing staging table means that the swap
+/// already happened.
+pub async fn swap_tables(session: &mut SqliteSession, tables: &[TableSwap]) -> Result<()> {
+    // Without this pragma, a rename also rewrites references in foreign keys, views and triggers.
+    session
+        .query("PRAGMA legacy_alter_table = ON", args([]))
+        .await?;
+    for TableSwap {
+        beside,
+        table,
+        left,
+    } in tables
+    {
+        let there = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = ?";
+        if session
+            .query_i64(there, args([&beside.target.name]))
+            .await?
+            != Some(1)
+        {
+            continue;
+        }
+        let name = &table.target.name;
+        let sql =
+            "SELECT sql FROM sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE";
+        let mut triggers = Vec::new();
+        for row in session.query(sql, args([name])).await? {
+            triggers.push(cell::<String>(&row, 0)?);
+        }
+        let drop = format!("DROP TABLE IF EXISTS {}", quote(name));
+        session.run(&drop, args([])).await?;
+        let rename = format!(
+            "ALTER TABLE {} RENAME TO {}",
+            quote(&beside.target.name),
+            quote(name)
+        );
+        session.run(&rename, args([])).await?;
+        for (index, sql) in schema_tasks::index_statements(table) {
+            let Some(sql) = sql else {
+                let what = format!(
+                    "cannot recreate expression index {index} on table {name}: no usable \
+                     definition is available"
+                );
+                return Err(Error::permanent(Code::NotBuilt, what));
+            };
+            free_index_name(session, &index, left).await?;
+            session.run(&sql, args([])).await?;
+        }
+        for trigger in triggers {
+            session.run(&trigger, args([])).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Frees an index name that one of the job's obsolete tables (`left`) uses, by recreating that
+/// index under another name.
+async fn free_index_name(
+    session: &mut SqliteSession,
+    index: &str,
+    left: &[TableSchema],
+) -> Result<()> {
+    let sql =
+        "SELECT tbl_name, sql FROM sqlite_master WHERE type = 'index' AND name = ? COLLATE NOCASE";
+    let Some(row) = session.query_row(sql, args([index])).await? else {
+        return Ok(());
+    };
+    let (table, made): (String, String) = (cell(&row, 0)?, cell(&row, 1)?);
+    // Leave indexes of unrelated tables alone; SQLite then reports the name conflict.
+    if left.iter().any(|old| old.name.eq_ignore_ascii_case(&table)) {
+        let drop = format!("DROP INDEX {}", quote(index));
+        session.run(&drop, args([])).await?;
+        let again = rename_in_create(&made, &format!("old_{table}_{index}"));
+        session.run(&again, args([])).await?;
+    }
+    Ok(())
+}
+
+/// Drops all staging tables whose names start with the given prefix.
+pub async fn drop_staging_tables(session: &mut SqliteSession, place: &str) -> Result<()> {
+    session.begin_write(limits::BEGIN_DEADLINE_MS).await?;
+    let sql = format!(
+        "SELECT name FROM sqlite_master WHERE type = 'table' AND substr(name, 1, {}) = ?",
+        place.len()
+    );
+    for row in session.query(&sql, args([place])).await? {
+        let name: String = cell(&row, 0)?;
+        let drop = format!("DROP TABLE IF EXISTS {}", quote(&name));
+        session.run(&drop, args([])).await?;
+    }
+    session.commit().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::rename_in_create;
+
+    #[test]
+    fn create_statement_is_renamed_in_every_quoting_style() {
+        for (sql, wanted) in [
+            ("CREATE TABLE t(a)", "CREATE TABLE \"x\"(a)"),
+            ("CREATE TABLE \"a \"\"b\" (a)", "CREATE TABLE \"x\" (a)"),
+            ("CREATE TABLE [a b](a)", "CREATE TABLE \"x\"(a)"),
+            ("CREATE TABLE t\n(a)", "CREATE TABLE \"x\"\n(a)"),
+            (
+                "CREATE UNIQUE INDEX [i j] ON t(a)",
+                "CREATE UNIQUE INDEX \"x\" ON t(a)",
+            ),
+        ] {
+            assert_eq!(rename_in_create(sql, "x"), wanted);
+        }
+    }
+}

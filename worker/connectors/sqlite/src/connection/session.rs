@@ -1,0 +1,460 @@
+//! An async wrapper around one SQLite connection, with identifier and literal quoting. It is
+//! independent of jobs, epochs and column types.
+//!
+//! Each call moves the connection to a blocking thread, and the next call waits to get it back. The
+//! session therefore remains usable after a call times out or its future is dropped.
+//!
+//! Never open a database file with `std::fs`: closing that descriptor would release all POSIX locks
+//! that this process holds on the file, including those of a running transaction. Write detection
+//! is the only exception, and it keeps its descriptors open.
+
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use common::base::error_code::Code;
+use common::base::limits;
+use connector_base::{Error, Result, Role};
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, InterruptHandle, OpenFlags, params_from_iter};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::lock_waits::LockWaitGuard;
+use super::value_types::SqliteValue;
+pub use super::value_types::{SqliteParams, SqliteRow, args, bind, cell};
+use crate::error::{classify, is_busy};
+
+/// SQLite's busy timeout for one call. It is short so that a revoked work unit stops promptly; the
+/// surrounding retry loops enforce the overall deadlines.
+const BUSY_TIMEOUT_MS: u64 = 200;
+/// Delay between attempts to acquire a lock.
+const RETRY_PAUSE_MS: u64 = 25;
+/// Page cache size per connection, in KiB.
+const CACHE_KIB: u32 = 8 << 10;
+/// Capacity of the prepared statement cache.
+const STATEMENT_CACHE_SIZE: usize = 16;
+
+/// The mode in which a database file is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OpenMode {
+    Read,
+    Write,
+    /// Read and write, creating the file if it does not exist.
+    Create,
+}
+
+impl OpenMode {
+    fn flags(self) -> OpenFlags {
+        // URI parsing is off, so paths are literal. No mutex is needed because `SqliteSession` uses
+        // one thread at a time.
+        OpenFlags::SQLITE_OPEN_NO_MUTEX
+            | match self {
+                OpenMode::Read => OpenFlags::SQLITE_OPEN_READ_ONLY,
+                OpenMode::Write => OpenFlags::SQLITE_OPEN_READ_WRITE,
+                OpenMode::Create => {
+                    OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE
+                }
+            }
+    }
+}
+
+/// Quotes an identifier. Always qualify column names, because SQLite treats an unqualified `"x"`
+/// that matches no column as a string.
+pub fn quote(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// Quotes `text` as a SQL string literal.
+pub fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+/// The database path and role (source or target) used to build errors.
+#[derive(Clone, Debug)]
+pub struct SqliteErrorContext {
+    role: Role,
+    path: PathBuf,
+}
+
+impl SqliteErrorContext {
+    pub fn error(&self, sql: &str, error: &rusqlite::Error) -> Error {
+        classify(self.role, &self.path, &sql_excerpt(sql), error)
+    }
+
+    fn timeout_error(&self, doing: &str) -> Error {
+        let code = match self.role {
+            Role::Source => Code::SourceFailed,
+            Role::Target => Code::TargetRejected,
+        };
+        let what = format!("{}: timed out ({doing})", self.path.display());
+        Error::transient(code, what)
+    }
+}
+
+/// The current owner of a session's connection.
+enum ConnectionOwner {
+    /// The session holds the connection. The mutex is never contended, because access requires
+    /// exclusive use of the session.
+    Idle(Mutex<Connection>),
+    /// A blocking task holds the connection and returns it when it finishes.
+    Busy(JoinHandle<Connection>),
+    /// The connection was lost because a blocking task panicked.
+    Lost,
+}
+
+/// An async SQLite connection. Dropping it interrupts the running statement.
+pub struct SqliteSession {
+    owner: ConnectionOwner,
+    interrupt: InterruptHandle,
+    context: SqliteErrorContext,
+    /// Maximum number of rows that [`Self::stream`] buffers.
+    row_buffer: usize,
+}
+
+impl SqliteSession {
+    /// Opens the database, retrying while it is locked. `row_buffer` is the number of rows that
+    /// [`Self::stream`] may buffer.
+    pub async fn open(
+        path: &Path,
+        role: Role,
+        access: OpenMode,
+        row_buffer: usize,
+    ) -> Result<Self> {
+        let deadline = Instant::now() + Duration::from_millis(limits::CONNECT_DEADLINE_MS);
+        let place = SqliteErrorContext {
+            role,
+            path: path.to_owned(),
+        };
+        let doing = "opening the database";
+        let mut refused = None;
+        loop {
+            let file = path.to_owned();
+            let opening = tokio::task::spawn_blocking(move || connect(&file, access));
+            let left = deadline.saturating_duration_since(Instant::now());
+            match timeout(left, opening).await {
+                Ok(Ok(Ok(conn))) => {
+                    return Ok(SqliteSession {
+                        interrupt: conn.get_interrupt_handle(),
+                        owner: ConnectionOwner::Idle(Mutex::new(conn)),
+                        context: place,
+                        row_buffer,
+                    });
+                }
+                // Another connection is opening, closing or recovering the WAL.
+                Ok(Ok(Err(error))) if is_busy(&error) && Instant::now() < deadline => {
+                    refused.get_or_insert_with(|| LockWaitGuard::register(path));
+                    sleep(Duration::from_millis(RETRY_PAUSE_MS)).await;
+                }
+                Ok(Ok(Err(error))) => return Err(place.error(doing, &error)),
+                Ok(Err(_)) => return Err(aborted_call_error()),
+                Err(_) => return Err(place.timeout_error(doing)),
+            }
+        }
+    }
+
+    /// Takes the connection, waiting for the previous call to finish.
+    async fn take_connection(&mut self) -> Result<Connection> {
+        if let ConnectionOwner::Busy(thread) = &mut self.owner {
+            self.owner = match thread.await {
+                Ok(conn) => ConnectionOwner::Idle(Mutex::new(conn)),
+                Err(_) => ConnectionOwner::Lost,
+            };
+        }
+        match std::mem::replace(&mut self.owner, ConnectionOwner::Lost) {
+            ConnectionOwner::Idle(conn) => conn.into_inner().map_err(|_| aborted_call_error()),
+            ConnectionOwner::Busy(_) | ConnectionOwner::Lost => Err(aborted_call_error()),
+        }
+    }
+
+    /// Runs `work` with the connection on a blocking thread. The work continues if the future is
+    /// dropped.
+    pub async fn call<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&mut Connection) -> T + Send + 'static,
+    ) -> Result<T> {
+        self.spawn_call(work)
+            .await?
+            .await
+            .map_err(|_| aborted_call_error())
+    }
+
+    async fn spawn_call<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&mut Connection) -> T + Send + 'static,
+    ) -> Result<oneshot::Receiver<T>> {
+        let mut conn = self.take_connection().await?;
+        let (tell, told) = oneshot::channel();
+        self.owner = ConnectionOwner::Busy(tokio::task::spawn_blocking(move || {
+            // The caller may have stopped waiting.
+            let _ = tell.send(work(&mut conn));
+            conn
+        }));
+        Ok(told)
+    }
+
+    /// Disables all triggers for this session.
+    pub async fn disable_triggers(&mut self) -> Result<()> {
+        let switch = DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER;
+        let switched = self.call(move |conn| conn.set_db_config(switch, false));
+        let on = switched.await?;
+        let on = on.map_err(|error| self.context.error("disabling triggers", &error))?;
+        if on {
+            Err(Error::permanent(
+                Code::Internal,
+                "SQLite did not disable triggers for the connection",
+            ))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Runs one statement without a timeout and returns the number of changed rows.
+    pub async fn run(&mut self, sql: &str, args: SqliteParams) -> Result<u64> {
+        let text = sql.to_owned();
+        let ran = self.call(move |conn| execute(conn, &text, &args));
+        ran.await?.map_err(|error| self.context.error(sql, &error))
+    }
+
+    /// Runs one statement with the standard statement timeout and returns the number of changed
+    /// rows.
+    pub async fn run_timed(&mut self, sql: &str, args: SqliteParams) -> Result<u64> {
+        let deadline = Duration::from_millis(limits::STATEMENT_DEADLINE_MS);
+        match timeout(deadline, self.run(sql, args)).await {
+            Ok(done) => done,
+            Err(_) => Err(self.interrupt_on_timeout(sql)),
+        }
+    }
+
+    /// Runs a query with the standard statement timeout and returns all rows. Intended for small
+    /// results.
+    pub async fn query(&mut self, sql: &str, args: SqliteParams) -> Result<Vec<SqliteRow>> {
+        let text = sql.to_owned();
+        let read = self.call(move |conn| {
+            let mut rows = Vec::new();
+            scan_rows(conn, &text, &args, |row| {
+                rows.push(SqliteRow::copy_from(row)?);
+                Ok(true)
+            })?;
+            Ok(rows)
+        });
+        let deadline = Duration::from_millis(limits::STATEMENT_DEADLINE_MS);
+        match timeout(deadline, read).await {
+            Ok(rows) => rows?.map_err(|error| self.context.error(sql, &error)),
+            Err(_) => Err(self.interrupt_on_timeout(sql)),
+        }
+    }
+
+    /// Returns whether the database's text encoding is UTF-16.
+    pub async fn is_utf16(&mut self) -> Result<bool> {
+        let row = self.query_row("PRAGMA encoding", args([])).await?;
+        let encoding: Option<String> = row.map(|row| cell(&row, 0)).transpose()?;
+        Ok(encoding.is_some_and(|encoding| encoding != "UTF-8"))
+    }
+
+    fn interrupt_on_timeout(&self, sql: &str) -> Error {
+        self.interrupt.interrupt();
+        self.context.timeout_error(&sql_excerpt(sql))
+    }
+
+    /// Runs a query and returns its first row, if any.
+    pub async fn query_row(&mut self, sql: &str, args: SqliteParams) -> Result<Option<SqliteRow>> {
+        Ok(self.query(sql, args).await?.into_iter().next())
+    }
+
+    /// Returns the first column of the first row as an integer, or `None` if there is no row or the
+    /// value is NULL.
+    pub async fn query_i64(&mut self, sql: &str, args: SqliteParams) -> Result<Option<i64>> {
+        match self.query_row(sql, args).await? {
+            Some(row) => cell(&row, 0),
+            None => Ok(None),
+        }
+    }
+
+    /// Streams the rows of a query. Dropping the stream stops the query early.
+    pub async fn stream(&mut self, sql: &str, args: SqliteParams) -> Result<SqliteRowStream> {
+        let (sender, rows) = mpsc::channel(self.row_buffer.max(1));
+        let text = sql.to_owned();
+        let ended = self.spawn_call(move |conn| {
+            scan_rows(conn, &text, &args, |row| {
+                Ok(sender.blocking_send(SqliteRow::copy_from(row)?).is_ok())
+            })
+        });
+        Ok(SqliteRowStream {
+            rows,
+            outcome: Some(ended.await?),
+            context: self.context.clone(),
+            sql: sql.to_owned(),
+        })
+    }
+
+    /// Begins a write transaction, waiting up to `wait_ms` for the write lock.
+    pub async fn begin_write(&mut self, wait_ms: u64) -> Result<()> {
+        self.retry_while_busy("BEGIN IMMEDIATE", wait_ms).await
+    }
+
+    /// Begins a read transaction. Its first statement establishes the snapshot.
+    pub async fn begin_read(&mut self) -> Result<()> {
+        self.run_timed("BEGIN", SqliteParams::default())
+            .await
+            .map(drop)
+    }
+
+    /// Begins a read transaction and establishes its snapshot immediately. May wait for a commit in
+    /// progress.
+    pub async fn begin_snapshot(&mut self) -> Result<()> {
+        self.begin_read().await?;
+        self.retry_while_busy(
+            "SELECT 1 FROM sqlite_master LIMIT 1",
+            limits::STATEMENT_DEADLINE_MS,
+        )
+        .await
+    }
+
+    /// Returns whether the database is in WAL mode, in which readers and writers do not block each
+    /// other.
+    pub async fn is_wal_mode(&mut self) -> Result<bool> {
+        let row = self
+            .query_row("PRAGMA journal_mode", SqliteParams::default())
+            .await?;
+        let mode: Option<String> = row.map(|row| cell(&row, 0)).transpose()?;
+        Ok(mode.is_some_and(|mode| mode.eq_ignore_ascii_case("wal")))
+    }
+
+    /// Commits the transaction, waiting for readers if they block it.
+    pub async fn commit(&mut self) -> Result<()> {
+        self.retry_while_busy("COMMIT", limits::STATEMENT_DEADLINE_MS)
+            .await
+    }
+
+    /// Rolls back the transaction. Also succeeds if SQLite has already rolled it back.
+    pub async fn rollback(&mut self) -> Result<()> {
+        match self.run_timed("ROLLBACK", SqliteParams::default()).await {
+            Err(error) if error.server_message().contains("no transaction is active") => Ok(()),
+            done => done.map(|_| ()),
+        }
+    }
+
+    /// Runs a statement, retrying for up to `wait_ms` while another connection holds a conflicting
+    /// lock.
+    async fn retry_while_busy(&mut self, sql: &'static str, wait_ms: u64) -> Result<()> {
+        let deadline = Instant::now() + Duration::from_millis(wait_ms);
+        let mut refused = None;
+        loop {
+            let ran = self.call(move |conn| execute(conn, sql, &[]));
+            let error = match ran.await? {
+                Ok(_) => return Ok(()),
+                Err(error) => error,
+            };
+            if !is_busy(&error) || Instant::now() >= deadline {
+                return Err(self.context.error(sql, &error));
+            }
+            refused.get_or_insert_with(|| LockWaitGuard::register(&self.context.path));
+            sleep(Duration::from_millis(RETRY_PAUSE_MS)).await;
+        }
+    }
+
+    /// Closes the connection and waits until SQLite has released the file.
+    pub async fn close(mut self) {
+        let closing = async {
+            if let Ok(conn) = self.take_connection().await {
+                // The file is released regardless of the result.
+                let _ = tokio::task::spawn_blocking(move || drop(conn)).await;
+            }
+        };
+        let deadline = Duration::from_millis(limits::STATEMENT_DEADLINE_MS);
+        // After a timeout, the blocking thread still closes the file.
+        let _ = timeout(deadline, closing).await;
+    }
+
+    pub fn error_context(&self) -> SqliteErrorContext {
+        self.context.clone()
+    }
+}
+
+impl Drop for SqliteSession {
+    fn drop(&mut self) {
+        if let ConnectionOwner::Busy(_) = self.owner {
+            self.interrupt.interrupt();
+        }
+    }
+}
+
+/// The rows of a running query, returned by [`SqliteSession::stream`].
+pub struct SqliteRowStream {
+    rows: mpsc::Receiver<SqliteRow>,
+    outcome: Option<oneshot::Receiver<rusqlite::Result<()>>>,
+    context: SqliteErrorContext,
+    sql: String,
+}
+
+impl SqliteRowStream {
+    /// Returns the next row, or `None` at the end of the result.
+    pub async fn next(&mut self) -> Result<Option<SqliteRow>> {
+        if let Some(row) = self.rows.recv().await {
+            return Ok(Some(row));
+        }
+        match self.outcome.take() {
+            None => Ok(None),
+            Some(ended) => match ended.await {
+                Ok(ended) => ended
+                    .map(|()| None)
+                    .map_err(|error| self.context.error(&self.sql, &error)),
+                Err(_) => Err(aborted_call_error()),
+            },
+        }
+    }
+}
+
+fn connect(path: &Path, access: OpenMode) -> rusqlite::Result<Connection> {
+    let conn = Connection::open_with_flags(path, access.flags())?;
+    conn.busy_timeout(Duration::from_millis(BUSY_TIMEOUT_MS))?;
+    conn.set_prepared_statement_cache_capacity(STATEMENT_CACHE_SIZE);
+    // Disable foreign key and check constraints for this connection only, so that rows are copied
+    // as they are. Use `EXTRA` because `FULL` does not sync the removal of a rollback journal, so a
+    // power loss could undo a commit.
+    conn.execute_batch(&format!(
+        "PRAGMA foreign_keys = OFF; PRAGMA ignore_check_constraints = ON; \
+         PRAGMA synchronous = EXTRA; PRAGMA cache_size = -{CACHE_KIB};"
+    ))?;
+    Ok(conn)
+}
+
+/// Runs a statement to completion, discarding any result rows. Returns the number of changed rows.
+fn execute(conn: &Connection, sql: &str, args: &[SqliteValue]) -> rusqlite::Result<u64> {
+    let mut statement = conn.prepare_cached(sql)?;
+    let mut rows = statement.query(params_from_iter(args))?;
+    while rows.next()?.is_some() {}
+    Ok(conn.changes())
+}
+
+/// Runs a query and passes each row to the callback until it returns `false`.
+pub fn scan_rows(
+    conn: &Connection,
+    sql: &str,
+    args: &[SqliteValue],
+    mut each: impl FnMut(&rusqlite::Row<'_>) -> rusqlite::Result<bool>,
+) -> rusqlite::Result<()> {
+    let mut statement = conn.prepare(sql)?;
+    let mut rows = statement.query(params_from_iter(args))?;
+    while let Some(row) = rows.next()? {
+        if !each(row)? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn aborted_call_error() -> Error {
+    Error::permanent(
+        Code::Internal,
+        "the thread running a SQLite call panicked or was cancelled",
+    )
+}
+
+/// Returns the first 80 characters of a statement on one line, for error messages.
+fn sql_excerpt(sql: &str) -> String {
+    let line: String = sql.chars().take(80).collect();
+    line.replace('\n', " ")
+}

@@ -1,0 +1,88 @@
+//! Classifies SQLite result codes as transient or permanent and builds the error messages.
+
+use std::path::Path;
+
+use common::base::error_code::{Code, ServerCode};
+use connector_base::{Error, Role};
+use rusqlite::Error as Driver;
+
+/// SQLite's primary result codes, <https://www.sqlite.org/rescode.html>.
+const BUSY: u32 = 5;
+const LOCKED: u32 = 6;
+const NOMEM: u32 = 7;
+const INTERRUPT: u32 = 9;
+const READONLY: u32 = 8;
+const IOERR: u32 = 10;
+const CORRUPT: u32 = 11;
+const FULL: u32 = 13;
+const CANTOPEN: u32 = 14;
+/// A WAL locking race was lost repeatedly until SQLite stopped retrying.
+const PROTOCOL: u32 = 15;
+const NOTADB: u32 = 26;
+const PERM: u32 = 3;
+const AUTH: u32 = 23;
+
+fn primary_code(error: &Driver) -> Option<u32> {
+    let code = error.sqlite_error()?.extended_code;
+    u32::try_from(code & 0xff).ok()
+}
+
+/// Returns whether another connection holds a conflicting lock, so that a retry may succeed.
+pub fn is_busy(error: &Driver) -> bool {
+    matches!(primary_code(error), Some(BUSY | LOCKED))
+}
+
+/// Returns whether a statement failed because it needs an application-defined function or
+/// collation.
+pub fn needs_app_extension(error: &Error) -> bool {
+    let lacks = ["no such collation", "no such function", "unknown function"];
+    lacks
+        .iter()
+        .any(|words| error.server_message().contains(words))
+}
+
+/// Converts a driver error to a connector error that gives the file, the operation and SQLite's
+/// message.
+pub fn classify(role: Role, path: &Path, doing: &str, error: &Driver) -> Error {
+    let words = match error {
+        Driver::SqliteFailure(_, Some(words)) => words.clone(),
+        Driver::SqlInputError { msg, .. } => msg.clone(),
+        error => error.to_string(),
+    };
+    let what = format!("{}: {words} ({doing})", path.display());
+    let failed = match role {
+        Role::Source => Code::SourceFailed,
+        Role::Target => Code::TargetRejected,
+    };
+    let code = primary_code(error);
+    let mut classified = match code {
+        Some(BUSY | LOCKED | NOMEM | INTERRUPT | IOERR | PROTOCOL) => {
+            Error::transient(failed, what)
+        }
+        Some(NOTADB) => Error::permanent(
+            Code::NoSuchDatabase,
+            format!("{} is not an SQLite database", path.display()),
+        ),
+        // A full or read-only disk can be temporary, for example during cleanup or a remount, so
+        // retry.
+        Some(FULL) if role == Role::Target => Error::transient(Code::TargetFull, what),
+        Some(FULL) => Error::transient(failed, what),
+        Some(READONLY) if role == Role::Target => Error::transient(Code::TargetReadOnly, what),
+        Some(READONLY | CANTOPEN) if role == Role::Source => {
+            let mut error = Error::permanent(Code::SourceFailed, what);
+            error.failure = error.failure.fix(format!(
+                "if a process crashed while writing to the database, open it with `sqlite3 \
+                 {}` and run any query to recover it from its journal",
+                path.display()
+            ));
+            error
+        }
+        Some(CANTOPEN) => Error::permanent(Code::Unreachable, what),
+        Some(PERM | AUTH) => Error::permanent(Code::Privileges, what),
+        Some(CORRUPT) | Some(_) => Error::permanent(failed, what),
+        None => Error::permanent(failed, what),
+    };
+    let code = code.map_or(ServerCode::Unknown, ServerCode::Number);
+    classified.failure = classified.failure.caused_by(code, words);
+    classified
+}

@@ -1,0 +1,168 @@
+//! Writes row batches with multi-row `INSERT` statements, overriding any `ON CONFLICT` clause of
+//! the table that would skip or replace rows.
+
+use std::sync::Arc;
+
+use common::base::error_code::Code;
+use common::plan::TablePlan;
+use common::row::batch::RowBatch;
+use common::schema::{CanonicalType, CellForm};
+use connector_base::{Error, Result};
+use rusqlite::Connection;
+
+use crate::catalog::types::Affinity;
+use crate::catalog::value_conversion::{read_canonical, read_tagged};
+use crate::connection::session::{SqliteErrorContext, SqliteSession, quote};
+use crate::connection::value_types::{SqliteValue, SqliteValueRef};
+
+/// Maximum number of parameters per statement, well below SQLite's limit of 32,766.
+pub const PARAMETERS_MAX: usize = 4_096;
+
+/// The name and type information of a target column.
+struct InsertColumn {
+    name: String,
+    /// Canonical type of the incoming cells.
+    canonical: CanonicalType,
+    affinity: Affinity,
+}
+
+/// Converts cells to SQLite values and inserts them into one table.
+#[derive(Clone)]
+pub struct BatchInserter {
+    table: Arc<str>,
+    /// The statement text up to and including `VALUES`.
+    sql_prefix: Arc<str>,
+    columns: Arc<[InsertColumn]>,
+    form: CellForm,
+    /// Number of rows in the largest statement. All statement sizes are powers of two.
+    rows_max: usize,
+}
+
+impl BatchInserter {
+    pub fn new(table: &TablePlan) -> BatchInserter {
+        let rows = table.rows().copied_columns();
+        let columns: Vec<InsertColumn> = table
+            .target
+            .copied_columns()
+            .zip(rows)
+            .map(|(column, row)| InsertColumn {
+                name: column.name.clone(),
+                canonical: row.canonical.clone(),
+                affinity: Affinity::from_declared(&column.native_type),
+            })
+            .collect();
+        let names: Vec<String> = columns.iter().map(|column| quote(&column.name)).collect();
+        // `OR FAIL` overrides a table-level conflict clause that would drop rows. Unlike
+        // `OR ABORT`, it needs no statement journal. It keeps the statement's earlier rows, but
+        // callers never commit after an error.
+        let head = format!(
+            "INSERT OR FAIL INTO {} ({}) VALUES ",
+            quote(&table.target.name),
+            names.join(", ")
+        );
+        let fitting = (PARAMETERS_MAX / columns.len().max(1)).max(1);
+        BatchInserter {
+            table: table.target.name.as_str().into(),
+            sql_prefix: head.into(),
+            form: table.form,
+            rows_max: 1 << fitting.ilog2(),
+            columns: columns.into(),
+        }
+    }
+
+    /// Converts all cells of `batch` to SQLite values, row by row.
+    pub fn decode_batch(&self, batch: &RowBatch) -> Result<Vec<SqliteValue>> {
+        let cells = batch.cells().zip((0..self.columns.len()).cycle());
+        cells
+            .map(|(cell, place)| Ok(self.decode_cell(place, cell)?.to_value()))
+            .collect()
+    }
+
+    /// Converts a cell of the copied column at the given index to a SQLite value.
+    pub fn decode_cell<'c>(
+        &self,
+        place: usize,
+        cell: Option<&'c [u8]>,
+    ) -> Result<SqliteValueRef<'c>> {
+        let column = &self.columns[place];
+        let value = match (cell, self.form) {
+            (None, _) => Ok(SqliteValueRef::Null),
+            (Some(cell), CellForm::Native) => read_tagged(cell),
+            (Some(cell), CellForm::Canonical) => {
+                read_canonical(&column.canonical, column.affinity, cell)
+            }
+        };
+        value.map_err(|reason| {
+            let what = format!("column {}.{}: {reason}", self.table, column.name);
+            Error::permanent(Code::NotRepresentable, what)
+        })
+    }
+
+    pub fn table(&self) -> &str {
+        &self.table
+    }
+
+    /// Returns the target names of the copied columns.
+    pub fn column_names(&self) -> impl Iterator<Item = &str> {
+        self.columns.iter().map(|column| column.name.as_str())
+    }
+
+    pub fn is_native(&self) -> bool {
+        self.form == CellForm::Native
+    }
+
+    /// Inserts `batch` and returns the row count that SQLite reports. After an error some rows may
+    /// remain, so the caller must roll back the transaction or a savepoint.
+    pub async fn run(&self, session: &mut SqliteSession, batch: Arc<RowBatch>) -> Result<u64> {
+        if batch.columns() != self.columns.len() {
+            let what = format!(
+                "table {}: the batch has {} columns, expected {}",
+                self.table,
+                batch.columns(),
+                self.columns.len()
+            );
+            return Err(Error::permanent(Code::Internal, what));
+        }
+        let (insert, place) = (self.clone(), session.error_context());
+        session
+            .call(move |conn| insert.run_blocking(conn, &batch, &place))
+            .await?
+    }
+
+    fn run_blocking(
+        &self,
+        conn: &Connection,
+        batch: &RowBatch,
+        place: &SqliteErrorContext,
+    ) -> Result<u64> {
+        let failed = |error| place.error(&self.sql_prefix, &error);
+        let width = self.columns.len();
+        let mut cells = batch.cells();
+        let mut left = batch.rows();
+        let mut inserted = 0;
+        while left > 0 {
+            let rows = self.rows_max.min(1 << left.ilog2());
+            let mut statement = conn
+                .prepare_cached(&self.sql_for_rows(rows))
+                .map_err(failed)?;
+            // Use the largest statement possible, because per-statement overhead dominates for
+            // narrow rows.
+            while left >= rows {
+                for (at, cell) in cells.by_ref().take(rows * width).enumerate() {
+                    let value = self.decode_cell(at % width, cell)?;
+                    let bound = statement.raw_bind_parameter(at + 1, value);
+                    bound.map_err(failed)?;
+                }
+                inserted += statement.raw_execute().map_err(failed)? as u64;
+                left -= rows;
+            }
+        }
+        Ok(inserted)
+    }
+
+    /// Builds the `INSERT` statement for the given number of rows.
+    fn sql_for_rows(&self, rows: usize) -> String {
+        let marks = format!("({})", vec!["?"; self.columns.len()].join(","));
+        format!("{}{}", self.sql_prefix, vec![marks; rows].join(","))
+    }
+}

@@ -1,0 +1,288 @@
+//! Writes one partition to SQLite in a single transaction: `BEGIN IMMEDIATE`, multi-row inserts,
+//! the fence and ledger updates, and `COMMIT` after the coordinator's decision. SQLite has no
+//! prepared transactions, so a process crash rolls the transaction back and the partition is copied
+//! again under the next epoch.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use common::base::error_code::Code;
+use common::base::fault_injection::Fault;
+use common::base::limits;
+use common::plan::{LoadSummary, TablePlan};
+use common::protocol::lease::{Epoch, TxnId, WorkUnit};
+use common::row::batch::RowBatch;
+use common::schema::{Index, TableSchema};
+use connector_base::shared::fault_injection;
+use connector_base::{Error, RecoveryOutcome, Result, Role, TargetWriter};
+use tokio::time::Instant;
+
+use super::batch_insert::BatchInserter;
+use super::metadata_tables;
+use crate::connection::session::{OpenMode, SqliteSession};
+use crate::ddl::schema_tasks::is_explicit_index;
+
+/// The state of a partition's transaction in the two-phase commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SqliteWriterState {
+    /// No transaction is open.
+    Idle,
+    Loading,
+    Prepared,
+    /// `COMMIT` succeeded, or the ledger shows that it did.
+    Committed,
+    /// An operation failed. Only `rollback` is allowed.
+    Poisoned,
+}
+
+/// The [`TargetWriter`] for SQLite. Dropping it closes the connection and rolls back the open
+/// transaction.
+pub struct SqlitePartitionWriter {
+    path: PathBuf,
+    txn: TxnId,
+    unit: String,
+    insert: BatchInserter,
+    table: String,
+    /// The error text that SQLite reports for a violation of each `UNIQUE` constraint of the table.
+    unique_violations: Vec<String>,
+    session: Option<SqliteSession>,
+    stage: SqliteWriterState,
+    rows: u64,
+    snapshot: Option<String>,
+}
+
+fn unique_violation_messages(table: &TableSchema) -> Vec<String> {
+    let words = |index: &Index| {
+        let columns = index.columns.iter();
+        let columns: Vec<String> = columns
+            .map(|column| format!("{}.{}", table.name, column.name))
+            .collect();
+        format!("UNIQUE constraint failed: {}", columns.join(", "))
+    };
+    let clauses = table
+        .indexes
+        .iter()
+        .filter(|index| !is_explicit_index(index));
+    clauses.map(words).collect()
+}
+
+impl SqlitePartitionWriter {
+    pub fn new(path: PathBuf, txn: TxnId, table: &TablePlan) -> SqlitePartitionWriter {
+        SqlitePartitionWriter {
+            path,
+            unit: WorkUnit::Partition(txn.partition).to_string(),
+            txn,
+            insert: BatchInserter::new(table),
+            table: table.target.name.clone(),
+            unique_violations: unique_violation_messages(&table.target),
+            session: None,
+            stage: SqliteWriterState::Idle,
+            rows: 0,
+            snapshot: None,
+        }
+    }
+
+    fn expect_stage(&self, stage: SqliteWriterState, call: &str) -> Result<()> {
+        if self.stage == stage {
+            return Ok(());
+        }
+        let what = format!(
+            "{}: {call} is not allowed in writer state {:?}",
+            self.txn, self.stage
+        );
+        Err(Error::permanent(Code::Internal, what))
+    }
+
+    async fn open(&self) -> Result<SqliteSession> {
+        SqliteSession::open(&self.path, Role::Target, OpenMode::Write, 2).await
+    }
+
+    /// Commits the raised fence and then opens the partition's transaction, so that older epochs
+    /// stay fenced even if it rolls back.
+    async fn try_begin(&self, session: &mut SqliteSession) -> Result<RecoveryOutcome> {
+        let deadline = Instant::now() + Duration::from_millis(limits::BEGIN_DEADLINE_MS);
+        for last in [false, true] {
+            // An older epoch can only have a transaction that a live process holds open. Wait for
+            // its write lock.
+            let wait = deadline.saturating_duration_since(Instant::now());
+            session.begin_write(wait.as_millis() as u64).await?;
+            self.require_active_job(session).await?;
+            if let Some(epoch) = metadata_tables::committed_epoch(session, &self.txn).await? {
+                return Ok(RecoveryOutcome::Committed(epoch));
+            }
+            if !last {
+                fault_injection::point(Fault::TargetBeforeFence).await?;
+            }
+            metadata_tables::raise_fence(session, &self.txn.job, &self.unit, self.txn.epoch)
+                .await?;
+            if !last {
+                session.commit().await?;
+                fault_injection::point(Fault::TargetAfterFence).await?;
+            }
+        }
+        Ok(RecoveryOutcome::Absent)
+    }
+
+    /// Fails if the job has ended on this target, so that a stale worker cannot write.
+    async fn require_active_job(&self, session: &mut SqliteSession) -> Result<()> {
+        if metadata_tables::tables_exist(session).await?
+            && metadata_tables::has_job(session, &self.txn.job).await?
+        {
+            return Ok(());
+        }
+        let what = format!(
+            "{}: the job's fence entry no longer exists, which means that the job has already \
+             ended on this target",
+            self.path.display()
+        );
+        Err(Error::permanent(Code::TargetRejected, what))
+    }
+
+    async fn try_load(&mut self, batch: RowBatch) -> Result<u64> {
+        let Some(session) = &mut self.session else {
+            return Err(Error::permanent(
+                Code::Internal,
+                "cannot load rows: the partition has no open transaction",
+            ));
+        };
+        self.insert.run(session, Arc::new(batch)).await
+    }
+
+    async fn try_prepare(&mut self, loaded: &LoadSummary) -> Result<()> {
+        if self.rows != loaded.digest.rows {
+            let what = format!(
+                "{}: {} rows were read from the source, but SQLite inserted {}",
+                self.txn, loaded.digest.rows, self.rows
+            );
+            return Err(Error::permanent(Code::ValueChanged, what));
+        }
+        let Some(session) = &mut self.session else {
+            return Err(Error::permanent(
+                Code::Internal,
+                "cannot prepare: the partition has no open transaction",
+            ));
+        };
+        fault_injection::point(Fault::TargetBeforeBooks).await?;
+        metadata_tables::confirm_fence(session, &self.txn.job, &self.unit, self.txn.epoch).await?;
+        metadata_tables::insert_ledger_row(session, &self.txn, loaded, self.snapshot.as_deref())
+            .await?;
+        fault_injection::point(Fault::TargetAfterBooks).await
+    }
+
+    /// Returns whether the ledger shows this transaction as committed, using a new connection.
+    async fn is_in_ledger(&self) -> Result<bool> {
+        let mut session = self.open().await?;
+        let found = match metadata_tables::tables_exist(&mut session).await {
+            Ok(true) => metadata_tables::committed_epoch(&mut session, &self.txn).await,
+            Ok(false) => Ok(None),
+            Err(error) => Err(error),
+        };
+        session.close().await;
+        Ok(found? == Some(self.txn.epoch))
+    }
+}
+
+#[async_trait]
+impl TargetWriter for SqlitePartitionWriter {
+    fn met_duplicate(&self, refused: &Error) -> bool {
+        let is_said = |words: &String| refused.server_message() == words;
+        self.unique_violations.iter().any(is_said)
+    }
+
+    async fn begin(&mut self, _decided: Option<Epoch>) -> Result<RecoveryOutcome> {
+        self.expect_stage(SqliteWriterState::Idle, "begin")?;
+        let mut session = self.open().await?;
+        super::trigger_suppression::suppress_triggers(&mut session, &[&self.table]).await?;
+        let recovered = self.try_begin(&mut session).await;
+        match recovered {
+            Ok(RecoveryOutcome::Absent) => {
+                self.session = Some(session);
+                self.stage = SqliteWriterState::Loading;
+            }
+            _ => {
+                // Ignore a failure here, because closing the connection also rolls back.
+                let _ = session.rollback().await;
+                session.close().await;
+            }
+        }
+        recovered
+    }
+
+    async fn load(&mut self, batch: RowBatch) -> Result<()> {
+        self.expect_stage(SqliteWriterState::Loading, "load")?;
+        self.stage = SqliteWriterState::Poisoned;
+        self.rows += self.try_load(batch).await?;
+        self.stage = SqliteWriterState::Loading;
+        Ok(())
+    }
+
+    fn note_snapshot(&mut self, snapshot: String) {
+        self.snapshot = Some(snapshot);
+    }
+
+    async fn prepare(&mut self, loaded: LoadSummary) -> Result<()> {
+        self.expect_stage(SqliteWriterState::Loading, "prepare")?;
+        self.stage = SqliteWriterState::Poisoned;
+        self.try_prepare(&loaded).await?;
+        self.stage = SqliteWriterState::Prepared;
+        Ok(())
+    }
+
+    async fn commit(&mut self) -> Result<()> {
+        match self.stage {
+            SqliteWriterState::Committed => return Ok(()),
+            SqliteWriterState::Idle => {}
+            SqliteWriterState::Loading | SqliteWriterState::Poisoned => {
+                self.expect_stage(SqliteWriterState::Prepared, "commit")?
+            }
+            SqliteWriterState::Prepared => {
+                let Some(session) = &mut self.session else {
+                    return Err(Error::permanent(
+                        Code::Internal,
+                        "cannot commit: the partition has no open transaction",
+                    ));
+                };
+                let committed = session.commit().await;
+                let answer = fault_injection::point(Fault::TargetInDoubt).await;
+                if let Err(error) = committed.and(answer) {
+                    // The outcome is unknown. Close the connection so that it can no longer commit,
+                    // then check the ledger.
+                    self.rollback().await?;
+                    self.stage = SqliteWriterState::Idle;
+                    if !self.is_in_ledger().await? {
+                        return Err(error);
+                    }
+                }
+                self.stage = SqliteWriterState::Committed;
+                if let Some(session) = self.session.take() {
+                    session.close().await;
+                }
+                return Ok(());
+            }
+        }
+        if self.is_in_ledger().await? {
+            self.stage = SqliteWriterState::Committed;
+            return Ok(());
+        }
+        let what = format!(
+            "{}: the transaction was lost when the process holding it exited; the partition \
+             must be copied again",
+            self.txn
+        );
+        Err(Error::transient(Code::TargetRejected, what))
+    }
+
+    async fn rollback(&mut self) -> Result<()> {
+        if let Some(mut session) = self.session.take() {
+            // Ignore a failure here, because closing the connection also rolls back.
+            let _ = session.rollback().await;
+            session.close().await;
+        }
+        if self.stage != SqliteWriterState::Committed {
+            self.stage = SqliteWriterState::Poisoned;
+        }
+        Ok(())
+    }
+}

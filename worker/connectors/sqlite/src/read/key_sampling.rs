@@ -1,0 +1,265 @@
+//! Finds the key bounds that split a table into buckets, and estimates table sizes. Rowid bounds
+//! are found by point lookups without a table scan. Other keys are sampled by stepping through the
+//! primary key index.
+
+use std::collections::BinaryHeap;
+
+use common::schema::{Engine, InspectedTable, KeyBound, KeySample, TableSchema};
+use connector_base::Result;
+
+use super::reader::{bound_condition, encode_bound};
+use crate::catalog::rowid::rowid_name;
+use crate::catalog::virtual_tables::is_virtual;
+use crate::connection::session::{SqliteParams, SqliteSession, args, bind, cell, quote};
+use crate::connection::value_types::SqliteRowAccess;
+
+/// Finds bounds that split `table` into about `buckets` buckets, by `rowid` if given and otherwise
+/// by primary key.
+pub async fn sample_table(
+    mut session: SqliteSession,
+    table: TableSchema,
+    rowid: Option<String>,
+    buckets: u32,
+) -> Result<InspectedTable> {
+    let key = find_bounds(&mut session, &table, rowid, buckets).await;
+    session.close().await;
+    key.map(|key| InspectedTable { schema: table, key })
+}
+
+async fn find_bounds(
+    session: &mut SqliteSession,
+    table: &TableSchema,
+    rowid: Option<String>,
+    buckets: u32,
+) -> Result<KeySample> {
+    // A virtual table may not support range scans, in which case every bucket would scan all rows.
+    let wanted = if is_virtual(table) {
+        0
+    } else {
+        buckets.saturating_sub(1) as usize
+    };
+    let mut key = KeySample::default();
+    if wanted > 0 {
+        if let Some(rowid) = rowid
+            && !has_false_alias(session, table).await?
+        {
+            let bounds = rowid_bounds(session, &table.name, &rowid, wanted).await?;
+            key.bounds = bounds.into_iter().collect();
+            key.columns = vec![rowid];
+        } else if !table.primary_key.is_empty() {
+            key.columns = table.primary_key.clone();
+            let bounds = key_bounds(session, table, &key.columns, wanted).await?;
+            key.bounds = bounds.into_iter().collect();
+        }
+    }
+    if key.bounds.is_empty() {
+        key = KeySample::default();
+    }
+    Ok(key)
+}
+
+/// Returns whether the key is `INTEGER PRIMARY KEY DESC`, which looks like a rowid alias but has
+/// its own index. The plan would mistake rowid ranges for ranges of that column, so the table is
+/// split by the column itself.
+async fn has_false_alias(session: &mut SqliteSession, table: &TableSchema) -> Result<bool> {
+    let dialect = Engine::Sqlite.dialect();
+    if !table
+        .primary_key
+        .iter()
+        .any(|key| dialect.is_row_number(table, key))
+    {
+        return Ok(false);
+    }
+    let sql = "SELECT 1 FROM pragma_index_list(?) WHERE origin = 'pk'";
+    Ok(session.query_i64(sql, args([&table.name])).await?.is_some())
+}
+
+/// Finds bounds by repeatedly bisecting the widest interval of existing rowids. Each gap costs one
+/// probe.
+async fn rowid_bounds(
+    session: &mut SqliteSession,
+    table: &str,
+    rowid: &str,
+    wanted: usize,
+) -> Result<Vec<KeyBound>> {
+    let (table, rowid) = (quote(table), quote(rowid));
+    let first = format!("SELECT min(s.{rowid}) FROM {table} AS s");
+    let last = format!("SELECT max(s.{rowid}) FROM {table} AS s");
+    let (Some(first), Some(last)) = (
+        session.query_i64(&first, args([])).await?,
+        session.query_i64(&last, args([])).await?,
+    ) else {
+        return Ok(Vec::new());
+    };
+    let upto = format!("SELECT max(s.{rowid}) FROM {table} AS s WHERE s.{rowid} <= ?");
+    let from = format!("SELECT min(s.{rowid}) FROM {table} AS s WHERE s.{rowid} > ?");
+    let mut intervals = BinaryHeap::from([(first.abs_diff(last), first, last)]);
+    let mut bounds = Vec::new();
+    while bounds.len() < wanted {
+        let Some((width, low, high)) = intervals.pop() else {
+            break;
+        };
+        if width == 0 {
+            break;
+        }
+        // Half way, rounded down: low <= middle < high.
+        let middle = low.saturating_add_unsigned(width / 2);
+        let mut at = SqliteParams::default();
+        bind(&mut at, middle);
+        let before = session.query_i64(&upto, at.clone()).await?;
+        let after = session.query_i64(&from, at).await?;
+        // Concurrent writes may have deleted an endpoint of the interval.
+        let (Some(before), Some(after)) = (before, after) else {
+            break;
+        };
+        if before >= low {
+            intervals.push((low.abs_diff(before), low, before));
+        }
+        if after <= high {
+            intervals.push((after.abs_diff(high), after, high));
+        }
+        bounds.push(after);
+    }
+    bounds.sort_unstable();
+    bounds.dedup();
+    Ok(bounds
+        .into_iter()
+        .map(|bound| KeyBound(vec![format!("i{bound}")]))
+        .collect())
+}
+
+/// Returns every n-th key as a bound by stepping through the primary key index.
+async fn key_bounds(
+    session: &mut SqliteSession,
+    table: &TableSchema,
+    key: &[String],
+    wanted: usize,
+) -> Result<Vec<KeyBound>> {
+    let step = table.rows_estimate / (wanted as u64 + 1);
+    if step == 0 {
+        return Ok(Vec::new());
+    }
+    let columns: Vec<String> = key
+        .iter()
+        .map(|name| format!("s.{}", quote(name)))
+        .collect();
+    let columns = columns.join(", ");
+    let mut bounds: Vec<KeyBound> = Vec::new();
+    while bounds.len() < wanted {
+        let mut arguments = SqliteParams::default();
+        let after = match bounds.last() {
+            None => String::new(),
+            Some(bound) => format!(
+                " WHERE {}",
+                bound_condition(key, bound, ">=", &mut arguments)?
+            ),
+        };
+        bind(&mut arguments, i64::try_from(step).unwrap_or(i64::MAX));
+        let sql = format!(
+            "SELECT {columns} FROM {} AS s{after} ORDER BY {columns} LIMIT 1 OFFSET ?",
+            quote(&table.name)
+        );
+        let Some(row) = session.query_row(&sql, arguments).await? else {
+            break;
+        };
+        let mut literals = Vec::with_capacity(key.len());
+        for index in 0..key.len() {
+            literals.push(row.value_at(index).ok().and_then(encode_bound));
+        }
+        let Some(literals) = literals.into_iter().collect::<Option<Vec<String>>>() else {
+            break;
+        };
+        bounds.push(KeyBound(literals));
+    }
+    Ok(bounds)
+}
+
+/// Estimates the rows and bytes of a table, for partition sizing and progress only. A small
+/// database is measured in full, a medium one is counted and sampled, and a large one is only
+/// sampled.
+pub async fn estimate_size(
+    session: &mut SqliteSession,
+    table: &TableSchema,
+    file_bytes: u64,
+) -> Result<(u64, u64)> {
+    let quoted = quote(&table.name);
+    let lengths: Vec<String> = table
+        .copied_columns()
+        .map(|column| format!("ifnull(octet_length(s.{}), 1)", quote(&column.name)))
+        .collect();
+    if lengths.is_empty() {
+        return Ok((0, 0));
+    }
+    // Sum in groups, because each `+` adds a nesting level and SQLite limits expression depth to
+    // 1000.
+    let sums = lengths
+        .chunks(50)
+        .map(|part| format!("({})", part.join(" + ")));
+    let width = sums.collect::<Vec<_>>().join(" + ");
+    let sql = if file_bytes <= MEASURED_BYTES_MAX {
+        format!("SELECT count(*), total({width}) FROM {quoted} AS s")
+    } else {
+        format!(
+            "SELECT count(*), total({width}) FROM (SELECT * FROM {quoted} LIMIT {SAMPLED_ROWS}) AS s"
+        )
+    };
+    let Some(row) = session.query_row(&sql, args([])).await? else {
+        return Ok((0, 0));
+    };
+    let (rows, bytes): (i64, f64) = (cell(&row, 0)?, cell(&row, 1)?);
+    let rows = u64::try_from(rows).unwrap_or(0);
+    // Each row and cell has a header of about a byte.
+    let average = bytes / rows.max(1) as f64 + lengths.len() as f64 + 2.0;
+    if file_bytes <= MEASURED_BYTES_MAX || rows < SAMPLED_ROWS {
+        return Ok((rows, (average * rows as f64) as u64));
+    }
+    let by_size = (file_bytes as f64 / average) as u64;
+    let rows = if file_bytes <= COUNTED_BYTES_MAX {
+        let sql = format!("SELECT count(*) FROM {quoted} AS s");
+        let rows = session.query_i64(&sql, args([])).await?.unwrap_or(0);
+        return Ok((
+            rows.unsigned_abs(),
+            (average * rows.unsigned_abs() as f64) as u64,
+        ));
+    } else if let Some(rows) = analyzed_row_count(session, &table.name).await? {
+        rows
+    } else {
+        rowid_span(session, table).await?.unwrap_or(by_size)
+    };
+    let rows = rows.min(by_size);
+    Ok((rows, (average * rows as f64) as u64))
+}
+
+/// Largest database in which the size of every value is measured.
+const MEASURED_BYTES_MAX: u64 = 2 << 20;
+/// Largest database in which rows are counted exactly. A count reads index or table pages, but not
+/// large values.
+const COUNTED_BYTES_MAX: u64 = 128 << 20;
+/// Number of rows sampled to estimate the average row size in a larger database.
+const SAMPLED_ROWS: u64 = 500;
+
+/// Returns the row count that `ANALYZE` stored in `sqlite_stat1`, if any.
+async fn analyzed_row_count(session: &mut SqliteSession, table: &str) -> Result<Option<u64>> {
+    let there = "SELECT count(*) FROM sqlite_master WHERE name = 'sqlite_stat1'";
+    if session.query_i64(there, args([])).await? != Some(1) {
+        return Ok(None);
+    }
+    let sql = "SELECT max(CAST(stat AS INTEGER)) FROM sqlite_stat1 WHERE tbl = ?";
+    let rows = session.query_i64(sql, args([table])).await?;
+    Ok(rows.and_then(|rows| u64::try_from(rows).ok()))
+}
+
+async fn rowid_span(session: &mut SqliteSession, table: &TableSchema) -> Result<Option<u64>> {
+    let Some(rowid) = rowid_name(table) else {
+        return Ok(None);
+    };
+    let (quoted, rowid) = (quote(&table.name), quote(&rowid));
+    let sql = format!("SELECT min(s.{rowid}) FROM {quoted} AS s");
+    let first = session.query_i64(&sql, args([])).await?;
+    let sql = format!("SELECT max(s.{rowid}) FROM {quoted} AS s");
+    let last = session.query_i64(&sql, args([])).await?;
+    Ok(match (first, last) {
+        (Some(first), Some(last)) => Some(last.abs_diff(first).saturating_add(1)),
+        _ => Some(0),
+    })
+}

@@ -1,0 +1,8 @@
+//! Reads table data: key range sampling, row streaming, snapshots and write detection.
+
+pub(crate) mod backup_row_conversion;
+pub(crate) mod key_sampling;
+pub(crate) mod reader;
+pub(crate) mod row_decoder;
+pub(crate) mod snapshot;
+pub(crate) mod write_detection;

@@ -1,0 +1,45 @@
+//! Selects the connector for an endpoint. This is the only module of the worker that lists the
+//! database engines.
+
+use common::base::error_code::Code;
+use common::plan::Plan;
+use common::schema::Engine;
+use common::spec::job::{Endpoint, ReloadSpec};
+use connector_base::ConnectorDescriptor;
+use connector_base::shared::connection::secrets::Secrets;
+pub use connector_base::{Connector, Error, Result};
+
+#[doc(hidden)]
+pub use crate::compat::connector::*;
+
+fn entry_points(engine: Engine) -> &'static ConnectorDescriptor {
+    match engine {
+        Engine::Sqlite => &connector_sqlite::KIND,
+        Engine::Mysql => &connector_mysql::KIND,
+        Engine::Postgres => &connector_postgres::KIND,
+    }
+}
+
+/// Creates the connector for the database or archive that `endpoint` names.
+pub fn open(endpoint: &Endpoint, secrets: &Secrets) -> Result<Box<dyn Connector>> {
+    if endpoint.is_archive() {
+        return Ok(Box::new(connector_archive::ArchiveConnector::new(
+            endpoint, secrets,
+        )?));
+    }
+    let Some(engine) = endpoint.engine() else {
+        let schemes = Engine::ALL.iter().flat_map(|engine| engine.facts().schemes);
+        let schemes: Vec<String> = schemes.map(|scheme| format!("{scheme}:")).collect();
+        let what = format!("the URL's scheme is not one of {}", schemes.join(", "));
+        return Err(Error::permanent(Code::Usage, what));
+    };
+    (entry_points(engine).open)(endpoint, secrets)
+}
+
+/// Returns a copy of `plan` that loads staging tables, which later replace the reloaded tables in
+/// a table swap.
+pub fn staging_plan(plan: &Plan, reload: &ReloadSpec) -> Plan {
+    let mut plan = plan.clone();
+    (entry_points(plan.target.engine).to_staging)(&mut plan.tables, reload);
+    plan
+}

@@ -1,0 +1,95 @@
+//! Tests the planned DDL on the target before the job creates anything.
+//!
+//! Engines and server versions differ in the definitions that they accept, and only the target
+//! server can say which it rejects.
+
+use common::base::error_code::Code;
+use common::plan::build_plan;
+use common::plan::naming::shell_word;
+use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::{Catalog, EndpointFacts, SchemaObject};
+use common::spec::job::{self, JobSpec};
+use connector_base::shared::preflight::check_results::{
+    check_not_run, format_name_list, with_fixes,
+};
+use connector_base::{Connector, RejectedDefinition};
+
+const NAME: &str = "definitions";
+
+/// Returns whether the DDL must be tested: the job creates tables on a different engine, flavor or
+/// version, or excludes some of the source's `objects`, on which others may depend.
+pub fn is_required(
+    spec: &JobSpec,
+    (from, to): (&EndpointFacts, &EndpointFacts),
+    objects: &[SchemaObject],
+) -> bool {
+    let makes = spec.purpose.is_migration() && spec.reload.is_none() && spec.makes_tables();
+    let leaves_out = objects.iter().any(|one| spec.excluding(one).is_some());
+    makes
+        && to.archive.is_none()
+        && (from.engine != to.engine || from.version != to.version || leaves_out)
+}
+
+/// Tests the planned DDL on the target. Returns `None` if no test is needed or possible, or if
+/// planning fails, which is reported elsewhere.
+pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
+    if !is_required(spec, (&catalog.source, &catalog.target), &catalog.objects) {
+        return None;
+    }
+    let mut plan = build_plan(catalog.clone(), &spec.accepting_all(), 0, 1).ok()?;
+    if spec.grants {
+        // Policies refer to roles that the job has not created yet.
+        plan.objects.retain(|object| object.kind != "policy");
+    }
+    let rehearsed = match target.writable().ok()?.rehearse(&plan).await {
+        Ok(rehearsed) => rehearsed?,
+        Err(error) => return Some(check_not_run(NAME, CheckScope::Target, error)),
+    };
+    let (from, to) = (&plan.source, &plan.target);
+    if rehearsed.refused.is_empty() {
+        let found = match rehearsed.untried {
+            None => format!("{to} accepted all definitions from {from} in a DDL dry run"),
+            Some(why) => format!(
+                "{to} accepted the definitions that were tested, but not all could be tested: \
+                 {why}"
+            ),
+        };
+        return Some(Check::passed(NAME, CheckScope::Target, found));
+    }
+    let found = Vec::from_iter(rehearsed.refused.iter().map(|one| one.what.clone()));
+    let check = Check::failed(
+        NAME,
+        CheckScope::Target,
+        Code::CheckFound,
+        format_name_list(&found),
+    );
+    let check = check.means(format!("{to} rejects these definitions from {from}"));
+    Some(with_fixes(check, rejection_remedies(&rehearsed.refused)))
+}
+
+fn rejection_remedies(refused: &[RejectedDefinition]) -> Vec<String> {
+    let (mut fixes, mut left_out) = (Vec::new(), Vec::new());
+    for one in refused {
+        push_unique(
+            &mut left_out,
+            format!("-x {}", shell_word(&job::exact_pattern(&one.name))),
+        );
+        for fix in &one.fixes {
+            push_unique(&mut fixes, format!("-- {fix}"));
+        }
+    }
+    fixes.push(
+        "-- change these definitions on the source so that the target accepts them".to_owned(),
+    );
+    fixes.push(format!(
+        "-- or exclude these objects and create them at the target manually: {}",
+        left_out.join(" ")
+    ));
+    fixes
+}
+
+fn push_unique(all: &mut Vec<String>, one: String) {
+    if !all.contains(&one) {
+        all.push(one);
+    }
+}

@@ -1,0 +1,433 @@
+//! Preflight checks: connectivity, each connector's checks of settings and privileges, and checks
+//! that involve both databases.
+//!
+//! `sterna check`, `sterna plan` and the inspect task run them. No check modifies a database.
+
+pub(crate) mod active_target;
+mod clock_and_disk;
+pub mod ddl_dry_run;
+mod name_conflicts;
+mod overwritten_tables;
+pub mod plan_preview;
+pub mod same_database;
+mod visibility;
+
+use common::base::error_code::{Code, ErrorClass, Failure};
+use common::plan::preflight_result::{Check, CheckOutcome, CheckScope, visibility_note};
+use common::plan::{mapping, naming};
+use common::schema::{EndpointFacts, SchemaObject, TableRef, TableSchema};
+use common::spec::job::{JobSpec, TargetMode};
+use common::transform::table_schema;
+use connector_base::shared::connection::secrets::Secrets;
+use connector_base::shared::preflight::check_results::{self, format_name_list};
+use connector_base::{CheckRequest, Connector, Error, Inspection, Result, Role, TargetTableState};
+
+pub use self::overwritten_tables::{OverwrittenTable, find_overwritten_tables};
+use crate::connector;
+use crate::task::inspect::inspect_both;
+
+/// Name of the check for replication slots and triggers that other jobs left on the source.
+const LEFT_BEHIND_CHECK: &str = "left-behind";
+
+/// Runs all preflight checks, even if some fail. Returns the source's checks, then the target's,
+/// then those that involve both.
+pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
+    let open = |endpoint| connector::open(endpoint, secrets);
+    let (source, target) = (open(&spec.source), open(&spec.target));
+    let (at_source, at_target) = tokio::join!(
+        inspect(&source, Role::Source, spec),
+        inspect(&target, Role::Target, spec)
+    );
+    let tables = match &at_source {
+        Ok(inspection) => selected_tables(spec, inspection, at_target.as_ref().ok()),
+        Err(_) => Vec::new(),
+    };
+    let spec = &match (&at_source, &at_target) {
+        (Ok(from), Ok(to)) => {
+            let all: Vec<&TableSchema> = tables.iter().collect();
+            let engines = (from.facts.engine, to.facts.engine);
+            naming::add_case_renames(&spec.reading(&from.facts), &all, &to.tables, engines)
+        }
+        _ => spec.clone(),
+    };
+    let objects = match (&at_source, &at_target) {
+        (Ok(from), Ok(to)) => {
+            objects_to_create(spec, &tables, &from.objects, (&from.facts, &to.facts))
+        }
+        _ => Vec::new(),
+    };
+    let facts = |end: &Result<Inspection>| end.as_ref().ok().map(|found| found.facts.clone());
+    let (mut checks, others) = tokio::join!(
+        check_endpoint(
+            &source,
+            &at_source,
+            CheckRequest {
+                objects: objects.clone(),
+                ..build_check_request(spec, Role::Source, &tables, facts(&at_target))
+            }
+        ),
+        check_endpoint(
+            &target,
+            &at_target,
+            CheckRequest {
+                objects,
+                ..build_check_request(spec, Role::Target, &tables, facts(&at_source))
+            }
+        )
+    );
+    if let (Ok(source), Ok(from)) = (&source, &at_source) {
+        let to = facts(&at_target).map_or(from.facts.engine, |to| to.after(&from.facts).engine);
+        checks.extend(visibility::check(&**source, CheckScope::Source, spec, &tables).await);
+        checks.extend(source.check_rows(tables.clone(), to).await);
+    }
+    checks.extend(others);
+    if let (Ok(target), Ok(from), Ok(to)) = (&target, &at_source, &at_target) {
+        let facts = (&from.facts, &to.facts);
+        checks.push(check_target_empty(&**target, spec, &tables, facts).await);
+        let there: Vec<TableRef> = to.tables.iter().map(TableSchema::place).collect();
+        checks.extend(name_conflicts::check(&**target, spec, (&tables, &there), facts).await);
+    }
+    if let (Ok(source), Ok(target), Ok(from), Ok(to)) = (&source, &target, &at_source, &at_target) {
+        let (from, to) = ((&**source, &from.facts), (&**target, &to.facts));
+        checks.extend(active_target::check(from, to, spec, &tables).await);
+        checks.push(same_database::check(&**source, &**target, spec, &tables).await);
+        checks.extend(check_hosts(&**source, &**target, spec, &tables).await);
+    }
+    if let (Ok(source), Ok(target), Ok(from), Ok(to)) = (&source, &target, &at_source, &at_target)
+        && ddl_dry_run::is_required(spec, (&from.facts, &to.facts), &from.objects)
+        && blocking_error(&checks).is_none()
+    {
+        checks.extend(Box::pin(check_planned_ddl(&**source, &**target, spec)).await);
+    }
+    checks
+}
+
+/// Builds a plan and tests its DDL on the target. Returns `None` if the databases cannot be
+/// inspected.
+async fn check_planned_ddl(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+) -> Option<Check> {
+    let seen = inspect_both(source, target, spec).await.ok()?;
+    let catalog = seen.build_catalog(source, spec, 1).await.ok()?;
+    ddl_dry_run::check(target, spec, &catalog).await
+}
+
+/// Runs the preflight checks of a job whose databases were already inspected. Omits the checks of
+/// connectivity and of existing target tables, which inspection covers. `there` lists all tables of
+/// the target.
+pub async fn before_job(
+    (source, from): (&dyn Connector, &EndpointFacts),
+    (target, to): (&dyn Connector, &EndpointFacts),
+    spec: &JobSpec,
+    (tables, there): (&[TableSchema], &[TableRef]),
+    objects: &[SchemaObject],
+) -> Vec<Check> {
+    let at_target = CheckRequest {
+        objects: objects_to_create(spec, tables, objects, (from, to)),
+        ..build_check_request(spec, Role::Target, tables, Some(from.clone()))
+    };
+    let at_source = CheckRequest {
+        objects: at_target.objects.clone(),
+        ..build_check_request(spec, Role::Source, tables, Some(to.clone()))
+    };
+    let (mut checks, at_target, of_both) = tokio::join!(
+        source.check(at_source),
+        target.check(at_target),
+        check_hosts(source, target, spec, tables),
+    );
+    checks.extend(visibility::check(source, CheckScope::Source, spec, tables).await);
+    checks.extend(at_target);
+    checks.extend(of_both);
+    checks.extend(active_target::check((source, from), (target, to), spec, tables).await);
+    checks.extend(name_conflicts::check(target, spec, (tables, there), (from, to)).await);
+    checks
+}
+
+/// Runs the preflight checks of a job that only compares. Objects that the account cannot see on
+/// either side would otherwise be reported as equal.
+pub(crate) async fn before_comparison(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    tables: &[TableSchema],
+) -> Vec<Check> {
+    let (at_source, at_target) = tokio::join!(
+        visibility::check(source, CheckScope::Source, spec, tables),
+        visibility::check(target, CheckScope::Target, spec, tables),
+    );
+    at_source.into_iter().chain(at_target).collect()
+}
+
+async fn check_hosts(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    tables: &[TableSchema],
+) -> Vec<Check> {
+    let (at_source, at_target) = tokio::join!(
+        clock_and_disk::measure_host(source),
+        clock_and_disk::measure_host(target)
+    );
+    let clocks = clock_and_disk::check_clock_skew(&at_source, &at_target);
+    let space = clock_and_disk::check_disk_space(&at_target, &spec.target, tables);
+    [Some(clocks), space].into_iter().flatten().collect()
+}
+
+type ConnectorResult = Result<Box<dyn Connector>>;
+
+async fn inspect(end: &ConnectorResult, role: Role, spec: &JobSpec) -> Result<Inspection> {
+    match end {
+        Ok(connector) => connector.inspect(role, spec).await,
+        Err(error) => Err(error.clone()),
+    }
+}
+
+/// Returns the source tables that the job's include and exclude patterns select.
+fn selected_tables(
+    spec: &JobSpec,
+    at_source: &Inspection,
+    target: Option<&Inspection>,
+) -> Vec<TableSchema> {
+    let from = at_source.facts.engine;
+    let to = target.map_or(from, |target| target.facts.engine);
+    let mut tables = naming::selectable_tables(at_source.tables.clone(), from, to);
+    let chosen = spec.choose(from, &tables);
+    tables.retain(|table| chosen.contains(&table.full_name()));
+    tables
+}
+
+fn build_check_request(
+    spec: &JobSpec,
+    role: Role,
+    tables: &[TableSchema],
+    other: Option<EndpointFacts>,
+) -> CheckRequest {
+    let ends = spec.source.engine().zip(spec.target.engine());
+    let named = |table: &TableSchema| {
+        let mut table = table.clone();
+        if let (Role::Target, Some((from, to))) = (role, ends) {
+            let TableRef { schema, name } = naming::target_table_ref(spec, &table, from, to);
+            (table.schema, table.name) = (schema, name);
+        }
+        table
+    };
+    CheckRequest {
+        role,
+        spec: spec.clone(),
+        tables: tables.iter().map(named).collect(),
+        objects: Vec::new(),
+        other,
+    }
+}
+
+/// Returns the schema objects other than tables (views, triggers, routines) that the job will
+/// create.
+fn objects_to_create(
+    spec: &JobSpec,
+    tables: &[TableSchema],
+    objects: &[SchemaObject],
+    (from, to): (&EndpointFacts, &EndpointFacts),
+) -> Vec<SchemaObject> {
+    let is_own = from.engine == to.engine && !mapping::flavors_differ(from, to);
+    let makes = spec.purpose.is_migration() && !spec.has_rows() && spec.reload.is_none();
+    if is_own && makes {
+        let tables = Vec::from_iter(tables);
+        table_schema::transform_objects(objects.to_vec(), &tables, spec, &mut Vec::new())
+    } else {
+        Vec::new()
+    }
+}
+
+/// Checks that one database is reachable and readable, then runs its connector's checks.
+async fn check_endpoint(
+    end: &ConnectorResult,
+    inspected: &Result<Inspection>,
+    request: CheckRequest,
+) -> Vec<Check> {
+    let of = match request.role {
+        Role::Source => CheckScope::Source,
+        Role::Target => CheckScope::Target,
+    };
+    let connector = match end {
+        Ok(connector) => connector,
+        Err(error) => return vec![check_from_error("reachable", of, error)],
+    };
+    let mut checks = Vec::new();
+    match inspected {
+        Ok(found) => {
+            checks.push(Check::passed("reachable", of, found.facts.to_string()));
+        }
+        Err(error) if is_connection_error(error) => {
+            return vec![check_from_error("reachable", of, error)];
+        }
+        Err(error) => {
+            checks.push(Check::passed(
+                "reachable",
+                of,
+                "the server accepts connections",
+            ));
+            checks.push(check_from_error("readable", of, error));
+        }
+    }
+    let own = connector.check(request).await;
+    if own.is_empty() {
+        let found = "only connectivity was checked";
+        let check = Check::warning("looked-at", of, Code::NotBuilt, found);
+        checks.push(
+            check.means("checks of settings and privileges are not implemented for this engine"),
+        );
+    }
+    checks.extend(own);
+    checks
+}
+
+fn is_connection_error(error: &Error) -> bool {
+    use Code::{AccessDenied, NoSuchDatabase, TlsFailed, Unreachable, Usage};
+    let codes = [AccessDenied, NoSuchDatabase, TlsFailed, Unreachable, Usage];
+    codes.contains(&error.failure.code)
+}
+
+fn check_from_error(name: &str, end: CheckScope, error: &Error) -> Check {
+    let failure = &error.failure;
+    let check = Check::failed(name, end, failure.code, failure.what.clone());
+    let check = check.means(format!(
+        "{}: a job would fail immediately",
+        failure.code.title()
+    ));
+    if failure.fixes.is_empty() {
+        check.fix(format!("-- {}", failure.code.fix()))
+    } else {
+        failure
+            .fixes
+            .iter()
+            .fold(check, |check, fix| check.fix(fix))
+    }
+}
+
+/// Checks whether the job's tables already exist on the target. The target mode decides whether an
+/// existing table is a failure or a warning.
+async fn check_target_empty(
+    target: &dyn Connector,
+    spec: &JobSpec,
+    tables: &[TableSchema],
+    (from, to): (&EndpointFacts, &EndpointFacts),
+) -> Check {
+    const NAME: &str = "target-empty";
+    let names: Vec<TableRef> = { tables.iter() }
+        .map(|table| naming::target_table_ref(spec, table, from.engine, to.engine))
+        .collect();
+    let asked = async { target.writable()?.occupied(&names).await };
+    let occupied = match asked.await {
+        Ok(occupied) => occupied,
+        Err(error) => return check_from_error(NAME, CheckScope::Target, &error),
+    };
+    let there: Vec<String> = { names.iter().zip(occupied) }
+        .filter(|(_, occupied)| *occupied != TargetTableState::Absent)
+        .map(|(name, _)| name.to_string())
+        .collect();
+    let found = format_name_list(&there);
+    match (there.is_empty(), spec.target_mode) {
+        (true, _) => Check::passed(
+            NAME,
+            CheckScope::Target,
+            "none of the job's tables exists on the target",
+        ),
+        (false, TargetMode::RequireEmpty) => {
+            let check = Check::failed(NAME, CheckScope::Target, Code::TargetNotEmpty, found);
+            let check = check.means(
+                "these tables already exist on the target, so the job would fail without \
+                 copying any rows",
+            );
+            check.fix(
+                "-- use an empty target database, or pass --target-mode append, truncate or \
+                 recreate",
+            )
+        }
+        (false, mode) => {
+            let check = Check::warning(NAME, CheckScope::Target, Code::TargetNotEmpty, found);
+            check.means(match mode {
+                TargetMode::Append => "rows will be appended to these existing tables",
+                TargetMode::Truncate => "these tables will be truncated before the copy",
+                _ => "these tables will be dropped and recreated",
+            })
+        }
+    }
+}
+
+/// Combines the failed checks into the error that stops a job, or returns `None` if none failed.
+/// The error is transient if a check was interrupted, for example by a lost connection.
+///
+/// Failed change log checks are ignored here: the planner decides whether the job needs CDC.
+pub fn blocking_error(checks: &[Check]) -> Option<Error> {
+    let of_job = |check: &&Check| {
+        check.grade == CheckOutcome::Failed && check.code != Some(Code::LogUnusable)
+    };
+    let failed: Vec<&Check> = checks.iter().filter(of_job).collect();
+    let (first, others) = failed.split_first()?;
+    let alike = others.iter().all(|check| check.code == first.code);
+    let code = first.code.filter(|_| alike).unwrap_or(Code::CheckFailed);
+    let said = failed.iter().map(|check| {
+        let end = check.end.word();
+        format!("{} ({end}): {}", check.name, check.found)
+    });
+    let mut failure = Failure::new(code, said.collect::<Vec<_>>().join("; "));
+    for check in &failed {
+        let fixes = check.fixes.iter().cloned();
+        match check.end {
+            CheckScope::Target => failure
+                .fixes
+                .extend(fixes.map(check_results::label_target_fix)),
+            CheckScope::Source | CheckScope::Both => failure.fixes.extend(fixes),
+        }
+    }
+    // An interrupted check has no result, so the job retries it.
+    let cut_short = [Code::Unreachable, Code::SourceFailed, Code::TargetRejected];
+    let mut codes = failed.iter().filter_map(|check| check.code);
+    let lost = codes.any(|code| cut_short.contains(&code));
+    let class = if lost {
+        ErrorClass::Transient
+    } else {
+        ErrorClass::Permanent
+    };
+    Some(Error { class, failure })
+}
+
+/// Converts check warnings into job notes: leftover replication slots or triggers, objects that the
+/// account cannot see, and a summary of all other warnings.
+pub fn warning_notes(checks: &[Check]) -> Vec<String> {
+    let left =
+        |check: &&Check| check.grade == CheckOutcome::Warning && check.name == LEFT_BEHIND_CHECK;
+    let left = checks.iter().filter(left).map(|check| {
+        let (found, fixes) = (&check.found, check.fixes.join("; "));
+        format!(
+            "the source retains changes for a stopped job or for incremental backups: \
+             {found}. Clean up only if that job will not be resumed and no further \
+             incremental backup is needed: {fixes}"
+        )
+    });
+    let hidden = checks.iter().filter_map(visibility_note);
+    left.chain(hidden).chain(warning_summary(checks)).collect()
+}
+
+/// Returns one line that names the checks with warnings, except those that have their own note.
+fn warning_summary(checks: &[Check]) -> Option<String> {
+    let warnings = { checks.iter() }
+        .filter(|check| check.grade == CheckOutcome::Warning && check.name != LEFT_BEHIND_CHECK)
+        .filter(|check| check.code != Some(Code::NotVisible));
+    let mut names: Vec<&str> = warnings.map(|check| check.name.as_str()).collect();
+    names.dedup();
+    match names.as_slice() {
+        [] => None,
+        names => Some(format!(
+            "preflight checks with warnings: {}; run `sterna check` for details",
+            names.join(", ")
+        )),
+    }
+}
+
+/// Returns the most severe grade among `checks`, or `None` if the list is empty.
+pub fn worst_grade(checks: &[Check]) -> Option<CheckOutcome> {
+    checks.iter().map(|check| check.grade).max()
+}

@@ -1,0 +1,209 @@
+//! Detects whether source and target are the same database, or one is a replica of the other.
+//!
+//! The check runs before any modification and queries both servers, because different URLs can lead
+//! to the same data.
+
+use std::collections::BTreeSet;
+
+use common::base::error_code::Code;
+use common::plan::naming;
+use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::{Engine, TableSchema};
+use common::spec::job::{JobPurpose, JobSpec};
+use connector_base::api::database_identity::{DatabaseIdentity, IdentityMarker};
+use connector_base::{Connector, Error, Result};
+
+const NAME: &str = "another-database";
+
+/// The relationship between the source server and the target server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ServerRelation {
+    Unrelated,
+    /// The same server, or members of the same cluster.
+    Same,
+    /// The source is a replica of the target, so writes to the target reach the source.
+    SourceIsReplica,
+    TargetIsReplica,
+}
+
+/// Fails if the job would write to the data that it reads, directly or through replication.
+/// Separate schemas on one server are allowed.
+pub async fn ensure_distinct(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    tables: &[TableSchema],
+) -> Result<()> {
+    let (from, to) = (spec.source.engine(), spec.target.engine());
+    // An archive is not a server, even though it reports the engine of its tables.
+    let archived = spec.source.is_archive() || spec.target.is_archive();
+    let Some(engine) = from.filter(|_| from == to && !archived) else {
+        return Ok(());
+    };
+    let (kin, folds_names) = detect_relation(source, target).await?;
+    if kin == ServerRelation::Unrelated || !schemas_overlap(spec, tables, engine, folds_names) {
+        return Ok(());
+    }
+    let only_reads = match &spec.purpose {
+        JobPurpose::Migrate => false,
+        JobPurpose::Verify(_) => true,
+        JobPurpose::Repair(options) => options.dry_run,
+    };
+    if kin != ServerRelation::Same && only_reads {
+        return Ok(());
+    }
+    Err(relation_error(kin, spec, engine))
+}
+
+/// Returns whether making the source read-only would also make the target read-only. Depending on
+/// the engine, read-only mode covers a server or one database.
+pub async fn share_read_only_scope(source: &dyn Connector, target: &dyn Connector) -> Result<bool> {
+    let DatabaseIdentity { own, held, .. } = source.signs().await?;
+    let same = matches_any_marker(target, &own).await?;
+    drop(held);
+    Ok(same)
+}
+
+/// Runs the preflight check that source and target are distinct databases.
+pub async fn check(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    tables: &[TableSchema],
+) -> Check {
+    match ensure_distinct(source, target, spec, tables).await {
+        Ok(()) => Check::passed(
+            NAME,
+            CheckScope::Both,
+            "source and target are different databases",
+        ),
+        Err(error) => super::check_from_error(NAME, CheckScope::Both, &error),
+    }
+}
+
+async fn detect_relation(
+    source: &dyn Connector,
+    target: &dyn Connector,
+) -> Result<(ServerRelation, bool)> {
+    let DatabaseIdentity {
+        own,
+        upstream,
+        folds_names,
+        held,
+    } = source.signs().await?;
+    let same = matches_any_marker(target, &own).await?;
+    drop(held);
+    if same {
+        return Ok((ServerRelation::Same, folds_names));
+    }
+    if matches_any_marker(target, &upstream).await? {
+        return Ok((ServerRelation::SourceIsReplica, folds_names));
+    }
+    let DatabaseIdentity { upstream, .. } = target.signs().await?;
+    let kin = if matches_any_marker(source, &upstream).await? {
+        ServerRelation::TargetIsReplica
+    } else {
+        ServerRelation::Unrelated
+    };
+    Ok((kin, folds_names))
+}
+
+async fn matches_any_marker(end: &dyn Connector, signs: &[IdentityMarker]) -> Result<bool> {
+    for sign in signs {
+        if end.sees(sign).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns whether the job writes to a schema that it also reads.
+fn schemas_overlap(
+    spec: &JobSpec,
+    tables: &[TableSchema],
+    engine: Engine,
+    folds_names: bool,
+) -> bool {
+    let default = |endpoint| naming::default_schema(endpoint).unwrap_or_default();
+    let (source, target) = (default(&spec.source), default(&spec.target));
+    let fold = |name: String| {
+        if folds_names {
+            name.to_lowercase()
+        } else {
+            name
+        }
+    };
+    if tables.is_empty() {
+        return fold(source) == fold(target);
+    }
+    let read: BTreeSet<String> = { tables.iter() }
+        .map(|table| fold(table.schema.clone().unwrap_or_else(|| source.clone())))
+        .collect();
+    let written = tables.iter().map(|table| {
+        let named = naming::target_table_ref(spec, table, engine, engine).schema;
+        fold(named.unwrap_or_else(|| target.clone()))
+    });
+    written.into_iter().any(|schema| read.contains(&schema))
+}
+
+fn relation_error(kin: ServerRelation, spec: &JobSpec, engine: Engine) -> Error {
+    let (source, target) = (&spec.source.url, &spec.target.url);
+    let (what, fix) = match kin {
+        ServerRelation::Unrelated | ServerRelation::Same => (
+            format!("target {target} is the same database as source {source}"),
+            "use a different database as the target",
+        ),
+        ServerRelation::SourceIsReplica => (
+            format!(
+                "source {source} is a replica of target {target}: writes and dropped tables \
+                 on the target would replicate to the source"
+            ),
+            if engine.facts().replicates_whole {
+                "use the primary as the source, and a different database as the target"
+            } else {
+                "use a different database as the target, or first stop replication on the \
+                 source"
+            },
+        ),
+        ServerRelation::TargetIsReplica => (
+            format!(
+                "target {target} is a replica of source {source}: it already has the rows, \
+                 and writing to it would break its replication"
+            ),
+            "use a different server as the target, or first stop replication on the target",
+        ),
+    };
+    let mut error = Error::permanent(Code::TargetIsSource, what);
+    error.failure.fixes.push(fix.to_owned());
+    error
+}
+
+#[cfg(test)]
+mod tests {
+    use common::spec::job::Endpoint;
+
+    use super::*;
+
+    fn spec(source: &str, target: &str) -> JobSpec {
+        JobSpec::new("j", Endpoint::new(source), Endpoint::new(target))
+    }
+
+    #[test]
+    fn separate_schemas_on_one_server_do_not_overlap() {
+        let meets = |source, target, folds| {
+            let (spec, engine) = (spec(source, target), Engine::Mysql);
+            schemas_overlap(&spec, &[], engine, folds)
+        };
+        assert!(meets("mysql://u@a/shop", "mysql://u@b/shop", false));
+        assert!(!meets("mysql://u@a/shop", "mysql://u@b/copy", false));
+        assert!(!meets("mysql://u@a/shop", "mysql://u@b/Shop", false));
+        assert!(meets("mysql://u@a/shop", "mysql://u@b/Shop", true));
+        let (one, two) = ("postgres://u@a/db", "postgres://u@a/db?schema=other");
+        assert!(!schemas_overlap(
+            &spec(one, two),
+            &[],
+            Engine::Postgres,
+            false
+        ));
+    }
+}

@@ -1,0 +1,42 @@
+//! Lists and drops the replication slots and other CDC resources that jobs left on a source.
+//! Implements `sterna operator slot`, which needs no cluster.
+
+use common::base::error_code::{Code, Failure};
+use common::spec::job::Endpoint;
+use connector_base::shared::connection::secrets::Secrets;
+use connector_base::{CdcResource, Error, Result};
+
+use crate::connector;
+
+/// Lists the replication slots and other CDC resources of all Sterna jobs on the source.
+pub async fn list(source: &Endpoint, secrets: &Secrets) -> Result<Vec<CdcResource>> {
+    let source = connector::open(source, secrets)?;
+    source.followable()?.kept().await
+}
+
+/// Drops the named replication slot or CDC resource. Fails if its job is running.
+pub async fn drop(source: &Endpoint, secrets: &Secrets, name: &str) -> Result<()> {
+    let source = connector::open(source, secrets)?;
+    let refused = |what: String, fix: &str| {
+        let mut error = Error::permanent(Code::WrongState, what);
+        let failure: Failure = error.failure.fix(fix);
+        error.failure = failure;
+        error
+    };
+    let kept = source.followable()?.kept().await?;
+    let Some(found) = kept.iter().find(|kept| kept.name == name) else {
+        let what = format!("the source has no Sterna replication slot named {name}");
+        return Err(refused(what, "sterna operator slot list URL"));
+    };
+    if found.in_use {
+        let what = format!(
+            "replication slot {name} is in use by a running job, which cannot continue \
+                 without it"
+        );
+        return Err(refused(
+            what,
+            "complete or cancel the job, which also drops its replication slot",
+        ));
+    }
+    source.followable()?.release(&found.job).await
+}

@@ -1,0 +1,60 @@
+//! Monitors a work unit for long database waits and queries the server for the blocking sessions,
+//! so that the job's status names them before a timeout occurs.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use common::protocol::task::TaskKind;
+use connector_base::WaitCondition;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::progress_meter::WaitOn;
+use super::unit_context::TaskContext;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Duration of a wait after which the blocking sessions are queried.
+const LONG_WAIT: Duration = Duration::from_secs(2);
+/// Initial interval between queries for blocking sessions. It doubles while none is found, as on a
+/// server that is merely busy.
+const QUERY_INTERVAL: Duration = Duration::from_secs(5);
+const QUERY_INTERVAL_MAX: Duration = Duration::from_secs(60);
+
+/// Reports the sessions that block a work unit until the future is dropped. `task` is `None` for a
+/// partition.
+pub async fn monitor_blockers(ctx: &TaskContext, task: Option<&TaskKind>) -> Infallible {
+    let waiting = match task {
+        Some(TaskKind::Secure) => WaitCondition::Open,
+        _ => WaitCondition::Lock,
+    };
+    let mut pause = QUERY_INTERVAL;
+    let mut named: Option<Instant> = None;
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let Some(wait) = ctx.meter.wait_longer_than(LONG_WAIT) else {
+            // Keep showing the blocker for a while, so that repeated attempts to get a lock appear
+            // as one wait.
+            if named.is_some_and(|at| at.elapsed() > 2 * QUERY_INTERVAL) {
+                ctx.meter.set_blocker(None);
+                named = None;
+                pause = QUERY_INTERVAL;
+            }
+            continue;
+        };
+        let end = match wait {
+            WaitOn::Source => ctx.source(),
+            WaitOn::Target => ctx.target(),
+            WaitOn::Decision => continue,
+        };
+        let Ok(end) = end else { continue };
+        // Ignore errors, because the work unit reports connection problems itself.
+        let asked = timeout(QUERY_INTERVAL, end.waits_for(waiting)).await;
+        let found = asked.ok().and_then(Result::ok).flatten();
+        named = found.as_ref().map(|_| Instant::now());
+        pause = match found {
+            Some(_) => QUERY_INTERVAL,
+            None => QUERY_INTERVAL_MAX.min(pause * 2),
+        };
+        ctx.meter.set_blocker(found);
+        sleep(pause).await;
+    }
+}

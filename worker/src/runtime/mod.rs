@@ -1,0 +1,15 @@
+//! The worker runtime: the session with the leader, the execution of work units, and their shared
+//! state, progress and metrics.
+
+pub(crate) mod job_cache;
+pub(crate) mod leader_discovery;
+pub(crate) mod leader_session;
+pub(crate) mod lock_wait_monitor;
+pub(crate) mod metrics;
+pub(crate) mod progress_meter;
+mod replication_lag;
+pub(crate) mod server_pins;
+pub(crate) mod snapshot_registry;
+pub(crate) mod source_presence;
+pub(crate) mod unit_context;
+pub(crate) mod unit_runner;

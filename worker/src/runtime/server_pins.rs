@@ -1,0 +1,80 @@
+//! The server instances that a unit of work may connect to.
+
+use common::protocol::messages::WorkOrder;
+use common::protocol::task::TaskKind;
+use common::schema::Catalog;
+use common::schema::server_identity::JobServers;
+use common::spec::job::JobSpec;
+use connector_base::shared::connection::secrets::Secrets;
+use connector_base::{Connector, InstancePin, Result, Role};
+
+use crate::connector;
+
+/// The pinned source and target servers of a job. The default accepts any server.
+#[derive(Clone, Default)]
+pub struct ServerPins {
+    source: Option<InstancePin>,
+    target: Option<InstancePin>,
+}
+
+impl ServerPins {
+    pub fn new(servers: JobServers) -> ServerPins {
+        ServerPins {
+            source: Some(InstancePin::new(Role::Source, servers.source)),
+            target: Some(InstancePin::new(Role::Target, servers.target)),
+        }
+    }
+
+    /// Returns the pins that apply to `order`. Inspection pins the servers anew. Cancelling a job
+    /// and unblocking writes accept any server, because they must also work after a failover.
+    pub fn for_order(self, order: &WorkOrder) -> ServerPins {
+        let WorkOrder::Run { task } = order else {
+            return self;
+        };
+        match task {
+            TaskKind::Inspect { .. } => ServerPins::new(JobServers::default()),
+            TaskKind::Release
+            | TaskKind::Resolve {
+                drop_bookkeeping: true,
+                completes: false,
+                ..
+            } => ServerPins::default(),
+            TaskKind::Cutover(step) if step.act.lets_go() => ServerPins::default(),
+            _ => self,
+        }
+    }
+
+    /// Opens the job's source or target.
+    pub fn open(
+        &self,
+        role: Role,
+        spec: &JobSpec,
+        secrets: &Secrets,
+    ) -> Result<Box<dyn Connector>> {
+        let (endpoint, pin) = match role {
+            Role::Source => (&spec.source, &self.source),
+            Role::Target => (&spec.target, &self.target),
+        };
+        let mut connector = connector::open(endpoint, secrets)?;
+        if let Some(pin) = pin {
+            connector.pin_instance(pin.clone());
+        }
+        Ok(connector)
+    }
+
+    /// Adds the servers that inspection reached to its result.
+    pub fn record(&self, catalog: &mut Catalog) {
+        catalog.servers = Some(JobServers {
+            source: self.source.as_ref().and_then(InstancePin::instance),
+            target: self.target.as_ref().and_then(InstancePin::instance),
+        });
+        for (end, pin) in [("source", &self.source), ("target", &self.target)] {
+            if pin.as_ref().is_some_and(InstancePin::is_unidentified) {
+                catalog.notes.push(format!(
+                    "the {end} account lacks the privilege to read the server's start time: a \
+                     failover or a load-balanced address will not be detected"
+                ));
+            }
+        }
+    }
+}

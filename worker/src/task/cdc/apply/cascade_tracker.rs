@@ -1,0 +1,270 @@
+//! Tracks the foreign key actions (CASCADE, SET NULL) that the source performs without logging them,
+//! and decides when they are replayed on the target.
+//!
+//! The actions of deleted parents run in bulk after the buffered changes, so later changes to child
+//! rows can overtake them. That is correct unless such a change reuses an affected value. A reused
+//! parent value is detected here. A reused child key is rejected by the target, and the changes are
+//! then read again and applied in log order for that table.
+//!
+//! During catch-up after the initial copy, deletes are not cascaded: the indexes do not exist yet, and
+//! a child deleted before it was copied does not lead to its own children. Orphan cleanup handles these
+//! rows later. If a new parent reuses the values, the old children would not be orphans by then, so
+//! the action runs at that point.
+
+use std::collections::{BTreeSet, HashSet};
+use std::hash::BuildHasher;
+
+use common::base::error_code::Code;
+use common::base::id::TableNo;
+use common::cdc::Checkpoint;
+use common::cdc::foreign_key_cascade::{self, Cascade, Cascades, PendingCascades, project_row};
+use common::cdc::net_changes::OwnedRow;
+use common::plan::TablePlan;
+use common::schema::{CanonicalType, TableSchema};
+use connector_base::api::row_search::columns_at;
+use connector_base::{Error, Result};
+
+use super::keyless_tables::KeylessSnapshots;
+use crate::runtime::unit_context::TaskContext;
+use crate::task::cdc::row_transform::{ReplicatedTables, RowChange};
+
+/// Maximum number of parent values to remember. Verification finds differences caused by any others.
+const TRACKED_VALUES_MAX: usize = 2_000_000;
+
+/// Returns the foreign keys whose actions the source does not log.
+pub async fn unlogged_cascades(ctx: &TaskContext, tables: &[TablePlan]) -> Result<Cascades> {
+    let cascades = Cascades::of(tables);
+    if cascades.keys().is_empty() || ctx.source()?.followable()?.logs_cascades().await? {
+        return Ok(Cascades::default());
+    }
+    Ok(cascades)
+}
+
+/// The unlogged foreign key actions that have not been replayed yet.
+#[derive(Default)]
+pub struct CascadeTracker {
+    pub foreign_keys: Cascades,
+    /// Actions to run after the buffered changes.
+    pending: PendingCascades,
+    /// Tables that the pending actions may change.
+    affected: BTreeSet<TableNo>,
+    /// Hashes of the foreign key number and values of deleted parents left to orphan cleanup.
+    deferred: HashSet<u64>,
+    /// Hashes of the foreign key number and values that a parent gave up during catch-up.
+    vacated: HashSet<u64>,
+}
+
+impl CascadeTracker {
+    pub fn new(foreign_keys: Cascades) -> Self {
+        Self {
+            foreign_keys,
+            ..Self::default()
+        }
+    }
+
+    /// Records the parent values that `actions` remove from child rows.
+    pub fn record_vacated(&mut self, actions: &PendingCascades) {
+        let vacated = &mut self.vacated;
+        for ((number, _), values) in actions {
+            for values in values
+                .iter()
+                .take(TRACKED_VALUES_MAX.saturating_sub(vacated.len()))
+            {
+                vacated.insert(vacated.hasher().hash_one((number, values)));
+            }
+        }
+    }
+
+    /// Returns whether another parent had these values since the initial copy began.
+    pub fn was_vacated(&self, number: usize, values: &OwnedRow) -> bool {
+        let vacated = &self.vacated;
+        vacated.contains(&vacated.hasher().hash_one((&number, values)))
+    }
+
+    pub fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    /// Returns whether the pending actions may change rows of the table.
+    pub fn affects(&self, table: TableNo) -> bool {
+        self.affected.contains(&table)
+    }
+
+    /// Returns whether a table's unlogged foreign key actions changed. The catalog does not record when
+    /// they changed, so the table must be reloaded.
+    pub fn actions_differ(&self, before: &TableSchema, now: &TableSchema) -> bool {
+        !self.foreign_keys.keys().is_empty() && foreign_key_cascade::cascades_differ(before, now)
+    }
+
+    /// Returns the actions that a change triggered. `checked` is whether the source enforced foreign keys.
+    pub fn triggered_by(&self, no: TableNo, image: &RowChange, checked: bool) -> PendingCascades {
+        let mut actions = PendingCascades::new();
+        if let Some(old) = image.old.as_ref().filter(|_| checked) {
+            let change = (old, image.new.as_ref());
+            self.foreign_keys.follow(no, change, &mut actions);
+        }
+        actions
+    }
+
+    /// Returns whether the pending actions must run before this change is buffered.
+    pub fn must_run_before(
+        &self,
+        tables: &ReplicatedTables,
+        no: TableNo,
+        image: &RowChange,
+        may_reorder: bool,
+    ) -> bool {
+        if image
+            .new
+            .as_ref()
+            .is_some_and(|new| self.reuses_pending_values(tables, no, new))
+        {
+            return true;
+        }
+        if !self.affects(no) {
+            return false;
+        }
+        let key = &tables[&no].key;
+        let is_keyed = !key.is_empty();
+        // Only then does the target reject a new row whose children would be mistaken for those
+        // of a row that is about to be deleted.
+        let refers_to_key = |foreign_key: &Cascade| {
+            is_keyed && key.iter().all(|at| foreign_key.referenced.contains(at))
+        };
+        let may_overtake = may_reorder
+            && self
+                .foreign_keys
+                .to(no)
+                .all(|(_, foreign_key)| refers_to_key(foreign_key));
+        match (&image.old, &image.new) {
+            // The row existed until this delete, whatever actions applied to it.
+            (Some(_), None) => !is_keyed,
+            (Some(old), Some(new)) => {
+                !(may_overtake && is_keyed && project_row(old, key) == project_row(new, key))
+            }
+            (None, _) => !may_overtake,
+        }
+    }
+
+    /// Returns whether the children of `parent` would be mistaken for those of a deleted parent.
+    fn reuses_pending_values(
+        &self,
+        tables: &ReplicatedTables,
+        no: TableNo,
+        parent: &OwnedRow,
+    ) -> bool {
+        let is_pending = |(number, key): (usize, &Cascade)| {
+            let (action, values) = key.after(parent, None)?;
+            let pending = self.pending.get(&(number, action))?;
+            let may_match = |row: &OwnedRow| {
+                row.iter()
+                    .flatten()
+                    .zip(values.iter().flatten())
+                    .all(|(left, right)| may_collate_equal(left, right))
+            };
+            Some(
+                pending.contains(&values)
+                    || (has_text_column(tables, key) && pending.iter().any(may_match)),
+            )
+        };
+        self.has_pending()
+            && self
+                .foreign_keys
+                .to(no)
+                .any(|key| is_pending(key) == Some(true))
+    }
+
+    /// Adds actions to run after the buffered changes. Returns their size in bytes.
+    pub fn schedule(&mut self, actions: PendingCascades) -> usize {
+        let mut bytes = 0;
+        for ((number, action), values) in actions {
+            let child = self.foreign_keys.keys()[number].child;
+            self.foreign_keys.reach(child, &mut self.affected);
+            let cells = values.iter().flatten().flatten();
+            bytes += cells
+                .map(|cell| cell.len() + size_of::<OwnedRow>())
+                .sum::<usize>();
+            self.pending
+                .entry((number, action))
+                .or_default()
+                .extend(values);
+        }
+        bytes
+    }
+
+    /// Removes and returns the pending actions.
+    pub fn take_pending(&mut self) -> PendingCascades {
+        self.affected.clear();
+        std::mem::take(&mut self.pending)
+    }
+
+    /// Removes the delete actions that catch-up leaves to orphan cleanup, because the child rows may be
+    /// newer than the delete. Records the affected tables in `checkpoint`.
+    pub fn defer(
+        &mut self,
+        actions: &mut PendingCascades,
+        keyless: &KeylessSnapshots,
+        checkpoint: &mut Checkpoint,
+    ) {
+        actions.retain(|(number, _), values| {
+            let child = self.foreign_keys.keys()[*number].child;
+            self.foreign_keys.reach(child, &mut checkpoint.orphaned);
+            // Later changes identify a row without a key by all of its current values.
+            if keyless.contains(child) {
+                return true;
+            }
+            let deferred = &mut self.deferred;
+            for values in values
+                .iter()
+                .take(TRACKED_VALUES_MAX.saturating_sub(deferred.len()))
+            {
+                deferred.insert(deferred.hasher().hash_one((*number, values)));
+            }
+            false
+        });
+    }
+
+    /// Removes and returns the deferred actions of deleted parents whose values the row `new` reuses.
+    pub fn take_deferred(&mut self, no: TableNo, new: Option<&OwnedRow>) -> PendingCascades {
+        let (deferred, mut actions) = (&mut self.deferred, PendingCascades::new());
+        let Some(new) = new.filter(|_| !deferred.is_empty()) else {
+            return actions;
+        };
+        for (number, key) in self.foreign_keys.to(no) {
+            if let Some((action, values)) = key.after(new, None)
+                && deferred.remove(&deferred.hasher().hash_one((number, &values)))
+            {
+                actions.entry((number, action)).or_default().insert(values);
+            }
+        }
+        actions
+    }
+}
+
+/// Returns the error for an action that cannot be replayed because an archive cannot search rows.
+pub fn unsupported_in_archive(tables: &ReplicatedTables, key: &Cascade) -> Error {
+    let [parent, child] = [key.parent, key.child].map(|no| &tables[&no].plan.source.name);
+    let message = format!(
+        "a row of {parent} was deleted or its key was updated, and the source does not log the changes that foreign key {} made to {child}",
+        key.key.name
+    );
+    let mut error = Error::permanent(Code::SourceChanged, message);
+    let fix =
+        "cancel this backup (the same command with --cancel) and create a full one with --snapshot";
+    error.failure = error.failure.fix(fix);
+    error
+}
+
+/// Returns whether the foreign key includes a text column.
+pub fn has_text_column(tables: &ReplicatedTables, key: &Cascade) -> bool {
+    let columns = columns_at(tables[&key.child].plan.rows(), &key.columns);
+    columns
+        .iter()
+        .any(|column| matches!(column.canonical, CanonicalType::Text { .. }))
+}
+
+/// Returns whether two strings may be equal under some collation.
+fn may_collate_equal(left: &[u8], right: &[u8]) -> bool {
+    let [left, right] = [left, right].map(<[u8]>::trim_ascii_end);
+    left.eq_ignore_ascii_case(right) || !left.is_ascii() || !right.is_ascii()
+}

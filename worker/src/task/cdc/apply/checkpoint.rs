@@ -1,0 +1,163 @@
+//! The CDC checkpoint: the source position and table state that the target corresponds to.
+//!
+//! Invariant: a checkpoint is committed in the same target transaction as the changes that it covers.
+
+use common::base::error_code::Code;
+use common::base::fault_injection::Fault;
+use common::base::id::Millis;
+use common::cdc::{Checkpoint, LogOrder, Position, StartPosition, UnreplicatedTables};
+use common::plan::TablePlan;
+use connector_base::api::change_stream::{SKIP_ALL_CHANGES, WRITE_BASELINE_LANE};
+use connector_base::shared::clock::now_ms;
+use connector_base::shared::fault_injection;
+use connector_base::{Error, Result, StreamRequest};
+
+use super::source_clock::SourceClock;
+use super::target_session::ApplySession;
+use crate::runtime::unit_context::TaskContext;
+
+/// Tracks the committed checkpoint and builds the next one.
+pub struct Checkpointer {
+    committed: Checkpoint,
+    /// The checkpoint that the next commit writes.
+    pub pending: Checkpoint,
+    /// The position at which the job's CDC started.
+    start: LogOrder,
+    /// Present only if the target is an archive.
+    clock: Option<SourceClock>,
+    /// A write detection baseline to store with the next checkpoint.
+    write_baseline: Option<String>,
+}
+
+impl Checkpointer {
+    /// Resumes from `committed`. Adds the `suspended` tables known to the coordinator, and forgets
+    /// new source tables that the job has since excluded.
+    pub async fn resume(
+        ctx: &TaskContext,
+        committed: Checkpoint,
+        from: &StartPosition,
+        suspended: &UnreplicatedTables,
+        write_baseline: Option<String>,
+    ) -> Result<Self> {
+        let spec = &ctx.job.spec;
+        let mut pending = committed.clone();
+        pending.apart.merge(suspended);
+        pending.apart.newcomers.retain(|name| !spec.excludes(name));
+        let mut clock = None;
+        if spec.target.is_archive() {
+            pending.identity = Some(from.identity.clone());
+            let sample = SourceClock::sample(ctx).await?;
+            pending.clock = pending.clock.or(Some(sample.sampled_at));
+            clock = Some(sample);
+        }
+        Ok(Self {
+            committed,
+            pending,
+            start: from.position.order,
+            clock,
+            write_baseline,
+        })
+    }
+
+    pub fn committed(&self) -> &Checkpoint {
+        &self.committed
+    }
+
+    pub fn is_for_archive(&self) -> bool {
+        self.clock.is_some()
+    }
+
+    /// Returns whether the pending position differs from the committed position.
+    pub fn has_advanced(&self) -> bool {
+        self.pending.position != self.committed.position
+    }
+
+    pub fn uncommitted_rows(&self) -> u64 {
+        let committed = self.committed.counts.rows();
+        self.pending.counts.rows().saturating_sub(committed)
+    }
+
+    /// Returns the commit time to record for a transaction with the log timestamp `logged`.
+    pub fn commit_time(&self, logged: Millis) -> Millis {
+        let previous = self.pending.committed_at;
+        self.clock.map_or(logged, |clock| {
+            clock.commit_time(logged, previous, now_ms())
+        })
+    }
+
+    /// Moves the pending checkpoint to the end of a source transaction.
+    pub fn record_transaction(&mut self, position: Position, committed_at: Millis) {
+        self.pending.position = position;
+        self.pending.committed_at = committed_at;
+        self.pending.counts.transactions += 1;
+    }
+
+    /// Moves the pending checkpoint to `position`, but never backwards.
+    pub fn advance(&mut self, position: Position) {
+        if position.order > self.pending.position.order {
+            self.pending.position = position;
+        }
+    }
+
+    /// Records the time up to which an archive will be complete. Call this after querying the end of
+    /// the log: every transaction committed before the source's clock was read precedes that end.
+    pub fn record_end_time(&mut self) {
+        if let Some(clock) = &self.clock {
+            self.pending.clock = Some(clock.sampled_at);
+        }
+    }
+
+    /// Builds the request for the changes after the committed checkpoint, without suspended tables.
+    pub fn stream_request(
+        &self,
+        ctx: &TaskContext,
+        identity: &str,
+        tables: Vec<TablePlan>,
+    ) -> StreamRequest {
+        let mut since = self.committed.since.clone();
+        since.extend(
+            self.pending
+                .apart
+                .aside
+                .keys()
+                .map(|no| (*no, SKIP_ALL_CHANGES)),
+        );
+        let spec = &ctx.job.spec;
+        StreamRequest {
+            job: ctx.job.keeper().clone(),
+            tables,
+            after: self.committed.position.clone(),
+            identity: identity.to_owned(),
+            since,
+            choice: spec.reload.is_none().then(|| spec.clone()),
+            strangers: self.pending.apart.newcomers.clone(),
+            // If this incremental backup is canceled, the next one starts from the same position.
+            kept_from: spec.since().map(|_| self.start),
+        }
+    }
+
+    /// Commits the target transaction together with the pending checkpoint.
+    pub async fn commit(&mut self, session: &mut ApplySession<'_>) -> Result<()> {
+        let order = self.pending.position.order;
+        self.pending.since.retain(|_, since| *since > order);
+        let text = serde_json::to_string(&self.pending).map_err(|error| {
+            Error::permanent(
+                Code::Internal,
+                format!("could not serialize the checkpoint: {error}"),
+            )
+        })?;
+        fault_injection::point(Fault::FollowBeforeCommit).await?;
+        let mut marks = vec![(0, text)];
+        marks.extend(
+            self.write_baseline
+                .take()
+                .map(|baseline| (WRITE_BASELINE_LANE, baseline)),
+        );
+        session.applier.commit(&marks).await?;
+        fault_injection::point(Fault::FollowAfterCommit).await?;
+        session.in_transaction = false;
+        session.uncommitted_bytes = 0;
+        self.committed.clone_from(&self.pending);
+        Ok(())
+    }
+}

@@ -1,0 +1,44 @@
+//! Errors that stop CDC because of the changes to one table.
+
+use common::base::error_code::{Code, ErrorClass};
+use common::plan::TablePlan;
+use common::spec::job::JobSpec;
+use connector_base::Error;
+
+/// Returns the error for a source TRUNCATE in append mode. The change log does not list the removed
+/// rows, so the job cannot delete only its own.
+pub fn shared_table_truncated(plan: &TablePlan) -> Error {
+    let message = format!(
+        "{} was truncated at the source; with target mode append, truncating {} could delete rows that this job did not write",
+        plan.source.full_name(),
+        plan.target.full_name()
+    );
+    Error::permanent(Code::SharedTableTruncated, message)
+}
+
+/// Adds the table name and the command that reloads the table to a permanent, table-specific error.
+/// `job` is `None` if the job cannot reload tables; the error is then returned unchanged.
+pub fn with_table_context(job: Option<&JobSpec>, plan: &TablePlan, mut error: Error) -> Error {
+    let Some(job) = job else {
+        return error;
+    };
+    let is_table_specific = matches!(
+        error.failure.code,
+        Code::NotRepresentable
+            | Code::ValueChanged
+            | Code::RuleFailed
+            | Code::TargetRejected
+            | Code::ReplayMismatch
+            | Code::LogUnusable
+    );
+    if error.class != ErrorClass::Permanent || !is_table_specific || error.failure.table.is_some() {
+        return error;
+    }
+    let table = plan.source.full_name();
+    if error.failure.fixes.is_empty() {
+        error.failure.add_remedies([error.failure.code.remedy()]);
+    }
+    error.failure = error.failure.remedy(job.reload_remedy(&table));
+    error.failure.table = Some(table);
+    error
+}

@@ -1,0 +1,201 @@
+//! The fenced target session through which changes are applied.
+//!
+//! Opening a session takes the CDC fence: no earlier session of the job can commit afterwards.
+
+use common::base::error_code::Code;
+use common::base::id::TableNo;
+use common::cdc::net_changes::NetChanges;
+use common::cdc::{Checkpoint, FollowMode, StartPosition};
+use common::plan::TablePlan;
+use common::protocol::lease::WorkUnit;
+use common::spec::job::JobSpec;
+use connector_base::api::change_stream::{
+    StoredCheckpoints, WRITE_BASELINE_LANE, parse_checkpoint,
+};
+use connector_base::{ApplierRequest, Error, Result, TargetApplier, WriteBaselineRequest};
+
+use super::table_errors::with_table_context;
+use crate::runtime::progress_meter::{ProgressMeter, WaitOn};
+use crate::runtime::unit_context::TaskContext;
+use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables};
+
+/// The values of a row's key columns.
+pub type RowKey = Vec<Vec<u8>>;
+
+/// A target session, the tables that it writes and the state of its transaction.
+pub struct ApplySession<'a> {
+    /// The job, or `None` for reverse replication, which writes to the application's own tables and
+    /// never reloads them.
+    pub reloadable_job: Option<&'a JobSpec>,
+    pub meter: &'a ProgressMeter,
+    pub applier: Box<dyn TargetApplier>,
+    pub tables: ReplicatedTables,
+    /// Whether the target transaction contains uncommitted changes.
+    pub in_transaction: bool,
+    /// Bytes flushed to the target since the last commit.
+    pub uncommitted_bytes: usize,
+}
+
+impl<'a> ApplySession<'a> {
+    pub fn new(
+        ctx: &'a TaskContext,
+        applier: Box<dyn TargetApplier>,
+        plans: Vec<TablePlan>,
+    ) -> Result<Self> {
+        let numbered = (0u32..).map(TableNo).zip(plans);
+        let tables = numbered.map(|(no, plan)| Ok((no, ReplicatedTable::new(ctx, plan, no)?)));
+        let spec = &ctx.job.spec;
+        Ok(Self {
+            reloadable_job: Some(spec).filter(|_| spec.reverse.is_none()),
+            meter: &ctx.meter,
+            applier,
+            tables: tables.collect::<Result<_>>()?,
+            in_transaction: false,
+            uncommitted_bytes: 0,
+        })
+    }
+
+    /// Replaces the connection after an error. Fails if the task has lost the fence.
+    pub async fn reconnect(&mut self, ctx: &TaskContext) -> Result<()> {
+        (self.applier, _) = connect(ctx, &self.plans()).await?;
+        Ok(())
+    }
+
+    /// Returns the current plans of all tables, in table number order.
+    pub fn plans(&self) -> Vec<TablePlan> {
+        self.tables
+            .values()
+            .map(|table| table.plan.clone())
+            .collect()
+    }
+
+    pub fn plan(&self, no: TableNo) -> Option<&TablePlan> {
+        self.tables.get(&no).map(|table| &table.plan)
+    }
+
+    /// Attributes an error to a table; see [`with_table_context`].
+    pub fn table_error(&self, no: TableNo, error: Error) -> Error {
+        match self.plan(no) {
+            Some(plan) => with_table_context(self.reloadable_job, plan, error),
+            None => error,
+        }
+    }
+
+    /// Applies changes in the target transaction. Returns the keys of partial updates that found no row.
+    pub async fn apply(&mut self, changes: NetChanges) -> Result<Vec<RowKey>> {
+        let no = changes.table;
+        let applying = self.applier.apply(changes);
+        let applied = self.meter.timed(WaitOn::Target, applying).await;
+        let missing = applied.map_err(|error| self.table_error(no, error))?;
+        self.in_transaction = true;
+        Ok(missing)
+    }
+}
+
+/// Takes the CDC fence and returns the target's checkpoint, or `None` if nothing was applied yet.
+pub async fn take_fence(ctx: &TaskContext) -> Result<Option<Checkpoint>> {
+    // Pass no tables: nothing is written, and inspecting many would prolong cutover downtime.
+    let (_, marks) = connect(ctx, &[]).await?;
+    marks
+        .lanes
+        .get(&0)
+        .map(|text| parse_checkpoint(text))
+        .transpose()
+}
+
+fn apply_work(ctx: &TaskContext, plans: &[TablePlan]) -> Result<ApplierRequest> {
+    let WorkUnit::Task(task) = ctx.lease.unit else {
+        let message = "CDC requires a task lease";
+        return Err(Error::permanent(Code::Internal, message));
+    };
+    Ok(ApplierRequest {
+        job: ctx.job.uid.clone(),
+        task,
+        epoch: ctx.lease.epoch,
+        lane: 0,
+        tables: plans.to_vec(),
+        current: ctx.shared.lease_validity.check_for(ctx.signal.clone()),
+    })
+}
+
+async fn connect(
+    ctx: &TaskContext,
+    plans: &[TablePlan],
+) -> Result<(Box<dyn TargetApplier>, StoredCheckpoints)> {
+    let work = apply_work(ctx, plans)?;
+    let mut applier = ctx.target()?.writable()?.applier(work).await?;
+    let marks = applier.begin().await?;
+    Ok((applier, marks))
+}
+
+/// Connects with the table definitions that are valid at the target's checkpoint. Returns the
+/// connection, the stored metadata, the checkpoint (`from` if none is stored) and the table plans.
+pub async fn connect_at_checkpoint(
+    ctx: &TaskContext,
+    from: &StartPosition,
+) -> Result<(
+    Box<dyn TargetApplier>,
+    StoredCheckpoints,
+    Checkpoint,
+    Vec<TablePlan>,
+)> {
+    let mut plans = ctx.plan()?.tables.clone();
+    let (mut applier, mut marks) = connect(ctx, &plans).await?;
+    let checkpoint = match marks.lanes.get(&0) {
+        Some(text) => parse_checkpoint(text)?,
+        None => Checkpoint {
+            position: from.position.clone(),
+            ..Checkpoint::default()
+        },
+    };
+    if !checkpoint.altered.is_empty() {
+        update_plans(&mut plans, &checkpoint);
+        drop(applier);
+        (applier, marks) = connect(ctx, &plans).await?;
+    }
+    Ok((applier, marks, checkpoint, plans))
+}
+
+/// Updates `plans` with the altered and added tables that the checkpoint records.
+pub fn update_plans(plans: &mut Vec<TablePlan>, checkpoint: &Checkpoint) {
+    for (no, table) in &checkpoint.altered {
+        match plans.get_mut(no.0 as usize) {
+            Some(plan) => plan.clone_from(table),
+            None => plans.push(table.clone()),
+        }
+    }
+}
+
+/// Starts detecting writes to the target by other clients, which cutover checks. Returns the baseline
+/// to store, if it is new. Reverse replication needs none because its target has a write block.
+pub async fn start_write_detection(
+    ctx: &TaskContext,
+    strict: bool,
+    plans: &[TablePlan],
+    marks: &StoredCheckpoints,
+) -> Option<String> {
+    let spec = &ctx.job.spec;
+    let is_live = ctx.plan().is_ok_and(|plan| plan.follow == FollowMode::Live);
+    if !strict || !is_live || spec.reverse.is_some() || spec.reload.is_some() {
+        return None;
+    }
+    let stored = marks.lanes.get(&WRITE_BASELINE_LANE).map(String::as_str);
+    let baseline: Result<Option<String>> = async {
+        let target = ctx.target()?;
+        let Ok(guard) = target.guardable() else {
+            return Ok(None);
+        };
+        let work = WriteBaselineRequest {
+            job: ctx.job.uid.clone(),
+            unit: apply_work(ctx, &[])?.unit(),
+            tables: plans.iter().map(|plan| plan.target.clone()).collect(),
+        };
+        guard.watch(&work, stored).await
+    }
+    .await;
+    // A failure of write detection must not stop CDC.
+    baseline.unwrap_or_else(|error| {
+        tracing::info!(lease = %ctx.lease, %error, "could not start detecting writes to the target by other clients");
+        None
+    })
+}

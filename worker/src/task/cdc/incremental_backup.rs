@@ -1,0 +1,138 @@
+//! The source side of incremental backups: finds the start position in the change log, rejects
+//! changes that need a full backup, and releases the log retained for superseded backups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::base::error_code::{Code, ErrorClass};
+use common::base::id::Millis;
+use common::cdc::StartPosition;
+use common::protocol::task::TaskResult;
+use common::spec::job::{BackupChainRole, IncrementalBase};
+use connector_archive::incremental::log_retention::LogRetentionMarkers;
+use connector_archive::incremental::parent_backup;
+use connector_base::shared::clock::now_ms;
+use connector_base::{Error, Result, StreamRequest};
+
+use crate::runtime::progress_meter::WaitOn;
+use crate::runtime::unit_context::TaskContext;
+
+/// Returns the end position of the parent backup, after checking that the source's change log is
+/// still available from there.
+pub async fn parent_end_position(
+    ctx: &TaskContext,
+    since: &IncrementalBase,
+) -> Result<StartPosition> {
+    let opened = async {
+        let spec = &ctx.job.spec;
+        let end =
+            parent_backup::read_end_position(&spec.target, &ctx.shared.secrets, &since.backup)
+                .await?;
+        let request = StreamRequest {
+            job: since.keeper.clone(),
+            tables: ctx.plan()?.tables.clone(),
+            after: end.position.clone(),
+            identity: end.identity.clone(),
+            since: BTreeMap::new(),
+            choice: None,
+            strangers: BTreeSet::new(),
+            kept_from: Some(end.position.order),
+        };
+        let source = ctx.source()?;
+        let opening = source.followable()?.changes(request);
+        // Opening the stream fails with a specific error if the server differs or the position was
+        // purged.
+        ctx.meter.timed(WaitOn::Source, opening).await.map(drop)?;
+        Ok::<StartPosition, Error>(end)
+    };
+    opened.await.map_err(|error| advise_full_backup(ctx, error))
+}
+
+/// Returns the CDC task's result, or an error if an incremental backup would miss new tables.
+pub fn check_incremental_result(
+    ctx: &TaskContext,
+    followed: Result<TaskResult>,
+) -> Result<TaskResult> {
+    if ctx.job.spec.since().is_none() {
+        return followed;
+    }
+    let followed = followed.map_err(|error| advise_full_backup(ctx, error))?;
+    if let TaskResult::Followed(mark) = &followed
+        && !mark.apart.is_empty()
+    {
+        let newcomers: Vec<&str> = { mark.apart.newcomers.iter() }
+            .map(String::as_str)
+            .collect();
+        let what = format!(
+            "the source has new tables that the previous backup does not contain: {}",
+            newcomers.join(", ")
+        );
+        return Err(advise_full_backup(
+            ctx,
+            Error::permanent(Code::SchemaDrift, what),
+        ));
+    }
+    Ok(followed)
+}
+
+/// Replaces the remedies of a permanent change log error with the advice to take a full backup.
+fn advise_full_backup(ctx: &TaskContext, mut error: Error) -> Error {
+    let of_log = matches!(
+        error.failure.code,
+        Code::LogLost
+            | Code::LogUnusable
+            | Code::SourceOther
+            | Code::SchemaDrift
+            | Code::ReplayMismatch
+            | Code::NoSuchBackup
+    );
+    if of_log && error.class == ErrorClass::Permanent {
+        error.failure.fixes = vec![ctx.job.spec.full_backup()];
+    }
+    error
+}
+
+/// Records in the archive that the source retains its change log for this full backup. Runs before
+/// the backup completes, so that the log can be released later whatever the outcome.
+pub async fn record_log_retention(ctx: &TaskContext) -> Result<()> {
+    if ctx.job.spec.chain != Some(BackupChainRole::Begins) {
+        return Ok(());
+    }
+    let keepers = LogRetentionMarkers::of(&ctx.job.spec.target, &ctx.shared.secrets)?;
+    keepers.add(&ctx.job.uid).await
+}
+
+/// Releases the change log retained for older backup chains after a new chain has started. A chain
+/// is kept if it has the latest backup or a backup in progress. After a failure, the next full
+/// backup tries again.
+pub async fn release_superseded_logs(ctx: &TaskContext) {
+    if ctx.job.spec.chain != Some(BackupChainRole::Begins) {
+        return;
+    }
+    let own = &ctx.job.uid;
+    let letting_go = async {
+        let source = ctx.source()?;
+        let log = source.followable()?;
+        let kept = log.kept().await?;
+        let keepers = LogRetentionMarkers::of(&ctx.job.spec.target, &ctx.shared.secrets)?;
+        if !kept.iter().any(|kept| kept.job == *own) {
+            // This source retains its log by its own settings, so there will be nothing to release.
+            keepers.forget(own).await?;
+        }
+        if kept.iter().all(|kept| kept.job == *own) {
+            return Ok(());
+        }
+        let jobs = kept.iter().map(|kept| kept.job.clone()).collect();
+        let past = keepers.past(&jobs, Millis(now_ms())).await?;
+        for kept in kept {
+            if kept.job != *own && past.contains(&kept.job) {
+                tracing::info!(lease = %ctx.lease, name = %kept.name, "released the change log retained for a superseded backup");
+                log.release(&kept.job).await?;
+                keepers.forget(&kept.job).await?;
+            }
+        }
+        Ok::<(), Error>(())
+    };
+    if let Err(error) = letting_go.await {
+        tracing::warn!(lease = %ctx.lease, %error, "cannot release the change log that the source retains for older backups");
+    }
+}

@@ -1,0 +1,589 @@
+//! The change data capture (CDC) task: reads the source's changes, reduces them to net changes, and
+//! applies them to the target together with a checkpoint.
+//!
+//! Invariants:
+//!
+//! - The target commits only whole source transactions, in order, in the same transaction as the
+//!   checkpoint.
+//! - If a commit is in doubt, a new session takes over the fence and reads the checkpoint again.
+//! - A position is confirmed to the source only after the target has committed it.
+
+mod apply;
+pub(super) mod incremental_backup;
+mod progress;
+pub(super) mod row_transform;
+mod schema_change;
+pub(super) mod start_position;
+mod stream_reader;
+pub(super) mod table_swap;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use common::base::error_code::ErrorClass;
+use common::base::id::TableNo;
+use common::base::{limits, retry};
+use common::cdc::{
+    Checkpoint, DriftMode, Position, StartPosition, UnreplicatedTables, plan_revision,
+};
+use common::cutover::schema_changes;
+use common::protocol::task::{CdcStopPoint, TaskResult};
+use common::schema::SchemaObject;
+use common::throttle::MonitoredSide;
+use connector_base::api::change_stream::{ChangeEvent, SchemaChangeEvent};
+use connector_base::{Connector, Error, LookupSnapshot, Result, Role};
+use tokio::time::{Instant, sleep, timeout};
+
+pub use self::apply::{ApplyBuffer, take_fence, unlogged_cascades, update_plans};
+use self::progress::CdcProgressReporter;
+use self::schema_change::ddl_events::{self, SchemaChangeOutcome};
+use self::schema_change::{enum_values, indexes_and_constraints, new_tables};
+use self::stream_reader::BackgroundReader;
+use super::verify::schema_check;
+use crate::runtime::progress_meter::WaitOn;
+use crate::runtime::unit_context::TaskContext;
+
+/// The state of one CDC task.
+struct CdcTask<'a> {
+    ctx: &'a TaskContext,
+    source: Arc<dyn Connector>,
+    from: StartPosition,
+    to: CdcStopPoint,
+    /// The position at which the task ends, or `None` to run indefinitely.
+    stop: Option<Position>,
+    /// The end of the change log when the task started. Past this position, the target counts as
+    /// caught up, however busy the source is.
+    end: Position,
+    /// A schema change found inside a transaction. It is handled before that transaction's rows
+    /// when the stream is reopened.
+    pending_ddl: Option<SchemaChangeEvent>,
+    /// Tables whose changes must be applied in log order, because rows swap unique values or reuse
+    /// values freed by a cascade.
+    in_order: BTreeSet<TableNo>,
+    progress: CdcProgressReporter,
+    /// The time of the last progress, which limits how long transient errors are retried.
+    last_progress: Instant,
+    /// The suspended and new tables that the leader already knows about.
+    suspended: UnreplicatedTables,
+    /// Tables that appear in the change log but are not part of the job.
+    ignored_tables: BTreeSet<String>,
+    /// The time at which the source's catalog was last polled, or `None` before the first poll.
+    last_schema_poll: Option<Instant>,
+    /// Whether the checkpoint must never move past the stop position.
+    stop_exactly: bool,
+    /// Whether to write the checkpoint as soon as the stream is idle, because a cutover is waiting
+    /// for the target to catch up.
+    checkpoint_when_idle: bool,
+    /// The source's user-defined types as last created on the target, for detecting new enum
+    /// values.
+    types: Vec<SchemaObject>,
+    /// The updated schema objects for the plan, or `None` if they are unchanged.
+    revised_objects: Option<Vec<SchemaObject>>,
+}
+
+/// The reason why the task stopped reading a change stream.
+enum StreamExit {
+    /// The stop position was reached, or new tables must be reported to the leader.
+    Finished,
+    /// A schema change was found, and all changes before it are applied.
+    SchemaChange(Box<SchemaChangeEvent>),
+    /// The stream must be reopened, because DDL was found inside a transaction or table definitions
+    /// changed.
+    Reopen,
+}
+
+pub async fn run(
+    ctx: &TaskContext,
+    from: StartPosition,
+    to: CdcStopPoint,
+    apart: UnreplicatedTables,
+    closely: bool,
+) -> Result<TaskResult> {
+    let source: Arc<dyn Connector> = ctx.source()?.into();
+    let end = match to {
+        CdcStopPoint::Open => {
+            let asking = source.followable()?.log_end();
+            ctx.meter.timed(WaitOn::Source, asking).await?
+        }
+        // The real end position is read after the stream is opened.
+        _ => from.position.clone(),
+    };
+    let mut follow = CdcTask::new(ctx, source, from, to, apart, end);
+    follow.checkpoint_when_idle = closely;
+    follow.run().await
+}
+
+/// Applies changes exactly up to position `end`, as far as the change log allows: SQLite's log
+/// returns rows as they are at read time.
+pub async fn apply_up_to(
+    ctx: &TaskContext,
+    from: StartPosition,
+    apart: UnreplicatedTables,
+    end: Position,
+) -> Result<TaskResult> {
+    let source: Arc<dyn Connector> = ctx.source()?.into();
+    let mut follow = CdcTask::new(ctx, source, from, CdcStopPoint::Now, apart, end);
+    follow.stop_exactly = true;
+    follow.stop = Some(follow.end.clone());
+    follow.run().await
+}
+
+impl<'a> CdcTask<'a> {
+    fn new(
+        ctx: &'a TaskContext,
+        source: Arc<dyn Connector>,
+        from: StartPosition,
+        to: CdcStopPoint,
+        apart: UnreplicatedTables,
+        end: Position,
+    ) -> CdcTask<'a> {
+        CdcTask {
+            ctx,
+            progress: CdcProgressReporter::new(ctx, Arc::clone(&source)),
+            source,
+            from,
+            to,
+            stop: None,
+            end,
+            pending_ddl: None,
+            in_order: BTreeSet::new(),
+            last_progress: Instant::now(),
+            suspended: apart,
+            ignored_tables: BTreeSet::new(),
+            last_schema_poll: None,
+            stop_exactly: false,
+            checkpoint_when_idle: false,
+            types: enum_values::planned_types(ctx),
+            revised_objects: None,
+        }
+    }
+
+    /// Applies changes until the task is finished, retrying after transient errors.
+    async fn run(mut self) -> Result<TaskResult> {
+        let patience = Duration::from_millis(limits::FOLLOW_STALL_MS);
+        let mut attempt = 0;
+        loop {
+            let began = Instant::now();
+            let error = match self.run_stream().await {
+                Ok(Some(mark)) => {
+                    return Ok(match self.revised_objects {
+                        Some(objects) => TaskResult::Revised(Box::new(mark), objects),
+                        None => TaskResult::Followed(Box::new(mark)),
+                    });
+                }
+                Ok(None) => continue,
+                Err(error) => error,
+            };
+            if self.retry_after_enum_change(&error).await
+                || self.retry_after_redefinition(&error).await
+            {
+                continue;
+            }
+            if error.class != ErrorClass::Transient || self.last_progress.elapsed() > patience {
+                return Err(error);
+            }
+            attempt = if self.last_progress > began {
+                1
+            } else {
+                attempt + 1
+            };
+            tracing::warn!(lease = %self.ctx.lease, attempt, %error, "CDC failed with a transient error; resuming from the checkpoint");
+            self.progress.set_warning(Some(error.failure.what.clone()));
+            sleep(Duration::from_millis(retry::backoff_ms(
+                attempt,
+                u64::from(attempt),
+            )))
+            .await;
+        }
+    }
+
+    fn strict(&self) -> bool {
+        self.to != CdcStopPoint::EndOfCopy
+    }
+
+    /// Opens a stream at the target's checkpoint and applies its changes. Returns the final
+    /// checkpoint, or `None` if the stream must be reopened, for example after a schema change.
+    async fn run_stream(&mut self) -> Result<Option<Checkpoint>> {
+        let opening = ApplyBuffer::open(self.ctx, self.strict(), &self.from, &self.suspended);
+        let mut buffer = self.ctx.meter.timed(WaitOn::Target, opening).await?;
+        buffer
+            .table_editor()
+            .detach_removed_partitions(self.ctx)
+            .await?;
+        if self.strict() || self.has_reached_stop(&buffer.checkpoint().position) {
+            Box::pin(buffer.clean_up_orphans(self.source.followable()?)).await?;
+        }
+        self.progress.record_applied(buffer.checkpoint());
+        self.last_schema_poll = None;
+        let is_last = matches!(self.to, CdcStopPoint::Now | CdcStopPoint::BeforeCutover);
+        // The keys created after the copy must be those that the source has at that time.
+        let makes_keys =
+            self.to == CdcStopPoint::EndOfCopy && indexes_and_constraints::is_enabled(self.ctx)?;
+        let is_to_look = (is_last && !self.stop_exactly && self.accepts_new_tables()) || makes_keys;
+        if is_to_look && self.poll_schema(&mut buffer).await? {
+            return Ok(None);
+        }
+        if self.must_report_tables(&buffer) {
+            return Ok(Some(buffer.checkpoint().clone()));
+        }
+        buffer.prepare(self.open_lookup_snapshot().await?, self.in_order.clone());
+        let checkpoints = &buffer.checkpoints;
+        let mut request = checkpoints.stream_request(self.ctx, &self.from.identity, buffer.plans());
+        request
+            .strangers
+            .extend(self.ignored_tables.iter().cloned());
+        let opening = self.source.followable()?.changes(request);
+        let mut stream = self.ctx.meter.timed(WaitOn::Source, opening).await?;
+        // Check this only after the stream has verified the server's identity. Another server's log
+        // may end earlier.
+        if self.has_reached_stop(&buffer.checkpoint().position) {
+            return Ok(Some(buffer.checkpoint().clone()));
+        }
+        if self.to != CdcStopPoint::Open && !self.stop_exactly {
+            // Read the end after opening the stream, so that schema changes detected on opening lie
+            // before it.
+            self.end = self.source.followable()?.log_end().await?;
+            self.stop = Some(self.end.clone());
+            buffer.checkpoints.record_end_time();
+        }
+        if let Some(stop) = &self.stop {
+            stream.tell_at(stop.order);
+        }
+        let mut reading = BackgroundReader::start(stream);
+        let followed = self.apply_events(&mut buffer, &mut reading).await;
+        reading.close().await;
+        if let Some(no) = buffer.order_conflict() {
+            self.in_order.insert(no);
+            return Ok(None);
+        }
+        if let (Some(no), Err(refused)) = (buffer.rereader.failed_table(), &followed) {
+            drop(buffer);
+            return Box::pin(self.handle_reread_failure(no, refused.clone())).await;
+        }
+        match followed? {
+            StreamExit::Finished => {
+                Box::pin(buffer.clean_up_orphans(self.source.followable()?)).await?;
+                buffer.finish().await.map(Some)
+            }
+            StreamExit::Reopen => Ok(None),
+            StreamExit::SchemaChange(drift) => {
+                self.handle_schema_change(&mut buffer, &drift).await?;
+                Ok(self
+                    .must_report_tables(&buffer)
+                    .then(|| buffer.checkpoint().clone()))
+            }
+        }
+    }
+
+    /// Opens the source snapshot needed to replay changes made during the copy. The replay
+    /// continues past that snapshot. Returns `None` in strict mode.
+    async fn open_lookup_snapshot(&self) -> Result<Option<LookupSnapshot>> {
+        if self.strict() {
+            Ok(None)
+        } else {
+            self.source.followable()?.hold().await
+        }
+    }
+
+    /// Returns whether the task must end to report newly suspended or new tables, which the leader
+    /// learns only from task results. A task with a stop position continues to it instead.
+    fn must_report_tables(&self, buffer: &ApplyBuffer<'_>) -> bool {
+        let found = &buffer.checkpoint().apart;
+        let aside = found
+            .aside
+            .keys()
+            .any(|no| !self.suspended.aside.contains_key(no));
+        self.to == CdcStopPoint::Open
+            && (aside || !found.newcomers.is_subset(&self.suspended.newcomers))
+    }
+
+    /// Polls the source's catalog for changed definitions and for new tables that match the job's
+    /// patterns. Returns whether any definition changed, in which case the apply buffer must be
+    /// reopened.
+    async fn poll_schema(&mut self, buffer: &mut ApplyBuffer<'_>) -> Result<bool> {
+        let ctx = self.ctx;
+        let looking = self.source.inspect(Role::Source, &ctx.job.spec);
+        let seen = ctx.meter.timed(WaitOn::Source, looking).await?;
+        self.last_schema_poll = Some(Instant::now());
+        let (plan, tables) = (ctx.plan()?, seen.tables.clone());
+        let cuts_over = self.to == CdcStopPoint::BeforeCutover;
+        if self.to != CdcStopPoint::Open && plan_revision::revises_objects(plan, &ctx.job.spec) {
+            // The final schema verification reports planning errors.
+            let now = schema_check::replan(ctx, seen).ok();
+            self.revised_objects =
+                now.and_then(|(now, _)| plan_revision::revised_objects(plan, now.objects));
+        }
+        // Tables are never reloaded during a cutover, which reports the remaining differences
+        // instead.
+        let mut redefined = indexes_and_constraints::is_enabled(ctx)?
+            && indexes_and_constraints::sync_definitions(ctx, buffer, &tables, !cuts_over).await?;
+        if !redefined && cuts_over && schema_changes::manages_target_keys(plan, &ctx.job.spec) {
+            redefined = indexes_and_constraints::record_new_keys(ctx, buffer, &tables).await?;
+        }
+        if self.strict() {
+            let newcomers = new_tables::find_new_tables(ctx, tables, &buffer.existing_plans())?;
+            buffer.table_editor().record_new_tables(newcomers).await?;
+        }
+        Ok(redefined)
+    }
+
+    /// Checks whether the target rejected a row because of a constraint that the source has
+    /// dropped. Returns true if a table was altered or suspended, so that CDC can retry.
+    async fn retry_after_redefinition(&mut self, refused: &Error) -> bool {
+        let is_of_table = refused.class == ErrorClass::Permanent && refused.failure.table.is_some();
+        let looked = async {
+            if !is_of_table || self.stop_exactly || !indexes_and_constraints::is_enabled(self.ctx)?
+            {
+                return Ok(false);
+            }
+            let mut buffer =
+                ApplyBuffer::open(self.ctx, self.strict(), &self.from, &self.suspended).await?;
+            self.poll_schema(&mut buffer).await
+        };
+        looked.await.unwrap_or_else(|error| {
+            tracing::warn!(lease = %self.ctx.lease, %error, "cannot inspect the source's table definitions");
+            false
+        })
+    }
+
+    /// Returns whether a continuous CDC task should poll the source's catalog. Reading a large
+    /// catalog is slow, so the task polls once after catching up, and with `--drift apply` also
+    /// periodically while idle.
+    fn is_schema_poll_due(&self, idle: bool) -> bool {
+        let every = Duration::from_millis(limits::SCHEMA_POLL_MS);
+        let spec = &self.ctx.job.spec;
+        let is_due = self.last_schema_poll.is_none_or(|looked| {
+            idle && spec.drift == DriftMode::Apply && looked.elapsed() >= every
+        });
+        is_due && self.to == CdcStopPoint::Open && self.accepts_new_tables()
+    }
+
+    /// Returns whether the job must pick up new source tables. Reloads and reverse replication have
+    /// a fixed table list, and inspecting a thousand tables would add seconds to a cutover's write
+    /// downtime.
+    fn accepts_new_tables(&self) -> bool {
+        let spec = &self.ctx.job.spec;
+        spec.reload.is_none() && spec.reverse.is_none()
+    }
+
+    fn has_reached_stop(&self, position: &Position) -> bool {
+        let there = |stop: &Position| position.order >= stop.order;
+        self.stop.as_ref().is_some_and(there)
+    }
+
+    /// Returns whether the task has reached its stop position and, unless it must stop exactly
+    /// there, every position at which values were read directly from the source.
+    fn is_done(&self, buffer: &ApplyBuffer<'_>) -> bool {
+        self.has_reached_stop(&buffer.pending().position)
+            && (self.stop_exactly || buffer.covers_rereads())
+    }
+
+    async fn apply_events(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        reading: &mut BackgroundReader,
+    ) -> Result<StreamExit> {
+        let mut noted = Instant::now();
+        loop {
+            let mut next = Some(self.ctx.meter.timed(WaitOn::Source, reading.next()).await?);
+            // Buffer events until a transaction ends and either no event is ready or the buffer is
+            // full.
+            let (mut idle, mut within) = (false, false);
+            let (mut pause, mut beyond) = (None, false);
+            let gathering = Instant::now();
+            while let Some(mut event) = next.take() {
+                if self.stop_exactly && !within && !self.limit_to_end(&mut event)? {
+                    beyond = true;
+                    break;
+                }
+                let ended = matches!(event, ChangeEvent::Commit { .. } | ChangeEvent::Idle { .. });
+                idle = matches!(event, ChangeEvent::Idle { .. });
+                pause = self.check_schema_change(&event, within);
+                match pause {
+                    Some(StreamExit::Reopen) => return Ok(StreamExit::Reopen),
+                    Some(_) => break,
+                    None => within = !ended,
+                }
+                self.buffer_event(buffer, event).await?;
+                let enough = ended && (buffer.is_full() || self.is_done(buffer));
+                if !enough {
+                    next = if ended {
+                        let committed_at = buffer.pending().committed_at;
+                        let behind = buffer.has_work() && self.progress.is_behind(committed_at);
+                        next_ready_event(reading, gathering, behind).await
+                    } else {
+                        Some(self.ctx.meter.timed(WaitOn::Source, reading.next()).await?)
+                    };
+                }
+            }
+            self.progress.record_read(buffer.pending().counts);
+            let due = noted.elapsed() >= Duration::from_millis(limits::IDLE_CHECKPOINT_MS)
+                || (idle && self.checkpoint_when_idle);
+            let there = beyond || self.is_done(buffer);
+            let wants_checkpoint = due || there || pause.is_some();
+            if buffer.should_commit() || (wants_checkpoint && buffer.checkpoints.has_advanced()) {
+                self.flush(buffer, reading).await?;
+                noted = Instant::now();
+            }
+            let caught_up = self.report_progress(buffer, idle);
+            match pause {
+                Some(pause) => return Ok(pause),
+                None if there => return Ok(StreamExit::Finished),
+                None if caught_up && self.is_schema_poll_due(idle) => {
+                    if self.poll_schema(buffer).await? {
+                        return Ok(StreamExit::Reopen);
+                    }
+                    if self.must_report_tables(buffer) {
+                        return Ok(StreamExit::Finished);
+                    }
+                }
+                None => {}
+            }
+        }
+    }
+
+    /// Reports progress after a group of events. Returns whether the target has caught up.
+    fn report_progress(&mut self, buffer: &ApplyBuffer<'_>, idle: bool) -> bool {
+        if idle {
+            // An idle event counts as progress: the source is reachable and nothing is pending.
+            self.last_progress = Instant::now();
+        }
+        if !buffer.has_work() {
+            self.progress
+                .record_synced(&buffer.pending().position, idle);
+        }
+        let caught_up =
+            idle || (self.strict() && buffer.checkpoint().position.order >= self.end.order);
+        if caught_up {
+            self.progress.set_caught_up();
+        }
+        caught_up
+    }
+
+    /// Keeps the position from moving past the end given to [`apply_up_to`]. Returns false if the
+    /// event must not be processed.
+    ///
+    /// This also applies to events without rows: the stream skips a table that is being reloaded,
+    /// and the next stream must deliver that table's changes from the end position on.
+    fn limit_to_end(&self, event: &mut ChangeEvent) -> Result<bool> {
+        let end = self.end.order;
+        let position = match event {
+            ChangeEvent::Begin(origin) => return Ok(origin.order <= end),
+            ChangeEvent::Idle { position } => position,
+            ChangeEvent::Drift(drift) => &mut drift.position,
+            ChangeEvent::Rows(_) | ChangeEvent::Commit { .. } => return Ok(true),
+        };
+        if position.order > end
+            && let Some(rewound) = self.source.followable()?.rewind(position, end)
+        {
+            *position = rewound;
+        }
+        Ok(position.order <= end)
+    }
+
+    /// Returns the reason to leave the stream if a schema change must be handled before this event.
+    fn check_schema_change(&mut self, event: &ChangeEvent, within: bool) -> Option<StreamExit> {
+        match event {
+            ChangeEvent::Begin(origin) => {
+                let is_next = |ahead: &mut SchemaChangeEvent| origin.order >= ahead.position.order;
+                self.pending_ddl
+                    .take_if(is_next)
+                    .map(Box::new)
+                    .map(StreamExit::SchemaChange)
+            }
+            ChangeEvent::Drift(found) if within => {
+                self.pending_ddl = Some(found.clone());
+                Some(StreamExit::Reopen)
+            }
+            ChangeEvent::Drift(found) => Some(StreamExit::SchemaChange(Box::new(found.clone()))),
+            _ => None,
+        }
+    }
+
+    async fn buffer_event(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        event: ChangeEvent,
+    ) -> Result<()> {
+        match event {
+            ChangeEvent::Begin(origin) => buffer.begin_transaction(&*self.source, &origin),
+            ChangeEvent::Rows(batch) => buffer.add_batch(&*self.source, batch).await,
+            ChangeEvent::Commit { position, at } => {
+                self.progress.record_transaction(&position, at);
+                buffer.end_transaction(position, at).await
+            }
+            ChangeEvent::Idle { position } => {
+                buffer.advance(position);
+                Ok(())
+            }
+            // The caller handles schema changes.
+            ChangeEvent::Drift(_) => Ok(()),
+        }
+    }
+
+    /// Commits all buffered changes and the checkpoint in one target transaction, then confirms the
+    /// position to the source.
+    async fn flush(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        reading: &BackgroundReader,
+    ) -> Result<()> {
+        let (began, size) = (Instant::now(), buffer.size());
+        let writing = buffer.commit();
+        self.ctx.meter.timed(WaitOn::Target, writing).await?;
+        self.last_progress = Instant::now();
+        reading.confirm(&buffer.checkpoint().position);
+        self.progress.record_applied(buffer.checkpoint());
+        self.progress.set_warning(None);
+        self.ctx
+            .wait_for_throttle(began.elapsed(), &[MonitoredSide::Target], size)
+            .await;
+        Ok(())
+    }
+
+    /// Handles a schema change and moves the checkpoint past it, or fails with the checkpoint still
+    /// before it.
+    async fn handle_schema_change(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        drift: &SchemaChangeEvent,
+    ) -> Result<()> {
+        let settled =
+            ddl_events::resolve_schema_change(self.ctx, &*self.source, buffer, drift).await?;
+        let before = buffer.checkpoint().position.clone();
+        if matches!(settled, SchemaChangeOutcome::Skipped) && drift.position.order <= before.order {
+            let why =
+                "the statement's effect cannot be determined from the table's current columns";
+            return Err(ddl_events::drift_error(self.ctx, drift, why));
+        }
+        if let SchemaChangeOutcome::IgnoredTables(names) = &settled {
+            let known = self.ignored_tables.len();
+            self.ignored_tables.extend(names.iter().cloned());
+            if self.ignored_tables.len() == known {
+                return Err(ddl_events::drift_error(self.ctx, drift, &drift.why));
+            }
+        }
+        buffer.commit_ddl(&drift.position, settled).await?;
+        self.last_progress = Instant::now();
+        self.progress.record_applied(buffer.checkpoint());
+        Ok(())
+    }
+}
+
+/// Returns the next event after a transaction, if one is ready. A lagging task waits briefly for
+/// more events, because a large batch costs the target little more than a small one.
+async fn next_ready_event(
+    reading: &mut BackgroundReader,
+    gathering: Instant,
+    behind: bool,
+) -> Option<ChangeEvent> {
+    if let Some(event) = reading.try_recv() {
+        return Some(event);
+    }
+    let linger = Duration::from_millis(limits::FOLLOW_LINGER_MS);
+    match linger.checked_sub(gathering.elapsed()) {
+        Some(left) if behind => timeout(left, reading.recv()).await.ok().flatten(),
+        _ => None,
+    }
+}

@@ -1,0 +1,143 @@
+//! Reports the progress of a CDC task: change counts, replication lag, and the retention state of
+//! the source's change log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use common::base::id::{JobUid, Millis};
+use common::base::limits;
+use common::cdc::{ChangeCounts, Checkpoint, Position};
+use connector_base::Connector;
+use connector_base::shared::clock::now_ms;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::runtime::progress_meter::ProgressMeter;
+use crate::runtime::unit_context::TaskContext;
+
+pub struct CdcProgressReporter {
+    meter: Arc<ProgressMeter>,
+    initial_counts: Option<ChangeCounts>,
+    /// The position for which the change log's state is polled.
+    position: watch::Sender<Position>,
+    _poller: JoinSet<()>,
+}
+
+impl CdcProgressReporter {
+    pub fn new(ctx: &TaskContext, source: Arc<dyn Connector>) -> CdcProgressReporter {
+        let (position, at) = watch::channel(Position::default());
+        let mut asking = JoinSet::new();
+        let meter = Arc::clone(&ctx.meter);
+        asking.spawn(poll_log_state(source, ctx.job.keeper().clone(), at, meter));
+        CdcProgressReporter {
+            meter: Arc::clone(&ctx.meter),
+            initial_counts: None,
+            position,
+            _poller: asking,
+        }
+    }
+
+    /// Converts cumulative change counts to counts since the task started.
+    fn counts_since_start(&mut self, counts: ChangeCounts) -> ChangeCounts {
+        let began = *self.initial_counts.get_or_insert(counts);
+        ChangeCounts {
+            transactions: counts.transactions.saturating_sub(began.transactions),
+            inserts: counts.inserts.saturating_sub(began.inserts),
+            updates: counts.updates.saturating_sub(began.updates),
+            deletes: counts.deletes.saturating_sub(began.deletes),
+        }
+    }
+
+    /// Reports the number of changes read from the log, whether or not they are applied.
+    pub fn record_read(&mut self, counts: ChangeCounts) {
+        let counts = self.counts_since_start(counts);
+        self.meter.update_cdc(|progress| progress.read = counts);
+    }
+
+    /// Returns whether a transaction committed at this time is old enough for the task to count as
+    /// lagging.
+    pub fn is_behind(&self, committed_at: Millis) -> bool {
+        now_ms().saturating_sub(committed_at.0) > limits::FOLLOW_BEHIND_MS
+    }
+
+    /// Records that a complete source transaction was read.
+    pub fn record_transaction(&self, position: &Position, committed_at: Millis) {
+        self.meter
+            .update_lag(|lag, now| lag.record_read(position.order, committed_at.0, now));
+    }
+
+    /// Records that the target has committed this checkpoint.
+    pub fn record_applied(&mut self, mark: &Checkpoint) {
+        let counts = self.counts_since_start(mark.counts);
+        self.meter
+            .update_lag(|lag, now| lag.record_applied(mark, now));
+        self.meter.update_cdc(|progress| {
+            progress.position = mark.position.to_string();
+            (progress.read, progress.applied) = (counts, counts);
+        });
+        self.position.send_replace(mark.position.clone());
+    }
+
+    /// Records that the target has all changes up to `reached`. `idle` means that the stream has no
+    /// further events.
+    pub fn record_synced(&self, reached: &Position, idle: bool) {
+        self.meter.update_lag(|lag, now| {
+            lag.advance_to(reached.order);
+            if idle {
+                lag.record_idle(now);
+            }
+        });
+        self.position.send_if_modified(|position| {
+            let moved = position.order < reached.order;
+            if moved {
+                position.clone_from(reached);
+            }
+            moved
+        });
+    }
+
+    /// Reports that the target is transactionally consistent and has reached a recent end of the
+    /// change log.
+    pub fn set_caught_up(&self) {
+        self.meter.update_cdc(|progress| progress.caught_up = true);
+    }
+
+    pub fn set_warning(&self, warning: Option<String>) {
+        self.meter.update_cdc(|progress| progress.warning = warning);
+    }
+}
+
+/// Polls the state of the source's change log, even while the CDC task is blocked. Also reads the
+/// source's clock once.
+async fn poll_log_state(
+    source: Arc<dyn Connector>,
+    job: JobUid,
+    mut at: watch::Receiver<Position>,
+    meter: Arc<ProgressMeter>,
+) {
+    let every = Duration::from_millis(limits::FOLLOW_LOG_STATE_MS);
+    // An error means that the task has ended.
+    let _ = at
+        .wait_for(|position| *position != Position::default())
+        .await;
+    let mut compared = false;
+    loop {
+        let position = at.borrow().clone();
+        let asked = now_ms();
+        if let Ok(log) = source.followable()
+            && let Ok(Ok(state)) = timeout(every, log.log_state(&job, &position)).await
+        {
+            meter.update_lag(|lag, _| lag.record_log_end(state.end, asked));
+            meter.update_cdc(|progress| progress.log = state);
+        }
+        if !compared && let Ok(Ok(machine)) = timeout(every, source.machine()).await {
+            compared = true;
+            if let Some(micros) = machine.clock_us {
+                let theirs = u64::try_from(micros / 1_000).unwrap_or(0);
+                meter.update_lag(|lag, now| lag.record_source_clock(theirs, now));
+            }
+        }
+        sleep(every).await;
+    }
+}

@@ -1,0 +1,217 @@
+//! Applies the job's transformation rules and value checks to the row images of CDC changes, as the
+//! copy does for its rows.
+//!
+//! An update that moves a row out of the job's filter becomes a delete, and one that moves a row
+//! into it becomes an insert.
+
+use std::collections::BTreeMap;
+
+use common::base::error_code::{Code, Failure};
+use common::base::id::TableNo;
+use common::cdc::net_changes::{NetChangeBuilder, OwnedRow, iter_changes};
+use common::cdc::{ChangeBatch, ChangeCounts, ChangeOp};
+use common::plan::TablePlan;
+use common::row::batch::RowBatch;
+use common::transform::Transform;
+use connector_base::{Error, Result};
+
+use crate::runtime::unit_context::TaskContext;
+use crate::task::copy::transforming_reader;
+
+/// A replicated table, with its key columns and compiled transformation rules.
+pub struct ReplicatedTable {
+    pub plan: TablePlan,
+    pub no: TableNo,
+    /// Indexes of the key columns in the rows that are written. Empty for a keyless table.
+    pub key: Vec<usize>,
+    /// The source enforces the key only at the end of a statement or transaction.
+    pub has_deferrable_key: bool,
+    /// Number of columns in the rows that are written.
+    pub columns: usize,
+    transform: Option<Transform>,
+}
+
+/// One transformed row change, with its before and after images.
+pub struct RowChange {
+    pub op: ChangeOp,
+    pub old: Option<OwnedRow>,
+    pub new: Option<OwnedRow>,
+    pub unchanged: Vec<u32>,
+    /// The columns in `unchanged` whose values were not logged but may nevertheless have changed.
+    pub unknown: Vec<u32>,
+}
+
+impl ReplicatedTable {
+    pub fn new(ctx: &TaskContext, plan: TablePlan, no: TableNo) -> Result<ReplicatedTable> {
+        let transform = transforming_reader::compile_transform(ctx, &plan)?;
+        let rows = plan.rows();
+        let names: Vec<&str> = rows.copied_columns().map(|c| c.name.as_str()).collect();
+        let key = plan.change_key();
+        let places = key
+            .iter()
+            .map(|name| names.iter().position(|known| known == name));
+        let key: Option<Vec<usize>> = places.collect();
+        let missing = || {
+            let what = format!(
+                "the key of table {} includes a column that is not copied",
+                rows.full_name()
+            );
+            Error::permanent(Code::Internal, what)
+        };
+        let dialect = ctx.plan()?.source.engine.dialect();
+        Ok(ReplicatedTable {
+            has_deferrable_key: dialect.has_deferrable_key(&plan.source),
+            key: key.ok_or_else(missing)?,
+            columns: names.len(),
+            transform,
+            plan,
+            no,
+        })
+    }
+
+    /// Returns whether strict mode, if `wanted`, can be used. It cannot for a filtered table: if
+    /// only keys are logged, it is unknown whether the old row passed the filter.
+    pub fn is_strict(&self, wanted: bool) -> bool {
+        wanted && !self.transform.as_ref().is_some_and(Transform::filters)
+    }
+
+    pub fn new_accumulator(&self, strict: bool, in_order: bool) -> NetChangeBuilder {
+        let net = NetChangeBuilder::new(self.no, self.columns, self.key.clone(), strict);
+        if in_order { net.in_order() } else { net }
+    }
+
+    /// Transforms a batch into the row changes to apply, in order, and adds them to `counts`.
+    pub fn row_changes(
+        &mut self,
+        batch: &ChangeBatch,
+        counts: &mut ChangeCounts,
+    ) -> Result<Vec<RowChange>> {
+        let mut images = Vec::with_capacity(batch.ops.len());
+        let mut rows = 0;
+        let mut unknown = batch.unknown.iter().peekable();
+        for (op, old, new, unchanged) in iter_changes(batch) {
+            rows += op.rows() as u32;
+            let own = std::iter::from_fn(|| unknown.next_if(|(row, _)| *row < rows));
+            let own = own.map(|(_, column)| *column).collect();
+            match op {
+                ChangeOp::Insert => counts.inserts += 1,
+                ChangeOp::Update => counts.updates += 1,
+                ChangeOp::Delete => counts.deletes += 1,
+                ChangeOp::Truncate => {}
+            }
+            if self.key.is_empty() && (batch.old_is_key || !unchanged.is_empty()) {
+                return Err(self.incomplete_row_error());
+            }
+            let image = RowChange {
+                op,
+                old,
+                new,
+                unchanged,
+                unknown: own,
+            };
+            match self.transform.take() {
+                None => images.push(image),
+                Some(mut transform) => {
+                    let shaped = self.transform_change(&mut transform, image, batch.old_is_key);
+                    self.transform = Some(transform);
+                    images.extend(shaped.map_err(Error::refused)?);
+                }
+            }
+        }
+        Ok(images)
+    }
+
+    fn incomplete_row_error(&self) -> Error {
+        let table = self.plan.source.full_name();
+        let what = format!(
+            "table {table} has no primary or unique key, and the source does not log its full \
+             rows"
+        );
+        Error::permanent(Code::LogUnusable, what)
+    }
+
+    fn transform_change(
+        &self,
+        transform: &mut Transform,
+        image: RowChange,
+        old_is_key: bool,
+    ) -> std::result::Result<Option<RowChange>, Failure> {
+        let RowChange {
+            op,
+            old,
+            new,
+            unchanged,
+            unknown,
+        } = image;
+        if op == ChangeOp::Truncate {
+            return Ok(Some(RowChange {
+                op,
+                old,
+                new,
+                unchanged,
+                unknown,
+            }));
+        }
+        if !unchanged.is_empty() && transform.looks_at_rows() {
+            // Rules cannot evaluate values that are not logged, but the source can be configured to
+            // log them.
+            let table = self.plan.source.full_name();
+            let what = format!(
+                "an update of table {table} omits unchanged TOAST values, but the job's \
+                 filter or computed columns need full rows"
+            );
+            let fix = format!("ALTER TABLE {table} REPLICA IDENTITY FULL");
+            return Err(Failure::new(Code::LogUnusable, what).fix(fix));
+        }
+        let key_only = |transform: &Transform, row: &OwnedRow| transform.key(row, &self.key);
+        let old = match &old {
+            None => None,
+            Some(row) if old_is_key => Some(key_only(transform, row)?),
+            Some(row) => transform.one(row)?,
+        };
+        let places = |columns: Vec<u32>| -> Vec<u32> {
+            let columns = columns.into_iter();
+            columns
+                .filter_map(|column| transform.place_of(column))
+                .collect()
+        };
+        let (unchanged, unknown) = (places(unchanged), places(unknown));
+        let new = match new {
+            None => None,
+            Some(row) => transform.one(&row)?,
+        };
+        let op = match (&old, &new) {
+            (None, None) => return Ok(None),
+            (Some(_), None) => ChangeOp::Delete,
+            (None, Some(_)) => ChangeOp::Insert,
+            (Some(_), Some(_)) => ChangeOp::Update,
+        };
+        Ok(Some(RowChange {
+            op,
+            old,
+            new,
+            unchanged,
+            unknown,
+        }))
+    }
+
+    /// Returns the key values of a row.
+    pub fn key_of(&self, row: &OwnedRow) -> Vec<Vec<u8>> {
+        let cell = |place: &usize| row.get(*place).cloned().flatten().unwrap_or_default();
+        self.key
+            .iter()
+            .map(|place| cell(place).into_vec())
+            .collect()
+    }
+
+    /// Applies the job's transformation rules to rows read directly from the source.
+    pub fn transform_rows(&mut self, batch: RowBatch) -> Result<RowBatch> {
+        match &mut self.transform {
+            Some(transform) => transform.apply(batch).map_err(Error::refused),
+            None => Ok(batch),
+        }
+    }
+}
+
+/// All replicated tables of a plan, by table number.
+pub type ReplicatedTables = BTreeMap<TableNo, ReplicatedTable>;

@@ -1,0 +1,433 @@
+//! Decides how CDC continues after a schema change in the source's change log, based on the current
+//! definitions on both sides.
+//!
+//! A change that cannot be applied in place stops the job with the checkpoint before the statement.
+//! With `--drift apply`, the affected table is suspended and reloaded instead.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::base::error_code::Code;
+use common::base::id::TableNo;
+use common::base::remedy::{Action, Remedy};
+use common::cdc::{DriftMode, TableSuspension, UnreplicatedTables};
+use common::plan::mapping::flavors_differ;
+use common::plan::{Plan, TablePlan};
+use common::schema::{
+    Column, ColumnDefault, ExistingObjects, PartitionRole, TableRef, TableSchema,
+};
+use common::verify::{schema_diff, schema_drift};
+use connector_base::api::change_stream::{AddedColumn, DdlEffect, SchemaChangeEvent};
+use connector_base::{Connector, Error, Result, Role};
+
+use super::indexes_and_constraints::{
+    self, columns_changed, dropped_unique_key, has_same_row_layout, replan_table,
+};
+use super::new_tables;
+use crate::runtime::unit_context::TaskContext;
+use crate::task::cdc::apply::ApplyBuffer;
+
+/// Maximum length of a DDL statement in messages, in characters.
+const STATEMENT_CHARS_MAX: usize = 200;
+
+/// The way in which CDC continues after a schema change.
+pub enum SchemaChangeOutcome {
+    /// The statement does not affect replicated data.
+    Skipped,
+    /// The target table matches the source again, and CDC continues with this new table plan.
+    Altered(TableNo, Box<TablePlan>),
+    /// These tables are suspended or new, and are not replicated until they are reloaded.
+    Suspended(UnreplicatedTables),
+    /// The change log contains rows of these tables, which are not part of the job.
+    IgnoredTables(BTreeSet<String>),
+}
+
+/// Creates the event for a schema change that was detected outside the change log. It takes effect
+/// at the current checkpoint.
+pub fn unlogged_change_event(
+    buffer: &ApplyBuffer<'_>,
+    no: TableNo,
+    plan: &TablePlan,
+    what: &str,
+    why: &str,
+) -> SchemaChangeEvent {
+    SchemaChangeEvent {
+        position: buffer.checkpoint().position.clone(),
+        tables: vec![no],
+        new: Vec::new(),
+        effect: DdlEffect::Rows,
+        added: None,
+        name: plan.source.full_name(),
+        statement: what.to_owned(),
+        why: why.to_owned(),
+    }
+}
+
+/// Decides how to handle a schema change, and alters the target table if that is sufficient. All
+/// changes before the statement must be committed.
+pub async fn resolve_schema_change(
+    ctx: &TaskContext,
+    source: &dyn Connector,
+    buffer: &mut ApplyBuffer<'_>,
+    drift: &SchemaChangeEvent,
+) -> Result<SchemaChangeOutcome> {
+    let spec = &ctx.job.spec;
+    if spec.reload.is_some() {
+        return Err(drift_error(ctx, drift, "the table was being reloaded"));
+    }
+    let seen = source.inspect(Role::Source, spec).await?;
+    if drift.tables.is_empty() {
+        return resolve_unplanned_table(ctx, buffer, drift, seen.tables);
+    }
+    let concerned = current_definitions(buffer, drift, &seen.tables);
+    let absent = unlisted_tables(buffer, drift, &concerned, &seen.tables);
+    for table in &absent {
+        source.confirm_gone(table).await?;
+    }
+    if let [(no, Some(present))] = concerned.as_slice()
+        && let Some(settled) = try_adopt_definition(ctx, buffer, drift, *no, present).await?
+    {
+        return Ok(settled);
+    }
+    if spec.drift == DriftMode::Stop {
+        return Err(drift_error_with_remedies(ctx, buffer, drift, &concerned));
+    }
+    let aside = concerned.into_iter().map(|(no, present)| {
+        let aside = TableSuspension {
+            why: drift.statement.chars().take(STATEMENT_CHARS_MAX).collect(),
+            gone: present.is_none(),
+        };
+        (no, aside)
+    });
+    // Skip new tables that have already been renamed again.
+    let came = { drift.new.iter() }.filter(|name| is_listed(&seen.tables, name));
+    let apart = UnreplicatedTables {
+        aside: aside.collect(),
+        newcomers: came.cloned().collect(),
+    };
+    tracing::info!(lease = %ctx.lease, table = %drift.name, statement = %drift.statement, "replication of the table is suspended after a schema change");
+    Ok(SchemaChangeOutcome::Suspended(apart))
+}
+
+/// Handles a logged table that is not in the plan. A new table that matches the job's patterns is
+/// recorded for copying. Others, such as detached partitions and renamed tables, are ignored.
+fn resolve_unplanned_table(
+    ctx: &TaskContext,
+    buffer: &ApplyBuffer<'_>,
+    drift: &SchemaChangeEvent,
+    tables: Vec<TableSchema>,
+) -> Result<SchemaChangeOutcome> {
+    let own = { tables.iter() }.filter(|table| table.member != Some(PartitionRole::Leaf));
+    let mut strangers: BTreeSet<String> = own.map(TableSchema::full_name).collect();
+    let newcomers = new_tables::find_new_tables(ctx, tables, &buffer.existing_plans())?;
+    // The statement created the table, or the table is logged because a reload has started to copy
+    // it.
+    let is_known = newcomers
+        .iter()
+        .any(|name| matches_logged_name(&drift.name, name));
+    if is_known || !drift.new.is_empty() {
+        return Ok(SchemaChangeOutcome::Suspended(UnreplicatedTables {
+            aside: BTreeMap::new(),
+            newcomers,
+        }));
+    }
+    // An incremental backup would lack the rows that the table contained at that time.
+    if ctx.job.spec.since().is_some() {
+        return Err(drift_error(ctx, drift, &drift.why));
+    }
+    tracing::info!(lease = %ctx.lease, table = %drift.name, "ignoring changes of a table that is not part of the job");
+    strangers.retain(|name| !newcomers.contains(name));
+    strangers.insert(drift.name.clone());
+    Ok(SchemaChangeOutcome::IgnoredTables(strangers))
+}
+
+/// Returns the current source definition of each table that the statement affects, or `None` for a
+/// table that no longer exists.
+fn current_definitions(
+    buffer: &ApplyBuffer<'_>,
+    drift: &SchemaChangeEvent,
+    tables: &[TableSchema],
+) -> Vec<(TableNo, Option<TableSchema>)> {
+    let now = |no: &TableNo| {
+        let name = buffer.plan(*no)?.source.full_name();
+        let mut present = tables.iter();
+        present.find(|table| table.full_name() == name).cloned()
+    };
+    let concerned = drift.tables.iter();
+    concerned.map(|no| (*no, now(no))).collect()
+}
+
+/// Returns the old and new names of affected tables that the source does not list. A renamed table
+/// must not be treated as dropped merely because the account cannot see it.
+fn unlisted_tables(
+    buffer: &ApplyBuffer<'_>,
+    drift: &SchemaChangeEvent,
+    concerned: &[(TableNo, Option<TableSchema>)],
+    tables: &[TableSchema],
+) -> Vec<TableRef> {
+    let gone = concerned.iter().filter(|(_, present)| present.is_none());
+    let gone = gone.filter_map(|(no, _)| buffer.plan(*no));
+    let mut absent: Vec<TableRef> = gone.map(|plan| plan.source.place()).collect();
+    if !absent.is_empty() {
+        let given = drift.new.iter().filter(|name| !is_listed(tables, name));
+        absent.extend(given.map(|name| TableRef {
+            schema: None,
+            name: name.clone(),
+        }));
+    }
+    absent
+}
+
+fn is_listed(tables: &[TableSchema], name: &str) -> bool {
+    tables.iter().any(|table| table.full_name() == name)
+}
+
+/// Returns whether a table name from the change log, which may be schema-qualified, refers to
+/// `name`.
+fn matches_logged_name(logged: &str, name: &str) -> bool {
+    logged == name || logged.rsplit('.').next() == Some(name)
+}
+
+/// Adopts the table's new definition if that cannot lose any row data. Returns `None` if the table
+/// must be reloaded.
+async fn try_adopt_definition(
+    ctx: &TaskContext,
+    buffer: &mut ApplyBuffer<'_>,
+    drift: &SchemaChangeEvent,
+    no: TableNo,
+    present: &TableSchema,
+) -> Result<Option<SchemaChangeOutcome>> {
+    let by_itself = ctx.job.spec.drift == DriftMode::Apply;
+    let Some(before) = buffer.plan(no).cloned() else {
+        return Ok(None);
+    };
+    let table = match replan_table(ctx, buffer, &before, present) {
+        Ok(table)
+            if buffer
+                .cascades
+                .actions_differ(&before.source, &table.source) =>
+        {
+            return Ok(None);
+        }
+        Ok(table) => table,
+        // This statement is not the cause of the planning error.
+        Err(_) if drift.effect == DdlEffect::Beside => {
+            return Ok(Some(SchemaChangeOutcome::Skipped));
+        }
+        Err(_) => return Ok(None),
+    };
+    let altered = |table| Ok(Some(SchemaChangeOutcome::Altered(no, Box::new(table))));
+    let freed = dropped_unique_key(&before.source, &table.source);
+    if drift.effect == DdlEffect::Beside {
+        return match has_same_row_layout(&before.source, &table.source) {
+            true if indexes_and_constraints::is_enabled(ctx)? => {
+                let is_done =
+                    indexes_and_constraints::alter_in_place(ctx, buffer, &before, &table).await?;
+                if is_done { altered(table) } else { Ok(None) }
+            }
+            // The target still has the dropped unique key and would reject rows.
+            _ if freed && by_itself => Ok(None),
+            // New indexes are created when the job ends.
+            true => altered(indexes_and_constraints::with_keys(before, table)),
+            // The difference comes from a later statement in the change log.
+            false => Ok(Some(SchemaChangeOutcome::Skipped)),
+        };
+    }
+    // Values written to new columns before the table's snapshot would be neither copied nor
+    // replayed.
+    if buffer.copy_may_be_ahead(no) {
+        return Ok(None);
+    }
+    if by_itself {
+        let is_plain =
+            |added: &AddedColumn| is_plain_addition(&before.source, &table.source, added) && !freed;
+        if !drift.added.as_ref().is_some_and(is_plain) || before.rule.is_some() {
+            return Ok(None);
+        }
+        if !indexes_and_constraints::is_enabled(ctx)? {
+            buffer.table_editor().alter(&before, &table).await?;
+        } else if !indexes_and_constraints::alter_in_place(ctx, buffer, &before, &table).await? {
+            return Ok(None);
+        }
+        tracing::info!(lease = %ctx.lease, table = %drift.name, "added a new source column to the target table");
+        return altered(table);
+    }
+    // The user may have made the same change on the target.
+    if is_detectable_on_target(ctx, &before, &table) && target_matches(ctx, &table).await? {
+        altered(table)
+    } else {
+        Ok(None)
+    }
+}
+
+/// Returns whether the added column is the only change, and its current default equals the value
+/// that existing rows received. A later statement may have changed the default or added another
+/// column.
+fn is_plain_addition(before: &TableSchema, now: &TableSchema, added: &AddedColumn) -> bool {
+    let old = |column: &&Column| before.column(&column.name).is_some();
+    let (kept, new): (Vec<&Column>, Vec<&Column>) = now.columns.iter().partition(old);
+    let plain = |column: &Column| {
+        let holds = match (&column.default, &added.holds) {
+            (None, None) => column.nullable,
+            (Some(ColumnDefault::Literal(value)), Some(held)) => value == held,
+            _ => false,
+        };
+        let is_it = column.name.eq_ignore_ascii_case(&added.column);
+        is_it && holds && column.generated.is_none() && !column.auto_increment
+    };
+    kept.into_iter().eq(&before.columns)
+        && now.primary_key == before.primary_key
+        && matches!(new.as_slice(), [one] if plain(one))
+}
+
+/// Returns whether the target's schema can show that the user made the same change there. If the
+/// old definition also fits the new plan, a matching target table proves nothing about its rows.
+fn is_detectable_on_target(ctx: &TaskContext, before: &TablePlan, table: &TablePlan) -> bool {
+    let old_fits = |plan| is_row_compatible(plan, table, vec![before.target.clone()]);
+    columns_changed(&before.source, &table.source) && !ctx.plan().is_ok_and(old_fits)
+}
+
+async fn target_matches(ctx: &TaskContext, table: &TablePlan) -> Result<bool> {
+    let there = ctx.target()?.inspect(Role::Source, &ctx.job.spec).await?;
+    Ok(is_row_compatible(ctx.plan()?, table, there.tables))
+}
+
+/// Returns whether the corresponding table among the target's `tables` can store the planned
+/// table's rows unchanged.
+fn is_row_compatible(plan: &Plan, table: &TablePlan, tables: Vec<TableSchema>) -> bool {
+    const ROW_AFFECTING_KINDS: [&str; 7] = [
+        "table",
+        "column",
+        "type",
+        "nullability",
+        "generated",
+        "collation",
+        "primary_key",
+    ];
+    let there = ExistingObjects {
+        tables,
+        objects: Vec::new(),
+    };
+    let (from, to) = (&plan.source, &plan.target);
+    let alike = from.engine == to.engine && !flavors_differ(from, to);
+    let tables = std::slice::from_ref(table);
+    let found = schema_diff::diff_schemas(to, alike, tables, &[], &there);
+    !found
+        .iter()
+        .any(|one| ROW_AFFECTING_KINDS.contains(&one.kind.as_str()))
+}
+
+/// Builds the error for a schema change, with the additional remedies that the current state of the
+/// affected tables allows.
+fn drift_error_with_remedies(
+    ctx: &TaskContext,
+    buffer: &ApplyBuffer<'_>,
+    drift: &SchemaChangeEvent,
+    concerned: &[(TableNo, Option<TableSchema>)],
+) -> Error {
+    if concerned.iter().any(|(_, present)| present.is_none()) {
+        // The table may have been renamed to one of the new tables.
+        let came = &buffer.checkpoint().apart.newcomers;
+        return build_drift_error(
+            ctx,
+            drift,
+            "the table no longer exists on the source",
+            schema_drift::RELOAD_DROPPED_HINT,
+            came,
+        );
+    }
+    let mut error = drift_error(ctx, drift, &drift.why);
+    if let [(no, Some(present))] = concerned
+        && let Some(before) = buffer.plan(*no).filter(|_| !buffer.copy_may_be_ahead(*no))
+        && replan_table(ctx, buffer, before, present)
+            .is_ok_and(|now| is_detectable_on_target(ctx, before, &now))
+    {
+        let alter = Remedy::on_target("or make the same change on the target");
+        error.failure = error.failure.remedy(alter.then(Action::Resume));
+    }
+    error
+}
+
+/// Builds the error that stops CDC at a schema change. The checkpoint stays before the statement.
+pub fn drift_error(ctx: &TaskContext, drift: &SchemaChangeEvent, why: &str) -> Error {
+    let then = "reloads only this table, and the job continues";
+    build_drift_error(ctx, drift, why, then, &BTreeSet::new())
+}
+
+/// Builds a schema change error that advises reloading the affected tables and the new tables in
+/// `came`. `then` describes the effect of that reload.
+fn build_drift_error(
+    ctx: &TaskContext,
+    drift: &SchemaChangeEvent,
+    why: &str,
+    then: &str,
+    came: &BTreeSet<String>,
+) -> Error {
+    let SchemaChangeEvent {
+        name, statement, ..
+    } = drift;
+    let what = format!(
+        "{name} was altered on the source: {statement}; {why} (all earlier changes are \
+         applied, and the checkpoint is saved)"
+    );
+    let mut error = Error::permanent(Code::SchemaDrift, what);
+    let mut tables: Vec<&str> = name.split(", ").collect();
+    let more: Vec<&str> = { came.iter().map(String::as_str) }
+        .filter(|new| !tables.contains(new))
+        .collect();
+    tables.extend(more);
+    let reload = ctx.job.spec.reload_remedy(&tables.join(","));
+    error
+        .failure
+        .add_remedies([reload.effect(then), Remedy::apply_drift()]);
+    error
+}
+
+#[cfg(test)]
+mod tests {
+    use common::schema::CanonicalType;
+
+    use super::*;
+
+    fn column(name: &str, default: Option<&str>) -> Column {
+        Column {
+            default: default.map(|value| ColumnDefault::Literal(value.to_owned())),
+            ..Column::new(name, "int", CanonicalType::Bool)
+        }
+    }
+
+    fn table(columns: Vec<Column>) -> TableSchema {
+        TableSchema {
+            name: "t".to_owned(),
+            columns,
+            ..TableSchema::default()
+        }
+    }
+
+    #[test]
+    fn column_altered_again_is_not_a_plain_addition() {
+        let before = table(vec![column("id", None)]);
+        let added = |holds: Option<&str>| AddedColumn {
+            column: "n".to_owned(),
+            holds: holds.map(str::to_owned),
+        };
+        let now = |default| table(vec![column("id", None), column("n", default)]);
+        for (held, default, plain) in [
+            (None, None, true),
+            (Some("7"), Some("7"), true),
+            // The default was changed or dropped after the column was added.
+            (Some("7"), Some("8"), false),
+            (Some("7"), None, false),
+            (None, Some("8"), false),
+        ] {
+            let found = is_plain_addition(&before, &now(default), &added(held));
+            assert_eq!(found, plain, "{held:?}, {default:?}");
+        }
+        let more = table(vec![
+            column("id", None),
+            column("n", None),
+            column("m", None),
+        ]);
+        assert!(!is_plain_addition(&before, &more, &added(None)));
+        assert!(!is_plain_addition(&before, &before, &added(None)));
+    }
+}

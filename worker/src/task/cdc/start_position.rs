@@ -1,0 +1,163 @@
+//! Establishes the CDC start position. The source retains its change log from that position, and
+//! all transactions that were open at that position have ended before the copy starts. Merely
+//! reading the position before a SELECT would not account for open transactions.
+//!
+//! The change log does not cover the time between planning and the start position, so the source's
+//! catalog is read again to find tables that were altered in between.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::base::error_code::{Code, ErrorClass};
+use common::base::id::TableNo;
+use common::base::remedy::{Action, Remedy};
+use common::plan::mapping;
+use common::protocol::task::TaskResult;
+use common::schema::{Column, TableSchema};
+use connector_base::{CaptureSetupRequest, Connector, Error, Result, Role};
+
+use super::incremental_backup;
+use crate::runtime::progress_meter::WaitOn;
+use crate::runtime::unit_context::TaskContext;
+use crate::task::schema::drift_detection;
+
+pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
+    let source = ctx.source()?;
+    if let Some(text) = &ctx.job.spec.from {
+        // The target already has the rows. Nothing is copied, so there is no need to wait for open
+        // transactions.
+        let found = ctx
+            .meter
+            .timed(WaitOn::Source, source.followable()?.log_position(text));
+        return Ok(TaskResult::Secured(found.await?));
+    }
+    if let Some(since) = ctx.job.spec.since() {
+        return incremental_backup::parent_end_position(ctx, since)
+            .await
+            .map(TaskResult::Secured);
+    }
+    if let Some(reload) = &ctx.job.spec.reload {
+        // Publish first: transactions that are open now will have ended once the reload has its
+        // start position.
+        let (tables, sets) = (&ctx.plan()?.tables, ctx.job.spec.set_replica_identity);
+        source
+            .followable()?
+            .publish(&reload.uid, tables, sets)
+            .await?;
+    }
+    let work = CaptureSetupRequest {
+        job: ctx.job.uid.clone(),
+        tables: ctx.plan()?.tables.clone(),
+        sets_identity: ctx.job.spec.set_replica_identity,
+        current: ctx.shared.lease_validity.check_for(ctx.signal.clone()),
+    };
+    let securing = source.followable()?.secure(work);
+    let secured = match ctx.meter.timed(WaitOn::Source, securing).await {
+        Err(error) if error.class == ErrorClass::Permanent => {
+            return Err(explain_setup_error(ctx, &*source, error).await);
+        }
+        secured => secured?,
+    };
+    // Read the write counters last, because the CDC setup also changes them.
+    let looking = futures::future::try_join(source.mark(), find_outdated_tables(ctx, &*source));
+    let (mark, outdated) = ctx.meter.timed(WaitOn::Source, Box::pin(looking)).await?;
+    let Some(first) = outdated.first() else {
+        return Ok(TaskResult::SecuredAt(secured, mark));
+    };
+    if ctx.job.spec.reload.is_some() {
+        let name = ctx.plan()?.table(*first).source.full_name();
+        let what = format!("table {name} was altered after its reload was planned");
+        return Err(Error::permanent(Code::SchemaDrift, what));
+    }
+    Ok(TaskResult::SecuredLate {
+        secured,
+        mark,
+        outdated,
+    })
+}
+
+/// Replaces `error` with a specific one if a planned table or column no longer exists. A retry
+/// cannot help in that case, and nothing has been copied yet.
+async fn explain_setup_error(ctx: &TaskContext, source: &dyn Connector, error: Error) -> Error {
+    let spec = &ctx.job.spec;
+    let (Ok(plan), Ok(seen)) = (ctx.plan(), source.inspect(Role::Source, spec).await) else {
+        return error;
+    };
+    // Only capture triggers refer to columns. Other errors may be fixable without a new plan.
+    let is_of_column = error.failure.code == Code::SourceFailed;
+    let gone = plan.tables.iter().find_map(|table| {
+        let name = table.source.full_name();
+        let Some(now) = seen.tables.iter().find(|now| now.full_name() == name) else {
+            return Some(format!("table {name}"));
+        };
+        let mut columns = table.source.columns.iter().filter(|_| is_of_column);
+        let column = columns.find(|column| now.column(&column.name).is_none())?;
+        Some(format!("column {name}.{}", column.name))
+    });
+    let Some(gone) = gone else {
+        return error;
+    };
+    let what = format!("{gone} was dropped or renamed after the job was planned");
+    if spec.reload.is_some() {
+        return Error::permanent(Code::SchemaDrift, what);
+    }
+    let mut error = Error::permanent(Code::SourceChanged, what);
+    let restart = Remedy::from(Action::Recreate).effect("creates a new plan; no rows were copied");
+    error.failure = error.failure.remedy(restart);
+    error
+}
+
+/// Returns the planned tables whose source definitions have changed. If the job cannot recreate its
+/// tables, a changed column type is an error instead, and final verification reports other
+/// differences.
+pub async fn find_outdated_tables(
+    ctx: &TaskContext,
+    source: &dyn Connector,
+) -> Result<BTreeSet<TableNo>> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    if spec.reverse.is_some() {
+        return Ok(BTreeSet::new());
+    }
+    let seen = source.inspect(Role::Source, spec).await?.tables;
+    if !spec.makes_tables() || spec.target.is_archive() {
+        return drift_detection::ensure_same_types(ctx, &seen).map(|()| BTreeSet::new());
+    }
+    let named = seen.into_iter().map(|table| (table.full_name(), table));
+    let mut present: BTreeMap<String, TableSchema> = named.collect();
+    let mut outdated = BTreeSet::new();
+    for (no, planned) in (0u32..).map(TableNo).zip(&plan.tables) {
+        // A dropped table is reported by the work unit that tries to read it.
+        let Some(mut now) = present.remove(&planned.source.full_name()) else {
+            continue;
+        };
+        mapping::prepare_canonical_read(&mut now, spec, plan.source.engine, plan.target.engine);
+        if !matches_plan(&planned.source, &now) {
+            outdated.insert(no);
+        }
+    }
+    Ok(outdated)
+}
+
+/// Returns whether the table still has its planned columns, keys and constraints. Keys added since
+/// planning are handled like keys added during CDC.
+fn matches_plan(planned: &TableSchema, now: &TableSchema) -> bool {
+    let mut columns = planned.columns.iter().zip(&now.columns);
+    let mut keys = planned.foreign_keys.iter();
+    planned.columns.len() == now.columns.len()
+        && columns.all(|(one, two)| has_same_declaration(one, two))
+        && planned.primary_key == now.primary_key
+        && planned.native_key == now.native_key
+        && planned.checks == now.checks
+        && planned.indexes.iter().all(|one| now.indexes.contains(one))
+        && keys.all(|key| now.foreign_keys.iter().any(|one| one.name == key.name))
+}
+
+/// Returns whether two columns have the same declaration. Ignores the canonical type, which may be
+/// inferred from values that are still changing.
+fn has_same_declaration(one: &Column, two: &Column) -> bool {
+    one.name == two.name
+        && one.native_type == two.native_type
+        && one.nullable == two.nullable
+        && one.auto_increment == two.auto_increment
+        && one.collation == two.collation
+        && one.generated == two.generated
+}

@@ -1,0 +1,102 @@
+//! Reads a change stream in a background task, so that the log is decoded while the target applies
+//! changes.
+
+use std::sync::Arc;
+
+use common::base::error_code::Code;
+use common::base::limits;
+use common::cdc::Position;
+use connector_base::api::change_stream::ChangeEvent;
+use connector_base::{ChangeStream, Error, Result};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::task::JoinSet;
+
+/// An event with its share of the read-ahead memory budget, which is released when the event is
+/// received.
+type QueuedEvent = (ChangeEvent, OwnedSemaphorePermit);
+
+/// A handle to the background reader of a change stream. It receives events and sends back
+/// confirmed positions.
+pub struct BackgroundReader {
+    events: mpsc::Receiver<QueuedEvent>,
+    confirmed: watch::Sender<Option<Position>>,
+    task: JoinSet<Result<()>>,
+}
+
+impl BackgroundReader {
+    pub fn start(stream: Box<dyn ChangeStream>) -> BackgroundReader {
+        let (sender, events) = mpsc::channel(limits::FOLLOW_EVENTS_QUEUE);
+        let (safe, said) = watch::channel(None);
+        let mut task = JoinSet::new();
+        task.spawn(forward_events(stream, sender, said));
+        BackgroundReader {
+            events,
+            confirmed: safe,
+            task,
+        }
+    }
+
+    /// Waits for the next event; an error ends the stream.
+    pub async fn next(&mut self) -> Result<ChangeEvent> {
+        if let Some(event) = self.recv().await {
+            return Ok(event);
+        }
+        let cut = || Error::transient(Code::Internal, "the change stream ended unexpectedly");
+        match self.task.join_next().await {
+            Some(Ok(Err(error))) => Err(error),
+            // The error is permanent, because the same log position would cause the same panic.
+            Some(Err(end)) if end.is_panic() => {
+                Err(Error::permanent(Code::Internal, end.to_string()))
+            }
+            _ => Err(cut()),
+        }
+    }
+
+    /// Waits for the next event. Returns `None` if the stream has ended. Cancel safe.
+    pub async fn recv(&mut self) -> Option<ChangeEvent> {
+        self.events.recv().await.map(|(event, _)| event)
+    }
+
+    /// Returns the next event if one is queued, without waiting.
+    pub fn try_recv(&mut self) -> Option<ChangeEvent> {
+        self.events.try_recv().ok().map(|(event, _)| event)
+    }
+
+    pub fn confirm(&self, position: &Position) {
+        // Sending fails only if the stream has already ended.
+        let _ = self.confirmed.send(Some(position.clone()));
+    }
+
+    /// Stops the background task and closes the stream.
+    pub async fn close(mut self) {
+        self.task.shutdown().await;
+    }
+}
+
+async fn forward_events(
+    mut stream: Box<dyn ChangeStream>,
+    events: mpsc::Sender<QueuedEvent>,
+    mut safe: watch::Receiver<Option<Position>>,
+) -> Result<()> {
+    let budget = Arc::new(Semaphore::new(limits::FOLLOW_AHEAD_BYTES));
+    loop {
+        let event = stream.next().await?;
+        let weight = match &event {
+            ChangeEvent::Rows(batch) => batch.rows.bytes().clamp(1, limits::FOLLOW_AHEAD_BYTES),
+            _ => 1,
+        };
+        let permit = Arc::clone(&budget).acquire_many_owned(weight as u32).await;
+        let Ok(permit) = permit else {
+            return Ok(());
+        };
+        if events.send((event, permit)).await.is_err() {
+            return Ok(());
+        }
+        if safe.has_changed().unwrap_or(false) {
+            let position = safe.borrow_and_update().clone();
+            if let Some(position) = position {
+                stream.confirm(&position).await?;
+            }
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Swaps the staging tables of a reload in for the live tables. Both jobs pause briefly: the
+//! staging tables catch up to the end of the change log, the tables are swapped, and the checkpoint
+//! records the position from which the main job replicates them.
+//!
+//! The checkpoint is written before and after the swap, so a retry knows which steps remain. The
+//! task first raises the main job's CDC fence, so no other task can write that checkpoint.
+
+mod dropped_foreign_keys;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use common::base::error_code::{Code, ErrorClass};
+use common::base::fault_injection::Fault;
+use common::base::id::{TableNo, TaskNo};
+use common::cdc::{PendingSwap, Position, UnreplicatedTables};
+use common::plan::partitioner::TableSplit;
+use common::plan::{Plan, TablePlan};
+use common::protocol::lease::{Lease, WorkUnit};
+use common::protocol::messages::JobContext;
+use common::protocol::task::{CdcStopPoint, TableSwapTask, TaskResult};
+use common::schema::TableSchema;
+use connector_base::shared::fault_injection;
+use connector_base::{Error, Result, TableSwap};
+
+use super::ApplyBuffer;
+use crate::connector;
+use crate::runtime::progress_meter::ProgressMeter;
+use crate::runtime::unit_context::TaskContext;
+use crate::task::cdc;
+
+pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
+    let contexts = &ctx.shared.contexts;
+    let job = contexts.get(join.job, &join.uid, (0, true)).await?;
+    let mut buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
+    // Finish a swap that a previous owner of this task started.
+    let known =
+        { buffer.checkpoint().joining.as_deref() }.filter(|joining| joining.job == join.uid);
+    let joining = match known.cloned() {
+        Some(known) => known,
+        None => {
+            let tables = assign_table_numbers(&buffer.plans(), reload_plan(&job)?);
+            let watched = tables_after_swap(&buffer, &tables);
+            let copied: Vec<TableNo> = tables.keys().copied().collect();
+            ctx.source()?
+                .followable()?
+                .watch(&ctx.job.uid, &watched, &copied)
+                .await?;
+            fault_injection::point(Fault::JoinBeforeReplay).await?;
+            let foreign_keys =
+                dropped_foreign_keys::find_unplanned_keys(ctx, &buffer.existing_plans(), &job)
+                    .await?;
+            let at = catch_up_staging(ctx, &join, &job).await?;
+            fault_injection::point(Fault::JoinAfterReplay).await?;
+            drop(buffer);
+            catch_up_live_tables(ctx, &join, at.clone()).await;
+            buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
+            let joining = PendingSwap {
+                job: join.uid.clone(),
+                at: at.order,
+                foreign_keys,
+                tables,
+            };
+            buffer.table_editor().begin_swap(joining.clone()).await?;
+            joining
+        }
+    };
+    // The list is empty if an earlier attempt completed the swap but its result was lost.
+    if !joining.tables.is_empty() {
+        fault_injection::point(Fault::JoinBeforeExchange).await?;
+        let exchanges = build_swaps(&job, &joining, &buffer.suspended_targets())?;
+        if let Err(error) = buffer.table_editor().swap(&exchanges).await {
+            // After a permanent error no table was changed, so cancel the swap.
+            if error.class == ErrorClass::Permanent {
+                drop(buffer);
+                let mut buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
+                buffer.table_editor().abort_swap().await?;
+            }
+            return Err(error);
+        }
+        fault_injection::point(Fault::JoinAfterExchange).await?;
+        let dropped = dropped_foreign_keys::find_dropped_keys(ctx, joining.foreign_keys).await?;
+        buffer.table_editor().finish_swap(ctx, dropped).await?;
+    }
+    Ok(TaskResult::Followed(Box::new(buffer.checkpoint().clone())))
+}
+
+fn reload_plan(job: &JobContext) -> Result<&Plan> {
+    let missing = || Error::transient(Code::Internal, "the reload job has no plan");
+    job.plan.as_ref().ok_or_else(missing)
+}
+
+/// Assigns each reloaded table its number in the main job: its existing number, or the next free
+/// one for a new table.
+fn assign_table_numbers(plans: &[TablePlan], copied: &Plan) -> BTreeMap<TableNo, TablePlan> {
+    let mut next = plans.len() as u32;
+    let mut placed = BTreeMap::new();
+    for table in &copied.tables {
+        let name = table.source.full_name();
+        let known = plans
+            .iter()
+            .position(|plan| plan.source.full_name() == name);
+        let no = known.map_or(next, |known| known as u32);
+        next += u32::from(known.is_none());
+        let table = TablePlan {
+            split: TableSplit::Elsewhere,
+            ..table.clone()
+        };
+        placed.insert(TableNo(no), table);
+    }
+    placed
+}
+
+/// Returns the tables that the job will replicate after the swap, indexed by table number, with
+/// `None` for suspended tables.
+fn tables_after_swap(
+    buffer: &ApplyBuffer<'_>,
+    joined: &BTreeMap<TableNo, TablePlan>,
+) -> Vec<Option<TablePlan>> {
+    let aside = &buffer.checkpoint().apart.aside;
+    let numbered = (0u32..).map(TableNo).zip(buffer.plans());
+    let mut tables: Vec<Option<TablePlan>> = numbered
+        .map(|(no, table)| (!aside.contains_key(&no)).then_some(table))
+        .collect();
+    for (no, table) in joined {
+        match tables.get_mut(no.0 as usize) {
+            Some(place) => *place = Some(table.clone()),
+            None => tables.push(Some(table.clone())),
+        }
+    }
+    tables
+}
+
+/// Applies changes to the staging tables up to the current end of the change log, under the reload
+/// job's fence. Returns that position, which is past the checkpoint of the paused main job.
+async fn catch_up_staging(
+    ctx: &TaskContext,
+    join: &TableSwapTask,
+    job: &Arc<JobContext>,
+) -> Result<Position> {
+    let WorkUnit::Task(own) = ctx.lease.unit else {
+        return Err(Error::permanent(
+            Code::Internal,
+            "a table swap requires a task lease, but the work unit is a partition",
+        ));
+    };
+    let copy = TaskContext {
+        lease: Lease {
+            job: join.job,
+            // This number exceeds that of every earlier task of the reload, including earlier
+            // swaps.
+            unit: WorkUnit::Task(TaskNo(join.tasks + own.0)),
+            epoch: ctx.lease.epoch,
+        },
+        job: crate::task::with_staging_tables(Arc::clone(job)),
+        shared: Arc::clone(&ctx.shared),
+        meter: Arc::new(ProgressMeter::default()),
+        signal: ctx.signal.clone(),
+        prepared: ctx.prepared.clone(),
+        throttle: Arc::clone(&ctx.throttle),
+        pins: ctx.pins.clone(),
+    };
+    let from = join.secured.clone();
+    let replaying = cdc::run(
+        &copy,
+        from,
+        CdcStopPoint::Now,
+        UnreplicatedTables::default(),
+        false,
+    );
+    match replaying.await? {
+        TaskResult::Followed(mark) => Ok(mark.position),
+        other => {
+            let what =
+                format!("CDC for the staging tables returned an unexpected result: {other:?}");
+            Err(Error::permanent(Code::Internal, what))
+        }
+    }
+}
+
+/// Advances the main job's tables to the position of the staging tables, so that readers see whole
+/// transactions before and after the swap. An error does not prevent the swap; the main job
+/// encounters it again when it resumes.
+async fn catch_up_live_tables(ctx: &TaskContext, join: &TableSwapTask, at: Position) {
+    let met = cdc::apply_up_to(ctx, join.from.clone(), join.apart.clone(), at);
+    if let Err(error) = met.await {
+        tracing::warn!(lease = %ctx.lease, %error, "the other tables could not catch up before the swap, so the reloaded tables are \
+             temporarily ahead of them");
+    }
+}
+
+fn build_swaps(
+    job: &JobContext,
+    joining: &PendingSwap,
+    left: &Arc<[TableSchema]>,
+) -> Result<Vec<TableSwap>> {
+    let missing = || {
+        Error::permanent(
+            Code::Internal,
+            "the reload job has no staging table for a table to be swapped",
+        )
+    };
+    let reload = job.spec.reload.as_ref().ok_or_else(missing)?;
+    let aside = connector::staging_plan(reload_plan(job)?, reload);
+    let pair = |table: &TablePlan| {
+        let name = table.source.full_name();
+        let beside = { aside.tables.iter() }.find(|beside| beside.source.full_name() == name);
+        Some(TableSwap {
+            beside: beside?.clone(),
+            table: table.clone(),
+            left: Arc::clone(left),
+        })
+    };
+    let pairs: Option<Vec<TableSwap>> = joining.tables.values().map(pair).collect();
+    pairs.ok_or_else(missing)
+}

@@ -1,0 +1,61 @@
+//! Copies PostgreSQL large objects. The change log omits them, so they are copied last, in repeated
+//! passes until one finds no difference. That last pass also serves as verification.
+
+use common::base::error_code::Code;
+use common::protocol::task::{TaskKind, TaskResult};
+use common::throttle::MonitoredSide;
+use connector_base::api::large_objects::LargeObjectCursor;
+use connector_base::{Error, Result};
+use tokio::time::Instant;
+
+use crate::runtime::progress_meter::WaitOn;
+use crate::runtime::unit_context::TaskContext;
+use crate::throttle::rate_limiter::UnitThrottle;
+
+/// Maximum number of passes before the task fails because large objects keep changing.
+const PASSES_MAX: usize = 5;
+
+/// Copies the large objects once or, if `last` is true, until a pass finds no difference.
+pub async fn run(ctx: &TaskContext, last: bool) -> Result<TaskResult> {
+    // A task that is released at each throttle pause would start over and might never finish.
+    let pace = UnitThrottle::without_pause_limit(ctx.shared.throttles.for_job(ctx.lease.job));
+    for _ in 0..PASSES_MAX {
+        if !copy_pass(ctx, &pace).await? || !last {
+            return Ok(TaskResult::Done);
+        }
+    }
+    let what = "large objects on the source kept changing during every attempt to copy them";
+    Err(Error::permanent(Code::SourceChanged, what))
+}
+
+/// Reads all large objects and writes those that differ on the target. Returns whether any
+/// differed.
+async fn copy_pass(ctx: &TaskContext, pace: &UnitThrottle) -> Result<bool> {
+    let (source, snapshot, target) = (ctx.source()?, ctx.snapshot()?, ctx.target()?);
+    let work = ctx.ddl_request(TaskKind::Objects, Vec::new(), Vec::new())?;
+    let (mut read, mut changed) = (LargeObjectCursor::default(), false);
+    loop {
+        let began = Instant::now();
+        let reading = snapshot
+            .as_ref()
+            .map_or_else(|| source.pieces(read), |snapshot| snapshot.pieces(read));
+        let pieces = ctx.meter.timed(WaitOn::Source, reading).await?;
+        let Some(last) = pieces.last() else {
+            return Ok(changed);
+        };
+        read = last.read();
+        let bytes: u64 = pieces.iter().map(|piece| piece.bytes.len() as u64).sum();
+        let putting = target.writable()?.put_pieces(&work, &pieces);
+        changed |= ctx.meter.timed(WaitOn::Target, putting).await?;
+        ctx.meter.add_rows(0, bytes);
+        // Count each chunk as one row. No transaction is open during the wait.
+        let (worked, size) = (began.elapsed(), (pieces.len() as u64, bytes));
+        pace.wait(
+            &ctx.shared.lease_validity,
+            worked,
+            &MonitoredSide::ALL,
+            size,
+        )
+        .await;
+    }
+}

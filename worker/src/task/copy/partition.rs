@@ -1,0 +1,398 @@
+//! Copies one partition with two-phase commit: recovers older transactions, reads and loads the
+//! rows, prepares, waits for the leader's decision, and commits.
+//!
+//! Invariants:
+//!
+//! - No row is read before the fence is raised.
+//! - After a writer error, only rollback follows.
+//! - Once `PrepareAck` was sent, a worker rolls back a durably prepared transaction only if it also
+//!   releases the work unit (see [`UnitStopReason`]).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use common::base::error_code::{Code, ErrorClass};
+use common::base::fault_injection::Fault;
+use common::base::id::TableNo;
+use common::base::{limits, retry};
+use common::cdc::FollowMode;
+use common::plan::{LoadSummary, PartitionSpec, Plan, TablePlan};
+use common::protocol::lease::{Epoch, WorkUnit};
+use common::protocol::messages::WorkUnitOutcome;
+use common::row::batch::RowBatch;
+use connector_base::shared::fault_injection;
+use connector_base::shared::unit_signal::{UnitSignal, UnitStopReason, wait_for_stop};
+use connector_base::{
+    BatchSize, Error, MemoryReservation, ReadRequest, RecoveryOutcome, Result, SourceReader,
+    TargetWriter,
+};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::row_digest::DigestBuilder;
+use super::transforming_reader;
+use crate::runtime::metrics::RowStage;
+use crate::runtime::progress_meter::WaitOn;
+use crate::runtime::unit_context::{TaskContext, UnitExit, exit_with_error};
+use crate::task::schema::drift_detection;
+
+/// The result of a partition's prepare phase.
+enum PrepareOutcome {
+    /// The ledger shows that an older epoch already committed the partition.
+    Committed(Epoch),
+    Prepared(LoadSummary),
+    Stopped,
+}
+
+/// Copies one partition under its lease.
+pub async fn run(ctx: &TaskContext, spec: PartitionSpec, decided: Option<Epoch>) -> UnitExit {
+    let mut writer = match open_writer(ctx, spec.table).await {
+        Ok(writer) => writer,
+        Err(error) => return exit_with_error(error),
+    };
+    let (table, left_out) = (spec.table, spec.left_out);
+    match prepare(ctx, &mut *writer, spec, decided).await {
+        Ok(PrepareOutcome::Committed(epoch)) => TaskContext::committed(epoch),
+        Ok(PrepareOutcome::Prepared(loaded)) => {
+            ctx.report_prepared(loaded).await;
+            match fault_injection::point(Fault::WorkerAfterAck).await {
+                Ok(()) => await_decision(ctx, writer).await,
+                // Rollback is safe because the work unit is released at the same time.
+                Err(error) => abort(ctx, &mut *writer, error).await,
+            }
+        }
+        Ok(PrepareOutcome::Stopped) => {
+            roll_back(ctx, &mut *writer).await;
+            UnitExit::Report(WorkUnitOutcome::Released)
+        }
+        Err(error) => {
+            roll_back(ctx, &mut *writer).await;
+            match ctx.table(table) {
+                // An excluded table was not read, so a schema change cannot be the cause.
+                Ok(plan) if !left_out => {
+                    let is_duplicate = writer.met_duplicate(&error);
+                    exit_with_error(
+                        drift_detection::explain_table_error(ctx, &plan, error, is_duplicate).await,
+                    )
+                }
+                _ => exit_with_error(error),
+            }
+        }
+    }
+}
+
+async fn abort(ctx: &TaskContext, writer: &mut dyn TargetWriter, error: Error) -> UnitExit {
+    roll_back(ctx, writer).await;
+    exit_with_error(error)
+}
+
+/// Commits the transaction that an earlier run of this lease left prepared.
+pub async fn commit_prepared(ctx: &TaskContext) -> UnitExit {
+    let WorkUnit::Partition(no) = ctx.lease.unit else {
+        let what = format!(
+            "cannot commit work unit {}: it is not a partition",
+            ctx.lease.unit
+        );
+        return exit_with_error(Error::permanent(Code::Internal, what));
+    };
+    // Committing needs only the transaction id, so any table will do.
+    let table = ctx.job.table_of(no).unwrap_or(TableNo(0));
+    match open_writer(ctx, table).await {
+        Ok(mut writer) => commit(ctx, &mut *writer).await,
+        Err(error) => exit_with_error(error),
+    }
+}
+
+async fn open_writer(ctx: &TaskContext, table: TableNo) -> Result<Box<dyn TargetWriter>> {
+    let table = ctx.table(table)?;
+    let target = ctx.target()?;
+    let opening = target.writable()?.writer(ctx.txn()?, table);
+    ctx.meter.timed(WaitOn::Target, opening).await
+}
+
+async fn prepare(
+    ctx: &TaskContext,
+    writer: &mut dyn TargetWriter,
+    spec: PartitionSpec,
+    decided: Option<Epoch>,
+) -> Result<PrepareOutcome> {
+    fault_injection::point(Fault::WorkerBeforeBegin).await?;
+    let beginning = writer.begin(decided);
+    match ctx.meter.timed(WaitOn::Target, beginning).await? {
+        RecoveryOutcome::Committed(epoch) => return Ok(PrepareOutcome::Committed(epoch)),
+        RecoveryOutcome::Absent => {}
+    }
+    fault_injection::point(Fault::WorkerAfterBegin).await?;
+    // Keep the memory reservation, because the writer may buffer a row until it has prepared.
+    let room;
+    let loaded = if spec.left_out {
+        Some(LoadSummary::default())
+    } else {
+        room = MemoryReservation::for_rows_of(&ctx.table(spec.table)?.source);
+        load(ctx, writer, spec, room.clone()).await?
+    };
+    let Some(loaded) = loaded else {
+        return Ok(PrepareOutcome::Stopped);
+    };
+    fault_injection::point(Fault::WorkerBeforePrepare).await?;
+    let preparing = writer.prepare(loaded);
+    ctx.meter.timed(WaitOn::Target, preparing).await?;
+    fault_injection::point(Fault::WorkerAfterPrepare).await?;
+    Ok(PrepareOutcome::Prepared(loaded))
+}
+
+/// A batch queued between the reader and the writer.
+struct QueuedBatch {
+    batch: RowBatch,
+    /// The batch's share of the memory budget.
+    permit: OwnedSemaphorePermit,
+    /// Time that the source and this worker spent producing the batch.
+    work_time: Duration,
+}
+
+/// Reads and loads the partition concurrently. Returns `None` if the work unit must stop.
+async fn load(
+    ctx: &TaskContext,
+    writer: &mut dyn TargetWriter,
+    spec: PartitionSpec,
+    room: MemoryReservation,
+) -> Result<Option<LoadSummary>> {
+    let table = ctx.table(spec.table)?;
+    let fingerprint = DigestBuilder::new(&table);
+    let mut request = ReadRequest::source(&table, spec.columns, spec.ranges);
+    request.binary = table.binary;
+    request.portion = ctx.throttle.batch_size.clone();
+    request.room = room;
+    writer.keep_to(ctx.throttle.batch_size.clone());
+    request.pinned = ctx.plan()?.follow != FollowMode::Off && table.change_key().is_empty();
+    request.counted = needs_count(ctx.plan()?, &table);
+    let transform = transforming_reader::compile_transform(ctx, &table)?;
+    let (shared, pace) = (Arc::clone(&ctx.shared), Arc::clone(&ctx.throttle));
+    let left_out = move |(rows, bytes)| {
+        shared.metrics.add_rows(RowStage::Filtered, rows, 0);
+        pace.record_filtered(rows, bytes);
+    };
+    let portion = request.portion.clone();
+    let opening = transforming_reader::read_for_copy(ctx, request, transform, left_out)?;
+    let (sender, mut batches) = mpsc::channel(limits::BATCH_QUEUE);
+    let mut reading = JoinSet::new();
+    reading.spawn(read_batches(opening, portion, fingerprint, sender));
+    let passed = load_batches(ctx, writer, &mut batches).await;
+    drop(batches);
+    match passed {
+        Ok(true) => {}
+        Ok(false) => {
+            reading.shutdown().await;
+            return Ok(None);
+        }
+        Err(error) => {
+            reading.shutdown().await;
+            return Err(error);
+        }
+    }
+    match reading.join_next().await {
+        Some(Ok(read)) => {
+            let (loaded, snapshot) = read?;
+            if let Some(snapshot) = snapshot {
+                writer.note_snapshot(snapshot);
+            }
+            Ok(Some(loaded))
+        }
+        _ => Err(Error::transient(
+            Code::Internal,
+            "the source reader panicked or was cancelled",
+        )),
+    }
+}
+
+/// Returns whether the server must count each partition as it is read. With CDC, verification
+/// counts the rows instead. Snapshot mode counts whole tables, which is insufficient only if rows
+/// are filtered.
+fn needs_count(plan: &Plan, table: &TablePlan) -> bool {
+    let is_transactional = plan.source.engine.dialect().marks(&table.source);
+    plan.follow == FollowMode::Off && (!plan.snapshot || table.has_filter()) && is_transactional
+}
+
+/// Loads all queued batches into the target. Returns false if the work unit must stop.
+async fn load_batches(
+    ctx: &TaskContext,
+    writer: &mut dyn TargetWriter,
+    batches: &mut mpsc::Receiver<QueuedBatch>,
+) -> Result<bool> {
+    let mut word = ctx.signal.clone();
+    // Reading overlaps with loading and waiting, but throttling counts both read time and load time
+    // as work.
+    let mut loaded = Duration::ZERO;
+    loop {
+        let next = async {
+            tokio::select! {
+                biased;
+                () = wait_for_stop(&mut word) => None,
+                next = batches.recv() => Some(next),
+            }
+        };
+        let Some(next) = ctx.meter.timed(WaitOn::Source, next).await else {
+            return Ok(false);
+        };
+        let Some(next) = next else {
+            return Ok(true);
+        };
+        let (batch, worked) = (next.batch, next.work_time + loaded);
+        let (rows, bytes) = (batch.rows() as u64, batch.bytes() as u64);
+        ctx.shared.metrics.add_rows(RowStage::Read, rows, bytes);
+        tokio::select! {
+            biased;
+            () = wait_for_stop(&mut word) => return Ok(false),
+            () = ctx.throttle.pause_expired() => return Ok(false),
+            () = ctx.wait_for_throttle(worked, &common::throttle::MonitoredSide::ALL, (rows, bytes)) => {}
+        }
+        let began = Instant::now();
+        // Do not interrupt the load: a batch is short, and a session with an interrupted statement
+        // cannot roll back.
+        if !batch.is_empty() {
+            ctx.meter.timed(WaitOn::Target, writer.load(batch)).await?;
+        }
+        loaded = began.elapsed();
+        drop(next.permit);
+        ctx.meter.add_rows(rows, bytes);
+        ctx.shared.metrics.add_rows(RowStage::Written, rows, bytes);
+        fault_injection::point(Fault::WorkerMidLoad).await?;
+    }
+}
+
+/// Reads the partition into `batches` and returns its digest, size and snapshot.
+///
+/// Memory for one normal batch is reserved before each read. A larger batch reserves the remainder
+/// before it is queued, so a huge batch is the only one in flight.
+async fn read_batches(
+    opening: impl Future<Output = Result<Box<dyn SourceReader>>>,
+    portion: BatchSize,
+    mut fingerprint: DigestBuilder,
+    batches: mpsc::Sender<QueuedBatch>,
+) -> Result<(LoadSummary, Option<String>)> {
+    let budget = Arc::new(Semaphore::new(limits::BATCHES_IN_FLIGHT));
+    let mut reader = opening.await?;
+    loop {
+        let mut permit = acquire(&budget, 1).await?;
+        let began = Instant::now();
+        let Some(batch) = reader.next().await? else {
+            return Ok((fingerprint.finish(), reader.snapshot()));
+        };
+        let (added, batch) = fingerprint.add(batch).await?;
+        fingerprint = added;
+        // Measure before waiting for memory. That wait is not work, because earlier batches are
+        // being throttled meanwhile.
+        let worked = portion.worked(began.elapsed());
+        let weight = (batch.bytes() / limits::BATCH_BYTES).min(limits::BATCHES_IN_FLIGHT);
+        if weight > 1 {
+            permit.merge(acquire(&budget, weight - 1).await?);
+        }
+        let read = QueuedBatch {
+            batch,
+            permit,
+            work_time: worked,
+        };
+        if batches.send(read).await.is_err() {
+            let what = "the target writer stopped before all source rows were read";
+            return Err(Error::transient(Code::Internal, what));
+        }
+        fault_injection::point(Fault::WorkerMidRead).await?;
+    }
+}
+
+async fn acquire(budget: &Arc<Semaphore>, batches: usize) -> Result<OwnedSemaphorePermit> {
+    let acquired = Arc::clone(budget).acquire_many_owned(batches as u32).await;
+    acquired.map_err(|_| Error::transient(Code::Internal, "the memory budget is closed"))
+}
+
+/// Waits for the commit decision or a stop signal, after the transaction was prepared and
+/// acknowledged.
+async fn await_decision(ctx: &TaskContext, mut writer: Box<dyn TargetWriter>) -> UnitExit {
+    let mut word = ctx.signal.clone();
+    let told = word.wait_for(|word| word.commit || word.stop.is_some());
+    let told = match ctx.meter.timed(WaitOn::Decision, told).await {
+        Ok(told) => *told,
+        // The runner was dropped during shutdown. Treat this like losing the leader.
+        Err(_) => UnitSignal {
+            commit: false,
+            stop: Some(UnitStopReason::LeaseLost),
+        },
+    };
+    if told.commit {
+        return commit(ctx, &mut *writer).await;
+    }
+    let durable = ctx.plan().is_ok_and(|plan| plan.target.durable_prepare);
+    if told.stop == Some(UnitStopReason::LeaseLost) && durable {
+        return UnitExit::LeftPrepared;
+    }
+    if told.stop == Some(UnitStopReason::Shutdown) {
+        let patience = Duration::from_millis(limits::STOP_DECISION_MS);
+        let decision = word.wait_for(|word| word.commit);
+        if matches!(timeout(patience, decision).await, Ok(Ok(_))) {
+            return commit(ctx, &mut *writer).await;
+        }
+    }
+    // The work unit is released with the rollback. If the leader decides to commit meanwhile, the
+    // next owner finds no ledger row and copies the partition again.
+    roll_back(ctx, &mut *writer).await;
+    UnitExit::Report(WorkUnitOutcome::Released)
+}
+
+/// Commits the transaction after the decision was recorded in the Raft log. Retries transient
+/// errors until a deadline.
+async fn commit(ctx: &TaskContext, writer: &mut dyn TargetWriter) -> UnitExit {
+    let deadline = Instant::now() + Duration::from_millis(limits::COMMIT_DEADLINE_MS);
+    let durable = ctx.plan().is_ok_and(|plan| plan.target.durable_prepare);
+    let mut word = ctx.signal.clone();
+    let mut attempt = 0;
+    loop {
+        let committing = commit_once(writer);
+        let error = match ctx.meter.timed(WaitOn::Target, committing).await {
+            Ok(()) => return TaskContext::committed(ctx.lease.epoch),
+            Err(error) => error,
+        };
+        attempt += 1;
+        let seed = match ctx.lease.unit {
+            WorkUnit::Partition(no) => u64::from(no.0),
+            WorkUnit::Task(no) => u64::from(no.0),
+        };
+        let wait = Duration::from_millis(retry::backoff_ms(attempt, seed));
+        // A transaction that was only held open and is now lost cannot be committed by retrying.
+        // The partition is copied again.
+        let lost = !durable && error.failure.code == Code::TargetRejected;
+        if error.class != ErrorClass::Transient || lost || Instant::now() + wait > deadline {
+            return exit_with_error(error);
+        }
+        tracing::info!(lease = %ctx.lease, attempt, %error, "retrying the commit");
+        tokio::select! {
+            biased;
+            () = wait_for_stop(&mut word) => return exit_with_error(error),
+            () = sleep(wait) => {}
+        }
+    }
+}
+
+async fn commit_once(writer: &mut dyn TargetWriter) -> Result<()> {
+    fault_injection::point(Fault::WorkerBeforeCommit).await?;
+    writer.commit().await?;
+    fault_injection::point(Fault::WorkerAfterCommit).await
+}
+
+/// Rolls back on a best-effort basis. If that fails, the transaction ends with its session or is
+/// resolved by the next owner.
+async fn roll_back(ctx: &TaskContext, writer: &mut dyn TargetWriter) {
+    if let Err(error) = ctx
+        .meter
+        .timed(WaitOn::Target, roll_back_once(writer))
+        .await
+    {
+        tracing::warn!(lease = %ctx.lease, %error, "rollback failed");
+    }
+}
+
+async fn roll_back_once(writer: &mut dyn TargetWriter) -> Result<()> {
+    fault_injection::point(Fault::WorkerBeforeRollback).await?;
+    writer.rollback().await?;
+    fault_injection::point(Fault::WorkerAfterRollback).await
+}

@@ -1,0 +1,142 @@
+//! Opens a job's snapshot on this worker.
+//!
+//! Sessions that the server cannot synchronize share one point if the source's change marker is the same before and
+//! after they begin. A commit becomes visible slightly after it moves the marker, so the marker must also have had that
+//! value some time earlier.
+
+use std::time::Duration;
+
+use common::protocol::snapshot_task::{OpenSnapshotRequest, OpenedSnapshot, SnapshotResult};
+use common::schema::{TableSchema, WriteCounters};
+use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
+use connector_base::{Connector, Result};
+use tokio::time::sleep;
+
+use crate::runtime::progress_meter::WaitOn;
+use crate::runtime::unit_context::TaskContext;
+use crate::task::schema::drift_detection;
+
+/// Attempts to open several sessions while nothing is committed, and the pause after each.
+const ATTEMPTS: u32 = 4;
+const PAUSE: Duration = Duration::from_millis(100);
+
+type SnapshotWithMarker = (Box<dyn Snapshot>, Option<WriteCounters>);
+
+pub async fn take(ctx: &TaskContext, asked: &OpenSnapshotRequest) -> Result<SnapshotResult> {
+    match ctx.meter.timed(WaitOn::Source, take_any(ctx, asked)).await {
+        Ok(taken) => Ok(register_snapshot(ctx, taken)),
+        Err(error) => Err(drift_detection::explain_snapshot_error(ctx, error).await),
+    }
+}
+
+/// Opens a snapshot by the first method that works: several sessions without locks, several
+/// sessions under table locks, or a single session.
+async fn take_any(ctx: &TaskContext, asked: &OpenSnapshotRequest) -> Result<SnapshotWithMarker> {
+    let (source, request) = (ctx.source()?, request(ctx, asked)?);
+    let mut earlier = asked.mark.clone();
+    for attempt in 0..ATTEMPTS {
+        let before = source.mark().await?;
+        let was_idle = before.is_some() && before == earlier;
+        if was_idle || attempt == 0 {
+            let snapshot = source.snapshot(&request).await?;
+            let mark = marker_if_unchanged(&*source, &before).await;
+            // An exported snapshot's marker is exact.
+            let mark = mark.filter(|_| was_idle || snapshot.export().is_some());
+            if mark.is_some() || snapshot.is_synchronized() {
+                return Ok((snapshot, mark));
+            }
+        }
+        earlier = before;
+        sleep(PAUSE).await;
+    }
+    if ctx.job.spec.snapshot.lock {
+        let lockable = ctx
+            .plan()?
+            .tables
+            .iter()
+            .map(|table| table.source.clone())
+            .collect();
+        match source
+            .snapshot(&SnapshotRequest {
+                lockable,
+                ..request.clone()
+            })
+            .await
+        {
+            Ok(snapshot) if snapshot.is_synchronized() => return Ok((snapshot, None)),
+            Ok(_) => {}
+            Err(error) => {
+                tracing::warn!(%error, "cannot lock the source tables; one session reads the snapshot")
+            }
+        }
+    }
+    let single = SnapshotRequest {
+        sessions: 1,
+        ..request
+    };
+    Ok((source.snapshot(&single).await?, None))
+}
+
+/// Imports another worker's snapshot. On any failure, this worker leaves the reading to the other
+/// workers.
+pub async fn import(ctx: &TaskContext, asked: &OpenSnapshotRequest) -> Result<SnapshotResult> {
+    let mut exports: Vec<Option<String>> = asked.exports.iter().cloned().map(Some).collect();
+    if exports.is_empty() {
+        exports.push(None);
+    }
+    for export in exports {
+        match import_from(ctx, asked, export).await {
+            Ok(Some(taken)) => return Ok(register_snapshot(ctx, taken)),
+            Ok(None) => {}
+            Err(error) => tracing::info!(%error, "cannot import the source snapshot"),
+        }
+    }
+    Ok(SnapshotResult::NotImported)
+}
+
+/// Imports the given exported snapshot. Without an export, takes a new snapshot, which is
+/// equivalent only if the source has not changed.
+async fn import_from(
+    ctx: &TaskContext,
+    asked: &OpenSnapshotRequest,
+    import: Option<String>,
+) -> Result<Option<SnapshotWithMarker>> {
+    let source = ctx.source()?;
+    let request = SnapshotRequest {
+        import,
+        ..request(ctx, asked)?
+    };
+    let snapshot = source.snapshot(&request).await?;
+    let is_same =
+        request.import.is_some() || marker_if_unchanged(&*source, &asked.mark).await.is_some();
+    Ok(is_same.then(|| (snapshot, asked.mark.clone())))
+}
+
+/// Returns the source's change marker if it is known to equal `before`.
+async fn marker_if_unchanged(
+    source: &dyn Connector,
+    before: &Option<WriteCounters>,
+) -> Option<WriteCounters> {
+    // This fails if the snapshot's sessions have used up the account's connections.
+    source.mark().await.ok().filter(|now| now == before)?
+}
+
+fn request(ctx: &TaskContext, asked: &OpenSnapshotRequest) -> Result<SnapshotRequest> {
+    let protected = asked.protected.iter().map(|no| Ok(ctx.table(*no)?.source));
+    Ok(SnapshotRequest {
+        sessions: asked.sessions.max(1),
+        protected: protected.collect::<Result<Vec<TableSchema>>>()?,
+        ..SnapshotRequest::default()
+    })
+}
+
+fn register_snapshot(ctx: &TaskContext, (snapshot, mark): SnapshotWithMarker) -> SnapshotResult {
+    let opened = OpenedSnapshot {
+        sessions: snapshot.sessions(),
+        export: snapshot.export(),
+        mark,
+    };
+    tracing::info!(job = %ctx.lease.job, sessions = opened.sessions, "source snapshot opened");
+    ctx.shared.snapshots.insert(ctx.lease, snapshot);
+    SnapshotResult::Opened(opened)
+}

@@ -1,0 +1,59 @@
+//! Samples the keys of source tables, several tables at a time, to split them into key ranges.
+
+use common::base::fault_injection::Fault;
+use common::base::limits;
+use common::plan::{buckets_wanted, thin_bounds};
+use common::schema::{InspectedTable, KeySample, TableSchema};
+use common::spec::job::{FollowMode, JobPurpose, JobSpec};
+use connector_base::shared::fault_injection;
+use connector_base::{Connector, Error, Result};
+use futures::future::{Either, select};
+use futures::stream::{self, StreamExt, TryStreamExt};
+
+/// Runs two futures concurrently. An error from `first` takes precedence and is returned without
+/// waiting for `other`.
+pub async fn try_join_prioritized<A, B>(
+    first: impl Future<Output = Result<A>> + Unpin,
+    other: impl Future<Output = Result<B>> + Unpin,
+) -> Result<(A, B)> {
+    match select(first, other).await {
+        Either::Left((first, other)) => {
+            let first = first?;
+            Ok((first, other.await?))
+        }
+        Either::Right((other, first)) => Ok((first.await?, other?)),
+    }
+}
+
+/// Returns whether the job needs no key samples, because it copies nothing or is a repair with
+/// given ranges.
+fn skips_sampling(spec: &JobSpec) -> bool {
+    !spec.copies() || matches!(spec.purpose, JobPurpose::Repair(_))
+}
+
+pub async fn sample_tables(
+    source: &dyn Connector,
+    tables: Vec<TableSchema>,
+    spec: &JobSpec,
+    slots: u32,
+) -> Result<Vec<InspectedTable>> {
+    let sampling = tables.into_iter().map(|table| async move {
+        let sampled = match buckets_wanted(table.bytes_estimate, spec, slots) {
+            // No bounds are needed for a single bucket or for a table that is not copied.
+            buckets if buckets <= 1 || skips_sampling(spec) => InspectedTable {
+                schema: table,
+                key: KeySample::default(),
+            },
+            buckets if matches!(spec.follow, FollowMode::Live | FollowMode::PointInTime) => {
+                source.sample_living(table, buckets).await?
+            }
+            buckets => source.sample(table, buckets).await?,
+        };
+        fault_injection::point(Fault::InspectMidSample).await?;
+        Ok::<InspectedTable, Error>(sampled)
+    });
+    let sampled = stream::iter(sampling).buffered(limits::SAMPLES_AT_ONCE);
+    let mut tables: Vec<InspectedTable> = sampled.try_collect().await?;
+    thin_bounds(&mut tables);
+    Ok(tables)
+}

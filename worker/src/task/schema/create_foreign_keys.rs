@@ -1,0 +1,99 @@
+//! Creates the foreign keys of one table, after all tables have their rows and indexes.
+
+use common::base::id::TableNo;
+use common::engine::mapping::indexes_and_keys;
+use common::plan::{Plan, TablePlan};
+use common::protocol::task::{TaskKind, TaskResult};
+use common::schema::{ForeignKey, TableSchema};
+use connector_base::Result;
+
+use crate::runtime::progress_meter::WaitOn;
+use crate::runtime::unit_context::TaskContext;
+use crate::task::verify::schema_check;
+
+pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
+    let (plan, mark) = (ctx.plan()?, schema_check::load_checkpoint(ctx).await?);
+    let (mut tables, at) = (plan.tables.clone(), table.0 as usize);
+    let mut notes = Vec::new();
+    if let Some(own) = tables.get_mut(at) {
+        // Suspended tables may lack rows or keys, so they cannot be referenced.
+        notes = remove_keys_to(own, &target_schemas(plan, mark.apart.aside.keys()));
+        let altered = target_schemas(plan, mark.altered.keys());
+        notes.extend(remove_unsupported_keys(&mut own.target, &altered, plan));
+    }
+    let own = tables.get(at).cloned();
+    ctx.run_ddl_with(
+        TaskKind::ForeignKeys { table },
+        tables,
+        plan.objects.clone(),
+    )
+    .await?;
+    if let Some(own) = &own {
+        let target = ctx.target()?;
+        let asking = target.writable()?.broken_keys(own);
+        notes.extend(ctx.meter.timed(WaitOn::Target, asking).await?);
+    }
+    Ok(if notes.is_empty() {
+        TaskResult::Done
+    } else {
+        TaskResult::Noted(notes)
+    })
+}
+
+fn target_schemas<'a, 'b>(
+    plan: &'a Plan,
+    tables: impl Iterator<Item = &'b TableNo>,
+) -> Vec<&'a TableSchema> {
+    let planned = tables.filter_map(|no| plan.tables.get(no.0 as usize));
+    planned.map(|table| &table.target).collect()
+}
+
+fn references_table(key: &ForeignKey, table: &TableSchema) -> bool {
+    let schema = &key.references_schema;
+    table.name == key.references_table && (schema.is_none() || *schema == table.schema)
+}
+
+/// Removes the foreign keys that the target engine cannot create because their parent table was
+/// altered, as a new plan would. Returns a note for each.
+fn remove_unsupported_keys(
+    table: &mut TableSchema,
+    altered: &[&TableSchema],
+    plan: &Plan,
+) -> Vec<String> {
+    let (mut notes, to) = (Vec::new(), plan.target.engine);
+    if plan.source.engine == to || plan.target.archive.is_some() {
+        return notes;
+    }
+    for key in std::mem::take(&mut table.foreign_keys) {
+        let parent = altered.iter().find(|one| references_table(&key, one));
+        match parent.and_then(|parent| {
+            indexes_and_keys::unsupported_foreign_key_reason(&key, table, parent, to)
+        }) {
+            Some(why) => notes.push(indexes_and_keys::omitted_foreign_key_note(
+                &key, table, &why,
+            )),
+            None => table.foreign_keys.push(key),
+        }
+    }
+    notes
+}
+
+/// Removes the foreign keys that reference one of the given suspended tables. Returns a note for
+/// each.
+fn remove_keys_to(table: &mut TablePlan, left: &[&TableSchema]) -> Vec<String> {
+    let is_to_left = |key: &mut ForeignKey| left.iter().any(|one| references_table(key, one));
+    let name = table.target.full_name();
+    let told = |key: ForeignKey| {
+        format!(
+            "foreign key {} of {name} references {}, which was dropped or is no longer \
+             replicated: the foreign key may be missing on the target",
+            key.name, key.references_table
+        )
+    };
+    table
+        .target
+        .foreign_keys
+        .extract_if(.., is_to_left)
+        .map(told)
+        .collect()
+}

@@ -1,0 +1,56 @@
+//! Creates the planned tables on the target, with the objects on which they depend.
+
+use common::base::error_code::{Code, ErrorClass};
+use common::base::remedy::{Action, Remedy};
+use common::protocol::task::{TaskKind, TaskResult};
+use connector_base::{Error, Result};
+
+use crate::preflight::{self, active_target};
+use crate::runtime::progress_meter::WaitOn;
+use crate::runtime::unit_context::TaskContext;
+
+pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
+    if ctx.job.spec.is_destructive() {
+        Box::pin(check_before_destroying(ctx)).await?;
+    }
+    let made = ctx.run_ddl(TaskKind::Create).await;
+    made.map_err(|error| add_remedies(ctx, error))
+}
+
+/// Before tables are dropped or truncated, checks that the backup to restore is intact and that no
+/// cutover made the target active. Runs on every attempt, because a job can be resumed long after
+/// its preflight checks.
+async fn check_before_destroying(ctx: &TaskContext) -> Result<()> {
+    let (source, target, spec) = (ctx.source()?, ctx.target()?, &ctx.job.spec);
+    let tables = ctx.plan()?.tables.iter();
+    let names: Vec<_> = tables
+        .map(|table| (table.source.place(), table.target.place()))
+        .collect();
+    if spec.source.is_archive()
+        && !active_target::find_tables_at_risk(&*target, &names)
+            .await?
+            .is_empty()
+    {
+        ctx.meter
+            .timed(WaitOn::Source, source.verify_checksums(spec))
+            .await?;
+    }
+    let cutover = active_target::find_cutover(&*source, &*target, spec, &names).await?;
+    preflight::blocking_error(cutover.as_slice()).map_or(Ok(()), Err)
+}
+
+/// Adds remedies for DDL that the target rejected. A resumed job keeps its plan, so a fix on the
+/// source takes effect only after a restart.
+fn add_remedies(ctx: &TaskContext, mut error: Error) -> Error {
+    let (spec, failure) = (&ctx.job.spec, &mut error.failure);
+    let is_refused = error.class == ErrorClass::Permanent && failure.code == Code::TargetRejected;
+    if is_refused && failure.fixes.is_empty() && spec.makes_tables() && spec.reload.is_none() {
+        failure.add_remedies([
+            Remedy::on_target("fix the cause on the target").then(Action::Resume),
+            Remedy::step("or change the source")
+                .then(Action::Recreate)
+                .effect("restarts the job with a new plan"),
+        ]);
+    }
+    error
+}

@@ -1,0 +1,107 @@
+//! The final verification of a CDC job: compares a table, or a part of it, between source and
+//! target without trusting the copy or the applied changes.
+//!
+//! The source may still receive writes while the target stays at a fixed position. A differing row
+//! counts as in flight if the change log modifies it after that position. Any other difference is
+//! real.
+
+use std::borrow::Cow;
+
+use common::base::error_code::Code;
+use common::base::fault_injection::Fault;
+use common::base::id::TableNo;
+use common::cdc::StartPosition;
+use common::plan::PartitionSpec;
+use common::protocol::task::{CompareResult, TaskResult};
+use common::verify::DifferenceKind;
+use common::verify::row_diff::{RowMismatch, count_mismatches};
+use connector_base::api::change_stream::SKIP_ALL_CHANGES;
+use connector_base::shared::fault_injection;
+use connector_base::{Error, Result};
+
+use super::in_flight_changes::{self, AppliedState};
+use super::range_comparison::{RangeComparer, describe_differences};
+use super::range_reader::RangeReader;
+use crate::runtime::unit_context::TaskContext;
+use crate::task::cdc::{unlogged_cascades, update_plans};
+use crate::task::schema::drift_detection;
+
+/// Maximum number of differing rows that are reported in detail.
+const LISTED_MAX: usize = 5;
+
+pub async fn run(
+    ctx: &TaskContext,
+    no: TableNo,
+    at: StartPosition,
+    still: bool,
+    part: Option<PartitionSpec>,
+) -> Result<TaskResult> {
+    let mark = ctx.target()?.writable()?.follow_mark(&ctx.job.uid).await?;
+    let mark = mark.unwrap_or_default();
+    // This runs for every part of every table, so clone the table plans only in the rare case that
+    // one was altered.
+    let mut tables = Cow::Borrowed(ctx.plan()?.tables.as_slice());
+    if !mark.altered.is_empty() {
+        update_plans(tables.to_mut(), &mark);
+    }
+    let missing = || {
+        Error::permanent(
+            Code::Internal,
+            format!("table {no} is not in the job's plan"),
+        )
+    };
+    let table = tables.get(no.0 as usize).cloned().ok_or_else(missing)?;
+    let stand = AppliedState {
+        at,
+        tables,
+        suspended: mark
+            .apart
+            .aside
+            .keys()
+            .map(|no| (*no, SKIP_ALL_CHANGES))
+            .collect(),
+    };
+    let (columns, ranges) = part.map_or_else(Default::default, |part| (part.columns, part.ranges));
+    let range = RangeReader::new(ctx, table, columns, ranges, None)?;
+    let mut comparison = match RangeComparer::begin(&range).await {
+        Err(error) if error.failure.code == Code::SourceFailed && !still => {
+            return Err(
+                drift_detection::explain_table_error(ctx, &range.table, error, false).await,
+            );
+        }
+        begun => begun?,
+    };
+    fault_injection::point(Fault::VerifyMidway).await?;
+    let mut compared = CompareResult {
+        at_source: comparison.summary.at_source,
+        at_target: comparison.summary.at_target,
+        ..CompareResult::default()
+    };
+    let mut told: Vec<RowMismatch> = Vec::new();
+    while let Some(mut suspects) = comparison.next_unconfirmed().await? {
+        // During a cutover, the CDC task is still running and is using the change log.
+        if !still {
+            in_flight_changes::mark_in_flight(ctx, &stand, no, &mut suspects).await?;
+        }
+        compared.counts.merge(&count_mismatches(&suspects));
+        let differ = |one: &RowMismatch| {
+            !matches!(
+                one.class,
+                DifferenceKind::InFlight | DifferenceKind::Representation
+            )
+        };
+        let room = LISTED_MAX - told.len();
+        told.extend(suspects.into_iter().filter(differ).take(room));
+    }
+    match (compared.counts.differing(), compared.counts.in_flight) {
+        // Any rows that differed at first were equal on the second read.
+        (0, 0) => compared.at_source = compared.at_target,
+        (0, _) => compared.written_since = true,
+        _ => {
+            let cascades = unlogged_cascades(ctx, &stand.tables).await?;
+            compared.missed = cascades.missed(&stand.tables, no);
+        }
+    }
+    compared.listed = describe_differences(&range, &told).await?;
+    Ok(TaskResult::Compared(compared))
+}

@@ -1,0 +1,396 @@
+//! Finds the source rows that were modified after the target's position, so that verification can
+//! classify their differences as in flight.
+//!
+//! The change log is read once for all tables, incrementally and only as far as needed. Only hashes
+//! of the modified rows' keys are kept.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::time::Duration;
+
+use common::base::error_code::{Code, ErrorClass};
+use common::base::id::{JobUid, TableNo};
+use common::base::limits::{COMPARE_KEYS_MAX, COMPARE_LOG_DEADLINE_MS};
+use common::cdc::foreign_key_cascade::{Cascades, PendingCascades};
+use common::cdc::{ChangeBatch, ChangeCounts, ChangeOp, LogOrder, Position, StartPosition};
+use common::plan::TablePlan;
+use common::row::batch::RowBatch;
+use common::verify::DifferenceKind;
+use common::verify::checksum::RowChecksummer;
+use common::verify::row_diff::RowMismatch;
+use connector_base::api::change_stream::{
+    ChangeEvent, DdlEffect, SKIP_ALL_CHANGES, SchemaChangeEvent,
+};
+use connector_base::{Connector, Error, Result, StreamRequest};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::range_reader::RangeReader;
+use crate::runtime::unit_context::TaskContext;
+use crate::task::cdc::row_transform::ReplicatedTable;
+use crate::task::cdc::unlogged_cascades;
+
+/// The process-wide cache of scanned changes. Its lock also serializes scans, because a source may
+/// allow only one reader of a job's change log.
+static LOG_SCAN: Mutex<Option<InFlightScan>> = Mutex::const_new(None);
+
+/// The log position and table definitions that the target reflects.
+pub struct AppliedState<'a> {
+    pub at: StartPosition,
+    /// The table plans, indexed by table number.
+    pub tables: Cow<'a, [TablePlan]>,
+    /// Suspended or dropped tables, whose changes are skipped. See [`StreamRequest::since`].
+    pub suspended: BTreeMap<TableNo, LogOrder>,
+}
+
+/// The state of an incremental scan of the change log after the target's position.
+struct InFlightScan {
+    job: JobUid,
+    at: StartPosition,
+    suspended: BTreeMap<TableNo, LogOrder>,
+    /// The position up to which all modified keys are cached.
+    scanned_to: Position,
+    modified: BTreeMap<TableNo, Result<ModifiedRows>>,
+    /// Tables whose changes are skipped because they are suspended or can no longer be decoded.
+    skipped: BTreeMap<TableNo, LogOrder>,
+    ignored_tables: BTreeSet<String>,
+    /// For each table that can no longer be decoded, the responsible DDL statement and the reason.
+    undecodable: BTreeMap<TableNo, String>,
+    /// Foreign keys whose cascading actions are not logged. They may have changed any row of the
+    /// tables in `cascaded`.
+    cascades: Cascades,
+    cascaded: BTreeSet<TableNo>,
+}
+
+/// The key hashes of the modified rows of one table.
+struct ModifiedRows {
+    table: ReplicatedTable,
+    hasher: RowChecksummer,
+    keys: HashSet<u128>,
+    /// Whether the table was truncated.
+    truncated: bool,
+}
+
+/// The differing rows of one table to look for in the change log.
+struct KeyLookup {
+    no: TableNo,
+    /// Hashes of the keys that have not been found in the change log yet.
+    remaining: BTreeSet<u128>,
+}
+
+/// Marks the differing rows that were modified after the target's position as in flight.
+///
+/// Fails if differences remain and DDL changed the table after that position, because it is then
+/// unknown whether the rows differed before the DDL.
+pub async fn mark_in_flight(
+    ctx: &TaskContext,
+    stand: &AppliedState<'_>,
+    no: TableNo,
+    suspects: &mut [RowMismatch],
+) -> Result<()> {
+    if suspects.is_empty() {
+        return Ok(());
+    }
+    let source = ctx.source()?;
+    // This position is after every change that the comparison can have seen.
+    let end = source.followable()?.log_end().await?.order;
+    if end <= stand.at.position.order {
+        return Ok(());
+    }
+    let mut question = KeyLookup {
+        no,
+        remaining: suspects.iter().map(|one| one.key).collect(),
+    };
+    let mut log = LOG_SCAN.lock().await;
+    let known = log.take().filter(|known| known.is_valid_for(ctx, stand));
+    let mut beyond = match known {
+        Some(known) => known,
+        None => InFlightScan::new(ctx, stand, unlogged_cascades(ctx, &stand.tables).await?),
+    };
+    let read = loop {
+        let before = beyond.scanned_to.order;
+        let reading = beyond.scan_to(ctx, stand, &*source, end, &mut question);
+        match reading.await {
+            // Another worker may have taken over the stream. Retry as long as the scan makes
+            // progress.
+            Err(error)
+                if error.class == ErrorClass::Transient && beyond.scanned_to.order > before => {}
+            read => break read,
+        }
+    };
+    let emptied = beyond.was_truncated(no);
+    let unread = beyond.undecodable.get(&no).cloned();
+    *log = Some(beyond);
+    read?;
+    for one in &mut *suspects {
+        let went = emptied && one.class == DifferenceKind::Extra;
+        if one.class != DifferenceKind::Representation
+            && (went || !question.remaining.contains(&one.key))
+        {
+            one.class = DifferenceKind::InFlight;
+        }
+    }
+    let is_open = |one: &RowMismatch| {
+        !matches!(
+            one.class,
+            DifferenceKind::Representation | DifferenceKind::InFlight
+        )
+    };
+    match (unread, stand.tables.get(no.0 as usize)) {
+        (Some(statement), Some(table)) if suspects.iter().any(is_open) => {
+            Err(unverifiable_error(ctx, table, &statement))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn unverifiable_error(ctx: &TaskContext, table: &TablePlan, statement: &str) -> Error {
+    let name = table.source.full_name();
+    let what = format!(
+        "cannot verify table {name}: it was altered on the source after the last change \
+         applied to the target: {statement}"
+    );
+    let mut error = Error::permanent(Code::SchemaDrift, what);
+    error
+        .failure
+        .add_remedies([ctx.job.spec.reload_remedy(&name)]);
+    error
+}
+
+impl InFlightScan {
+    fn new(ctx: &TaskContext, stand: &AppliedState<'_>, cascades: Cascades) -> InFlightScan {
+        InFlightScan {
+            job: ctx.job.uid.clone(),
+            at: stand.at.clone(),
+            suspended: stand.suspended.clone(),
+            scanned_to: stand.at.position.clone(),
+            modified: BTreeMap::new(),
+            skipped: stand.suspended.clone(),
+            ignored_tables: BTreeSet::new(),
+            undecodable: BTreeMap::new(),
+            cascades,
+            cascaded: BTreeSet::new(),
+        }
+    }
+
+    /// Returns whether the cached scan is for the same job, position and table definitions.
+    fn is_valid_for(&self, ctx: &TaskContext, stand: &AppliedState<'_>) -> bool {
+        let same = |(no, touched): (&TableNo, &Result<ModifiedRows>)| {
+            let now = stand.tables.get(no.0 as usize);
+            touched
+                .as_ref()
+                .is_ok_and(|touched| Some(&touched.table.plan) == now)
+        };
+        let place = (&self.job, &self.at, &self.suspended);
+        place == (&ctx.job.uid, &stand.at, &stand.suspended) && self.modified.iter().all(same)
+    }
+
+    fn was_truncated(&self, no: TableNo) -> bool {
+        let touched = self.modified.get(&no).and_then(|found| found.as_ref().ok());
+        touched.is_some_and(|touched| touched.truncated)
+    }
+
+    /// Scans the change log up to `end` and removes every modified key from `question`.
+    async fn scan_to(
+        &mut self,
+        ctx: &TaskContext,
+        stand: &AppliedState<'_>,
+        source: &dyn Connector,
+        end: LogOrder,
+        question: &mut KeyLookup,
+    ) -> Result<()> {
+        match self.modified.get(&question.no) {
+            Some(Ok(touched)) => question.remaining.retain(|key| !touched.keys.contains(key)),
+            Some(Err(error)) => return Err(error.clone()),
+            None => {}
+        }
+        if self.cascaded.contains(&question.no) {
+            question.remaining.clear();
+        }
+        // The timeout applies per event, so a long scan fails only if the stream stalls.
+        let patience = Duration::from_millis(COMPARE_LOG_DEADLINE_MS);
+        let mut after = self.scanned_to.clone();
+        while after.order < end && !question.remaining.is_empty() {
+            tracing::info!(lease = %ctx.lease, from = %after, "final verification is scanning the source's change log for in-flight changes");
+            let mut stream = source
+                .followable()?
+                .changes(self.request(stand, after.clone()))
+                .await?;
+            stream.tell_at(end);
+            let drift = loop {
+                let event = timeout(patience, stream.next()).await;
+                match event.map_err(|_| stalled_error(question.remaining.len()))?? {
+                    ChangeEvent::Begin(_) => {}
+                    ChangeEvent::Rows(batch) => self.record_batch(ctx, stand, &batch, question)?,
+                    ChangeEvent::Commit { position, .. } | ChangeEvent::Idle { position } => {
+                        self.advance_to(&position);
+                        if position.order >= end || question.remaining.is_empty() {
+                            return Ok(());
+                        }
+                    }
+                    ChangeEvent::Drift(drift) => break drift,
+                }
+            };
+            if !self.skip_schema_change(&drift, &after) {
+                return Ok(());
+            }
+            if drift.position.order > after.order {
+                self.advance_to(&drift.position);
+                after = drift.position;
+            }
+        }
+        Ok(())
+    }
+
+    fn request(&self, stand: &AppliedState<'_>, after: Position) -> StreamRequest {
+        StreamRequest {
+            job: self.job.clone(),
+            tables: stand.tables.to_vec(),
+            after,
+            identity: stand.at.identity.clone(),
+            since: self.skipped.clone(),
+            choice: None,
+            strangers: self.ignored_tables.clone(),
+            // Verification reads ahead of the target. The next incremental backup and other workers
+            // still start at the target's position, so the replication slot must not advance.
+            kept_from: Some(stand.at.position.order),
+        }
+    }
+
+    /// Excludes the tables affected by a schema change, so that the scan can continue for the
+    /// others. Returns false if the scan cannot make progress.
+    fn skip_schema_change(&mut self, drift: &SchemaChangeEvent, after: &Position) -> bool {
+        let mut is_new = drift.position.order > after.order;
+        if drift.effect != DdlEffect::Beside {
+            for no in &drift.tables {
+                is_new |= self.skipped.insert(*no, SKIP_ALL_CHANGES) != Some(SKIP_ALL_CHANGES);
+                let statement = || format!("{}; {}", drift.statement, drift.why);
+                self.undecodable.entry(*no).or_insert_with(statement);
+            }
+        }
+        if drift.tables.is_empty() {
+            // The change log may qualify a name with its schema while the job does not.
+            let bare = drift.name.split_once('.').map_or("", |(_, name)| name);
+            for name in [&*drift.name, bare] {
+                is_new |= self.ignored_tables.insert(name.to_owned());
+            }
+        }
+        is_new
+    }
+
+    /// Returns whether the key cache is below its size limit. Changes that do not fit are scanned
+    /// again for each lookup.
+    fn has_capacity(&self) -> bool {
+        let touched = self.modified.values().flatten();
+        touched.map(|touched| touched.keys.len()).sum::<usize>() < COMPARE_KEYS_MAX
+    }
+
+    fn advance_to(&mut self, position: &Position) {
+        if position.order > self.scanned_to.order && self.has_capacity() {
+            self.scanned_to = position.clone();
+        }
+    }
+
+    /// Records the keys that a batch modifies. An error is stored per table and returned only to
+    /// lookups for that table.
+    fn record_batch(
+        &mut self,
+        ctx: &TaskContext,
+        stand: &AppliedState<'_>,
+        batch: &ChangeBatch,
+        question: &mut KeyLookup,
+    ) -> Result<()> {
+        let (no, keeps) = (batch.table, self.has_capacity());
+        let found = { self.modified.entry(no) }
+            .or_insert_with(|| ModifiedRows::new(ctx, &stand.tables, no));
+        if let Ok(touched) = found {
+            let taken = touched.visit_keys(batch, &self.cascades, |key, keys| {
+                if keeps {
+                    keys.insert(key);
+                }
+                if no == question.no {
+                    question.remaining.remove(&key);
+                }
+            });
+            match taken {
+                Ok(due) => {
+                    for (number, _) in due.keys() {
+                        let child = self.cascades.keys()[*number].child;
+                        self.cascades.reach(child, &mut self.cascaded);
+                    }
+                }
+                Err(error) => *found = Err(error),
+            }
+        }
+        if self.cascaded.contains(&question.no) {
+            question.remaining.clear();
+        }
+        match found {
+            Err(error) if no == question.no => Err(error.clone()),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn stalled_error(rows: usize) -> Error {
+    let what = format!(
+        "{rows} rows differ, and verification cannot check whether they were modified \
+         recently: the source's change log stream stalled for {} s",
+        COMPARE_LOG_DEADLINE_MS / 1_000
+    );
+    Error::transient(Code::SourceFailed, what)
+}
+
+impl ModifiedRows {
+    fn new(ctx: &TaskContext, tables: &[TablePlan], no: TableNo) -> Result<ModifiedRows> {
+        let missing = || {
+            Error::permanent(
+                Code::Internal,
+                format!("table {no} is not in the job's plan"),
+            )
+        };
+        let plan = tables.get(no.0 as usize).cloned().ok_or_else(missing)?;
+        let range = RangeReader::new(ctx, plan.clone(), Vec::new(), Vec::new(), None)?;
+        Ok(ModifiedRows {
+            hasher: range.hasher(),
+            table: ReplicatedTable::new(ctx, plan, no)?,
+            keys: HashSet::new(),
+            truncated: false,
+        })
+    }
+
+    /// Passes the key hash of every old and new row in the batch to the callback. Returns the
+    /// foreign key actions that the changes trigger.
+    fn visit_keys(
+        &mut self,
+        batch: &ChangeBatch,
+        cascades: &Cascades,
+        mut show: impl FnMut(u128, &mut HashSet<u128>),
+    ) -> Result<PendingCascades> {
+        let mut due = PendingCascades::new();
+        for image in self
+            .table
+            .row_changes(batch, &mut ChangeCounts::default())?
+        {
+            self.truncated |= image.op == ChangeOp::Truncate;
+            if let Some(old) = image.old.as_ref().filter(|_| !batch.unchecked) {
+                cascades.follow(batch.table, (old, image.new.as_ref()), &mut due);
+            }
+            for row in [image.old, image.new].into_iter().flatten() {
+                let mut one = RowBatch::new(row.len());
+                if row.is_empty() {
+                    one.push_bare_row();
+                }
+                for cell in &row {
+                    match cell {
+                        Some(cell) => one.push(cell),
+                        None => one.push_null(),
+                    }
+                }
+                let keys = &mut self.keys;
+                self.hasher.each(&one, |hashes, _| show(hashes.key, keys));
+            }
+        }
+        Ok(due)
+    }
+}

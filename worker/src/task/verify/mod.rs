@@ -1,0 +1,14 @@
+//! Tasks that verify the target against the source (digests, row comparison, row counts, schema and
+//! ledger) and repair differences.
+
+pub(super) mod compare_after_cdc;
+mod in_flight_changes;
+pub(super) mod lost_commits;
+pub(super) mod range_comparison;
+pub(super) mod range_coverage;
+pub(super) mod range_reader;
+mod range_scan;
+mod recheck;
+pub(super) mod repair;
+pub(super) mod schema_check;
+pub(super) mod table_digest;

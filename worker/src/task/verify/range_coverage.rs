@@ -1,0 +1,70 @@
+//! Checks that the key ranges in which a table was compared cover all its rows.
+//!
+//! On a quiet table, one `COUNT(*)` equals the rows that were read. Otherwise concurrent writes or the job's filter may
+//! be the cause, so the table and its ranges are counted in one snapshot, and only that result can fail the job.
+
+use common::base::error_code::Code;
+use common::protocol::task::{CountRows, TaskResult};
+use common::throttle::MonitoredSide;
+use connector_base::{Error, ReadRequest, Result};
+use tokio::time::Instant;
+
+use super::range_reader::target_read_request;
+use crate::runtime::progress_meter::WaitOn;
+use crate::runtime::unit_context::TaskContext;
+
+pub async fn run(ctx: &TaskContext, count: CountRows) -> Result<TaskResult> {
+    let Some(spec) = count.spec else {
+        return Err(Error::permanent(
+            Code::Internal,
+            "the row count task has no key ranges",
+        ));
+    };
+    let table = ctx.table(count.table)?;
+    let request = ReadRequest::source(&table, spec.columns.clone(), spec.ranges.clone());
+    let source = check(ctx, MonitoredSide::Source, request, count.source_rows);
+    let target = async {
+        let Some(rows_read) = count.target_rows else {
+            return Ok(());
+        };
+        let request = target_read_request(ctx, &table, &spec.columns, &spec.ranges);
+        check(ctx, MonitoredSide::Target, request, rows_read)
+            .await
+            .map_err(Error::of_target)
+    };
+    tokio::try_join!(source, target)?;
+    Ok(TaskResult::Done)
+}
+
+async fn check(
+    ctx: &TaskContext,
+    end: MonitoredSide,
+    request: ReadRequest,
+    rows_read: u64,
+) -> Result<()> {
+    let (connector, wait, side) = match end {
+        MonitoredSide::Source => (ctx.source()?, WaitOn::Source, "source"),
+        MonitoredSide::Target => (ctx.target()?, WaitOn::Target, "target"),
+    };
+    let (name, began) = (request.table.full_name(), Instant::now());
+    let whole = ReadRequest {
+        ranges: Vec::new(),
+        ..request.clone()
+    };
+    let counted = ctx.meter.timed(wait, connector.count_rows(whole)).await?;
+    if counted.is_some_and(|rows| rows != rows_read)
+        && let Some(coverage) = ctx
+            .meter
+            .timed(wait, connector.count_coverage(request))
+            .await?
+        && coverage.table_rows != coverage.range_rows
+    {
+        let what = format!(
+            "table {name}: the {side} counts {} rows, but {} in the key ranges that were compared",
+            coverage.table_rows, coverage.range_rows
+        );
+        return Err(Error::permanent(Code::RowCountMismatch, what));
+    }
+    ctx.wait_for_throttle(began.elapsed(), &[end], (0, 0)).await;
+    Ok(())
+}

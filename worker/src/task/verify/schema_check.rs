@@ -1,0 +1,253 @@
+//! Verifies the schema: compares the source's current catalog with the plan and reports what the
+//! target lacks, including keys that the job had to create.
+//!
+//! Also uses the source's write counters to find tables that were not modified after they were
+//! read.
+
+use std::collections::BTreeSet;
+
+use common::base::id::TableNo;
+use common::cdc::{Checkpoint, FollowMode, UnreplicatedTables};
+use common::plan::mapping::flavors_differ;
+use common::plan::{self, Plan, TablePlan, naming};
+use common::protocol::task::{SchemaCheckResult, TaskResult};
+use common::schema::{
+    Catalog, ExistingObjects, InspectedTable, KeySample, TableRef, TableSchema, WriteCounters,
+};
+use common::spec::job::{JobSpec, TargetMode};
+use common::throttle::MonitoredSide;
+use common::verify::{SchemaDifference, missing_keys, schema_drift};
+use connector_base::{Error, Inspection, ReadRequest, Result, Role};
+use tokio::time::Instant;
+
+use crate::runtime::progress_meter::WaitOn;
+use crate::runtime::unit_context::TaskContext;
+use crate::task::inspect::table_selection;
+use crate::task::schema::drift_detection;
+use crate::throttle::rate_limiter::UnitThrottle;
+
+pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<TaskResult> {
+    let (plan, source) = (ctx.plan()?, ctx.source()?);
+    let (seen, made) = tokio::try_join!(
+        source.inspect(Role::Source, &ctx.job.spec),
+        target_definitions(ctx)
+    )?;
+    let mark = load_checkpoint(ctx).await?;
+    let (tables, apart) = (seen.tables.clone(), mark.apart.clone());
+    let (now, spec) = replan(ctx, seen)?;
+    let changed = changed_since(ctx, &now, &spec, mark).await?;
+    let missing_keys = missing_keys::find_missing_keys(&now, is_same_dialect(plan), made, &changed);
+    // Without CDC, column types were checked at the end of the copy. Missing tables and columns
+    // take precedence and are reported together.
+    let is_replayed = plan.follow != FollowMode::Off
+        && schema_drift::changes_affecting_data(&changed, plan, &ctx.job.spec).is_empty();
+    if is_replayed {
+        drift_detection::ensure_replicated_types(ctx, &tables, &apart)?;
+    }
+    // Read the write counters after the catalog, so that they reflect any DDL in between.
+    let now = match &before {
+        Some(_) => source.mark().await?,
+        None => None,
+    };
+    let unmoved = if before.is_some() && now == before {
+        write_tracked_tables(plan)
+    } else {
+        BTreeSet::new()
+    };
+    let row_counts = if is_replayed {
+        count_rows(ctx, &unmoved, &apart).await?
+    } else {
+        Vec::new()
+    };
+    Ok(TaskResult::Surveyed(SchemaCheckResult {
+        changed,
+        unmoved,
+        missing_keys,
+        row_counts,
+    }))
+}
+
+/// Counts the tables of a job with CDC that are about to skip the comparison. A write during the count is harmless: a
+/// table whose count differs is compared.
+async fn count_rows(
+    ctx: &TaskContext,
+    tables: &BTreeSet<TableNo>,
+    apart: &UnreplicatedTables,
+) -> Result<Vec<(TableNo, u64)>> {
+    let mut counts = Vec::new();
+    if ctx.job.spec.has_rows() {
+        return Ok(counts);
+    }
+    let source = ctx.source()?;
+    let pace = UnitThrottle::without_pause_limit(ctx.shared.throttles.for_job(ctx.lease.job));
+    for no in tables {
+        if apart.aside.contains_key(no) {
+            continue;
+        }
+        let request = ReadRequest::source(&ctx.table(*no)?, Vec::new(), Vec::new());
+        let began = Instant::now();
+        let rows = ctx
+            .meter
+            .timed(WaitOn::Source, source.count_rows(request))
+            .await?;
+        counts.extend(rows.map(|rows| (*no, rows)));
+        pace.wait(
+            &ctx.shared.lease_validity,
+            began.elapsed(),
+            &[MonitoredSide::Source],
+            (0, 0),
+        )
+        .await;
+    }
+    Ok(counts)
+}
+
+/// Returns the target's table definitions if the job must verify their keys, otherwise nothing.
+async fn target_definitions(ctx: &TaskContext) -> Result<Vec<TableSchema>> {
+    if !missing_keys::should_verify_keys(ctx.plan()?, &ctx.job.spec) {
+        return Ok(Vec::new());
+    }
+    ctx.target()?.writable()?.definitions().await
+}
+
+/// Returns whether source and target have the same engine and flavor, so that their definitions are
+/// directly comparable.
+fn is_same_dialect(plan: &Plan) -> bool {
+    let (from, to) = (&plan.source, &plan.target);
+    from.engine == to.engine && !flavors_differ(from, to)
+}
+
+/// Returns the tables whose modifications the source's write counters detect.
+pub fn write_tracked_tables(plan: &Plan) -> BTreeSet<TableNo> {
+    let tables = (0u32..).map(TableNo).zip(&plan.tables);
+    let source = plan.source.engine.dialect();
+    let covered = |(_, table): &(TableNo, &TablePlan)| {
+        plan.source.archive.is_some() || source.marks(&table.source)
+    };
+    tables.filter(covered).map(|(no, _)| no).collect()
+}
+
+/// Returns the catalog with the target's tables added, if the job loads into existing tables of
+/// another engine or flavor. Their column types then do not count as schema changes.
+fn with_existing_tables(plan: &Plan, spec: &JobSpec, catalog: &Catalog) -> Option<Catalog> {
+    let fills = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
+    let tables = plan.tables.iter().map(|table| table.target.clone());
+    (fills && !is_same_dialect(plan)).then(|| Catalog {
+        there: Some(Box::new(ExistingObjects {
+            tables: tables.collect(),
+            objects: Vec::new(),
+        })),
+        ..catalog.clone()
+    })
+}
+
+/// Returns the job's specification without CDC. Its accepted losses stay unchanged, because
+/// accepting more could produce NULLs that existing tables reject.
+fn without_cdc(spec: &JobSpec) -> JobSpec {
+    JobSpec {
+        follow: FollowMode::Off,
+        from: None,
+        ..spec.clone()
+    }
+}
+
+/// Returns the planned tables that the source no longer lists, except tables that are already
+/// suspended.
+fn unlisted_tables(
+    plan: &Plan,
+    known: &UnreplicatedTables,
+    changed: &[SchemaDifference],
+) -> Vec<TableRef> {
+    let gone = { changed.iter() }.filter(|one| one.kind == "table" && one.expected.is_none());
+    let gone: BTreeSet<&str> = gone.map(|one| one.object.as_str()).collect();
+    let tables = (0u32..).map(TableNo).zip(&plan.tables);
+    tables
+        .filter(|(no, table)| {
+            !known.aside.contains_key(no) && gone.contains(table.source.full_name().as_str())
+        })
+        .map(|(_, table)| table.source.place())
+        .collect()
+}
+
+/// Plans the job again from a new inspection of the source. Returns the plan and the job
+/// specification used for it.
+pub fn replan(ctx: &TaskContext, mut seen: Inspection) -> Result<(Plan, JobSpec)> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    let (from, to) = (plan.source.engine, plan.target.engine);
+    let tables = naming::selectable_tables(std::mem::take(&mut seen.tables), from, to);
+    let mut tables = table_selection::filter_selected(spec, from, tables);
+    table_selection::remove_dangling_keys(&mut tables, &[]);
+    let present: Vec<&TableSchema> = tables.iter().collect();
+    let spec = &plan::with_planned_rules(spec, &plan.tables, &present);
+    let whole = |schema| InspectedTable {
+        schema,
+        key: KeySample::default(),
+    };
+    let catalog = Catalog {
+        source: seen.facts,
+        target: plan.target.clone(),
+        tables: tables.into_iter().map(whole).collect(),
+        objects: seen.objects,
+        mark: None,
+        log: None,
+        there: None,
+        notes: Vec::new(),
+        servers: None,
+    };
+    let spec = &plan::with_applicable_rules(spec, &catalog);
+    let own = with_existing_tables(plan, spec, &catalog);
+    let now = match own.and_then(|own| plan::build_plan(own, &without_cdc(spec), 0, 1).ok()) {
+        Some(now) => now,
+        // Existing target tables may lack objects added since planning. The comparison reports
+        // those.
+        None => schema_drift::replan(catalog, spec).map_err(Error::refused)?,
+    };
+    Ok((now, JobSpec::clone(spec)))
+}
+
+/// Returns the schema changes on the source since planning that the target does not have.
+pub async fn find_schema_changes(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
+    let seen = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
+    let (now, spec) = replan(ctx, seen)?;
+    changed_since(ctx, &now, &spec, load_checkpoint(ctx).await?).await
+}
+
+/// Returns the job's CDC checkpoint from the target, which also lists altered and suspended tables.
+/// Returns the default if there is none.
+pub async fn load_checkpoint(ctx: &TaskContext) -> Result<Checkpoint> {
+    if ctx.plan()?.follow == FollowMode::Off {
+        return Ok(Checkpoint::default());
+    }
+    let target = ctx.target()?;
+    let mark = target.writable()?.follow_mark(&ctx.job.uid).await?;
+    Ok(mark.unwrap_or_default())
+}
+
+async fn changed_since(
+    ctx: &TaskContext,
+    now: &Plan,
+    spec: &JobSpec,
+    Checkpoint { altered, apart, .. }: Checkpoint,
+) -> Result<Vec<SchemaDifference>> {
+    let (plan, source, target) = (ctx.plan()?, ctx.source()?, ctx.target()?);
+    let changed = schema_drift::source_schema_changes(plan, &altered, now);
+    for table in &unlisted_tables(plan, &apart, &changed) {
+        source.confirm_gone(table).await?;
+    }
+    if changed.is_empty() && altered.is_empty() {
+        return Ok(changed);
+    }
+    let there = target.inspect(Role::Source, spec).await?;
+    let there = ExistingObjects {
+        tables: there.tables,
+        objects: there.objects,
+    };
+    let alike = is_same_dialect(plan);
+    let mut found = schema_drift::unapplied_changes(changed, now, alike, &there);
+    for one in schema_drift::altered_table_differences(&altered, now, alike, &there) {
+        if !found.contains(&one) {
+            found.push(one);
+        }
+    }
+    Ok(found)
+}

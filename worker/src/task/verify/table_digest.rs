@@ -1,0 +1,134 @@
+//! Reads a table, or a part of it, from the target or again from the source, and returns its
+//! digest. The leader compares the result with the digest computed during the copy.
+
+use std::sync::Arc;
+
+use common::base::id::{PartitionNo, TableNo};
+use common::base::limits;
+use common::engine::archive::PARTITION_INDEX_KEY;
+use common::plan::{PartitionSpec, TablePlan};
+use common::protocol::task::{self, TargetRangeScan, TaskResult};
+use common::row::digest::Digest;
+use common::schema::{KeyBound, KeyRange, KeySample, TableSchema};
+use common::throttle::MonitoredSide;
+use connector_base::{Error, MemoryReservation, ReadRequest, Result};
+
+use super::range_reader::target_read_request;
+use super::range_scan::RangeScan;
+use crate::runtime::progress_meter::WaitOn;
+use crate::runtime::unit_context::TaskContext;
+use crate::task::copy::row_digest::DigestBuilder;
+use crate::task::copy::transforming_reader;
+
+/// The part of a table whose digest is computed.
+pub enum DigestScope {
+    /// The given key ranges, or the whole table for `None`.
+    Ranges(Option<PartitionSpec>),
+    /// The rows written by a range of partitions. Used for archives, whose rows are unordered.
+    Partitions(task::PartitionRun),
+    /// Key ranges sampled from the target, with the table's expected row count.
+    TargetRanges(TargetRangeScan, u64),
+}
+
+pub async fn run(
+    ctx: &TaskContext,
+    table: TableNo,
+    at_source: bool,
+    part: DigestScope,
+) -> Result<TaskResult> {
+    let table = ctx.table(table)?;
+    let in_ranges = |columns: Vec<String>, ranges: Vec<KeyRange>| {
+        if at_source {
+            ReadRequest::source(&table, columns, ranges)
+        } else {
+            target_read_request(ctx, &table, &columns, &ranges)
+        }
+    };
+    let request = match part {
+        DigestScope::Ranges(Some(spec)) => in_ranges(spec.columns, spec.ranges),
+        DigestScope::Ranges(None) => in_ranges(Vec::new(), Vec::new()),
+        DigestScope::Partitions(part) => {
+            let number = |no: PartitionNo| Some(KeyBound(vec![no.0.to_string()]));
+            let (from, until) = (number(part.first), number(part.end));
+            in_ranges(
+                vec![PARTITION_INDEX_KEY.to_owned()],
+                vec![KeyRange { from, until }],
+            )
+        }
+        DigestScope::TargetRanges(TargetRangeScan::Wanted(parts), rows) => {
+            let found = sample_target_bounds(ctx, &table, rows, parts)
+                .await
+                .map_err(Error::of_target)?;
+            if !found.bounds.is_empty() {
+                return Ok(TaskResult::Cut(found));
+            }
+            ReadRequest::target(&table)
+        }
+        DigestScope::TargetRanges(TargetRangeScan::Range { columns, range }, _) => ReadRequest {
+            key: columns,
+            ranges: vec![range],
+            ..ReadRequest::target(&table)
+        },
+    };
+    let digest = compute_digest(ctx, &table, at_source, request).await;
+    let digest = digest.map_err(|error| if at_source { error } else { error.of_target() })?;
+    Ok(TaskResult::Digested(digest))
+}
+
+/// Samples bounds that split the target table into about `parts` ranges. Their number and size are
+/// limited, because they are stored in the Raft log.
+async fn sample_target_bounds(
+    ctx: &TaskContext,
+    table: &TablePlan,
+    rows: u64,
+    parts: u32,
+) -> Result<KeySample> {
+    let made = TableSchema {
+        rows_estimate: rows,
+        ..table.target.clone()
+    };
+    let target = ctx.target()?;
+    let mut found = ctx
+        .meter
+        .timed(WaitOn::Target, target.sample_target(made, parts))
+        .await?;
+    while found.bounds.len() >= limits::VERIFY_PARTS_MAX as usize
+        || found.bounds.bytes() > limits::VERIFY_BOUNDS_BYTES_MAX
+    {
+        found.bounds.halve();
+    }
+    Ok(found)
+}
+
+/// Reads the rows of `request` and returns their digest.
+async fn compute_digest(
+    ctx: &TaskContext,
+    table: &TablePlan,
+    at_source: bool,
+    mut request: ReadRequest,
+) -> Result<Digest> {
+    let mut fingerprint = DigestBuilder::new(table);
+    request.binary = table.binary;
+    request.portion = ctx.throttle.batch_size.clone();
+    request.room = MemoryReservation::for_rows_of(&table.source);
+    let mut scan = if at_source {
+        let transform = transforming_reader::compile_transform(ctx, table)?;
+        // Filtered rows were already counted in the metrics during the copy.
+        let pace = Arc::clone(&ctx.throttle);
+        let left_out = move |(rows, bytes)| pace.record_filtered(rows, bytes);
+        let opening = transforming_reader::read_for_copy(ctx, request, transform, left_out)?;
+        RangeScan::open(ctx, MonitoredSide::Source, None, Box::pin(opening)).await?
+    } else {
+        let target = ctx.target()?;
+        let opening = target.read(request);
+        RangeScan::open(ctx, MonitoredSide::Target, None, opening).await?
+    };
+    while let Some(batch) = scan.next_batch().await? {
+        let (rows, bytes) = (batch.rows() as u64, batch.bytes() as u64);
+        (fingerprint, _) = fingerprint.add(batch).await?;
+        scan.throttle(rows, bytes).await;
+        ctx.meter.add_rows(rows, bytes);
+        scan.record(rows, bytes).await?;
+    }
+    Ok(fingerprint.finish().digest)
+}

@@ -1,0 +1,245 @@
+//! Tests of the binlog stream under server restarts, purged binlogs, checksum and compression
+//! settings, and writes to unrelated databases.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use common::base::error_code::{Code, ErrorClass};
+use connector_base::CdcSource;
+use connector_base::api::change_stream::ChangeEvent;
+use mysql_async::prelude::Queryable;
+use test_support::servers::mysql9::Mysql9;
+use test_support::wait::{secs, until};
+
+use super::{BinlogFixture, TABLES, transactions_of};
+use crate::mysql::load::two_phase_commit::shared_ports;
+use crate::mysql::support::{connect_at, private_server, query_at, run_at};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn binlog_is_read_with_any_checksum_and_compression_setting() {
+    for options in [
+        "--log-bin-compress=ON --log-bin-compress-min-len=10",
+        "--log-bin-compress=ON --log-bin-compress-min-len=10 --binlog-checksum=NONE \
+         --binlog-row-metadata=FULL",
+        "--binlog-checksum=CRC32 --binlog-annotate-row-events=OFF",
+    ] {
+        let server = private_server(options).await;
+        let (followed, p0) = BinlogFixture::begin(server.port, "ways", &TABLES).await;
+        followed
+            .run(&[
+                "INSERT INTO a VALUES (1, 'one'), (2, 'two')",
+                "INSERT INTO b VALUES (1, REPEAT('x', 3000000))",
+                "FLUSH BINARY LOGS",
+                "UPDATE a SET v = CONCAT(v, ' and some more')",
+                "CREATE TABLE other (id INT PRIMARY KEY, what VARCHAR(200))",
+                "DELETE FROM b",
+            ])
+            .await;
+        let expected = transactions_of(&[
+            &["a+1,one", "a+2,two"],
+            &["b+1,3000000 bytes"],
+            &["a:1,one>1,one and some more", "a:2,two>2,two and some more"],
+            &["b-1,3000000 bytes"],
+        ]);
+        assert_eq!(
+            followed.read_from(&p0.position).await.0,
+            expected,
+            "{options}"
+        );
+    }
+}
+
+/// A restart ends the stream with a transient error, and resuming from the last position misses no
+/// changes.
+#[tokio::test(flavor = "multi_thread")]
+async fn stream_resumes_after_mariadb_restart() {
+    let mut server = private_server("").await;
+    let (followed, p0) = BinlogFixture::begin(server.port, "again", &TABLES).await;
+    followed.run(&["INSERT INTO a VALUES (1, 'one')"]).await;
+    let mut stream = followed.open(&p0.position).await.expect("opened");
+    let (found, mut position) = followed.read_to_end(&mut stream).await;
+    assert_eq!(found, transactions_of(&[&["a+1,one"]]));
+    for round in 2..4 {
+        if round == 2 {
+            server.kill();
+        } else {
+            server.stop().await;
+        }
+        let error = loop {
+            if let Err(error) = stream.next().await {
+                break error;
+            }
+        };
+        assert_eq!(error.class, ErrorClass::Transient, "{error}");
+        server.launch().await;
+        let insert = format!("INSERT INTO a VALUES ({round}, 'more')");
+        followed.run(&[&insert]).await;
+        stream = followed.open(&position).await.expect("opened");
+        let (found, end) = followed.read_to_end(&mut stream).await;
+        assert_eq!(found, transactions_of(&[&[&format!("a+{round},more")]]));
+        position = end;
+    }
+}
+
+/// The stream reports an awaited position on reaching it, even if unrelated writes follow.
+#[tokio::test(flavor = "multi_thread")]
+async fn awaited_position_is_reported_when_reached() {
+    for port in shared_ports() {
+        let (followed, p0) = BinlogFixture::begin(port, "awaited", &TABLES).await;
+        let table = "CREATE TABLE other (id INT PRIMARY KEY AUTO_INCREMENT)";
+        let write = "INSERT INTO other VALUES ()";
+        followed.run(&[table, write]).await;
+        let log_end = async || followed.source.log_end().await.expect("an end").order;
+        let awaited = log_end().await;
+        followed.run(&[write, write, write]).await;
+        let end = log_end().await;
+        let mut stream = followed.open(&p0.position).await.expect("opened");
+        stream.tell_at(awaited);
+        let told = loop {
+            match stream.next().await.expect("an event") {
+                ChangeEvent::Idle { position } if position.order < awaited => {}
+                ChangeEvent::Idle { position } => break position.order,
+                other => panic!("{other:?}"),
+            }
+        };
+        assert!(told < end, "{told:?} is beyond {awaited:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stream_resumes_after_mysql_restart() {
+    let Some(server) = Mysql9::start() else {
+        return;
+    };
+    let (followed, p0) = BinlogFixture::begin(server.port, "again", &TABLES).await;
+    followed.run(&["INSERT INTO a VALUES (1, 'one')"]).await;
+    let mut stream = followed.open(&p0.position).await.expect("opened");
+    let (found, position) = followed.read_to_end(&mut stream).await;
+    assert_eq!(found, transactions_of(&[&["a+1,one"]]));
+    server.kill();
+    let error = loop {
+        if let Err(error) = stream.next().await {
+            break error;
+        }
+    };
+    assert_eq!(error.class, ErrorClass::Transient, "{error}");
+    server.restart();
+    followed.run(&["INSERT INTO a VALUES (2, 'more')"]).await;
+    assert_eq!(
+        followed.read_from(&position).await.0,
+        transactions_of(&[&["a+2,more"]])
+    );
+    // Resetting the binlog restarts its file names and GTIDs.
+    run_at(server.port, "", &["RESET BINARY LOGS AND GTIDS"]).await;
+    followed.run(&["INSERT INTO a VALUES (3, 'x')"]).await;
+    let error = followed.first_drift(&position).await.expect_err("refused");
+    let codes = [Code::LogLost, Code::SourceOther];
+    assert!(codes.contains(&error.failure.code), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn purged_or_reset_binlog_is_reported() {
+    let server = private_server("").await;
+    let (followed, p0) = BinlogFixture::begin(server.port, "purge", &TABLES).await;
+    followed
+        .run(&[
+            "INSERT INTO a VALUES (1, 'one')",
+            "FLUSH BINARY LOGS",
+            "INSERT INTO a VALUES (2, 'two')",
+        ])
+        .await;
+    let (_, end) = followed.read_from(&p0.position).await;
+    // The server does not purge a file that a session is still reading.
+    let deadline = Instant::now() + Duration::from_secs(120);
+    let error = loop {
+        followed.run(&["PURGE BINARY LOGS TO 'bin.000002'"]).await;
+        match followed.open(&p0.position).await {
+            Err(error) => break error,
+            Ok(_) if Instant::now() > deadline => panic!("the binlog file was not purged"),
+            Ok(_) => tokio::time::sleep(Duration::from_millis(50)).await,
+        }
+    };
+    assert_eq!(error.failure.code, Code::LogLost, "{error}");
+    assert!(
+        error.failure.what.contains("begins with bin.000002"),
+        "{error}"
+    );
+    assert_eq!(error.class, ErrorClass::Permanent);
+    assert_eq!(followed.read_from(&end).await.0, transactions_of(&[]));
+    // Create a new binlog whose files have the same names and extend beyond the saved position.
+    followed.run(&["RESET MASTER", "FLUSH BINARY LOGS"]).await;
+    let row = "INSERT INTO b VALUES (1, REPEAT('x', 100000))";
+    followed.run(&[row]).await;
+    let error = followed.first_drift(&end).await.expect_err("refused");
+    assert_eq!(error.failure.code, Code::SourceOther, "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_positions_fall_on_transaction_boundaries() {
+    for port in shared_ports() {
+        let (followed, p0) = BinlogFixture::begin(port, "beside", &TABLES).await;
+        run_at(port, "beside_t", &["CREATE TABLE log (n INT)"]).await;
+        let mut others = connect_at(port, "beside_t").await;
+        let mut stream = followed.open(&p0.position).await.expect("opened");
+        let ended = AtomicBool::new(false);
+        let writing = async {
+            while !ended.load(Ordering::Relaxed) {
+                let written = others.query_drop("INSERT INTO log VALUES (1)").await;
+                written.expect("written");
+            }
+        };
+        let reading = async {
+            let mut said = Vec::new();
+            while said.len() < 3 {
+                match stream.next().await.expect("read") {
+                    ChangeEvent::Idle { position } => said.push(position),
+                    event => panic!(
+                        "unexpected event, since no table of the job was modified: {event:?}"
+                    ),
+                }
+            }
+            ended.store(true, Ordering::Relaxed);
+            said
+        };
+        let ((), said) = tokio::join!(writing, reading);
+        // An unread stream would block the next one.
+        drop(stream);
+        for position in said {
+            assert_eq!(
+                followed.read_from(&position).await.0,
+                transactions_of(&[]),
+                "{position}"
+            );
+        }
+    }
+}
+
+/// Simulates a frozen or partitioned worker with more binlog data pending than the socket buffers
+/// hold.
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_reader_does_not_block_the_next_stream() {
+    let server = private_server("--binlog-checksum=CRC32").await;
+    let (followed, p0) = BinlogFixture::begin(server.port, "stuck", &TABLES).await;
+    let _still = followed.open(&p0.position).await.expect("opened");
+    followed
+        .run(&["INSERT INTO b SELECT seq, REPEAT('x', 1000000) FROM seq_1_to_60"])
+        .await;
+    let is_stuck = async |command: &str| {
+        let sql = format!(
+            "SELECT COUNT(*) FROM information_schema.processlist WHERE command = '{command}' AND state = 'Writing to net'"
+        );
+        (query_at(server.port, "", &sql).await == "1").then_some(())
+    };
+    until(
+        "the stalled reader's socket buffer to fill",
+        secs(60),
+        || is_stuck("Binlog Dump"),
+    )
+    .await;
+    let _silent = followed.open(&p0.position).await.expect("opened");
+    until("the server to kill the stalled reader", secs(60), || {
+        is_stuck("Killed")
+    })
+    .await;
+    assert_eq!(followed.read_from(&p0.position).await.0.len(), 1);
+}

@@ -1,0 +1,65 @@
+//! Generates the MySQL and MariaDB section of docs/reference/ddl-statements.md from
+//! `statements.txt`. Separate tests verify the listed effects on real servers.
+
+use std::fmt::Write;
+
+use super::statement_effects::parse_cases;
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/statements.md");
+const BEGIN: &str =
+    "<!-- written by worker/tests/connectors/mysql/cdc/statements_doc_page.rs -->\n";
+const END: &str = "<!-- end -->\n";
+
+/// Returns the page's label for an effect.
+fn effect_label(told: &str) -> String {
+    let (effect, new) = told.split_once('+').unwrap_or((told, ""));
+    let effect = match effect.trim() {
+        "changes" => "applied",
+        "truncated" => "emptied",
+        "nothing" => "passed over",
+        "columns" => "**columns**",
+        "beside" => "**keys**",
+        "rows" => "**rows**",
+        "refused" => "**refused**",
+        "-" => "",
+        _ => "**new table**",
+    };
+    if new.is_empty() || effect.contains("new") {
+        effect.to_owned()
+    } else {
+        format!("{effect}, **new table**")
+    }
+}
+
+fn render_tables() -> String {
+    let (mut text, mut last) = (String::new(), "");
+    for (before, sql, told) in parse_cases() {
+        if before != last {
+            last = before;
+            let tables = before.split("; ").filter(|sql| sql.starts_with("CREATE"));
+            let tables: Vec<String> = tables.map(|sql| format!("`{sql}`")).collect();
+            let tables = tables.join(", ");
+            let _ = writeln!(
+                text,
+                "\n{tables}:\n\n| statement | MariaDB | MySQL |\n|---|---|---|"
+            );
+        }
+        let [mariadb, mysql] = told.map(effect_label);
+        let _ = writeln!(text, "| `{sql}` | {mariadb} | {mysql} |");
+    }
+    text
+}
+
+#[test]
+fn ddl_statements_page_is_up_to_date() {
+    let page = std::fs::read_to_string(PAGE).expect("the page should exist");
+    let (before, rest) = page
+        .split_once(BEGIN)
+        .expect("the page should contain the marker for generated tables");
+    let (_, after) = rest.split_once(END).expect("its end");
+    let wanted = format!("{before}{BEGIN}{}\n{END}{after}", render_tables());
+    if std::env::var_os("UPDATE").is_some() {
+        return std::fs::write(PAGE, wanted).expect("written");
+    }
+    assert_eq!(page, wanted, "run this test with UPDATE=1");
+}
