@@ -1,20 +1,6 @@
-//! The accounts that all end-to-end tests use: restricted, protected by a password, and as documented.
+//! The accounts that all end-to-end tests use are restricted and protected by a password.
 
-use test_support::accounts::mysql::GRANTS;
 use test_support::test_env::{Kind, TestEnv};
-
-#[test]
-fn the_manual_lists_every_granted_privilege() {
-    let manual = concat!(
-        include_str!("../../docs/operations.md"),
-        include_str!("../../docs/cutover.md")
-    );
-    for (_, _, privileges, _) in GRANTS {
-        for privilege in privileges.split(", ") {
-            assert!(manual.contains(privilege), "{privilege} is not documented");
-        }
-    }
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_use_password_accounts_unless_a_test_opts_out() {

@@ -1,3 +1,6 @@
 //! Runs the commands shown in the documentation.
 
-mod readme;
+mod guide_examples;
+mod mysql_grants;
+mod page;
+mod tutorial;

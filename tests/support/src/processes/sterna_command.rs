@@ -67,6 +67,21 @@ impl Sterna {
         Sterna::from_command(command, dir, &["sh", "-euc", script])
     }
 
+    /// Builds a command that runs a shell script with `sterna` on its `PATH`. URLs in the script
+    /// keep their accounts.
+    pub fn shell(dir: &Path, script: &str) -> Sterna {
+        let bin = dir.join("bin");
+        if !bin.exists() {
+            std::fs::create_dir(&bin).expect("writable");
+            std::os::unix::fs::symlink(binary(), bin.join("sterna")).expect("writable");
+        }
+        let path = std::env::var("PATH").unwrap_or_default();
+        let mut command = Command::new("sh");
+        command.env("PATH", format!("{}:{path}", bin.display()));
+        command.args(["-euc", script]);
+        Sterna::from_command(command, dir, &[])
+    }
+
     fn from_command(mut command: Command, dir: &Path, args: &[&str]) -> Sterna {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let verb = args.first().copied().unwrap_or("sterna");

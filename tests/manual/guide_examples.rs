@@ -1,11 +1,13 @@
-//! Runs the commands in README.md as written, replacing only hosts, ports, directories and
-//! passwords. The CLI tests cover the README's demo, and its test command runs this suite.
+//! Runs the commands in README.md and the guides as written, replacing only hosts, ports,
+//! directories and passwords. The CLI tests cover the README's demo.
 
 use test_support::network::ports::free_port;
 use test_support::oracle::row_diff;
 use test_support::processes::sterna_command::{Sterna, SternaProcess};
 use test_support::test_env::{Database, Kind, TestEnv};
 use test_support::wait::{secs, until};
+
+use super::page::ManualPage;
 
 const SHOP: [&str; 4] = [
     "CREATE TABLE customer (id int PRIMARY KEY, name varchar(40) NOT NULL)",
@@ -17,69 +19,29 @@ const PASSWORD: &str = test_support::servers::postgres::ACCOUNT_PASSWORD;
 /// Exit status when the databases differ, as listed by `sterna help exit-codes`.
 const EXIT_DIFFERENT: i32 = 10;
 
-/// The text of README.md, in which addresses and paths can be replaced by the test's.
-struct Readme(String);
-
-impl Readme {
-    fn new() -> Readme {
-        Readme(include_str!("../../README.md").to_owned())
-    }
-
-    fn replace(&mut self, theirs: &str, ours: &str) {
-        let there = self.0.contains(theirs);
-        assert!(
-            there,
-            "README.md no longer says {theirs}: change this test too"
-        );
-        self.0 = self.0.replace(theirs, ours);
-    }
-
-    /// Returns the concatenated code blocks in `language`.
-    fn blocks(&self, language: &str) -> String {
-        let start = format!("```{language}\n");
-        let blocks = self.0.split(start.as_str()).skip(1);
-        blocks
-            .filter_map(|block| block.split("```").next())
-            .collect()
-    }
-
-    /// Returns the arguments of each `sterna VERB …` command.
-    fn commands(&self, verb: &str) -> Vec<Vec<String>> {
-        let text = self.blocks("sh").replace("\\\n", " ");
-        let words = |line: &str| -> Vec<String> {
-            let words = line.split_whitespace().skip(1);
-            words
-                .map(|word| word.trim_matches('\'').to_owned())
-                .collect()
-        };
-        let lines = text.lines().filter_map(|line| line.split(" #").next());
-        let found: Vec<_> = lines
-            .filter(|line| line.starts_with(&format!("sterna {verb} ")))
-            .map(words)
-            .collect();
-        assert!(
-            !found.is_empty(),
-            "README.md has no `sterna {verb}`: change this test too"
-        );
-        found
-    }
+/// Returns the `sterna VERB …` commands of the README and of the copy and CDC guides.
+fn migration_commands(verb: &str) -> Vec<Vec<String>> {
+    ["README.md", "docs/guides/copy.md", "docs/guides/cdc.md"]
+        .into_iter()
+        .flat_map(|path| ManualPage::read(path).commands(verb))
+        .collect()
 }
 
-/// Stand-ins for the README's hosts: db1 has the shop database, and db2 an empty database for each
+/// Stand-ins for the manual's hosts: db1 has the shop database, and db2 an empty database for each
 /// command.
-struct ReadmeHosts {
-    lab: TestEnv,
+struct ExampleHosts {
+    env: TestEnv,
 }
 
-impl ReadmeHosts {
-    async fn new() -> ReadmeHosts {
-        let lab = TestEnv::new(&[Kind::Mariadb, Kind::Postgres]).await;
-        ReadmeHosts {
-            lab: lab.expect("these are always tested"),
+impl ExampleHosts {
+    async fn new() -> ExampleHosts {
+        let env = TestEnv::new(&[Kind::Mariadb, Kind::Postgres]).await;
+        ExampleHosts {
+            env: env.expect("these are always tested"),
         }
     }
 
-    /// Creates the test database for a README URL. A SQLite path is relative to the working
+    /// Creates the test database for an example URL. A SQLite path is relative to the working
     /// directory.
     async fn database(&self, url: &str) -> Database {
         let kind = match url.split(':').next() {
@@ -87,9 +49,9 @@ impl ReadmeHosts {
             Some("postgres") => Kind::Postgres,
             _ => Kind::Sqlite,
         };
-        let mut database = self.lab.database(kind, "shop").await;
+        let mut database = self.env.database(kind, "shop").await;
         if let Some(path) = url.strip_prefix("sqlite:") {
-            database.name = self.lab.dir.file(path);
+            database.name = self.env.dir.file(path);
             database.url = url.to_owned();
         }
         if !url.contains("@db2") {
@@ -98,7 +60,7 @@ impl ReadmeHosts {
         database
     }
 
-    /// Builds the command with test databases in place of the README's URLs, and returns those
+    /// Builds the command with test databases in place of the manual's URLs, and returns those
     /// databases too.
     async fn with_test_databases(&self, mut args: Vec<String>) -> (Sterna, Vec<Database>) {
         let mut databases = Vec::new();
@@ -114,21 +76,21 @@ impl ReadmeHosts {
 
     fn sterna<S: AsRef<str>>(&self, args: &[S]) -> Sterna {
         let args: Vec<&str> = args.iter().map(AsRef::as_ref).collect();
-        let state = self.lab.dir.file("state");
-        Sterna::new(self.lab.dir.path(), &args).env("XDG_STATE_HOME", &state)
+        let state = self.env.dir.file("state");
+        Sterna::new(self.env.dir.path(), &args).env("XDG_STATE_HOME", &state)
     }
 
     /// Completes a running CDC clone, using the address and job from its `sterna -C ADDRESS
     /// status|pause|resume|complete -j JOB` line.
     async fn complete(&self, clone: &SternaProcess) {
-        let said = clone.err();
-        let command = said.split("sterna -C ").nth(1);
+        let output = clone.err();
+        let command = output.split("sterna -C ").nth(1);
         let words: Vec<&str> = command
             .into_iter()
             .flat_map(str::split_whitespace)
             .collect();
         let [address, verbs, "-j", job, ..] = words[..] else {
-            panic!("the output has no `sterna -C` command:\n{said}");
+            panic!("the output has no `sterna -C` command:\n{output}");
         };
         assert!(verbs.contains("complete"), "{verbs}");
         let args = ["-C", address, "complete", "-j", job];
@@ -137,56 +99,61 @@ impl ReadmeHosts {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn readme_clone_commands_work() {
-    let hosts = ReadmeHosts::new().await;
-    for args in Readme::new().commands("clone") {
+async fn documented_clone_commands_work() {
+    let hosts = ExampleHosts::new().await;
+    for args in migration_commands("clone") {
         let has = |flag: &str| args.iter().any(|arg| arg == flag);
         let left_out: &[&str] = if has("-t") { &["customer"] } else { &[] };
-        let (command, ends) = hosts.with_test_databases(args.clone()).await;
+        let (command, databases) = hosts.with_test_databases(args.clone()).await;
         if has("--follow") {
             let mut clone = command.args(&["--progress", "plain"]).spawn();
             clone.wait_output("in sync:", secs(60)).await;
             let late = "INSERT INTO customer VALUES (3, 'Cyd')";
-            ends[0].exec(&[late]).await;
+            databases[0].exec(&[late]).await;
             hosts.complete(&clone).await;
             clone.finish(secs(60)).await.expect_ok();
         } else {
             command.ok().await;
         }
-        row_diff::assert_same(&ends[0], &ends[1], left_out).await;
+        row_diff::assert_same(&databases[0], &databases[1], left_out).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn readme_check_plan_verify_and_repair_commands_work() {
-    let hosts = ReadmeHosts::new().await;
-    let readme = Readme::new();
-    for args in readme.commands("check") {
+async fn documented_check_plan_verify_and_repair_commands_work() {
+    let hosts = ExampleHosts::new().await;
+    let page = ManualPage::read("docs/guides/verify-repair.md");
+    for args in migration_commands("check") {
         hosts.with_test_databases(args).await.0.ok().await;
     }
-    // The README shows this command after a prompt, with its output.
-    let mut shown = Readme::new();
-    shown.replace("```\n$ sterna plan", "```sh\nsterna plan");
-    for args in shown.commands("plan") {
-        let said = hosts.with_test_databases(args).await.0.ok().await.stdout;
+    for args in ManualPage::read("docs/guides/copy.md").commands("plan") {
+        let output = hosts.with_test_databases(args).await.0.ok().await.stdout;
         for word in ["TABLE", "PARTITIONS", "COLUMNS:", "customer.name", "orders"] {
-            assert!(said.contains(word), "no {word:?} in the plan:\n{said}");
+            assert!(output.contains(word), "no {word:?} in the plan:\n{output}");
         }
     }
-    for args in readme.commands("verify") {
-        let (command, ends) = hosts.with_test_databases(args).await;
+    for args in page.commands("verify") {
+        let (command, databases) = hosts.with_test_databases(args).await;
         hosts
-            .sterna(&["clone", &ends[0].url, &ends[1].url])
+            .sterna(&["clone", &databases[0].url, &databases[1].url])
             .ok()
             .await;
-        ends[1].exec(&["DELETE FROM orders WHERE id = 11"]).await;
+        databases[1]
+            .exec(&["DELETE FROM orders WHERE id = 11"])
+            .await;
         let found = command.run().await;
         assert_eq!(found.code, EXIT_DIFFERENT, "{found}");
-        for repair in readme.commands("repair") {
+        for repair in page.commands("repair") {
             hosts.sterna(&repair).ok().await;
         }
-        row_diff::assert_same(&ends[0], &ends[1], &[]).await;
+        row_diff::assert_same(&databases[0], &databases[1], &[]).await;
     }
+}
+
+/// Replaces the value of a flag.
+fn set_flag(args: &mut [String], flag: &str, value: &str) {
+    let index = args.iter().position(|arg| arg == flag).expect(flag);
+    value.clone_into(&mut args[index + 1]);
 }
 
 /// Waits until a coordinator listens. A person typing the commands is slow enough not to need this.
@@ -198,30 +165,33 @@ async fn until_listening(address: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn readme_backup_commands_work() {
-    let hosts = ReadmeHosts::new().await;
-    let mut readme = Readme::new();
+async fn documented_backup_commands_work() {
+    let hosts = ExampleHosts::new().await;
+    let mut page =
+        ManualPage::read("docs/guides/backup-restore.md").before("## Incremental backups");
     // Use a local folder. The backup tests cover S3.
-    let archive = format!("file://{}", hosts.lab.dir.file("archive"));
-    readme.replace("s3://backups/shop", &archive);
-    for args in readme.commands("backup create") {
+    let archive = format!("file://{}", hosts.env.dir.file("archive"));
+    page.replace("s3://backups/shop", &archive);
+    for args in page.commands("backup create") {
         let (command, source) = hosts.with_test_databases(args).await;
         command.ok().await;
-        for args in readme.commands("restore") {
+        for args in page.commands("restore") {
             let (command, target) = hosts.with_test_databases(args).await;
             command.ok().await;
             row_diff::assert_same(&source[0], &target[0], &[]).await;
         }
     }
-    for args in readme.commands("backup prune") {
-        hosts.sterna(&args).ok().await;
+    for verb in ["backup list", "backup check", "backup prune"] {
+        for args in page.commands(verb) {
+            hosts.sterna(&args).ok().await;
+        }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn readme_cluster_commands_work() {
-    let hosts = ReadmeHosts::new().await;
-    let dir = &hosts.lab.dir;
+async fn documented_cluster_commands_work() {
+    let hosts = ExampleHosts::new().await;
+    let dir = &hosts.env.dir;
     let source = hosts.database("mysql://app@db1/shop").await;
     let target = hosts.database("postgres://app@db2/shop").await;
     let user = format!("CREATE OR REPLACE USER app IDENTIFIED BY '{PASSWORD}'");
@@ -234,41 +204,33 @@ async fn readme_cluster_commands_work() {
 
     let address = || format!("127.0.0.1:{}", free_port());
     let machines: Vec<(String, String)> = (0..3).map(|_| (address(), address())).collect();
-    let mut readme = Readme::new();
+    let mut page = ManualPage::read("docs/operations/cluster.md").before("## Change a job");
     for (number, (rpc, _)) in machines.iter().enumerate() {
-        readme.replace(&format!("10.0.0.{}:7400", 11 + number), rpc);
+        page.replace(&format!("10.0.0.{}:7400", 11 + number), rpc);
     }
-    readme.replace("/run/secrets/shop-source", &secret);
-    readme.replace(
+    page.replace("/run/secrets/shop-source", &secret);
+    page.replace(
         "mysql://app@db1:3306/shop",
         &source.url.replace("root@", "app@"),
     );
     let target_url = target.url.replace("postgres@", "job_target@");
-    readme.replace("postgres://app@db2:5432/shop", &target_url);
-    std::fs::write(dir.file("job.toml"), readme.blocks("toml")).expect("writable");
+    page.replace("postgres://app@db2:5432/shop", &target_url);
+    std::fs::write(dir.file("job.toml"), page.blocks("toml").concat()).expect("writable");
 
     let mut running = Vec::new();
-    for args in readme.commands("coordinator") {
+    for args in page.commands("coordinator") {
         for (number, (rpc, http)) in machines.iter().enumerate() {
             let name = format!("c{}", number + 1);
             let data = dir.file(&name);
             let mut args = args.clone();
-            for (flag, own) in [
-                ("--name", &name),
-                ("--data-dir", &data),
-                ("--listen", rpc),
-                ("--http", http),
-            ] {
-                let at = args
-                    .iter()
-                    .position(|arg| arg == flag)
-                    .expect("the README command has this flag");
-                args[at + 1].clone_from(own);
-            }
+            set_flag(&mut args, "--name", &name);
+            set_flag(&mut args, "--data-dir", &data);
+            set_flag(&mut args, "--listen", rpc);
+            set_flag(&mut args, "--http", http);
             running.push(hosts.sterna(&args).spawn());
         }
     }
-    for args in readme.commands("worker") {
+    for args in page.commands("worker") {
         let worker = hosts.sterna(&args).env("SHOP_TARGET_PASSWORD", PASSWORD);
         running.push(worker.spawn());
     }
@@ -276,8 +238,8 @@ async fn readme_cluster_commands_work() {
     for address in &all {
         until_listening(address).await;
     }
-    for verb in ["apply", "status"] {
-        for args in readme.commands(verb) {
+    for verb in ["apply", "status", "operator raft", "node"] {
+        for args in page.commands(verb) {
             hosts
                 .sterna(&args)
                 .env("STERNA_ADDR", &all.join(","))
@@ -285,7 +247,7 @@ async fn readme_cluster_commands_work() {
                 .await;
         }
     }
-    let postgres = hosts.lab.postgres.expect("asked for");
+    let postgres = hosts.env.postgres.expect("asked for");
     let rows = postgres.sql(&target.name, "SELECT count(*) FROM shop.orders");
     assert_eq!(rows.trim(), "3");
 }
