@@ -58,6 +58,7 @@ pub mod change {
 }
 
 pub mod check {
+    pub use crate::plan::preflight_result::CheckOutcome as Verdict;
     pub use crate::plan::preflight_result::{Check, CheckOutcome as Grade, CheckScope as End};
 }
 
@@ -250,6 +251,8 @@ pub mod job {
 }
 
 pub mod job_file {
+    pub use crate::base::byte_size::parse_bytes;
+    pub use crate::base::did_you_mean::closest_match as nearest;
     pub use crate::spec::job_file::{
         ConfigEntry as Entry, ConfigNode as Node, ConfigValue as Value, FileProblem,
         JOB_FILE_VERSION as VERSION, diff_throttle as differences, flatten_tree as flat,
@@ -298,6 +301,8 @@ pub mod limits {
 }
 
 pub mod mapping {
+    pub use super::engine::catalogue;
+    pub use crate::engine::type_name_parser::parse_canonical_type as canonical_of;
     pub use crate::plan::mapping::{
         MappedTables as Mapped, TableOrigin as Origin, find_cast as cast_of, find_origin as origin,
         flavors_differ as other_flavour, map_tables, map_tables_onto_existing as map_onto,
@@ -427,10 +432,17 @@ pub mod throttle {
 }
 
 pub mod transform {
+    pub use crate::spec::transform_rules::HASH_CHARS;
     pub use crate::transform::NotNullRemedy as Freed;
+    pub use crate::transform::expression::{Expression, unknown_column_message as no_column};
 
     pub mod uuid {
         pub use crate::transform::uuid_format::UuidFormat as Spelling;
+    }
+
+    pub mod computed {
+        pub use crate::row::canonical_text::int_range;
+        pub use crate::transform::expression::computed_column::write_computed_value as write;
     }
 }
 

@@ -1,4 +1,4 @@
-//! Imports every item that a released version exported, by its released path. Removing or moving
+//! Imports the items that released versions exported, by their released paths. Removing or moving
 //! an item without a re-export in the crate's `compat.rs` fails the build of the tests.
 
 #![allow(deprecated, unused_imports)]
@@ -28,6 +28,7 @@ use common::change::{
     FollowProgress as _, Joining as _, LogFacts as _, LogOrder as _, LogState as _, Mark as _,
     Op as _, Position as _, Secured as _,
 };
+use common::check::Verdict as _;
 use common::check::{Check as _, End as _, Grade as _};
 use common::code::{Code as _, ErrorClass as _, Failure as _};
 use common::condition::{
@@ -104,6 +105,7 @@ use common::job_file::{
     has_password as _, has_secret_option as _, merge as _, read as _, read_throttle as _,
     remove as _, tree as _, unknown_keys as _,
 };
+use common::job_file::{nearest as _, parse_bytes as _};
 use common::json::{canonical as _, is_document as _};
 use common::limits::{
     ATTEMPTS_MAX as _, ATTEND_BACKOFF_CAP_MS as _, ATTEND_DEADLINE_MS as _, BATCH_BYTES as _,
@@ -132,6 +134,8 @@ use common::limits::{
     STATEMENT_DEADLINE_MS as _, STOP_DECISION_MS as _, TICK_MS as _, TRANSFER_DEADLINE_MS as _,
     UNIT_STOP_MS as _, VALUE_SHOWN_BYTES as _, VERIFY_BOUNDS_BYTES_MAX as _, VERIFY_PARTS_MAX as _,
 };
+use common::mapping::canonical_of as _;
+use common::mapping::catalogue::{Entry as _, of as _};
 use common::mapping::page::types as _;
 use common::mapping::{
     Mapped as _, Origin as _, accept_anew as _, as_read as _, cast_of as _, map_onto as _,
@@ -198,7 +202,9 @@ use common::throttle::{
     bytes_rate as _, is_zone as _, obeys as _, parse_bytes_rate as _, parse_rows_rate as _,
     parse_time as _, rows_rate as _, time as _, time_left as _,
 };
+use common::transform::computed::{int_range as _, write as _};
 use common::transform::uuid::Spelling as _;
+use common::transform::{Expression as _, HASH_CHARS as _, no_column as _};
 use common::transform::{Freed as _, Transform as _};
 use common::turn::{due as _, turn as _};
 use common::two_phase::{decide as _, intake as _};
