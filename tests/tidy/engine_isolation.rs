@@ -3,11 +3,14 @@
 
 use crate::{assert_no_findings, code_lines, root, rust_sources};
 
+/// The folders that have one subfolder per engine.
+const ENGINE_FOLDERS: [&str; 2] = ["common/src/engine/", "worker/connectors/"];
+
 #[test]
 fn engine_specific_code_stays_in_engine_folders() {
     let mut found = Vec::new();
     for (path, text) in rust_sources() {
-        let is_code = ["src/", "common/src/", "coordinator/src/", "worker/src/"];
+        let is_code = ["src/", "common/src/", "coordinator/src/", "worker/"];
         let is_test = path.contains("/tests") || path.ends_with("tests.rs");
         if !is_code.iter().any(|place| path.starts_with(place))
             || is_test
@@ -15,7 +18,7 @@ fn engine_specific_code_stays_in_engine_folders() {
         {
             continue;
         }
-        let code = text.split("#[cfg(test)]\nmod tests {").next();
+        let code = text.split("mod tests {").next();
         let code = code.unwrap_or_default();
         for ((number, line), whole) in code_lines(code).zip(code.lines()) {
             if let Some(why) = find_engine_reference(&line).or_else(|| find_engine_keyword(whole)) {
@@ -29,18 +32,20 @@ fn engine_specific_code_stays_in_engine_folders() {
 /// Returns true for the three files that list all engines and for files in an engine's own two
 /// folders.
 fn may_name_engines(path: &str) -> bool {
-    let core = "common/src/engine/";
     let own = |folder: &str| {
         let (name, _) = path.strip_prefix(folder)?.split_once('/')?;
-        Some(root().join(core).join(name).is_dir())
+        let has = |parent: &str| root().join(parent).join(name).is_dir();
+        Some(ENGINE_FOLDERS.into_iter().all(has))
     };
     let lists = [
         "common/src/schema/mod.rs",
         "common/src/engine/mod.rs",
-        "worker/connectors/base/src/lib.rs",
+        "worker/src/connector.rs",
     ];
-    lists.contains(&path) || { [core, "worker/src/connector/"].into_iter() }
-        .any(|folder| own(folder) == Some(true))
+    lists.contains(&path)
+        || ENGINE_FOLDERS
+            .into_iter()
+            .any(|folder| own(folder) == Some(true))
 }
 
 fn find_engine_reference(line: &str) -> Option<&'static str> {

@@ -1,5 +1,5 @@
-//! Forbids import cycles among the modules of `common` and of the connectors, and among connector
-//! folders.
+//! Forbids import cycles among the modules of `common` and of each connector. Cargo already
+//! forbids them between the connectors and the worker.
 //!
 //! A module and its submodules may import each other. Therefore one search ignores imports from
 //! parent to child, and another ignores those from child to parent. A re-exported name counts as an
@@ -17,11 +17,12 @@ type ImportGraph = BTreeMap<String, BTreeSet<String>>;
 
 #[test]
 fn modules_have_no_import_cycles() {
-    let mut worker = import_graph(&module_sources("worker/src/"));
-    worker.retain(|name, _| is_submodule(name, "connector"));
-    let mut found = cyclic_modules(folder_graph(&worker));
-    for imports in [import_graph(&module_sources("common/src/")), worker] {
-        found.extend(find_cycles(&imports));
+    let mut found = Vec::new();
+    let connectors = ["base", "mysql", "postgres", "sqlite", "archive"];
+    let connectors = connectors.map(|name| format!("worker/connectors/{name}/src/"));
+    for root in connectors.iter().map(String::as_str).chain(["common/src/"]) {
+        let cycles = find_cycles(&import_graph(&module_sources(root)));
+        found.extend(cycles.iter().map(|cycle| format!("{root}: {cycle}")));
     }
     assert_no_findings(&found);
 }
@@ -45,25 +46,13 @@ fn find_cycles(imports: &ImportGraph) -> BTreeSet<String> {
         .collect()
 }
 
-/// Collapses the import graph to one node per connector folder.
-fn folder_graph(imports: &ImportGraph) -> ImportGraph {
-    let folder = |module: &str| module.split("::").take(2).collect::<Vec<_>>().join("::");
-    let mut found = ImportGraph::new();
-    for (name, others) in imports {
-        let of = folder(name);
-        let others = others.iter().map(|other| folder(other));
-        let others = others.filter(|other| *other != of);
-        found.entry(of.clone()).or_default().extend(others);
-    }
-    found
-}
-
 fn module_sources(root: &str) -> ModuleSources {
     let module = |path: &str| {
         let file = path.strip_prefix(root)?.strip_suffix(".rs")?;
         let is_test = file.contains("tests") || file.ends_with("_test");
         let name = file.strip_suffix("/mod").unwrap_or(file);
-        (!is_test && name != "lib").then(|| name.replace('/', "::"))
+        let name = format!("crate/{name}").replace("crate/lib", "crate");
+        (!is_test && file != "compat").then(|| name.replace('/', "::"))
     };
     let files = rust_sources().into_iter();
     let files = files.filter_map(|(path, text)| Some((module(&path)?, production_code(&text))));
@@ -73,7 +62,7 @@ fn module_sources(root: &str) -> ModuleSources {
 /// Returns a file's code without comments, strings and unit tests. In inline modules, `super` is
 /// rewritten to refer to the file's own module.
 fn production_code(text: &str) -> String {
-    let own = text.split("\nmod tests {").next().unwrap_or_default();
+    let own = text.split("mod tests {").next().unwrap_or_default();
     let (mut code, mut is_within) = (String::new(), false);
     for (_, line) in code_lines(own) {
         let opens = line.trim_start_matches("pub ").starts_with("mod ") && line.ends_with('{');
@@ -164,7 +153,7 @@ fn extract_paths(code: &str) -> Vec<String> {
 fn resolve_path(from: &str, path: &str, files: &ModuleSources) -> Option<(String, String)> {
     let mut parts = path.split("::").peekable();
     let mut place: Vec<&str> = match *parts.peek()? {
-        "crate" => Vec::new(),
+        "crate" => Vec::from_iter(files.contains_key("crate").then_some("crate")),
         "super" | "self" => from.split("::").collect(),
         part if files.contains_key(&format!("{from}::{part}")) => from.split("::").collect(),
         _ => return None,

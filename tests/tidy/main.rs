@@ -4,6 +4,8 @@
 
 mod engine_isolation;
 mod import_cycles;
+mod layout;
+mod prose;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -64,7 +66,7 @@ const LAYER_RULES: &[LayerRule] = &[
     },
     LayerRule {
         within: &["src/", "common/", "proto/", "coordinator/", "worker/"],
-        except: &["worker/src/connector/", "worker/tests/"],
+        except: &["worker/connectors/", "worker/tests/"],
         forbidden: &["sqlx", "mysql_async"],
         reason: "database drivers may be used only in connectors and tests",
     },
@@ -87,7 +89,13 @@ const LAYER_RULES: &[LayerRule] = &[
         reason: "coordinator and worker must not depend on each other",
     },
     LayerRule {
-        within: &["src/", "common/src/", "coordinator/src/", "worker/src/"],
+        within: &[
+            "src/",
+            "common/src/",
+            "coordinator/src/",
+            "worker/src/",
+            "worker/connectors/",
+        ],
         except: &[],
         forbidden: &[
             "unbounded_channel",
@@ -102,6 +110,7 @@ const LAYER_RULES: &[LayerRule] = &[
         within: &["tests/"],
         except: &[
             "tests/support/src/wait.rs",
+            "tests/support/src/fake_coordinator.rs",
             "tests/support/src/network/fault_proxy.rs",
             "tests/tidy/main.rs",
         ],
@@ -135,7 +144,9 @@ fn files_and_functions_are_within_length_limits() {
     let mut found = Vec::new();
     for (path, text) in rust_sources() {
         let lines: Vec<&str> = text.lines().collect();
-        let code = lines.iter().take_while(|line| **line != "mod tests {");
+        let code = lines
+            .iter()
+            .take_while(|line| !line.ends_with("mod tests {"));
         let length = code.count();
         if length > FILE_LINES_MAX {
             found.push(format!("{path}: {length} lines"));
