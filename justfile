@@ -1,69 +1,69 @@
-# What people run, and what CI runs: the same scripts.
+# Development tasks. CI runs the same scripts.
 
-# list the recipes
+# List the recipes
 default:
     @just --list
 
-# build the binary
+# Build the release binary
 build:
     cargo build --release
 
-# format everything
+# Format the code
 fmt:
     cargo fmt --all
 
-# lints, as CI has them
+# Run clippy with the settings of CI
 lint:
     cargo clippy --profile ci --workspace --all-targets -- -D warnings
 
-# every test against real servers, or those whose name contains FILTER
+# Run the tests, or those whose name contains FILTER; --full adds the exhaustive matrices
 test *FILTER:
     scripts/test {{FILTER}}
 
-# unit tests only, no servers
+# Run the unit tests, which need no database server
 unit:
     cargo test --profile ci --workspace --lib --bins
 
-# the simulation, 10,000 seeds: SEEDS=1000000 just sim; SEED=7 just sim seeds repeats one, TRACE=1 tells it
+# Run the simulation; SEEDS=N sets the length, `SEED=7 TRACE=1 just sim seeds` traces one seed
 sim *FILTER:
     SEEDS="${SEEDS:-10000}" cargo test --profile ci --workspace --test sim -- --nocapture {{FILTER}}
 
-# random lives of a source, judged by the databases' own dumps: `just storm SEEDS=10000` for a night, SEED=7 repeats one
+# Run randomized migrations on real servers: `just storm SEEDS=10000`; SEED=7 replays one
 storm *SET:
-    env {{SET}} cargo test --profile ci --workspace --test integration -- --nocapture --exact storm::storm
+    env {{SET}} cargo test --profile ci --workspace --test integration -- --nocapture --exact random::random_migrations_match_the_source
 
-# every real fault, and the failover times: hours; `just crash points` only those
+# Run all fault injection tests (takes hours), or one module: `just crash points`
 crash *NAME:
     scripts/crash {{NAME}}
 
-# takes one safeguard away at a time; a test must notice each
+# Remove one safeguard at a time and check that a test fails
 mutate *NAME:
     scripts/mutate {{NAME}}
 
-# the demo: a cluster, two kills, a proof
+# Run the demo: a verified copy on a cluster in which two processes are killed
 demo:
     cargo run --release -- demo
 
-# what must pass before a change is taken
+# Run the checks that every change must pass
 ci:
     .ci/run
 
-# licences and advisories (needs cargo-deny)
+# Check licenses and advisories (needs cargo-deny)
 deny:
     cargo deny check
 
-# what the core costs alone: `just bench digest` only benchmarks of that name
+# Run the microbenchmarks, or those whose name contains FILTER
 bench *FILTER:
     cargo bench --bench core --bench codec -- {{FILTER}}
 
-# figures of the control plane without databases: partitions, workers, voters
+# Benchmark the control plane without databases, by number of partitions, workers and voters
 bench-control-plane *ARGS:
     cargo bench --bench control_plane -- {{ARGS}}
 
-# where adding workers stops to help, with modelled databases: GiB and MB/s of source, target, ...
+# Benchmark scaling with the number of workers, using modeled databases
 bench-scaling *ARGS:
     cargo bench --bench scaling -- {{ARGS}}
 
-# beside the tools people use instead, on private servers: benches/peers/README.md
+# Compare Sterna with other tools on private servers (see benches/peers/README.md)
 bench-peers *ARGS:
     benches/peers/run {{ARGS}}

@@ -1,7 +1,7 @@
-# One static-enough binary in a small image. Build from the project's root:
+# A small image with the sterna binary. Build it from the repository root:
 #   docker build -f deploy/Dockerfile -t sterna .
 FROM rust:1.95-slim-bookworm AS build
-# A C compiler for SQLite and the TLS library; protobuf is compiled in Rust, no protoc.
+# SQLite and the TLS library need a C compiler. protoc is not required.
 RUN apt-get update \
     && apt-get install -y --no-install-recommends build-essential \
     && rm -rf /var/lib/apt/lists/*
@@ -12,7 +12,7 @@ RUN cargo build --locked --profile dist --bin sterna \
     && install -d -m 0750 /out/var
 
 FROM debian:bookworm-slim
-# Whose certificates are trusted for buckets, hooks and addresses that jobs name.
+# Trusted CA certificates for object stores, HTTP hooks and throttle checks.
 RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates \
     && rm -rf /var/lib/apt/lists/*
@@ -25,7 +25,7 @@ WORKDIR /var/lib/sterna
 # 7400: coordinators, workers and clients. 7461: /metrics, /healthz, /readyz.
 EXPOSE 7400 7461
 VOLUME /var/lib/sterna
-# SIGTERM: a leader hands over, a worker drains.
+# On SIGTERM, a leader transfers leadership and a worker drains.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/local/bin/sterna"]
 CMD ["help"]

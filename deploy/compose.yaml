@@ -42,13 +42,13 @@ services:
   worker:
     <<: *image
     command: [worker]
-    # SIGTERM drains: what is in flight ends within the default --drain-timeout of 60 s.
+    # On SIGTERM the worker drains, for at most --drain-timeout (60 s by default).
     stop_grace_period: 70s
     deploy: { replicas: 3 }
     environment:
       STERNA_JOIN: c1:7400,c2:7400,c3:7400
       STERNA_SLOTS: "4"
-      # What the job file names with { env = "…" }; see example.toml.
+      # The password that example.toml refers to with { env = "…" }.
       EXAMPLE_PASSWORD: ${EXAMPLE_PASSWORD:-example}
     depends_on:
       mariadb: { condition: service_healthy }

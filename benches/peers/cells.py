@@ -1,7 +1,7 @@
-"""What is compared: Sterna, the tools a user would take instead, and the limits of the databases.
+"""The benchmark cells: Sterna, alternative tools, and baselines that show the databases' limits.
 
-A cell has `prepare` (not measured) and `act` (measured, from start to exit 0, indexes and foreign keys
-included). Limits are lean pipes of the engines' own clients, with nothing added.
+A cell has `prepare` (not timed) and `act` (timed from start to successful exit, including indexes
+and foreign keys). Baselines, named `limit: ...`, are minimal pipelines of the native clients.
 """
 
 import concurrent.futures
@@ -38,15 +38,15 @@ class Cell:
     act: typing.Callable
     needs: str = ""
     prepare: typing.Callable = lambda bench: bench.target.renew(bench.database)
-    whole: bool = True  # the target then holds the rows, and their number is checked
-    size: typing.Callable = lambda bench: 0  # bytes of the files it has written
+    whole: bool = True  # whether the cell fills the target, whose row counts are then checked
+    size: typing.Callable = lambda bench: 0  # bytes written to files
 
 
 def shell(line, **more):
-    """A line of bash that must succeed; what it says is shown only if it doesn't."""
+    """Runs a bash command and returns its stdout. On failure, exits and prints the output."""
     done = subprocess.run(["bash", "-o", "pipefail", "-ec", line], capture_output=True, text=True, check=False, **more)
     if done.returncode != 0:
-        raise SystemExit(f"{line}\nended with {done.returncode}:\n{done.stdout[-2000:]}{done.stderr[-2000:]}")
+        raise SystemExit(f"{line}\nexited with status {done.returncode}:\n{done.stdout[-2000:]}{done.stderr[-2000:]}")
     return done.stdout
 
 
@@ -65,7 +65,7 @@ def chunks(table):
 
 
 def spread(jobs):
-    """Calls all, as many at a time as there are streams."""
+    """Runs the jobs, at most STREAMS at a time."""
     with concurrent.futures.ThreadPoolExecutor(STREAMS) as pool:
         for done in [pool.submit(job) for job in jobs]:
             done.result()
@@ -82,7 +82,7 @@ def sterna(*options):
 
 
 def cluster(workers):
-    """The same on a cluster: a coordinator and workers of two slots, a process each, started and stopped."""
+    """Copies on a temporary cluster: one coordinator and `workers` processes with two slots each."""
     def act(bench):
         state = bench.folder / "state"
         shutil.rmtree(state, ignore_errors=True)
@@ -105,7 +105,7 @@ def cluster(workers):
     return act
 
 
-# The limits.
+# Baselines.
 
 
 def select(server, database, query):
@@ -116,13 +116,13 @@ def select(server, database, query):
 
 
 def read_all(bench, then="> /dev/null"):
-    """Limit: every row read once and thrown away."""
+    """Baseline: reads and discards every row."""
     queries = [f"SELECT * FROM {table.name}{where}" for table in bench.tables for where in chunks(table)]
     spread([lambda q=query: shell(f"{select(bench.source, bench.database, q)} {then}") for query in queries])
 
 
 def load(bench, table, where, number):
-    """One range of a table through a pipe of two clients."""
+    """Copies one key range by piping the source's client into the target's."""
     query = f"SELECT * FROM {table.name}{where}"
     source, target, database = bench.source, bench.target, bench.database
     if target.engine == "mariadb":
@@ -142,7 +142,7 @@ def load(bench, table, where, number):
 
 
 def pipe_all(bench):
-    """Limit: ranges piped from reading into loading, indexes after, foreign keys last."""
+    """Baseline: pipes all ranges into the target, then creates indexes and foreign keys."""
     engine, database = bench.target.engine, bench.database
     late_key = engine == "postgres"
     for table in bench.tables:
@@ -158,7 +158,7 @@ def pipe_all(bench):
 
 
 def unload(bench):
-    """Files of the rows, for the server-side load."""
+    """Exports the rows to files for the server-side load."""
     bench.target.renew(bench.database)
     files = bench.folder / "files"
     shutil.rmtree(files, ignore_errors=True)
@@ -172,7 +172,7 @@ def unload(bench):
 
 INTO = {"mariadb": "SET foreign_key_checks = 0; LOAD DATA INFILE \"{0}\" INTO TABLE {1} CHARACTER SET binary;",
         "postgres": "COPY {1} FROM '{0}';"}
-# What a partition's transaction is beside its rows: a row of the ledger, and two phases.
+# The overhead of a partition's transaction: one ledger row and two-phase commit.
 TWO_PHASE = {
     "mariadb": ("XA START '{0}'; INSERT INTO ledger VALUES ('{0}');", "XA END '{0}'; XA PREPARE '{0}'; XA COMMIT '{0}';"),
     "postgres": ("BEGIN; INSERT INTO ledger VALUES ('{0}');", "PREPARE TRANSACTION '{0}'; COMMIT PREPARED '{0}';"),
@@ -180,7 +180,7 @@ TWO_PHASE = {
 
 
 def load_files(bench, frame=("", "")):
-    """Limit: the server reads the rows from files by itself, each in a transaction of its own."""
+    """Baseline: the server loads the files directly, one transaction per file."""
     engine, database = bench.target.engine, bench.database
     for table in bench.tables:
         bench.target.sql(sets.create(table, engine), database)
@@ -192,19 +192,19 @@ def load_files(bench, frame=("", "")):
 
 
 def load_and_index(bench):
-    """Limit: as `load_files`, indexes after."""
+    """Baseline: runs `load_files`, then creates indexes."""
     load_files(bench)
     keys = [statement for table in bench.tables for statement in sets.keys_after(table, bench.target.engine)]
     spread([lambda s=s: bench.target.sql(s, bench.database) for s in keys])
 
 
 def load_in_two_phases(bench):
-    """As `load_files`, with what two-phase commit adds."""
+    """Runs `load_files` with two-phase commit."""
     bench.target.sql("CREATE TABLE ledger (partition_file VARCHAR(64) PRIMARY KEY)", bench.database)
     load_files(bench, TWO_PHASE[bench.target.engine])
 
 
-# The peers.
+# Alternative tools.
 
 
 def mysqldump(bench):
@@ -251,7 +251,7 @@ def pgcopydb(bench):
 
 
 def pgloader(bench):
-    """As tuned for the measurements: four workers, several readers of a table."""
+    """Runs pgloader with four workers and several readers per table."""
     text = (f"LOAD DATABASE FROM mysql://root@127.0.0.1:{bench.source.port}/{bench.database} "
             f"INTO postgresql://postgres@127.0.0.1:{bench.target.port}/{bench.database} "
             "WITH workers = 4, concurrency = 2, multiple readers per thread, rows per range = 200000, "
@@ -266,7 +266,7 @@ def dump(bench):
 
 
 def attach(bench):
-    """Limit: SQLite copies by itself, in one transaction."""
+    """Baseline: copies within SQLite, in one transaction."""
     def made(kind):
         query = (f"SELECT sql || ';' FROM sqlite_schema WHERE sql IS NOT NULL AND type = '{kind}' "
                  "AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'")
@@ -295,7 +295,7 @@ COMMITS = [Cell("load, autocommit", load_files, prepare=unload),
            Cell("load, two-phase commit", load_in_two_phases, prepare=unload)]
 SLOTS = [Cell(f"sterna, {n} slots", sterna("--slots", str(n))) for n in (1, 2, 4, 8)]
 WORKERS = [Cell(f"sterna, workers: {n}", cluster(n)) for n in (1, 2, 4)]
-# What is asked about Sterna itself, by name.
+# The default engine pairs and the cells of --study.
 STUDIED = ["mariadb-mariadb", "postgres-postgres"]
 STUDIES = {"commits": dict.fromkeys(PAIRS, COMMITS), "scaling": dict.fromkeys(PAIRS, SLOTS + WORKERS)}
 SLOW = {"mariadb-mariadb": [Cell("pt-archiver --bulk-insert", pt_archiver, "pt-archiver")]}

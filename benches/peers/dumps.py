@@ -1,5 +1,5 @@
-"""Backups beside the dump tools people use: writing a database to files (study `backup`), and making it
-again from them (study `restore`). Two threads or jobs each, all files in one folder."""
+"""Compares Sterna with dump tools in the `backup` and `restore` studies. Parallel dump tools use two
+threads or jobs, and all files are written under one directory."""
 
 import pathlib
 import shutil
@@ -10,7 +10,7 @@ THREADS = 2
 
 
 def place(bench, name):
-    """Where a tool keeps its files of this data set."""
+    """Returns the directory of a tool's backup of this data set."""
     return bench.folder / f"{name}.{bench.database}.{sum(table.rows for table in bench.tables)}"
 
 
@@ -66,7 +66,7 @@ def pg_restore(bench):
 
 
 def writes(name, act, files, needs=""):
-    """A cell that begins without the files it writes."""
+    """Returns a backup cell, which deletes the previous backup before each run."""
     def prepare(bench):
         shutil.rmtree(place(bench, files), ignore_errors=True)
 
@@ -74,7 +74,7 @@ def writes(name, act, files, needs=""):
 
 
 def reads(name, act, files, write, needs=""):
-    """A cell that begins with an empty database and the files, written once."""
+    """Returns a restore cell, which creates the backup once and empties the target for each run."""
     def prepare(bench):
         if not place(bench, files).exists():
             write(bench)
@@ -100,7 +100,7 @@ STUDIES = {
         ],
         "postgres-postgres": [*WRITE, writes("pg_dump -Fd -Z1", pg_dump, "pg_dump")],
     },
-    # The first one is what the others are compared with.
+    # The first cell is the baseline for ratios.
     "restore": {
         "mariadb-mariadb": [reads("myloader", myloader, "mydumper", mydumper, "myloader"), *READ],
         "postgres-postgres": [reads("pg_restore", pg_restore, "pg_dump", pg_dump), *READ],

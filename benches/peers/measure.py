@@ -1,5 +1,4 @@
-"""Runs cells in turn and measures each: wall time, CPU of the tool and of every server, and how quiet
-the machine was meanwhile."""
+"""Measures one run of a cell: wall time, CPU time of the tool and each server, and background load."""
 
 import dataclasses
 import os
@@ -15,14 +14,14 @@ QUIET = 0.15
 
 @dataclasses.dataclass
 class Run:
-    """One run of one cell. Seconds; `noise` is the part of the machine that others used."""
+    """One run of a cell, in seconds. `noise` is the CPU share used by unrelated processes."""
 
     wall: float
     tool: float
     source: float
     target: float
     noise: float
-    size: int = 0  # bytes of what was written to files
+    size: int = 0  # bytes written to files
 
     @property
     def cpu(self):
@@ -47,7 +46,7 @@ def own():
 
 
 def measure(act, source, target):
-    """Calls `act` and says what it cost."""
+    """Calls `act` and returns its measurements."""
     before = (machine(), children(), own(), source.cpu(), target.cpu())
     began = time.monotonic()
     act()
@@ -59,7 +58,7 @@ def measure(act, source, target):
 
 
 def quiet(runs):
-    """The quiet runs where there are at least two, otherwise all of them."""
+    """Returns the runs with little background load, or all runs if fewer than two qualify."""
     calm = [run for run in runs if run.noise <= QUIET]
     return calm if len(calm) >= 2 else runs
 
@@ -69,7 +68,7 @@ def median(runs, of):
 
 
 def ratio(runs, base, of):
-    """Median over the turns of cell / base of the same turn; pairs of quiet runs where there are two."""
+    """Returns the median of the per-round ratios cell / base, preferring quiet rounds."""
     pairs = list(zip(runs, base))
     calm = [(a, b) for a, b in pairs if a.noise <= QUIET and b.noise <= QUIET]
     chosen = calm if len(calm) >= 2 else pairs

@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-"""Sterna beside the tools a user would take instead, and beside the limits of the databases: every cell
-in turn, turn after turn, in one run, on private servers with equal settings. See README.md."""
+"""Compares Sterna with alternative tools and native baselines on private servers with equal
+settings. Every cell runs once per round. See README.md."""
 
 import argparse
 import dataclasses
@@ -26,16 +26,16 @@ def arguments():
     parser.add_argument("--pair", action="append", choices=cells.PAIRS, help="only this pair (may be repeated)")
     parser.add_argument("--set", action="append", choices=sets.SETS, help="only this data set (may be repeated)")
     parser.add_argument("--cell", action="append", help="only cells whose name contains this (may be repeated)")
-    parser.add_argument("--study", choices=STUDIES, help="instead of the peers: what two-phase commit costs a "
-                        "server, how slots and worker processes scale, or backups beside dump tools")
+    parser.add_argument("--study", choices=STUDIES, help="run a study instead: two-phase commit overhead, "
+                        "scaling with slots and workers, or backup and restore")
     parser.add_argument("--scale", type=float, default=1.0, help="size of the data sets")
-    parser.add_argument("--runs", type=int, default=5, help="turns")
-    parser.add_argument("--slow", action="store_true", help="the peers that take minutes too")
-    parser.add_argument("--dir", type=pathlib.Path, help="where the servers live and stay (else a temporary folder)")
+    parser.add_argument("--runs", type=int, default=5, help="number of rounds")
+    parser.add_argument("--slow", action="store_true", help="include tools that take minutes")
+    parser.add_argument("--dir", type=pathlib.Path, help="keep server data here instead of in a temporary directory")
     parser.add_argument("--sterna", type=pathlib.Path, default=ROOT / "target/release/sterna", help="the binary")
-    parser.add_argument("--before", type=pathlib.Path, help="another build of Sterna: each cell of Sterna's is run "
-                        "with it too, in the same turn")
-    parser.add_argument("--report", type=pathlib.Path, default=ROOT / "target/peers.md", help="where the report goes")
+    parser.add_argument("--before", type=pathlib.Path, help="a second Sterna binary to compare with; it runs "
+                        "each Sterna cell in the same round")
+    parser.add_argument("--report", type=pathlib.Path, default=ROOT / "target/peers.md", help="report file")
     return parser.parse_args()
 
 
@@ -57,7 +57,7 @@ def chosen(options, pair):
 
 
 def with_build(cell, binary):
-    """A cell of Sterna's, run by another binary."""
+    """Returns a copy of a Sterna cell that uses another binary."""
     def by_it(step):
         return lambda bench: step(dataclasses.replace(bench, sterna=binary))
 
@@ -65,7 +65,7 @@ def with_build(cell, binary):
 
 
 def check_rows(bench, cell):
-    """A tool that lost rows was not fast."""
+    """Exits if a table on the target has the wrong row count."""
     for table in bench.tables:
         found = int(bench.target.sql(f"SELECT COUNT(*) FROM {table.name}", bench.database))
         if found != table.rows:
@@ -73,7 +73,7 @@ def check_rows(bench, cell):
 
 
 def run_pair(options, folder, pair, name):
-    """The runs of every cell by its name."""
+    """Runs all rounds for one engine pair and data set. Returns the runs by cell name."""
     one, two = pair.split("-")
     database = f"{name}_bench"
     source = servers.ENGINES[one](folder / f"{one}-source", True)
@@ -90,7 +90,7 @@ def run_pair(options, folder, pair, name):
                 run.size = cell.size(bench)
                 runs[cell.name].append(run)
                 print(f"{pair} {name} {turn + 1}/{options.runs} {cell.name}: {run.wall:.2f} s, CPU {run.tool:.1f} + "
-                      f"{run.source:.1f} + {run.target:.1f} s, others {run.noise:.0%}", file=sys.stderr)
+                      f"{run.source:.1f} + {run.target:.1f} s, background load {run.noise:.0%}", file=sys.stderr)
                 if cell.whole:
                     check_rows(bench, cell)
         return runs
@@ -99,14 +99,14 @@ def run_pair(options, folder, pair, name):
         target.stop()
 
 
-def tell(pair, name, tables, runs):
-    """One table of the report."""
+def format_table(pair, name, tables, runs):
+    """Formats one table of the report."""
     if not runs:
         return f"## {pair}, {name}: nothing to measure\n"
     base = next((cell for cell in runs if cell.startswith("limit: pipe") or "ATTACH" in cell), next(iter(runs)))
     lines = [f"## {pair}, {name} ({sum(t.rows for t in tables):,} rows)", "",
-             f"| cell | wall s, median [least-most] | quiet runs | ratio to `{base}` | CPU: tool | source | target | "
-             "tool's part | MB written |", "|---|---|---|---|---|---|---|---|---|"]
+             f"| cell | wall s, median [min-max] | quiet runs | ratio to `{base}` | CPU: tool | source | target | "
+             "tool's share | MB written |", "|---|---|---|---|---|---|---|---|---|"]
     for cell, of in runs.items():
         walls = [run.wall for run in of]
         calm = sum(run.noise <= measure.QUIET for run in of)
@@ -123,20 +123,20 @@ def main():
     options = arguments()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     if not options.sterna.exists():
-        raise SystemExit(f"{options.sterna} is not there: cargo build --release")
+        raise SystemExit(f"{options.sterna} does not exist; run cargo build --release")
     if options.before and not options.before.exists():
-        raise SystemExit(f"{options.before} is not there")
+        raise SystemExit(f"{options.before} does not exist")
     version = subprocess.run([options.sterna, "--version"], capture_output=True, text=True, check=True).stdout.strip()
     temporary = None if options.dir else tempfile.TemporaryDirectory(prefix="sterna-peers-")
     folder = options.dir or pathlib.Path(temporary.name)
     folder.mkdir(parents=True, exist_ok=True)
     folder.chmod(0o755)
-    parts = [f"# {version} beside its peers: {options.runs} turns, scale {options.scale}, "
-             f"{measure.CORES} cores, {cells.STREAMS} streams in the limits\n"]
+    parts = [f"# {version} compared with other tools: {options.runs} rounds, scale {options.scale}, "
+             f"{measure.CORES} cores, {cells.STREAMS} streams in the baselines\n"]
     for pair in options.pair or (cells.STUDIED if options.study else cells.PAIRS):
         for name in options.set or sets.SETS:
             runs = run_pair(options, folder, pair, name)
-            parts.append(tell(pair, name, sets.SETS[name](pair.split("-")[0], options.scale), runs))
+            parts.append(format_table(pair, name, sets.SETS[name](pair.split("-")[0], options.scale), runs))
             options.report.parent.mkdir(parents=True, exist_ok=True)
             options.report.write_text("\n".join(parts))
             print(parts[-1])

@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-"""What other tables feel while one of 5 million rows is copied again: a row is written to a followed table ten times a
-second, and the target is asked which it has. Nothing of the figures is Sterna's own word."""
+"""Measures the replication lag of one table while another, of 5 million rows, is reloaded. Writes ten
+heartbeat rows per second and polls the target, so the result does not rely on Sterna's metrics."""
 
 import argparse
 import pathlib
@@ -18,7 +18,7 @@ DATABASE = "reload_bench"
 
 
 class Beat(threading.Thread):
-    """Notes the age of the oldest row that the target lacks, with when that was seen."""
+    """Writes heartbeats and records (time, age of the oldest row missing from the target)."""
 
     def __init__(self, source, target):
         super().__init__(daemon=True)
@@ -50,10 +50,10 @@ def measure(options, folder, source, target):
     sets.make(source, DATABASE, sets.sbtest(options.engine, options.scale))
     source.sql("CREATE TABLE beat (id INT PRIMARY KEY)", DATABASE)
     target.renew(DATABASE)
-    log = folder / "said"
+    log = folder / "output"
     clone = [options.sterna, "clone", source.url(DATABASE), target.url(DATABASE), "--follow", "--no-governor",
              "--progress", "plain", "--state-dir", folder / "state"]
-    with log.open("w") as said, subprocess.Popen(clone, stdout=said, stderr=said) as job:
+    with log.open("w") as output, subprocess.Popen(clone, stdout=output, stderr=output) as job:
         try:
             address, name = until(log, r"-C (\S+) .* -j (\S+)", job).groups()
             until(log, "in sync", job)
@@ -74,8 +74,8 @@ def measure(options, folder, source, target):
         finally:
             job.kill()
     before, during = beat.between(0, begin), beat.between(begin, end + 3)
-    print(f"{options.engine}: copied again in {end - begin:.0f} s; the other table's lag at most {max(before):.2f} s "
-          f"before, {max(during):.2f} s meanwhile (median {statistics.median(during):.2f} s, {len(during)} looks)")
+    print(f"{options.engine}: reloaded in {end - begin:.0f} s; the other table's lag at most {max(before):.2f} s "
+          f"before, {max(during):.2f} s during the reload (median {statistics.median(during):.2f} s, {len(during)} samples)")
 
 
 def main():

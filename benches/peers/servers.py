@@ -1,8 +1,7 @@
 """Private database servers with equal settings, on free ports of 127.0.0.1.
 
-MariaDB and PostgreSQL as a careful user runs them: every commit durable, memory for the data, the
-source with its log for following. Everybody connects by TCP, as to another machine. Stopped by
-process id.
+The settings resemble production: durable commits, a large buffer pool, and the binlog or logical WAL
+on the source. All clients connect over TCP, as to a remote host. Servers are stopped by process id.
 """
 
 import os
@@ -31,7 +30,7 @@ def cpu_of(pid):
 
 
 class Server:
-    """A running server; `cpu` counts what it burned so far."""
+    """A running server; `cpu` returns the CPU seconds used so far."""
 
     def __init__(self, home):
         self.home = home
@@ -88,7 +87,7 @@ class MariaDB(Server):
         return ["mariadb", "--no-defaults", "-uroot", "-h127.0.0.1", f"-P{self.port}", *more]
 
     def sql(self, text, database=None):
-        """Runs statements; the answer as text."""
+        """Runs SQL and returns the output."""
         command = self.client("--skip-column-names", "--batch", *([database] if database else []))
         return subprocess.run(command, input=text, text=True, check=True, stdout=subprocess.PIPE).stdout
 
@@ -125,7 +124,7 @@ class PostgreSQL(Server):
                 "-v", "ON_ERROR_STOP=1", *more]
 
     def sql(self, text, database="postgres"):
-        """Runs statements; the answer as text."""
+        """Runs SQL and returns the output."""
         command = self.client(database)
         return subprocess.run(command, input=text, text=True, check=True, stdout=subprocess.PIPE).stdout
 
@@ -139,7 +138,7 @@ class PostgreSQL(Server):
 
 
 class SQLite:
-    """Files in a folder: no server, no CPU of its own."""
+    """A directory of database files. There is no server, so its CPU time is zero."""
 
     engine = "sqlite"
 

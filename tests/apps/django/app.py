@@ -1,4 +1,4 @@
-"""A shop in Django, with contrib's users, permissions and sessions. Prints what it sends: see ../record."""
+"""A shop in Django, with contrib's users, permissions and sessions. Prints its SQL: see ../record."""
 
 import datetime as dt
 import sys
@@ -91,7 +91,7 @@ def first(rows, column):
 
 
 print(f"-- Django {django.get_version()} on {kind}, written by tests/apps/record.")
-connection.features.supports_json_field  # SQLite is tried for it, which is no query of the shop's
+connection.features.supports_json_field  # run this feature probe now, so that it is not recorded
 connection.execute_wrappers.append(record)
 print("-- schema")
 call_command("migrate", verbosity=0)

@@ -1,5 +1,5 @@
 <?php
-// Articles on Laravel's schema builder and Eloquent, in tables with a prefix. Prints what it sends: see ../record.
+// Articles on Laravel's schema builder and Eloquent, in tables with a prefix. Prints its SQL: see ../record.
 
 require 'Illuminate/Database/autoload.php';
 
@@ -39,7 +39,7 @@ class Article extends Model
     protected $casts = ['options' => 'array'];
 }
 
-// Values are bound. Here they stand in the statement: as texts, but for numbers at MySQL and SQLite, as PDO sends them.
+// Inline the bound values as PDO sends them: as strings, except for numbers on MySQL and SQLite.
 DB::connection()->beforeExecuting(function ($sql, $bindings, $connection) use ($kind) {
     $values = $connection->prepareBindings($bindings);
     echo preg_replace_callback('/\?/', function () use (&$values, $connection, $kind) {

@@ -1,4 +1,4 @@
-# A blog on Rails' Active Record, with its own two tables. Prints what it sends: see ../record.
+# A blog on Rails' Active Record, with its own two tables. Prints its SQL: see ../record.
 
 require "logger"
 require "active_record"
@@ -10,7 +10,7 @@ database = {
   "postgres" => { adapter: "postgresql", username: "postgres", **server },
   "sqlite" => { adapter: "sqlite3", database: ":memory:" }
 }.fetch(kind, { adapter: "mysql2", username: "root", encoding: "utf8mb4", **server })
-# Without prepared statements it writes the values into them itself.
+# With prepared statements disabled, Active Record inlines the values.
 ActiveRecord::Base.establish_connection(**database, prepared_statements: false)
 ActiveRecord::Migration.verbose = false
 extend ActiveSupport::Testing::TimeHelpers
@@ -44,7 +44,7 @@ end
 class Post < ActiveRecord::Base
   belongs_to :user
   enum status: %i[draft published]
-  attribute :settings, :json # at MariaDB the column is a text
+  attribute :settings, :json # MariaDB stores JSON as text
 end
 
 ActiveSupport::Notifications.subscribe("sql.active_record") do |*, sent|
