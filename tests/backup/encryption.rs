@@ -16,7 +16,7 @@ async fn restore_requires_the_secret_key() {
     let create = || scene.sterna_json(&["backup", "create", &scene.source, &sealed]);
     let public = create().env("KEY", PUBLIC_KEY).run().await;
     assert!(
-        public.code == 4 && public.to_string().contains("a public one"),
+        public.code == 4 && public.to_string().contains("is a public key"),
         "{public}"
     );
     let folder = scene.dir.path().join("archive");

@@ -68,7 +68,10 @@ async fn check_matches_direct_copy(kind: Kind) {
     let found = clone_with_rules(&lab, masked, &live, &never).run().await;
     assert_refused(&found, "people.low: is generated from mail");
     let found = lab.clone(&live, &never, &["--cast", "double*=smallint"]);
-    assert_refused(&found.run().await, "give the cast to `sterna restore`");
+    assert_refused(
+        &found.run().await,
+        "specify the cast when you run `sterna restore`",
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -180,7 +183,7 @@ async fn cross_engine_copy_rejects_column_generated_from_masked_one() {
         let mut rules = format!("[[table]]\nname = 'post'\n{}", column("text", redact));
         for source in [&live, &kept] {
             let found = clone_with_rules(&lab, &rules, source, &copy).run().await;
-            assert_refused(&found, "post.low: is generated from text, which is masked");
+            assert_refused(&found, "post.low: is generated from the masked column text");
             assert_eq!(found.stderr.contains("post.up:"), is_chained, "{found}");
         }
         rules += &column("low", redact);

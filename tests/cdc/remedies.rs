@@ -78,7 +78,8 @@ async fn all_unsupported_tables_are_reported_at_once() {
         source.exec(tables).await;
         let follow = || lab.follow(&source, &target, &["--complete"]);
         let refused = follow().run().await;
-        let way = { refused.stderr.lines() }.find_map(|line| line.split_once("without them: "));
+        let way = { refused.stderr.lines() }
+            .find_map(|line| line.split_once("exclude them from the job: "));
         let (_, options) = way.unwrap_or_else(|| panic!("{refused}"));
         let options: Vec<&str> = options.split(' ').collect();
         assert_eq!(options.len(), 6, "{refused}");
@@ -100,7 +101,10 @@ async fn table_that_cannot_be_reloaded_can_be_excluded() {
     let without = [&APPLY_DRIFT_ARGS[..], &["-x", "t", "--dropped", "drop"]].concat();
     let ended = job.complete(&without).await;
     ended.expect_ok();
-    assert!(ended.stdout.contains("t is followed no more"), "{ended}");
+    assert!(
+        ended.stdout.contains("t is no longer replicated"),
+        "{ended}"
+    );
     let both = "SELECT (SELECT count(*) FROM other) = 1 AND (SELECT count(*) FROM t) = 1";
     assert_eq!(job.target.query_bool(both).await, Ok(true));
 }
@@ -119,7 +123,10 @@ async fn adding_or_dropping_a_cascading_key_causes_a_reload() {
     let (source, target) = (&job.source, &job.target);
     // Omit --complete, because CDC must continue afterwards.
     let stopped = job.lab.follow(source, target, &[]).run().await;
-    for words in ["changes rows without logging", "--reload 't'"] {
+    for words in [
+        "cascaded changes are not written to the binlog",
+        "--reload 't'",
+    ] {
         assert!(stopped.stderr.contains(words), "{words}: {stopped}");
     }
     job.lab
@@ -145,7 +152,7 @@ async fn resumed_job_reports_a_pending_completion() {
         .ok()
         .await;
     let said = |words| ended.stderr.contains(words);
-    assert!(said("as an earlier run was asked to"), "{ended}");
+    assert!(said("as requested by a previous run"), "{ended}");
     assert!(!said("no worker"), "{ended}");
 }
 
@@ -194,7 +201,7 @@ async fn new_keyless_table_requires_a_replica_identity() {
     job.source.exec(&new).await;
     job.assert_stops(
         &APPLY_DRIFT_ARGS,
-        &["w could not be copied", "--set-replica-identity"],
+        &["w could not be reloaded", "--set-replica-identity"],
     )
     .await;
     job.assert_completes_equal(&[&APPLY_DRIFT_ARGS[..], &["--set-replica-identity"]].concat())
@@ -229,7 +236,7 @@ async fn a_renamed_table_stops_its_job_once() {
     job.source.exec(&["RENAME TABLE t TO w"]).await;
     let stopped = job.assert_stops(&[], &["--reload 't,w'"]).await;
     assert!(
-        !stopped.stderr.contains("the same change at the target"),
+        !stopped.stderr.contains("the same change on the target"),
         "{stopped}"
     );
     job.assert_completes_equal(&["--reload", "t,w", "--dropped", "drop"])
@@ -267,7 +274,7 @@ async fn undetectable_change_is_not_assumed_applied() {
         .assert_stops(&[], &["ST2015", "--reload 't,former'"])
         .await;
     assert!(
-        !stopped.stderr.contains("the same change at the target"),
+        !stopped.stderr.contains("the same change on the target"),
         "{stopped}"
     );
     job.assert_completes_equal(&["--reload", "t,former"]).await;
@@ -305,8 +312,11 @@ async fn appended_table_is_not_reloaded() {
         source,
         target,
     };
-    job.assert_stops(&appends, &["would take the place of both", "-x t"])
-        .await;
+    job.assert_stops(
+        &appends,
+        &["would also replace the rows that it did not write", "-x t"],
+    )
+    .await;
     assert_eq!(
         job.target.query_bool("SELECT count(*) = 2 FROM t").await,
         Ok(true)
@@ -340,7 +350,12 @@ async fn job_resumes_with_different_tls_options() {
         .env("PGSSLMODE", "disable")
         .ok()
         .await;
-    assert!(ended.stderr.contains("going on where"), "{ended}");
+    assert!(
+        ended
+            .stderr
+            .contains("resuming the job from the previous run"),
+        "{ended}"
+    );
 }
 
 /// The transaction is read once per table that it changes. The second time, its PREPARE precedes

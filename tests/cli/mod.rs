@@ -117,13 +117,16 @@ async fn verify_refuses_bad_input_before_it_reads() {
     for (words, said) in [
         (vec!["--sample", "0%"], "between 0.1% and 100%"),
         (vec!["--sample", "half"], "between 0.1% and 100%"),
-        (vec!["--rate", "fast"], "rows a second"),
+        (vec!["--rate", "fast"], "rows per second"),
         (vec!["--columns", "price"], "TABLE.COLUMN"),
         (vec!["-j", "shop"], "cannot be used with"),
         (vec!["--columns", "t.["], "is not a pattern"),
-        (vec!["--follow"], "verify copies nothing"),
+        (
+            vec!["--follow"],
+            "copy options cannot be used with `sterna verify`",
+        ),
         (vec!["--plan", "no/such/folder/plan.json"], "plan.json"),
-        (vec!["--html", "."], "is no file"),
+        (vec!["--html", "."], "is not a regular file"),
     ] {
         let mut line = vec!["verify", ends[0], ends[1]];
         line.extend(&words);
@@ -138,7 +141,7 @@ async fn check_verify_and_repair_have_usage_help() {
     let dir = TestDir::new();
     for (command, said) in [
         ("check", "sterna check mysql://"),
-        ("verify", "with 10 when something differs"),
+        ("verify", "10 if there are differences"),
         ("repair", "--dry-run"),
     ] {
         let help = Sterna::new(dir.path(), &["help", command]).ok().await;

@@ -159,7 +159,7 @@ async fn deleting_target_rows_requires_confirmation() {
     let (code, said) = typed("yes", "");
     assert_eq!(code, Some(0), "{said}");
     let (code, said) = typed("no", "--yes");
-    assert!(code == Some(0) && !said.contains("Go on?"), "{said}");
+    assert!(code == Some(0) && !said.contains("Continue?"), "{said}");
 }
 
 /// The error says that the plan is outdated, and its remedy works.

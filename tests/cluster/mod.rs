@@ -146,7 +146,7 @@ async fn pause_resume_and_cancel() {
     cluster.sterna(&["resume", "-j", "shop"]).ok().await;
     let committed = paused["partitions"]["committed"].as_u64();
     cluster
-        .wait_status("shop", "going on", secs(30), |status| {
+        .wait_status("shop", "the copy to resume", secs(30), |status| {
             status["partitions"]["committed"].as_u64() > committed
         })
         .await;
@@ -281,7 +281,7 @@ async fn sigterm_of_the_leader_hands_over() {
     let finished = process.finish(short_wait()).await;
     assert!([0, 143].contains(&finished.code), "{finished}");
     // Check the log, because an election timeout would also produce a new leader.
-    let handed_over = finished.stderr.contains("the leadership was handed over");
+    let handed_over = finished.stderr.contains("leadership transferred");
     assert!(handed_over, "{finished}");
 }
 

@@ -33,7 +33,7 @@ async fn removing_a_peer_never_breaks_the_quorum() {
     let leading = cluster.coordinators[lost.expect("ours")].process.as_ref();
     let said = leading.expect("it runs").err();
     let told = { said.lines() }
-        .filter(|line| line.contains("doesn't answer any more") && line.contains(&dead_name));
+        .filter(|line| line.contains("coordinator is unreachable") && line.contains(&dead_name));
     assert!(told.count() <= 1, "{said}");
     let remove = ["operator", "raft", "remove-peer", &dead_name];
     cluster.sterna(&remove).ok().await;
@@ -137,7 +137,7 @@ async fn embedded_coordinator_rejects_other_local_users() {
     let refused = other.uid(65_534).gid(65_534).output().await.expect("run");
     let words = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(4), "{words}");
-    assert!(words.contains("the user who runs it"), "{words}");
+    assert!(words.contains("user who started it"), "{words}");
     let own = Sterna::new(dir.path(), &["-C", &address, "jobs"])
         .ok()
         .await;
@@ -212,7 +212,7 @@ async fn slot_needed_by_a_job_cannot_be_dropped() {
     let copy = stalls(&hold).env("XDG_STATE_HOME", &dir.file("other"));
     let mut copy = copy.spawn();
     copy.wait_output("fault point stalls", short_wait()).await;
-    refused("is at work").await;
+    refused("is in use by a running job").await;
     hold.release();
     copy.finish(short_wait()).await.expect_ok();
     let own = ["--state-dir", &dir.file("state")];

@@ -23,8 +23,17 @@ async fn check_bulk_read(kind: Kind, user: &[&str]) {
 async fn assert_read_in_bulk(lab: &TestEnv, source: &Database) {
     let target = lab.database(Kind::Sqlite, "bulk").await;
     let finished = lab.copy(source, &target, &["-vv"]).await;
-    assert!(finished.stderr.contains("reads in bulk"), "{finished}");
-    assert!(!finished.stderr.contains("reads through"), "{finished}");
+    let logged = |messages: [&str; 2]| messages.iter().any(|text| finished.stderr.contains(text));
+    let bulk = [
+        "reading with the direct protocol client",
+        "reading through the bulk connection",
+    ];
+    let driver = [
+        "reading through the driver",
+        "reading through the SQL driver",
+    ];
+    assert!(logged(bulk), "{finished}");
+    assert!(!logged(driver), "{finished}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

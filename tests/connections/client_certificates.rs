@@ -63,16 +63,22 @@ async fn check_as_source_and_target(
     let copy = lab.database(Kind::Sqlite, "tgt").await;
     for (source, why) in [
         (&with_url_options(shop, ""), "error[ST2002]"),
-        (&showing("stranger.crt", "stranger.key"), "who signed"),
+        (
+            &showing("stranger.crt", "stranger.key"),
+            "does not trust the CA",
+        ),
         (
             &showing("own.crt", "stranger.key"),
-            "stranger.key is not the key of",
+            "stranger.key does not match certificate",
         ),
-        (&showing("own.crt", "locked.key"), "without a passphrase"),
+        (
+            &showing("own.crt", "locked.key"),
+            "no unencrypted PEM private key",
+        ),
         (&showing("ca.crt", "ca.crt"), "which Prisma calls sslcert"),
         (
             &showing("own.key", "own.key"),
-            "own.key holds no certificate",
+            "own.key contains no PEM certificate",
         ),
         (&showing("none.crt", "own.key"), "none.crt can't be read"),
     ] {
@@ -167,7 +173,9 @@ async fn mariadb_requires_a_client_certificate() {
     let open = Database { url, ..shop };
     let planned = plan(&lab, &open).env("HOME", &home).ok().await;
     assert!(
-        planned.stderr.contains("no certificate is shown"),
+        planned
+            .stderr
+            .contains("connecting without a client certificate"),
         "{planned}"
     );
 }

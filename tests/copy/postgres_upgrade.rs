@@ -54,11 +54,11 @@ async fn incompatibilities_are_reported_early_and_the_rest_is_migrated() {
         assert_eq!(refused.code, 8, "{refused}");
         let named = [
             "index plainly of visit",
-            "late(text) for visit",
+            "late(text), used by visit",
             "-x 'materialized view totals'",
         ];
         assert!(
-            !refused.to_string().contains("picky(text) for"),
+            !refused.to_string().contains("picky(text), used by"),
             "{refused}"
         );
         for word in named.into_iter().chain(["ALTER FUNCTION", left_out[1]]) {

@@ -207,7 +207,10 @@ async fn tls_only_postgres_behind_a_pooler() {
     for (from, to) in [(&pool, &copy), (&file, &pool)] {
         let refused = lab.clone(from, to, &[]).run().await;
         assert_ne!(refused.code, 0, "{refused}");
-        assert!(refused.stderr.contains("a pooler is in front"), "{refused}");
+        assert!(
+            refused.stderr.contains("goes through a pooler"),
+            "{refused}"
+        );
     }
     let changes = async {
         server.sql("shop", "INSERT INTO visit VALUES (2)");

@@ -80,7 +80,7 @@ async fn check_triggers_do_not_fire(kind: Kind) {
     if !drops.is_empty() {
         let refused = repair("first").run().await;
         assert_eq!(refused.code, 8, "{refused}");
-        assert!(refused.stderr.contains("trigger made of item"), "{refused}");
+        assert!(refused.stderr.contains("trigger made on item"), "{refused}");
         target.exec(drops).await;
     }
     repair("second").ok().await;

@@ -17,11 +17,11 @@ const ALLOWED_SQLITE: &[AllowedDifference] = &[];
 const ALLOWED_MYSQL: &[AllowedDifference] = &[
     (
         "TABLE eng_memory",
-        "MEMORY knows no prepared transaction: it is made as InnoDB",
+        "MEMORY does not support prepared transactions, so the table is created as InnoDB",
     ),
     (
         "TABLE eng_myisam",
-        "MyISAM knows no transaction at all: it is made as InnoDB",
+        "MyISAM does not support transactions, so the table is created as InnoDB",
     ),
 ];
 const ALLOWED_POSTGRES: &[AllowedDifference] = &[];

@@ -78,7 +78,7 @@ async fn cross_database_view_reads_the_target_database() {
     let all = [bill, first, abs, &view, &pairs, &typed, &trigger];
     source.exec(&all).await;
     let copied = lab.clone(&source, &target, &[]).ok().await;
-    let named = format!("procedure more names the database {}", source.name);
+    let named = format!("procedure more refers to database {}", source.name);
     assert!(copied.stdout.contains(&named), "{copied}");
     target.exec(&["INSERT INTO bill VALUES (3)"]).await;
     let all = target
@@ -132,13 +132,14 @@ async fn orphan_rows_are_copied_and_reported() {
     let plan = Sterna::new(lab.dir.path(), &["plan", &source.url, &target.url]);
     let plan = plan.ok().await;
     assert!(
-        plan.stdout.contains("2 rows of bill have no row in person"),
+        plan.stdout
+            .contains("2 rows of bill have no parent row in person"),
         "{plan}"
     );
     let copied = lab.clone(&source, &target, &[]).ok().await;
     let (_, mend) = copied
         .stdout
-        .split_once("After they are mended: ")
+        .split_once("After fixing the rows, run: ")
         .expect("a note");
     let mend = mend.lines().next().expect("a statement");
     let mut conn = target.pg().await;
@@ -173,7 +174,7 @@ async fn a_key_with_a_generated_column_is_copied() {
     let rows = "INSERT INTO item (id, name) VALUES (1, 'a'), (2, 'b')";
     source.exec(&[made.as_str(), &table, rows]).await;
     let copied = lab.copy(&source, &target, &[]).await;
-    assert!(copied.stdout.contains("a tablespace"), "{copied}");
+    assert!(copied.stdout.contains("a custom TABLESPACE"), "{copied}");
     let verified = Sterna::new(lab.dir.path(), &["verify", &source.url, &target.url]);
     verified
         .args(&["--state-dir", &lab.dir.file("v")])

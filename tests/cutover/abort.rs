@@ -115,7 +115,9 @@ async fn check_late_table(engine: Engine) {
         hold.release();
     };
     let (undone, ()) = tokio::join!(scene.run(&["cutover", "--yes", "--wait"]), meanwhile);
-    let is_named = undone.stderr.contains("table late is at the source by now");
+    let is_named = undone
+        .stderr
+        .contains("table late now exists on the source");
     assert!(undone.code == EXIT_ABORTED && is_named, "{undone}");
     scene.run(&["reload", "-t", "late"]).await.expect_ok();
     let dir = scene.complete().await;

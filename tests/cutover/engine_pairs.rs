@@ -163,7 +163,10 @@ async fn assert_writes_blocked(side: &Database) {
         "UPDATE customer SET name = 'late'",
         "DELETE FROM bill",
     ] {
-        let told = session.run(sql).await.expect_err("it isn't the authority");
+        let told = session
+            .run(sql)
+            .await
+            .expect_err("the inactive side rejects writes");
         assert!(told.contains("Sterna moves this database"), "{told}");
     }
     session.close().await;
@@ -321,7 +324,7 @@ async fn check_unrepresentable_value() {
         let why = status["cutover"]["reverse"]["failure"].to_string();
         assert!(why.contains("bill") && why.contains("infinity"), "{why}");
         let refused = scene.run(&["reverse", "--yes"]).await;
-        assert!(refused.stderr.contains("by another job"), "{refused}");
+        assert!(refused.stderr.contains("with a new job"), "{refused}");
         // `resume` must not make failback available again.
         scene.run(&["resume"]).await.expect_ok();
     }

@@ -30,7 +30,7 @@ async fn assert_all_obstacles_listed(scene: &CutoverFixture, pair: &DatabasePair
     let refused = scene.run(&["cutover", "--yes"]).await;
     stranger.close().await;
     assert_eq!(refused.code, EXIT_ABORTED, "{refused}");
-    for named in ["never compared", "other-writers"] {
+    for named in ["have not been verified", "other-writers"] {
         assert!(refused.stderr.contains(named), "{named}: {refused}");
     }
 }

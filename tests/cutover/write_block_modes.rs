@@ -20,7 +20,7 @@ async fn check_read_only_block() {
     scene.switch("cutover").await;
     let mut session = HeldSession::connect(source).await;
     let refused = session.run("INSERT INTO word VALUES ('late', 0)").await;
-    let told = refused.expect_err("it isn't the authority");
+    let told = refused.expect_err("the inactive side rejects writes");
     assert!(told.contains("read-only transaction"), "{told}");
     session.close().await;
     // Reverse replication can still write to the read-only source.
@@ -78,7 +78,7 @@ async fn check_manual_block() {
         .await;
     let why = status["cutover"]["failure"].to_string();
     assert!(
-        why.contains("wrote to word") && why.contains("go on"),
+        why.contains("table word was modified") && why.contains("go on"),
         "{why}"
     );
     let last = pair.run_writes(source, last).await;
@@ -93,7 +93,9 @@ async fn check_manual_block() {
     scene.switch("reverse").await;
     let status = scene.run(&["cutover", "status"]).await;
     assert!(
-        status.stdout.contains("write at the source go on"),
+        status
+            .stdout
+            .contains("resume the writers that you stopped on the source"),
         "{status}"
     );
     pair.run_writes(source, last).await;
@@ -138,7 +140,7 @@ async fn check_hook_block() {
     let early = scene.run(&["complete", "--yes"]).await;
     let at = |text: &str| early.stderr.find(text).unwrap_or_else(|| panic!("{early}"));
     assert!(
-        at("removed: the gate at the target") < at("error["),
+        at("removed: the write block on the target") < at("error["),
         "{early}"
     );
     refuses(0);

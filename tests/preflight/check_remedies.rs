@@ -28,7 +28,7 @@ async fn a_job_is_refused_by_a_check_and_runs_after_its_fix() {
     assert!(
         refused
             .stderr
-            .contains("privileges (target): the user lacks CREATE, DROP"),
+            .contains("privileges (target): the user lacks these privileges: CREATE, DROP"),
         "{refused}"
     );
     let report = checked.json();
@@ -67,8 +67,8 @@ async fn objects_of_other_definers_are_created_without_super() {
     let target = root.replace("//root@", "//master@");
     let dir = TestDir::new();
     for (exit, said) in [
-        (4, "the user lacks CREATE VIEW"),
-        (8, "the server refuses function twice"),
+        (4, "the user lacks these privileges: CREATE VIEW"),
+        (8, "the server will refuse to create function twice"),
     ] {
         let refused = clone(&dir, &source, &target).run().await;
         assert_eq!(refused.code, exit, "{refused}");

@@ -235,7 +235,7 @@ async fn keyless_tables_are_copied_and_their_split_is_reported() {
     let said = plan(&lab, &from, &to).args(&["--target-mode", "recreate"]);
     let said = said.ok().await.stdout;
     assert!(
-        said.contains("whole: no usable key, one snapshot"),
+        said.contains("not split: no usable key, read in one snapshot"),
         "{said}"
     );
 }
@@ -269,7 +269,7 @@ async fn a_narrow_terminal_gets_short_lines() {
         .split("\nestimate")
         .nth(1)
         .expect("an estimate");
-    assert!(estimate.contains("a guess"), "{planned}");
+    assert!(estimate.contains("rough estimate"), "{planned}");
     for line in estimate.lines() {
         assert!(line.chars().count() <= 60, "{line:?} in {planned}");
     }

@@ -47,10 +47,10 @@ async fn index_and_constraint_name_conflicts_are_rejected() {
     let index = "CREATE INDEX taken ON t (v)";
     let key = "ALTER TABLE t ADD CONSTRAINT taken FOREIGN KEY (v) REFERENCES t (id)";
     for (from, to, part, word) in [
-        (Kind::Postgres, Kind::Postgres, "", "index t_pkey"),
-        (Kind::Mariadb, Kind::Postgres, index, "index taken"),
-        (Kind::Postgres, Kind::Mariadb, key, "foreign key taken"),
-        (Kind::Sqlite, Kind::Sqlite, index, "index taken"),
+        (Kind::Postgres, Kind::Postgres, "", "index name t_pkey"),
+        (Kind::Mariadb, Kind::Postgres, index, "index name taken"),
+        (Kind::Postgres, Kind::Mariadb, key, "foreign key name taken"),
+        (Kind::Sqlite, Kind::Sqlite, index, "index name taken"),
     ] {
         let (lab, source, target) = create_databases(from, to).await.expect("never off");
         let parts: Vec<&str> = [part].into_iter().filter(|sql| !sql.is_empty()).collect();
@@ -58,7 +58,7 @@ async fn index_and_constraint_name_conflicts_are_rejected() {
         target
             .exec(&[&[TABLE], &parts[..], &["ALTER TABLE t RENAME TO old"]].concat())
             .await;
-        assert_rejected_early(&lab, &source, &target, &[word, "old has one"]).await;
+        assert_rejected_early(&lab, &source, &target, &[word, "table old already uses"]).await;
     }
 }
 
@@ -80,7 +80,7 @@ async fn missing_extension_and_locale_are_rejected() {
         &lab,
         &source,
         &target,
-        &["install the extension elsewhere", "xx_XX"],
+        &["install extension elsewhere", "xx_XX"],
     )
     .await;
 }
@@ -92,7 +92,13 @@ async fn conflicting_target_view_is_rejected() {
         .expect("never off");
     source.exec(&["CREATE VIEW w AS SELECT v FROM t"]).await;
     target.exec(&["CREATE VIEW w AS SELECT 1"]).await;
-    assert_rejected_early(&lab, &source, &target, &["view w is at the target already"]).await;
+    assert_rejected_early(
+        &lab,
+        &source,
+        &target,
+        &["view w already exists on the target"],
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,11 +124,11 @@ async fn objects_with_unmigrated_dependencies_are_reported() {
     target.exec(&[operator]).await;
     let ended = lab.copy(&source, &target, &["-x", "u"]).await;
     for note in [
-        "view near needs foreign table far",
-        "view nearer needs foreign table far",
-        "function of_u() needs table u",
-        "function own() needs language own",
-        "trigger own on t needs language own",
+        "view near depends on foreign table far",
+        "view nearer depends on foreign table far",
+        "function of_u() depends on table u",
+        "function own() depends on language own",
+        "trigger own on t depends on language own",
     ] {
         assert!(ended.stdout.contains(note), "{note}: {ended}");
     }
@@ -167,7 +173,7 @@ async fn invalid_source_view_is_reported() {
         ])
         .await;
     let ended = lab.copy(&source, &target, &[]).await;
-    assert!(ended.stdout.contains("view stale doesn't work"), "{ended}");
+    assert!(ended.stdout.contains("view stale is invalid"), "{ended}");
     assert!(!ended.stdout.contains("view whole"), "{ended}");
     let made = "SELECT count(*) = (SELECT count(*) FROM t) FROM whole";
     assert_eq!(target.query_bool(made).await, Ok(true));
@@ -290,16 +296,20 @@ async fn source_constraint_violations_are_reported() {
         };
         let sound = "INSERT INTO c VALUES (1, 1), (2, NULL)";
         source.exec(&[key, positive, sound]).await;
-        assert!(!said("plan").await.contains("rows break"));
+        assert!(!said("plan").await.contains("rows violate"));
         let broken = format!("INSERT INTO c VALUES (3, 9), ({id}, 9)");
         source.exec(&[unseen, &broken]).await;
         for command in ["check", "plan"] {
             let said = said(command).await;
             assert!(
-                said.contains("2 rows break the foreign key c_t of c"),
+                said.contains("2 rows violate foreign key c_t of table c"),
                 "{said}"
             );
-            assert_eq!(said.contains("1 rows break the CHECK"), id < 0, "{said}");
+            assert_eq!(
+                said.contains("1 rows violate the constraint CHECK"),
+                id < 0,
+                "{said}"
+            );
         }
     }
 }
@@ -357,8 +367,13 @@ async fn objects_are_excluded_by_kind_and_name() {
         "*_one",
     ];
     let said = lab.clone(&source, &target, &args).ok().await.to_string();
-    assert!(said.contains("view old_one is left out"), "{said}");
-    assert_eq!(said.matches("nothing is left out by").count(), 1, "{said}");
+    assert!(said.contains("view old_one is excluded"), "{said}");
+    assert_eq!(
+        said.matches("has no effect: no source table matches it")
+            .count(),
+        1,
+        "{said}"
+    );
     let views =
         "SELECT string_agg(relname, ' ') FROM pg_class WHERE relname ~ '^(old|new)_(one|two)'";
     assert_eq!(query_strings(&target, views).await, ["new_one"]);
@@ -379,7 +394,12 @@ async fn rejected_table_is_planned_again() {
         .await;
     let clone = || lab.clone(&source, &target, &["--target-mode", "recreate"]);
     let refused = clone().run().await;
-    assert!(refused.stderr.contains("or change the source"), "{refused}");
+    assert!(
+        refused
+            .stderr
+            .contains("or change the definition on the source"),
+        "{refused}"
+    );
     source.exec(&["ALTER TABLE t DROP odd"]).await;
     clone().ok().await;
 }

@@ -11,7 +11,7 @@ use super::script::{KnownBug, RunMode, RunScript, ScriptStage, engine_name};
 
 /// Loads the scripts of the known bugs, sorted by file name.
 pub fn load_known_bugs() -> Vec<(String, RunScript)> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/storm/known");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/random/known");
     let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let mut all: Vec<(String, RunScript)> = files
         .map(|file| {

@@ -207,7 +207,7 @@ async fn check_table_view_swap(kind: Kind) {
     let advice = refused
         .stderr
         .lines()
-        .find_map(|line| line.split_once("there: "));
+        .find_map(|line| line.split_once("run on the target: "));
     let (_, removal) = advice.unwrap_or_else(|| panic!("{refused}"));
     target.exec(&removal.split("; ").collect::<Vec<_>>()).await;
     clone(&source, &target, "recreate", "").await.expect_ok();

@@ -80,7 +80,7 @@ async fn values_too_long_for_an_index_are_reported_before_the_copy() {
         };
         let stopped = clone().run().await;
         assert!(
-            stopped.stderr.contains("make an index \"by_url\""),
+            stopped.stderr.contains("create index \"by_url\""),
             "{stopped}"
         );
         target
@@ -113,7 +113,7 @@ async fn overlong_primary_key_is_reported_with_a_remedy() {
     let clone = || asked("clone").args(&["--state-dir", &lab.dir.file("state")]);
     let stopped = clone().run().await;
     assert!(
-        stopped.stderr.contains("leave the table out with -x"),
+        stopped.stderr.contains("exclude the table with -x"),
         "{stopped}"
     );
     clone()
@@ -144,13 +144,13 @@ async fn postgres_keys_are_adapted_for_mysql_or_reported() {
     );
     source.exec(&[parts]).await;
     let both = [
-        "twice_x_x_fkey of twice is not made: it has one column twice",
-        "of wide is not made: a table of the target has 64 at most",
+        "twice_x_x_fkey of twice is not created: it lists the same column twice",
+        "of wide is not created: the target allows at most 64 indexes",
     ];
     let of_mysql = [
-        "twice_id_fkey of twice is not made",
-        "index whole of wide is not made",
-        "index finding of wide is shorter",
+        "twice_id_fkey of twice is not created",
+        "index whole of wide is not created",
+        "index finding of wide is truncated",
     ];
     for (to, more) in [(Kind::Mariadb, &[][..]), (Kind::Mysql9, &of_mysql)] {
         let target = copy_with_notes(&lab, &source, to, &[&both, more].concat()).await;
@@ -181,7 +181,7 @@ async fn invalid_sqlite_foreign_keys_are_reported() {
         "CREATE TABLE four (id integer PRIMARY KEY, x int REFERENCES bare)",
     ];
     source.exec(&tables).await;
-    let notes = ["one", "two", "three", "four"].map(|table| format!("of {table} is not made"));
+    let notes = ["one", "two", "three", "four"].map(|table| format!("of {table} is not created"));
     for to in [Kind::Postgres, Kind::Mariadb] {
         copy_with_notes(&lab, &source, to, &notes.each_ref().map(String::as_str)).await;
     }
@@ -213,11 +213,11 @@ async fn mariadb_keys_are_adapted_for_mysql_or_reported() {
     ];
     source.exec(&tables).await;
     let notes = [
-        "old of narrow is not made",
+        "old of narrow is not created",
         "base of child: ON DELETE CASCADE becomes NO ACTION",
-        "typed of child is not made",
-        "made of seen is not made",
-        "index finding of wide is shorter",
+        "typed of child is not created",
+        "made of seen is not created",
+        "index finding of wide is truncated",
     ];
     let target = copy_with_notes(&lab, &source, Kind::Mysql9, &notes).await;
     assert_foreign_key_violation(&target, "INSERT INTO child (id, p) VALUES (2, 9)").await;
@@ -252,7 +252,7 @@ async fn versioned_table_with_a_key_default_is_copied() {
         &lab,
         &source,
         Kind::Sqlite,
-        &["t.id: the default is left out"],
+        &["t.id: the default is not migrated"],
     )
     .await;
     let target = copy_with_notes(&lab, &source, Kind::Mariadb, &[]).await;

@@ -148,7 +148,9 @@ async fn enum_values_altered_by_the_target_stop_the_job() {
         .exec(&["CREATE TABLE t (id int PRIMARY KEY, v enum('a ') CHARSET binary)"])
         .await;
     let refused = lab.clone(&source, &target, &[]).run().await;
-    let is_named = refused.stderr.contains("makes enum('a') of enum('a ')");
+    let is_named = refused
+        .stderr
+        .contains("created type enum('a') instead of enum('a ')");
     assert!(refused.code != 0 && is_named, "{refused}");
 }
 

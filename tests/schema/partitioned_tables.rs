@@ -85,7 +85,7 @@ async fn excluding_a_parent_stops_cdc_of_its_partitions() {
     source.exec(&more).await;
     let job = lab.follow(&source, &target, &["-x", "visit", "--complete"]);
     let ended = job.ok().await;
-    assert!(ended.stdout.contains("is followed no more"), "{ended}");
+    assert!(ended.stdout.contains("is no longer replicated"), "{ended}");
     assert_holds(
         &target,
         "count(*) = 2 AND EXISTS (SELECT FROM other) FROM visit",
@@ -98,7 +98,10 @@ async fn partition_requires_its_parent_on_the_target() {
     let (lab, source, target) = create_databases().await;
     let refused = lab.clone(&source, &target, &["-t", "early"]).run().await;
     assert!(
-        refused.code == 8 && refused.stderr.contains("choose -t visit"),
+        refused.code == 8
+            && refused
+                .stderr
+                .contains("select the parent table with -t visit"),
         "{refused}"
     );
     lab.copy(&source, &target, &["-t", "visit", "-x", "early"])

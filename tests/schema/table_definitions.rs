@@ -122,7 +122,10 @@ async fn into_existing_tables_with_different_types() {
     let copied = lab.copy(&source, &target, &["--target-mode", "truncate"]);
     let copied = copied.await;
     // The target's different types must not be reported as a source schema change.
-    assert!(!copied.stdout.contains("by now"), "{copied}");
+    assert!(
+        !copied.stdout.contains("after the job was planned"),
+        "{copied}"
+    );
     assert_all_true(
         &target,
         &[
@@ -289,7 +292,7 @@ async fn from_postgres_with_a_mapped_schema() {
     ];
     let copying = clone(&lab.dir, &source.url, &target.url).args(&args);
     let copied = copying.args(&limits).ok().await;
-    assert!(copied.stderr.contains("at most 150kB/s"), "{copied}");
+    assert!(copied.stderr.contains("rate limit of 150kB/s"), "{copied}");
     lab.no_leftovers(&target).await;
     target
         .exec(&["INSERT INTO crm.person DEFAULT VALUES"])
@@ -351,9 +354,12 @@ async fn changed_column_order_of_a_child_table_is_reported() {
         .await;
     let said = lab.copy(&source, &target, &[]).await.to_string();
     assert!(
-        said.contains("early gets its columns in another order"),
+        said.contains("early has a different column order"),
         "{said}"
     );
-    assert!(!said.contains("late gets its columns"), "{said}");
+    assert!(
+        !said.contains("late has a different column order"),
+        "{said}"
+    );
     assert_all_true(&target, &["SELECT own = 2 AND later = 3 FROM early"]).await;
 }

@@ -239,7 +239,7 @@ async fn invalid_rules_are_all_reported_before_any_change() {
         "ST2010",
         "agee",
         "mial",
-        "2 columns are called note",
+        "2 columns would be named note",
         "visits",
     ] {
         assert!(finished.stderr.contains(part), "{part}: {finished}");
@@ -266,7 +266,7 @@ async fn row_error_stops_the_job_without_revealing_masked_values() {
             "[[table]]\nname = \"people\"\n[[table.column]]\nname = \"mail\"\nmask = { redact = \"x\" }\n\
              [[table.computed]]\nname = \"n\"\ntype = \"integer\"\nexpression = \"mail == null ? 0 : int(mail)\"\n",
             "ST4003",
-            ["people.n", "int() can't take the value"],
+            ["people.n", "invalid argument value for int()"],
         ),
     ] {
         let path = dir.file(&format!("{state}.db"));
@@ -480,7 +480,7 @@ async fn partitions_of_mariadb_stay_unless_their_column_is_renamed_or_masked() {
         let job = write_job_file(&lab.dir, &source.url, &target.url, &rule);
         let done = clone(&lab.dir, &job, &target.name).ok().await;
         assert_eq!(
-            done.stdout.contains("its partitions are left out"),
+            done.stdout.contains("table partitioning is omitted"),
             partitions == 0,
             "{done}"
         );

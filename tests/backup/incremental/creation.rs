@@ -24,7 +24,9 @@ fn backup_name(report: &Value) -> String {
 async fn assert_rejects_other_database(lab: &TestEnv, archive: &Database) {
     let other = lab.database(Kind::Postgres, "other").await;
     let mixed = lab.clone(&other, archive, &[]).run().await;
-    let says = mixed.stderr.contains("an archive of its own");
+    let says = mixed
+        .stderr
+        .contains("a separate archive for each database");
     assert!(mixed.code != 0 && says, "{mixed}");
 }
 
@@ -78,7 +80,7 @@ async fn chain_is_created_resumed_pruned_and_checked() {
     let altered = create(&["--since", "latest"]).run().await;
     let says = |what: &str| altered.stderr.contains(what);
     assert!(
-        says("a has other columns") && says("--keep-log"),
+        says("a has different columns") && says("--keep-log"),
         "{altered}"
     );
 
@@ -93,9 +95,7 @@ async fn chain_is_created_resumed_pruned_and_checked() {
     assert_eq!(checked.code, 12, "{checked}");
     let says = |what: String| checked.stderr.contains(&what);
     assert!(
-        says(format!(
-            "{next}: {full}, from which it goes on, isn't there"
-        )),
+        says(format!("{next}: its parent backup {full} is missing")),
         "{checked}"
     );
     assert!(says(format!("--backup {other}")), "{checked}");

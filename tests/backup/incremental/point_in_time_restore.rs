@@ -85,7 +85,7 @@ async fn chain_restores_to_a_point_in_time() {
     source.exec(AFTER_RESTORE_POINT).await;
     back_up(&lab, &source, &archive, &["--since", "latest"]).await;
     let early = restore(&lab, &archive, &target, "2020-01-01").run().await;
-    let says = "tells of every moment from";
+    let says = "can be restored to any point from";
     assert!(early.code == 6 && early.stderr.contains(says), "{early}");
     restore(&lab, &archive, &target, &time).ok().await;
     // Remove the replication objects that the source keeps for later incremental backups.

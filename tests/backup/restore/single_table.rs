@@ -35,7 +35,7 @@ async fn check_single_table_restore(
     let empty = lab.database(kind, "some_copy").await;
     let copied = lab.copy(&archive, &empty, &["-t", "lost"]).await;
     assert!(
-        copied.stdout.contains("view of_view is left out"),
+        copied.stdout.contains("view of_view is omitted"),
         "{copied}"
     );
     assert_eq!(empty.query_bool(is_back).await, Ok(true));

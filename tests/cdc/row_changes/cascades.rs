@@ -257,7 +257,7 @@ async fn children_are_reloaded_after_missed_cascades() {
         if drift == "stop" {
             forum.complete(&[]).run().await;
             let told = forum.complete(&["--reload", "member"]).run().await;
-            let why = "while member was copied again, to post, remark, tag, visit, vote";
+            let why = "while member was reloaded, which affects post, remark, tag, visit, vote";
             assert!(told.stderr.contains(why), "{told}");
         }
         let ended = forum.complete(&["--drift", "apply"]).run().await;
@@ -307,7 +307,7 @@ async fn replayed_backup_is_consistent_or_fails_on_a_cascade() {
         .await;
     assert_eq!(failed.code, 1, "{failed}");
     assert!(
-        failed.stderr.contains("a row of member was deleted"),
+        failed.stderr.contains("a row of table member was deleted"),
         "{failed}"
     );
     backup("c").args(&["--cancel"]).run().await;
@@ -319,8 +319,8 @@ async fn unsupported_cascades_are_rejected_before_copying() {
     let forum = ForumFixture::new(Kind::Sqlite).await;
     let filter = "table=[{ name = \"member\", filter = \"id > 3\" }]";
     for (args, why) in [
-        (["--set", filter], "rules leave out rows"),
-        (["--target-mode", "append"], "rows of others"),
+        (["--set", filter], "rules filter rows"),
+        (["--target-mode", "append"], "rows from other sources"),
     ] {
         let refused = forum.lab.clone(&forum.source, &forum.target, &args);
         let refused = refused.args(&["--follow"]).run().await;
@@ -333,7 +333,7 @@ async fn unsupported_cascades_are_rejected_before_copying() {
     assert!(
         planned
             .stdout
-            .contains("what ON DELETE CASCADE does to vote"),
+            .contains("changes that ON DELETE CASCADE makes to vote"),
         "{planned}"
     );
 }

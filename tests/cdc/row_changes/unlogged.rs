@@ -81,7 +81,7 @@ async fn rows_that_mariadb_does_not_log() {
     let told = async {
         let (_, _, ended) = complete_after_change(&lab, Kind::Mariadb, &unlogged).await;
         assert_eq!(ended.code, EXIT_ROWS_DIFFER, "{ended}");
-        for word in ["ST6001", "secret", "1 missing", "1 too many", "1 different"] {
+        for word in ["ST6001", "secret", "1 missing", "1 extra", "1 different"] {
             assert!(ended.stderr.contains(word), "{word} isn't told: {ended}");
         }
     };
@@ -164,9 +164,9 @@ async fn final_verification_reads_the_change_log_once() {
     ended.expect_ok();
     let reads = ended
         .stderr
-        .matches("the last proof reads the source's log");
+        .matches("final verification is scanning the source's change log");
     assert_eq!(reads.count(), 1, "{ended}");
-    let told = ended.stdout.matches("written since").count();
+    let told = ended.stdout.matches("no, source changed").count();
     assert!(told + 1 >= TABLES, "{ended}");
 }
 
@@ -205,7 +205,7 @@ async fn final_verification_reports_a_later_statement_event() {
     hold.release();
     let stopped = last.finish(short_wait()).await;
     assert!(
-        stopped.stderr.contains("can't be proven") && stopped.stderr.contains("VALUES (2)"),
+        stopped.stderr.contains("cannot verify table") && stopped.stderr.contains("VALUES (2)"),
         "{stopped}"
     );
     lab.follow(&source, &target, &["--complete", "--reload", "a,b"])

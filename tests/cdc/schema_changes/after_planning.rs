@@ -137,7 +137,7 @@ async fn remedy_works_for_a_table_dropped_before_verification() {
     let job = lab.clone(&source, &target, &["--no-replay"]);
     let drop = format!("DROP TABLE {table}");
     let ended = run_with_changes(job, "objects-midway", &source, &[&drop]).await;
-    let advice = format!("{drop} at the target, then sterna verify ");
+    let advice = format!("{drop} on the target, then run sterna verify ");
     assert!(ended.stderr.contains(&advice), "{ended}");
     target.exec(&[drop]).await;
     let verify = ["verify", &source.url, &target.url];
@@ -161,7 +161,7 @@ async fn one_reload_resolves_a_cdc_table_dropped_before_verification() {
     let ended = run_with_changes(job(), "objects-midway", &source, &["DROP TABLE u CASCADE"]).await;
     assert!(ended.stderr.contains("--reload 'u'"), "{ended}");
     let ended = job().args(&["--reload", "u"]).ok().await;
-    let note = "u is gone at the source, the target's stays as it was";
+    let note = "u no longer exists on the source; the target table is left unchanged";
     assert!(ended.stdout.contains(note), "{ended}");
 }
 
@@ -270,7 +270,9 @@ async fn column_type_change_fails_the_job_without_replay() {
         let job = || Sterna::new(lab.dir.path(), &clone).args(options);
         let change = format!("ALTER TABLE t {change}");
         let ended = run_with_changes(job(), "worker-before-begin", &source, &[&change]).await;
-        let named = ended.stderr.contains("column t.v got another type");
+        let named = ended
+            .stderr
+            .contains("type or character set of column t.v changed");
         assert!(ended.code == 1 && named, "{ended}");
         job().args(&["--target-mode", "recreate"]).ok().await;
         row_diff::assert_same(&source, &target, &[]).await;
@@ -299,7 +301,9 @@ async fn unlogged_column_type_change_fails_the_job() {
             &format!("ALTER TABLE t MODIFY v {change}"),
         ];
         let ended = run_with_changes(job(), "worker-before-begin", &source, &change).await;
-        let named = ended.stderr.contains("column t.v got another type");
+        let named = ended
+            .stderr
+            .contains("type or character set of column t.v changed");
         assert!(named && ended.stderr.contains("--reload 't'"), "{ended}");
         job().args(&["--reload", "t"]).ok().await;
         row_diff::assert_same(&source, &target, &[]).await;
@@ -317,9 +321,14 @@ async fn column_type_change_stops_an_append() {
     let job = || lab.follow(&source, &target, &["--target-mode", "append"]);
     let change = ["ALTER TABLE t ALTER v TYPE real"];
     let ended = run_with_changes(job(), "inspect-midway", &source, &change).await;
-    let named = ended.stderr.contains("column t.v got another type");
+    let named = ended
+        .stderr
+        .contains("type or character set of column t.v changed");
     assert!(ended.code == 1 && named, "{ended}");
-    assert!(ended.stderr.contains("the rows of others"), "{ended}");
+    assert!(
+        ended.stderr.contains("rows that this job did not write"),
+        "{ended}"
+    );
     assert_eq!(
         target.query_bool("SELECT count(*) = 0 FROM t").await,
         Ok(true)
@@ -377,7 +386,7 @@ async fn sqlite_column_renamed_before_cdc_starts_is_reported() {
     let job = || lab.follow(&source, &target, &["--complete"]);
     let change = ["ALTER TABLE t RENAME COLUMN v TO w"];
     let ended = run_with_changes(job(), "inspect-midway", &source, &change).await;
-    let named = ended.stderr.contains("column t.v was dropped, or got");
+    let named = ended.stderr.contains("column t.v was dropped or renamed");
     assert!(ended.code == 1 && named, "{ended}");
     // The target tables exist by now, and must not block a rerun after the source is fixed.
     source.exec(&["ALTER TABLE t RENAME COLUMN w TO v"]).await;

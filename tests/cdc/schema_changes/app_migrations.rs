@@ -276,5 +276,5 @@ async fn inheritance_mismatch_is_reported() {
     let compared = Sterna::new(lab.dir.path(), &verify);
     let compared = compared.run().await;
     assert_eq!(compared.code, 10, "{compared}");
-    assert!(compared.stdout.contains("an heir"), "{compared}");
+    assert!(compared.stdout.contains("a child table"), "{compared}");
 }

@@ -91,8 +91,8 @@ async fn unapplied_schema_changes_are_reported() {
     source.exec(&alter).await;
     let ended = lab.follow(&source, &target, &["--complete"]).ok().await;
     for told in [
-        "index i of t is gone",
-        "foreign_key t_p of t is gone",
+        "index i of t was dropped on the source",
+        "foreign_key t_p of t was dropped on the source",
         "default n of t is",
         "check u is",
     ] {
@@ -243,7 +243,9 @@ async fn referenced_sqlite_table_is_not_dropped() {
     let there = "SELECT name FROM sqlite_master WHERE name GLOB '[a-d]' ORDER BY name";
     assert_eq!(query_strings(&target, there).await, ["a", "d"], "{ended}");
     assert!(
-        ended.to_string().contains("a stays at the target"),
+        ended
+            .to_string()
+            .contains("table a was dropped on the source but is kept on the target"),
         "{ended}"
     );
 }

@@ -152,7 +152,7 @@ async fn unapplied_comment_is_reported() {
             .follow(&source, &target, &APPLY_DRIFT_ARGS)
             .args(&["--complete"]);
         let ended = ended.ok().await;
-        let is_named = |line: &str| line.contains("of today") && line.contains("not carried");
+        let is_named = |line: &str| line.contains("of today") && line.contains("not migrated");
         assert!(ended.stdout.lines().any(is_named), "{ended}");
     }
 }
@@ -180,7 +180,8 @@ async fn foreign_key_no_longer_valid_on_the_target_is_reported() {
         .follow(&source, &target, &APPLY_DRIFT_ARGS)
         .args(&["--complete"]);
     let ended = ended.ok().await;
-    let note = "the foreign key c_u of c is not made: u has no unique key on id";
+    let note =
+        "foreign key c_u of c is not created: the referenced table u has no unique key on id";
     assert!(ended.stdout.contains(note), "{ended}");
     row_diff::assert_same(&source, &target, &[]).await;
 }

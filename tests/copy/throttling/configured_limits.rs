@@ -90,7 +90,7 @@ async fn job_pauses_for_each_throttle_condition_and_reports_it() {
         .await;
     let told = status["limited_by"].as_str().unwrap_or_default();
     assert!(
-        told.contains("busy") && told.contains("100, critical from 50 on"),
+        told.contains("busy") && told.contains("is 100 (critical limit 50)"),
         "{told}"
     );
     let (_, metrics) = http_get(&cluster.coordinators[0].http, "/metrics")
@@ -129,7 +129,9 @@ async fn verification_obeys_the_rate_limit() {
         .spawn();
     // This text appears only after a range has waited for the rate limit. Elapsed time is
     // unreliable on a busy machine.
-    running.wait_output("at most 3k rows/s", short_wait()).await;
+    running
+        .wait_output("rate limit of 3k rows/s", short_wait())
+        .await;
     running.kill().await;
 }
 
@@ -143,7 +145,9 @@ async fn filtered_rows_count_toward_the_rate_limit() {
         .args(&["--set", "table=[{ name = \"t\", filter = \"1 > 2\" }]"])
         .args(&["--progress", "plain"])
         .spawn();
-    running.wait_output("at most 3k rows/s", short_wait()).await;
+    running
+        .wait_output("rate limit of 3k rows/s", short_wait())
+        .await;
     running.kill().await;
 }
 
@@ -162,7 +166,9 @@ async fn rate_limit_applies_from_the_start_and_can_be_changed() {
         "plain",
     ];
     let mut running = clone(&dir, &from, &to).args(&limited).spawn();
-    running.wait_output("at most 3k rows/s", short_wait()).await;
+    running
+        .wait_output("rate limit of 3k rows/s", short_wait())
+        .await;
     let said = running.err();
     let address = said.split_once("sterna -C ").map(|(_, rest)| rest);
     let address = address
@@ -187,12 +193,12 @@ async fn rate_limit_applies_from_the_start_and_can_be_changed() {
     assert!(changed.stdout.contains("3k/s -> 1M/s"), "{changed}");
     running.wait_output("in sync", short_wait()).await;
     for (slip, told) in [
-        ("throttle.max_rate.rows=fast", "is not a rate"),
+        ("throttle.max_rate.rows=fast", "is not a valid row rate"),
         ("throttle.max_rat=1", "did you mean"),
         ("throttle.max_rat=?", "did you mean"),
         ("--unset=throttle.max_rat", "did you mean"),
-        ("tables.include=x", "apply` it"),
-        ("throttle", "write KEY=VALUE"),
+        ("tables.include=x", "run `sterna apply`"),
+        ("throttle", "expected KEY=VALUE"),
     ] {
         let refused = set(&[slip]).run().await;
         assert_eq!(refused.code, 2, "{refused}");
@@ -202,7 +208,7 @@ async fn rate_limit_applies_from_the_start_and_can_be_changed() {
         .ok()
         .await;
     running
-        .wait_output("following is held back too", short_wait())
+        .wait_output("CDC is also throttled", short_wait())
         .await;
     running.signal("INT");
     running.finish(short_wait()).await;

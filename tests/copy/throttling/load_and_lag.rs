@@ -101,7 +101,7 @@ fn is_throttled_by_replica(replica: &str) -> impl Fn(&Value) -> bool {
     move |status| {
         throttle_reasons(status).contains(&"replica_lag")
             && throttle_reason(status).contains(&said)
-            && throttle_reason(status).contains(" s behind, at most 500ms")
+            && throttle_reason(status).contains(" s behind (limit 500ms)")
             && status["throttle"]["speed_percent"].as_u64() < Some(100)
     }
 }
@@ -155,7 +155,7 @@ async fn a_standby_that_stops_replaying_slows_a_job_down() {
     let is_busy = |status: &Value| {
         throttle_reasons(status).contains(&"max_load")
             && throttle_reason(status).contains("target: active_sessions ")
-            && throttle_reason(status).contains(" of 2, since ")
+            && throttle_reason(status).contains(" (limit 2), for the last ")
             && !free(status)
     };
     cluster

@@ -344,7 +344,10 @@ impl RandomRun<'_> {
         for table in row_diff::tables(&self.target, CompareMode::Meaning).await {
             let is_kept = !here.iter().any(|own| own.name == table.name);
             let is_told = if self.propagates_drops() && !anew {
-                said.contains(&format!("{} stays at the target", table.name))
+                said.contains(&format!(
+                    "table {} was dropped on the source but is kept",
+                    table.name
+                ))
             } else {
                 said.contains(&table.name) || !self.stops.is_empty()
             };
@@ -434,7 +437,9 @@ impl RandomRun<'_> {
     /// repairs automatically.
     fn has_undetectable_changes(&self, said: &str) -> bool {
         let script = self.script;
-        if script.mode != RunMode::Apply && said.contains("no log has what foreign keys did") {
+        if script.mode != RunMode::Apply
+            && said.contains("foreign key cascades may have been missed")
+        {
             return true;
         }
         script.has_statement("not-logged")
@@ -505,7 +510,7 @@ async fn wait_for_exit(mut job: SternaProcess) -> Result<(i32, String), RunOutco
                 format!("{}\n{}", finished.stdout, finished.stderr),
             ))
         }
-        _ => Err(kill_hung_job(job, "doesn't end").await),
+        _ => Err(kill_hung_job(job, "does not finish").await),
     }
 }
 

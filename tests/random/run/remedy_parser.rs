@@ -131,9 +131,9 @@ fn option_value(line: &str, option: &str) -> Option<String> {
 
 #[test]
 fn remedy_lines_are_parsed_into_actions() {
-    let said = "error[ST2015]: a table was changed\n  what    t\n  do      the same command with --reload 'a b': \
-                copies this table again\n          or --drift apply (`drift = \"apply\"`): does so\n\
-                \x20         DROP TABLE old at the target, then the same command again\n          think about it\n\
+    let said = "error[ST2015]: a table was changed\n  what    t\n  do      run the same command with --reload 'a b': \
+                reloads this table\n          use --drift apply (`drift = \"apply\"`): does so\n\
+                \x20         DROP TABLE old on the target, then run the same command again\n          think about it\n\
                 \x20         or sterna verify a b -t 't' --plan repair.json, `sterna repair` with it\n\
                 \x20         --accept number-range:t.c: such a value becomes the nearest one\n";
     let ways: Vec<RemedyAction> = parse_remedies(said)

@@ -1,6 +1,14 @@
 //! Parses the notes of a job report for objects that were not migrated. The dumps are allowed to
 //! differ in those objects.
 
+/// Phrases of the notes about objects that were created, changed or dropped during the job.
+const SCHEMA_CHANGE_PHRASES: [&str; 4] = [
+    " now exists on the source",
+    "\" on the source but \"",
+    " was dropped on the source but still exists",
+    " no longer exists on the source",
+];
+
 /// Returns the names of objects that the report lists as changed during the job or not migrated. If
 /// `applies` is set (`--drift apply`), indexes and defaults are omitted, because they must match.
 pub fn unmigrated_object_names(said: &str, applies: bool) -> Vec<String> {
@@ -18,20 +26,22 @@ pub fn unmigrated_object_names(said: &str, applies: bool) -> Vec<String> {
             .chain(line.split_whitespace())
             .collect();
         // A note about a foreign key that source rows violate.
-        if let ["note", "the", "foreign", "key", name, ..] = &words[..] {
+        if let ["note", "foreign", "key", name, ..] = &words[..] {
             names.push(name.to_lowercase());
         }
         // A remedy that copies a single table skips the triggers and views of other tables, and
         // reports them.
         if let ["note", "trigger" | "view", name, ..] = &words[..]
-            && line.ends_with("it is about a table that is not copied")
+            && line.ends_with("it depends on a table that is not copied")
         {
             names.push(name.to_lowercase());
         }
         // A note about an object that was created, changed or dropped on the source during the job.
         if let [_, kind, name, rest @ ..] = &words[..]
             && !(applies && ["index", "default"].contains(kind))
-            && (line.contains(" by now") || line.contains(" is gone at the source"))
+            && SCHEMA_CHANGE_PHRASES
+                .iter()
+                .any(|phrase| line.contains(phrase))
         {
             names.push(name.trim_matches('"').to_lowercase());
             if let ["of", table, ..] = rest {

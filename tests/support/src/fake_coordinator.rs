@@ -223,7 +223,7 @@ impl Worker for FakeWorkerService {
 }
 
 fn not_leader(leader: Option<&str>) -> Status {
-    let mut status = Status::failed_precondition("this one does not lead");
+    let mut status = Status::failed_precondition("this coordinator is not the leader");
     if let Some(leader) = leader {
         let leader = leader.parse().expect("addresses are ASCII");
         status.metadata_mut().insert(proto::LEADER_KEY, leader);
