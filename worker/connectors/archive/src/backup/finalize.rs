@@ -307,6 +307,39 @@ mod tests {
         }
     }
 
+    fn single_file_manifest(
+        schema: common::archive::manifest::StoredObject,
+        object: DataObject,
+    ) -> Manifest {
+        Manifest {
+            format: BackupKind::Full.format(),
+            sterna: "0".to_owned(),
+            kind: BackupKind::Full,
+            parent: None,
+            job: work().job.to_string(),
+            began: ArchiveTimestamp::default(),
+            ended: ArchiveTimestamp::default(),
+            source: BackupSource {
+                engine: Engine::Sqlite,
+                version: "3".to_owned(),
+                identity: None,
+                database: None,
+                scope: None,
+            },
+            from: None,
+            to: None,
+            until: None,
+            schema,
+            tables: vec![archive::ManifestTable {
+                name: "t".to_owned(),
+                rows: 1,
+                objects: vec![object],
+            }],
+            transactions: Vec::new(),
+            notes: Vec::new(),
+        }
+    }
+
     #[test]
     fn covered_time_depends_on_backup_kind() {
         let mark = Checkpoint {
@@ -481,33 +514,7 @@ mod tests {
             digest: Digest::default(),
             exact: 0,
         };
-        let manifest = Manifest {
-            format: BackupKind::Full.format(),
-            sterna: "0".to_owned(),
-            kind: BackupKind::Full,
-            parent: None,
-            job: work().job.to_string(),
-            began: ArchiveTimestamp::default(),
-            ended: ArchiveTimestamp::default(),
-            source: BackupSource {
-                engine: Engine::Sqlite,
-                version: "3".to_owned(),
-                identity: None,
-                database: None,
-                scope: None,
-            },
-            from: None,
-            to: None,
-            until: None,
-            schema,
-            tables: vec![archive::ManifestTable {
-                name: "t".to_owned(),
-                rows: 1,
-                objects: vec![object.clone()],
-            }],
-            transactions: Vec::new(),
-            notes: Vec::new(),
-        };
+        let manifest = single_file_manifest(schema, object.clone());
         let whole = backup_catalog::publish_manifest(&folder, &manifest)
             .await
             .expect("whole");

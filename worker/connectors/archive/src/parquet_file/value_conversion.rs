@@ -218,20 +218,14 @@ impl ParquetCodec {
             (ParquetCodec::Bool, ParquetValue::Bool(yes)) => {
                 out.push(if yes { b'1' } else { b'0' })
             }
-            (ParquetCodec::Int { unsigned, .. }, ParquetValue::Int32(number)) => {
-                if *unsigned {
-                    print_integer(out, number as u32)
-                } else {
-                    print_integer(out, number)
-                }
+            (ParquetCodec::Int { unsigned: true, .. }, ParquetValue::Int32(number)) => {
+                print_integer(out, number as u32)
             }
-            (ParquetCodec::Int { unsigned, .. }, ParquetValue::Int64(number)) => {
-                if *unsigned {
-                    print_integer(out, number as u64)
-                } else {
-                    print_integer(out, number)
-                }
+            (ParquetCodec::Int { unsigned: true, .. }, ParquetValue::Int64(number)) => {
+                print_integer(out, number as u64)
             }
+            (ParquetCodec::Int { .. }, ParquetValue::Int32(number)) => print_integer(out, number),
+            (ParquetCodec::Int { .. }, ParquetValue::Int64(number)) => print_integer(out, number),
             (ParquetCodec::Decimal { scale, .. }, value) => {
                 let number = match value {
                     ParquetValue::Int32(number) => i128::from(number),
@@ -254,9 +248,7 @@ impl ParquetCodec {
                 | ParquetCodec::Time { .. }
                 | ParquetCodec::Uuid,
                 ParquetValue::Bytes(bytes),
-            ) => {
-                out.extend_from_slice(bytes);
-            }
+            ) => out.extend_from_slice(bytes),
             (ParquetCodec::Date, ParquetValue::Int32(day)) => {
                 format_epoch_days(out, i64::from(day))?
             }
@@ -656,6 +648,10 @@ mod tests {
                 assert_eq!(round_trip(&shape, style, cell), None, "{shape:?} {cell:?}");
             }
         }
+    }
+
+    #[test]
+    fn out_of_range_dates_and_invalid_text_are_rejected() {
         for day in [i32::MIN, i32::MAX] {
             let printed =
                 ParquetCodec::Date.format_value(FIXED, ParquetValue::Int32(day), &mut Vec::new());

@@ -140,9 +140,18 @@ pub async fn find_backup_as_of(
         );
         return Err(Error::permanent(Code::AmbiguousBackup, what));
     }
+    let spans = list_recovery_windows(archive, &whole).await?;
+    Err(not_covered_error(archive, until, &spans))
+}
+
+/// Describes the recovery windows of the most recent backup chains, newest first.
+async fn list_recovery_windows(
+    archive: &StoreFolder,
+    complete: &BTreeMap<&str, &BackupSummary>,
+) -> Result<Vec<String>> {
     let mut spans = Vec::new();
-    for (name, summary) in whole.iter().rev() {
-        let is_last = !whole
+    for (name, summary) in complete.iter().rev() {
+        let is_last = !complete
             .values()
             .any(|other| other.parent.as_deref() == Some(*name));
         if summary.kind == BackupKind::Incremental && is_last && spans.len() < LISTED_CHAINS_MAX {
@@ -151,7 +160,7 @@ pub async fn find_backup_as_of(
             ));
         }
     }
-    Err(not_covered_error(archive, until, &spans))
+    Ok(spans)
 }
 
 /// Returns the full backup that starts the chain of `name`, or `None` if the chain is broken.

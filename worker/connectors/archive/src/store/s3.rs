@@ -123,13 +123,23 @@ fn find_credentials(
     if found.is_some() {
         return Ok(found);
     }
-    let elsewhere = [
+    require_role_lookup(asked, variables, profile)?;
+    Ok(None)
+}
+
+/// Fails if a client without static credentials cannot fall back to a role or to unsigned requests.
+fn require_role_lookup(
+    asked: &StoreClientConfig<'_>,
+    variables: &EnvVariables,
+    profile: &AwsProfile,
+) -> Result<()> {
+    let unsupported = [
         "role_arn",
         "sso_session",
         "sso_start_url",
         "credential_process",
     ];
-    if let Some(key) = elsewhere.iter().find(|key| profile.contains_key(**key)) {
+    if let Some(key) = unsupported.iter().find(|key| profile.contains_key(**key)) {
         let what = format!(
             "the AWS profile obtains credentials through {key}, which is not supported; \
              export them to the environment: eval \"$(aws configure export-credentials \
@@ -151,7 +161,7 @@ fn find_credentials(
         );
         return Err(access_denied(what));
     }
-    Ok(None)
+    Ok(())
 }
 
 /// Returns whether the environment fully configures web identity or container credentials.

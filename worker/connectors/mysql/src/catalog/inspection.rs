@@ -232,25 +232,36 @@ pub async fn read_tables(
             &database_qualifiers::strip_database(&create, database),
             &mut table,
         );
-        if let Some(options) = create_table_parser::without_storage_location(&table.native_options)
-        {
-            notes.push(format!(
-                "table {name} has a custom TABLESPACE or DATA DIRECTORY: on the target it is \
-                 created in the default location"
-            ));
-            table.native_options = options;
-        }
-        if !engine.eq_ignore_ascii_case("InnoDB") {
-            notes.push(format!(
-                "table {name}: uses {engine} on the source and InnoDB on the target"
-            ));
-            table.non_transactional = true;
-            table.native_options =
-                sql_builder::innodb_options(&table.native_options, &collation, &comment);
-        }
+        adapt_storage_options(&mut table, &engine, &collation, &comment, notes);
         tables.push(table);
     }
     Ok(tables)
+}
+
+/// Rewrites the table options for InnoDB in the default location, and notes each change.
+fn adapt_storage_options(
+    table: &mut TableSchema,
+    engine: &str,
+    collation: &str,
+    comment: &str,
+    notes: &mut Vec<String>,
+) {
+    let name = &table.name;
+    if let Some(options) = create_table_parser::without_storage_location(&table.native_options) {
+        notes.push(format!(
+            "table {name} has a custom TABLESPACE or DATA DIRECTORY: on the target it is \
+                 created in the default location"
+        ));
+        table.native_options = options;
+    }
+    if !engine.eq_ignore_ascii_case("InnoDB") {
+        notes.push(format!(
+            "table {name}: uses {engine} on the source and InnoDB on the target"
+        ));
+        table.non_transactional = true;
+        table.native_options =
+            sql_builder::innodb_options(&table.native_options, collation, comment);
+    }
 }
 
 /// Returns whether a `SHOW CREATE TABLE` error matters only if the job selects the table. Without a

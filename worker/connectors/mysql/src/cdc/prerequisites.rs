@@ -98,6 +98,10 @@ async fn check_binlog_settings(session: &mut MysqlSession) -> Result<Option<Fail
     if !wrong.is_empty() {
         return Ok(wrong.into_failure());
     }
+    check_replicated_changes_logged(session).await
+}
+
+async fn check_replicated_changes_logged(session: &mut MysqlSession) -> Result<Option<Failure>> {
     // A replica writes replicated changes to its own binlog only if log_replica_updates is on.
     let passes_on = match global_variable(session, "log_replica_updates").await? {
         None => global_variable(session, "log_slave_updates").await?,
@@ -178,19 +182,7 @@ pub async fn check_cdc_privileges(
         }
         Err(failed) => return Err(failed.into()),
     }
-    for (sql, right, what) in [
-        ("SHOW BINARY LOGS", monitor, "list binlog files"),
-        (
-            "SELECT COUNT(*) FROM information_schema.innodb_trx",
-            "PROCESS",
-            "list open transactions",
-        ),
-        (
-            "XA RECOVER",
-            "XA_RECOVER_ADMIN",
-            "list prepared transactions",
-        ),
-    ] {
+    for (sql, right, what) in privilege_probes(monitor) {
         match session.query_rows(sql).await {
             Ok(_) => {}
             // MySQL reports the missing privilege as XAER_RMERR.
@@ -215,6 +207,23 @@ pub async fn check_cdc_privileges(
             current_account(session).await?
         ),
     )))
+}
+
+/// Returns the status queries that CDC runs, each with its required privilege and its purpose.
+fn privilege_probes(monitor: &str) -> [(&str, &str, &str); 3] {
+    [
+        ("SHOW BINARY LOGS", monitor, "list binlog files"),
+        (
+            "SELECT COUNT(*) FROM information_schema.innodb_trx",
+            "PROCESS",
+            "list open transactions",
+        ),
+        (
+            "XA RECOVER",
+            "XA_RECOVER_ADMIN",
+            "list prepared transactions",
+        ),
+    ]
 }
 
 fn is_privilege_error(failed: &MysqlError) -> bool {

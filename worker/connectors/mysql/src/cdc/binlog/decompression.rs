@@ -21,6 +21,7 @@ pub fn decompress_event(kind: u8, data: &[u8]) -> Result<(u8, Vec<u8>)> {
         166 => (23, row_data_offset(data, 1)),
         167 => (24, row_data_offset(data, 2)),
         168 => (25, row_data_offset(data, 1)),
+        // MariaDB reserves 169 to 171 for compressed version 2 rows events, but writes version 1.
         _ => {
             return Err(decompression_error(&format!(
                 "unsupported event type {kind}"

@@ -87,16 +87,7 @@ impl BinlogChangeStream {
                 self.end_group(GroupOutcome::Commit, header.timestamp())
                     .await
             }
-            38 => {
-                let (one_phase, xid) =
-                    parse_xa_prepare(data).ok_or_else(|| malformed_event("an XA PREPARE event"))?;
-                let how = if one_phase {
-                    GroupOutcome::Commit
-                } else {
-                    GroupOutcome::Prepare(xid)
-                };
-                self.end_group(how, header.timestamp()).await
-            }
+            38 => self.handle_xa_prepare(data, header.timestamp()).await,
             MARIADB_QUERY_COMPRESSED => {
                 let (_, plain) = decompress_event(number, data)?;
                 self.handle_query(&plain, 0, header.timestamp()).await
@@ -223,16 +214,7 @@ impl BinlogChangeStream {
         };
         let is_begun = self.group.as_ref().is_some_and(|group| group.begun);
         match means {
-            StatementClass::Begin => {
-                if let Some(group) = &mut self.group {
-                    group.begun = true;
-                    return Ok(());
-                }
-                // Without GTID events, BEGIN starts the group.
-                let here = self.cursor.clone();
-                self.begin_group(here)?.begun = true;
-                Ok(())
-            }
+            StatementClass::Begin => self.handle_begin(),
             StatementClass::Commit => self.end_group(GroupOutcome::Commit, seconds).await,
             StatementClass::Rollback => self.end_group(GroupOutcome::Rollback, seconds).await,
             StatementClass::XaCommit(xid) => {
@@ -279,6 +261,28 @@ impl BinlogChangeStream {
                 Ok(())
             }
         }
+    }
+
+    fn handle_begin(&mut self) -> Result<()> {
+        if let Some(group) = &mut self.group {
+            group.begun = true;
+            return Ok(());
+        }
+        // Without GTID events, BEGIN starts the group.
+        let here = self.cursor.clone();
+        self.begin_group(here)?.begun = true;
+        Ok(())
+    }
+
+    async fn handle_xa_prepare(&mut self, data: &[u8], seconds: u32) -> Result<()> {
+        let (one_phase, xid) =
+            parse_xa_prepare(data).ok_or_else(|| malformed_event("an XA PREPARE event"))?;
+        let how = if one_phase {
+            GroupOutcome::Commit
+        } else {
+            GroupOutcome::Prepare(xid)
+        };
+        self.end_group(how, seconds).await
     }
 
     async fn end_xa(&mut self, how: GroupOutcome, seconds: u32) -> Result<()> {
