@@ -198,8 +198,8 @@ impl DataFileMerger {
     /// Builds the error for changes that refer to rows missing from the copy.
     fn missing_rows_error(&self, missing: u64) -> Error {
         let what = format!(
-            "table {}: {missing} rows that were deleted or updated on the source are missing \
-             from the backup's initial copy",
+            "table {}: the backup's initial copy lacks {missing} of the rows that were \
+             deleted or updated on the source",
             self.table_name
         );
         let mut error = Error::permanent(Code::ReplayMismatch, what);

@@ -152,7 +152,7 @@ fn schema_differences(before: &BackupSchema, now: &BackupSchema) -> Vec<String> 
 
 /// Describes a difference in columns, key or cell form between two versions of a table, if there is
 /// one.
-fn table_difference(before: &ArchivedTable, now: &ArchivedTable) -> Option<&'static str> {
+fn table_difference(before: &ArchivedTable, now: &ArchivedTable) -> Option<String> {
     let alike = |(one, two): (&Column, &Column)| {
         one.name == two.name
             && one.native_type == two.native_type
@@ -163,8 +163,14 @@ fn table_difference(before: &ArchivedTable, now: &ArchivedTable) -> Option<&'sta
     };
     let (old, new) = (&before.schema, &now.schema);
     let mut pairs = old.columns.iter().zip(&new.columns);
-    if old.columns.len() != new.columns.len() || !pairs.all(alike) {
-        return Some("different columns");
+    let changed = pairs.find(|pair| !alike(*pair)).map(|(column, _)| column);
+    let added = new.columns.get(old.columns.len());
+    let dropped = old.columns.get(new.columns.len());
+    if let Some(column) = changed.or(added).or(dropped) {
+        return Some(format!(
+            "different columns (first difference: {})",
+            column.name
+        ));
     }
     // Without a primary key, a unique index identifies the rows.
     let unique = |table: &ArchivedTable| -> Vec<Index> {
@@ -173,7 +179,7 @@ fn table_difference(before: &ArchivedTable, now: &ArchivedTable) -> Option<&'sta
     };
     let is_keyed = !new.primary_key.is_empty();
     if old.primary_key != new.primary_key || (!is_keyed && unique(before) != unique(now)) {
-        return Some("a different primary or unique key");
+        return Some("a different primary or unique key".to_owned());
     }
-    (before.form != now.form).then_some("different transformation rules")
+    (before.form != now.form).then(|| "different transformation rules".to_owned())
 }

@@ -116,8 +116,12 @@ fn read_row_groups(
         }
         let group = file.get_row_group(group)?;
         if group.num_columns() != layout.columns.len() + 1 {
-            let what = "the number of columns does not match the table definition";
-            return Err(ParquetError::General(what.to_owned()).into());
+            let what = format!(
+                "the number of columns is {}, expected {}",
+                group.num_columns(),
+                layout.columns.len() + 1
+            );
+            return Err(ParquetError::General(what).into());
         }
         // The row group metadata reveals large rows before any is read.
         let (bytes, count) = (

@@ -48,7 +48,9 @@ impl ArchiveUrlOptions {
                 "profile" => options.profile = Some(value),
                 "path-style" => {
                     let said = value.parse().map_err(|_| {
-                        invalid_url("has an invalid path-style value: use true or false")
+                        invalid_url(format!(
+                            "has an invalid path-style value {value:?}: use true or false"
+                        ))
                     });
                     options.path_style = Some(said?);
                 }

@@ -88,7 +88,10 @@ impl BackupSchema {
         if text.len() > MESSAGE_BYTES_MAX
             && serde_json::to_vec(&schema).is_ok_and(|compact| compact.len() > MESSAGE_BYTES_MAX)
         {
-            return Err(damaged("the schema exceeds the maximum size of a job plan"));
+            return Err(damaged(&format!(
+                "its {} bytes exceed the job plan limit of {MESSAGE_BYTES_MAX} bytes",
+                text.len()
+            )));
         }
         for ArchivedTable { schema, .. } in &mut schema.tables {
             schema.rows_estimate = schema.rows_estimate.min(ESTIMATE_MAX);

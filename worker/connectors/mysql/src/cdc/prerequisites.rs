@@ -89,8 +89,8 @@ async fn check_binlog_settings(session: &mut MysqlSession) -> Result<Option<Fail
         {
             let what = format!("{what}: {name} is {}", found.unwrap_or_default());
             let fix = format!(
-                "SET GLOBAL {name} = '{value}' (existing sessions keep the old value until \
-                 they reconnect)"
+                "SET GLOBAL {name} = '{value}' -- existing sessions keep the old value until \
+             they reconnect"
             );
             wrong.add(what, Some(fix));
         }

@@ -142,7 +142,7 @@ fn open_transaction_error(open: &BlockingTransaction, count: usize) -> Error {
     let (what, fix) = match open {
         BlockingTransaction::Active(number, thread) => (
             format!("transaction {number} of session {thread}"),
-            format!("KILL {thread}"),
+            open_transactions::kill_remedy(thread),
         ),
         BlockingTransaction::Prepared(xid) => (
             format!("prepared XA transaction {xid}"),

@@ -16,8 +16,9 @@ pub fn adapt_remedies(fixes: &mut [String]) {
     for fix in fixes {
         if let Some(setting) = fix.strip_prefix("SET GLOBAL ") {
             *fix = format!("-- set in the RDS parameter group: {setting}");
-        } else if let Some(session) = fix.strip_prefix("KILL ") {
-            *fix = format!("CALL mysql.rds_kill({session})");
+        } else if let Some(rest) = fix.strip_prefix("KILL ") {
+            let (session, comment) = rest.split_at(rest.find(" --").unwrap_or(rest.len()));
+            *fix = format!("CALL mysql.rds_kill({session}){comment}");
         }
     }
 }
@@ -31,6 +32,7 @@ mod tests {
         let mut fixes = [
             "SET GLOBAL binlog_format = 'ROW'",
             "KILL 7",
+            "KILL 8 -- comment",
             "XA COMMIT 'a'",
         ]
         .map(str::to_owned);
@@ -38,6 +40,7 @@ mod tests {
         let expected = [
             "-- set in the RDS parameter group: binlog_format = 'ROW'",
             "CALL mysql.rds_kill(7)",
+            "CALL mysql.rds_kill(8) -- comment",
             "XA COMMIT 'a'",
         ];
         assert_eq!(fixes, expected);

@@ -15,16 +15,31 @@ const SNAPSHOTS_WAIT: Duration = Duration::from_secs(5);
 /// Maximum number of sessions listed in a message.
 const NAMED_MAX: u32 = 5;
 
-/// Describes the write transactions that have been open for at least `older_than_s` seconds, oldest
-/// first, as `session 7 of app (…)`.
+/// A session with an open write transaction.
+pub struct ActiveWriter {
+    pub session_id: String,
+    /// The session's ID, user, database, command and transaction start time, for messages.
+    pub description: String,
+}
+
+/// Returns the descriptions of the sessions that [`list_writers`] finds.
 pub async fn describe_writers(
     session: &mut MysqlSession,
     older_than_s: u32,
 ) -> Result<Vec<String>> {
+    let writers = list_writers(session, older_than_s).await?.into_iter();
+    Ok(writers.map(|writer| writer.description).collect())
+}
+
+/// Lists write transactions that have been open for at least `older_than_s` seconds, oldest first.
+pub async fn list_writers(
+    session: &mut MysqlSession,
+    older_than_s: u32,
+) -> Result<Vec<ActiveWriter>> {
     // `trx_started` is in the system time zone.
     session.run("SET time_zone = 'SYSTEM'").await?;
     let sql = format!(
-        "SELECT CONCAT('session ', p.id, ' of ', p.user, COALESCE(CONCAT(' on ', p.db), ''), ' (', \
+        "SELECT p.id, CONCAT('session ', p.id, ' of ', p.user, COALESCE(CONCAT(' on ', p.db), ''), ' (', \
          LOWER(p.command), ', open since ', t.trx_started, ')') FROM information_schema.innodb_trx t JOIN \
          information_schema.processlist p ON p.id = t.trx_mysql_thread_id WHERE t.trx_rows_modified > 0 \
          AND p.id <> CONNECTION_ID() AND t.trx_started <= NOW() - INTERVAL {older_than_s} SECOND ORDER BY \
@@ -32,7 +47,14 @@ pub async fn describe_writers(
     );
     let rows = session.query_rows(&sql).await;
     session.run("SET time_zone = '+00:00'").await?;
-    Ok(rows?.into_iter().flatten().flatten().collect())
+    let writers = rows?.into_iter().filter_map(|row| {
+        let mut cells = row.into_iter();
+        Some(ActiveWriter {
+            session_id: cells.next()??,
+            description: cells.next()??,
+        })
+    });
+    Ok(writers.collect())
 }
 
 /// Waits for all currently open write transactions to end, and fails on timeout.

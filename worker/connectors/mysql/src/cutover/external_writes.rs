@@ -175,8 +175,8 @@ fn summarize_scan(
         }
         Some((table, at)) => ExternalWrites::Wrote {
             what: format!(
-                "other clients have written to the job's tables, most recently to {table} {}; \
-                 they wrote {} according to the server's binlog {read}",
+                "other clients have written to the job's tables, most recently to {table} \
+             {}; they wrote {}, according to the server's binlog {read}",
                 format_time_ago(now, at),
                 format_times(heard.transactions)
             ),

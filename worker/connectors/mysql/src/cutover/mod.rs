@@ -28,6 +28,7 @@ use connector_base::api::write_block::{
     BLOCK_TRIGGER_PREFIX, InstalledWriteBlock, WriteBlockListing,
 };
 use connector_base::shared::fault_injection;
+use connector_base::shared::preflight::check_results::format_name_list;
 use connector_base::{
     CutoverRole, Error, ExternalWrites, Result, Role, WriteBaselineRequest, WriteBlockRequest,
     WriteBlocker,
@@ -289,9 +290,11 @@ async fn install_write_block(
         }
         run_with_lock_retries(host, work, "creating write-blocking triggers", make).await?;
         let there = list_triggers(&mut session, host, work, Some(&tables)).await?;
-        if !missing_trigger_sql(host, work, &tables, &there).is_empty() {
-            let what = "some write-blocking triggers are still missing: tables were created or \
-                 dropped concurrently, or the user lacks the TRIGGER privilege";
+        if let Some(names) = tables_without_triggers(&tables, &there) {
+            let what = format!(
+                "write-blocking triggers are still missing on {names}: tables were created \
+             or dropped concurrently, or the user lacks the TRIGGER privilege"
+            );
             return Err(Error::transient(Code::CheckFound, what));
         }
     }
@@ -343,16 +346,30 @@ async fn verify_triggers(host: &MysqlHost, work: &WriteBlockRequest) -> Result<(
     let mut session = open_session(host, work).await?;
     let tables = tables_to_block(&mut session, host, work).await?;
     let there = list_triggers(&mut session, host, work, Some(&tables)).await?;
-    if tables.missing_triggers(&there).is_empty() {
+    let Some(names) = tables_without_triggers(&tables, &there) else {
         return Ok(());
-    }
+    };
     let mut error = work.unguarded();
     let end = work.end.word();
     error.failure.what = format!(
-        "write-blocking triggers of job {} are missing on the {end}",
+        "write-blocking triggers of job {} are missing on the {end} for {names}",
         work.name
     );
     Err(error)
+}
+
+/// Formats the names of the tables that lack a write-blocking trigger, if there are any.
+fn tables_without_triggers(
+    tables: &BlockedTables,
+    installed: &[InstalledTrigger],
+) -> Option<String> {
+    let missing = tables.missing_triggers(installed).into_iter();
+    let mut names: Vec<String> = missing
+        .map(|(_, table)| format!("{}.{}", table.0, table.1))
+        .collect();
+    names.sort();
+    names.dedup();
+    (!names.is_empty()).then(|| format_name_list(&names))
 }
 
 async fn block_writes(host: &MysqlHost, work: &WriteBlockRequest) -> Result<()> {

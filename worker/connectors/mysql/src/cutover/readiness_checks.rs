@@ -13,9 +13,10 @@ use connector_base::shared::preflight::check_results::{
 use connector_base::{CutoverRole, Error, Probed, Result, WriteBlockRequest};
 use tokio::time::sleep;
 
-use super::active_writers::describe_writers;
+use super::active_writers::list_writers;
 use super::read_only_mode;
 use crate::connection::galera;
+use crate::connection::open_transactions::kill_remedy;
 use crate::connection::privileges::Grants;
 use crate::connection::quote::{database_of, quote_ident, text_literal};
 use crate::connection::replica_status::is_replica;
@@ -150,14 +151,16 @@ impl MysqlCutoverChecker<'_> {
 
     async fn check_long_transactions(&mut self) -> Result<Check> {
         let name = "write-stop-transactions";
-        let who = describe_writers(&mut self.session, LONG_SECONDS).await?;
-        if who.is_empty() {
+        let writers = list_writers(&mut self.session, LONG_SECONDS).await?;
+        if writers.is_empty() {
             let found =
                 format!("no write transaction has been open for more than {LONG_SECONDS} s");
             return Ok(self.passed(name, found));
         }
-        let sessions = who.iter().filter_map(|who| who.split(' ').nth(1));
-        let fixes: Vec<String> = sessions.map(|id| format!("KILL {id}")).collect();
+        let (fixes, who): (Vec<String>, Vec<String>) = writers
+            .into_iter()
+            .map(|writer| (kill_remedy(&writer.session_id), writer.description))
+            .unzip();
         let check = self
             .failed(name, Code::OpenTransaction, format_name_list(&who))
             .means(
@@ -234,7 +237,7 @@ impl MysqlCutoverChecker<'_> {
         if !replicates {
             let found = self.work.gaps(
                 "DDL and TRUNCATE",
-                "writes by accounts with SUPER or CONNECTION_ADMIN",
+                "accounts with SUPER or CONNECTION_ADMIN",
             );
             return Ok(self.passed(name, found));
         }
@@ -245,9 +248,9 @@ impl MysqlCutoverChecker<'_> {
                  cutover and be missing on the new side",
             )
             .fix(if self.session.info.mariadb {
-                "STOP SLAVE"
+                "STOP SLAVE -- only if no more changes are needed from the primary"
             } else {
-                "STOP REPLICA"
+                "STOP REPLICA -- only if no more changes are needed from the primary"
             }))
     }
 

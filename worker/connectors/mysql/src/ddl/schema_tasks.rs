@@ -309,14 +309,18 @@ async fn validate_existing_table(
             || column.nullable != found.nullable
         {
             return differs(format!(
-                "column {} differs from the plan in nullability or in whether it is generated",
-                column.name
+                "column {} is {}, expected {}",
+                column.name,
+                describe_attributes(found),
+                describe_attributes(column)
             ));
         }
         if column.charset.is_some() && column.charset != found.charset {
             return differs(format!(
-                "column {} has a different character set than planned",
-                column.name
+                "column {} has character set {}, expected {}",
+                column.name,
+                found.charset.as_deref().unwrap_or("binary"),
+                column.charset.as_deref().unwrap_or("binary")
             ));
         }
     }
@@ -404,6 +408,15 @@ pub fn with_table_context(failed: MysqlError, table: &TableSchema) -> Error {
     let what = &mut error.failure.what;
     *what = format!("table {}: {what}", table.full_name());
     error
+}
+
+fn describe_attributes(column: &Column) -> &'static str {
+    match (column.generated.is_some(), column.nullable) {
+        (false, true) => "nullable",
+        (false, false) => "NOT NULL",
+        (true, true) => "generated and nullable",
+        (true, false) => "generated and NOT NULL",
+    }
 }
 
 /// Returns the names of the table's existing foreign keys.

@@ -250,7 +250,8 @@ impl MysqlTableLoader {
             let objection =
                 cell.and_then(|cell| self.fields[column].value_check.rejection_reason(cell));
             if let Some(why) = objection {
-                let place = self.describe_cell(batch, row, Some(column));
+                let value = self.describe_cell(batch, row, Some(column));
+                let place = format!("table {}: {value}", self.table);
                 return Err(Error::permanent(
                     Code::ValueChanged,
                     format!("{place}: {why}"),
@@ -401,7 +402,7 @@ impl MysqlTableLoader {
             })
             .collect();
         let what = format!(
-            "table {}: {} of {rows} rows loaded with {} warnings: {}",
+            "table {}: the load was not exact (rows loaded: {} of {rows}, warnings: {}): {}",
             self.table,
             done.affected,
             done.warnings,
@@ -432,6 +433,9 @@ impl MysqlTableLoader {
             return message.to_owned();
         };
         let place = self.describe_cell(batch, first + row, self.column_index(column));
+        if place.is_empty() {
+            return message.to_owned();
+        }
         format!("{place}: {message}")
     }
 
@@ -441,7 +445,7 @@ impl MysqlTableLoader {
     }
 
     /// Describes a value and its row for an error message, as in
-    /// `table t: c = "value" (row id = "1")`.
+    /// `c = "value" (row id = "1")`. The result is empty if neither the column nor a key is known.
     fn describe_cell(&self, batch: &RowBatch, row: usize, column: Option<usize>) -> String {
         let width = self.fields.len();
         let cells: Vec<Option<&[u8]>> = batch.cells().skip(row * width).take(width).collect();
@@ -456,8 +460,9 @@ impl MysqlTableLoader {
             format!(" (row {})", keys.join(", "))
         };
         match column.filter(|at| *at < cells.len()) {
-            Some(at) => format!("table {}: {}{key}", self.table, value(at)),
-            None => format!("table {}{key}", self.table),
+            Some(at) => format!("{}{key}", value(at)),
+            None if keys.is_empty() => String::new(),
+            None => format!("row {}", keys.join(", ")),
         }
     }
 }

@@ -21,6 +21,7 @@ use connector_base::shared::recovery::{
 
 use super::metadata_tables;
 use crate::connection::quote;
+use crate::connection::server_variables::current_account;
 use crate::connection::session::{MysqlSession, TextRow, with_fix};
 use crate::error::{
     DUPLICATE_KEY, KILL_DENIED, LOCK_WAIT_TIMEOUT, MysqlError, NO_SUCH_TABLE, NO_SUCH_THREAD,
@@ -85,8 +86,9 @@ async fn server_start(session: &mut MysqlSession) -> Result<u64, MysqlError> {
 pub async fn list_prepared(session: &mut MysqlSession) -> Result<Vec<TxnId>, MysqlError> {
     let rows = match session.query_rows("XA RECOVER").await {
         Err(failed) if failed.error.failure.code == Code::Privileges => {
-            let fix = "GRANT XA_RECOVER_ADMIN ON *.* TO <target user>";
-            return Err(with_fix(failed, fix.to_owned()));
+            let account = current_account(session).await?;
+            let fix = format!("GRANT XA_RECOVER_ADMIN ON *.* TO {account}");
+            return Err(with_fix(failed, fix));
         }
         rows => rows?,
     };

@@ -117,7 +117,7 @@ async fn check_binlog_privileges(ask: &mut MysqlCheckContext<'_>) -> Result<Chec
             ask,
             name,
             failure,
-            "the user lacks a privilege that CDC requires",
+            "Sterna cannot read all changes from the binlog",
         ),
     })
 }

@@ -107,7 +107,7 @@ async fn check_definers(
         }
     }
     if powerless.is_empty() {
-        let means = "views, triggers and routines that keep their definer may fail at the target";
+        let means = "views, triggers and routines that keep their definer may fail on the target";
         return Ok(match hidden {
             Some(unknown) => unknown.warning(name, ask.side, means),
             None => ask.passed(name, "views, triggers and routines can be created"),

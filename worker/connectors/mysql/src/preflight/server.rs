@@ -7,6 +7,7 @@ use connector_base::shared::preflight::check_results::{format_name_list, with_fi
 use connector_base::{Probed, Result};
 
 use super::check_context::{MysqlCheckContext, column_text};
+use crate::connection::open_transactions::kill_remedy;
 use crate::connection::quote::{quote_ident, text_literal};
 
 /// The oldest MariaDB version that Sterna is tested with, as (major, minor).
@@ -185,7 +186,7 @@ async fn check_prepared_transactions(ask: &mut MysqlCheckContext<'_>) -> Result<
                  transaction"
             )
         } else {
-            format!("XA ROLLBACK {xid}")
+            format!("XA ROLLBACK {xid} -- only if its changes may be discarded")
         }
     });
     let check = ask
@@ -243,9 +244,7 @@ async fn check_long_transactions(ask: &mut MysqlCheckContext<'_>) -> Result<Chec
             column_text(row, 1)
         )
     });
-    let fixes = rows
-        .iter()
-        .map(|row| format!("KILL {}", column_text(row, 0)));
+    let fixes = rows.iter().map(|row| kill_remedy(column_text(row, 0)));
     let check = ask
         .warning(
             name,

@@ -125,14 +125,18 @@ async fn check_read_only(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
             set.push(variable.to_owned());
         }
     }
-    if set.is_empty() || !ask.request.writes() {
+    if !ask.request.writes() {
+        return Ok(ask.passed(name, "the job does not write to the target"));
+    }
+    if set.is_empty() {
         return Ok(ask.passed(name, "the server accepts writes"));
     }
     let fixes = set.iter().map(|variable| match variable.as_str() {
         "innodb_read_only" => "-- start the server without --innodb-read-only".to_owned(),
         variable => format!("SET GLOBAL {variable} = 0"),
     });
-    let found = format!("{} is on", set.join(", "));
+    let verb = if set.len() == 1 { "is" } else { "are" };
+    let found = format!("{} {verb} on", set.join(" and "));
     // Privileged accounts can write despite read_only.
     let may = crate::catalog::inspection::can_bypass_read_only(&mut ask.session).await?;
     let check = if may
@@ -266,7 +270,10 @@ async fn check_two_phase_commit(ask: &mut MysqlCheckContext<'_>) -> Result<Check
 async fn check_local_infile(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "local-infile";
     let row = ask.query_row("SELECT @@GLOBAL.local_infile").await?;
-    if column_text(&row, 0) == "1" || !ask.request.writes() {
+    if !ask.request.writes() {
+        return Ok(ask.passed(name, "the job does not write to the target"));
+    }
+    if column_text(&row, 0) == "1" {
         return Ok(ask.passed(name, "LOAD DATA LOCAL is allowed"));
     }
     Ok(ask
@@ -299,7 +306,10 @@ async fn check_replication_role(ask: &mut MysqlCheckContext<'_>) -> Result<Check
             "the target also receives writes from its primary, and the copied data will not \
              reach that primary",
         );
-    Ok(with_fixes(check, words.map(str::to_owned)))
+    Ok(with_fixes(
+        check,
+        words.map(|sql| format!("{sql} -- only if the target should stop being a replica")),
+    ))
 }
 
 async fn check_other_writers(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {

@@ -191,7 +191,7 @@ async fn serve_reads(
 }
 
 fn session_closed_error() -> Error {
-    snapshot_lost_error("it was closed during a read")
+    snapshot_lost_error("its session was closed during a read")
 }
 
 /// A reader that requests batches from the background task running [`serve_reads`].

@@ -36,13 +36,21 @@ async fn orphan_row_notes(
         let (parent, count): (String, i64) = (cell(&row, 0)?, cell(&row, 1)?);
         if !spec.select(&[&parent]).0.is_empty() {
             notes.push(format!(
-                "{count} rows of {} have no parent row in {parent}: they are copied, and the \
-                 foreign key is enforced only for new rows",
-                table.name
+                "{}: orphaned rows are copied, and the foreign key is enforced only for new \
+             rows",
+                describe_orphans(count, &table.name, &parent)
             ));
         }
     }
     Ok(notes)
+}
+
+/// Describes the `count` rows of `table` that violate a foreign key to `parent`.
+pub fn describe_orphans(count: i64, table: &str, parent: &str) -> String {
+    match count {
+        1 => format!("1 row of {table} has no parent row in {parent}"),
+        _ => format!("{count} rows of {table} have no parent row in {parent}"),
+    }
 }
 
 /// Adapts the definitions of the tables that the job selects. Returns notes for the user.

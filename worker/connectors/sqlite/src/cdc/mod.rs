@@ -93,7 +93,10 @@ pub async fn check_cdc_support(path: &Path, tables: &[TableSchema]) -> Result<Cd
             "has no primary key and its column names shadow the rowid, so CDC cannot identify \
              its rows"
         } else if table.columns.len() >= COLUMNS_MAX {
-            &format!("has too many columns: CDC requires fewer than {COLUMNS_MAX}")
+            &format!(
+                "has {} columns, but CDC requires fewer than {COLUMNS_MAX}",
+                table.columns.len()
+            )
         } else {
             continue;
         };

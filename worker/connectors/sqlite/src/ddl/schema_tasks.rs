@@ -58,8 +58,11 @@ async fn run_fenced(session: &mut SqliteSession, work: &DdlRequest) -> Result<()
         _ if !metadata_tables::tables_exist(session).await?
             || !metadata_tables::has_job(session, &work.job).await? =>
         {
-            let what = "the job's fence entry no longer exists, which means that the job has already \
-                 ended on this target";
+            let what = format!(
+                "job {} has no row in sterna_fence, which means that the job has already \
+             ended on this target",
+                work.job
+            );
             return Err(Error::permanent(Code::TargetRejected, what));
         }
         _ => {}

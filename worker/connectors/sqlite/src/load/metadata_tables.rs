@@ -134,7 +134,7 @@ pub async fn committed_epoch(session: &mut SqliteSession, txn: &TxnId) -> Result
         Some(Ok(epoch)) => Ok(Some(Epoch(epoch))),
         Some(Err(_)) => Err(Error::permanent(
             Code::Internal,
-            "table sterna_ledger contains an invalid epoch",
+            format!("table sterna_ledger contains an invalid epoch for transaction {txn}"),
         )),
     }
 }

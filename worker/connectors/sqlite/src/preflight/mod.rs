@@ -13,6 +13,7 @@ use connector_base::shared::preflight::check_results::{check_not_run, object_con
 use connector_base::{CheckRequest, Error, Result, Role};
 
 use crate::catalog::schema_objects::check_object_conflicts;
+use crate::catalog::table_adaptation::describe_orphans;
 use crate::connection::session::{OpenMode, SqliteSession, args, cell, literal, quote};
 use crate::error::needs_app_extension;
 use crate::{SqliteConnector, file_bytes};
@@ -351,9 +352,7 @@ impl SqliteCheckContext<'_> {
             {
                 continue;
             }
-            found.push(format!(
-                "{count} rows of {table} have no parent row in {parent}"
-            ));
+            found.push(describe_orphans(count, &table, &parent));
             let literal = crate::connection::session::literal(&table);
             let fix = format!(
                 "DELETE FROM {} WHERE rowid IN (SELECT rowid FROM pragma_foreign_key_check({literal}))",
@@ -411,14 +410,17 @@ impl SqliteCheckContext<'_> {
     async fn check_write_lock(&self) -> Result<Check> {
         let name = "foreign-writers";
         let there = self.file.exists().await?;
-        if !self.request.writes()
-            || !there
-            || self.file.require_writable(self.path()).await.is_err()
-        {
-            return Ok(self.passed(
-                name,
-                "write lock not tested: the job does not write, or the file is new or read-only",
-            ));
+        let skipped = if !self.request.writes() {
+            Some("the job does not write to the target")
+        } else if !there {
+            Some("the database file does not exist yet")
+        } else if self.file.require_writable(self.path()).await.is_err() {
+            Some("the database file is not writable")
+        } else {
+            None
+        };
+        if let Some(reason) = skipped {
+            return Ok(self.passed(name, format!("write lock not tested: {reason}")));
         }
         let mut session = self.file.open(Role::Target, OpenMode::Write).await?;
         let taken = session.begin_write(0).await;

@@ -111,7 +111,8 @@ fn read_uncompressed_length(rest: &[u8], bytes: usize) -> Result<(usize, &[u8])>
         Ok((length, packed))
     } else {
         Err(decompression_error(&format!(
-            "the uncompressed size of {length} bytes exceeds the row size limit"
+            "the uncompressed size of {length} bytes exceeds the limit of {} bytes",
+            limits::CELL_BYTES_MAX
         )))
     }
 }

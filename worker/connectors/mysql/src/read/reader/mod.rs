@@ -266,9 +266,10 @@ impl ReadValidator {
         let place = || format!("{}.{}", self.table, column.name);
         if bytes.len() > limits::CELL_BYTES_MAX {
             let what = format!(
-                "column {} contains a value of {} bytes, which exceeds the value size limit",
+                "column {} contains a value of {} bytes, which exceeds the limit of {} bytes",
                 place(),
-                bytes.len()
+                bytes.len(),
+                limits::CELL_BYTES_MAX
             );
             return Err(Error::permanent(Code::UnsupportedType, what));
         }

@@ -28,6 +28,26 @@ pub enum BinlogEncoding {
     },
 }
 
+impl std::fmt::Display for BinlogEncoding {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Fixed {
+                raw,
+                bytes,
+                fraction: 0,
+            }
+            | Self::Bits { raw, bytes } => write!(f, "{bytes}-byte binlog type {raw}"),
+            Self::Fixed { raw, fraction, .. } => {
+                write!(f, "binlog type {raw} with fractional precision {fraction}")
+            }
+            Self::Decimal { precision, scale } => write!(f, "DECIMAL({precision},{scale})"),
+            Self::Counted { raw, max, .. } => {
+                write!(f, "binlog type {raw} with a {max}-byte limit")
+            }
+        }
+    }
+}
+
 // Binlog column type codes. 140 and 141 are specific to MariaDB.
 pub const TINY: u8 = 1;
 pub const SHORT: u8 = 2;

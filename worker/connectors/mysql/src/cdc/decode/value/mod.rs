@@ -110,7 +110,7 @@ impl BinlogColumnDecoder {
     pub fn fit(&self, wire: BinlogEncoding) -> std::result::Result<BinlogEncoding, String> {
         let differs = || {
             format!(
-                "column {} has the unexpected encoding {wire:?}",
+                "column {} has an unexpected encoding: {wire}",
                 self.column_name
             )
         };
@@ -269,9 +269,10 @@ impl BinlogColumnDecoder {
         };
         if cell.len() > limits::CELL_BYTES_MAX {
             let what = format!(
-                "column {} contains a value of {} bytes, which exceeds the value size limit",
+                "column {} contains a value of {} bytes, which exceeds the limit of {} bytes",
                 self.column_name,
-                cell.len()
+                cell.len(),
+                limits::CELL_BYTES_MAX
             );
             return Err(Error::permanent(Code::UnsupportedType, what));
         }
