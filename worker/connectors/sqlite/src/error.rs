@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use common::base::error_code::{Code, ServerCode};
+use common::base::shell_quoting::shell_word;
 use connector_base::{Error, Role};
 use rusqlite::Error as Driver;
 
@@ -73,7 +74,7 @@ pub fn classify(role: Role, path: &Path, doing: &str, error: &Driver) -> Error {
             error.failure = error.failure.fix(format!(
                 "if a process crashed while writing to the database, open it with `sqlite3 \
                  {}` and run any query to recover it from its journal",
-                path.display()
+                shell_word(&path.to_string_lossy())
             ));
             error
         }
@@ -85,4 +86,21 @@ pub fn classify(role: Role, path: &Path, doing: &str, error: &Driver) -> Error {
     let code = code.map_or(ServerCode::Unknown, ServerCode::Number);
     classified.failure = classified.failure.caused_by(code, words);
     classified
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn source_error(code: u32, message: &str) -> Error {
+        let code = rusqlite::ffi::Error::new(code.try_into().expect("a result code"));
+        let error = Driver::SqliteFailure(code, Some(message.to_owned()));
+        classify(Role::Source, Path::new("/my data/a.db"), "reading", &error)
+    }
+
+    #[test]
+    fn recovery_command_quotes_the_path() {
+        let error = source_error(CANTOPEN, "unable to open database file");
+        assert!(error.failure.fixes[0].contains("sqlite3 '/my data/a.db'"));
+    }
 }

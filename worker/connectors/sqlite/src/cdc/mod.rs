@@ -22,6 +22,7 @@ use std::path::Path;
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobUid, TableNo};
 use common::base::limits;
+use common::base::shell_quoting::shell_word;
 use common::cdc::{CdcAvailability, LogOrder, LogState, Position, StartPosition};
 use common::plan::TablePlan;
 use common::schema::{SchemaObject, TableSchema};
@@ -81,7 +82,8 @@ pub async fn check_cdc_support(path: &Path, tables: &[TableSchema]) -> Result<Cd
             "{shown} is not in WAL mode, which CDC requires so that a long-running copy \
                  does not block application writes"
         );
-        let fix = format!("sqlite3 {shown} 'PRAGMA journal_mode=WAL'");
+        let argument = shell_word(&path.to_string_lossy());
+        let fix = format!("sqlite3 {argument} 'PRAGMA journal_mode=WAL'");
         return unusable(Failure::new(Code::LogUnusable, what).fix(fix));
     }
     let mut found = CdcBlockers::default();
