@@ -33,6 +33,12 @@ pub fn is_busy(error: &Driver) -> bool {
     matches!(primary_code(error), Some(BUSY | LOCKED))
 }
 
+/// Returns whether SQLite reported a corrupt database.
+pub fn is_corruption(error: &Error) -> bool {
+    let server = error.failure.server_error();
+    server.is_some_and(|server| server.code == ServerCode::Number(CORRUPT))
+}
+
 /// Returns whether a statement failed because it needs an application-defined function or
 /// collation.
 pub fn needs_app_extension(error: &Error) -> bool {
@@ -102,5 +108,14 @@ mod tests {
     fn recovery_command_quotes_the_path() {
         let error = source_error(CANTOPEN, "unable to open database file");
         assert!(error.failure.fixes[0].contains("sqlite3 '/my data/a.db'"));
+    }
+
+    #[test]
+    fn corruption_is_recognized_by_result_code() {
+        assert!(is_corruption(&source_error(
+            CORRUPT,
+            "database disk image is malformed"
+        )));
+        assert!(!is_corruption(&source_error(1, "malformed JSON")));
     }
 }

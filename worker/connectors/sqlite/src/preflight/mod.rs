@@ -15,7 +15,7 @@ use connector_base::{CheckRequest, Error, Result, Role};
 use crate::catalog::schema_objects::check_object_conflicts;
 use crate::catalog::table_adaptation::describe_orphans;
 use crate::connection::session::{OpenMode, SqliteSession, args, cell, literal, quote};
-use crate::error::needs_app_extension;
+use crate::error::{is_corruption, needs_app_extension};
 use crate::{SqliteConnector, file_bytes};
 
 /// Largest database on which the integrity and foreign key checks run.
@@ -499,11 +499,6 @@ fn network_file_system(kind: u64) -> Option<&'static str> {
         .iter()
         .find(|(number, _)| *number == kind);
     found.map(|(_, name)| *name)
-}
-
-/// Returns whether SQLite reported a corrupt database.
-fn is_corruption(error: &Error) -> bool {
-    error.server_message().contains("malformed")
 }
 
 /// Returns whether a line of `PRAGMA quick_check` output reports a constraint violation rather than
