@@ -12,6 +12,7 @@ use common::plan::preflight_result::{Check, CheckScope};
 use connector_base::shared::preflight::check_results::{check_not_run, object_conflict_check};
 use connector_base::{CheckRequest, Error, Result, Role};
 
+use crate::catalog::rowid::rowid_name;
 use crate::catalog::schema_objects::check_object_conflicts;
 use crate::catalog::table_adaptation::describe_orphans;
 use crate::connection::session::{OpenMode, SqliteSession, args, cell, literal, quote};
@@ -345,19 +346,12 @@ impl SqliteCheckContext<'_> {
         for row in &rows {
             let (table, parent): (String, String) = (cell(row, 0)?, cell(row, 1)?);
             let count: i64 = cell(row, 2)?;
-            let wanted = self.request.tables.iter();
-            if !wanted
-                .clone()
-                .any(|one| one.name.eq_ignore_ascii_case(&table))
-            {
+            let mut selected = self.request.tables.iter();
+            let Some(schema) = selected.find(|one| one.name.eq_ignore_ascii_case(&table)) else {
                 continue;
-            }
+            };
             found.push(describe_orphans(count, &table, &parent));
-            let literal = crate::connection::session::literal(&table);
-            let fix = format!(
-                "DELETE FROM {} WHERE rowid IN (SELECT rowid FROM pragma_foreign_key_check({literal}))",
-                quote(&table)
-            );
+            let fix = orphan_remedy(&table, rowid_name(schema).as_deref());
             if !fixes.contains(&fix) {
                 fixes.push(fix);
             }
@@ -494,6 +488,19 @@ fn shell_quote_path(path: &Path) -> String {
     format!("'{}'", path.display().to_string().replace('\'', "'\\''"))
 }
 
+/// Returns the remedy for rows without a parent. `foreign_key_check` identifies them only by rowid,
+/// so a `DELETE` needs the name under which `table` exposes its rowid.
+fn orphan_remedy(table: &str, rowid: Option<&str>) -> String {
+    let (quoted, name) = (quote(table), literal(table));
+    match rowid {
+        Some(rowid) => format!(
+            "DELETE FROM {quoted} WHERE {rowid} IN (SELECT rowid FROM \
+             pragma_foreign_key_check({name}))"
+        ),
+        None => format!("-- find the orphaned rows of {quoted} with a LEFT JOIN to its parent"),
+    }
+}
+
 fn network_file_system(kind: u64) -> Option<&'static str> {
     let found = NETWORK_FILE_SYSTEMS
         .iter()
@@ -588,5 +595,19 @@ mod tests {
     #[test]
     fn path_is_quoted_as_one_shell_argument() {
         assert_eq!(shell_quote_path(Path::new("/a b/it's")), "'/a b/it'\\''s'");
+    }
+
+    #[test]
+    fn orphan_remedy_uses_only_an_accessible_rowid() {
+        let db = rusqlite::Connection::open_in_memory().expect("the database opens");
+        let setup = "PRAGMA foreign_keys = OFF; CREATE TABLE p (id INTEGER PRIMARY KEY); \
+             CREATE TABLE c (rowid INT, p INT REFERENCES p); \
+             INSERT INTO c VALUES (2, 7), (1, NULL)";
+        db.execute_batch(setup).expect("the tables are created");
+        db.execute_batch(&orphan_remedy("c", Some("_rowid_")))
+            .expect("the remedy runs");
+        let kept = db.query_row("SELECT sum(rowid) FROM c", [], |row| row.get::<_, i64>(0));
+        assert_eq!(kept.expect("a row remains"), 1);
+        assert!(orphan_remedy("c", None).starts_with("--"));
     }
 }
