@@ -307,10 +307,7 @@ mod tests {
         }
     }
 
-    fn single_file_manifest(
-        schema: common::archive::manifest::StoredObject,
-        object: DataObject,
-    ) -> Manifest {
+    fn single_file_manifest(schema: StoredObject, object: DataObject) -> Manifest {
         Manifest {
             format: BackupKind::Full.format(),
             sterna: "0".to_owned(),

@@ -6,17 +6,18 @@
 
 mod alter_table;
 mod table_resolver;
+mod xid;
 
-use std::fmt;
 use std::ops::Range;
 
 use common::base::id::TableNo;
 use connector_base::api::change_stream::{AddedColumn, DdlEffect};
 
 pub use self::table_resolver::TableResolver;
+pub use self::xid::Xid;
+use self::xid::parse_xid;
 use super::binlog::query_event::BinlogStatement;
 use super::binlog::sql_lexer::StatementTokens;
-use crate::connection::quote::unhex;
 
 /// The classification of an SQL statement in the binlog.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,27 +61,6 @@ pub struct DmlStatement {
     pub to: Option<Vec<(String, String)>>,
     /// The functions that the statement may call, as (database, name).
     pub calls: Vec<(String, String)>,
-}
-
-/// The identifier of an XA transaction.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Xid {
-    pub format: i64,
-    pub gtrid: Vec<u8>,
-    pub bqual: Vec<u8>,
-}
-
-impl fmt::Display for Xid {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let words = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        write!(
-            f,
-            "'{}','{}',{}",
-            words(&self.gtrid),
-            words(&self.bqual),
-            self.format
-        )
-    }
 }
 
 const REASON_DROPPED: &str = "the table was dropped, renamed or replaced";
@@ -390,21 +370,6 @@ impl StatementClassifier<'_> {
     fn name_at(&self, at: usize) -> String {
         self.tokens.identifier(at).unwrap_or_default().to_owned()
     }
-}
-
-/// Parses the XID from a logged statement of the form `XA COMMIT X'…',X'…',1`.
-fn parse_xid(sql: &str) -> Option<Xid> {
-    let mut parts = sql.split('\'');
-    parts.next()?;
-    let gtrid = unhex(parts.next()?)?;
-    parts.next()?;
-    let bqual = unhex(parts.next()?)?;
-    let format = parts.next()?.trim_start_matches(',').trim();
-    Some(Xid {
-        format: format.split_whitespace().next()?.parse().ok()?,
-        gtrid,
-        bqual,
-    })
 }
 
 #[cfg(test)]
