@@ -321,38 +321,43 @@ fn run_to_completion(model: &mut ClusterModel) {
             assert_eq!(rows, all, "every partition counted exactly once");
             return;
         }
-        for (lease, stage) in model.leased_partitions() {
-            let WorkUnit::Partition(no) = lease.unit else {
-                continue;
-            };
-            let loaded = ClusterModel::load_result(no);
-            let command = match stage {
-                PartitionStage::Leased {
-                    decided: Some(decided),
-                    ..
-                } => Command::RecordCommitted {
-                    lease,
-                    committed: decided.txn,
-                },
-                PartitionStage::Leased { .. } => Command::RecordPrepared { lease, loaded },
-                PartitionStage::Committing { decided, .. } => Command::RecordCommitted {
-                    lease,
-                    committed: decided.txn,
-                },
-                _ => continue,
-            };
-            model
-                .apply(command)
-                .expect("a valid acknowledgement is accepted");
-        }
-        for (lease, kind) in model.running_tasks() {
-            let result = model.task_result(&kind, true);
-            model
-                .apply(Command::RecordTask { lease, result })
-                .expect("accepted");
-        }
+        acknowledge_all_work(model);
     }
     panic!("the job did not finish: {:?}", model.state.job(JOB));
+}
+
+/// Reports success for the current step of every leased partition and task.
+fn acknowledge_all_work(model: &mut ClusterModel) {
+    for (lease, stage) in model.leased_partitions() {
+        let WorkUnit::Partition(no) = lease.unit else {
+            continue;
+        };
+        let loaded = ClusterModel::load_result(no);
+        let command = match stage {
+            PartitionStage::Leased {
+                decided: Some(decided),
+                ..
+            } => Command::RecordCommitted {
+                lease,
+                committed: decided.txn,
+            },
+            PartitionStage::Leased { .. } => Command::RecordPrepared { lease, loaded },
+            PartitionStage::Committing { decided, .. } => Command::RecordCommitted {
+                lease,
+                committed: decided.txn,
+            },
+            _ => continue,
+        };
+        model
+            .apply(command)
+            .expect("a valid acknowledgement is accepted");
+    }
+    for (lease, kind) in model.running_tasks() {
+        let result = model.task_result(&kind, true);
+        model
+            .apply(Command::RecordTask { lease, result })
+            .expect("accepted");
+    }
 }
 
 proptest! {

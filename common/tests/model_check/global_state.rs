@@ -222,6 +222,24 @@ impl GlobalState {
         control: &mut ControlPlane,
         action: Action,
     ) -> Option<GlobalState> {
+        let mut next = self.after_action(scene, control, action)?;
+        if next == *self {
+            return None;
+        }
+        if action.fault().is_some() {
+            next.faults_left -= 1;
+        }
+        next.drop_stale_messages(control);
+        Some(next)
+    }
+
+    /// Applies `action` to a copy of this state. Returns `None` if the action is not enabled.
+    fn after_action(
+        &self,
+        scene: &Scenario,
+        control: &mut ControlPlane,
+        action: Action,
+    ) -> Option<GlobalState> {
         let mut next = self.clone();
         let server = scene.server;
         match action {
@@ -283,13 +301,6 @@ impl GlobalState {
             }
             other => next.apply_fault(other),
         }
-        if next == *self {
-            return None;
-        }
-        if action.fault().is_some() {
-            next.faults_left -= 1;
-        }
-        next.drop_stale_messages(control);
         Some(next)
     }
 

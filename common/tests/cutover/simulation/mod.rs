@@ -416,17 +416,7 @@ impl CutoverWorld {
             }
             TaskKind::Drain(drain) => return self.drain(&uid, (from, to), turn, drain),
             TaskKind::Compare { .. } => {
-                let mut compared = CompareResult::default();
-                let step = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
-                let stand =
-                    !asleep && step.is_some_and(|cutover| cutover.step == CutoverStep::Proving);
-                if stand && self.source.rows != self.target.rows {
-                    self.violations.push(
-                        "exactly_once: the sides differ while writes are blocked on both"
-                            .to_owned(),
-                    );
-                    compared.at_target.sum = 1;
-                }
+                let compared = self.compare_sides(asleep);
                 Ok(TaskResult::Compared(compared))
             }
             TaskKind::Cutover(step) => {
@@ -442,6 +432,20 @@ impl CutoverWorld {
             }
             kind => Ok(self.model.task_result(kind, true)),
         })
+    }
+
+    /// Compares both sides, which must be equal during the verification step of a cutover.
+    fn compare_sides(&mut self, asleep: bool) -> CompareResult {
+        let mut compared = CompareResult::default();
+        let step = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
+        let writes_blocked =
+            !asleep && step.is_some_and(|cutover| cutover.step == CutoverStep::Proving);
+        if writes_blocked && self.source.rows != self.target.rows {
+            self.violations
+                .push("exactly_once: the sides differ while writes are blocked on both".to_owned());
+            compared.at_target.sum = 1;
+        }
+        compared
     }
 
     /// Injects random cutover requests, aborts, worker crashes, server outages and clock jumps.

@@ -167,22 +167,7 @@ impl CopyUnit {
                 };
             }
             ProgramCounter::EndOlder => {
-                for older in wire.execute(session, |t| t.list_prepared(session, txn.0))? {
-                    if older.1 > txn.1 {
-                        return Err(TargetError::Fenced(older.1));
-                    }
-                    let commit = self.decided == Some(older.1);
-                    let ended = wire.execute(session, |t| {
-                        if commit {
-                            t.commit(session, older)
-                        } else {
-                            t.rollback(session, older)
-                        }
-                    });
-                    if ended == Err(TargetError::Connection) {
-                        return Err(TargetError::Connection);
-                    }
-                }
+                self.resolve_older_transactions(wire, session)?;
                 if !wire
                     .execute(session, |t| t.list_prepared(session, txn.0))?
                     .is_empty()
@@ -215,6 +200,32 @@ impl CopyUnit {
             }
         }
         Ok(StepResult::In(1))
+    }
+
+    /// Commits the prepared transaction that has a commit decision and rolls back the others.
+    fn resolve_older_transactions(
+        &self,
+        wire: &mut TargetConnection,
+        session: SessionId,
+    ) -> TargetResult<()> {
+        let txn = self.txn;
+        for older in wire.execute(session, |t| t.list_prepared(session, txn.0))? {
+            if older.1 > txn.1 {
+                return Err(TargetError::Fenced(older.1));
+            }
+            let commit = self.decided == Some(older.1);
+            let ended = wire.execute(session, |t| {
+                if commit {
+                    t.commit(session, older)
+                } else {
+                    t.rollback(session, older)
+                }
+            });
+            if ended == Err(TargetError::Connection) {
+                return Err(TargetError::Connection);
+            }
+        }
+        Ok(())
     }
 
     fn retry_begin(&mut self, wire: &TargetConnection) -> TargetResult<StepResult> {

@@ -142,11 +142,6 @@ impl TaskUnit {
         wire: &mut TargetConnection,
         ends: SourceContext<'_>,
     ) -> TargetResult<Option<TaskResult>> {
-        let SourceContext {
-            tables,
-            source_up,
-            log,
-        } = ends;
         let session = match self.session {
             Some(session) => session,
             None => wire.connect()?,
@@ -157,9 +152,20 @@ impl TaskUnit {
             wire.execute(session, |_| Ok(()))?;
             return Ok(None);
         }
-        if self.reads_source() && !source_up {
+        if self.reads_source() && !ends.source_up {
             return Err(TargetError::Connection);
         }
+        self.run_task(wire, session, ends)
+    }
+
+    /// Performs the task after its simulated duration. Returns `None` if more steps are needed.
+    fn run_task(
+        &mut self,
+        wire: &mut TargetConnection,
+        session: SessionId,
+        ends: SourceContext<'_>,
+    ) -> TargetResult<Option<TaskResult>> {
+        let SourceContext { tables, log, .. } = ends;
         Ok(Some(match self.kind.clone() {
             TaskKind::Secure => {
                 log.retained = true;

@@ -126,22 +126,8 @@ async fn write_block_stops_applications_but_not_cdc() {
     let other = sqlx::raw_sql("DELETE FROM a").execute(&mut other).await;
     let said = other.expect_err("writes are blocked").to_string();
     assert!(said.contains("read-only"), "{said}");
-    // The counter must reflect all issued values, including those of deleted rows.
     source.open(&work).await.expect("opened");
-    run_script(
-        &from,
-        "INSERT INTO a VALUES (5000000, 1); DELETE FROM a WHERE id = 5000000",
-    )
-    .await;
-    let numbers = source.numbers(&work).await.expect("numbers");
-    target.raise(&new, &numbers).await.expect("raised");
-    let next = "SELECT seq FROM sqlite_sequence WHERE name = 'a'";
-    assert!(
-        query_column(&to, next).await[0]
-            .parse::<u64>()
-            .expect("a number")
-            >= 5_000_000
-    );
+    assert_counter_synchronized(&from, &to, &work, &new).await;
     writers.stop();
     for task in tasks {
         task.await.expect("it ends");
@@ -153,6 +139,30 @@ async fn write_block_stops_applications_but_not_cdc() {
     }
     let left = "SELECT name FROM sqlite_master WHERE name LIKE 'sterna\\_g%' ESCAPE '\\' OR type = 'trigger'";
     assert!(query_column(&from, left).await.is_empty() && query_column(&to, left).await.is_empty());
+}
+
+/// The counter must reflect all issued values, including those of deleted rows.
+async fn assert_counter_synchronized(
+    from: &Path,
+    to: &Path,
+    work: &WriteBlockRequest,
+    new: &WriteBlockRequest,
+) {
+    let (source, target) = (connector(from), connector(to));
+    run_script(
+        from,
+        "INSERT INTO a VALUES (5000000, 1); DELETE FROM a WHERE id = 5000000",
+    )
+    .await;
+    let numbers = source.numbers(work).await.expect("numbers");
+    target.raise(new, &numbers).await.expect("raised");
+    let next = "SELECT seq FROM sqlite_sequence WHERE name = 'a'";
+    assert!(
+        query_column(to, next).await[0]
+            .parse::<u64>()
+            .expect("a number")
+            >= 5_000_000
+    );
 }
 
 #[tokio::test]

@@ -261,24 +261,29 @@ async fn check_transactions(port: u16) {
         assert_eq!(rest, expected[at + 1..], "after {position}");
     }
     assert_eq!(followed.read_from(&end).await.0, transactions_of(&[]));
+    assert_backlog_shrinks(&followed, &p0.position, &end).await;
+    followed
+        .source
+        .release(&followed.job)
+        .await
+        .expect("released");
+}
+
+/// Asserts that the reported binlog backlog is smaller at `end` than at `start`.
+async fn assert_backlog_shrinks(followed: &BinlogFixture, start: &Position, end: &Position) {
     let behind = async |position| {
         let state = followed.source.log_state(&followed.job, position).await;
         state.expect("known").behind_bytes
     };
     // Other tests write to the same binlog, so retry until no write falls between the measurements.
     let (all, rest) = loop {
-        let rest = behind(&end).await;
-        let all = behind(&p0.position).await;
-        if behind(&end).await == rest {
+        let rest = behind(end).await;
+        let all = behind(start).await;
+        if behind(end).await == rest {
             break (all, rest);
         }
     };
     assert!(all > rest + 500, "{all} and {rest} bytes");
-    followed
-        .source
-        .release(&followed.job)
-        .await
-        .expect("released");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -120,14 +120,18 @@ async fn read_only_mysql_accepts_only_sterna_writes() {
     );
     let rows = "SELECT GROUP_CONCAT(id ORDER BY id) FROM t";
     assert_eq!(query_at(server.port, &followed.database, rows).await, "2,3");
-    // With a manual write block, Sterna waits for open write transactions and rejects prepared
-    // ones.
+    assert_manual_block_rejects_prepared(&followed, work).await;
+}
+
+/// With a manual write block, Sterna waits for open write transactions and rejects prepared ones.
+async fn assert_manual_block_rejects_prepared(followed: &BinlogFixture, work: WriteBlockRequest) {
+    let source = &followed.source;
     let others = WriteBlockRequest {
         stop: WriteBlockMethod::ByHand,
         ..work
     };
     source.close(&others).await.expect("nobody writes");
-    let mut prepared = connect_at(server.port, &followed.database).await;
+    let mut prepared = connect_at(followed.port, &followed.database).await;
     for sql in [
         "XA START 'x'",
         "INSERT INTO t VALUES (4)",

@@ -10,7 +10,9 @@ use common::cutover::SequenceValue;
 use common::plan::preflight_result::{CheckOutcome, CheckScope};
 use common::schema::TableSchema;
 use connector_base::api::change_stream::WRITE_BASELINE_LANE;
-use connector_base::{CdcSource, CutoverRole, ExternalWrites, WriteBaselineRequest, WriteBlocker};
+use connector_base::{
+    CdcSource, CutoverRole, ExternalWrites, WriteBaselineRequest, WriteBlockRequest, WriteBlocker,
+};
 use mysql_async::prelude::Queryable;
 use test_support::servers::mysql9::Mysql9;
 use test_support::wait::{secs, until};
@@ -228,26 +230,7 @@ async fn write_block_survives_a_crash_and_cannot_be_bypassed() {
         .expect_err("the write block is not installed");
     assert_eq!(error.failure.code, Code::CheckFound, "{error}");
     source.arm(&work, false).await.expect("armed");
-    // MariaDB releases the transaction's locks when it is prepared, so it could commit at any time.
-    let mut other = prepare_xa_insert(&followed).await;
-    let found = source.findings(&work, CutoverRole::Old).await;
-    let bad = found
-        .iter()
-        .filter(|check| check.grade == CheckOutcome::Failed);
-    let bad: Vec<&str> = bad.map(|check| check.name.as_str()).collect();
-    assert_eq!(bad, ["write-stop-prepared"], "{found:?}");
-    let error = source
-        .close(&work)
-        .await
-        .expect_err("a prepared transaction exists");
-    assert_eq!(
-        (error.class, error.failure.code),
-        (ErrorClass::Permanent, Code::OpenTransaction),
-        "{error}"
-    );
-    other.query_drop("XA COMMIT 'x'").await.expect("committed");
-    source.close(&work).await.expect("closed");
-    drop(other);
+    block_writes_after_xa_commit(&followed, &work).await;
     let raised = source.raise(&work, &[next_id(1, 70)]).await;
     raised.expect("raised");
     server.kill();
@@ -288,6 +271,31 @@ async fn write_block_survives_a_crash_and_cannot_be_bypassed() {
         .open(&work)
         .await
         .expect("unblocking should succeed without a write block");
+}
+
+/// Asserts that a prepared transaction prevents the write block, then commits it and blocks writes.
+async fn block_writes_after_xa_commit(followed: &BinlogFixture, work: &WriteBlockRequest) {
+    let source = &followed.source;
+    // MariaDB releases the transaction's locks when it is prepared, so it could commit at any time.
+    let mut other = prepare_xa_insert(followed).await;
+    let found = source.findings(work, CutoverRole::Old).await;
+    let bad = found
+        .iter()
+        .filter(|check| check.grade == CheckOutcome::Failed);
+    let bad: Vec<&str> = bad.map(|check| check.name.as_str()).collect();
+    assert_eq!(bad, ["write-stop-prepared"], "{found:?}");
+    let error = source
+        .close(work)
+        .await
+        .expect_err("a prepared transaction exists");
+    assert_eq!(
+        (error.class, error.failure.code),
+        (ErrorClass::Permanent, Code::OpenTransaction),
+        "{error}"
+    );
+    other.query_drop("XA COMMIT 'x'").await.expect("committed");
+    source.close(work).await.expect("closed");
+    drop(other);
 }
 
 /// Checks that counters advance past values whose rows were deleted, in tables that reject

@@ -168,6 +168,33 @@ async fn write_block_survives_a_crash_and_cannot_be_bypassed() {
     source.close(&work).await.expect("closed");
     server.kill();
     server.restart();
+    assert_only_cdc_can_write(&server);
+    work.turn = 6;
+    let late = source
+        .open(&work)
+        .await
+        .expect_err("the fencing token is stale");
+    assert_eq!(
+        late.class,
+        common::base::error_code::ErrorClass::Fenced,
+        "{late}"
+    );
+    work.turn = 8;
+    source.open(&work).await.expect("opened");
+    server.sql("shut", "INSERT INTO p1 VALUES (2, 2); DELETE FROM parent");
+    source.disarm(&work).await.expect("disarmed");
+    source
+        .disarm(&work)
+        .await
+        .expect("removing the write block twice should succeed");
+    source
+        .open(&work)
+        .await
+        .expect("unblocking should succeed without a write block");
+}
+
+/// Asserts that the job's tables reject direct and indirect writes, except those of CDC.
+fn assert_only_cdc_can_write(server: &PgServer) {
     for sql in [
         "INSERT INTO child VALUES (2, 1)",
         "UPDATE child SET id = 3 WHERE false",
@@ -191,28 +218,6 @@ async fn write_block_survives_a_crash_and_cannot_be_bypassed() {
         "shut",
         "SET sterna.pass = 'on'; INSERT INTO child VALUES (3, 1)",
     );
-    work.turn = 6;
-    let late = source
-        .open(&work)
-        .await
-        .expect_err("the fencing token is stale");
-    assert_eq!(
-        late.class,
-        common::base::error_code::ErrorClass::Fenced,
-        "{late}"
-    );
-    work.turn = 8;
-    source.open(&work).await.expect("opened");
-    server.sql("shut", "INSERT INTO p1 VALUES (2, 2); DELETE FROM parent");
-    source.disarm(&work).await.expect("disarmed");
-    source
-        .disarm(&work)
-        .await
-        .expect("removing the write block twice should succeed");
-    source
-        .open(&work)
-        .await
-        .expect("unblocking should succeed without a write block");
 }
 
 #[tokio::test(flavor = "multi_thread")]
