@@ -10,7 +10,7 @@ use common::plan::LoadSummary;
 use common::protocol::messages::{
     Ack, Directive, Directives, WorkOrder, WorkUnitOutcome, WorkerReport,
 };
-use common::protocol::task::{SchemaCheckResult, TaskKind, TaskResult, WriteDetectionResult};
+use common::protocol::task::{TaskKind, TaskResult};
 use common::row::digest::Digest;
 use common::schema::Catalog;
 use common::state::WorkerHello;
@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::fixture::shared::copy_task_result;
 use crate::{SLOTS, fixture, job_identity};
 
 pub const UID: &str = "0123456789abcdef0123456789abcdef";
@@ -121,34 +122,7 @@ fn load_result(no: PartitionNo) -> LoadSummary {
 
 fn task_result(task: &TaskKind, partitions: u32) -> TaskResult {
     match task {
-        TaskKind::Secure
-        | TaskKind::Follow { .. }
-        | TaskKind::Join(_)
-        | TaskKind::Cutover(_)
-        | TaskKind::Drain(_)
-        | TaskKind::Compare { .. }
-        | TaskKind::CountRows(_)
-        | TaskKind::Examine { .. }
-        | TaskKind::Repair { .. } => {
-            unreachable!("the benchmark job uses neither CDC nor comparison")
-        }
-        TaskKind::Release => TaskResult::Done,
-        TaskKind::Catalogue { .. } => TaskResult::Surveyed(SchemaCheckResult::default()),
         TaskKind::Inspect { .. } => TaskResult::Inspected(Box::new(catalog(partitions).clone())),
-        TaskKind::Settle { .. } => TaskResult::Settled(WriteDetectionResult::Unmoved),
-        TaskKind::Verify { expected, .. } => TaskResult::Digested(*expected),
-        TaskKind::Resolve { .. } => TaskResult::Resolved {
-            committed: 0,
-            rolled_back: 0,
-        },
-        TaskKind::Create
-        | TaskKind::Key { .. }
-        | TaskKind::Index { .. }
-        | TaskKind::ForeignKeys { .. }
-        | TaskKind::Drop { .. }
-        | TaskKind::LargeObjects { .. }
-        | TaskKind::TakeBack
-        | TaskKind::Snapshot(_)
-        | TaskKind::Objects => TaskResult::Done,
+        other => copy_task_result(other),
     }
 }

@@ -2,6 +2,9 @@
 
 #![allow(dead_code)]
 
+#[path = "../common/tests/support/fixtures.rs"]
+pub mod shared;
+
 use common::base::id::{JobId, JobUid, Millis};
 use common::base::limits::Limits;
 use common::control::cluster_view::{ClusterView, WorkerView};
@@ -12,7 +15,7 @@ use common::plan::thin_bounds;
 use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::{
     CanonicalType, Catalog, Column, EndpointFacts, Engine, InspectedTable, KeyBound, KeySample,
-    TableSchema, WriteCounters,
+    TableSchema,
 };
 use common::spec::job::{Endpoint, JobSpec};
 use common::state::{Applied, Command, Entry, State, WorkerHello};
@@ -65,17 +68,7 @@ pub fn catalog(partitions: u32) -> Catalog {
     };
     let mut tables = vec![InspectedTable { schema, key }];
     thin_bounds(&mut tables);
-    Catalog {
-        source: facts.clone(),
-        target: facts,
-        tables,
-        objects: Vec::new(),
-        mark: Some(WriteCounters("1".to_owned())),
-        log: None,
-        there: None,
-        notes: Vec::new(),
-        servers: None,
-    }
+    shared::catalog(facts.clone(), facts, tables)
 }
 
 /// Returns a state with a job in the Copying phase, `workers` live workers and no partition

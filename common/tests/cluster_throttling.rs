@@ -5,7 +5,7 @@
 //! stop. The leader's logic is production code. A modeled worker follows its newest throttle
 //! directive, which expires a fixed time after the worker sent its last acknowledged report.
 
-mod model;
+mod support;
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use common::throttle::{
     WorkerAllowance,
 };
 
-use self::model::{ClusterModel, JOB};
+use self::support::cluster_model::{ClusterModel, JOB};
 
 const STEP_MS: u64 = 25;
 const REPORT_MS: u64 = 250;

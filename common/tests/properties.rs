@@ -1,7 +1,7 @@
 //! Property tests of the core under arbitrary event orders: invariants hold after every command,
 //! stale epochs have no effect, `schedule` is stable, and every job finishes once faults stop.
 
-mod model;
+mod support;
 
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::{PartitionNo, WorkerId};
@@ -16,7 +16,7 @@ use common::state::{Command, Entry, Intent, PartitionStage, Phase, State, TaskSt
 use common::verify::{RepairOptions, TableRange, VerifyOptions};
 use proptest::prelude::*;
 
-use self::model::{ClusterModel, JOB};
+use self::support::cluster_model::{self, ClusterModel, JOB};
 
 /// A randomly generated event in the cluster.
 #[derive(Clone, Debug)]
@@ -218,7 +218,7 @@ fn command_for_event(model: &ClusterModel, what: ClusterEvent) -> Option<Command
                 failure,
             }
         }
-        ClusterEvent::Complete => model::complete_command(),
+        ClusterEvent::Complete => cluster_model::complete_command(),
         ClusterEvent::Cut(n, kept) => {
             let count = model.state.job(JOB)?.partitions().len();
             let all: Vec<u32> = (0..count as u32).collect();
@@ -294,7 +294,7 @@ fn run_to_completion(model: &mut ClusterModel) {
         }));
     }
     model.add_worker("healer", 3);
-    drop(model.apply(model::complete_command()));
+    drop(model.apply(cluster_model::complete_command()));
     for _ in 0..500 {
         model.view.now = model.view.now.plus(11_000);
         model.tick();
@@ -468,7 +468,11 @@ fn slow_partition_is_split_before_it_starts() {
     let mut model = single_partition_model();
     // At this rate, two of the three 67 MiB buckets fit into thirty seconds.
     model.view.paces.insert(JOB, 5 << 20);
-    let said: Vec<String> = model.tick().iter().map(model::format_command).collect();
+    let said: Vec<String> = model
+        .tick()
+        .iter()
+        .map(cluster_model::format_command)
+        .collect();
     assert_eq!(
         said,
         [

@@ -2,7 +2,7 @@
 //! and lose sessions and the job is paused or fails. The target's rows must always correspond to a
 //! single point in the source's history.
 
-mod model;
+mod support;
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use common::schema::WriteCounters;
 use common::state::{Command, CopyConsistency, Intent, Job, PartitionStage, Phase};
 use proptest::prelude::*;
 
-use self::model::{ClusterModel, JOB};
+use self::support::cluster_model::{ClusterModel, JOB};
 
 /// The number of writes to each partition. Each partition has one row.
 type RowVersions = [u32; 8];

@@ -1,7 +1,7 @@
 //! Tests table reloads during CDC by running whole jobs against the core alone. Modeled workers
 //! report success unless a test overrides the result of a task.
 
-mod model;
+mod support;
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use common::spec::job::DroppedTablePolicy;
 use common::state::{Command, EventKind, Intent, Phase, TaskStage};
 use common::verify::SchemaDifference;
 
-use self::model::{ClusterModel, JOB, schema};
+use self::support::cluster_model::{self, ClusterModel, JOB, schema};
 
 /// Overrides the result of a task. `None` selects the default result.
 type ResultOverride<'a> = &'a dyn Fn(JobId, &TaskKind) -> Option<Result<TaskResult, Failure>>;
@@ -198,7 +198,7 @@ impl ReloadCluster {
 
     fn complete(&mut self, said: ResultOverride<'_>) {
         self.model
-            .apply(model::complete_command())
+            .apply(cluster_model::complete_command())
             .expect("it follows");
         self.run_until_idle(said);
     }
@@ -388,9 +388,9 @@ fn new_foreign_key_is_created_after_all_indexes() {
     table
         .target
         .foreign_keys
-        .push(model::foreign_key_to_orders());
+        .push(cluster_model::foreign_key_to_orders());
     let mark = Checkpoint {
-        position: model::position(1),
+        position: cluster_model::position(1),
         altered: [(TableNo(1), table)].into(),
         ..Checkpoint::default()
     };

@@ -2,7 +2,7 @@
 //! `----` line and the expected output. `UPDATE=1 cargo test` regenerates the files; review the
 //! diff before committing.
 
-mod model;
+mod support;
 
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::{PartitionNo, TableNo, WorkerId};
@@ -16,7 +16,7 @@ use common::spec::job::JobPurpose;
 use common::state::{Command, EventKind, Intent, PartitionStage, Phase, State, TaskStage};
 use common::verify::VerifyOptions;
 
-use self::model::{ClusterModel, JOB, format_command};
+use self::support::cluster_model::{self, ClusterModel, JOB, format_command};
 
 #[test]
 fn scripts_produce_their_expected_output() {
@@ -73,7 +73,9 @@ fn an_archive_has_no_tasks_for_keys_and_indexes() {
         if let TaskResult::Inspected(catalog) = result {
             catalog.target.archive = Some("2026-12-18T170000Z-7f3a9c01".to_owned());
             let users = &mut catalog.tables[1].schema;
-            users.foreign_keys.push(model::foreign_key_to_orders());
+            users
+                .foreign_keys
+                .push(cluster_model::foreign_key_to_orders());
         }
     });
     let job = model.state.job(JOB).expect("submitted");
@@ -115,7 +117,7 @@ fn table_is_verified_by_the_sum_of_target_range_digests() {
                 let some = |rows| Digest { rows, sum: 7 };
                 match &**cut {
                     TargetRangeScan::Wanted(_) => {
-                        *result = TaskResult::Cut(model::catalog(true).tables.remove(0).key)
+                        *result = TaskResult::Cut(cluster_model::catalog(true).tables.remove(0).key)
                     }
                     TargetRangeScan::Range { range, .. } => {
                         ranges += 1;
@@ -323,7 +325,7 @@ fn parse_command(model: &ClusterModel, words: &[&str]) -> Command {
                 compared.written_since = *word == "busy";
             }
             if let (TaskResult::Followed(mark), "back") = (&mut result, *word) {
-                mark.position = model::position(0);
+                mark.position = cluster_model::position(0);
             }
             if let (TaskResult::Examined(found), "differs") = (&mut result, *word) {
                 found.at_source.rows = 3;
@@ -335,7 +337,7 @@ fn parse_command(model: &ClusterModel, words: &[&str]) -> Command {
             }
             Command::RecordTask { lease, result }
         }
-        ["complete"] => model::complete_command(),
+        ["complete"] => cluster_model::complete_command(),
         ["amend", what] => amend_command(model, what),
         ["intent", word] => {
             let intent = match *word {

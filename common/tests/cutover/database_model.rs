@@ -10,8 +10,8 @@ use common::cutover::{CutoverOperation, HookKind, Side, WriteBlockMethod};
 use common::protocol::task::{DrainTask, TaskResult};
 use common::state::Command;
 
-use crate::model::{JOB, position};
 use crate::simulation::{CutoverWorld, InjectedBug, TaskOutcome};
+use crate::support::cluster_model::{JOB, position};
 
 #[derive(Clone, Copy, Debug)]
 pub struct ModelWriteBlock {

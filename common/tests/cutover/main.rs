@@ -10,10 +10,10 @@
 //! prove that both checks detect violations.
 
 mod database_model;
-#[path = "../model/mod.rs"]
-mod model;
 mod random_run;
 mod simulation;
+#[path = "../support/mod.rs"]
+mod support;
 
 use common::cutover::{Hook, HookRun, WriteBlockMethod};
 use common::state::CutoverStep;

@@ -3,8 +3,8 @@
 
 use common::state::{Command, CutoverStep, Phase};
 
-use crate::model::JOB;
 use crate::simulation::CutoverWorld;
+use crate::support::cluster_model::JOB;
 
 impl CutoverWorld {
     fn run_until(&mut self, what: &str, done: impl Fn(&CutoverWorld) -> bool) {

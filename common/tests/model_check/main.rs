@@ -31,6 +31,8 @@
 
 mod bug_detection;
 mod control_plane;
+#[path = "../support/fixtures.rs"]
+mod fixtures;
 mod global_state;
 mod injected_bugs;
 mod invariants;

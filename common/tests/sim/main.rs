@@ -30,6 +30,8 @@ mod decision_history;
 mod event_loop;
 mod fault_coverage;
 mod faults;
+#[path = "../support/fixtures.rs"]
+mod fixtures;
 mod injected_bugs;
 mod invariants;
 mod job_fixture;

@@ -3,6 +3,9 @@
 
 #![allow(dead_code)]
 
+#[path = "../../../common/tests/support/fixtures.rs"]
+mod fixtures;
+
 use std::time::Duration;
 
 use common::base::id::{JobId, JobUid};
@@ -12,12 +15,9 @@ use common::protocol::lease::WorkUnit;
 use common::protocol::messages::{
     Ack, Directive, Directives, WorkOrder, WorkUnitOutcome, WorkerReport,
 };
-use common::protocol::task::{SchemaCheckResult, TaskKind, TaskResult, WriteDetectionResult};
+use common::protocol::task::{TaskKind, TaskResult};
 use common::row::digest::Digest;
-use common::schema::{
-    CanonicalType, Catalog, Column, EndpointFacts, Engine, InspectedTable, KeyBound, KeySample,
-    TableSchema, WriteCounters,
-};
+use common::schema::{Catalog, InspectedTable, KeyBound, KeySample, TableSchema};
 use common::spec::job::{Endpoint, JobSpec};
 use common::state::WorkerHello;
 use common::status::JobStatus;
@@ -29,6 +29,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
+
+use self::fixtures::{copy_task_result, endpoint_facts, integer_column, table_schema};
 
 /// Timeout for all waits in these tests, generous enough for a busy machine.
 pub const DEADLINE: Duration = Duration::from_secs(120);
@@ -131,55 +133,18 @@ pub async fn events(admin: &mut AdminClient<Channel>, job: &str) -> Vec<serde_js
     lines
 }
 
-fn column(name: &str) -> Column {
-    Column {
-        name: name.to_owned(),
-        native_type: "INTEGER".to_owned(),
-        canonical: CanonicalType::Int {
-            bits: 64,
-            unsigned: false,
-        },
-        nullable: false,
-        default: None,
-        auto_increment: false,
-        charset: None,
-        collation: None,
-        updates_itself: false,
-        generated: None,
-        comment: String::new(),
-    }
-}
-
 /// Returns a catalog of two tables. The first has `buckets` buckets, each the size of one
 /// partition.
 pub fn catalog(buckets: u32) -> Catalog {
-    let facts = EndpointFacts {
-        archive: None,
-        folds_names: false,
-        engine: Engine::Sqlite,
-        version: "3".to_owned(),
-        durable_prepare: true,
-        writers_max: 1_000,
-        schema: None,
-    };
+    let facts = endpoint_facts(true, 1_000);
     let table = |name: &str, buckets: u32| InspectedTable {
         schema: TableSchema {
-            schema: None,
-            member: None,
-            name: name.to_owned(),
-            columns: vec![column("id"), column("n")],
-            primary_key: vec!["id".to_owned()],
-            indexes: Vec::new(),
-            foreign_keys: Vec::new(),
-            auto_increment: None,
-            native_options: String::new(),
-            native_ddl: None,
-            native_key: None,
-            non_transactional: false,
-            checks: Vec::new(),
-            comment: String::new(),
-            rows_estimate: u64::from(buckets) * 10,
-            bytes_estimate: u64::from(buckets) * common::base::limits::PARTITION_BYTES,
+            columns: vec![integer_column("id"), integer_column("n")],
+            ..table_schema(
+                name,
+                u64::from(buckets) * 10,
+                u64::from(buckets) * common::base::limits::PARTITION_BYTES,
+            )
         },
         key: KeySample {
             columns: vec!["id".to_owned()],
@@ -188,17 +153,8 @@ pub fn catalog(buckets: u32) -> Catalog {
                 .collect(),
         },
     };
-    Catalog {
-        source: facts.clone(),
-        target: facts,
-        tables: vec![table("orders", buckets), table("users", 1)],
-        objects: Vec::new(),
-        mark: Some(WriteCounters("1".to_owned())),
-        log: None,
-        there: None,
-        notes: Vec::new(),
-        servers: None,
-    }
+    let tables = vec![table("orders", buckets), table("users", 1)];
+    fixtures::catalog(facts.clone(), facts, tables)
 }
 
 /// The configuration of a fake worker.
@@ -324,19 +280,6 @@ fn outcome(manner: &FakeWorkerConfig, directive: &Directive) -> Option<WorkUnitO
         WorkOrder::Prepare { .. } => WorkUnitOutcome::Prepared(load_result(directive.lease.unit)),
         WorkOrder::Commit => WorkUnitOutcome::Committed(directive.lease.epoch),
         WorkOrder::Run { task } => WorkUnitOutcome::Task(match task {
-            TaskKind::Secure
-            | TaskKind::Follow { .. }
-            | TaskKind::Join(_)
-            | TaskKind::Cutover(_)
-            | TaskKind::Drain(_)
-            | TaskKind::Compare { .. }
-            | TaskKind::CountRows(_)
-            | TaskKind::Examine { .. }
-            | TaskKind::Repair { .. } => {
-                unreachable!("jobs of fake workers use neither CDC nor comparison")
-            }
-            TaskKind::Release => TaskResult::Done,
-            TaskKind::Catalogue { .. } => TaskResult::Surveyed(SchemaCheckResult::default()),
             TaskKind::Inspect { slots } => {
                 assert!(
                     *slots > 0,
@@ -344,21 +287,7 @@ fn outcome(manner: &FakeWorkerConfig, directive: &Directive) -> Option<WorkUnitO
                 );
                 TaskResult::Inspected(Box::new(catalog(manner.buckets)))
             }
-            TaskKind::Settle { .. } => TaskResult::Settled(WriteDetectionResult::Unmoved),
-            TaskKind::Verify { expected, .. } => TaskResult::Digested(*expected),
-            TaskKind::Resolve { .. } => TaskResult::Resolved {
-                committed: 0,
-                rolled_back: 0,
-            },
-            TaskKind::Create
-            | TaskKind::Key { .. }
-            | TaskKind::Index { .. }
-            | TaskKind::ForeignKeys { .. }
-            | TaskKind::Drop { .. }
-            | TaskKind::LargeObjects { .. }
-            | TaskKind::TakeBack
-            | TaskKind::Snapshot(_)
-            | TaskKind::Objects => TaskResult::Done,
+            other => copy_task_result(other),
         }),
     })
 }

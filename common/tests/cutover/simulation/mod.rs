@@ -19,7 +19,7 @@ use common::protocol::task::{CompareResult, TaskKind, TaskResult};
 use common::state::{Command, CutoverStep, Phase};
 
 use crate::database_model::ModelDatabase;
-use crate::model::{ClusterModel, JOB, catalog, position};
+use crate::support::cluster_model::{ClusterModel, JOB, catalog, position};
 
 const TICK_MS: u64 = 50;
 

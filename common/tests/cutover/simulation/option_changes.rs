@@ -8,7 +8,7 @@ use common::spec::transform_rules::TableRule;
 use common::state::{Command, CutoverStep, Phase};
 
 use super::CutoverWorld;
-use crate::model::JOB;
+use crate::support::cluster_model::JOB;
 
 impl CutoverWorld {
     fn amend(&mut self, change: impl Fn(&mut JobSpec)) {

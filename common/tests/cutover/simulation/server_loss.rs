@@ -5,7 +5,7 @@ use common::cutover::Side;
 use common::state::{Command, CutoverStep, Phase};
 
 use super::{CutoverWorld, TICK_MS};
-use crate::model::JOB;
+use crate::support::cluster_model::JOB;
 
 impl CutoverWorld {
     pub(super) fn cut_over_until(&mut self, until: CutoverStep) {

@@ -8,7 +8,7 @@ use common::state::{Command, CutoverStep};
 
 use super::{CutoverWorld, TICK_MS};
 use crate::database_model::ModelWriteBlock;
-use crate::model::JOB;
+use crate::support::cluster_model::JOB;
 
 impl CutoverWorld {
     /// Bypasses the write block while the cutover is ready and there is no leader. Returns the

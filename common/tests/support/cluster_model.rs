@@ -18,13 +18,15 @@ use common::protocol::task::{
 };
 use common::row::digest::Digest;
 use common::schema::{
-    CanonicalType, Catalog, Column, EndpointFacts, Engine, ExistingObjects, ForeignKey,
-    InspectedTable, KeyBound, KeySample, TableSchema, WriteCounters,
+    Catalog, ExistingObjects, ForeignKey, InspectedTable, KeyBound, KeySample, TableSchema,
+    WriteCounters,
 };
 use common::spec::job::{Endpoint, JobSpec};
 use common::state::{
     Applied, Command, Decision, Entry, PartitionStage, Rejected, State, TaskStage, WorkerHello,
 };
+
+use super::fixtures::{self, copy_task_result, endpoint_facts, table_schema};
 
 /// The replicated state, the leader's view and clock, and the behavior of the modeled databases.
 pub struct ClusterModel {
@@ -234,15 +236,9 @@ impl ClusterModel {
                 }
                 TaskResult::Inspected(Box::new(catalog))
             }
-            TaskKind::Settle { .. } if unmoved => {
-                TaskResult::Settled(WriteDetectionResult::Unmoved)
+            TaskKind::Settle { .. } if !unmoved => {
+                TaskResult::Settled(WriteDetectionResult::Unknown)
             }
-            TaskKind::Settle { .. } => TaskResult::Settled(WriteDetectionResult::Unknown),
-            TaskKind::Verify { expected, .. } => TaskResult::Digested(*expected),
-            TaskKind::Resolve { .. } => TaskResult::Resolved {
-                committed: 0,
-                rolled_back: 0,
-            },
             TaskKind::Secure => {
                 TaskResult::SecuredAt(start_position(), Some(WriteCounters("2".to_owned())))
             }
@@ -272,16 +268,7 @@ impl ClusterModel {
             TaskKind::CountRows(_) => TaskResult::Done,
             TaskKind::Examine { .. } => TaskResult::Examined(Box::default()),
             TaskKind::Repair { .. } => TaskResult::Repaired(Box::default()),
-            TaskKind::Create
-            | TaskKind::Release
-            | TaskKind::Key { .. }
-            | TaskKind::Index { .. }
-            | TaskKind::ForeignKeys { .. }
-            | TaskKind::Drop { .. }
-            | TaskKind::LargeObjects { .. }
-            | TaskKind::TakeBack
-            | TaskKind::Snapshot(_)
-            | TaskKind::Objects => TaskResult::Done,
+            other => copy_task_result(other),
         }
     }
 
@@ -330,15 +317,6 @@ pub fn start_position() -> StartPosition {
 
 /// Returns a catalog of two tables: one with three buckets and one that is not split.
 pub fn catalog(durable: bool) -> Catalog {
-    let facts = |durable_prepare| EndpointFacts {
-        archive: None,
-        folds_names: false,
-        engine: Engine::Sqlite,
-        version: "3".to_owned(),
-        durable_prepare,
-        writers_max: 64,
-        schema: None,
-    };
     let bounds = [10, 20]
         .map(|bound: u32| KeyBound(vec![bound.to_string()]))
         .to_vec();
@@ -346,27 +324,22 @@ pub fn catalog(durable: bool) -> Catalog {
         schema: schema(name, bytes),
         key,
     };
-    Catalog {
-        source: facts(false),
-        target: facts(durable),
-        tables: vec![
-            table(
-                "orders",
-                KeySample {
-                    columns: vec!["id".to_owned()],
-                    bounds: bounds.into_iter().collect(),
-                },
-                200 << 20,
-            ),
-            table("users", KeySample::default(), 1 << 10),
-        ],
-        objects: Vec::new(),
-        mark: Some(WriteCounters("1".to_owned())),
-        log: None,
-        there: None,
-        notes: Vec::new(),
-        servers: None,
-    }
+    let tables = vec![
+        table(
+            "orders",
+            KeySample {
+                columns: vec!["id".to_owned()],
+                bounds: bounds.into_iter().collect(),
+            },
+            200 << 20,
+        ),
+        table("users", KeySample::default(), 1 << 10),
+    ];
+    fixtures::catalog(
+        endpoint_facts(false, 64),
+        endpoint_facts(durable, 64),
+        tables,
+    )
 }
 
 fn endpoint(url: &str) -> Endpoint {
@@ -377,40 +350,7 @@ fn endpoint(url: &str) -> Endpoint {
 }
 
 pub fn schema(name: &str, bytes: u64) -> TableSchema {
-    let id = Column {
-        name: "id".to_owned(),
-        native_type: "INTEGER".to_owned(),
-        canonical: CanonicalType::Int {
-            bits: 64,
-            unsigned: false,
-        },
-        nullable: false,
-        default: None,
-        auto_increment: false,
-        charset: None,
-        collation: None,
-        updates_itself: false,
-        generated: None,
-        comment: String::new(),
-    };
-    TableSchema {
-        schema: None,
-        member: None,
-        name: name.to_owned(),
-        columns: vec![id],
-        primary_key: vec!["id".to_owned()],
-        indexes: Vec::new(),
-        foreign_keys: Vec::new(),
-        auto_increment: None,
-        native_options: String::new(),
-        native_ddl: None,
-        native_key: None,
-        non_transactional: false,
-        checks: Vec::new(),
-        comment: String::new(),
-        rows_estimate: 30,
-        bytes_estimate: bytes,
-    }
+    table_schema(name, 30, bytes)
 }
 
 /// Returns a foreign key from `users` to `orders`.
