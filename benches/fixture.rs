@@ -108,7 +108,7 @@ pub fn copying_state(partitions: u32, workers: u32, slots: u32) -> (State, Clust
             if let Command::AssignTask { task, .. } = &command {
                 let kind = { state.job(JobId(1)).and_then(|job| job.task(*task)) }
                     .map(|task| task.kind.clone())
-                    .expect("it waits");
+                    .expect("the task is pending");
                 if let Applied::Lease(lease) = apply(&mut state, command) {
                     let result = task_result(&kind, partitions);
                     apply(&mut state, Command::RecordTask { lease, result });

@@ -260,7 +260,7 @@ impl ThrottleWorld {
             .filter(silent)
             .collect();
         for worker in lost {
-            let reason = "not heard from for a lease".to_owned();
+            let reason = "lease expired".to_owned();
             self.model
                 .apply(Command::LoseWorker { worker, reason })
                 .expect("the worker is registered");

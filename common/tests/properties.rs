@@ -393,13 +393,13 @@ proptest! {
         let mut first = schedule(&model.state, &model.view, &model.limits);
         if lost(&first) {
             for command in first {
-                model.apply(command).expect("the leader's own");
+                model.apply(command).expect("a scheduled command is accepted");
             }
             model.view.workers.retain(|worker, _| model.state.worker(*worker).is_some());
             first = schedule(&model.state, &model.view, &model.limits);
         }
         for command in first {
-            model.apply(command).expect("the leader's own");
+            model.apply(command).expect("a scheduled command is accepted");
         }
         prop_assert_eq!(schedule(&model.state, &model.view, &model.limits), vec![]);
     }
@@ -411,7 +411,7 @@ proptest! {
     /// Looking ahead within a leader tick saves Raft log entries and has no other effect, whichever
     /// event precedes the entry.
     #[test]
-    fn a_turn_comes_to_what_its_steps_do_one_by_one(
+    fn batched_leader_tick_equals_sequential_steps(
         durable: bool, follow in any_job_variant(), steps in prop::collection::vec(any_event(), 0..80),
         before in any_event(),
     ) {
@@ -481,7 +481,11 @@ fn slow_partition_is_split_before_it_starts() {
         ]
     );
     let job = model.state.job(JOB).expect("there");
-    let buckets = |no| job.partition_spec(PartitionNo(no)).expect("a place").ranges;
+    let buckets = |no| {
+        job.partition_spec(PartitionNo(no))
+            .expect("a position")
+            .ranges
+    };
     assert_eq!(job.partitions().len(), 3);
     assert_eq!(
         buckets(0)[0].until,

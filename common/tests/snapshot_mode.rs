@@ -309,7 +309,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_target_ends_at_one_point_of_the_source(
+    fn target_matches_a_single_point_in_time(
         exports: bool,
         durable: bool,
         actions in prop::collection::vec(action(), 0..150),

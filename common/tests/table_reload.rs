@@ -67,7 +67,7 @@ impl ReloadCluster {
     fn reload(&mut self, table: &str) {
         let tables = vec![table.to_owned()];
         let asked = Command::Reload { job: JOB, tables };
-        self.model.apply(asked).expect("it follows");
+        self.model.apply(asked).expect("the CDC job has a plan");
     }
 
     /// Runs the leader and the worker until only continuous CDC tasks remain.
@@ -153,7 +153,7 @@ impl ReloadCluster {
         change(&mut mark);
         let job = self.model.state.job(JOB).expect("the job exists");
         let open = { job.leased_tasks() }.find(|(_, task)| task.kind.is_endless());
-        let (no, task) = open.expect("it follows");
+        let (no, task) = open.expect("the CDC job has a plan");
         let lease = self.model.task_lease(no.0, task.epoch.0);
         let result = TaskResult::Followed(mark);
         self.model
@@ -174,14 +174,14 @@ impl ReloadCluster {
 
     fn set_intent(&mut self, intent: Intent) {
         let command = Command::SetIntent { job: JOB, intent };
-        self.model.apply(command).expect("it may");
+        self.model.apply(command).expect("the request is accepted");
     }
 
     fn follow_result(&self) -> TaskResult {
         let job = self.model.state.job(JOB).expect("the job exists");
         let open = { job.leased_tasks() }.find(|(_, task)| task.kind.is_endless());
         self.model
-            .task_result(&open.expect("it follows").1.kind, true)
+            .task_result(&open.expect("the CDC job has a plan").1.kind, true)
     }
 
     fn reload_count(&self) -> usize {
@@ -199,7 +199,7 @@ impl ReloadCluster {
     fn complete(&mut self, said: ResultOverride<'_>) {
         self.model
             .apply(cluster_model::complete_command())
-            .expect("it follows");
+            .expect("the CDC job has a plan");
         self.run_until_idle(said);
     }
 }

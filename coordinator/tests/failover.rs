@@ -45,7 +45,7 @@ impl InProcessCluster {
                 ..config(&dir.path().join(&name))
             };
             let started = coordinator::start(CoordinatorConfig { name, ..config }).await;
-            members.push(Some(started.expect("it starts")));
+            members.push(Some(started.expect("the coordinator starts")));
         }
         InProcessCluster {
             _dir: dir,
@@ -70,7 +70,7 @@ impl InProcessCluster {
             {
                 return n;
             }
-            assert!(Instant::now() < deadline, "nobody leads");
+            assert!(Instant::now() < deadline, "no leader was elected");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -108,7 +108,9 @@ async fn leader_shutdown_loses_no_copied_partition() {
         1
     );
 
-    let gone = cluster.members[leader].take().expect("it runs");
+    let gone = cluster.members[leader]
+        .take()
+        .expect("the coordinator is running");
     let stopping = Instant::now();
     gone.shutdown().await;
     let next = cluster.leader().await;
@@ -164,10 +166,17 @@ async fn leadership_can_be_transferred_and_quorum_loss_is_reported() {
 
     let last = (target + 1) % 3;
     for n in (0..3).filter(|n| *n != last) {
-        let member = cluster.members[n].take().expect("it runs");
+        let member = cluster.members[n]
+            .take()
+            .expect("the coordinator is running");
         member.shutdown().await;
     }
-    let mut alone = connect_admin(cluster.members[last].as_ref().expect("it runs")).await;
+    let mut alone = connect_admin(
+        cluster.members[last]
+            .as_ref()
+            .expect("the coordinator is running"),
+    )
+    .await;
     let refused = alone.list_jobs(v1::Empty {}).await.expect_err("no quorum");
     let failure = proto::failure_from_status(&refused).expect("a failure");
     assert_eq!(failure.code, common::base::error_code::Code::NoLeader);

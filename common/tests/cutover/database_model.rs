@@ -147,7 +147,7 @@ impl CutoverWorld {
         let bug = self.bug;
         let mut late = self.database(from).log.iter().skip(mark as usize);
         if bug != InjectedBug::NoLook && late.any(|row| *row > 0) {
-            let failure = Failure::new(Code::CutoverAborted, "somebody got past");
+            let failure = Failure::new(Code::CutoverAborted, "a write bypassed the write block");
             return Err((ErrorClass::Permanent, failure));
         }
         Ok(TaskResult::Followed(Box::new(Checkpoint {
@@ -264,7 +264,7 @@ impl CutoverWorld {
             // These hooks run as part of the Close and Open steps.
             HookKind::Close | HookKind::Open => {}
         }
-        let failure = Failure::new(Code::HookFailed, "not like this");
+        let failure = Failure::new(Code::HookFailed, "injected hook failure");
         Some(if refuses {
             Err((ErrorClass::Permanent, failure))
         } else {
@@ -292,9 +292,9 @@ impl CutoverWorld {
         let failed = |class, what: &str| Err((class, Failure::new(Code::Internal, what)));
         match (gate.as_ref(), closed) {
             (Some(there), _) if there.fencing_token > turn && bug != InjectedBug::NoTurn => {
-                return failed(ErrorClass::Fenced, "a later turn moved it");
+                return failed(ErrorClass::Fenced, "the fencing token is stale");
             }
-            (None, Some(true)) if moves => return failed(ErrorClass::Permanent, "no gate"),
+            (None, Some(true)) if moves => return failed(ErrorClass::Permanent, "no write block"),
             (None, _) if moves => return Ok(()),
             _ => {}
         }

@@ -6,7 +6,7 @@
 //! fail.
 //!
 //! After every step, only the active side recorded in the Raft log may accept writes
-//! (`one_authority`). At the end, both sides must contain every row exactly once. Injected bugs
+//! (`single_active_side`). At the end, both sides must contain every row exactly once. Injected bugs
 //! prove that both checks detect violations.
 
 mod database_model;
@@ -142,7 +142,7 @@ fn write_before_delayed_commit_point_is_detected() {
     let mut world =
         CutoverWorld::new(1, InjectedBug::None).with_write_block(&WriteBlockMethod::ReadOnly);
     let why = world.write_before_late_commit();
-    assert!(why.contains("somebody got past"), "{why}");
+    assert!(why.contains("a write bypassed the write block"), "{why}");
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn injected_bugs_are_detected() {
         (
             InjectedBug::NoTurn,
             WriteBlockMethod::Triggers,
-            "one_authority",
+            "single_active_side",
         ),
         (
             InjectedBug::NoSeal,
@@ -206,6 +206,6 @@ fn injected_bugs_are_detected() {
     ] {
         let mut found = failing_seeds(0..SEEDS_PER_BUG, bug, stop);
         let seen = found.find(|(_, what)| what.starts_with(by));
-        assert!(seen.is_some(), "{bug:?} isn't noticed by {by}");
+        assert!(seen.is_some(), "{bug:?} was not detected by {by}");
     }
 }

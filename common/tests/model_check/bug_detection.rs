@@ -92,7 +92,7 @@ const BUG_CASES: &[BugCase] = &[
         true,
         2,
         1,
-        "heals",
+        "liveness",
     ),
     (
         &[InjectedBug::LedgerNotReread, InjectedBug::NoLedgerKey],
@@ -165,7 +165,7 @@ const BUG_CASES: &[BugCase] = &[
         1,
         "decision_stable",
     ),
-    (&[InjectedBug::NoResolve], Mysql, true, 2, 1, "heals"),
+    (&[InjectedBug::NoResolve], Mysql, true, 2, 1, "liveness"),
     // Regression: the resolve task of a failed job ran late, after the job was resumed.
     (&[InjectedBug::ResolveNewer], Mysql, true, 2, 1, ""),
     (
@@ -176,7 +176,7 @@ const BUG_CASES: &[BugCase] = &[
         2,
         "decision_stable",
     ),
-    (&[InjectedBug::NoRecovery], Mariadb, true, 2, 1, "heals"),
+    (&[InjectedBug::NoRecovery], Mariadb, true, 2, 1, "liveness"),
     (
         &[InjectedBug::DecisionIgnored],
         Mariadb,

@@ -405,7 +405,7 @@ fn summarize_state(state: &State) -> StateSummary {
     let epochs = job.partitions().iter().map(|p| p.epoch.0 as u8);
     let epoch_max = epochs.max().unwrap_or(0);
     let broken = state.check().into_iter().next();
-    let endless = || ("heals", "epochs increase without bound".to_owned());
+    let endless = || ("liveness", "epochs increase without bound".to_owned());
     StateSummary {
         phase: job.phase,
         committed,

@@ -206,7 +206,11 @@ impl GlobalState {
                     Delivery::Late,
                 ],
             };
-            actions.extend(weathers.iter().map(|weather| Action::Step(p, u, *weather)));
+            actions.extend(
+                weathers
+                    .iter()
+                    .map(|delivery| Action::Step(p, u, *delivery)),
+            );
             actions.push(Action::GiveUp(p, u));
             if unit.pc == ProgramCounter::Load && !unit.stop_requested {
                 actions.push(Action::FailToLoad(p, u, false));
@@ -279,7 +283,7 @@ impl GlobalState {
                 let ahead = control.tick(self.replicated, &LeaderInput::Tick).next_state;
                 next.deliver_directives(scene, control, p, (self.term, ahead))?;
             }
-            Action::Step(p, u, weather) => next.step(server, p, u, weather),
+            Action::Step(p, u, delivery) => next.step(server, p, u, delivery),
             Action::FailToLoad(p, u, permanent) => {
                 let says = if permanent {
                     UnitOutcome::Permanent
@@ -374,9 +378,9 @@ impl GlobalState {
         Some(())
     }
 
-    fn step(&mut self, server: ServerConfig, p: u8, u: u8, weather: Delivery) {
+    fn step(&mut self, server: ServerConfig, p: u8, u: u8, delivery: Delivery) {
         // A step without effect leaves the state unchanged.
-        self.with_unit(server, p, u, weather, |unit, around| {
+        self.with_unit(server, p, u, delivery, |unit, around| {
             Some(unit.step(around))
         });
     }
@@ -386,7 +390,7 @@ impl GlobalState {
         server: ServerConfig,
         p: u8,
         u: u8,
-        weather: Delivery,
+        delivery: Delivery,
         act: impl FnOnce(&mut WorkUnit, &mut StepContext<'_>) -> Option<crate::work_unit::StepResult>,
     ) -> Option<()> {
         let free = self.free_session();
@@ -394,7 +398,7 @@ impl GlobalState {
         let mut around = StepContext {
             target: &mut self.target,
             server,
-            delivery: weather,
+            delivery,
             free_session: free,
         };
         let step = act(&mut process.units[u as usize], &mut around)?;

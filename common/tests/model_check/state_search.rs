@@ -225,7 +225,7 @@ impl StateGraph<'_> {
         let stuck = reaches.iter().position(|reaches| !reaches)? as u32;
         let count = reaches.iter().filter(|reaches| !**reaches).count();
         Some(Counterexample {
-            invariant: "heals",
+            invariant: "liveness",
             description: format!("{count} of {states} states cannot reach a valid final state"),
             trace: self.trace(stuck),
         })

@@ -236,12 +236,12 @@ impl ModelTarget {
         server: ServerConfig,
         session: SessionId,
         stmt: Stmt,
-        weather: Delivery,
+        delivery: Delivery,
     ) -> TargetResult {
         if !self.is_open(session) {
             return Err(TargetError::Connection);
         }
-        match weather {
+        match delivery {
             Delivery::Fair => return self.execute(server, session, stmt),
             Delivery::Before => {}
             Delivery::After => {

@@ -33,7 +33,7 @@ pub fn describe_action(
         Action::Lose(p) | Action::LoseAlive(p) => {
             let life = before.processes[p as usize].id();
             let alive = if before.processes[p as usize].up {
-                "a living"
+                "the live"
             } else {
                 "the dead"
             };
@@ -43,7 +43,7 @@ pub fn describe_action(
         Action::Take(p) => format!("w{p} receives its directives"),
         Action::TakeOld(p) => format!("w{p} receives delayed directives"),
         Action::TakeAhead(p) => format!("w{p} receives directives that are ahead of the Raft log"),
-        Action::Step(p, u, weather) => describe_step(before, after, p, u, weather),
+        Action::Step(p, u, delivery) => describe_step(before, after, p, u, delivery),
         Action::Notice(session) => {
             format!("the target detects that the client of s{session} has disconnected")
         }
@@ -79,7 +79,10 @@ fn describe_command(command: &common::state::Command) -> String {
         } => format!("decide commit {partition} {epoch}"),
         Command::LoseWorker { worker, .. } => format!("lose {worker}"),
         Command::RegisterWorker(hello) => {
-            format!("register {} of life {}", hello.name, hello.incarnation)
+            format!(
+                "register {} with incarnation {}",
+                hello.name, hello.incarnation
+            )
         }
         Command::RecordPrepared { lease, .. } => format!("prepared {lease}"),
         Command::RecordCommitted { lease, committed } => {
@@ -110,7 +113,7 @@ fn describe_step(
     after: &GlobalState,
     p: u8,
     u: u8,
-    weather: Delivery,
+    delivery: Delivery,
 ) -> String {
     let unit = &before.processes[p as usize].units[u as usize];
     let name = unit_label(unit.is_task, unit.no, unit.epoch);
@@ -120,17 +123,20 @@ fn describe_step(
     let then = match after.processes[p as usize].units.iter().find(same) {
         Some(unit) if unit.running => format!("then {:?}", unit.pc),
         Some(unit) if unit.outcome != UnitOutcome::Nothing => {
-            format!("ended, says {:?}", unit.outcome)
+            format!("ended with {:?}", unit.outcome)
         }
         _ => "ended".to_owned(),
     };
-    let weather = match weather {
+    let delivery = match delivery {
         Delivery::Fair => "",
         Delivery::Before => " (connection lost before execution)",
         Delivery::After => " (connection lost after execution)",
         Delivery::Late => " (connection lost, execution delayed)",
     };
     let commit = if unit.commit { " commit" } else { "" };
-    let away = if unit.stop_requested { " away" } else { "" };
-    format!("w{p} {name}{commit}{away}: {:?}{weather}, {then}", unit.pc)
+    let stopping = if unit.stop_requested { " stopping" } else { "" };
+    format!(
+        "w{p} {name}{commit}{stopping}: {:?}{delivery}, {then}",
+        unit.pc
+    )
 }

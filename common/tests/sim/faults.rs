@@ -175,19 +175,19 @@ fn inject_leader_fault(world: &mut Simulation, fault: Fault, leader: usize) -> O
 
 /// Injects a fault into the source, the target or the connections to them.
 fn inject_database_fault(world: &mut Simulation, fault: Fault, worker: usize) {
-    let weather = &mut world.connection_faults;
+    let delivery = &mut world.connection_faults;
     match fault {
-        Fault::CutTarget => weather[worker].unreachable = true,
-        Fault::LostAnswers => weather.iter_mut().for_each(|weather| {
-            weather.lost_after = 120;
-            weather.lost_before = 60;
+        Fault::CutTarget => delivery[worker].unreachable = true,
+        Fault::LostAnswers => delivery.iter_mut().for_each(|delivery| {
+            delivery.lost_after = 120;
+            delivery.lost_before = 60;
         }),
-        Fault::HalfOpen => weather.iter_mut().for_each(|weather| {
-            weather.half_open_ms = 8_000;
-            weather.lost_before = 40;
+        Fault::HalfOpen => delivery.iter_mut().for_each(|delivery| {
+            delivery.half_open_ms = 8_000;
+            delivery.lost_before = 40;
         }),
-        Fault::FailingStatements => weather.iter_mut().for_each(|w| w.statement_fails = 300),
-        Fault::Warnings => weather.iter_mut().for_each(|w| w.statement_warns = 300),
+        Fault::FailingStatements => delivery.iter_mut().for_each(|w| w.statement_fails = 300),
+        Fault::Warnings => delivery.iter_mut().for_each(|w| w.statement_warns = 300),
         Fault::SlowRollback => world.target.rollback_factor = 10,
         Fault::TargetCrash => world.target.crash(),
         Fault::TargetFull => world.target.disk_full = true,
@@ -222,9 +222,9 @@ pub fn clear_fault(world: &mut Simulation, fault: Fault, hit: usize) {
         Fault::Delays => world.links.delay_ms = 0,
         Fault::CutTarget => world.connection_faults[hit].unreachable = false,
         Fault::LostAnswers | Fault::HalfOpen | Fault::FailingStatements | Fault::Warnings => {
-            for weather in &mut world.connection_faults {
-                *weather = crate::databases::faulty_connection::ConnectionFaults {
-                    unreachable: weather.unreachable,
+            for delivery in &mut world.connection_faults {
+                *delivery = crate::databases::faulty_connection::ConnectionFaults {
+                    unreachable: delivery.unreachable,
                     ..Default::default()
                 };
             }

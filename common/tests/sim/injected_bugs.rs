@@ -189,36 +189,36 @@ impl BugSet {
 }
 
 /// Bugs that are injected together, and the checkers that must each detect them.
-pub struct Plant {
+pub struct BugCase {
     pub bugs: &'static [Bug],
     /// Each checker with a seed for which it detects the bugs, as long as the model's random
     /// sequence is unchanged.
-    pub noticed_by: &'static [(&'static str, u64)],
+    pub detected_by: &'static [(&'static str, u64)],
 }
 
 /// Bugs that must cause no violation, because the safeguard described in `covered_by` compensates.
 /// With `CommitUndecided` the Raft log gives no protection, so the target's safeguards must
 /// suffice.
-pub struct Layer {
+pub struct SafeguardCase {
     pub without: &'static [Bug],
     /// The checker to run, or "" for all checkers.
     pub asked: &'static str,
     pub covered_by: &'static str,
 }
 
-macro_rules! plants {
+macro_rules! bug_cases {
     ($( [$($bug:ident)*] => $($checker:literal $seed:literal)*; )*) => {
-        &[$( Plant { bugs: &[$(Bug::$bug),*], noticed_by: &[$(($checker, $seed)),*] }, )*]
+        &[$( BugCase { bugs: &[$(Bug::$bug),*], detected_by: &[$(($checker, $seed)),*] }, )*]
     };
 }
 
-macro_rules! layers {
+macro_rules! safeguard_cases {
     ($( [$($bug:ident)*] $asked:literal: $text:literal; )*) => {
-        &[$( Layer { without: &[$(Bug::$bug),*], asked: $asked, covered_by: $text }, )*]
+        &[$( SafeguardCase { without: &[$(Bug::$bug),*], asked: $asked, covered_by: $text }, )*]
     };
 }
 
-pub const BUG_CASES: &[Plant] = plants! {
+pub const BUG_CASES: &[BugCase] = bug_cases! {
     [CommitUndecided] => "no_commit_without_decision" 0;
     [DecisionNotLogged] => "no_commit_without_decision" 0;
     [NoEpochCheck] => "decision_stable" 178;
@@ -226,16 +226,16 @@ pub const BUG_CASES: &[Plant] = plants! {
     [BeginsAgain] => "decision_stable" 44;
     [NoPoison TagNotLooked] => "decision_stable" 37;
     [ShareLock OlderLeft NoLedgerKey] => "decision_stable" 128;
-    [OlderLeft] => "heals" 48;
-    [NoLedger] => "ledger_matches" 0 "heals" 16;
+    [OlderLeft] => "liveness" 48;
+    [NoLedger] => "ledger_matches" 0 "liveness" 16;
     [NotaIsDone NoKill] => "ledger_matches" 272;
     [NoPoison] => "exactly_once" 0;
-    [NoWarnings] => "exactly_once" 66 "heals" 66;
-    [NoPoison BlindVerify] => "honest_exit" 0;
-    [NoWarnings BlindVerify] => "honest_exit" 66;
-    [ClosedRanges] => "no_lost_key" 0 "exactly_once" 0 "honest_exit" 0;
-    [OpenRanges] => "no_lost_key" 0 "exactly_once" 0 "honest_exit" 0;
-    [NoResolve] => "heals" 8;
+    [NoWarnings] => "exactly_once" 66 "liveness" 66;
+    [NoPoison BlindVerify] => "completed_has_all_rows" 0;
+    [NoWarnings BlindVerify] => "completed_has_all_rows" 66;
+    [ClosedRanges] => "no_lost_key" 0 "exactly_once" 0 "completed_has_all_rows" 0;
+    [OpenRanges] => "no_lost_key" 0 "exactly_once" 0 "completed_has_all_rows" 0;
+    [NoResolve] => "liveness" 8;
     [NoResolve NoFence] => "no_orphans" 8;
     [KeepsBooks] => "no_orphans" 0;
     [KeepsSessions] => "no_orphans" 0;
@@ -243,8 +243,8 @@ pub const BUG_CASES: &[Plant] = plants! {
     [LedgerNotReread NoLedgerKey] => "single_owner" 24;
     [NoFence NoKill NoLedgerKey] => "single_owner" 549;
     [CommitUndecided NoFence NoKill NoLedgerKey] => "single_owner" 101;
-    [SaysOnce] => "heals" 0;
-    [WallClock] => "heals" 43;
+    [SaysOnce] => "liveness" 0;
+    [WallClock] => "liveness" 43;
     [MoreSlots] => "bounded" 0;
     [ForgetsLeases] => "schedule_stable" 0;
     [ClockInApply] => "replay" 0;
@@ -257,11 +257,11 @@ pub const BUG_CASES: &[Plant] = plants! {
     [MarkApart] => "changes_once" 18 "position_monotonic" 19;
     [FollowsFromNow] => "changes_once" 16;
     [KeepsLog] => "no_orphans" 16;
-    [BelievesLog] => "believes_nobody" 17;
-    [BlindCompare] => "believes_nobody" 17;
+    [BelievesLog] => "unlogged_changes_detected" 17;
+    [BlindCompare] => "unlogged_changes_detected" 17;
 };
 
-pub const REDUNDANT_SAFEGUARDS: &[Layer] = layers! {
+pub const REDUNDANT_SAFEGUARDS: &[SafeguardCase] = safeguard_cases! {
     [NoFence] "": "ledger key, KILL";
     [NoMarkFence] "": "KILL";
     [NoKill] "": "the fence's lock, ledger key";
@@ -269,12 +269,12 @@ pub const REDUNDANT_SAFEGUARDS: &[Layer] = layers! {
     [LedgerNotReread] "single_owner": "ledger key";
     [NoFence NoKill] "single_owner": "ledger key";
     [NoFence NoLedgerKey] "single_owner": "KILL";
-    [CommitUndecided NoKill NoLedgerKey] "single_owner": "the fence, modified by T";
+    [CommitUndecided NoKill NoLedgerKey] "single_owner": "the fence, updated by the load transaction";
     [CommitUndecided NoKill NoFence] "single_owner": "ledger key";
     [OlderLeft NoLedgerKey] "decision_stable": "the fence's lock, which outlives PREPARE";
     [ShareLock] "": "older transactions are ended first, ledger key";
     [NotaIsDone] "": "KILL before the second try";
-    [TagNotLooked] "": "a failed statement poisons T";
+    [TagNotLooked] "": "a failed statement aborts the transaction";
     [BlindVerify] "": "nothing wrong is committed";
-    [OldTerms] "": "leases taken away are remembered, decisions are logged";
+    [OldTerms] "": "revoked leases are remembered, decisions are logged";
 };

@@ -178,7 +178,7 @@ fn every_injected_bug_is_detected() {
         if !bugs.contains(&wanted) {
             continue;
         }
-        for (checker, known) in plant.noticed_by {
+        for (checker, known) in plant.detected_by {
             let noticed = |seeds| run_seeds(seeds, BugSet::from_slice(plant.bugs), Some(checker)).1;
             // Search other seeds only if a model change has made the recorded seed pass.
             match noticed(*known..known + 1).or_else(|| noticed(0..SEEDS_PER_BUG)) {

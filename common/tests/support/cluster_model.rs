@@ -82,7 +82,7 @@ impl ClusterModel {
     /// swapped in.
     fn checkpoint_after_swap(&self, join: &TableSwapTask) -> Checkpoint {
         let plan = |job| self.state.job(job).and_then(|job| job.plan.clone());
-        let known = plan(JOB).expect("it follows").tables.clone();
+        let known = plan(JOB).expect("the CDC job has a plan").tables.clone();
         let copied = plan(join.job)
             .expect("the reload job has a plan")
             .tables

@@ -97,9 +97,13 @@ impl StateDirFixture {
     async fn populate() -> (Consensus, StateDirFixture) {
         let held = tempfile::tempdir().expect("a directory");
         let (dir, older) = (held.path().join("state"), held.path().join("older"));
-        let consensus = Consensus::start(config(&dir)).await.expect("it starts");
+        let consensus = Consensus::start(config(&dir))
+            .await
+            .expect("the coordinator starts");
         let mut role = consensus.role();
-        role.wait_for(|role| role.leading).await.expect("it leads");
+        role.wait_for(|role| role.leading)
+            .await
+            .expect("the coordinator becomes leader");
         let mut names = Vec::new();
         for number in 0..ENTRIES {
             names.push(register(&consensus, number).await);

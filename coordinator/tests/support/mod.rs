@@ -59,7 +59,9 @@ pub fn config(dir: &std::path::Path) -> CoordinatorConfig {
 }
 
 pub async fn start_coordinator(dir: &std::path::Path) -> Coordinator {
-    let coordinator = coordinator::start(config(dir)).await.expect("it starts");
+    let coordinator = coordinator::start(config(dir))
+        .await
+        .expect("the coordinator starts");
     let mut role = coordinator.role();
     let leads = role.wait_for(|role| role.leading);
     let led = tokio::time::timeout(DEADLINE, leads).await;

@@ -95,7 +95,7 @@ async fn archive_url_selects_the_newest_complete_backup() {
                 .expect("repeatable");
         }
     }
-    std::fs::create_dir(place.path().join("lost+found")).expect("made");
+    std::fs::create_dir(place.path().join("lost+found")).expect("created");
     let (_, newest, manifest) = backup_catalog::resolve_backup(&archive)
         .await
         .expect("two backups are complete");
@@ -113,7 +113,7 @@ async fn archive_url_selects_the_newest_complete_backup() {
     );
     let open = backup_catalog::resolve_backup(&archive.within(&name_for_day(3)))
         .await
-        .expect_err("it isn't");
+        .expect_err("the operation should fail");
     assert_eq!(open.failure.code, Code::NoSuchBackup);
     let found = backup_catalog::list_backups(&archive)
         .await
@@ -197,7 +197,7 @@ async fn backup_is_either_completed_or_abandoned() {
     );
     let checked = check_integrity(&backup, &manifest, ChecksumSample::default())
         .await
-        .expect("looked at");
+        .expect("the archive should be readable");
     assert!(checked.damages.is_empty() && checked.read == 0);
     backup_catalog::delete_backup(&archive, &name_for_day(2))
         .await
@@ -217,7 +217,7 @@ async fn a_flipped_bit_and_a_missing_object_are_found() {
     std::fs::write(&object, "rowt").expect("written");
     let sizes = check_integrity(&backup, &manifest, ChecksumSample::default())
         .await
-        .expect("looked at");
+        .expect("the archive should be readable");
     assert!(sizes.damages.is_empty(), "the object's size is unchanged");
     let all = ChecksumSample {
         permille: 1_000,
@@ -231,7 +231,7 @@ async fn a_flipped_bit_and_a_missing_object_are_found() {
     std::fs::remove_file(&object).expect("removed");
     let gone = check_integrity(&backup, &manifest, ChecksumSample::default())
         .await
-        .expect("looked at");
+        .expect("the archive should be readable");
     assert_eq!(gone.damages[0].what, "is missing");
 }
 
@@ -255,7 +255,7 @@ async fn listing_backups_reads_all_pages() {
         .join(MANIFEST_FILE);
     for day in 2..=1_100 {
         let backup = server.bucket_dir().join("shop").join(name_for_day(day));
-        std::fs::create_dir(&backup).expect("made");
+        std::fs::create_dir(&backup).expect("created");
         std::fs::copy(&manifest, backup.join(MANIFEST_FILE)).expect("copied");
     }
     let found = backup_catalog::list_backups(&archive)

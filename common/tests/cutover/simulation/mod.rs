@@ -199,7 +199,7 @@ impl CutoverWorld {
             self.write(side);
             if side != right {
                 let what = format!(
-                    "one_authority: the {side} accepted a write, but the active side is \
+                    "single_active_side: the {side} accepted a write, but the active side is \
                          the {right}"
                 );
                 self.violations.push(what);
@@ -380,7 +380,7 @@ impl CutoverWorld {
         let turn = u64::from(no.0) << 32 | u64::from(lease.epoch.0);
         for side in required_sides(kind, from, to) {
             if self.database(side).unreachable {
-                return Some(transient_failure("a server is away"));
+                return Some(transient_failure("a server is unreachable"));
             }
         }
         Some(match kind {
@@ -425,7 +425,7 @@ impl CutoverWorld {
                 }
                 let failed = !self.faults_disabled && self.chance(30);
                 if failed {
-                    transient_failure("a hiccup")
+                    transient_failure("injected transient failure")
                 } else {
                     self.run_cutover_step(step.to, &step.act, turn, asleep)
                 }
@@ -460,7 +460,7 @@ impl CutoverWorld {
             drop(self.model.apply(Command::AbortCutover {
                 job: JOB,
                 round: None,
-                failure: Failure::new(Code::CutoverAborted, "by its user"),
+                failure: Failure::new(Code::CutoverAborted, "aborted by the user"),
             }));
         }
         if self.chance(5) {

@@ -137,7 +137,7 @@ impl CutoverWorld {
         let aborted = self.model.apply(Command::AbortCutover {
             job: JOB,
             round: None,
-            failure: Failure::new(Code::CutoverAborted, "by its user"),
+            failure: Failure::new(Code::CutoverAborted, "aborted by the user"),
         });
         aborted.expect("the cutover has not reached its commit point");
         self.finish_cutover();

@@ -160,7 +160,7 @@ impl CutoverWorld {
         self.cut_over_until(CutoverStep::Nearing);
         self.target.unreachable = true;
         for _ in 0..4_000 {
-            let failure = Failure::new(Code::CutoverAborted, "by its user");
+            let failure = Failure::new(Code::CutoverAborted, "aborted by the user");
             let round = None;
             drop(self.model.apply(Command::AbortCutover {
                 job,

@@ -1,4 +1,4 @@
-//! Invariant `honest_exit`: if a job reports Completed, the target contains every row exactly once.
+//! Invariant `completed_has_all_rows`: if a job reports Completed, the target contains every row exactly once.
 
 use common::state::Phase;
 
@@ -10,5 +10,6 @@ pub fn check(world: &Simulation) -> Option<String> {
     if job.phase != Phase::Completed {
         return None;
     }
-    rows_copied_once::wrong_rows(world).map(|wrong| format!("honest_exit: Completed, and {wrong}"))
+    rows_copied_once::wrong_rows(world)
+        .map(|wrong| format!("completed_has_all_rows: Completed, and {wrong}"))
 }

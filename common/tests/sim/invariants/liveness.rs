@@ -1,4 +1,4 @@
-//! Liveness property "heals": the job finishes once faults have stopped.
+//! Property "liveness": the job finishes once faults have stopped.
 
 use crate::event_loop::Simulation;
 
@@ -10,7 +10,7 @@ pub fn describe_stuck_job(world: &Simulation) -> Option<String> {
         .map(|partition| format!("{} {:?}", partition.epoch, partition.stage))
         .collect();
     Some(format!(
-        "heals: the job is {} {:?} with {stages:?}, failure {:?}",
+        "liveness: the job is {} {:?} with {stages:?}, failure {:?}",
         job.phase, job.intent, job.failure
     ))
 }

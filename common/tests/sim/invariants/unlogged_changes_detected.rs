@@ -31,7 +31,7 @@ pub fn check(world: &Simulation) -> Option<String> {
     stale.then(|| {
         let at = world.log.unlogged_write_at;
         format!(
-            "believes_nobody: a row changed at {at:?}, but its copy from {read_at:?} passed \
+            "unlogged_changes_detected: a row changed at {at:?}, but its copy from {read_at:?} passed \
              verification"
         )
     })

@@ -84,7 +84,7 @@ pub async fn check_schema_additions(
     for _ in 0..2 {
         let altered = applier.alter(Some(before), t).await;
         altered.expect("altered");
-        applier.alter(None, t2).await.expect("made");
+        applier.alter(None, t2).await.expect("created");
     }
     let columns = || t.source.copied_columns();
     let row = columns().map(|column| match column.name.as_str() {
@@ -104,7 +104,7 @@ pub async fn check_schema_additions(
         there.expect("read")
     };
     let c = columns().position(|column| column.name == "c");
-    let c = c.expect("it came");
+    let c = c.expect("the change should be applied");
     let held = there(t).await.into_iter().map(|row| row[c].clone());
     assert_eq!(held.collect::<Vec<Cell>>(), [text(7), text(8)]);
     assert_eq!(there(t2).await.len(), 1);

@@ -92,7 +92,10 @@ pub async fn random_change_sets_match_the_model(ground: &dyn TestBackend) {
     }
     let end = applier.commit(&[(0, "end".into())]).await;
     end.expect("committed");
-    assert!(target_rows(&case).await == model.sorted(), "other rows");
+    assert!(
+        target_rows(&case).await == model.sorted(),
+        "the target rows differ"
+    );
     let marks = open_applier(&case, 2, 0).await.begin().await;
     let marks = marks.expect("begun");
     assert_eq!(marks.lanes.get(&0).map(String::as_str), Some("end"));
@@ -238,7 +241,7 @@ pub async fn lanes_have_separate_checkpoints(ground: &dyn TestBackend) {
     left.commit(&[(0, "left".into())]).await.expect("committed");
     let on = serde_json::to_string(&Checkpoint::default()).expect("text");
     let alone = left.commit(&[(0, on.clone())]).await;
-    alone.expect("a mark alone");
+    alone.expect("a checkpoint without changes");
     let seen = case.writable().follow_mark(&case.job).await;
     assert_eq!(seen.expect("read"), Some(Checkpoint::default()));
     let marks = open_applier(&case, 2, 0)
@@ -328,7 +331,7 @@ pub async fn external_writes_are_distinguished_from_job_writes(ground: &dyn Test
         .await;
     }
     drop(applier);
-    guard.arm(&work, true).await.expect("armed");
+    guard.arm(&work, true).await.expect("write block installed");
     assert_eq!(others().await, ExternalWrites::Shut);
-    guard.disarm(&work).await.expect("disarmed");
+    guard.disarm(&work).await.expect("write block removed");
 }

@@ -210,7 +210,9 @@ pub async fn cdc_setup_and_release_are_idempotent(ground: &dyn TestBackend) {
     let Some(case) = cdc_fixture(ground, "secured").await else {
         return;
     };
-    let first = establish_start(&case).await.expect("secured");
+    let first = establish_start(&case)
+        .await
+        .expect("the start position should be established");
     ground.run(&case.from, &["DELETE FROM a"]).await;
     let second = establish_start(&case).await.expect("again");
     assert_eq!(first.identity, second.identity);

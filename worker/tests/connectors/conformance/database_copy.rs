@@ -88,7 +88,7 @@ pub async fn existing_tables_follow_the_target_mode(ground: &dyn TestBackend) {
         name: "nothing".to_owned(),
     };
     let names = [case.table_ref(), nothing];
-    let occupied = async || case.writable().occupied(&names).await.expect("looked");
+    let occupied = async || case.writable().occupied(&names).await.expect("inspected");
     assert_eq!(
         occupied().await,
         [TargetTableState::HoldsRows, TargetTableState::Absent]

@@ -16,18 +16,18 @@ pub(crate) mod test_replicator;
 mod two_phase_commit;
 
 macro_rules! cases {
-    ($ground:path: $($part:ident::$case:ident,)*) => { $(
+    ($backend:path: $($module:ident::$case:ident,)*) => { $(
         #[tokio::test(flavor = "multi_thread")]
         async fn $case() {
-            Box::pin(super::$part::$case(&$ground)).await;
+            Box::pin(super::$module::$case(&$backend)).await;
         }
     )* };
 }
 
 /// Tests for every engine that can be a target.
-macro_rules! writes {
-    ($ground:path) => {
-        cases! { $ground:
+macro_rules! load_tests {
+    ($backend:path) => {
+        cases! { $backend:
             database_copy::create_task_is_idempotent_and_fenced,
             database_copy::database_round_trip_preserves_rows,
             database_copy::existing_tables_follow_the_target_mode,
@@ -36,7 +36,7 @@ macro_rules! writes {
             two_phase_commit::new_owner_takes_over_from_a_connected_owner,
             two_phase_commit::orphaned_transaction_follows_the_recorded_decision,
             two_phase_commit::duplicate_key_fails_the_transaction,
-            two_phase_commit::a_zombie_that_was_not_killed_can_not_prepare,
+            two_phase_commit::stale_owner_with_an_open_session_cannot_prepare,
             two_phase_commit::superseded_prepared_owner_cannot_commit,
             two_phase_commit::another_worker_commits_what_was_prepared,
             two_phase_commit::rolling_back_leaves_nothing,
@@ -53,9 +53,9 @@ macro_rules! writes {
 }
 
 /// Tests for engines whose prepared transactions outlive their sessions.
-macro_rules! prepares {
-    ($ground:path) => {
-        cases! { $ground:
+macro_rules! prepare_tests {
+    ($backend:path) => {
+        cases! { $backend:
             recovery::job_cleanup_does_not_wait_for_other_jobs,
             two_phase_commit::engine_reports_durable_prepare,
         }
@@ -63,9 +63,9 @@ macro_rules! prepares {
 }
 
 /// Tests for engines that can apply CDC changes.
-macro_rules! applies {
-    ($ground:path) => {
-        cases! { $ground:
+macro_rules! apply_tests {
+    ($backend:path) => {
+        cases! { $backend:
             cdc_apply::stale_applier_cannot_commit_changes_or_checkpoint,
             cdc_apply::interrupted_apply_commit_is_atomic,
             cdc_apply::random_change_sets_match_the_model,
@@ -76,18 +76,18 @@ macro_rules! applies {
 }
 
 /// Tests for engines that can apply CDC changes and block writes from other sessions.
-macro_rules! guards {
-    ($ground:path) => {
-        cases! { $ground:
+macro_rules! write_block_tests {
+    ($backend:path) => {
+        cases! { $backend:
             cdc_apply::external_writes_are_distinguished_from_job_writes,
         }
     };
 }
 
 /// Tests for CDC sources, with a target of the same engine.
-macro_rules! follows {
-    ($ground:path) => {
-        cases! { $ground:
+macro_rules! cdc_tests {
+    ($backend:path) => {
+        cases! { $backend:
             cdc_source::second_applier_fences_the_first_and_missing_row_is_reported,
             cdc_source::concurrent_writes_are_replicated_exactly,
             cdc_source::altered_table_stops_the_stream_with_schema_drift,
@@ -98,19 +98,23 @@ macro_rules! follows {
 }
 
 macro_rules! engines {
-    ($($name:ident: $ground:path, $($does:ident)*;)*) => { $(
+    ($($name:ident: $backend:path, $($group:ident)*;)*) => { $(
         mod $name {
-            $( $does! { $ground } )*
+            $( $group! { $backend } )*
         }
     )* };
 }
 
 engines! {
-    mariadb: crate::mysql::conformance_backend::MARIADB, writes prepares applies guards follows;
-    mysql9: crate::mysql::conformance_backend::MYSQL9, writes prepares applies guards follows;
-    postgres: crate::postgres::conformance_backend::PREPARING, writes prepares applies guards follows;
+    mariadb: crate::mysql::conformance_backend::MARIADB,
+        load_tests prepare_tests apply_tests write_block_tests cdc_tests;
+    mysql9: crate::mysql::conformance_backend::MYSQL9,
+        load_tests prepare_tests apply_tests write_block_tests cdc_tests;
+    postgres: crate::postgres::conformance_backend::PREPARING,
+        load_tests prepare_tests apply_tests write_block_tests cdc_tests;
     // CDC does not use prepared transactions, so its tests need not be repeated for this
     // configuration.
-    postgres_holding: crate::postgres::conformance_backend::HOLDING, writes;
-    sqlite: crate::sqlite::conformance_backend::SqliteBackend, writes applies guards follows;
+    postgres_holding: crate::postgres::conformance_backend::HOLDING, load_tests;
+    sqlite: crate::sqlite::conformance_backend::SqliteBackend,
+        load_tests apply_tests write_block_tests cdc_tests;
 }

@@ -56,7 +56,7 @@ pub async fn interrupted_takeover_can_be_retried(ground: &dyn TestBackend) {
             break;
         }
         // The engine responded too quickly to yield enough interruption points, so start over.
-        assert!(polls > 1, "it can't be cut");
+        assert!(polls > 1, "the operation was never interrupted");
         polls = 0;
     }
     old.commit().await.expect("committed");
@@ -250,7 +250,11 @@ pub async fn resolving_leaves_nothing_behind(ground: &dyn TestBackend) {
     assert_eq!(resolve(4, Some(Epoch(3)), true).await, (durable, 0));
     assert_eq!(case.row_count().await, u64::from(durable) * ROWS);
     assert_eq!(case.leftovers().await, Vec::<String>::new());
-    assert_eq!(resolve(5, None, true).await, (0, 0), "again, on nothing");
+    assert_eq!(
+        resolve(5, None, true).await,
+        (0, 0),
+        "nothing is left to resolve"
+    );
     let late = case.writer(9).await.begin(None).await;
     let late = late.expect_err("the job ended");
     assert_eq!(late.class, ErrorClass::Permanent);

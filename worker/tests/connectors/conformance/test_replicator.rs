@@ -34,7 +34,9 @@ impl<'a> CdcPair<'a> {
         mut meanwhile: impl AsyncFnMut(&ConformanceFixture<'a>),
     ) -> CdcPair<'a> {
         case.create_tables().await;
-        let p0 = establish_start(&case).await.expect("secured");
+        let p0 = establish_start(&case)
+            .await
+            .expect("the start position should be established");
         for (no, table) in (0u32..).zip(&case.plan.tables) {
             meanwhile(&case).await;
             let mut request = ReadRequest::source(table, Vec::new(), Vec::new());

@@ -113,7 +113,7 @@ pub async fn new_owner_takes_over_from_a_connected_owner(ground: &dyn TestBacken
         let early = timeout(Duration::from_millis(300), &mut waiting).await;
         early.expect_err("the engine allows only one writer");
         first.commit().await.expect("committed");
-        let begun = waiting.await.expect("its turn");
+        let begun = waiting.await.expect("the write lock should be free");
         assert_eq!(begun, RecoveryOutcome::Committed(Epoch(1)));
         return;
     }
@@ -154,7 +154,7 @@ pub async fn superseded_prepared_owner_cannot_commit(ground: &dyn TestBackend) {
 }
 
 /// Raises only the fence, as happens when terminating the old owner's session is not permitted.
-pub async fn a_zombie_that_was_not_killed_can_not_prepare(ground: &dyn TestBackend) {
+pub async fn stale_owner_with_an_open_session_cannot_prepare(ground: &dyn TestBackend) {
     let Some(fence) = ground.fence_table() else {
         return;
     };

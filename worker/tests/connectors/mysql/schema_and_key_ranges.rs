@@ -247,7 +247,7 @@ async fn existing_tables_follow_the_target_mode() {
         schema: None,
         name: name.to_owned(),
     });
-    let occupied = target.occupied(&names).await.expect("looked");
+    let occupied = target.occupied(&names).await.expect("inspected");
     assert_eq!(
         occupied,
         [TargetTableState::Empty, TargetTableState::Absent]

@@ -89,7 +89,7 @@ async fn session_recorded_in_a_fence_is_not_reused_by_other_jobs() {
         objects: Vec::new(),
         current: LeaseCheck::always(),
     });
-    made.await.expect("made");
+    made.await.expect("created");
     let rests = format!(
         "SELECT 1 WHERE NOT EXISTS (SELECT {STERNA_SESSIONS} AND (state <> 'idle' OR query NOT LIKE \
          '%default_transaction_read_only%'))"

@@ -154,7 +154,7 @@ async fn reading_the_wal_position_does_not_count_as_a_write() {
     let began = std::time::Instant::now();
     while began.elapsed().as_secs() < 120 {
         let before = source.mark().await.expect("asked").expect("a mark");
-        source.log_end().await.expect("a place");
+        source.log_end().await.expect("a position");
         if source.mark().await.expect("asked") == Some(before) {
             return;
         }

@@ -35,12 +35,12 @@ INSERT INTO link SELECT DISTINCT i % 7, NULL FROM n;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_row_is_in_exactly_one_range() {
-    for is_living in [false, true] {
-        assert_ranges_cover_tables(is_living).await;
+    for has_writers in [false, true] {
+        assert_ranges_cover_tables(has_writers).await;
     }
 }
 
-async fn assert_ranges_cover_tables(is_living: bool) {
+async fn assert_ranges_cover_tables(has_writers: bool) {
     let (_keep, from, _) = temp_paths();
     run_script(&from, TABLES).await;
     let source = connector(&from);
@@ -63,7 +63,7 @@ async fn assert_ranges_cover_tables(is_living: bool) {
             "{}",
             table.name
         );
-        let sampling = if is_living {
+        let sampling = if has_writers {
             source.sample_living(table.clone(), 20)
         } else {
             source.sample(table.clone(), 20)

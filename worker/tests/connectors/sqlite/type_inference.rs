@@ -63,7 +63,7 @@ async fn read_rows(
 async fn read_error(source: &SqliteConnector, table: &TableSchema, accepted: &[Loss]) -> String {
     let error = read_rows(source, table, accepted)
         .await
-        .expect_err("a stray");
+        .expect_err("a value does not match its type");
     assert_eq!(error.failure.code, Code::NotRepresentable);
     format!("{} {}", error.failure.what, error.failure.fixes.join(" "))
 }

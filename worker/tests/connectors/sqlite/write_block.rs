@@ -72,8 +72,11 @@ async fn prepare_target(to: &Path, new: &WriteBlockRequest, back: &JobUid, plans
         current: LeaseCheck::always(),
     };
     run_script(to, "PRAGMA journal_mode = WAL").await;
-    target.secure(secure).await.expect("secured");
-    target.arm(new, true).await.expect("armed");
+    target
+        .secure(secure)
+        .await
+        .expect("the start position should be established");
+    target.arm(new, true).await.expect("write block installed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -89,7 +92,10 @@ async fn write_block_stops_applications_but_not_cdc() {
     let tasks = each.map(|writer| tokio::spawn(run_writer(from.clone(), writer)));
     let tasks: Vec<_> = tasks.collect();
     let mut work = write_block_work(job, 1, &tables);
-    source.arm(&work, false).await.expect("armed");
+    source
+        .arm(&work, false)
+        .await
+        .expect("write block installed");
     let new = WriteBlockRequest {
         end: CheckScope::Target,
         ..work.clone()
@@ -103,7 +109,10 @@ async fn write_block_stops_applications_but_not_cdc() {
         writers.wait_for_writes().await;
         work.turn += 1;
         source.close(&work).await.expect("closed");
-        end = source.log_end().await.expect("an end");
+        end = source
+            .log_end()
+            .await
+            .expect("the end position should be readable");
         let rows = query_column(&from, COUNT).await;
         writers.wait_for_rejections().await;
         let later = query_column(&from, COUNT).await;
@@ -130,10 +139,10 @@ async fn write_block_stops_applications_but_not_cdc() {
     assert_counter_synchronized(&from, &to, &work, &new).await;
     writers.stop();
     for task in tasks {
-        task.await.expect("it ends");
+        task.await.expect("the task should finish");
     }
     for (side, work) in [(&source, &work), (&target, &new)] {
-        side.disarm(work).await.expect("disarmed");
+        side.disarm(work).await.expect("write block removed");
         side.release(&work.job).await.expect("released");
         side.release(&back).await.expect("released");
     }
@@ -154,7 +163,7 @@ async fn assert_counter_synchronized(
         "INSERT INTO a VALUES (5000000, 1); DELETE FROM a WHERE id = 5000000",
     )
     .await;
-    let numbers = source.numbers(work).await.expect("numbers");
+    let numbers = source.numbers(work).await.expect("sequence values");
     target.raise(new, &numbers).await.expect("raised");
     let next = "SELECT seq FROM sqlite_sequence WHERE name = 'a'";
     assert!(
@@ -178,14 +187,17 @@ async fn stale_fencing_tokens_and_virtual_tables_are_reported() {
         .await
         .expect_err("the write block is not installed");
     assert_eq!(error.failure.code, Code::CheckFound, "{error}");
-    source.arm(&work, true).await.expect("armed");
+    source
+        .arm(&work, true)
+        .await
+        .expect("write block installed");
     work.turn = 4;
     for late in [source.open(&work).await, source.disarm(&work).await] {
         let late = late.expect_err("the fencing token is stale");
         assert_eq!(late.class, ErrorClass::Fenced, "{late}");
     }
     work.turn = 6;
-    source.disarm(&work).await.expect("disarmed");
+    source.disarm(&work).await.expect("write block removed");
     source
         .open(&work)
         .await
@@ -213,7 +225,7 @@ async fn read_only_mode_is_rejected_and_manual_mode_is_accepted() {
     let bad = bad.next().expect("read-only mode should fail a check");
     assert!(bad.found.contains("read-only"), "{bad:?}");
     work.stop = WriteBlockMethod::ByHand;
-    source.close(&work).await.expect("nobody writes");
+    source.close(&work).await.expect("no session is writing");
     run_script(&from, "INSERT INTO a (v) VALUES (1)").await;
 }
 
@@ -224,7 +236,10 @@ async fn missing_trigger_is_detected_before_writes_are_blocked() {
     let source = connector(&from);
     let tables = inspect_for(&from, "sqlite:/t").await.tables;
     let work = write_block_work(&uid(), 1, &tables);
-    source.arm(&work, false).await.expect("armed");
+    source
+        .arm(&work, false)
+        .await
+        .expect("write block installed");
     let one = "SELECT name FROM sqlite_master WHERE type = 'trigger' AND tbl_name = 'b' LIMIT 1";
     let removed = format!("DROP TRIGGER \"{}\"", query_column(&from, one).await[0]);
     run_script(&from, &removed).await;
@@ -236,6 +251,9 @@ async fn missing_trigger_is_detected_before_writes_are_blocked() {
     assert!(error.failure.what.starts_with("b lacks"), "{error}");
     run_script(&from, "INSERT INTO a (v) VALUES (1)").await;
     // Installing the write block again restores all triggers.
-    source.arm(&work, false).await.expect("armed");
+    source
+        .arm(&work, false)
+        .await
+        .expect("write block installed");
     source.close(&work).await.expect("closed");
 }

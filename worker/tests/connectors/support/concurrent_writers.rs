@@ -127,6 +127,8 @@ pub async fn count_inserts(stream: &mut dyn ChangeStream, end: &Position) -> usi
             }
         }
     };
-    timeout(TIMEOUT, reading).await.expect("the log's end");
+    timeout(TIMEOUT, reading)
+        .await
+        .expect("the stream should reach the end position");
     rows
 }

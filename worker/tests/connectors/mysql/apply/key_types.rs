@@ -93,7 +93,10 @@ async fn check_key_matching(
     applier.begin().await.expect("begun");
     let mut came = no_changes(no as u32, 3, places.len());
     all.iter().for_each(|row| push_row(&mut came.inserts, row));
-    applier.apply(came).await.expect("they come");
+    applier
+        .apply(came)
+        .await
+        .expect("the changes should be applied");
     let mut gone = no_changes(no as u32, 3, places.len());
     let mut left = Vec::new();
     for (at, row) in all.iter().enumerate() {

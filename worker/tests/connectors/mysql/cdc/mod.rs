@@ -78,7 +78,9 @@ impl BinlogFixture {
             current: LeaseCheck::always(),
         };
         let secured = timeout(DEADLINE, self.source.secure(work)).await;
-        secured.expect("in time").expect("secured")
+        secured
+            .expect("in time")
+            .expect("the start position should be established")
     }
 
     pub async fn run(&self, statements: &[&str]) {

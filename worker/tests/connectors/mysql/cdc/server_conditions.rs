@@ -89,7 +89,14 @@ async fn awaited_position_is_reported_when_reached() {
         let table = "CREATE TABLE other (id INT PRIMARY KEY AUTO_INCREMENT)";
         let write = "INSERT INTO other VALUES ()";
         followed.run(&[table, write]).await;
-        let log_end = async || followed.source.log_end().await.expect("an end").order;
+        let log_end = async || {
+            followed
+                .source
+                .log_end()
+                .await
+                .expect("the end position should be readable")
+                .order
+        };
         let awaited = log_end().await;
         followed.run(&[write, write, write]).await;
         let end = log_end().await;

@@ -113,9 +113,9 @@ async fn hidden_table_is_not_mistaken_for_a_dropped_table() {
             match source.confirm_gone(&place).await {
                 Ok(()) => assert!(is_gone, "{name}"),
                 Err(error) => {
-                    let way_on = error.failure.fixes.concat();
-                    let is_named = way_on.starts_with("GRANT SELECT ON `hidden_s`.* TO 'narrow'");
-                    assert!(!is_gone && is_named, "{name}: {error} {way_on}");
+                    let remedy = error.failure.fixes.concat();
+                    let is_named = remedy.starts_with("GRANT SELECT ON `hidden_s`.* TO 'narrow'");
+                    assert!(!is_gone && is_named, "{name}: {error} {remedy}");
                 }
             }
         }

@@ -48,7 +48,7 @@ async fn transaction_older_than_the_triggers_can_still_write() {
         assert!(written.is_ok() || took > secs(5), "{written:?}");
     };
     let (armed, ()) = tokio::join!(followed.source.arm(&work, false), writing);
-    armed.expect("armed");
+    armed.expect("write block installed");
 }
 
 #[tokio::test(flavor = "multi_thread")]

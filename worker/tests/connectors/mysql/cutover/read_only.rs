@@ -60,7 +60,9 @@ async fn connect_as_app(followed: &BinlogFixture) -> mysql_async::Conn {
         .user(Some("app"))
         .prefer_socket(false)
         .db_name(Some(followed.database.clone()));
-    mysql_async::Conn::new(options).await.expect("signed in")
+    mysql_async::Conn::new(options)
+        .await
+        .expect("authenticated")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,7 +115,7 @@ async fn read_only_mysql_accepts_only_sterna_writes() {
     let _ = app.query_drop("ROLLBACK").await;
     let row = app.query_drop("INSERT INTO t VALUES (3)").await;
     row.expect("the application should be able to write again");
-    source.disarm(&work).await.expect("disarmed");
+    source.disarm(&work).await.expect("write block removed");
     assert_eq!(
         query_at(server.port, "", PERSISTED_READ_ONLY_SQL).await,
         "0"
@@ -130,7 +132,7 @@ async fn assert_manual_block_rejects_prepared(followed: &BinlogFixture, work: Wr
         stop: WriteBlockMethod::ByHand,
         ..work
     };
-    source.close(&others).await.expect("nobody writes");
+    source.close(&others).await.expect("no session is writing");
     let mut prepared = connect_at(followed.port, &followed.database).await;
     for sql in [
         "XA START 'x'",

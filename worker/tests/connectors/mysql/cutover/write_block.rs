@@ -101,14 +101,20 @@ async fn check_no_late_writes(port: u16, name: &str) {
     let each = writers.handles();
     let tasks = each.map(|writer| tokio::spawn(run_writer(port, database.clone(), writer)));
     let tasks: Vec<_> = tasks.collect();
-    source.arm(&work, false).await.expect("armed");
+    source
+        .arm(&work, false)
+        .await
+        .expect("write block installed");
     let sql = "SELECT (SELECT COUNT(*) FROM a) + (SELECT COUNT(*) FROM b)";
     let mut last = None;
     for round in 0..ROUNDS {
         writers.wait_for_writes().await;
         work.turn += 1;
         source.close(&work).await.expect("closed");
-        let end = source.log_end().await.expect("an end");
+        let end = source
+            .log_end()
+            .await
+            .expect("the end position should be readable");
         let rows = query_at(port, database, sql).await;
         writers.wait_for_rejections().await;
         let later = query_at(port, database, sql).await;
@@ -127,11 +133,11 @@ async fn check_no_late_writes(port: u16, name: &str) {
     // The write block's own DDL and updates are in the binlog but must not appear in the stream.
     assert_eq!(count_inserts(stream.as_mut(), &end).await.to_string(), rows);
     drop(stream);
-    source.disarm(&work).await.expect("disarmed");
+    source.disarm(&work).await.expect("write block removed");
     writers.wait_for_writes().await;
     writers.stop();
     for task in tasks {
-        task.await.expect("it ends");
+        task.await.expect("the task should finish");
     }
     let left = format!(
         "SELECT (SELECT COUNT(*) FROM information_schema.triggers WHERE trigger_schema = '{database}') + \
@@ -164,7 +170,10 @@ async fn missing_trigger_is_detected_before_writes_are_blocked() {
     upper.name = "A".to_owned();
     tables.push(upper);
     let work = write_block_work(&followed.job, 1, &tables);
-    source.arm(&work, false).await.expect("armed");
+    source
+        .arm(&work, false)
+        .await
+        .expect("write block installed");
     source
         .still_guarded(&work)
         .await
@@ -176,7 +185,7 @@ async fn missing_trigger_is_detected_before_writes_are_blocked() {
     let error = error.expect_err("one trigger is missing");
     assert_eq!(error.failure.code, Code::CheckFound, "{error}");
     followed.run(&["INSERT INTO c VALUES (1, 1)"]).await;
-    source.disarm(&work).await.expect("disarmed");
+    source.disarm(&work).await.expect("write block removed");
 }
 
 fn next_id(table: u32, next: u64) -> SequenceValue {
@@ -229,7 +238,10 @@ async fn write_block_survives_a_crash_and_cannot_be_bypassed() {
         .await
         .expect_err("the write block is not installed");
     assert_eq!(error.failure.code, Code::CheckFound, "{error}");
-    source.arm(&work, false).await.expect("armed");
+    source
+        .arm(&work, false)
+        .await
+        .expect("write block installed");
     block_writes_after_xa_commit(&followed, &work).await;
     let raised = source.raise(&work, &[next_id(1, 70)]).await;
     raised.expect("raised");
@@ -262,7 +274,7 @@ async fn write_block_survives_a_crash_and_cannot_be_bypassed() {
         "70",
         "the raised AUTO_INCREMENT value must survive the crash"
     );
-    source.disarm(&work).await.expect("disarmed");
+    source.disarm(&work).await.expect("write block removed");
     source
         .disarm(&work)
         .await
@@ -335,7 +347,7 @@ async fn check_counter_sync(port: u16, name: &str, restarted: Option<&Mysql9>) {
         }
     }
     let work = write_block_work(&new_job_id(), 1, &schemas(&source));
-    let numbers = source.source.numbers(&work).await.expect("numbers");
+    let numbers = source.source.numbers(&work).await.expect("sequence values");
     target.source.raise(&work, &numbers).await.expect("raised");
     let rows = [
         "INSERT INTO t (n, d) VALUES ('b', '2020-01-01')",
@@ -367,7 +379,10 @@ async fn cdc_changes_pass_through_the_write_block() {
     let tables: Vec<TableSchema> = case.plans.iter().map(|plan| plan.target.clone()).collect();
     let mut work = write_block_work(&case.job, 1, &tables);
     work.end = CheckScope::Target;
-    case.target.arm(&work, true).await.expect("armed");
+    case.target
+        .arm(&work, true)
+        .await
+        .expect("write block installed");
     let mut applier = case.start_applier(1, 0).await;
     applier
         .apply(single_insert(7, true))
@@ -380,7 +395,10 @@ async fn cdc_changes_pass_through_the_write_block() {
     let mut other = connect_at(shared_port(), "passes_t").await;
     let refused = other.query_drop("DELETE FROM t").await;
     refused.expect_err("writes are blocked");
-    case.target.disarm(&work).await.expect("disarmed");
+    case.target
+        .disarm(&work)
+        .await
+        .expect("write block removed");
 }
 
 /// After the target's binlog is partly purged, earlier external writes are still detected in the

@@ -103,7 +103,10 @@ async fn assert_stream_matches_reader(form: CellForm) {
     let from = establish_start(&source, &job, &tables).await;
     let churned: usize = server.sql("s", REWRITE_ROWS_SQL).parse().expect("a number");
     assert!(churned > 55, "{churned}");
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     let events = read_until(
         open_stream(&source, &job, &tables, &from).await.as_mut(),
         &end,

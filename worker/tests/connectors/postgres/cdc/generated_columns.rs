@@ -50,7 +50,10 @@ async fn streamed_generated_columns_match_the_source() {
     let job = new_job_id();
     let from = establish_start(&source, &job, &tables).await;
     server.sql("generated", CHANGES);
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     let events = read_until(
         open_stream(&source, &job, &tables, &from).await.as_mut(),
         &end,
@@ -97,7 +100,10 @@ async fn renamed_input_column_is_reported_as_drift() {
     let mut stream = open_stream(&source, &job, &tables, &from).await;
     let changes = "INSERT INTO t VALUES (1, 1); ALTER TABLE t RENAME n TO m";
     server.sql("renamed_input", changes);
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     let events = read_until(stream.as_mut(), &end).await;
     let Some(ChangeEvent::Drift(drift)) = events.last() else {
         panic!("{events:?}");
@@ -136,7 +142,10 @@ async fn uncomputable_generated_value_is_marked_unknown() {
     let job = new_job_id();
     let from = establish_start(&source, &job, &tables).await;
     server.sql("untold", "UPDATE t SET n = 5");
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     let events = read_until(
         open_stream(&source, &job, &tables, &from).await.as_mut(),
         &end,

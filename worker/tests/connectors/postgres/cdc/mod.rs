@@ -69,7 +69,10 @@ pub async fn establish_start(
     plans: &[TablePlan],
 ) -> StartPosition {
     let work = start_request(job, plans);
-    source.secure(work).await.expect("secured")
+    source
+        .secure(work)
+        .await
+        .expect("the start position should be established")
 }
 
 pub fn start_request(job: &JobUid, plans: &[TablePlan]) -> CaptureSetupRequest {
@@ -125,7 +128,9 @@ pub async fn read_until(stream: &mut dyn ChangeStream, end: &Position) -> Vec<Ch
             }
         }
     };
-    timeout(TIMEOUT, all).await.expect("the log's end");
+    timeout(TIMEOUT, all)
+        .await
+        .expect("the stream should reach the end position");
     events
 }
 
@@ -245,7 +250,10 @@ async fn capture_script(
     let job = new_job_id();
     let from = establish_start(&source, &job, &plans).await;
     server.sql(name, script);
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     let mut stream = open_stream(&source, &job, &plans, &from).await;
     let events = read_until(stream.as_mut(), &end).await;
     source.release(&job).await.expect("released");
@@ -339,7 +347,10 @@ async fn unchanged_toast_values_are_omitted_from_the_wal() {
     let script = "UPDATE t SET n = 2; UPDATE t SET other = repeat('p', 9000); ALTER TABLE t \
                   REPLICA IDENTITY FULL; UPDATE t SET n = 3; UPDATE t SET id = 2";
     server.sql("toast", script);
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     let events = read_until(
         open_stream(&source, &job, &plans, &from).await.as_mut(),
         &end,
@@ -447,7 +458,10 @@ async fn column_changes_are_reported_before_affected_rows() {
         "drift",
         "INSERT INTO t VALUES (1, 'a'); ALTER TABLE t ADD c int; INSERT INTO t VALUES (2, 'b', 3)",
     );
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     let mut stream = open_stream(&source, &job, &tables, &from).await;
     let events = read_until(stream.as_mut(), &end).await;
     drop(stream);
@@ -477,7 +491,10 @@ async fn column_changes_are_reported_before_affected_rows() {
         "drift",
         "ALTER TABLE t ALTER v TYPE text; INSERT INTO t VALUES (3)",
     );
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     let events = read_until(
         open_stream(&source, &job, &tables, &after).await.as_mut(),
         &end,

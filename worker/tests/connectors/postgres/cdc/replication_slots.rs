@@ -32,7 +32,9 @@ async fn read_until_error(stream: &mut dyn ChangeStream) -> Error {
             }
         }
     };
-    timeout(TIMEOUT, ended).await.expect("it ends")
+    timeout(TIMEOUT, ended)
+        .await
+        .expect("the task should finish")
 }
 
 #[tokio::test]
@@ -49,7 +51,10 @@ async fn newest_owner_takes_the_slot_and_resumes_from_its_position() {
         "owners",
         "INSERT INTO t VALUES (1); INSERT INTO t VALUES (2)",
     );
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     let events = read_until(older.as_mut(), &end).await;
     let commits = events.iter().filter_map(|event| match event {
         ChangeEvent::Commit { position, .. } => Some(position.clone()),
@@ -92,7 +97,10 @@ async fn slot_advances_while_its_tables_are_idle() {
     let from = establish_start(&source, &job, &tables).await;
     let mut stream = open_stream(&source, &job, &tables, &from).await;
     server.sql("quiet", "INSERT INTO other SELECT generate_series(1, 1000)");
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     assert_eq!(read_until(stream.as_mut(), &end).await, []);
     let confirmed = format!(
         "SELECT confirmed_flush_lsn >= '{end}' FROM pg_replication_slots WHERE slot_name = \
@@ -140,14 +148,20 @@ async fn stream_resumes_after_a_server_crash() {
     let from = establish_start(&source, &job, &tables).await;
     let mut stream = open_stream(&source, &job, &tables, &from).await;
     server.sql("killed", "INSERT INTO t VALUES (1)");
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     read_until(stream.as_mut(), &end).await;
     server.kill();
     let error = read_until_error(stream.as_mut()).await;
     assert_eq!(error.class, ErrorClass::Transient, "{error}");
     server.restart();
     server.sql("killed", "INSERT INTO t VALUES (2)");
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     let events = read_until(
         open_stream(&source, &job, &tables, &from).await.as_mut(),
         &end,
@@ -388,7 +402,10 @@ async fn pinned_read_identifies_the_transactions_in_its_snapshot() {
     let snapshot = reader.snapshot().expect("pinned");
     drop(reader);
     server.sql("pinned", "INSERT INTO t VALUES (3)");
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     let events = read_until(
         open_stream(&source, &job, &tables, &from).await.as_mut(),
         &end,
@@ -425,7 +442,7 @@ async fn slot_creation_waits_for_open_transactions_and_is_repeatable() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(TIMEOUT, waits).await.expect("it waits");
+    timeout(TIMEOUT, waits).await.expect("the task is pending");
     assert!(!securing.is_finished());
     for waiting in [WaitCondition::Open, WaitCondition::Lock] {
         let named = source.waits_for(waiting).await.expect("asked");
@@ -433,8 +450,12 @@ async fn slot_creation_waits_for_open_transactions_and_is_repeatable() {
         assert!(named.contains("prepared transaction 'held'"), "{named}");
     }
     server.sql("open", "COMMIT PREPARED 'held'");
-    let secured = timeout(TIMEOUT, securing).await.expect("it ends");
-    let secured = secured.expect("no panic").expect("secured");
+    let secured = timeout(TIMEOUT, securing)
+        .await
+        .expect("the task should finish");
+    let secured = secured
+        .expect("no panic")
+        .expect("the start position should be established");
     assert!(secured.position.order > first.position.order);
     assert_eq!(secured.identity, first.identity);
     let LogOrder(file, _) = secured.position.order;
@@ -460,7 +481,10 @@ async fn user_supplied_position_is_a_slot_name_and_lsn() {
                  slot_name = ";
     let mine = server.sql("from", &format!("{place} 'mine'"));
     let from = source.log_position(&mine).await.expect("a position");
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     let events = read_until(
         open_stream(&source, &new_job_id(), &tables, &from)
             .await

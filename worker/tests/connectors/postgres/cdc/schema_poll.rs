@@ -109,7 +109,9 @@ async fn read_until_drift(
             }
         }
     };
-    timeout(TIMEOUT, told).await.expect("the log's end")
+    timeout(TIMEOUT, told)
+        .await
+        .expect("the stream should reach the end position")
 }
 
 struct SchemaPollFixture {
@@ -163,7 +165,10 @@ impl SchemaPollFixture {
         server.sql(self.name, sql);
         let source = connector(&server.url(self.name));
         let mut stream = open_stream(&source, &self.job, &self.plans, &self.resume_from).await;
-        let end = source.log_end().await.expect("an end");
+        let end = source
+            .log_end()
+            .await
+            .expect("the end position should be readable");
         let (position, drift) = read_until_drift(stream.as_mut(), &end).await;
         drop(stream);
         self.resume_from.position = position;
@@ -244,7 +249,10 @@ async fn idle_stream_polls_the_catalog() {
     let scene = SchemaPollFixture::new("looks_open", CellForm::Native).await;
     let source = connector(&cdc_server().url(scene.name));
     let mut stream = open_stream(&source, &scene.job, &scene.plans, &scene.resume_from).await;
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     assert_eq!(read_until_drift(stream.as_mut(), &end).await.1, None);
     cdc_server().sql(scene.name, "DROP TABLE r2");
     let never = Position {
@@ -274,7 +282,10 @@ async fn rows_of_a_dropped_partition_are_attributed_to_its_root() {
     let mut request = stream_request(&scene.job, &scene.plans, &scene.resume_from);
     let told = drift.iter().flat_map(|drift| &drift.tables);
     request.since = told.map(|no| (*no, SKIP_ALL_CHANGES)).collect();
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     let mut stream = source.changes(request).await.expect("a stream");
     let events = read_until(stream.as_mut(), &end).await;
     assert_eq!(
@@ -297,7 +308,10 @@ async fn rows_of_renamed_or_detached_tables_are_skipped() {
          INSERT INTO elsewhere VALUES (2, 2, 'e', NULL); INSERT INTO t VALUES (2, 2, 'b', NULL)",
     );
     let source = connector(&server.url(scene.name));
-    let end = source.log_end().await.expect("an end");
+    let end = source
+        .log_end()
+        .await
+        .expect("the end position should be readable");
     let mut request = stream_request(&scene.job, &scene.plans, &scene.resume_from);
     for name in ["other", "r", "public.r2", "public.elsewhere"] {
         let mut stream = source.changes(request.clone()).await.expect("a stream");

@@ -74,7 +74,10 @@ async fn read_only_database_allows_no_late_writes() {
         writers.wait_for_writes().await;
         work.turn += 1;
         source.close(&work).await.expect("closed");
-        let end = source.log_end().await.expect("an end");
+        let end = source
+            .log_end()
+            .await
+            .expect("the end position should be readable");
         let rows = count();
         writers.wait_for_rejections().await;
         assert_eq!(
@@ -92,12 +95,12 @@ async fn read_only_database_allows_no_late_writes() {
     let mut stream = open_stream(&source, &job, &plans, &from).await;
     assert_eq!(count_inserts(stream.as_mut(), &end).await.to_string(), rows);
     drop(stream);
-    source.disarm(&work).await.expect("disarmed");
+    source.disarm(&work).await.expect("write block removed");
     // Writers that connected while writes were blocked must also be able to write again.
     writers.wait_for_writes().await;
     writers.stop();
     for task in tasks {
-        task.await.expect("it ends");
+        task.await.expect("the task should finish");
     }
     let left = "SELECT (SELECT count(*) FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase \
                 WHERE d.datname = current_database()) + (SELECT count(*) FROM pg_namespace WHERE nspname = \
@@ -165,7 +168,7 @@ async fn read_only_mode_survives_a_crash_and_reports_overriding_roles() {
     work.turn = 8;
     source.open(&work).await.expect("opened");
     server.sql("closed", "INSERT INTO t (v) VALUES (3)");
-    source.disarm(&work).await.expect("disarmed");
+    source.disarm(&work).await.expect("write block removed");
     source
         .open(&work)
         .await

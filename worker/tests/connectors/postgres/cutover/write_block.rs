@@ -96,7 +96,10 @@ async fn write_block_allows_no_late_writes() {
     let tasks: Vec<_> = tasks.collect();
     let tables: Vec<TableSchema> = plans.iter().map(|plan| plan.source.clone()).collect();
     let mut work = write_block_work(&job, 1, &tables);
-    source.arm(&work, false).await.expect("armed");
+    source
+        .arm(&work, false)
+        .await
+        .expect("write block installed");
     let count = || {
         server.sql(
             "stopped",
@@ -108,7 +111,10 @@ async fn write_block_allows_no_late_writes() {
         writers.wait_for_writes().await;
         work.turn += 1;
         source.close(&work).await.expect("closed");
-        let end = source.log_end().await.expect("an end");
+        let end = source
+            .log_end()
+            .await
+            .expect("the end position should be readable");
         let rows = count();
         writers.wait_for_rejections().await;
         assert_eq!(
@@ -128,11 +134,11 @@ async fn write_block_allows_no_late_writes() {
     // appear in the stream.
     assert_eq!(count_inserts(stream.as_mut(), &end).await.to_string(), rows);
     drop(stream);
-    source.disarm(&work).await.expect("disarmed");
+    source.disarm(&work).await.expect("write block removed");
     writers.wait_for_writes().await;
     writers.stop();
     for task in tasks {
-        task.await.expect("it ends");
+        task.await.expect("the task should finish");
     }
     let left = "SELECT (SELECT count(*) FROM pg_trigger WHERE NOT tgisinternal) + (SELECT count(*) FROM \
                 pg_namespace WHERE nspname = 'sterna')";
@@ -158,7 +164,10 @@ async fn write_block_survives_a_crash_and_cannot_be_bypassed() {
     let mut tables = tables(&url).await;
     tables.retain(|table| ["child", "p"].contains(&table.name.as_str()));
     let mut work = write_block_work(&new_job_id(), 7, &tables);
-    source.arm(&work, false).await.expect("armed");
+    source
+        .arm(&work, false)
+        .await
+        .expect("write block installed");
     let bare = write_block_work(&new_job_id(), 1, &tables);
     let error = source
         .close(&bare)
@@ -182,7 +191,7 @@ async fn write_block_survives_a_crash_and_cannot_be_bypassed() {
     work.turn = 8;
     source.open(&work).await.expect("opened");
     server.sql("shut", "INSERT INTO p1 VALUES (2, 2); DELETE FROM parent");
-    source.disarm(&work).await.expect("disarmed");
+    source.disarm(&work).await.expect("write block removed");
     source
         .disarm(&work)
         .await
@@ -257,12 +266,15 @@ async fn cutover_blockers_are_found_before_writes_are_blocked() {
     let read = sqlx::raw_sql("BEGIN; SELECT * FROM t");
     read.execute(&mut reader).await.expect("read");
     let source = connector(&url);
-    source.arm(&work, true).await.expect("armed");
+    source
+        .arm(&work, true)
+        .await
+        .expect("write block installed");
     source.open(&work).await.expect("opened");
     source.close(&work).await.expect("closed");
     source.open(&work).await.expect("opened");
     reader.close().await.expect("closed");
-    source.disarm(&work).await.expect("disarmed");
+    source.disarm(&work).await.expect("write block removed");
 }
 
 /// A client connected to the inactive side keeps retrying writes, which the write block rejects.
@@ -308,7 +320,10 @@ async fn sequences_advance_past_all_issued_values() {
     let urls = ["numbers_a", "numbers_b"].map(|database| server.url(database));
     let job = new_job_id();
     let work = write_block_work(&job, 1, &tables(&urls[0]).await);
-    let numbers = connector(&urls[0]).numbers(&work).await.expect("numbers");
+    let numbers = connector(&urls[0])
+        .numbers(&work)
+        .await
+        .expect("sequence values");
     let of = |table: u32, next: u64| SequenceValue {
         table: Some(TableNo(table)),
         name: "id".to_owned(),

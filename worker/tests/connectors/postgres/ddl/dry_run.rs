@@ -20,7 +20,10 @@ async fn create_job(server: &PgServer, source: &str) -> SchemaOnlyJob {
 }
 
 async fn dry_run(job: &SchemaOnlyJob) -> Option<DdlDryRunResult> {
-    job.target.rehearse(&job.plan).await.expect("it answers")
+    job.target
+        .rehearse(&job.plan)
+        .await
+        .expect("the query should succeed")
 }
 
 #[tokio::test]

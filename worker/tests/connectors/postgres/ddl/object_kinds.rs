@@ -61,7 +61,11 @@ async fn additional_object_kinds_are_recreated_exactly() {
     server.sql("s", &OBJECTS_SQL.replace("STORAGE_FILL", ""));
     let (source, target) = (server.url("s"), server.url("t"));
     let job = SchemaOnlyJob::new(&source, &target).await;
-    let tried = job.target.rehearse(&job.plan).await.expect("it answers");
+    let tried = job
+        .target
+        .rehearse(&job.plan)
+        .await
+        .expect("the query should succeed");
     assert_eq!(tried, Some(DdlDryRunResult::default()));
     job.create(1).await.expect("created");
     server.sql("t", &pg_dump::rows(&server, "s"));

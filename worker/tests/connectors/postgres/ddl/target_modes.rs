@@ -40,14 +40,16 @@ async fn a_second_job_recreates_truncates_or_refuses() {
     job.create(1).await.expect("created");
     job.finish(1).await.expect("finished");
     server.sql("t", &pg_dump::rows(&server, "s"));
-    let error = job.create(2).await.expect_err("holds rows");
+    let error = job.create(2).await.expect_err("the table is not empty");
     assert_eq!(error.failure.code, Code::TargetNotEmpty);
     let stale = job.create(1).await.expect_err("fenced");
     assert_eq!(stale.class, ErrorClass::Fenced);
     for mode in [TargetMode::Truncate, TargetMode::Recreate] {
         server.sql("t", "INSERT INTO c VALUES (7, 1, 'y')");
         let job = job_with_mode(&server, mode).await;
-        job.create(10 + mode as u32).await.expect("made ready");
+        job.create(10 + mode as u32)
+            .await
+            .expect("the target should be prepared");
         assert_eq!(server.sql("t", "SELECT count(*) FROM c"), "0", "{mode:?}");
         server.sql("t", &pg_dump::rows(&server, "s"));
         job.finish(10 + mode as u32).await.expect("finished");
@@ -70,7 +72,7 @@ async fn a_second_job_recreates_truncates_or_refuses() {
          CREATE TABLE c_all PARTITION OF c DEFAULT; INSERT INTO c SELECT 7, id, 'y' FROM p",
     );
     let job = job_with_mode(&server, TargetMode::Truncate).await;
-    job.create(20).await.expect("made ready");
+    job.create(20).await.expect("the target should be prepared");
     assert_eq!(server.sql("t", "SELECT count(*) FROM c"), "0");
 }
 
@@ -231,7 +233,7 @@ async fn inspection_detects_an_unwritable_target() {
     let error = target
         .inspect(Role::Target, &spec)
         .await
-        .expect_err("no right");
+        .expect_err("a privilege is missing");
     assert_eq!(error.failure.code, Code::Privileges);
     assert!(
         error.failure.fixes[0].starts_with("GRANT CREATE"),

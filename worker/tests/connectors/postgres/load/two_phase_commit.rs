@@ -130,7 +130,7 @@ async fn prepared_transaction_survives_a_server_crash() {
     let (mut owner, loaded) = case.loaded_writer(1).await;
     owner.prepare(loaded).await.expect("prepared");
     server.kill();
-    let error = owner.commit().await.expect_err("nobody answers");
+    let error = owner.commit().await.expect_err("the server is unreachable");
     assert_eq!(error.class, ErrorClass::Transient, "{error}");
     server.restart();
     owner

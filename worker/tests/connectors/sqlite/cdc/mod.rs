@@ -43,7 +43,7 @@ const TABLES: &str = "PRAGMA journal_mode = WAL;
 fn spawn_writers(path: &Path, seconds: &str, seed: &str) -> Child {
     let script = concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/tests/connectors/sqlite/living.py"
+        "/tests/connectors/sqlite/cdc/write_workload.py"
     );
     Command::new("python3")
         .arg(script)
@@ -220,7 +220,12 @@ async fn log_positions_increase_across_jobs() {
             sets_identity: false,
             current: LeaseCheck::always(),
         };
-        let begun = log.secure(work).await.expect("secured").position.order;
+        let begun = log
+            .secure(work)
+            .await
+            .expect("the start position should be established")
+            .position
+            .order;
         assert!(begun > end, "{begun:?} after {end:?}");
         run_script(&from, &format!("INSERT INTO seq VALUES ({round}, 1);")).await;
         log.release(&job).await.expect("released");

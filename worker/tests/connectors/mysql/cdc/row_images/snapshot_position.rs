@@ -62,7 +62,7 @@ async fn pinned_read(
         ..full_scan(table, table, CellForm::Native)
     };
     let mut reader = source.read(request).await.expect("opened");
-    let place = reader.snapshot().expect("a place");
+    let place = reader.snapshot().expect("a position");
     let mut rows = RowCounts::new();
     while let Some(batch) = reader.next().await.expect("read") {
         for row in rows_of(&batch) {
@@ -105,7 +105,7 @@ async fn check_read_positions(port: u16, engine: &str, pause: Duration) {
         // Wait for some commits, so that the reads differ however slow the writers are.
         let (before, began) = (written.load(Ordering::Relaxed), Instant::now());
         while written.load(Ordering::Relaxed) < before + 5 {
-            assert!(began.elapsed() < TIMEOUT, "nobody writes");
+            assert!(began.elapsed() < TIMEOUT, "no writes were observed");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         for _ in 0..4 {

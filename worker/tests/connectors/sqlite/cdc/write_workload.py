@@ -1,12 +1,15 @@
 #!/usr/bin/env python3
-"""Writes to the tables of `follow.rs` from several connections at once, in every way that SQLite
-knows to change a row: living.py PATH SECONDS SEED SESSIONS. Goes on for longer where fewer than ENOUGH
-transactions were committed by then; prints how many were."""
+"""Writes to the tables of the CDC tests from concurrent sessions, using every kind of SQLite DML.
+
+Usage: write_workload.py PATH SECONDS SEED SESSIONS
+
+Runs for at least SECONDS and at least MIN_COMMITS commits, then prints the number of commits.
+"""
 import random, sqlite3, sys, threading, time
 
 path, seconds, seed, sessions = sys.argv[1], float(sys.argv[2]), int(sys.argv[3]), int(sys.argv[4])
 stop, done, lock = time.time() + seconds, [0], threading.Lock()
-ENOUGH = 101
+MIN_COMMITS = 101
 
 
 def statements(r, n):
@@ -56,7 +59,7 @@ def worker(s):
     db.execute("PRAGMA foreign_keys = ON")
     if s % 2:
         db.execute("PRAGMA recursive_triggers = ON")
-    while time.time() < stop or done[0] < ENOUGH:
+    while time.time() < stop or done[0] < MIN_COMMITS:
         n += 1
         try:
             db.execute("BEGIN IMMEDIATE")
