@@ -416,7 +416,7 @@ fn new_leader_resumes_the_recorded_throttle_state() {
     let status = job_status(state, JOB, state.job(JOB).expect("submitted"), Some(view));
     let told = status.limited_by.unwrap_or_default();
     assert!(
-        told.starts_with("paused by") && !told.contains("following"),
+        told.starts_with("paused by") && !told.contains("CDC"),
         "{told}"
     );
 

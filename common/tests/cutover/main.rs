@@ -104,7 +104,7 @@ fn failback_succeeds_if_new_side_is_lost_before_its_first_write() {
     );
     let left = CutoverWorld::new(1, InjectedBug::None).abandon_new_side();
     assert!(
-        left.contains("the gate at the target is left as it is"),
+        left.contains("the write block on the target could not be changed"),
         "{left}"
     );
 }
@@ -149,7 +149,7 @@ fn write_before_delayed_commit_point_is_detected() {
 fn cutover_is_refused_at_high_lag_and_waits_at_moderate_lag() {
     let (step, why) = CutoverWorld::new(1, InjectedBug::None).cut_over_with_lag(90_000);
     assert_eq!(step, CutoverStep::Undone, "{why}");
-    assert!(why.contains("lag: 90000 ms"), "{why}");
+    assert!(why.contains("lag is 90000 ms"), "{why}");
     assert_eq!(
         CutoverWorld::new(1, InjectedBug::None)
             .cut_over_with_lag(9_000)
@@ -169,7 +169,7 @@ fn write_blocking_triggers_are_counted_before_clients_are_held() {
 fn unsupported_reverse_replication_aborts_cutover_immediately() {
     let (step, why) = CutoverWorld::new(1, InjectedBug::None).enable_reverse_replication();
     assert_eq!(step, CutoverStep::Undone, "{why}");
-    assert!(why.contains("users has a filter"), "{why}");
+    assert!(why.contains("users has a row filter"), "{why}");
 }
 
 #[test]

@@ -290,7 +290,15 @@ impl RaftSimulation {
             let mut asking = member.handle.spawn(async move {
                 match (peer, remove) {
                     (Some(peer), _) => Box::pin(consensus.add_peer(peer, false)).await,
-                    (None, Some(name)) => Box::pin(consensus.remove_peer(&name)).await,
+                    (None, Some(name)) => match Box::pin(consensus.remove_peer(&name)).await {
+                        // An earlier attempt may have succeeded without reporting it.
+                        Err(refusal @ ProposeError::Refused(_)) => {
+                            let peers = Box::pin(consensus.peers()).await;
+                            let is_member = peers.iter().any(|peer| peer.name == name);
+                            if is_member { Err(refusal) } else { Ok(()) }
+                        }
+                        other => other,
+                    },
                     (None, None) => Ok(()),
                 }
             });
@@ -300,12 +308,8 @@ impl RaftSimulation {
                 answer = (&mut asking).now_or_never();
                 answer.is_some()
             });
-            match answer {
-                Some(Ok(Ok(()))) => return true,
-                Some(Ok(Err(ProposeError::Refused(why)))) if why.contains("no member") => {
-                    return true;
-                }
-                _ => {}
+            if matches!(answer, Some(Ok(Ok(())))) {
+                return true;
             }
             self.advance(Duration::from_millis(100));
         }

@@ -177,7 +177,7 @@ async fn backup_is_either_completed_or_abandoned() {
     let late = backup_catalog::publish_manifest(&backup, &manifest)
         .await
         .expect_err("too late");
-    assert!(late.failure.what.contains("given up"), "{late}");
+    assert!(late.failure.what.contains("marked as abandoned"), "{late}");
     backup_catalog::delete_abandoned_files(&archive, &name_for_day(1))
         .await
         .expect("removed");

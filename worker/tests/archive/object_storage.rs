@@ -80,7 +80,13 @@ async fn local_directory_stores_objects() {
         .reach(Role::Target)
         .await
         .expect_err("the parent directory does not exist");
-    assert!(error.failure.what.contains("there is no folder"), "{error}");
+    assert!(
+        error
+            .failure
+            .what
+            .contains("does not exist or is not accessible"),
+        "{error}"
+    );
 }
 
 #[tokio::test]

@@ -47,7 +47,7 @@ impl CutoverWorld {
             if self.phase().is_ended() {
                 let left = self.model.state.job(JOB).map(|job| job.left.join("; "));
                 let left = left.unwrap_or_default();
-                let told = left.contains("the gate at the target is left as it is");
+                let told = left.contains("the write block on the target could not be changed");
                 return (!told).then(|| format!("the job reports these leftovers: {left:?}"));
             }
             self.model.view.now = self.model.view.now.plus(10_000);
@@ -175,7 +175,7 @@ impl CutoverWorld {
         }
         let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
         let said = format!("{:?}", cutover.and_then(|cutover| cutover.failure.as_ref()));
-        let told = said.contains("the gate at the target is left as it is");
+        let told = said.contains("the write block on the target could not be changed");
         (self.is_cutting_over() || !told).then_some(said)
     }
 }

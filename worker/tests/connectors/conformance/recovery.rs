@@ -304,7 +304,7 @@ pub async fn missing_metadata_is_a_permanent_error(ground: &dyn TestBackend) {
     let error = writer.prepare(loaded).await.expect_err("no fence");
     assert_eq!(error.class, ErrorClass::Permanent, "{error}");
     assert_eq!(error.failure.code, Code::TargetRejected);
-    assert!(error.failure.what.contains("bookkeeping"), "{error}");
+    assert!(error.failure.what.contains("job's metadata"), "{error}");
     writer.rollback().await.expect("rolled back");
     let error = case.writer(2).await.begin(None).await;
     let error = error.expect_err("no fence");

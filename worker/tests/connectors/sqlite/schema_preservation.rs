@@ -146,10 +146,10 @@ async fn virtual_tables_are_copied_rebuilt_or_reported() {
     }
     let notes = inspection.notes.join("\n");
     assert!(
-        notes.contains("virtual table bare is not carried"),
+        notes.contains("virtual table bare is not migrated"),
         "{notes}"
     );
-    assert_eq!(notes.matches("not carried").count(), 1, "{notes}");
+    assert_eq!(notes.matches("not migrated").count(), 1, "{notes}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

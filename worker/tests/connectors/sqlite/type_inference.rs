@@ -108,7 +108,7 @@ async fn date_columns_are_typed_by_their_stored_format() {
         ]
     );
     for column in ["zone", "t", "unix", "julian", "mixed", "word"] {
-        let said = format!("d.{column} holds ");
+        let said = format!("d.{column} has values ");
         let found = inspection.notes.iter().any(|note| note.starts_with(&said));
         assert!(found, "{column}: {:?}", inspection.notes);
     }
@@ -142,7 +142,7 @@ async fn mismatched_value_is_rejected_unless_the_loss_is_accepted() {
     let s = find_table(&inspection.tables, "s");
     let said = read_error(&source, s, &[]).await;
     for part in [
-        "s.i holds a TEXT (\"abc\") in the row k = \"x\"",
+        "s.i contains a TEXT value (\"abc\") in the row k = \"x\"",
         "(INTEGER)",
         "--accept 'storage-class:s.i'",
     ] {
@@ -157,7 +157,7 @@ async fn mismatched_value_is_rejected_unless_the_loss_is_accepted() {
     let keyless = find_table(&inspection.tables, "keyless");
     let said = read_error(&source, keyless, &[]).await;
     assert!(
-        said.contains("a BLOB (x'c328') in the row rowid = 2"),
+        said.contains("a BLOB value (x'c328') in the row rowid = 2"),
         "{said}"
     );
     let said = read_error(&source, keyless, &[Loss::StorageClass]).await;
@@ -172,9 +172,15 @@ async fn mismatched_value_is_rejected_unless_the_loss_is_accepted() {
     let late = find_table(&inspection.tables, "late");
     assert!(read_rows(&source, late, &[]).await.is_ok());
     for (set, part) in [
-        ("v = 'abcd'", "4 characters where 3"),
-        ("v = 'abc', p = 1.255", "1.255 where DECIMAL(5,2)"),
-        ("p = 1, at = '2024-01-01 00:00:00.1255'", "fraction of 3"),
+        ("v = 'abcd'", "4 characters (the declared maximum is 3)"),
+        (
+            "v = 'abc', p = 1.255",
+            "1.255 (too many digits for DECIMAL(5,2))",
+        ),
+        (
+            "p = 1, at = '2024-01-01 00:00:00.1255'",
+            "declared 3 fractional digits",
+        ),
         ("at = '2024-01-01 23:59:60'", "23:59:60"),
     ] {
         run_script(&from, &format!("UPDATE late SET {set};")).await;

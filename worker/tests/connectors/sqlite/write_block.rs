@@ -248,7 +248,13 @@ async fn missing_trigger_is_detected_before_writes_are_blocked() {
         .await
         .expect_err("one trigger is missing");
     assert_eq!(error.failure.code, Code::CheckFound, "{error}");
-    assert!(error.failure.what.starts_with("b lacks"), "{error}");
+    assert!(
+        error
+            .failure
+            .what
+            .contains("triggers of table b are missing"),
+        "{error}"
+    );
     run_script(&from, "INSERT INTO a (v) VALUES (1)").await;
     // Installing the write block again restores all triggers.
     source

@@ -168,7 +168,10 @@ async fn purged_or_reset_binlog_is_reported() {
     };
     assert_eq!(error.failure.code, Code::LogLost, "{error}");
     assert!(
-        error.failure.what.contains("begins with bin.000002"),
+        error
+            .failure
+            .what
+            .contains("oldest available file is bin.000002"),
         "{error}"
     );
     assert_eq!(error.class, ErrorClass::Permanent);

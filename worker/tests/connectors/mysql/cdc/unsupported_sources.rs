@@ -51,7 +51,7 @@ async fn partial_row_images_are_rejected() {
             .await
             .expect_err("refused");
         assert_eq!(error.failure.code, Code::LogUnusable, "{error}");
-        assert!(error.failure.what.contains(" a"), "{error}");
+        assert!(error.failure.what.contains("table a:"), "{error}");
     }
 }
 

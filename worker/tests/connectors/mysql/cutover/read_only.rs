@@ -79,12 +79,12 @@ async fn read_only_mysql_accepts_only_sterna_writes() {
     let mut app = connect_as_app(&followed).await;
     let grant = "GRANT CONNECTION_ADMIN ON *.* TO app, nightly";
     followed.run(&[grant]).await;
-    let is_there = (CheckOutcome::Failed, "'app'@'%'".to_owned());
-    assert_eq!(privilege_check(&followed).await, is_there);
+    let connected_account = (CheckOutcome::Failed, "'app'@'%'".to_owned());
+    assert_eq!(privilege_check(&followed).await, connected_account);
     let revoke = "REVOKE CONNECTION_ADMIN ON *.* FROM app";
     followed.run(&[revoke]).await;
-    let may_come = (CheckOutcome::Warning, "'nightly'@'%'".to_owned());
-    assert_eq!(privilege_check(&followed).await, may_come);
+    let idle_account = (CheckOutcome::Warning, "'nightly'@'%'".to_owned());
+    assert_eq!(privilege_check(&followed).await, idle_account);
     let (neighbour, _) = BinlogFixture::begin(server.port, "beside", &TABLES).await;
     // A transaction that has written but not yet committed must fail to commit.
     app.query_drop("BEGIN").await.expect("begun");
@@ -155,6 +155,6 @@ async fn assert_manual_block_rejects_prepared(followed: &BinlogFixture, work: Wr
 async fn mariadb_is_rejected_because_read_only_is_not_persisted() {
     let (followed, _) = BinlogFixture::begin(shared_port(), "forgets", &TABLES).await;
     let found = privilege_check(&followed).await;
-    let forgets = "MariaDB forgets read_only when it restarts".to_owned();
-    assert_eq!(found, (CheckOutcome::Failed, forgets));
+    let expected = "MariaDB does not persist read_only across a restart".to_owned();
+    assert_eq!(found, (CheckOutcome::Failed, expected));
 }

@@ -259,10 +259,8 @@ async fn write_block_survives_a_crash_and_cannot_be_bypassed() {
         assert!(error.to_string().contains("read-only"), "{sql}: {error}");
     }
     work.turn = 6;
-    let late = source
-        .open(&work)
-        .await
-        .expect_err("the fencing token is stale");
+    let late = source.open(&work).await;
+    let late = late.expect_err("the fencing token is stale");
     assert_eq!(late.class, ErrorClass::Fenced, "{late}");
     work.turn = 8;
     source.open(&work).await.expect("opened");

@@ -423,7 +423,8 @@ async fn partition_changes_map_to_the_root_for_other_engines() {
         "r1: delete key 1|1|NULL",
         "r2: insert a|12|1",
         "commit",
-        "drift public.r3: it is no table of the job: made, renamed or attached since",
+        "drift public.r3: the table is not part of the job; it was created, renamed or \
+             attached after planning",
     ];
     assert_eq!(native, expected);
 }

@@ -227,9 +227,9 @@ async fn altered_or_dropped_publication_is_reported() {
     for (alter, words) in [
         (
             format!("ALTER PUBLICATION sterna_{job} SET (publish = 'insert')"),
-            "was altered",
+            "does not publish all operations",
         ),
-        (format!("DROP PUBLICATION sterna_{job}"), "is gone"),
+        (format!("DROP PUBLICATION sterna_{job}"), "no longer exists"),
     ] {
         server.sql("altered", &alter);
         let error = source
@@ -304,7 +304,11 @@ async fn unmet_cdc_prerequisites_are_reported_with_fixes() {
     assert_eq!(statements.len(), named.len(), "{statements:?}");
     let plain = connector(&server.url("facts").replace("postgres@", "plain@"));
     let rights = prerequisite_failure(&plain, &schemas[..1]).await;
-    for name in ["REPLICATION", "may not create", "only an owner"] {
+    for name in [
+        "REPLICATION",
+        "lacks the CREATE privilege",
+        "only its owner",
+    ] {
         assert!(rights.what.contains(name), "{name}: {rights}");
     }
     let job = new_job_id();

@@ -54,7 +54,7 @@ const STATEMENTS: &[(&str, Option<(&str, &str)>)] = &[
     ("ALTER TYPE mood ADD VALUE 'new'", None),
     (
         "ALTER TABLE t ALTER n TYPE int USING n * 100",
-        Some(("t", "written anew")),
+        Some(("t", "was rewritten")),
     ),
     ("ALTER TABLE t ALTER n TYPE bigint", Some(("t", "n bigint"))),
     (
@@ -63,7 +63,7 @@ const STATEMENTS: &[(&str, Option<(&str, &str)>)] = &[
     ),
     (
         "ALTER TABLE t DROP n; ALTER TABLE t ADD n bigint",
-        Some(("t", "made again")),
+        Some(("t", "dropped and added again")),
     ),
     ("ALTER TABLE t RENAME v TO w", Some(("t", "w text"))),
     (
@@ -73,7 +73,7 @@ const STATEMENTS: &[(&str, Option<(&str, &str)>)] = &[
     ("VACUUM FULL t", None),
     (
         "ALTER TABLE t ADD u float DEFAULT random()",
-        Some(("t", "written anew")),
+        Some(("t", "was rewritten")),
     ),
     (
         "ALTER TYPE pair ADD ATTRIBUTE z int",
@@ -85,7 +85,7 @@ const STATEMENTS: &[(&str, Option<(&str, &str)>)] = &[
     ),
     (
         "ALTER TABLE other RENAME TO x; ALTER TABLE t RENAME TO other; ALTER TABLE x RENAME TO t",
-        Some(("t, other", "took its place")),
+        Some(("t, other", "replaced by another table")),
     ),
     ("DROP TABLE c", Some(("c", "dropped"))),
 ];
@@ -232,10 +232,13 @@ async fn partition_ddl_is_reported_if_it_affects_rows() {
         ("DROP TABLE r1", Some("dropped or detached")),
         (
             "ALTER TABLE r ALTER n TYPE int USING n + 1",
-            Some("written anew"),
+            Some("was rewritten"),
         ),
         ("TRUNCATE r", None),
-        ("TRUNCATE r_filled", Some("TRUNCATE of some")),
+        (
+            "TRUNCATE r_filled",
+            Some("not all, of its table partitions were truncated"),
+        ),
     ] {
         let drift = scene.run(sql).await;
         assert_drift(sql, drift.as_ref(), expected.map(|words| ("r", words)));

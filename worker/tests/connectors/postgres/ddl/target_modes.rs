@@ -90,7 +90,10 @@ async fn conflicting_target_objects_are_reported() {
     );
     let error = job.create(2).await.expect_err("another table");
     assert_eq!(error.failure.code, Code::TargetDiffers);
-    assert!(error.failure.what.contains("column p is bigint"), "{error}");
+    assert!(
+        error.failure.what.contains("column p has type bigint"),
+        "{error}"
+    );
 }
 
 #[tokio::test]

@@ -23,7 +23,7 @@ async fn missing_metadata_is_a_permanent_error() {
         let error = writer.prepare(loaded).await.expect_err("no fence");
         assert_eq!(error.class, ErrorClass::Permanent, "{error}");
         assert_eq!(error.failure.code, Code::TargetRejected);
-        assert!(error.failure.what.contains("bookkeeping"), "{error}");
+        assert!(error.failure.what.contains("job's metadata"), "{error}");
         writer.rollback().await.expect("rolled back");
         let mut next = case.writer(9).await;
         let error = next.begin(None).await.expect_err("no fence");

@@ -241,25 +241,25 @@ async fn log_positions_increase_across_jobs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_that_bypass_triggers_are_reported_as_drift() {
     for (sql, told) in [
-        ("DROP TABLE seq", "seq: it was dropped"),
+        ("DROP TABLE seq", "seq: the table was dropped"),
         (
             "CREATE TABLE new (s INT NOT NULL, n INT NOT NULL, PRIMARY KEY (s, n)); \
              INSERT INTO new VALUES (9, 9); DROP TABLE seq; ALTER TABLE new RENAME TO seq",
-            "seq: it was made anew",
+            "seq: the table was recreated",
         ),
         (
             "ALTER TABLE seq RENAME TO old; CREATE TABLE seq (s INT NOT NULL, n INT NOT NULL, \
              PRIMARY KEY (s, n)); INSERT INTO seq VALUES (9, 9)",
-            "seq: it was made anew",
+            "seq: the table was recreated",
         ),
         (
             "ALTER TABLE parent RENAME TO x; ALTER TABLE swap RENAME TO parent; ALTER TABLE x RENAME TO swap",
-            "parent, swap: it was made anew",
+            "parent, swap: the table was recreated",
         ),
         ("ALTER TABLE alias DROP COLUMN v", "alias: columns are now"),
         (
             "DELETE FROM loose WHERE a < 2; VACUUM; INSERT INTO loose VALUES (1, 2)",
-            "loose: VACUUM gave its rows other rowids",
+            "loose: VACUUM renumbered the table's rowids",
         ),
     ] {
         let (_keep, from, to) = temp_paths();
@@ -294,7 +294,10 @@ async fn reload_does_not_hide_that_another_table_was_recreated() {
         .await
         .expect_err("the table was recreated");
     assert!(
-        error.failure.what.starts_with("swap: it was made anew"),
+        error
+            .failure
+            .what
+            .starts_with("swap: the table was recreated"),
         "{error}"
     );
 }
