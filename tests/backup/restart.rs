@@ -82,7 +82,10 @@ async fn restore_restarts_if_its_backup_was_removed() {
     scene.back_up().await;
     std::fs::remove_dir_all(scene.dir.file(&format!("archive/{old}"))).expect("removed");
     let lost = restore().run().await;
-    let is_told = lost.stderr.contains("ST5003") && lost.stderr.contains("begins anew");
+    let is_told = lost.stderr.contains("ST5003")
+        && lost
+            .stderr
+            .contains("restarts from a backup that still exists");
     assert!(is_told, "{lost}");
     restore().args(&["--target-mode", "recreate"]).ok().await;
     scene.sterna(&["verify", &scene.source, &target]).ok().await;

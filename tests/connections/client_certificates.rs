@@ -61,6 +61,7 @@ async fn check_as_source_and_target(
         )
     };
     let copy = lab.database(Kind::Sqlite, "tgt").await;
+    let unreadable = format!("cannot read {}", lab.dir.file("none.crt"));
     for (source, why) in [
         (&with_url_options(shop, ""), "error[ST2002]"),
         (
@@ -80,7 +81,7 @@ async fn check_as_source_and_target(
             &showing("own.key", "own.key"),
             "own.key contains no PEM certificate",
         ),
-        (&showing("none.crt", "own.key"), "none.crt can't be read"),
+        (&showing("none.crt", "own.key"), unreadable.as_str()),
     ] {
         let refused = lab.clone(source, &copy, &[]).run().await;
         assert!(

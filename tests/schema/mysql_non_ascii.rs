@@ -132,7 +132,9 @@ async fn enum_values_are_compared_case_sensitively() {
         .clone(&source, &target, &["--target-mode", "truncate"])
         .run()
         .await;
-    let is_named = refused.stderr.contains("is enum('yes'), not enum('Yes')");
+    let is_named = refused
+        .stderr
+        .contains("has type enum('yes'), expected enum('Yes')");
     assert!(refused.code != 0 && is_named, "{refused}");
     assert_query_true(&target, "SELECT count(*) = 1 FROM t").await;
 }

@@ -73,7 +73,7 @@ async fn chain_is_created_resumed_pruned_and_checked() {
     let gone = create(&["--since", &next]).run().await;
     let says = |what: &str| gone.stderr.contains(what);
     assert!(
-        gone.code != 0 && says("is gone") && says("--keep-log"),
+        gone.code != 0 && says("no longer exists") && says("--keep-log"),
         "{gone}"
     );
     source.exec(&["ALTER TABLE a ADD w int"]).await;

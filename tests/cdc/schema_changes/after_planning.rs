@@ -326,7 +326,7 @@ async fn column_type_change_stops_an_append() {
         .contains("type or character set of column t.v changed");
     assert!(ended.code == 1 && named, "{ended}");
     assert!(
-        ended.stderr.contains("rows that this job did not write"),
+        ended.stderr.contains("drops rows from other sources"),
         "{ended}"
     );
     assert_eq!(
