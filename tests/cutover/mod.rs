@@ -125,6 +125,22 @@ fn switch_count() -> (usize, bool) {
     }
 }
 
+/// Returns the longest transaction latency of each round. `began` holds the start times of the
+/// rounds, in milliseconds since the Unix epoch.
+fn longest_latencies_ms(began: &[u64], transactions: &[TransactionTiming]) -> Vec<u64> {
+    let longest = |(at, from): (usize, &u64)| {
+        let next = began.get(at + 1).copied().unwrap_or(u64::MAX);
+        let of_round = transactions
+            .iter()
+            .filter(|one| (*from..next).contains(&one.ended_at_ms));
+        of_round
+            .map(|one| one.latency_ms)
+            .max()
+            .expect("some transactions")
+    };
+    began.iter().enumerate().map(longest).collect()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn cutover_and_failback_under_pgbench() {
     let (source, target, pooler) = start_servers();
@@ -149,17 +165,7 @@ async fn cutover_and_failback_under_pgbench() {
         assert_eq!(authority.sql("shop", BALANCES), "t", "after {verb}");
     }
     let (said, transactions) = clients.stop();
-    let longest = |(at, from): (usize, &u64)| {
-        let next = began.get(at + 1).copied().unwrap_or(u64::MAX);
-        let of_round = transactions
-            .iter()
-            .filter(|one| (*from..next).contains(&one.ended_at_ms));
-        of_round
-            .map(|one| one.latency_ms)
-            .max()
-            .expect("some transactions")
-    };
-    let mut pauses: Vec<u64> = began.iter().enumerate().map(longest).collect();
+    let mut pauses = longest_latencies_ms(&began, &transactions);
     println!("{said}\nlongest transaction of each round: {pauses:?} ms");
     assert!(said.contains("number of failed transactions: 0"), "{said}");
     pauses.sort_unstable();

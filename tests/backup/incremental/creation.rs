@@ -30,6 +30,15 @@ async fn assert_rejects_other_database(lab: &TestEnv, archive: &Database) {
     assert!(mixed.code != 0 && says, "{mixed}");
 }
 
+/// Asserts that an incremental backup fails with `reason` and suggests starting a new chain.
+async fn assert_requires_full_backup(backup: Sterna, reason: &str) {
+    let failed = backup.run().await;
+    assert_ne!(failed.code, 0, "{failed}");
+    for text in [reason, "--keep-log"] {
+        assert!(failed.stderr.contains(text), "{text}: {failed}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn chain_is_created_resumed_pruned_and_checked() {
     let lab = TestEnv::new(&[Kind::Postgres]).await.expect("always there");
@@ -70,19 +79,9 @@ async fn chain_is_created_resumed_pruned_and_checked() {
     std::fs::rename(&away, &there).expect("the backup is moved back");
     let slots = run(&["operator", "slot", "list", &source.url]).ok().await;
     assert_eq!(slots.json()["slots"].as_array().map(Vec::len), Some(1));
-    let gone = create(&["--since", &next]).run().await;
-    let says = |what: &str| gone.stderr.contains(what);
-    assert!(
-        gone.code != 0 && says("no longer exists") && says("--keep-log"),
-        "{gone}"
-    );
+    assert_requires_full_backup(create(&["--since", &next]), "no longer exists").await;
     source.exec(&["ALTER TABLE a ADD w int"]).await;
-    let altered = create(&["--since", "latest"]).run().await;
-    let says = |what: &str| altered.stderr.contains(what);
-    assert!(
-        says("a has different columns") && says("--keep-log"),
-        "{altered}"
-    );
+    assert_requires_full_backup(create(&["--since", "latest"]), "a has different columns").await;
 
     let prune = ["backup", "prune", &archive.url, "--keep-last", "2"];
     let pruned = run(&prune).ok().await.json();

@@ -335,21 +335,7 @@ fn generate_rows(table: &str) -> Vec<Vec<FixtureValue>> {
             .into_iter()
             .take(1500)
             .collect(),
-        "Employee" => many(8, &|i| {
-            let boss = if i == 1 {
-                FixtureValue::Null
-            } else {
-                int(i / 2)
-            };
-            let birth = text(format!("19{}-12-31", 40 + i));
-            vec![
-                int(i),
-                text(format!("Ødegård {i}")),
-                boss,
-                birth,
-                timestamp(i),
-            ]
-        }),
+        "Employee" => many(8, &employee_row),
         "Customer" => many(59, &|i| {
             vec![
                 int(i),
@@ -379,21 +365,39 @@ fn generate_rows(table: &str) -> Vec<Vec<FixtureValue>> {
         "plays" => many(300, &|i| {
             vec![int(i % 10), timestamp(i % 10), name(i % 4 + 11)]
         }),
-        "coupon" => many(40, &|i| {
-            let code = if i % 3 == 0 {
-                FixtureValue::Null
-            } else {
-                text(format!("c{i}"))
-            };
-            let region = if i % 4 == 0 {
-                FixtureValue::Null
-            } else {
-                int(i)
-            };
-            vec![code, region, FixtureValue::Plain(format!("{}.5", i % 100))]
-        }),
+        "coupon" => many(40, &coupon_row),
         other => panic!("no rows are defined for table {other}"),
     }
+}
+
+fn employee_row(i: i64) -> Vec<FixtureValue> {
+    let boss = if i == 1 {
+        FixtureValue::Null
+    } else {
+        int(i / 2)
+    };
+    let birth = text(format!("19{}-12-31", 40 + i));
+    vec![
+        int(i),
+        text(format!("Ødegård {i}")),
+        boss,
+        birth,
+        timestamp(i),
+    ]
+}
+
+fn coupon_row(i: i64) -> Vec<FixtureValue> {
+    let code = if i % 3 == 0 {
+        FixtureValue::Null
+    } else {
+        text(format!("c{i}"))
+    };
+    let region = if i % 4 == 0 {
+        FixtureValue::Null
+    } else {
+        int(i)
+    };
+    vec![code, region, FixtureValue::Plain(format!("{}.5", i % 100))]
 }
 
 fn track_row(i: i64) -> Vec<FixtureValue> {

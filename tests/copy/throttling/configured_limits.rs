@@ -40,6 +40,23 @@ pub fn throttle_reasons(status: &Value) -> Vec<&str> {
         .collect()
 }
 
+/// Asserts that the metrics and the event history report that the job is throttled.
+async fn assert_throttle_metric_and_event(cluster: &Cluster) {
+    let (_, metrics) = http_get(&cluster.coordinators[0].http, "/metrics")
+        .await
+        .expect("metrics");
+    let metric = "sterna_throttled{job=\"shop\",reason=\"critical_load\"} 1";
+    assert!(metrics.contains(metric), "{metrics}");
+
+    until("the throttled event", short_wait(), || async {
+        let events = cluster.events("shop").await;
+        let mut events = events.iter();
+        events.find(|event| event["event"] == "throttled")?;
+        Some(())
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn job_pauses_for_each_throttle_condition_and_reports_it() {
     let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("always there");
@@ -93,19 +110,7 @@ async fn job_pauses_for_each_throttle_condition_and_reports_it() {
         told.contains("busy") && told.contains("is 100 (critical limit 50)"),
         "{told}"
     );
-    let (_, metrics) = http_get(&cluster.coordinators[0].http, "/metrics")
-        .await
-        .expect("metrics");
-    let metric = "sterna_throttled{job=\"shop\",reason=\"critical_load\"} 1";
-    assert!(metrics.contains(metric), "{metrics}");
-
-    until("the throttled event", short_wait(), || async {
-        let events = cluster.events("shop").await;
-        let mut events = events.iter();
-        events.find(|event| event["event"] == "throttled")?;
-        Some(())
-    })
-    .await;
+    assert_throttle_metric_and_event(&cluster).await;
 
     source.exec(&["UPDATE knob SET busy = 1"]).await;
     cluster.wait_completed("shop", secs(60)).await.expect_ok();
