@@ -5,6 +5,7 @@
 //! A watchdog shell reads from a pipe held by this process. It kills the server and removes its
 //! directory when the test binary exits for any reason.
 
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, OnceLock};
@@ -147,6 +148,8 @@ impl MariadbServer {
         let mut command = Command::new("sh");
         command.args(["-c", &script]).stdin(Stdio::piped());
         command.stdout(Stdio::null()).stderr(Stdio::null());
+        // Use a separate process group, so that the watchdog survives signals sent to the tests.
+        command.process_group(0);
         self.watchdog = Some(command.spawn().expect("sh starts"));
     }
 
