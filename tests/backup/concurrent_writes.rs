@@ -38,7 +38,7 @@ pub const CONCURRENT_WRITES: &[&str] = &[
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_includes_concurrent_writes() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "src").await;
     let target = lab.database(Kind::Postgres, "tgt").await;
     source.exec(SETUP).await;

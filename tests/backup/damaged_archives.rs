@@ -23,7 +23,7 @@ fn data_file(scene: &BackupFixture, backup: &str) -> PathBuf {
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_checks_the_archive_before_it_drops_anything() {
     let kinds = [Kind::Sqlite, Kind::Mariadb, Kind::Postgres];
-    let lab = TestEnv::new(&kinds).await.expect("never off");
+    let lab = TestEnv::new(&kinds).await.expect("available");
     let scene = BackupFixture::new().await;
     let archive = Database {
         kind: Kind::Sqlite,

@@ -11,7 +11,7 @@ use super::BackupFixture;
 use super::restore::round_trip::local_archive;
 
 async fn check_backup_after_ddl(kind: Kind, point: &str, statement: &str) {
-    let lab = TestEnv::new(&[kind]).await.expect("never off");
+    let lab = TestEnv::new(&[kind]).await.expect("available");
     let source = lab.database(kind, "src").await;
     let (archive, target) = (local_archive(&lab, kind), lab.database(kind, "copy").await);
     source

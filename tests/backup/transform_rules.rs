@@ -42,7 +42,7 @@ fn assert_refused(found: &CommandOutput, why: &str) {
 }
 
 async fn check_matches_direct_copy(kind: Kind) {
-    let lab = TestEnv::new(&[kind]).await.expect("never off");
+    let lab = TestEnv::new(&[kind]).await.expect("available");
     let live = lab.database(kind, "ruled").await;
     live.exec(&[PEOPLE, ROWS]).await;
     let copy = lab.database(kind, "ruled_copy").await;
@@ -92,7 +92,7 @@ async fn matches_direct_copy_on_sqlite() {
 #[tokio::test(flavor = "multi_thread")]
 async fn prefix_key_survives_a_column_rename() {
     let kind = Kind::Mariadb;
-    let lab = TestEnv::new(&[kind]).await.expect("never off");
+    let lab = TestEnv::new(&[kind]).await.expect("available");
     let live = lab.database(kind, "prefixed").await;
     let table = "CREATE TABLE t (k text NOT NULL, PRIMARY KEY (k(3)))";
     live.exec(&[table, "INSERT INTO t VALUES ('abcd')"]).await;
@@ -112,7 +112,7 @@ async fn prefix_key_survives_a_column_rename() {
 #[tokio::test(flavor = "multi_thread")]
 async fn renamed_table_keeps_dependencies_that_mention_its_name() {
     let kind = Kind::Postgres;
-    let lab = TestEnv::new(&[kind]).await.expect("never off");
+    let lab = TestEnv::new(&[kind]).await.expect("available");
     let live = lab.database(kind, "words").await;
     live.exec(&["CREATE SEQUENCE s; CREATE TYPE place AS ENUM ('cache', 'disk');
         CREATE TYPE hit AS (cache int);
@@ -131,7 +131,7 @@ async fn renamed_table_keeps_dependencies_that_mention_its_name() {
 #[tokio::test(flavor = "multi_thread")]
 async fn mixed_storage_classes_are_converted_when_accepted() {
     let lab = TestEnv::new(&[Kind::Sqlite, Kind::Postgres]).await;
-    let lab = lab.expect("never off");
+    let lab = lab.expect("available");
     let live = lab.database(Kind::Sqlite, "strays").await;
     live.exec(&["CREATE TABLE t (k INTEGER PRIMARY KEY DESC, n INT); INSERT INTO t VALUES (1, 1), ('7th', '2nd')",
         "CREATE TABLE u (n INT); INSERT INTO u VALUES (1), ('3rd')"])
@@ -160,7 +160,7 @@ async fn mixed_storage_classes_are_converted_when_accepted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cross_engine_copy_rejects_column_generated_from_masked_one() {
     let kinds = [Kind::Postgres, Kind::Mariadb, Kind::Sqlite];
-    let lab = TestEnv::new(&kinds).await.expect("never off");
+    let lab = TestEnv::new(&kinds).await.expect("available");
     // The expression of `tag` contains the masked column's name only as a string literal and, on
     // PostgreSQL, as a type name.
     let table = "CREATE TABLE post (id integer PRIMARY KEY, text varchar(9), kind varchar(9),

@@ -95,7 +95,7 @@ async fn blocking_session_is_reported_on_postgres() {
 /// which is not in WAL mode.
 #[tokio::test(flavor = "multi_thread")]
 async fn blocking_process_is_reported_on_sqlite() {
-    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
     let source = lab.database(Kind::Sqlite, "src").await;
     let target = lab.database(Kind::Sqlite, "tgt").await;
     source
@@ -140,7 +140,7 @@ async fn blocking_process_is_reported_on_sqlite() {
 /// every lock timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn table_swap_succeeds_during_autovacuum() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "vacuumed").await;
     let server = postgres::PgServer::start(&["autovacuum_naptime=1s", "deadlock_timeout=1h"]);
     server.create("copy");

@@ -11,7 +11,7 @@ fn cdc_transaction_count() -> u64 {
     if workload::is_full() { 20_000 } else { 400 }
 }
 
-async fn followed(from: Engine, to: Engine) {
+async fn check_replication(from: Engine, to: Engine) {
     let Some(mut living) = CdcSetup::new(from, to).start_caught_up().await else {
         return;
     };
@@ -29,12 +29,12 @@ async fn run_large_transaction(living: &CdcFixture) {
 }
 
 pairs! {
-    mariadb_to_mariadb: followed, Mariadb, Mariadb;
-    mysql9_to_mysql9: followed, Mysql9, Mysql9;
-    postgres_to_postgres: followed, PostgresPrepared, PostgresPrepared;
-    sqlite_to_sqlite: followed, Sqlite, Sqlite;
-    mariadb_to_mysql9: followed, Mariadb, Mysql9;
-    mysql9_to_mariadb: followed, Mysql9, Mariadb;
-    mariadb_to_postgres: followed, Mariadb, PostgresPrepared;
-    postgres_to_mariadb: followed, PostgresPrepared, Mariadb;
+    mariadb_to_mariadb: check_replication, Mariadb, Mariadb;
+    mysql9_to_mysql9: check_replication, Mysql9, Mysql9;
+    postgres_to_postgres: check_replication, PostgresPrepared, PostgresPrepared;
+    sqlite_to_sqlite: check_replication, Sqlite, Sqlite;
+    mariadb_to_mysql9: check_replication, Mariadb, Mysql9;
+    mysql9_to_mariadb: check_replication, Mysql9, Mariadb;
+    mariadb_to_postgres: check_replication, Mariadb, PostgresPrepared;
+    postgres_to_mariadb: check_replication, PostgresPrepared, Mariadb;
 }

@@ -26,7 +26,7 @@ async fn next_generated_id(database: &Database) -> Vec<String> {
     query_strings(database, newest).await
 }
 
-async fn go_on(from: Engine, to: Engine) {
+async fn check_ids_continue(from: Engine, to: Engine) {
     let living = CdcSetup::new(from, to)
         .setup_sql(bill_table)
         .start_idle()
@@ -49,8 +49,8 @@ async fn go_on(from: Engine, to: Engine) {
 }
 
 pairs! {
-    ids_go_on_in_mariadb: go_on, Mariadb, Mariadb;
-    ids_go_on_from_postgres_to_mysql9: go_on, PostgresPrepared, Mysql9;
-    ids_go_on_from_sqlite_to_postgres: go_on, Sqlite, PostgresPrepared;
-    ids_go_on_from_mariadb_to_sqlite: go_on, Mariadb, Sqlite;
+    ids_continue_in_mariadb: check_ids_continue, Mariadb, Mariadb;
+    ids_continue_from_postgres_to_mysql9: check_ids_continue, PostgresPrepared, Mysql9;
+    ids_continue_from_sqlite_to_postgres: check_ids_continue, Sqlite, PostgresPrepared;
+    ids_continue_from_mariadb_to_sqlite: check_ids_continue, Mariadb, Sqlite;
 }

@@ -32,7 +32,7 @@ fn command(living: &CdcFixture, state: &str) -> Sterna {
 }
 
 /// Checks a copy that starts and ends while the workload runs.
-async fn of_a_living_source(from: Engine, to: Engine) {
+async fn check_copy_under_writes(from: Engine, to: Engine) {
     let Some(living) = CdcSetup::new(from, to).build().await else {
         return;
     };
@@ -70,7 +70,7 @@ fn assert_between(seen: &AuditSample, before: &[u64], after: &[u64]) {
 }
 
 /// Checks that a backup taken while the workload runs restores to a consistent state.
-async fn of_an_archive(from: Engine, to: Engine) {
+async fn check_backup_under_writes(from: Engine, to: Engine) {
     let Some(living) = CdcSetup::new(from, to).build().await else {
         return;
     };
@@ -99,7 +99,7 @@ async fn of_an_archive(from: Engine, to: Engine) {
 }
 
 /// Checks that the target has the source's final state if the workload stops during the copy.
-async fn of_a_source_that_falls_asleep(from: Engine, to: Engine) {
+async fn check_source_becoming_idle(from: Engine, to: Engine) {
     let Some(living) = CdcSetup::new(from, to).build().await else {
         return;
     };
@@ -126,15 +126,15 @@ async fn of_a_source_that_falls_asleep(from: Engine, to: Engine) {
 }
 
 pairs! {
-    mariadb: of_a_living_source, Mariadb, Mariadb;
-    mysql9: of_a_living_source, Mysql9, Mysql9;
-    postgres: of_a_living_source, PostgresPrepared, PostgresPrepared;
-    sqlite: of_a_living_source, Sqlite, Sqlite;
-    mariadb_to_postgres: of_a_living_source, Mariadb, PostgresPrepared;
-    postgres_to_mariadb: of_a_living_source, PostgresPrepared, Mariadb;
-    archive_of_mariadb: of_an_archive, Mariadb, Mariadb;
-    asleep_mariadb: of_a_source_that_falls_asleep, Mariadb, Mariadb;
-    asleep_mysql9: of_a_source_that_falls_asleep, Mysql9, Mysql9;
-    asleep_postgres: of_a_source_that_falls_asleep, PostgresPrepared, PostgresPrepared;
-    asleep_sqlite: of_a_source_that_falls_asleep, Sqlite, Sqlite;
+    mariadb: check_copy_under_writes, Mariadb, Mariadb;
+    mysql9: check_copy_under_writes, Mysql9, Mysql9;
+    postgres: check_copy_under_writes, PostgresPrepared, PostgresPrepared;
+    sqlite: check_copy_under_writes, Sqlite, Sqlite;
+    mariadb_to_postgres: check_copy_under_writes, Mariadb, PostgresPrepared;
+    postgres_to_mariadb: check_copy_under_writes, PostgresPrepared, Mariadb;
+    archive_of_mariadb: check_backup_under_writes, Mariadb, Mariadb;
+    idle_source_mariadb: check_source_becoming_idle, Mariadb, Mariadb;
+    idle_source_mysql9: check_source_becoming_idle, Mysql9, Mysql9;
+    idle_source_postgres: check_source_becoming_idle, PostgresPrepared, PostgresPrepared;
+    idle_source_sqlite: check_source_becoming_idle, Sqlite, Sqlite;
 }

@@ -17,7 +17,7 @@ struct StoppedJob {
 
 impl StoppedJob {
     async fn new(kind: Kind, args: &[&str]) -> StoppedJob {
-        let lab = TestEnv::new(&[kind]).await.expect("never off");
+        let lab = TestEnv::new(&[kind]).await.expect("available");
         let source = lab.database(kind, "ways").await;
         let target = lab.database(kind, "ways_copy").await;
         source
@@ -70,7 +70,7 @@ async fn all_unsupported_tables_are_reported_at_once() {
         "CREATE TABLE b (rowid, oid, _rowid_)",
         "CREATE TABLE c (rowid, oid, _rowid_)",
     ];
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     for (kind, tables) in [(Kind::Mariadb, &mariadb[..]), (Kind::Sqlite, &sqlite)] {
         let source = lab.database(kind, "obstacles").await;
         let target = lab.database(kind, "obstacles_copy").await;
@@ -174,7 +174,7 @@ async fn table_changed_on_the_target_is_fixed_by_a_reload() {
 /// The table's sequence value is read after the replay and before CDC starts.
 #[tokio::test(flavor = "multi_thread")]
 async fn table_renamed_during_indexing_is_copied_under_its_new_name() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "counted").await;
     let target = lab.database(Kind::Postgres, "counted_copy").await;
     let tables =
@@ -296,7 +296,7 @@ async fn partial_row_images_cause_a_reload() {
 /// A reload would delete the row that the target had before the job.
 #[tokio::test(flavor = "multi_thread")]
 async fn appended_table_is_not_reloaded() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "shared").await;
     let target = lab.database(Kind::Postgres, "shared_copy").await;
     let table = "CREATE TABLE t (id int PRIMARY KEY, v int)";
@@ -326,7 +326,7 @@ async fn appended_table_is_not_reloaded() {
 /// TLS options do not identify the job's endpoints.
 #[tokio::test(flavor = "multi_thread")]
 async fn job_resumes_with_different_tls_options() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "tls").await;
     let target = lab.database(Kind::Postgres, "tls_copy").await;
     source.exec(&["CREATE TABLE t (id int PRIMARY KEY)"]).await;
@@ -381,7 +381,7 @@ async fn statements_of_an_xa_transaction_are_all_found() {
 /// times.
 #[tokio::test(flavor = "multi_thread")]
 async fn unique_value_moved_during_the_copy_reloads_only_its_table() {
-    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
     for (name, options) in [("stops", &[][..]), ("applies", &APPLY_DRIFT_ARGS[..])] {
         let source = lab.database(Kind::Sqlite, name).await;
         let target = lab.database(Kind::Sqlite, &format!("{name}_copy")).await;

@@ -13,7 +13,7 @@ use test_support::test_env::{Kind, TestEnv};
 #[tokio::test(flavor = "multi_thread")]
 async fn resumed_clone_uses_new_options() {
     let kinds = [Kind::Mariadb, Kind::Postgres];
-    let lab = TestEnv::new(&kinds).await.expect("always there");
+    let lab = TestEnv::new(&kinds).await.expect("available");
     let source = lab.database(Kind::Mariadb, "src").await;
     let target = lab.database(Kind::Postgres, "tgt").await;
     source
@@ -51,7 +51,7 @@ async fn resumed_clone_uses_new_options() {
 /// continue from their position.
 #[tokio::test(flavor = "multi_thread")]
 async fn rerun_reloads_the_table_that_stopped_the_job() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "src").await;
     let target = lab.database(Kind::Mariadb, "tgt").await;
     let made = [
@@ -124,7 +124,7 @@ async fn job_completes_when_stderr_is_closed() {
     clone.args(["clone", "-vv", "--state-dir", &dir.file("state")]);
     clone.args(ends).stdout(Stdio::null()).stderr(unread);
     let ended = tokio::time::timeout(short_wait(), clone.kill_on_drop(true).status()).await;
-    assert!(ended.expect("it ends").expect("it runs").success());
+    assert!(ended.expect("it ends").expect("the process runs").success());
 }
 
 /// On a terminal, no table is dropped without confirmation.
@@ -165,7 +165,7 @@ async fn deleting_target_rows_requires_confirmation() {
 /// The error says that the plan is outdated, and its remedy works.
 #[tokio::test(flavor = "multi_thread")]
 async fn table_altered_before_the_copy_is_reported() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "src").await;
     let target = lab.database(Kind::Postgres, "tgt").await;
     source

@@ -268,7 +268,10 @@ async fn sigterm_of_the_leader_hands_over() {
     let index = cluster
         .index_of(&old)
         .expect("the leader is a known coordinator");
-    let process = cluster.coordinators[index].process.take().expect("it runs");
+    let process = cluster.coordinators[index]
+        .process
+        .take()
+        .expect("the process runs");
     let started = Instant::now();
     process.signal("TERM");
     let gone = old.as_str();
@@ -333,7 +336,12 @@ async fn health_and_metrics_are_served() {
     }
     // Without a quorum the coordinator is live but not ready, and commands fail.
     for coordinator in &mut cluster.coordinators[1..] {
-        coordinator.process.take().expect("it runs").kill().await;
+        coordinator
+            .process
+            .take()
+            .expect("the process runs")
+            .kill()
+            .await;
     }
     let alone = &cluster.coordinators[0];
     until("not ready", secs(20), || async {
@@ -436,7 +444,12 @@ async fn job_resumes_after_the_whole_cluster_is_killed() {
         "copying finished before the kill"
     );
     for coordinator in &mut cluster.coordinators {
-        coordinator.process.take().expect("it runs").kill().await;
+        coordinator
+            .process
+            .take()
+            .expect("the process runs")
+            .kill()
+            .await;
     }
     for worker in &mut cluster.workers {
         worker.kill().await;

@@ -20,7 +20,7 @@ async fn removing_a_peer_never_breaks_the_quorum() {
     let name = |index: usize| cluster.coordinators[index].name.clone();
     let (dead_name, healthy) = (name(dead), name(healthy));
     let process = cluster.coordinators[dead].process.take();
-    process.expect("it runs").kill().await;
+    process.expect("the process runs").kill().await;
     let unreachable = |peers: &[Value]| peers.iter().any(|peer| peer["state"] == "unreachable");
     cluster.wait_peers("the loss", unreachable).await;
     for slip in [&healthy, &leader] {
@@ -31,7 +31,7 @@ async fn removing_a_peer_never_breaks_the_quorum() {
     }
     let lost = cluster.coordinators.iter().position(|c| c.name == leader);
     let leading = cluster.coordinators[lost.expect("ours")].process.as_ref();
-    let said = leading.expect("it runs").err();
+    let said = leading.expect("the process runs").err();
     let told = { said.lines() }
         .filter(|line| line.contains("coordinator is unreachable") && line.contains(&dead_name));
     assert!(told.count() <= 1, "{said}");
@@ -46,7 +46,7 @@ async fn removing_a_peer_never_breaks_the_quorum() {
 async fn data_directory_of_another_coordinator_is_identified() {
     let mut cluster = Cluster::start(1, 0).await;
     let process = cluster.coordinators[0].process.take();
-    process.expect("it runs").kill().await;
+    process.expect("the process runs").kill().await;
     let own = cluster.coordinators[0].name.clone();
     let listen = format!("127.0.0.1:{}", free_port());
     let folder = cluster.dir.file(&own);
@@ -96,7 +96,7 @@ async fn events_show_worker_names() {
         let events = cluster.sterna(&["events"]).ok().await;
         events.stdout.contains("worker_lost").then_some(())
     };
-    until("its loss", secs(60), lost).await;
+    until("the worker to be lost", secs(60), lost).await;
     let said = cluster.sterna(&events).ok().await;
     assert!(named(&said.stdout), "{said}");
 }

@@ -90,7 +90,7 @@ async fn postgres_by_scram() {
 #[tokio::test(flavor = "multi_thread")]
 async fn many_postgres_tables_use_few_connections() {
     const TABLES: u32 = 100;
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "many").await;
     let target = lab.database(Kind::Postgres, "many_copy").await;
     let create = |no| format!("CREATE TABLE t{no} AS SELECT {no} AS n");

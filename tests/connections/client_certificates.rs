@@ -25,7 +25,7 @@ chmod a+rx . && chmod a+r *
 "#;
 
 async fn lab_with_certificates() -> TestEnv {
-    let lab = TestEnv::new(&[]).await.expect("always there");
+    let lab = TestEnv::new(&[]).await.expect("available");
     let mut make = Command::new("sh");
     let made = make
         .args(["-c", CREATE_CERTIFICATES])

@@ -6,7 +6,7 @@ use test_support::test_env::{Kind, TestEnv};
 #[tokio::test(flavor = "multi_thread")]
 async fn urls_and_settings_of_other_clients_are_accepted() {
     let kinds = [Kind::Mariadb, Kind::Postgres];
-    let lab = TestEnv::new(&kinds).await.expect("always there");
+    let lab = TestEnv::new(&kinds).await.expect("available");
     let source = lab.database(Kind::Mariadb, "src").await;
     let target = lab.database(Kind::Postgres, "tgt").await;
     source

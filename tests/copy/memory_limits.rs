@@ -97,7 +97,7 @@ async fn large_rows_go_through_an_archive_in_256_mib() {
 /// Covers incompressible bytes, and text that would normally be dictionary-encoded.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_row_of_64_mib_goes_through_an_archive_in_256_mib() {
-    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
     for (kind, value) in [
         ("BLOB", "randomblob(67108864)"),
         ("TEXT", "hex(randomblob(33554432))"),
@@ -129,7 +129,7 @@ async fn a_row_of_64_mib_goes_through_an_archive_in_256_mib() {
 /// PostgreSQL transfers these incompressible bytes as twice as many hexadecimal digits.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bytea_of_64_mib_goes_through_an_archive_in_256_mib() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "src").await;
     let archive = local_archive(&lab, Kind::Postgres);
     let target = lab.database(Kind::Postgres, "tgt").await;
@@ -151,7 +151,7 @@ async fn a_bytea_of_64_mib_goes_through_an_archive_in_256_mib() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bytea_of_64_mib_is_read_in_portions_of_a_snapshot_in_256_mib() {
     const LIMIT: &str = "[throttle]\nmax_rate = { rows = \"100/s\" }";
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "src").await;
     let archive = local_archive(&lab, Kind::Postgres);
     source
@@ -171,7 +171,7 @@ async fn a_bytea_of_64_mib_is_read_in_portions_of_a_snapshot_in_256_mib() {
 /// glibc would retain freed blocks of this size in each thread's arena.
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_of_12_mib_go_to_an_archive_in_256_mib() {
-    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
     let source = lab.database(Kind::Sqlite, "src").await;
     for table in ["a", "b", "c", "d"] {
         source
@@ -192,7 +192,7 @@ async fn rows_of_12_mib_go_to_an_archive_in_256_mib() {
 /// them.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_rows_of_several_tables_share_the_memory_budget() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "src").await;
     let archive = local_archive(&lab, Kind::Postgres);
     let target = lab.database(Kind::Postgres, "tgt").await;

@@ -113,7 +113,7 @@ async fn kill_9_at_any_moment_loses_nothing() {
 
 async fn until_exited(running: &mut SternaProcess) {
     let running = std::sync::Mutex::new(running);
-    until("its end", secs(60), || async {
+    until("the job to end", secs(60), || async {
         (!running.lock().expect("one task").is_running()).then_some(())
     })
     .await;

@@ -35,7 +35,7 @@ async fn replicate_and_complete(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mariadb_with_lower_case_names_and_implicit_timestamps() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let server = MariadbServer::start(&[
         "--lower-case-table-names=1",
         "--explicit-defaults-for-timestamp=OFF",
@@ -102,7 +102,7 @@ async fn mysql9_with_required_and_invisible_primary_keys() {
     let Some(server) = Mysql9::start() else {
         return;
     };
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let at = |name: &str| Database {
         kind: Kind::Mysql9,
         url: format!("mysql://root@127.0.0.1:{}/{name}", server.port),
@@ -164,7 +164,7 @@ async fn mysql9_with_required_and_invisible_primary_keys() {
 /// Managed services install extensions in a separate schema.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_postgres_with_a_schema_for_its_extensions() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "src").await;
     let target = lab.database(Kind::Postgres, "tgt").await;
     source
@@ -192,7 +192,7 @@ async fn tls_only_postgres_behind_a_pooler() {
         "shop",
         "CREATE TABLE visit (id int PRIMARY KEY); INSERT INTO visit VALUES (1)",
     );
-    let lab = TestEnv::new(&[]).await.expect("always there");
+    let lab = TestEnv::new(&[]).await.expect("available");
     let copy = lab.database(Kind::Sqlite, "tgt").await;
     let [pool, own] = ["transaction", "session"].map(|mode| Database {
         kind: Kind::Postgres,
@@ -261,7 +261,7 @@ async fn galera_nodes_work_as_source_and_target() {
         return;
     };
     let other = start_galera(&[]).await.expect("Galera is installed");
-    let lab = TestEnv::new(&[]).await.expect("always there");
+    let lab = TestEnv::new(&[]).await.expect("available");
     let at = async |server: &MariadbServer| Database {
         kind: Kind::Mariadb,
         url: server.create("shop").await,

@@ -22,7 +22,7 @@ const OTHER_APPLICATION: &str = "CREATE SCHEMA auth; CREATE TABLE auth.login (id
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unrelated_sequences_need_no_privileges() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "shared").await;
     let target = lab.database(Kind::Postgres, "shared_copy").await;
     source
@@ -56,7 +56,7 @@ async fn unrelated_sequences_need_no_privileges() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_schemas_that_receive_objects_need_privileges() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "closed").await;
     let target = lab.database(Kind::Postgres, "closed_copy").await;
     source
@@ -86,7 +86,7 @@ async fn only_schemas_that_receive_objects_need_privileges() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_application_is_cut_over_by_its_own_user() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "moving").await;
     let target = lab.database(Kind::Postgres, "moving_copy").await;
     source.exec(&["CREATE ROLE mover LOGIN REPLICATION"]).await;
@@ -118,7 +118,7 @@ async fn one_application_is_cut_over_by_its_own_user() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shared_sequences_are_never_moved_back() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "counted").await;
     let target = lab.database(Kind::Postgres, "counted_copy").await;
     let tables = "CREATE TABLE mine (id serial PRIMARY KEY); CREATE TABLE theirs (id serial PRIMARY KEY); CREATE \
@@ -151,7 +151,7 @@ async fn shared_sequences_are_never_moved_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mariadb_sequence_shared_with_other_tables_is_not_recreated() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "counted").await;
     let target = lab.database(Kind::Mariadb, "counted_copy").await;
     let sequence = "CREATE SEQUENCE ticket NOCACHE";
@@ -172,7 +172,7 @@ async fn mariadb_sequence_shared_with_other_tables_is_not_recreated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn table_with_only_column_privileges_can_be_excluded() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "shared").await;
     let target = lab.database(Kind::Mariadb, "shared_copy").await;
     source

@@ -8,7 +8,7 @@ use test_support::test_env::{Kind, TestEnv};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_without_tables_is_copied() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "report").await;
     let target = lab.database(Kind::Mariadb, "copy").await;
     let empty = lab.clone(&source, &target, &[]).run().await;
@@ -46,7 +46,7 @@ async fn a_database_without_tables_is_copied() {
 /// the source is dropped.
 #[tokio::test(flavor = "multi_thread")]
 async fn cross_database_view_reads_the_target_database() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     use_superuser(lab.dir.path(), "a view reads another database");
     let old = lab.database(Kind::Mariadb, "old").await;
     let source = lab.database(Kind::Mariadb, "src").await;
@@ -118,7 +118,7 @@ async fn a_unique_key_of_any_length_goes_to_mysql_9() {
 /// rows.
 #[tokio::test(flavor = "multi_thread")]
 async fn orphan_rows_are_copied_and_reported() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Sqlite, "src").await;
     let target = lab.database(Kind::Postgres, "tgt").await;
     source
@@ -187,7 +187,7 @@ async fn a_key_with_a_generated_column_is_copied() {
 /// differences during CDC.
 #[tokio::test(flavor = "multi_thread")]
 async fn abandoned_replication_slot_is_reported() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "src").await;
     let target = lab.database(Kind::Postgres, "tgt").await;
     source
@@ -237,7 +237,7 @@ async fn abandoned_replication_slot_is_reported() {
 /// that for the duration of the job and then restores the setting.
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_identity_is_set_for_cdc_and_restored() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "src").await;
     let target = lab.database(Kind::Postgres, "tgt").await;
     source

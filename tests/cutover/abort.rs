@@ -23,7 +23,7 @@ async fn until_step(scene: &CutoverFixture, step: &str) {
 async fn check_abort_without_target() {
     let dir = TestDir::new();
     let engines = [Engine::PostgresPrepared; 2];
-    let mut pair = DatabasePair::new(engines, &dir).await.expect("never off");
+    let mut pair = DatabasePair::new(engines, &dir).await.expect("available");
     let (calls, hold) = (dir.file("calls"), FaultHold::new());
     let hook = format!("{{ exec = [\"sh\", \"-c\", \"echo $STERNA_HOOK >> {calls}\"] }}");
     let hooks = format!("hold = {hook}\nrelease = {hook}\n");
@@ -60,7 +60,7 @@ async fn abort_unblocks_the_source_while_the_target_is_down() {
 async fn check_abort_with_triggers() {
     let dir = TestDir::new();
     let pair = DatabasePair::new([Engine::Mariadb; 2], &dir).await;
-    let pair = pair.expect("never off");
+    let pair = pair.expect("available");
     let (source, target) = (&pair.source, &pair.target);
     let trigger = "CREATE TRIGGER more BEFORE INSERT ON word FOR EACH ROW SET NEW.n = NEW.n + 10";
     source.exec(&[trigger]).await;
@@ -102,7 +102,7 @@ async fn check_late_table(engine: Engine) {
     let dir = TestDir::new();
     let pair = DatabasePair::new([engine; 2], &dir)
         .await
-        .expect("never off");
+        .expect("available");
     let (source, target) = (&pair.source, &pair.target);
     let hold = FaultHold::new();
     let held = [("STERNA_FAULT", hold.at("cutover-sealed"))];

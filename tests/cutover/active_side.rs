@@ -16,7 +16,7 @@ const EXIT_SIDE_UNKNOWN: i32 = 14;
 async fn check_active_side_reported() {
     let cluster = Cluster::start(1, 1).await;
     let pair = DatabasePair::new([Engine::Sqlite; 2], &cluster.dir).await;
-    let pair = pair.expect("never off");
+    let pair = pair.expect("available");
     let (source, target) = (&pair.source.url, &pair.target.url);
     let live = "[follow]\nmode = \"live\"";
     cluster
@@ -61,7 +61,7 @@ async fn check_active_side_reported() {
 
 async fn check_coordinator_unreachable() {
     let address = format!("127.0.0.1:{}", free_port());
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let args = ["-C", &address, "cutover", "status", "-j", "shop"];
     let asked = Sterna::new(dir.path(), &args).run().await;
     assert_eq!(asked.code, EXIT_SIDE_UNKNOWN, "{asked}");

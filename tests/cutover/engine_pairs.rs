@@ -265,7 +265,7 @@ async fn check_aborted_cutovers() {
     let dir = TestDir::new();
     let pair = DatabasePair::new([Engine::Sqlite; 2], &dir)
         .await
-        .expect("never off");
+        .expect("available");
     let (source, target) = (&pair.source, &pair.target);
     let script = dir.file("hold");
     let hold_ends_with = |status: u8| {
@@ -310,7 +310,7 @@ async fn aborted_cutover_changes_nothing() {
 async fn check_unrepresentable_value() {
     let dir = TestDir::new();
     let engines = [Engine::Mariadb, Engine::PostgresPrepared];
-    let pair = DatabasePair::new(engines, &dir).await.expect("never off");
+    let pair = DatabasePair::new(engines, &dir).await.expect("available");
     let (source, target) = (&pair.source, &pair.target);
     let scene = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
     scene.switch("cutover").await;

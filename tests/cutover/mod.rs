@@ -68,7 +68,7 @@ impl PgbenchClients {
     /// Starts pgbench at a fixed rate, because at full speed it would starve the other tests.
     fn start(port: u16, log: String) -> PgbenchClients {
         let args = ["-n", "-c4", "-R100", "-T600", "-l", "--log-prefix", &log];
-        let pgbench = pgbench(port, &args).spawn().expect("it runs");
+        let pgbench = pgbench(port, &args).spawn().expect("the process runs");
         PgbenchClients { pgbench, log }
     }
 

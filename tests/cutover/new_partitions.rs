@@ -11,7 +11,7 @@ async fn reverse_with_new_children() {
     let dir = TestDir::new();
     let pair = DatabasePair::new([Engine::PostgresPrepared; 2], &dir)
         .await
-        .expect("never off");
+        .expect("available");
     let (source, target) = (&pair.source, &pair.target);
     let schema = [
         "CREATE TABLE orders (id int PRIMARY KEY) PARTITION BY LIST (id)",

@@ -24,7 +24,7 @@ fn call_hook(command: &mut Command, hook: &str, side: &str, port: u16, database:
         .env("STERNA_HOST", "127.0.0.1")
         .env("STERNA_PORT", port.to_string())
         .env("STERNA_DATABASE", database);
-    called.status().expect("it runs").success()
+    called.status().expect("the process runs").success()
 }
 
 /// A client that writes continuously and must never receive an error.
@@ -160,7 +160,7 @@ impl Drop for KillOnDrop {
 #[tokio::test]
 async fn haproxy_switches_new_connections_and_closes_old_ones() {
     let (source, target) = (start_greeter("source"), start_greeter("target"));
-    let (port, folder) = (free_port(), tempfile::tempdir().expect("a folder"));
+    let (port, folder) = (free_port(), tempfile::tempdir().expect("a directory"));
     let socket = folder.path().join("admin.sock").display().to_string();
     // Use the shipped configuration with this test's paths and ports.
     let shipped = std::fs::read_to_string(hook_script("haproxy.cfg")).expect("haproxy.cfg exists");

@@ -38,7 +38,7 @@ async fn assert_all_obstacles_listed(scene: &CutoverFixture, pair: &DatabasePair
 async fn check_unlogged_changes() {
     let dir = TestDir::new();
     let engines = [Engine::PostgresPrepared; 2];
-    let pair = DatabasePair::new(engines, &dir).await.expect("never off");
+    let pair = DatabasePair::new(engines, &dir).await.expect("available");
     let (source, target) = (&pair.source, &pair.target);
     let more = (0..8).map(|no| format!("CREATE TABLE t{no} (id serial PRIMARY KEY, n int)"));
     source.exec(&more.collect::<Vec<_>>()).await;

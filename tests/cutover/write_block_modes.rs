@@ -12,7 +12,7 @@ use crate::faults::fixture::server_pool::Engine;
 async fn check_read_only_block() {
     let dir = TestDir::new();
     let engines = [Engine::PostgresPrepared; 2];
-    let pair = DatabasePair::new(engines, &dir).await.expect("never off");
+    let pair = DatabasePair::new(engines, &dir).await.expect("available");
     let (source, target) = (&pair.source, &pair.target);
     let stop = "stop = \"read-only\"\n";
     let scene = CutoverFixture::start(dir, &source.url, &target.url, stop, &[]).await;
@@ -54,7 +54,7 @@ async fn check_manual_block() {
     let dir = TestDir::new();
     let pair = DatabasePair::new([Engine::Sqlite; 2], &dir)
         .await
-        .expect("never off");
+        .expect("available");
     let (source, target) = (&pair.source, &pair.target);
     let (hold, stop) = (FaultHold::new(), "stop = \"by-hand\"\n");
     let held = [("STERNA_FAULT", hold.at("cutover-settled"))];
@@ -113,7 +113,7 @@ async fn check_hook_block() {
     let dir = TestDir::new();
     let pair = DatabasePair::new([Engine::Sqlite; 2], &dir)
         .await
-        .expect("never off");
+        .expect("available");
     let (source, target) = (&pair.source, &pair.target);
     let (script, calls) = (dir.file("stop"), dir.file("calls"));
     let refuses = |status: u8| {

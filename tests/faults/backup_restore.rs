@@ -29,9 +29,9 @@ macro_rules! cells {
 }
 
 cells! {
-    a_zombie_s_files_never_count: Target, Sqlite, Load, "worker_frozen";
-    what_was_prepared_is_finished_by_another: Target, Mariadb, Prepared, "worker_killed";
-    a_decision_outlives_everybody: Target, PostgresHeld, Acked, "all_killed";
-    a_manifest_is_written_once: Target, Sqlite, Resolve, "worker_killed_twice";
-    an_archive_is_read_by_another: Source, Sqlite, Load, "worker_killed";
+    files_of_a_stale_worker_are_ignored: Target, Sqlite, Load, "worker_frozen";
+    another_worker_commits_prepared_partitions: Target, Mariadb, Prepared, "worker_killed";
+    commit_decision_survives_killing_all_processes: Target, PostgresHeld, Acked, "all_killed";
+    manifest_is_written_once: Target, Sqlite, Resolve, "worker_killed_twice";
+    another_worker_resumes_the_restore: Source, Sqlite, Load, "worker_killed";
 }

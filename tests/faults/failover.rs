@@ -141,7 +141,7 @@ async fn commits_resume_after_the_leader_is_killed() {
             .index_of(&leader)
             .expect("the leader is a known coordinator");
         let process = bench.cluster.coordinators[index].process.take();
-        let mut process = process.expect("it runs");
+        let mut process = process.expect("the process runs");
         process.kill().await;
         // The process has exited, so any later event was recorded by a new leader.
         let killed = now_ms();

@@ -24,7 +24,7 @@ async fn assert_refused(lab: &TestEnv, source: &Database, target: &Database, mod
 }
 
 async fn active_side_is_protected(kind: Kind) {
-    let lab = TestEnv::new(&[kind]).await.expect("never off");
+    let lab = TestEnv::new(&[kind]).await.expect("available");
     let source = lab.database(kind, "retired").await;
     let target = lab.database(kind, "active").await;
     let unrelated = lab.database(kind, "unrelated").await;
@@ -94,7 +94,7 @@ async fn the_active_side_is_protected_in_postgres() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_source_truncate_keeps_the_rows_of_other_sources() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let shard = lab.database(Kind::Postgres, "shard").await;
     let merged = lab.database(Kind::Postgres, "merged").await;
     shard.exec(&[ITEM, "INSERT INTO item VALUES (1)"]).await;

@@ -52,7 +52,7 @@ async fn index_and_constraint_name_conflicts_are_rejected() {
         (Kind::Postgres, Kind::Mariadb, key, "foreign key name taken"),
         (Kind::Sqlite, Kind::Sqlite, index, "index name taken"),
     ] {
-        let (lab, source, target) = create_databases(from, to).await.expect("never off");
+        let (lab, source, target) = create_databases(from, to).await.expect("available");
         let parts: Vec<&str> = [part].into_iter().filter(|sql| !sql.is_empty()).collect();
         source.exec(&parts).await;
         target
@@ -67,7 +67,7 @@ async fn index_and_constraint_name_conflicts_are_rejected() {
 async fn missing_extension_and_locale_are_rejected() {
     let (lab, source, target) = create_databases(Kind::Postgres, Kind::Postgres)
         .await
-        .expect("never off");
+        .expect("available");
     source
         .exec(&[
             "CREATE EXTENSION citext",
@@ -89,7 +89,7 @@ async fn missing_extension_and_locale_are_rejected() {
 async fn conflicting_target_view_is_rejected() {
     let (lab, source, target) = create_databases(Kind::Postgres, Kind::Postgres)
         .await
-        .expect("never off");
+        .expect("available");
     source.exec(&["CREATE VIEW w AS SELECT v FROM t"]).await;
     target.exec(&["CREATE VIEW w AS SELECT 1"]).await;
     assert_rejected_early(
@@ -105,7 +105,7 @@ async fn conflicting_target_view_is_rejected() {
 async fn objects_with_unmigrated_dependencies_are_reported() {
     let (lab, source, target) = create_databases(Kind::Postgres, Kind::Postgres)
         .await
-        .expect("never off");
+        .expect("available");
     let operator = "CREATE OPERATOR === (leftarg = int, rightarg = int, function = int4eq)";
     source
         .exec(&[
@@ -140,7 +140,7 @@ async fn objects_with_unmigrated_dependencies_are_reported() {
 /// A table depends on the operator, and the cast lets JDBC clients write strings to an enum column.
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_and_casts_migrate_without_a_public_schema() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "operators").await;
     let target = lab.database(Kind::Postgres, "operators_copy").await;
     source
@@ -162,7 +162,7 @@ async fn operators_and_casts_migrate_without_a_public_schema() {
 async fn invalid_source_view_is_reported() {
     let (lab, source, target) = create_databases(Kind::Mariadb, Kind::Mariadb)
         .await
-        .expect("never off");
+        .expect("available");
     source
         .exec(&[
             "CREATE TABLE gone (id int)",
@@ -185,7 +185,7 @@ async fn sqlite_current_time_defaults_are_translated() {
         (Kind::Postgres, "extract(epoch FROM now())"),
         (Kind::Mariadb, "unix_timestamp()"),
     ] {
-        let (lab, source, target) = create_databases(Kind::Sqlite, to).await.expect("never off");
+        let (lab, source, target) = create_databases(Kind::Sqlite, to).await.expect("available");
         let table = "CREATE TABLE d (id integer PRIMARY KEY, a text NOT NULL DEFAULT CURRENT_TIMESTAMP, b text NOT NULL \
                      DEFAULT (datetime('now')), day text NOT NULL DEFAULT (date('now')), c integer NOT NULL DEFAULT \
                      (strftime('%s', 'now')), e integer NOT NULL DEFAULT (unixepoch()))";
@@ -246,7 +246,7 @@ async fn loss_to_null_can_be_accepted_after_the_job_stopped() {
     ] {
         let (lab, source, target) = create_databases(Kind::Mariadb, Kind::Postgres)
             .await
-            .expect("never off");
+            .expect("available");
         source
             .exec(&[
                 "SET sql_mode = ''",
@@ -344,7 +344,7 @@ async fn definitions_invalid_in_the_other_mysql_flavor_are_rejected() {
 async fn objects_are_excluded_by_kind_and_name() {
     let (lab, source, target) = create_databases(Kind::Postgres, Kind::Postgres)
         .await
-        .expect("never off");
+        .expect("available");
     source
         .exec(&[
             "CREATE MATERIALIZED VIEW old_two AS SELECT 2",
@@ -383,7 +383,7 @@ async fn objects_are_excluded_by_kind_and_name() {
 async fn rejected_table_is_planned_again() {
     let (lab, source, target) = create_databases(Kind::Postgres, Kind::Postgres)
         .await
-        .expect("never off");
+        .expect("available");
     source.exec(&["ALTER TABLE t ADD odd int"]).await;
     target
         .exec(&[
@@ -408,7 +408,7 @@ async fn rejected_table_is_planned_again() {
 async fn unsupported_tables_are_reported_before_any_is_created() {
     let lab = TestEnv::new(&[Kind::Postgres, Kind::Mariadb])
         .await
-        .expect("never off");
+        .expect("available");
     let source = lab.database(Kind::Postgres, "unfit").await;
     let target = lab.database(Kind::Mariadb, "unfit_copy").await;
     let wide = |name: &str, count, of: &str| {
@@ -446,7 +446,7 @@ async fn unsupported_tables_are_reported_before_any_is_created() {
 async fn missing_definer_privileges_are_reported_with_a_grant() {
     let (lab, source, target) = create_databases(Kind::Mariadb, Kind::Mariadb)
         .await
-        .expect("never off");
+        .expect("available");
     use_superuser(lab.dir.path(), "reads the grants of another account");
     let made = [
         "CREATE OR REPLACE USER definer_of_views",
@@ -489,7 +489,7 @@ async fn translated_check_accepts_every_source_row() {
     for to in [Kind::Sqlite, Kind::Postgres] {
         let (lab, source, target) = create_databases(Kind::Mariadb, to)
             .await
-            .expect("never off");
+            .expect("available");
         source.exec(&table).await;
         let report = lab.copy(&source, &target, &["-o", "json"]).await;
         let is_left_out =
@@ -503,7 +503,7 @@ async fn translated_check_accepts_every_source_row() {
 async fn sqlite_cdc_supports_application_collations_and_functions() {
     let (lab, source, target) = create_databases(Kind::Sqlite, Kind::Postgres)
         .await
-        .expect("never off");
+        .expect("available");
     let made = [
         "PRAGMA journal_mode = WAL",
         "CREATE TABLE names (id integer PRIMARY KEY, v text COLLATE NOCASE UNIQUE)",

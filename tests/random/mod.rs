@@ -249,8 +249,10 @@ async fn shrink_script(script: RunScript, wrong: &RunOutcome, name: &str) -> Run
         let named = |(i, script): (usize, &RunScript)| (format!("{name}try{i}"), script.clone());
         let ended = |name: &str, _: &RunScript, came: Option<RunOutcome>| {
             let _ = std::fs::remove_dir_all(saved_runs_dir().join(name));
-            let (_, i) = name.rsplit_once("try").expect("named so");
-            let i: usize = i.parse().expect("named so");
+            let (_, i) = name
+                .rsplit_once("try")
+                .expect("the name has the expected form");
+            let i: usize = i.parse().expect("the name has the expected form");
             if came.is_some_and(|came| shrink::is_same_failure(wrong, &came)) {
                 same = Some(same.map_or(i, |first: usize| first.min(i)));
             }

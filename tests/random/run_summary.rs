@@ -22,7 +22,7 @@ static STAGE_DURATIONS: Mutex<BTreeMap<&str, Duration>> = Mutex::new(BTreeMap::n
 pub async fn timed<T>(part: &'static str, work: impl Future<Output = T>) -> T {
     let began = Instant::now();
     let done = work.await;
-    let mut spent = STAGE_DURATIONS.lock().expect("never held across a panic");
+    let mut spent = STAGE_DURATIONS.lock().expect("the mutex is not poisoned");
     *spent.entry(part).or_default() += began.elapsed();
     done
 }
@@ -56,7 +56,7 @@ impl RunSummary {
         for (pair, counts) in &self.counts {
             println!("{pair:30} {counts:?}");
         }
-        let spent = STAGE_DURATIONS.lock().expect("never held across a panic");
+        let spent = STAGE_DURATIONS.lock().expect("the mutex is not poisoned");
         let spent = spent
             .iter()
             .map(|(part, spent)| format!("{part} {} s", spent.as_secs()));

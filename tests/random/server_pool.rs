@@ -62,7 +62,7 @@ impl RunServerPool {
             return Some(RunServer::File);
         }
         {
-            let mut idle = self.0.lock().expect("never held across a panic");
+            let mut idle = self.0.lock().expect("the mutex is not poisoned");
             if let Some(at) = idle.iter().position(|(of, _)| *of == (kind, is_stock)) {
                 return Some(idle.swap_remove(at).1);
             }
@@ -106,7 +106,7 @@ impl RunServerPool {
     /// Drops the run's database and, if that succeeds, returns the server to the pool.
     pub async fn release(&self, server: RunServer, database: &Database, is_stock: bool) {
         if !matches!(server, RunServer::File) && drop_database(database).await {
-            let mut idle = self.0.lock().expect("never held across a panic");
+            let mut idle = self.0.lock().expect("the mutex is not poisoned");
             idle.push(((database.kind, is_stock), server));
         }
     }

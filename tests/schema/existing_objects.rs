@@ -146,7 +146,7 @@ async fn check_conflicts(lab: &TestEnv, kind: Kind, objects: &[(&str, &str, &str
 
 #[tokio::test(flavor = "multi_thread")]
 async fn conflicting_mariadb_objects_are_rejected() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let mut objects = MYSQL.to_vec();
     objects.push(SEQUENCE);
     check_conflicts(&lab, Kind::Mariadb, &objects).await;
@@ -164,7 +164,7 @@ async fn conflicting_mysql9_objects_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn conflicting_sqlite_objects_are_rejected() {
-    let lab = TestEnv::new(&[]).await.expect("always there");
+    let lab = TestEnv::new(&[]).await.expect("available");
     check_conflicts(&lab, Kind::Sqlite, SQLITE).await;
 }
 
@@ -256,7 +256,7 @@ async fn assert_same_in_postgres(source: &Database, target: &Database) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres_recreates_dependents_of_tables_and_types() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let (source, target) = copy_dependent_objects(&lab).await;
     let since = [
         "ALTER TYPE state ADD VALUE 'old'",
@@ -272,7 +272,7 @@ async fn postgres_recreates_dependents_of_tables_and_types() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres_keeps_objects_with_outside_dependents() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let (source, target) = copy_dependent_objects(&lab).await;
     let run = |command: &str, mode: &str, tables: &str| {
         let args = [command, &source.url, &target.url, "--target-mode", mode];

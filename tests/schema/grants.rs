@@ -37,7 +37,7 @@ async fn mariadb_users_are_migrated() {
     let mut app = connect_mysql(&url).await;
     app.query_drop("INSERT INTO t SELECT id + 1 FROM t")
         .await
-        .expect("it may");
+        .expect("the operation is permitted");
     app.query_drop("SELECT * FROM secret")
         .await
         .expect_err("SELECT on secret is denied");
@@ -66,7 +66,7 @@ async fn postgres_roles_are_migrated() {
          ON sales.bill TO app; REVOKE ALL ON FUNCTION sales.tally FROM PUBLIC; GRANT EXECUTE ON FUNCTION sales.tally \
          TO app",
     );
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let urls = [one.url("shop"), two.url("shop")];
     let args = [
         "clone",

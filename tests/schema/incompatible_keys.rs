@@ -44,7 +44,7 @@ async fn values_too_long_for_an_index_are_reported_before_the_copy() {
     ] {
         let lab = TestEnv::new(&[from, Kind::Postgres])
             .await
-            .expect("never off");
+            .expect("available");
         let source = lab.database(from, "long").await;
         let target = lab.database(Kind::Postgres, "long_copy").await;
         source
@@ -92,7 +92,7 @@ async fn values_too_long_for_an_index_are_reported_before_the_copy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn overlong_primary_key_is_reported_with_a_remedy() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Sqlite, "long").await;
     let target = lab.database(Kind::Postgres, "long_copy").await;
     source
@@ -170,7 +170,7 @@ async fn postgres_keys_are_adapted_for_mysql_or_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_sqlite_foreign_keys_are_reported() {
     let kinds = [Kind::Sqlite, Kind::Postgres, Kind::Mariadb];
-    let lab = TestEnv::new(&kinds).await.expect("never off");
+    let lab = TestEnv::new(&kinds).await.expect("available");
     let source = lab.database(Kind::Sqlite, "keyed").await;
     let tables = [
         "CREATE TABLE pair (a int, b int, v int, PRIMARY KEY (a, b))",
@@ -241,7 +241,7 @@ async fn mariadb_keys_are_adapted_for_mysql_or_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn versioned_table_with_a_key_default_is_copied() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "keyed").await;
     let table = [
         "CREATE TABLE t (id int NOT NULL DEFAULT 0 PRIMARY KEY, v text, UNIQUE KEY sqlite_v (v)) WITH SYSTEM VERSIONING",

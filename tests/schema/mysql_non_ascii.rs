@@ -59,7 +59,7 @@ async fn enum_values_defaults_and_expressions_keep_their_characters() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_keeps_emoji_and_verify_detects_their_loss() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "garbled").await;
     source.exec(&VOTES).await;
     let lax = [
@@ -93,7 +93,7 @@ async fn backup_keeps_emoji_and_verify_detects_their_loss() {
 #[tokio::test(flavor = "multi_thread")]
 async fn existing_and_added_enum_values_are_replicated() {
     let kinds = [Kind::Mariadb, Kind::Postgres];
-    let lab = TestEnv::new(&kinds).await.expect("never off");
+    let lab = TestEnv::new(&kinds).await.expect("available");
     for to in kinds {
         let source = lab.database(Kind::Mariadb, "garbled").await;
         let target = lab.database(to, "garbled_copy").await;
@@ -121,7 +121,7 @@ async fn existing_and_added_enum_values_are_replicated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn enum_values_are_compared_case_sensitively() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "cased").await;
     let target = lab.database(Kind::Mariadb, "cased_copy").await;
     for (end, label) in [(&source, "Yes"), (&target, "yes")] {

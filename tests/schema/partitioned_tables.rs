@@ -5,7 +5,7 @@ use test_support::processes::sterna_command::Sterna;
 use test_support::test_env::{Database, Kind, TestEnv};
 
 async fn create_databases() -> (TestEnv, Database, Database) {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "parted").await;
     let target = lab.database(Kind::Postgres, "parted_copy").await;
     source

@@ -201,7 +201,7 @@ async fn copied(from: Kind, to: Kind) {
 #[tokio::test(flavor = "multi_thread")]
 async fn reserved_sqlite_column_names_work_in_cdc_and_restore() {
     let lab = TestEnv::new(&[Kind::Sqlite, Kind::Postgres]).await;
-    let lab = lab.expect("never off");
+    let lab = lab.expect("available");
     let source = lab.database(Kind::Sqlite, "words").await;
     source.exec(&["PRAGMA journal_mode = WAL"]).await;
     let columns = r#""true" INT, "false" INT, sterna_id INT, sterna_op INT"#;

@@ -12,7 +12,7 @@ use crate::faults::fixture::server_pool::Engine;
 async fn existing_sequences_advance_past_the_copied_rows() {
     let lab = TestEnv::new(&[Kind::Sqlite, Kind::Postgres])
         .await
-        .expect("never off");
+        .expect("available");
     let source = lab.database(Kind::Sqlite, "source").await;
     let target = lab.database(Kind::Postgres, "target").await;
     // Sequence, its options, the column's default, the copied ids, the next id.
@@ -65,7 +65,7 @@ async fn cutover_and_reverse() {
     let dir = TestDir::new();
     let pair = DatabasePair::new([Engine::PostgresPrepared; 2], &dir)
         .await
-        .expect("never off");
+        .expect("available");
     let (source, target) = (&pair.source, &pair.target);
     let schema = [
         "CREATE TABLE account (id serial PRIMARY KEY, \

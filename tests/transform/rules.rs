@@ -302,7 +302,7 @@ async fn missing_salt_is_detected_before_any_change() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_accepted_cast_is_carried_out() {
     let kinds = [Kind::Postgres, Kind::Mariadb];
-    let lab = TestEnv::new(&kinds).await.expect("always there");
+    let lab = TestEnv::new(&kinds).await.expect("available");
     let source = lab.database(Kind::Postgres, "src").await;
     let rows = [
         "CREATE TABLE m (id int PRIMARY KEY, v float8, n numeric(10,2), big bigint, at timestamp, day text)",
@@ -416,7 +416,7 @@ async fn keys_and_indexes_survive_renames() {
     const NAMES: &str = "[[table]]\nname = 't'\nrename = 'Other t'\n[[table]]\nname = 'u'\n\
         [[table.column]]\nname = 'mail'\nrename = 'email'\n[[table.column]]\nname = 'gone'\ndrop = true\n";
     let kinds = [Kind::Postgres, Kind::Sqlite];
-    let lab = TestEnv::new(&kinds).await.expect("never off");
+    let lab = TestEnv::new(&kinds).await.expect("available");
     for (from, to) in kinds
         .into_iter()
         .flat_map(|from| kinds.map(|to| (from, to)))
@@ -467,7 +467,7 @@ async fn keys_and_indexes_survive_renames() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_of_mariadb_stay_unless_their_column_is_renamed_or_masked() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "parted").await;
     source
         .exec(&["CREATE TABLE t (p int, n int) PARTITION BY HASH (p) PARTITIONS 2"])

@@ -18,7 +18,7 @@ async fn peak_of_verify(source: &str, target: &str) -> (CommandOutput, u64) {
         .spawn();
     let mut peak = 0;
     // Sample while the process runs, because the value is unavailable after it exits.
-    test_support::wait::until("its end", secs(1_200), || {
+    test_support::wait::until("the job to end", secs(1_200), || {
         peak = peak.max(running.peak_memory());
         let ended = !running.is_running();
         async move { ended.then_some(()) }

@@ -110,7 +110,7 @@ async fn concurrent_writes_are_no_row_count_mismatch() {
         (Kind::Sqlite, ""),
     ];
     for (kind, options) in engines {
-        let lab = TestEnv::new(&[kind]).await.expect("never off");
+        let lab = TestEnv::new(&[kind]).await.expect("available");
         let source = lab.database(kind, "busy").await;
         let target = lab.database(Kind::Sqlite, "busy_copy").await;
         if kind == Kind::Sqlite {
@@ -142,7 +142,7 @@ async fn concurrent_writes_are_no_row_count_mismatch() {
 /// InnoDB's counters do not move with a write to MyISAM, and an UPDATE keeps the row count.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_updated_myisam_table_is_not_taken_for_unchanged() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "myisam").await;
     let target = lab.database(Kind::Sqlite, "myisam_copy").await;
     source

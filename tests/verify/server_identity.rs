@@ -118,7 +118,7 @@ async fn a_mariadb_source_with_the_same_server_id_is_another_server() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_target_is_accepted_only_with_every_committed_partition() {
-    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
     let primary = PgServer::start(&[]);
     for (name, mode, loses) in [
         ("complete", "--no-replay", false),

@@ -12,7 +12,7 @@ fn mentions(text: &Value, name: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn summaries_name_the_columns_that_were_not_compared() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "cast").await;
     let target = lab.database(Kind::Postgres, "cast_copy").await;
     source
@@ -47,7 +47,7 @@ async fn summaries_name_the_columns_that_were_not_compared() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unverified_append_exits_11_on_a_cluster() {
-    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
     let source = lab.database(Kind::Sqlite, "appended").await;
     let target = lab.database(Kind::Sqlite, "appended_copy").await;
     let table = "CREATE TABLE t (id integer PRIMARY KEY)";
@@ -70,7 +70,7 @@ async fn an_unverified_append_exits_11_on_a_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_foreign_key_that_a_reload_drops_is_reported() {
     for kind in [Kind::Postgres, Kind::Mariadb] {
-        let lab = TestEnv::new(&[kind]).await.expect("never off");
+        let lab = TestEnv::new(&[kind]).await.expect("available");
         let source = lab.database(kind, "keys_added").await;
         let target = lab.database(kind, "keys_added_copy").await;
         source.exec(&[

@@ -41,7 +41,7 @@ async fn assert_requires_full_backup(backup: Sterna, reason: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn chain_is_created_resumed_pruned_and_checked() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "src").await;
     let archive = local_archive(&lab, Kind::Postgres);
     let run = |words: &[&str]| {

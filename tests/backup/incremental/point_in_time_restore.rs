@@ -63,7 +63,7 @@ fn restore(lab: &TestEnv, archive: &Database, target: &Database, time: &str) -> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn chain_restores_to_a_point_in_time() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "src").await;
     let then = lab.database(Kind::Postgres, "then").await;
     let target = lab.database(Kind::Postgres, "tgt").await;
@@ -101,7 +101,7 @@ async fn chain_restores_to_a_point_in_time() {
 #[tokio::test(flavor = "multi_thread")]
 async fn chain_restores_to_another_engine() {
     let kinds = [Kind::Mariadb, Kind::Postgres];
-    let lab = TestEnv::new(&kinds).await.expect("always there");
+    let lab = TestEnv::new(&kinds).await.expect("available");
     let source = lab.database(Kind::Mariadb, "src").await;
     let target = lab.database(Kind::Postgres, "tgt").await;
     let archive = local_archive(&lab, Kind::Mariadb);
@@ -147,7 +147,7 @@ fn assert_duckdb_reads_chain(archive: &Database) {
     let script = "import duckdb, sys; rows = duckdb.sql(sys.argv[1]); \
                   print(*rows.aggregate('count(*), sum(id), count(v)').fetchall()[0])";
     let asked = Command::new(python).args(["-c", script, &query]).output();
-    let said = String::from_utf8_lossy(&asked.expect("it runs").stdout).into_owned();
+    let said = String::from_utf8_lossy(&asked.expect("the process runs").stdout).into_owned();
     // Of 500 rows, 71 were deleted; 2 more were inserted.
     assert_eq!(said.trim(), "431 108361 345");
 }

@@ -16,7 +16,7 @@ struct ChainFixture {
 
 impl ChainFixture {
     async fn new(setup: &[&str]) -> ChainFixture {
-        let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+        let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
         let source = lab.database(Kind::Postgres, "source").await;
         source.exec(setup).await;
         let archive = local_archive(&lab, Kind::Postgres);

@@ -22,7 +22,7 @@ pub fn local_archive(lab: &TestEnv, kind: Kind) -> Database {
 }
 
 /// Backs up an engine's torture database and restores it to the same engine.
-async fn there_and_back(kind: Kind) {
+async fn check_round_trip(kind: Kind) {
     let Some(lab) = TestEnv::new(&[kind]).await else {
         return;
     };
@@ -36,7 +36,7 @@ async fn there_and_back(kind: Kind) {
 }
 
 /// Backs up a database of edge-case values and restores it to another engine.
-async fn on_to(from: Kind, to: Kind) {
+async fn check_cross_engine_restore(from: Kind, to: Kind) {
     let Some(lab) = TestEnv::new(&[from, to]).await else {
         return;
     };
@@ -74,14 +74,14 @@ macro_rules! archived {
 archived! {
     shop_of_mariadb_in_sqlite: shop(Mariadb, Sqlite);
     shop_of_postgres_in_sqlite: shop(Postgres, Sqlite);
-    sqlite: there_and_back(Sqlite);
-    mariadb: there_and_back(Mariadb);
-    mysql9: there_and_back(Mysql9);
-    postgres: there_and_back(Postgres);
+    sqlite: check_round_trip(Sqlite);
+    mariadb: check_round_trip(Mariadb);
+    mysql9: check_round_trip(Mysql9);
+    postgres: check_round_trip(Postgres);
     shop_of_mysql9_in_postgres: shop(Mysql9, Postgres);
     shop_of_postgres_in_mysql9: shop(Postgres, Mysql9);
-    sqlite_on_to_mariadb: on_to(Sqlite, Mariadb);
-    sqlite_on_to_postgres: on_to(Sqlite, Postgres);
-    mariadb_on_to_postgres: on_to(Mariadb, Postgres);
-    postgres_on_to_mariadb: on_to(Postgres, Mariadb);
+    sqlite_restored_to_mariadb: check_cross_engine_restore(Sqlite, Mariadb);
+    sqlite_restored_to_postgres: check_cross_engine_restore(Sqlite, Postgres);
+    mariadb_restored_to_postgres: check_cross_engine_restore(Mariadb, Postgres);
+    postgres_restored_to_mariadb: check_cross_engine_restore(Postgres, Mariadb);
 }

@@ -25,7 +25,7 @@ async fn create_backup(lab: &TestEnv, of: &Database, name: &str, options: &[&str
 #[tokio::test(flavor = "multi_thread")]
 async fn mapped_postgres_schemas_match_a_direct_copy() {
     let kind = Kind::Postgres;
-    let lab = TestEnv::new(&[kind]).await.expect("never off");
+    let lab = TestEnv::new(&[kind]).await.expect("available");
     let (live, copy) = (
         lab.database(kind, "moved").await,
         lab.database(kind, "moved_copy").await,
@@ -73,7 +73,7 @@ async fn mapped_postgres_schemas_match_a_direct_copy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_maps_the_original_database_name() {
     let lab = TestEnv::new(&[Kind::Mariadb, Kind::Postgres]).await;
-    let lab = lab.expect("never off");
+    let lab = lab.expect("available");
     let live = lab.database(Kind::Mariadb, "called").await;
     live.exec(&[
         "CREATE TABLE t (id int PRIMARY KEY)",

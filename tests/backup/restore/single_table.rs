@@ -22,7 +22,7 @@ async fn check_single_table_restore(
     since: &[&str],
     is_as_since: &str,
 ) {
-    let lab = TestEnv::new(&[kind]).await.expect("never off");
+    let lab = TestEnv::new(&[kind]).await.expect("available");
     let live = lab.database(kind, "some").await;
     live.exec(&[&TABLES[..], before].concat()).await;
     let archive = Database {

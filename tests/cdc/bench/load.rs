@@ -84,7 +84,7 @@ impl WriteLoad {
         let mut beats = JoinSet::new();
         let source = self.source.clone();
         beats.spawn(async move {
-            let mut link = DbSession::open(&source).await.expect("it answers");
+            let mut link = DbSession::open(&source).await.expect("the server responds");
             for n in 1_000_000i64.. {
                 let beat = format!("INSERT INTO beat VALUES ({n}, {})", now_ms());
                 link.run(&beat).await.expect("a beat");

@@ -131,7 +131,9 @@ async fn lag(engine: Engine) {
     let (mut behind, seconds) = (Vec::new(), env_count("STERNA_BENCH_SECONDS", 60));
     let beats = load.run_with_heartbeats(rate, secs(seconds));
     tokio::pin!(beats);
-    let mut target = DbSession::open(&living.target).await.expect("it answers");
+    let mut target = DbSession::open(&living.target)
+        .await
+        .expect("the server responds");
     loop {
         tokio::select! {
             () = &mut beats => break,
@@ -175,8 +177,12 @@ async fn latency(engine: Engine) {
     let Some(living) = start_idle_job(engine).await else {
         return;
     };
-    let mut source = DbSession::open(&living.source).await.expect("it answers");
-    let mut target = DbSession::open(&living.target).await.expect("it answers");
+    let mut source = DbSession::open(&living.source)
+        .await
+        .expect("the server responds");
+    let mut target = DbSession::open(&living.target)
+        .await
+        .expect("the server responds");
     let mut took = Vec::new();
     for n in 1..=i64::try_from(env_count("STERNA_BENCH_COMMITS", 200)).expect("few") {
         let beat = format!("INSERT INTO beat VALUES ({n}, 0)");

@@ -17,7 +17,7 @@ use crate::faults::fixture::server_pool::{Engine, TestServer};
 async fn start_filled_server(engine: Engine, is_source: bool) -> (TestServer, Database) {
     let server = start_durable_server(engine, is_source)
         .await
-        .expect("never off");
+        .expect("available");
     server.create("shop").await;
     let database = Database {
         kind: engine.kind(),

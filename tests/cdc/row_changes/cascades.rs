@@ -55,7 +55,7 @@ struct ForumFixture {
 
 impl ForumFixture {
     async fn new(to: Kind) -> ForumFixture {
-        let lab = TestEnv::new(&[Kind::Mariadb, to]).await.expect("never off");
+        let lab = TestEnv::new(&[Kind::Mariadb, to]).await.expect("available");
         let source = lab.database(Kind::Mariadb, "forum").await;
         let target = lab.database(to, "forum_copy").await;
         source.exec(FORUM).await;

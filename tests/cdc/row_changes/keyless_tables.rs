@@ -8,7 +8,7 @@ use test_support::wait::until;
 /// Splitting this table by rowid would read each partition at a different time.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_keyless_sqlite_table_gets_each_change_once() {
-    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
     let source = lab.database(Kind::Sqlite, "keyless").await;
     let target = lab.database(Kind::Sqlite, "keyless_copy").await;
     source.exec(&["PRAGMA journal_mode = WAL"]).await;

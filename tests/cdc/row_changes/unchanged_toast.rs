@@ -131,7 +131,7 @@ async fn column_generated_from_toast_is_correct_during_cdc() {
 /// Values missing from the WAL are read from the source table, which has been altered since.
 #[tokio::test(flavor = "multi_thread")]
 async fn table_altered_before_the_toast_read_is_reloaded() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     for (alter, name) in [("RENAME TO memo", "memo"), ("DROP spare", "note")] {
         let source = lab.database(Kind::Postgres, "unread").await;
         let target = lab.database(Kind::Sqlite, "unread_copy").await;

@@ -47,7 +47,7 @@ async fn assert_equal_or_reported(lab: &TestEnv, kind: Kind, case: &UnloggedChan
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_that_mariadb_does_not_log() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let unlogged = UnloggedChange {
         table: "secret",
         setup: &[
@@ -94,7 +94,7 @@ async fn rows_that_mariadb_does_not_log() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_that_postgres_does_not_log() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let renamed = UnloggedChange {
         table: "day",
         setup: &[
@@ -135,7 +135,7 @@ async fn rows_that_postgres_does_not_log() {
 #[tokio::test(flavor = "multi_thread")]
 async fn final_verification_reads_the_change_log_once() {
     const TABLES: usize = 6;
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "busy").await;
     let target = lab.database(Kind::Mariadb, "busy_copy").await;
     let each = |sql: &str| -> Vec<String> {
@@ -174,7 +174,7 @@ async fn final_verification_reads_the_change_log_once() {
 /// differing rows do not show that the copy is wrong.
 #[tokio::test(flavor = "multi_thread")]
 async fn final_verification_reports_a_later_statement_event() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "late").await;
     let target = lab.database(Kind::Mariadb, "late_copy").await;
     let tables = ["a", "b"].map(|name| format!("CREATE TABLE {name} (id INT PRIMARY KEY)"));

@@ -106,7 +106,7 @@ async fn sequence_advanced_before_the_copy_is_synced_without_replay() {
         (Kind::Postgres, "nextval('s')"),
         (Kind::Mariadb, "nextval(s)"),
     ] {
-        let lab = TestEnv::new(&[kind]).await.expect("never off");
+        let lab = TestEnv::new(&[kind]).await.expect("available");
         let source = lab.database(kind, "counted").await;
         let target = lab.database(kind, "counted_copy").await;
         let table = "CREATE TABLE bill (id bigint PRIMARY KEY)";
@@ -125,7 +125,7 @@ async fn sequence_advanced_before_the_copy_is_synced_without_replay() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn remedy_works_for_a_table_dropped_before_verification() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "gone").await;
     let target = lab.database(Kind::Postgres, "gone_copy").await;
     let table = r#""Other"."Two Words""#;
@@ -147,7 +147,7 @@ async fn remedy_works_for_a_table_dropped_before_verification() {
 /// Another table references the dropped table, so it cannot simply be dropped from the target.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_reload_resolves_a_cdc_table_dropped_before_verification() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "gone").await;
     let target = lab.database(Kind::Postgres, "gone_copy").await;
     source
@@ -169,7 +169,7 @@ async fn one_reload_resolves_a_cdc_table_dropped_before_verification() {
 /// reported as new only once.
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_dropped_before_the_copy_stop_the_job_once() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "going").await;
     let target = lab.database(Kind::Postgres, "going_copy").await;
     let table =
@@ -199,7 +199,7 @@ async fn tables_dropped_before_the_copy_stop_the_job_once() {
 /// The old target table holds index names that the renamed table needs.
 #[tokio::test(flavor = "multi_thread")]
 async fn swapped_tables_are_recreated_together_without_replay() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "swapped").await;
     let target = lab.database(Kind::Postgres, "swapped_copy").await;
     let table = "CREATE TABLE item (id int PRIMARY KEY); INSERT INTO item VALUES (1)";
@@ -245,7 +245,7 @@ async fn swapped_tables_are_recreated_together_without_replay() {
 async fn column_type_change_fails_the_job_without_replay() {
     let lab = TestEnv::new(&[Kind::Postgres, Kind::Mariadb])
         .await
-        .expect("never off");
+        .expect("available");
     let float = (Kind::Postgres, "int", "1", "ALTER v TYPE real");
     let latin = "varchar(9) CHARSET latin1";
     let wider = (
@@ -281,7 +281,7 @@ async fn column_type_change_fails_the_job_without_replay() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unlogged_column_type_change_fails_the_job() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     for (declared, value, change) in [
         (
             "varchar(9) CHARSET latin1",
@@ -312,7 +312,7 @@ async fn unlogged_column_type_change_fails_the_job() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn column_type_change_stops_an_append() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "retyped").await;
     let target = lab.database(Kind::Postgres, "retyped_copy").await;
     let table = "CREATE TABLE t (id int PRIMARY KEY, v int)";
@@ -342,7 +342,7 @@ async fn column_type_change_stops_an_append() {
 #[tokio::test(flavor = "multi_thread")]
 async fn sqlite_rows_replaced_during_the_copy_arrive_once() {
     for to in [Kind::Postgres, Kind::Mariadb] {
-        let lab = TestEnv::new(&[Kind::Sqlite, to]).await.expect("never off");
+        let lab = TestEnv::new(&[Kind::Sqlite, to]).await.expect("available");
         let source = lab.database(Kind::Sqlite, "replaced").await;
         let target = lab.database(to, "replaced_copy").await;
         source
@@ -374,7 +374,7 @@ async fn sqlite_rows_replaced_during_the_copy_arrive_once() {
 /// SQLite's change-log triggers are generated from the plan, which has the old column name.
 #[tokio::test(flavor = "multi_thread")]
 async fn sqlite_column_renamed_before_cdc_starts_is_reported() {
-    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
     let source = lab.database(Kind::Sqlite, "src").await;
     let target = lab.database(Kind::Sqlite, "tgt").await;
     let table = [
@@ -397,18 +397,24 @@ async fn sqlite_column_renamed_before_cdc_starts_is_reported() {
 /// The size query waits for the table's lock and returns NULL once the DROP commits.
 #[tokio::test(flavor = "multi_thread")]
 async fn table_dropped_during_inspection_is_skipped() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "dropping").await;
     let target = lab.database(Kind::Postgres, "dropping_copy").await;
     let tables = "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE going (id int PRIMARY KEY)";
     source.exec(&[tables]).await;
-    let mut other = DbSession::open(&source).await.expect("it answers");
-    other.run("BEGIN; DROP TABLE going").await.expect("it may");
+    let mut other = DbSession::open(&source).await.expect("the server responds");
+    other
+        .run("BEGIN; DROP TABLE going")
+        .await
+        .expect("the operation is permitted");
     let job = lab.clone(&source, &target, &[]).spawn();
     let waits = "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
     let is_waiting = || async { source.query_bool(waits).await.ok().filter(|waits| *waits) };
     until("the job to block on the lock", secs(60), is_waiting).await;
-    other.run("COMMIT").await.expect("it may");
+    other
+        .run("COMMIT")
+        .await
+        .expect("the operation is permitted");
     job.finish(secs(150)).await.expect_ok();
     row_diff::assert_same(&source, &target, &[]).await;
 }
@@ -444,7 +450,7 @@ async fn copy_with_swap_after_planning(lab: &TestEnv, kind: Kind, columns: &str)
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_that_is_swapped_after_the_plan_gets_its_new_definition() {
     let kinds = [Kind::Mariadb, Kind::Sqlite, Kind::Postgres];
-    let lab = TestEnv::new(&kinds).await.expect("never off");
+    let lab = TestEnv::new(&kinds).await.expect("available");
     for kind in [Kind::Mariadb, Kind::Sqlite] {
         let copy = copy_with_swap_after_planning(&lab, kind, "b int, a int").await;
         let tables = row_diff::tables(&copy, CompareMode::Exact).await;
@@ -462,7 +468,7 @@ async fn a_table_that_is_swapped_after_the_plan_gets_its_new_definition() {
 /// While the first table is being verified, the second becomes unreadable with its planned columns.
 #[tokio::test(flavor = "multi_thread")]
 async fn column_dropped_during_final_verification_causes_a_reload() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "proving").await;
     let target = lab.database(Kind::Mariadb, "proving_copy").await;
     let tables = ["a", "t"].map(|name| format!("CREATE TABLE {name} (id int PRIMARY KEY, v int)"));

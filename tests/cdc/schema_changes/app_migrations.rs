@@ -35,7 +35,7 @@ const APPLY_DRIFT_ARGS: [&str; 4] = ["--drift", "apply", "--dropped", "drop"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres_migrations_carry_objects_and_sequences() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let schema = "CREATE TYPE mood AS ENUM ('calm', 'sad')
         CREATE TYPE place AS (x int)
         CREATE TABLE t (id serial PRIMARY KEY, old int, was int, mood mood, place place)
@@ -87,7 +87,7 @@ async fn postgres_migrations_carry_objects_and_sequences() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn renamed_sequences_keep_their_values() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "renamed").await;
     let target = lab.database(Kind::Postgres, "renamed_copy").await;
     let tables = "CREATE TABLE a (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY); CREATE TABLE b (id serial PRIMARY KEY)";
@@ -105,7 +105,7 @@ async fn renamed_sequences_keep_their_values() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mariadb_migrations_carry_objects_and_widened_keys() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let schema = "CREATE SEQUENCE first NOCACHE
         CREATE TABLE t (id int PRIMARY KEY, old int)
         CREATE TABLE c (id int PRIMARY KEY, t int, CONSTRAINT of_t FOREIGN KEY (t) REFERENCES t (id))
@@ -137,7 +137,7 @@ async fn mariadb_migrations_carry_objects_and_widened_keys() {
 /// newest trigger first, before Sterna's change-log triggers.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_sqlite_tables_and_triggers_match_the_source() {
-    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
     let source = lab.database(Kind::Sqlite, "came").await;
     let target = lab.database(Kind::Sqlite, "came_copy").await;
     let table = |name| format!("CREATE TABLE {name} (id INTEGER PRIMARY KEY, n INT)");
@@ -161,7 +161,7 @@ async fn new_sqlite_tables_and_triggers_match_the_source() {
 /// No table is altered, so the job does not stop even without `--drift apply`.
 #[tokio::test(flavor = "multi_thread")]
 async fn views_and_triggers_get_their_final_definitions() {
-    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
     let schema = "PRAGMA journal_mode = WAL
         CREATE TABLE t (id INTEGER PRIMARY KEY, n INT)
         CREATE TABLE log (id INTEGER PRIMARY KEY)
@@ -177,7 +177,7 @@ async fn views_and_triggers_get_their_final_definitions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dependent_objects_survive_reloading_tables_together() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "hung").await;
     let target = lab.database(Kind::Postgres, "hung_copy").await;
     let schema = "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u (id int PRIMARY KEY); CREATE FUNCTION every_t() \
@@ -210,7 +210,7 @@ async fn dependent_objects_survive_reloading_tables_together() {
 /// parents.
 #[tokio::test(flavor = "multi_thread")]
 async fn inheritance_changes_are_replicated() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let schema = "CREATE SCHEMA \"Other\"
         CREATE TABLE p (id int PRIMARY KEY CHECK (id > 0), old int, twice int GENERATED ALWAYS AS (id * 2) STORED)
         CREATE TABLE h (own text DEFAULT 'x', PRIMARY KEY (id)) INHERITS (p)
@@ -244,7 +244,7 @@ async fn inheritance_changes_are_replicated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn inheritance_mismatch_is_reported() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "heir").await;
     let target = lab.database(Kind::Postgres, "heir_copy").await;
     let schema = "CREATE TABLE p (id int PRIMARY KEY); CREATE TABLE h (PRIMARY KEY (id)) INHERITS (p); CREATE TABLE \

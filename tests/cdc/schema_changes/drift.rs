@@ -15,7 +15,7 @@ async fn add_columns_under_load(living: &CdcFixture) {
     living.run_workload(150).await;
 }
 
-async fn applied(from: Engine, to: Engine) {
+async fn check_drift_is_applied(from: Engine, to: Engine) {
     let set = CdcSetup::new(from, to).drift("apply");
     let Some(mut living) = set.start_caught_up().await else {
         return;
@@ -28,7 +28,7 @@ async fn applied(from: Engine, to: Engine) {
 
 /// PostgreSQL's WAL contains no DDL, so the values of a new column are unknown and its table is
 /// reloaded. The table lags behind the others meanwhile, so the auditor is not started.
-async fn copied(from: Engine, to: Engine) {
+async fn check_drift_reloads_table(from: Engine, to: Engine) {
     let Some(mut living) = CdcSetup::new(from, to).drift("apply").start().await else {
         return;
     };
@@ -39,7 +39,7 @@ async fn copied(from: Engine, to: Engine) {
 }
 
 /// Checks that the job stops on a new column and resumes once the user has added it to the target.
-async fn stopped(from: Engine, to: Engine) {
+async fn check_drift_stops_job(from: Engine, to: Engine) {
     let Some(mut living) = CdcSetup::new(from, to).start_caught_up().await else {
         return;
     };
@@ -251,10 +251,10 @@ async fn referenced_sqlite_table_is_not_dropped() {
 }
 
 pairs! {
-    applied_from_mariadb: applied, Mariadb, Mariadb;
-    applied_from_mysql9: applied, Mysql9, Mariadb;
-    copied_from_postgres: copied, PostgresPrepared, PostgresPrepared;
-    applied_from_mariadb_to_postgres: applied, Mariadb, PostgresPrepared;
-    stopped_from_mariadb: stopped, Mariadb, Mariadb;
-    stopped_from_postgres: stopped, PostgresPrepared, PostgresPrepared;
+    applied_from_mariadb: check_drift_is_applied, Mariadb, Mariadb;
+    applied_from_mysql9: check_drift_is_applied, Mysql9, Mariadb;
+    reloaded_from_postgres: check_drift_reloads_table, PostgresPrepared, PostgresPrepared;
+    applied_from_mariadb_to_postgres: check_drift_is_applied, Mariadb, PostgresPrepared;
+    stopped_from_mariadb: check_drift_stops_job, Mariadb, Mariadb;
+    stopped_from_postgres: check_drift_stops_job, PostgresPrepared, PostgresPrepared;
 }

@@ -7,7 +7,7 @@ use test_support::test_env::{Database, Kind, TestEnv};
 async fn replicate_new_enum_values(to: Kind) -> (TestEnv, Database) {
     let lab = TestEnv::new(&[Kind::Postgres, to])
         .await
-        .expect("never off");
+        .expect("available");
     let source = lab.database(Kind::Postgres, "labels").await;
     let target = lab.database(to, "labels_copy").await;
     source

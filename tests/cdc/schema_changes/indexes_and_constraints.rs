@@ -113,7 +113,7 @@ async fn indexes_and_defaults_between_engines() {
 /// The target rejects a row before the job has noticed that the source's constraints changed.
 #[tokio::test(flavor = "multi_thread")]
 async fn constraint_changes_are_applied_by_a_reload() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "constrained").await;
     let target = lab.database(Kind::Postgres, "constrained_copy").await;
     let changes = [
@@ -139,7 +139,7 @@ async fn unapplied_comment_is_reported() {
         (Kind::Mariadb, "ALTER TABLE t COMMENT = 'of today'"),
         (Kind::Postgres, "COMMENT ON TABLE t IS 'of today'"),
     ] {
-        let lab = TestEnv::new(&[kind]).await.expect("never off");
+        let lab = TestEnv::new(&[kind]).await.expect("available");
         let source = lab.database(kind, "commented").await;
         let target = lab.database(kind, "commented_copy").await;
         source
@@ -161,7 +161,7 @@ async fn unapplied_comment_is_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn foreign_key_no_longer_valid_on_the_target_is_reported() {
     let lab = TestEnv::new(&[Kind::Mariadb, Kind::Postgres]).await;
-    let lab = lab.expect("never off");
+    let lab = lab.expect("available");
     let source = lab.database(Kind::Mariadb, "widened").await;
     let target = lab.database(Kind::Postgres, "widened_copy").await;
     source

@@ -20,7 +20,7 @@ impl ReplayFixture {
     }
 
     async fn between(from: Kind, to: Kind, before: &[&str]) -> ReplayFixture {
-        let lab = TestEnv::new(&[from, to]).await.expect("never off");
+        let lab = TestEnv::new(&[from, to]).await.expect("available");
         let source = lab.database(from, "meanwhile").await;
         let target = lab.database(to, "meanwhile_copy").await;
         source.exec(before).await;

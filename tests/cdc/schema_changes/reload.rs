@@ -38,7 +38,7 @@ impl CdcFixture {
     }
 }
 
-async fn alone(from: Engine, to: Engine) {
+async fn check_manual_reload(from: Engine, to: Engine) {
     let Some(mut living) = CdcSetup::new(from, to).start_caught_up().await else {
         return;
     };
@@ -67,7 +67,7 @@ async fn requested_reload_from_sqlite() {
 }
 
 /// Checks automatic reloads after a type change, a dropped column and a new table.
-async fn by_itself(from: Engine, to: Engine) {
+async fn check_automatic_reload(from: Engine, to: Engine) {
     let set = CdcSetup::new(from, to).drift("apply").setup_sql(|_| {
         vec![
             "CREATE TABLE two (id int PRIMARY KEY, n int, m int)",
@@ -239,7 +239,7 @@ async fn referenced_key_gains_a_column() {
 /// it.
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_or_renamed_partitions_are_detached() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let by_hand = ["--reload", "visit_?*"];
     for (name, way_on) in [("applied", ["--drift", "apply"]), ("reloaded", by_hand)] {
         let source = lab.database(Kind::Postgres, name).await;
@@ -275,7 +275,7 @@ async fn dropped_or_renamed_partitions_are_detached() {
 /// through the parent.
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_are_attached_to_their_current_parent() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let renamed = "ALTER TABLE visit RENAME TO stay; INSERT INTO stay VALUES (2)";
     let attached = "ALTER TABLE visit ATTACH PARTITION loose FOR VALUES FROM (10) TO (20); INSERT INTO loose VALUES (11)";
     let made_one = "CREATE TABLE stay (y int PRIMARY KEY) PARTITION BY RANGE (y); ALTER TABLE stay ATTACH PARTITION \
@@ -316,7 +316,7 @@ async fn partitions_are_attached_to_their_current_parent() {
 /// The extra partition's rows are in no compared table, but queries on the parent return them.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_that_only_the_target_has_is_a_difference() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "surplus").await;
     let target = lab.database(Kind::Postgres, "surplus_copy").await;
     source
@@ -340,7 +340,7 @@ async fn a_partition_that_only_the_target_has_is_a_difference() {
 /// yet part of the job. The job completes whether that table is then loaded or excluded.
 #[tokio::test(flavor = "multi_thread")]
 async fn reload_with_a_foreign_key_to_a_new_table() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     for (name, way_on) in [("brought", "--reload"), ("left", "-x")] {
         let source = lab.database(Kind::Postgres, name).await;
         let target = lab.database(Kind::Postgres, &format!("{name}_copy")).await;
@@ -378,12 +378,12 @@ async fn reload_with_a_foreign_key_to_a_new_table() {
 }
 
 pairs! {
-    alone_from_mariadb: alone, Mariadb, Mariadb;
-    alone_from_mysql9: alone, Mysql9, Mysql9;
-    alone_from_postgres: alone, PostgresPrepared, PostgresPrepared;
-    alone_from_mariadb_to_postgres: alone, Mariadb, PostgresPrepared;
-    by_itself_from_mariadb: by_itself, Mariadb, Mariadb;
-    by_itself_from_postgres: by_itself, PostgresPrepared, PostgresPrepared;
+    manual_reload_from_mariadb: check_manual_reload, Mariadb, Mariadb;
+    manual_reload_from_mysql9: check_manual_reload, Mysql9, Mysql9;
+    manual_reload_from_postgres: check_manual_reload, PostgresPrepared, PostgresPrepared;
+    manual_reload_from_mariadb_to_postgres: check_manual_reload, Mariadb, PostgresPrepared;
+    automatic_reload_from_mariadb: check_automatic_reload, Mariadb, Mariadb;
+    automatic_reload_from_postgres: check_automatic_reload, PostgresPrepared, PostgresPrepared;
 }
 
 /// SQLite keeps a foreign key whose parent table is dropped. The child must match the source after

@@ -6,7 +6,7 @@ use test_support::test_env::{Kind, TestEnv};
 
 /// Only the reloaded table is written, so the main job, which still skips that table, sees an idle source.
 async fn writes_during_the_handover_arrive(from: Kind, columns: &str) {
-    let lab = TestEnv::new(&[from]).await.expect("never off");
+    let lab = TestEnv::new(&[from]).await.expect("available");
     let source = lab.database(from, "handover").await;
     let target = lab.database(Kind::Sqlite, "handover_copy").await;
     if from == Kind::Sqlite {

@@ -44,7 +44,12 @@ impl ShopCluster {
     /// Stops the coordinator, commits commands made from the job's options without any validation, and restarts it.
     async fn append_to_log(&mut self, commands: impl FnOnce(JobSpec) -> Vec<Command>) {
         let member = &mut self.cluster.coordinators[0];
-        member.process.take().expect("it runs").kill().await;
+        member
+            .process
+            .take()
+            .expect("the process runs")
+            .kill()
+            .await;
         let config = RaftConfig {
             name: member.name.clone(),
             data_dir: self.cluster.dir.path().join(&member.name),

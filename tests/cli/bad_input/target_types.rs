@@ -8,7 +8,7 @@ use crate::faults::fixture::server_control::query_strings;
 async fn a_number_becomes_an_interval_only_if_the_cast_is_accepted() {
     let lab = TestEnv::new(&[Kind::Sqlite, Kind::Postgres])
         .await
-        .expect("never off");
+        .expect("available");
     let source = lab.database(Kind::Sqlite, "source").await;
     let target = lab.database(Kind::Postgres, "target").await;
     source

@@ -12,7 +12,7 @@ use super::bank_fixture::{
 };
 
 async fn stays_balanced(source: Kind, target: Kind) {
-    let lab = TestEnv::new(&[target]).await.expect("never off");
+    let lab = TestEnv::new(&[target]).await.expect("available");
     let Some(bank) = Bank::open(&lab, source).await else {
         return;
     };
@@ -124,8 +124,8 @@ async fn sqlite_stays_balanced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_are_locked_only_if_the_user_allows_it() {
-    let lab = TestEnv::new(&[]).await.expect("never off");
-    let bank = Bank::open(&lab, Kind::Mariadb).await.expect("never off");
+    let lab = TestEnv::new(&[]).await.expect("available");
+    let bank = Bank::open(&lab, Kind::Mariadb).await.expect("available");
     // The server writes by itself, without the pauses in which sessions could begin together.
     bank.db.exec(&[
         "GRANT LOCK TABLES ON bank.* TO auditor",
@@ -156,7 +156,7 @@ async fn tables_are_locked_only_if_the_user_allows_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_plan_names_the_mode() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let (source, target) = (
         lab.database(Kind::Postgres, "mode").await,
         lab.database(Kind::Sqlite, "mode").await,

@@ -23,8 +23,8 @@ async fn change_midway(bank: &Bank, command: Sterna, statements: &[&str]) -> Com
 async fn a_late_write_behind_a_symbolic_link_replaces_one_partition_on_every_target() {
     let lab = TestEnv::new(&[Kind::Postgres, Kind::Mariadb])
         .await
-        .expect("never off");
-    let mut bank = Bank::open(&lab, Kind::Sqlite).await.expect("never off");
+        .expect("available");
+    let mut bank = Bank::open(&lab, Kind::Sqlite).await.expect("available");
     std::os::unix::fs::symlink(&bank.db.name, lab.dir.file("link.db")).expect("linked");
     bank.url = format!("sqlite:{}", lab.dir.file("link.db"));
     for kind in [Kind::Sqlite, Kind::Postgres, Kind::Mariadb] {
@@ -48,8 +48,8 @@ async fn a_late_write_behind_a_symbolic_link_replaces_one_partition_on_every_tar
 /// Each owner moves to another partition, so old and new rows cannot be in the target together.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_to_a_file_without_a_wal_is_not_blocked_and_may_move_unique_values() {
-    let lab = TestEnv::new(&[]).await.expect("never off");
-    let bank = Bank::open(&lab, Kind::Sqlite).await.expect("never off");
+    let lab = TestEnv::new(&[]).await.expect("available");
+    let bank = Bank::open(&lab, Kind::Sqlite).await.expect("available");
     bank.db.exec(&["PRAGMA journal_mode = DELETE"]).await;
     let copy = lab.database(Kind::Sqlite, "moved").await;
     let moves = [
@@ -62,9 +62,9 @@ async fn a_write_to_a_file_without_a_wal_is_not_blocked_and_may_move_unique_valu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ddl_after_the_snapshot_neither_waits_nor_empties_a_table() {
-    let lab = TestEnv::new(&[]).await.expect("never off");
+    let lab = TestEnv::new(&[]).await.expect("available");
     for kind in [Kind::Postgres, Kind::Mariadb] {
-        let bank = Bank::open(&lab, kind).await.expect("never off");
+        let bank = Bank::open(&lab, kind).await.expect("available");
         transfer(&bank.db, 1, 2).await;
         let truncate = ["TRUNCATE entry", "INSERT INTO entry VALUES (1, -5), (2, 5)"];
         let extend = [
@@ -81,14 +81,14 @@ async fn ddl_after_the_snapshot_neither_waits_nor_empties_a_table() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_that_an_administrator_ends_cost_a_new_snapshot() {
-    let lab = TestEnv::new(&[]).await.expect("never off");
+    let lab = TestEnv::new(&[]).await.expect("available");
     let terminate =
         "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'auditor'";
     for (kind, kill) in [
         (Kind::Postgres, terminate),
         (Kind::Mariadb, "KILL USER auditor"),
     ] {
-        let bank = Bank::open(&lab, kind).await.expect("never off");
+        let bank = Bank::open(&lab, kind).await.expect("available");
         let archive = format!("file://{}", lab.dir.file(&format!("{kind:?}")));
         let statements = ["UPDATE account SET balance = 1", kill];
         let finished =
@@ -105,8 +105,8 @@ async fn sessions_that_an_administrator_ends_cost_a_new_snapshot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_changed_myisam_table_is_not_reported_as_part_of_the_snapshot() {
-    let lab = TestEnv::new(&[]).await.expect("never off");
-    let bank = Bank::open(&lab, Kind::Mariadb).await.expect("never off");
+    let lab = TestEnv::new(&[]).await.expect("available");
+    let bank = Bank::open(&lab, Kind::Mariadb).await.expect("available");
     bank.db.exec(&["ALTER TABLE account ENGINE = MyISAM"]).await;
     let backup = bank.command(&lab, BACKUP, &format!("file://{}", lab.dir.file("archive")));
     let json = change_midway(&bank, backup, &["UPDATE account SET balance = 1"])
@@ -130,8 +130,8 @@ async fn a_changed_myisam_table_is_not_reported_as_part_of_the_snapshot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn appended_rows_are_never_deleted_after_a_lost_snapshot() {
-    let lab = TestEnv::new(&[]).await.expect("never off");
-    let bank = Bank::open(&lab, Kind::Sqlite).await.expect("never off");
+    let lab = TestEnv::new(&[]).await.expect("available");
+    let bank = Bank::open(&lab, Kind::Sqlite).await.expect("available");
     let copy = lab.database(Kind::Sqlite, "shared").await;
     let append = || {
         bank.command(&lab, &["clone"], &copy.url).args(&[
@@ -158,7 +158,7 @@ async fn appended_rows_are_never_deleted_after_a_lost_snapshot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_survives_a_cascading_delete_that_the_binlog_omits() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("never off");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "cascade").await;
     source.exec(&[
         "CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (1), (2)",
@@ -180,8 +180,8 @@ async fn a_backup_survives_a_cascading_delete_that_the_binlog_omits() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_shows_the_commit_of_a_transaction_that_was_open_before_the_copy() {
-    let lab = TestEnv::new(&[]).await.expect("never off");
-    let mut bank = Bank::open(&lab, Kind::Postgres).await.expect("never off");
+    let lab = TestEnv::new(&[]).await.expect("available");
+    let mut bank = Bank::open(&lab, Kind::Postgres).await.expect("available");
     let standby = bank.postgres().standby();
     bank.url = bank.url.replace(bank.db.port(), &standby.port.to_string());
     let replayed = async |sql: &str| {
@@ -215,8 +215,8 @@ async fn a_standby_shows_the_commit_of_a_transaction_that_was_open_before_the_co
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_that_is_truncated_after_the_snapshot_is_not_read_as_empty() {
-    let lab = TestEnv::new(&[]).await.expect("never off");
-    let bank = Bank::open(&lab, Kind::Postgres).await.expect("never off");
+    let lab = TestEnv::new(&[]).await.expect("available");
+    let bank = Bank::open(&lab, Kind::Postgres).await.expect("available");
     bank.db.exec(&[
         "DROP TABLE entry; CREATE TABLE entry (account int, amount int) PARTITION BY RANGE (amount)",
         "CREATE TABLE debit PARTITION OF entry FOR VALUES FROM (MINVALUE) TO (0)",

@@ -59,7 +59,7 @@ async fn assert_throttle_metric_and_event(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn job_pauses_for_each_throttle_condition_and_reports_it() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "src").await;
     let target = lab.database(Kind::Sqlite, "dst").await;
     source

@@ -25,7 +25,7 @@ fn throttle_reason(status: &Value) -> &str {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_is_throttled_while_the_source_is_slow() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "src").await;
     let target = lab.database(Kind::Sqlite, "dst").await;
     source
@@ -43,7 +43,9 @@ async fn copy_is_throttled_while_the_source_is_slow() {
         );
         async move {
             while there.load(Ordering::Relaxed) {
-                conn.query_drop("SELECT 1").await.expect("it answers");
+                conn.query_drop("SELECT 1")
+                    .await
+                    .expect("the server responds");
                 pause(Duration::from_millis(2)).await;
             }
         }
@@ -90,7 +92,9 @@ const ROWS: u64 = 60_000;
 
 /// Keeps a session active until it is terminated.
 async fn run_busy_session(url: String) {
-    let mut conn = sqlx::PgConnection::connect(&url).await.expect("it answers");
+    let mut conn = sqlx::PgConnection::connect(&url)
+        .await
+        .expect("the server responds");
     let _ = sqlx::raw_sql("SELECT pg_sleep(900)")
         .execute(&mut conn)
         .await;

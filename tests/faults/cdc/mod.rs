@@ -108,7 +108,7 @@ disturbances! {
     outages::paused_and_resumed: EVERY, plain;
     outages::target_cut: SERVED, wired;
     outages::source_cut: SERVED, wired;
-    outages::commit_unheard: SERVED, wired;
+    outages::commit_request_lost: SERVED, wired;
     outages::commit_unanswered: SERVED, wired;
     outages::commit_silent: SERVED, wired;
     outages::commit_taken_for_lost: EVERY, loses_answers;

@@ -178,7 +178,7 @@ async fn trap_two_commits(living: &CdcFixture, trap: ProxyFault) {
     .await;
 }
 
-pub async fn commit_unheard(living: &mut CdcFixture) -> FaultOutcome {
+pub async fn commit_request_lost(living: &mut CdcFixture) -> FaultOutcome {
     trap_two_commits(living, ProxyFault::LoseRequest).await;
     FaultOutcome::GoesOn
 }

@@ -105,7 +105,7 @@ impl Application {
                 .shared
                 .history
                 .lock()
-                .expect("never held across a panic");
+                .expect("the mutex is not poisoned");
             let told = if may {
                 seen.written.iter().any(|one| one.accepted_at > now)
             } else {
@@ -123,7 +123,7 @@ impl Application {
             .shared
             .history
             .lock()
-            .expect("never held across a panic");
+            .expect("the mutex is not poisoned");
         let refused = seen.refused.iter().find(|began| **began >= since);
         let from = match (guarded, refused) {
             (false, _) => since,
@@ -140,7 +140,7 @@ impl Application {
             .shared
             .history
             .lock()
-            .expect("never held across a panic");
+            .expect("the mutex is not poisoned");
         assert!(
             seen.unexpected_errors.is_empty(),
             "{:#?}",
@@ -186,7 +186,7 @@ impl ApplicationState {
         told: Result<AcceptedWrite, String>,
         row: Option<u64>,
     ) -> bool {
-        let mut seen = self.history.lock().expect("never held across a panic");
+        let mut seen = self.history.lock().expect("the mutex is not poisoned");
         let is_written = told.is_ok();
         match told {
             Ok(written) => {

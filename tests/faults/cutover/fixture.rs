@@ -308,7 +308,7 @@ impl CutoverFaultFixture {
             return self.cluster.worker(name);
         };
         let process = self.cluster.coordinators[at].process.as_mut();
-        process.expect("it runs")
+        process.expect("the process runs")
     }
 
     /// Injects a fault while the process `who` is suspended at the fault point.
@@ -365,7 +365,7 @@ impl CutoverFaultFixture {
             }
         };
         let process = self.cluster.coordinators[leader].process.take();
-        process.expect("it runs").kill().await;
+        process.expect("the process runs").kill().await;
         if self.cluster.index_of(who).is_none() {
             self.process(who).signal("CONT");
         }
@@ -386,7 +386,7 @@ impl CutoverFaultFixture {
         self.cluster.workers.clear();
         for coordinator in &mut self.cluster.coordinators {
             let process = coordinator.process.take();
-            process.expect("it runs").kill().await;
+            process.expect("the process runs").kill().await;
         }
         for at in 0..self.cluster.coordinators.len() {
             self.start_coordinator(at);

@@ -34,13 +34,13 @@ pub async fn source_cut(scene: &mut FaultFixture) {
 }
 
 /// Makes the target unreachable for a few seconds.
-pub async fn target_away(scene: &mut FaultFixture) {
+pub async fn target_unreachable(scene: &mut FaultFixture) {
     target_proxy(scene).take_down();
     wait_duration(FAULT_DURATION).await;
     target_proxy(scene).refuse(0);
 }
 
-pub async fn source_away(scene: &mut FaultFixture) {
+pub async fn source_unreachable(scene: &mut FaultFixture) {
     source_proxy(scene).take_down();
     wait_duration(FAULT_DURATION).await;
     source_proxy(scene).refuse(0);
@@ -60,15 +60,15 @@ async fn half_open(proxy: &Proxy, way: Direction) {
 
 /// Delays requests to the target, so that statements arrive even from workers that have already
 /// aborted.
-pub async fn target_hears_late(scene: &mut FaultFixture) {
+pub async fn target_requests_delayed(scene: &mut FaultFixture) {
     half_open(target_proxy(scene), Direction::ToServer).await;
 }
 
-pub async fn target_heard_late(scene: &mut FaultFixture) {
+pub async fn target_responses_delayed(scene: &mut FaultFixture) {
     half_open(target_proxy(scene), Direction::ToClient).await;
 }
 
-pub async fn source_heard_late(scene: &mut FaultFixture) {
+pub async fn source_responses_delayed(scene: &mut FaultFixture) {
     half_open(source_proxy(scene), Direction::Both).await;
 }
 
@@ -138,7 +138,7 @@ pub async fn prepare_unanswered(scene: &mut FaultFixture) {
     trap_prepare(scene, ProxyFault::LoseAnswer).await;
 }
 
-pub async fn prepare_unheard(scene: &mut FaultFixture) {
+pub async fn prepare_request_lost(scene: &mut FaultFixture) {
     trap_prepare(scene, ProxyFault::LoseRequest).await;
 }
 
@@ -146,7 +146,7 @@ pub async fn commit_unanswered(scene: &mut FaultFixture) {
     trap_commit(scene, ProxyFault::LoseAnswer).await;
 }
 
-pub async fn commit_unheard(scene: &mut FaultFixture) {
+pub async fn commit_request_lost(scene: &mut FaultFixture) {
     trap_commit(scene, ProxyFault::LoseRequest).await;
 }
 
@@ -189,7 +189,7 @@ fn coordinators(of: &[usize]) -> Vec<LanNode> {
 }
 
 /// Drops traffic from the leader to the other coordinators, in that direction only.
-pub async fn leader_unheard(scene: &mut FaultFixture) {
+pub async fn leader_outbound_dropped(scene: &mut FaultFixture) {
     let (leader, others) = leader_and_followers(scene).await;
     let leader = LanNode::Coordinator(leader);
     let ways: Vec<_> = { coordinators(&others).into_iter() }
@@ -199,7 +199,7 @@ pub async fn leader_unheard(scene: &mut FaultFixture) {
 }
 
 /// Drops traffic from the other coordinators to the leader, in that direction only.
-pub async fn leader_deaf(scene: &mut FaultFixture) {
+pub async fn leader_inbound_dropped(scene: &mut FaultFixture) {
     let (leader, others) = leader_and_followers(scene).await;
     let leader = LanNode::Coordinator(leader);
     let ways: Vec<_> = { coordinators(&others).into_iter() }
@@ -209,7 +209,7 @@ pub async fn leader_deaf(scene: &mut FaultFixture) {
 }
 
 /// Isolates the leader from the other coordinators. Workers still reach every coordinator.
-pub async fn leader_apart(scene: &mut FaultFixture) {
+pub async fn leader_isolated(scene: &mut FaultFixture) {
     let (leader, others) = leader_and_followers(scene).await;
     let leader = LanNode::Coordinator(leader);
     let ways: Vec<_> = { coordinators(&others).into_iter() }
@@ -219,19 +219,19 @@ pub async fn leader_apart(scene: &mut FaultFixture) {
 }
 
 /// Drops traffic from the leader to the workers, in that direction only.
-pub async fn workers_deaf(scene: &mut FaultFixture) {
+pub async fn workers_inbound_dropped(scene: &mut FaultFixture) {
     let leader = LanNode::Coordinator(leader_and_followers(scene).await.0);
     partition_then_heal(scene, &[(leader, LanNode::Machine)]).await;
 }
 
 /// Drops traffic from the workers to the leader, in that direction only.
-pub async fn workers_unheard(scene: &mut FaultFixture) {
+pub async fn workers_outbound_dropped(scene: &mut FaultFixture) {
     let leader = LanNode::Coordinator(leader_and_followers(scene).await.0);
     partition_then_heal(scene, &[(LanNode::Machine, leader)]).await;
 }
 
 /// Isolates the workers from the leader. The coordinators still reach each other.
-pub async fn workers_apart(scene: &mut FaultFixture) {
+pub async fn workers_isolated(scene: &mut FaultFixture) {
     let leader = LanNode::Coordinator(leader_and_followers(scene).await.0);
     let ways = [(LanNode::Machine, leader), (leader, LanNode::Machine)];
     partition_then_heal(scene, &ways).await;

@@ -167,12 +167,12 @@ async fn leader_frozen(scene: &mut FaultFixture, _: &str) {
 
 fn signal_coordinator(scene: &FaultFixture, coordinator: usize, name: &str) {
     let process = scene.cluster.coordinators[coordinator].process.as_ref();
-    process.expect("it runs").signal(name);
+    process.expect("the process runs").signal(name);
 }
 
 async fn kill_coordinator(scene: &mut FaultFixture, index: usize) {
     let process = scene.cluster.coordinators[index].process.take();
-    process.expect("it runs").kill().await;
+    process.expect("the process runs").kill().await;
 }
 
 /// Returns the index of a coordinator that is not the leader.

@@ -162,7 +162,7 @@ pub async fn password_changed(scene: &mut FaultFixture) {
 }
 
 /// Revokes the INSERT privilege from the job's user.
-pub async fn right_revoked(scene: &mut FaultFixture) {
+pub async fn privilege_revoked(scene: &mut FaultFixture) {
     let target = scene.servers.target.as_ref().expect("served");
     let (revoke, grant) = if target.is_postgres() {
         (

@@ -167,7 +167,7 @@ pub async fn row_before_its_table(scene: &mut FaultFixture) {
 }
 
 /// Inserts rows with the keys of source rows into a table that is being copied.
-pub async fn row_in_the_way(scene: &mut FaultFixture) {
+pub async fn conflicting_row_inserted(scene: &mut FaultFixture) {
     let ids = (1..=READINGS).rev().step_by(997);
     let inserts: Vec<String> = ids
         .map(|id| format!("INSERT INTO reading (id, sensor) VALUES ({}, 'x')", id * 3))
@@ -213,7 +213,7 @@ pub async fn fence_raised(scene: &mut FaultFixture) {
 }
 
 /// Drops the fence and ledger tables.
-pub async fn books_dropped(scene: &mut FaultFixture) {
+pub async fn metadata_dropped(scene: &mut FaultFixture) {
     let drops = ["fence", "ledger"].map(|table| {
         let books = metadata_table(&scene.target, table);
         format!("DROP TABLE {books}")

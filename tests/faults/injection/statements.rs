@@ -52,7 +52,7 @@ pub async fn table_locked(scene: &mut FaultFixture) {
 }
 
 /// Locks every fence row for a few seconds.
-pub async fn books_locked(scene: &mut FaultFixture) {
+pub async fn metadata_locked(scene: &mut FaultFixture) {
     let mut holder = HeldSession::connect(&scene.target).await;
     let fence = metadata_table(&scene.target, "fence");
     holder.run("BEGIN").await.expect("it begins");

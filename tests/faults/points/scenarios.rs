@@ -275,7 +275,7 @@ async fn trigger_in_wiped_follower(cell: PointCell) -> Option<(FaultFixture, Str
 
 async fn kill_coordinator(scene: &mut FaultFixture, index: usize) {
     let process = scene.cluster.coordinators[index].process.take();
-    process.expect("it runs").kill().await;
+    process.expect("the process runs").kill().await;
 }
 
 /// Kills every coordinator and starts it again with `fault`, and with snapshots every few entries.
@@ -307,7 +307,7 @@ async fn suspend_if_stalled(scene: &mut FaultFixture, cell: PointCell, name: &st
     }
     let index = scene.cluster.index_of(name).expect("a coordinator");
     let process = { &scene.cluster.coordinators[index].process }.as_ref();
-    let process = process.expect("it runs");
+    let process = process.expect("the process runs");
     process.signal("STOP");
     let stopped = Instant::now();
     until("an election to pass", secs(30), || async {

@@ -324,7 +324,7 @@ fn normalize_postgres_dump(dump: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn accepted_loss_excludes_only_its_own_column() {
-    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("always there");
+    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
     let source = lab.database(Kind::Sqlite, "src").await;
     let target = lab.database(Kind::Sqlite, "tgt").await;
     let table = "CREATE TABLE t (id INTEGER PRIMARY KEY, a INT, b INT)";

@@ -79,7 +79,7 @@ impl Drop for PooledMysql9 {
         {
             MYSQL9_POOL
                 .lock()
-                .expect("never held across a panic")
+                .expect("the mutex is not poisoned")
                 .push(server);
         }
     }
@@ -91,7 +91,7 @@ async fn acquire_mysql9() -> Option<PooledMysql9> {
     if !Mysql9::is_enabled() {
         return None;
     }
-    let idle = MYSQL9_POOL.lock().expect("never held across a panic").pop();
+    let idle = MYSQL9_POOL.lock().expect("the mutex is not poisoned").pop();
     let server = match idle {
         Some(server) => server,
         None => { tokio::task::spawn_blocking(Mysql9::start).await }.expect("MySQL 9 starts")?,
@@ -341,7 +341,7 @@ pub async fn mysql_exec<S: AsRef<str>>(url: &str, statements: &[S]) {
 /// Opens a MySQL or MariaDB connection with the session settings of the tests.
 pub async fn connect_mysql(url: &str) -> mysql_async::Conn {
     let opts = mysql_async::OptsBuilder::from_opts(
-        mysql_async::Opts::from_url(url).expect("a URL of ours"),
+        mysql_async::Opts::from_url(url).expect("a valid test URL"),
     );
     let opts = opts
         .prefer_socket(false)

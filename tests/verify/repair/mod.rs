@@ -29,7 +29,7 @@ async fn verify(lab: &TestEnv, from: &Database, to: &Database, args: &[&str]) ->
 
 /// Runs `sterna repair` with a repair plan.
 async fn repair(lab: &TestEnv, plan: &str, args: &[&str]) -> CommandOutput {
-    let state = tempfile::tempdir_in(lab.dir.path()).expect("a folder");
+    let state = tempfile::tempdir_in(lab.dir.path()).expect("a directory");
     let state = state.keep().display().to_string();
     Sterna::new(lab.dir.path(), &["repair", "--plan", plan])
         .args(&["--state-dir", &state, "--progress", "none"])

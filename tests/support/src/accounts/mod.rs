@@ -87,7 +87,7 @@ impl Side {
 
 /// Sets the profile of all later commands that run in `dir`.
 pub fn use_profile(dir: &Path, profile: Profile) {
-    let mut profiles = PROFILES.lock().expect("never held across a panic");
+    let mut profiles = PROFILES.lock().expect("the mutex is not poisoned");
     profiles.insert(dir.to_owned(), profile);
 }
 
@@ -106,7 +106,7 @@ pub fn substitute(
         Ok("superuser") => Some(Profile::Superuser("STERNA_TEST_ACCOUNTS")),
         _ => chosen.or(PROFILES
             .lock()
-            .expect("never held across a panic")
+            .expect("the mutex is not poisoned")
             .get(dir)
             .copied()),
     };

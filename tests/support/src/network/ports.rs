@@ -35,7 +35,7 @@ pub fn database_port() -> u16 {
 
 /// Records the database server behind `port`, or removes the record.
 pub fn set_database_server(port: u16, server: Option<u16>) {
-    let mut servers = DATABASE_SERVERS.lock().expect("never held across a panic");
+    let mut servers = DATABASE_SERVERS.lock().expect("the mutex is not poisoned");
     match server {
         Some(server) => servers.insert(port, server),
         None => servers.remove(&port),
@@ -44,6 +44,6 @@ pub fn set_database_server(port: u16, server: Option<u16>) {
 
 /// Returns the port of the database server that `port` reaches, directly or through a proxy.
 pub fn database_server(port: u16) -> Option<u16> {
-    let servers = DATABASE_SERVERS.lock().expect("never held across a panic");
+    let servers = DATABASE_SERVERS.lock().expect("the mutex is not poisoned");
     servers.get(&port).copied()
 }

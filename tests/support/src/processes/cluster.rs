@@ -221,7 +221,10 @@ impl Cluster {
         let index = self
             .index_of(&old)
             .expect("the leader belongs to this cluster");
-        let mut process = self.coordinators[index].process.take().expect("it runs");
+        let mut process = self.coordinators[index]
+            .process
+            .take()
+            .expect("the process runs");
         let killed = Instant::now();
         process.kill().await;
         let this = &*self;

@@ -25,7 +25,7 @@ pub struct PooledMariadb(Option<MariadbServer>);
 
 /// Takes an idle server from the pool or starts a new one.
 pub async fn acquire() -> PooledMariadb {
-    let idle = POOL.lock().expect("never held across a panic").pop();
+    let idle = POOL.lock().expect("the mutex is not poisoned").pop();
     PooledMariadb(Some(match idle {
         Some(server) => server,
         None => MariadbServer::start(&[]).await,
@@ -61,7 +61,7 @@ impl Drop for PooledMariadb {
             runtime.block_on(server.wipe()).then_some(server)
         });
         if let Ok(Some(server)) = emptied.join() {
-            POOL.lock().expect("never held across a panic").push(server);
+            POOL.lock().expect("the mutex is not poisoned").push(server);
         }
     }
 }
@@ -164,7 +164,7 @@ impl MariadbServer {
     /// Kills the server with SIGKILL and keeps its data for a restart.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
-            process.kill().expect("it runs");
+            process.kill().expect("the process runs");
             process.wait().expect("the exit status is available");
         }
     }

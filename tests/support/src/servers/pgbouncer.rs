@@ -34,7 +34,7 @@ impl PgBouncer {
     pub fn start(port: u16, database: &str) -> PgBouncer {
         let own = free_port();
         let dir = std::env::temp_dir().join(format!("sterna-pooler-{own}"));
-        std::fs::create_dir_all(&dir).expect("a folder");
+        std::fs::create_dir_all(&dir).expect("a directory");
         let file = format!(
             "[databases]\nother = host=127.0.0.1 port=1\nshop = host=127.0.0.1 port={port} \
              dbname={database}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {own}\nauth_type = \
