@@ -295,33 +295,8 @@ async fn validate_existing_table(
         let Some(found) = there.iter().find(|found| found.name == column.name) else {
             return differs(format!("column {} is missing", column.name));
         };
-        let (wanted, has) = (
-            normalize_type(&column.native_type),
-            normalize_type(&found.native_type),
-        );
-        if wanted != has {
-            return differs(format!(
-                "column {} has type {has}, expected {wanted}",
-                column.name
-            ));
-        }
-        if column.generated.is_some() != found.generated.is_some()
-            || column.nullable != found.nullable
-        {
-            return differs(format!(
-                "column {} is {}, expected {}",
-                column.name,
-                describe_attributes(found),
-                describe_attributes(column)
-            ));
-        }
-        if column.charset.is_some() && column.charset != found.charset {
-            return differs(format!(
-                "column {} has character set {}, expected {}",
-                column.name,
-                found.charset.as_deref().unwrap_or("binary"),
-                column.charset.as_deref().unwrap_or("binary")
-            ));
+        if let Some(difference) = column_difference(column, found) {
+            return differs(difference);
         }
     }
     // Extra target columns are allowed if the server can fill them.
@@ -337,6 +312,38 @@ async fn validate_existing_table(
             found.name
         )),
     }
+}
+
+/// Describes the first difference between a planned column and the column `found` on the target.
+fn column_difference(column: &Column, found: &Column) -> Option<String> {
+    let (wanted, has) = (
+        normalize_type(&column.native_type),
+        normalize_type(&found.native_type),
+    );
+    if wanted != has {
+        return Some(format!(
+            "column {} has type {has}, expected {wanted}",
+            column.name
+        ));
+    }
+    if column.generated.is_some() != found.generated.is_some() || column.nullable != found.nullable
+    {
+        return Some(format!(
+            "column {} is {}, expected {}",
+            column.name,
+            describe_attributes(found),
+            describe_attributes(column)
+        ));
+    }
+    if column.charset.is_some() && column.charset != found.charset {
+        return Some(format!(
+            "column {} has character set {}, expected {}",
+            column.name,
+            found.charset.as_deref().unwrap_or("binary"),
+            column.charset.as_deref().unwrap_or("binary")
+        ));
+    }
+    None
 }
 
 /// Builds a table's missing indexes in one pass, then sets its `AUTO_INCREMENT` value.
