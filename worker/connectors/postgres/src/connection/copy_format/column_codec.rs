@@ -40,13 +40,11 @@ pub fn type_category(native_type: &str) -> TypeCategory {
     if lower.ends_with(']') {
         return TypeCategory::Other;
     }
-    let word: String = lower
-        .chars()
-        .take_while(|c| c.is_ascii_alphanumeric())
-        .collect();
-    let rest = &lower[word.len()..];
+    // The whole name must match: `bit_flags` and `money.amount` are user-defined types.
+    let word_end = lower.find(|c: char| c == '(' || c.is_ascii_whitespace());
+    let (word, rest) = lower.split_at(word_end.unwrap_or(lower.len()));
     let zone = rest.contains("with time zone");
-    match word.as_str() {
+    match word {
         "boolean" | "bool" => TypeCategory::Boolean,
         "smallint" | "integer" | "bigint" | "int" | "int2" | "int4" | "int8" => {
             TypeCategory::Integer
@@ -163,6 +161,32 @@ mod tests {
         assert_eq!(
             (bit_width("bit"), bit_width("bit(12)"), bit_width("d")),
             (Some(1), Some(12), None)
+        );
+    }
+
+    #[test]
+    fn user_type_with_a_built_in_prefix_is_not_built_in() {
+        for name in [
+            "money_amount",
+            "bit_flags",
+            "timestamp_x",
+            "text$1",
+            "money.amount",
+            "bitä",
+        ] {
+            assert_eq!(type_category(name), TypeCategory::Other, "{name}");
+        }
+        let codec = |name: &str, canonical: CanonicalType| {
+            let column = Column::new("c", name, canonical);
+            codec_for(&column, &column.canonical, CellForm::Canonical)
+        };
+        assert_eq!(
+            codec("bit_flags", CanonicalType::Bit { width: 8 }),
+            CopyCodec::Bits(8)
+        );
+        assert_eq!(
+            codec("bytea_kind", CanonicalType::Text { max_chars: None }),
+            CopyCodec::Text
         );
     }
 }
