@@ -141,15 +141,17 @@ impl WorkerMetrics {
 /// Returns the resident memory of this process in bytes, or 0 if the operating system does not
 /// report it.
 pub fn resident_bytes() -> u64 {
-    const PAGE_BYTES: u64 = 4096;
-    let Ok(statm) = std::fs::read_to_string("/proc/self/statm") else {
-        return 0;
-    };
-    let pages = statm
-        .split(' ')
-        .nth(1)
-        .and_then(|pages| pages.parse::<u64>().ok());
-    pages.unwrap_or(0) * PAGE_BYTES
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    parse_resident_bytes(&status).unwrap_or(0)
+}
+
+/// Parses `VmRSS`, which is in KiB whatever the page size.
+fn parse_resident_bytes(status: &str) -> Option<u64> {
+    let value = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let kib: u64 = value.split_whitespace().next()?.parse().ok()?;
+    Some(kib * 1024)
 }
 
 #[cfg(test)]
@@ -171,5 +173,12 @@ mod tests {
         assert!(text.contains(units), "{text}");
         assert_eq!(metrics.rows_written(), 3);
         assert!(resident_bytes() > 0);
+    }
+
+    #[test]
+    fn resident_memory_is_parsed_from_kib() {
+        let status = "VmHWM:\t    4096 kB\nVmRSS:\t    2048 kB\n";
+        assert_eq!(parse_resident_bytes(status), Some(2 << 20));
+        assert_eq!(parse_resident_bytes(""), None);
     }
 }
