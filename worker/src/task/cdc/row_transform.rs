@@ -12,6 +12,7 @@ use common::cdc::net_changes::{NetChangeBuilder, OwnedRow, iter_changes};
 use common::cdc::{ChangeBatch, ChangeCounts, ChangeOp};
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
+use common::schema::{Engine, TableSchema};
 use common::transform::Transform;
 use connector_base::{Error, Result};
 
@@ -160,7 +161,7 @@ impl ReplicatedTable {
                 "an update of table {table} omits unchanged TOAST values, but the job's \
                  filter or computed columns need full rows"
             );
-            let fix = format!("ALTER TABLE {table} REPLICA IDENTITY FULL");
+            let fix = replica_identity_full_sql(&self.plan.source);
             return Err(Failure::new(Code::LogUnusable, what).fix(fix));
         }
         let key_only = |transform: &Transform, row: &OwnedRow| transform.key(row, &self.key);
@@ -215,3 +216,33 @@ impl ReplicatedTable {
 
 /// All replicated tables of a plan, by table number.
 pub type ReplicatedTables = BTreeMap<TableNo, ReplicatedTable>;
+
+/// Returns the statement that makes PostgreSQL log the full rows of `table`.
+fn replica_identity_full_sql(table: &TableSchema) -> String {
+    let quote = |name: &String| Engine::Postgres.facts().lexis.quoted(name);
+    let parts: Vec<String> = table
+        .schema
+        .iter()
+        .chain([&table.name])
+        .map(quote)
+        .collect();
+    format!("ALTER TABLE {} REPLICA IDENTITY FULL", parts.join("."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replica_identity_remedy_quotes_the_table_name() {
+        let table = TableSchema {
+            schema: Some("Sales".to_owned()),
+            name: "order".to_owned(),
+            ..TableSchema::default()
+        };
+        assert_eq!(
+            replica_identity_full_sql(&table),
+            r#"ALTER TABLE "Sales"."order" REPLICA IDENTITY FULL"#
+        );
+    }
+}
