@@ -30,7 +30,10 @@ pub fn open(endpoint: &Endpoint, secrets: &Secrets) -> Result<Box<dyn Connector>
     let Some(engine) = endpoint.engine() else {
         let schemes = Engine::ALL.iter().flat_map(|engine| engine.facts().schemes);
         let schemes: Vec<String> = schemes.map(|scheme| format!("{scheme}:")).collect();
-        let what = format!("the URL's scheme is not one of {}", schemes.join(", "));
+        let what = format!(
+            "unsupported URL scheme; expected one of {}",
+            schemes.join(", ")
+        );
         return Err(Error::permanent(Code::Usage, what));
     };
     (entry_points(engine).open)(endpoint, secrets)

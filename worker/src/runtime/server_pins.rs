@@ -25,7 +25,7 @@ impl ServerPins {
         }
     }
 
-    /// Returns the pins that apply to `order`. Inspection pins the servers anew. Cancelling a job
+    /// Returns the pins that apply to `order`. Inspection pins the servers again. Cancelling a job
     /// and unblocking writes accept any server, because they must also work after a failover.
     pub fn for_order(self, order: &WorkOrder) -> ServerPins {
         let WorkOrder::Run { task } = order else {

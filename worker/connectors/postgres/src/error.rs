@@ -343,6 +343,15 @@ fn classify_sqlstate(sqlstate: &str, message: &str, role: Role) -> (ErrorClass, 
     }
 }
 
+/// Returns the remedy for an operation that only an object's owner may perform. Both role names
+/// must be quoted. The owner may be an administrator, so the remedy states what the grant implies.
+pub fn ownership_remedy(owner: &str, user: &str) -> String {
+    format!(
+        "GRANT {owner} TO {user}; -- grants every privilege of {owner}; if that role is a \
+         superuser, transfer ownership or connect as the owner instead"
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -24,7 +24,10 @@ pub async fn run(ctx: &TaskContext, last: bool) -> Result<TaskResult> {
             return Ok(TaskResult::Done);
         }
     }
-    let what = "large objects on the source kept changing during every attempt to copy them";
+    let what = format!(
+        "large objects on the source kept changing during all {PASSES_MAX} attempts to copy them; \
+         stop the applications that write them"
+    );
     Err(Error::permanent(Code::SourceChanged, what))
 }
 

@@ -48,7 +48,10 @@ pub async fn run(ctx: &TaskContext, drain: DrainTask) -> Result<TaskResult> {
         mark
     };
     if order(&mark) < end {
-        let what = "the target's CDC checkpoint moved backward during the cutover";
+        let position = mark.as_ref().map_or(&from, |mark| &mark.position);
+        let what = format!(
+            "the new side's CDC checkpoint moved backward to {position} during the cutover"
+        );
         return Err(Error::transient(Code::Internal, what));
     }
     fault_injection::point(if drain.seal {

@@ -51,7 +51,7 @@ pub async fn ensure_no_late_writes(
     loop {
         let event = timeout(patience, stream.next()).await;
         let event = event.map_err(|_| {
-            let what = "timed out scanning the source's change log for writes that bypassed the \
+            let what = "timed out scanning the old side's change log for writes that bypassed the \
                  write block";
             Error::transient(Code::SourceFailed, what)
         })??;
@@ -70,7 +70,7 @@ pub async fn ensure_no_late_writes(
 
 fn late_write_error(table: &str) -> Error {
     let what = format!(
-        "table {table} was modified on the source after writes were blocked: a client \
+        "table {table} was modified on the old side after writes were blocked: a client \
          bypassed the write block"
     );
     Error::permanent(Code::CutoverAborted, what)

@@ -372,7 +372,7 @@ fn existing_tables_failure(names: &[String], occupied: &[TargetTableState]) -> O
         return None;
     }
     let shown = there.iter().map(|(name, occupied)| match occupied {
-        TargetTableState::HoldsRows => format!("{name} (holds rows)"),
+        TargetTableState::HoldsRows => format!("{name} (not empty)"),
         TargetTableState::Empty | TargetTableState::Absent => format!("{name} (empty)"),
     });
     let what = format_name_list(&shown.collect::<Vec<_>>());
@@ -410,7 +410,7 @@ mod tests {
             existing_tables_failure(&names, &[TargetTableState::HoldsRows; 12]).expect("occupied");
         assert_eq!(failure.code, Code::TargetNotEmpty);
         assert!(
-            failure.what.ends_with("t9 (holds rows) and 2 more"),
+            failure.what.ends_with("t9 (not empty) and 2 more"),
             "{failure}"
         );
         assert!(failure.fixes.is_empty());

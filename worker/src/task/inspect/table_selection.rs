@@ -64,7 +64,7 @@ pub fn select_tables(
         return Err(Error::permanent(Code::NothingToCopy, what));
     }
     if chosen.is_empty() && !tables.is_empty() {
-        let what = format!("all {} tables of the source are excluded", tables.len());
+        let what = format!("all source tables ({}) are excluded", tables.len());
         return Err(Error::permanent(Code::NoTableMatches, what));
     }
     Ok(filter_selected(spec, engine, tables))

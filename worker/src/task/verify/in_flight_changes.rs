@@ -334,7 +334,7 @@ impl InFlightScan {
 
 fn stalled_error(rows: usize) -> Error {
     let what = format!(
-        "{rows} rows differ, and verification cannot check whether they were modified \
+        "verification cannot check whether the differing rows ({rows}) were modified \
          recently: the source's change log stream stalled for {} s",
         COMPARE_LOG_DEADLINE_MS / 1_000
     );

@@ -259,7 +259,7 @@ impl WriteBlockRequest {
     /// if known.
     pub fn in_the_way(&self, doing: &str, who: &[String]) -> Error {
         let who = if who.is_empty() {
-            "write transactions that the server does not identify".to_owned()
+            "unidentified write transactions".to_owned()
         } else {
             crate::shared::preflight::check_results::format_name_list(who)
         };

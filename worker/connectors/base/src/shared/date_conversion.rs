@@ -115,7 +115,9 @@ pub fn date_from_unix_days(day: i64) -> (u32, u32, u32) {
 #[inline(always)]
 pub fn format_epoch_days(out: &mut Vec<u8>, day: i64) -> Result<(), String> {
     if !SUPPORTED_DAYS.contains(&day) {
-        return Err("has a date outside the years 1 to 9999".to_owned());
+        return Err(format!(
+            "has a date outside the years 1 to 9999 ({day} days from 1970-01-01)"
+        ));
     }
     let (year, month, of_month) = date_from_unix_days(day);
     let ([y1, y2], [y3, y4]) = (

@@ -338,6 +338,10 @@ mod tests {
             ..UnitSignal::default()
         });
         bench.acknowledge(seq);
-        bench.current.still_ours().await.expect_err("taken away");
+        bench
+            .current
+            .still_ours()
+            .await
+            .expect_err("the lease was revoked");
     }
 }

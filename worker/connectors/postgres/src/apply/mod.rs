@@ -84,9 +84,15 @@ async fn ensure_no_triggers(
          session_replication_role"
     );
     let mut error = Error::permanent(Code::Privileges, what);
-    let fix = "GRANT SET ON PARAMETER session_replication_role TO <user>, for the user in the \
-         target URL (before PostgreSQL 15: ALTER ROLE <user> SUPERUSER)";
-    error.failure.fixes.push(fix.to_owned());
+    let user = crate::connection::quote::ident(&host.options.user);
+    error
+        .failure
+        .fixes
+        .push(if session.server.version_num >= 150_000 {
+            format!("GRANT SET ON PARAMETER session_replication_role TO {user}")
+        } else {
+            format!("ALTER ROLE {user} SUPERUSER; -- required before PostgreSQL 15")
+        });
     Err(error)
 }
 

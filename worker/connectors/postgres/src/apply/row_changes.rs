@@ -274,7 +274,7 @@ impl TableApplier {
             Some((row, n)) => {
                 let row = self.matcher.describe_row(row);
                 format!(
-                    "table {title}: cannot apply a change: {there} target rows match {row}, \
+                    "table {title}: cannot apply a change: the number of target rows that match {row} is {there}, \
                      expected at least {n}"
                 )
             }

@@ -258,10 +258,9 @@ fn check_relation(
             "table {name} is owned by {}, and only its owner can add it to a publication",
             relation.owner
         );
-        let fix = format!(
-            "GRANT {} TO {}",
-            ident(&relation.owner),
-            ident(&relation.connected_role)
+        let fix = crate::error::ownership_remedy(
+            &ident(&relation.owner),
+            &ident(&relation.connected_role),
         );
         found.add(what, Some(fix));
     }

@@ -48,11 +48,11 @@ impl TlsOptions {
             }
             "require" | "verify-ca" => (SecurityPolicy::Require, TlsVerification::Chain),
             "verify-full" => (SecurityPolicy::Require, TlsVerification::ChainAndName),
-            _ => {
-                return Err(
-                    "sslmode must be disable, allow, prefer, require, verify-ca or verify-full"
-                        .to_owned(),
-                );
+            other => {
+                return Err(format!(
+                    "sslmode must be disable, allow, prefer, require, verify-ca or verify-full, \
+                     not {other:?}"
+                ));
             }
         };
         let roots = match self.root_certificate.or_else(|| variable("PGSSLROOTCERT")) {
@@ -68,7 +68,11 @@ impl TlsOptions {
             "disable" => SecurityPolicy::Disable,
             "prefer" => SecurityPolicy::Prefer,
             "require" => SecurityPolicy::Require,
-            _ => return Err("channel_binding must be disable, prefer or require".to_owned()),
+            other => {
+                return Err(format!(
+                    "channel_binding must be disable, prefer or require, not {other:?}"
+                ));
+            }
         };
         let client = ClientCertificate::of(self.certificate, self.key)?
             .or_else(|| ClientCertificate::of(variable("PGSSLCERT"), variable("PGSSLKEY")).ok()?);

@@ -171,7 +171,7 @@ pub async fn check_read_only_mode(
     let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
     let mut fixes = Vec::new();
     if cell(0) != "true" {
-        fixes.push(format!("GRANT {} TO {user}", ident(&cell(2))));
+        fixes.push(crate::error::ownership_remedy(&ident(&cell(2)), &user));
     }
     if cell(1) != "true" {
         fixes.push(format!("GRANT pg_signal_backend TO {user}"));

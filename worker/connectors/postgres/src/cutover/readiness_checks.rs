@@ -129,14 +129,16 @@ impl PgCutoverChecker<'_> {
         let name = "write-stop-rights";
         let user = ident(&self.host.options.user);
         let sql = format!(
-            "SELECT c.oid::regclass::text, format('GRANT %I TO ', pg_get_userbyid(c.relowner)) || {} \
+            "SELECT c.oid::regclass::text, quote_ident(pg_get_userbyid(c.relowner)) \
              FROM pg_catalog.pg_class c WHERE c.oid = ANY ({}) AND NOT pg_has_role(c.relowner, 'USAGE') \
              ORDER BY 1",
-            quote_literal(&user),
             self.oids
         );
-        let (tables, mut fixes) = self.query_pairs(&sql).await?;
-        fixes.dedup();
+        let (tables, mut owners) = self.query_pairs(&sql).await?;
+        owners.sort();
+        owners.dedup();
+        let remedy = |owner: &String| crate::error::ownership_remedy(owner, &user);
+        let fixes: Vec<String> = owners.iter().map(remedy).collect();
         if !tables.is_empty() {
             let found = format!(
                 "role {user} is not the owner of {}",

@@ -84,7 +84,7 @@ async fn check_slots(ask: &mut PostgresChecker<'_>) -> Result<Check> {
         let (used, max) = (line.number(at), line.number(at + 1));
         if used + SLOTS_MIN > max {
             found.push(format!(
-                "{setting} is {max} and {used} are in use; the job needs one more"
+                "{setting} is {max}, with {used} in use; the job needs one more"
             ));
             let more = max + 5;
             fixes.push(format!(
@@ -97,7 +97,7 @@ async fn check_slots(ask: &mut PostgresChecker<'_>) -> Result<Check> {
             line.number(1) - line.number(0),
             line.number(3) - line.number(2),
         );
-        let found = format!("{slots} replication slots and {senders} WAL senders are free");
+        let found = format!("free replication slots: {slots}; free WAL senders: {senders}");
         return Ok(ask.passed(name, found));
     }
     let check = ask.cdc_unavailable(
@@ -234,7 +234,7 @@ async fn check_privileges(ask: &mut PostgresChecker<'_>) -> Result<Check> {
         }
         let owner = ident(&relation.owner);
         found.push(format!("table {} is owned by {owner}", relation.name));
-        let fix = format!("GRANT {owner} TO {user}");
+        let fix = crate::error::ownership_remedy(&owner, &user);
         if !fixes.contains(&fix) {
             fixes.push(fix);
         }

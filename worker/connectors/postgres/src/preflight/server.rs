@@ -212,8 +212,10 @@ async fn check_collations(ask: &mut PostgresChecker<'_>) -> Result<Check> {
 }
 
 async fn check_time_zone(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+    // The startup message sets TimeZone, which hides the server's default from this session.
     let zone = ask.setting("TimeZone").await?;
-    let found = format!("TimeZone is {zone}; Sterna's sessions always use UTC");
+    let found =
+        format!("Sterna's sessions use TimeZone {zone}, regardless of the server's default");
     Ok(ask.passed("time-zone", found))
 }
 
@@ -393,7 +395,7 @@ async fn check_connections(ask: &mut PostgresChecker<'_>) -> Result<Check> {
         if !line.text(at).is_empty() && line.number(at) < CONNECTIONS_MIN {
             let left = line.number(at).max(0);
             found.push(format!(
-                "{what} allows only {left} more connections, and a job typically needs \
+                "{what} leaves too few free connections ({left}); a job typically needs \
                  {CONNECTIONS_MIN}"
             ));
             fixes.push(fix);

@@ -147,7 +147,7 @@ async fn find_triggers(
     };
     let sql = format!(
         "SELECT format('trigger %I of %s', g.tgname, g.tgrelid::regclass), CASE WHEN g.tgenabled = \
-         'O' THEN format('ALTER TABLE %s DISABLE TRIGGER %I; -- ENABLE it when the job is done', \
+         'O' THEN format('ALTER TABLE %s DISABLE TRIGGER %I; -- enable the trigger again after the job', \
          g.tgrelid::regclass, g.tgname) ELSE \
          format('ALTER TABLE %s ENABLE TRIGGER %I', g.tgrelid::regclass, g.tgname) END FROM \
          pg_catalog.pg_trigger g WHERE ({condition}) AND g.tgname !~ '^{BLOCK_TRIGGER_PREFIX}' AND g.tgparentid = 0 AND g.tgrelid IN (SELECT \

@@ -128,8 +128,10 @@ impl Rereader {
                 return Ok(Some(held));
             }
             if Instant::now() > deadline {
-                let message =
-                    "timed out waiting for a logged transaction to become visible on the source";
+                let message = format!(
+                    "a logged transaction did not become visible on the source within {} s",
+                    limits::BEGIN_DEADLINE_MS / 1_000
+                );
                 return Err(Error::transient(Code::SourceFailed, message));
             }
             sleep(VISIBILITY_POLL_INTERVAL).await;

@@ -52,7 +52,7 @@ impl CdcBlockers {
         self.problems.truncate(LISTED_PROBLEMS_MAX);
         let mut what = self.problems.join("; ");
         if more > 0 {
-            what.push_str(&format!("; and {more} more problems"));
+            what.push_str(&format!("; and {more} more"));
         }
         let mut failure = Failure::new(Code::LogUnusable, what);
         failure.fixes = self.fixes;

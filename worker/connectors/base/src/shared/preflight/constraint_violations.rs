@@ -9,6 +9,7 @@ use super::row_checks::{self, RowCheckMessages, RowCheckQuery, RowCounter};
 const MESSAGES: RowCheckMessages = RowCheckMessages {
     name: "broken-rows",
     verb: "violate",
+    singular_verb: "violates",
     none_found: "found no row that violates a foreign key or CHECK constraint",
     consequence: "rows that violate a foreign key are copied, and the target enforces that key only \
          for new rows; rows that violate a migrated CHECK constraint are rejected, and the \

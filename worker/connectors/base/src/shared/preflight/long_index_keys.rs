@@ -11,6 +11,7 @@ use super::row_checks::{self, RowCheckMessages, RowCheckQuery, RowCounter};
 const MESSAGES: RowCheckMessages = RowCheckMessages {
     name: "long-keys",
     verb: "may be too long for",
+    singular_verb: "may be too long for",
     none_found: "found no row that exceeds the target's maximum index entry size",
     consequence: "the target can index such values only if it can compress them; otherwise the job \
          fails after the copy until you create the index on a hash of the values, which is \

@@ -20,13 +20,14 @@ pub fn object_conflict_error(others: &[&SchemaObject]) -> Error {
     let shown = others.iter().take(NAMES_SHOWN_MAX);
     let shown = shown.map(|object| format!("{} {}", object.kind, object.name));
     let mut what = shown.collect::<Vec<_>>().join(", ");
+    if others.len() > NAMES_SHOWN_MAX {
+        what.push_str(&format!(" and {} more", others.len() - NAMES_SHOWN_MAX));
+    }
     what.push_str(match others {
         [_] => " already exists on the target with a different definition",
         _ => " already exist on the target with different definitions",
     });
-    if others.len() > NAMES_SHOWN_MAX {
-        what.push_str(&format!(" (and {} more)", others.len() - NAMES_SHOWN_MAX));
-    }
+
     let mut error = Error::permanent(Code::TargetNotEmpty, what);
     let drops = others.iter().take(NAMES_SHOWN_MAX);
     let fixes = drops.flat_map(|object| object.undo.iter().cloned());

@@ -49,6 +49,8 @@ pub struct RowCheckMessages {
     pub name: &'static str,
     /// The verb between the row count and the constraint, as in "3 rows violate foreign key f".
     pub verb: &'static str,
+    /// The form of `verb` that follows "1 row".
+    pub singular_verb: &'static str,
     /// The message shown if no row matches.
     pub none_found: &'static str,
     pub consequence: &'static str,
@@ -79,7 +81,10 @@ pub async fn check(
         match count {
             Some(0) => {}
             Some(count) => {
-                found.push(format!("{count} rows {} {what}", words.verb));
+                found.push(match count {
+                    1 => format!("1 row {} {what}", words.singular_verb),
+                    _ => format!("{count} rows {} {what}", words.verb),
+                });
                 fixes.push(format!("-- to list these rows: SELECT * {rows}"));
             }
             None => unknown.push(what),
@@ -88,7 +93,7 @@ pub async fn check(
     let unknown = match unknown.as_slice() {
         [] => String::new(),
         some => format!(
-            "; not scanned within the time limit of {SCAN_TIME_LIMIT:?}: {}",
+            "; not scanned (query failed or time limit of {SCAN_TIME_LIMIT:?} reached): {}",
             format_name_list(some)
         ),
     };

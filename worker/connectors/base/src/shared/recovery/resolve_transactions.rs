@@ -109,7 +109,7 @@ async fn resolve_remaining<S: RecoverySession>(
         let all = listed.len();
         wait_before_retry(deadline, || {
             format!(
-                "timed out committing or rolling back {all} prepared transactions, starting \
+                "timed out committing or rolling back prepared transactions ({all}), starting \
                  with {first}"
             )
         })
