@@ -77,20 +77,7 @@ pub async fn check(
             "no index or foreign key name conflicts with other tables on the target",
         ));
     }
-    let check = Check::failed(
-        NAME,
-        CheckScope::Target,
-        Code::TargetNotEmpty,
-        format_name_list(&found),
-    );
-    let check = check.means(
-        "these names must be unique within a schema, so the job would fail after copying \
-             all rows",
-    );
-    let check = check.fix(
-        "-- rename the conflicting indexes or foreign keys on the target, or copy to a \
-         different database or schema",
-    );
+    let check = conflict_failure(&found);
     if spec.target_mode != TargetMode::Recreate || spec.include.is_empty() {
         return Some(check);
     }
@@ -102,6 +89,24 @@ pub async fn check(
     Some(check.fix(format!(
         "-- or, if the conflicting tables are older copies of source tables, {together}"
     )))
+}
+
+/// Builds the failed check from the descriptions of the conflicts.
+fn conflict_failure(conflicts: &[String]) -> Check {
+    let check = Check::failed(
+        NAME,
+        CheckScope::Target,
+        Code::TargetNotEmpty,
+        format_name_list(conflicts),
+    );
+    let check = check.means(
+        "these names must be unique within a schema, so the job would fail after copying \
+             all rows",
+    );
+    check.fix(
+        "-- rename the conflicting indexes or foreign keys on the target, or copy to a \
+         different database or schema",
+    )
 }
 
 /// Adds to `names` all tables that reference them, directly or indirectly. A table cannot be

@@ -216,12 +216,8 @@ impl<'a> CdcTask<'a> {
         }
         self.progress.record_applied(buffer.checkpoint());
         self.last_schema_poll = None;
-        let is_last = matches!(self.to, CdcStopPoint::Now | CdcStopPoint::BeforeCutover);
-        // The keys created after the copy must be those that the source has at that time.
-        let makes_keys =
-            self.to == CdcStopPoint::EndOfCopy && indexes_and_constraints::is_enabled(self.ctx)?;
-        let is_to_look = (is_last && !self.stop_exactly && self.accepts_new_tables()) || makes_keys;
-        if is_to_look && self.poll_schema(&mut buffer).await? {
+
+        if self.polls_schema_on_open()? && self.poll_schema(&mut buffer).await? {
             return Ok(None);
         }
         if self.must_report_tables(&buffer) {
@@ -274,6 +270,15 @@ impl<'a> CdcTask<'a> {
                     .then(|| buffer.checkpoint().clone()))
             }
         }
+    }
+
+    /// Returns whether the source's schema must be polled before the change stream is opened.
+    fn polls_schema_on_open(&self) -> Result<bool> {
+        let is_last = matches!(self.to, CdcStopPoint::Now | CdcStopPoint::BeforeCutover);
+        // The keys created after the copy must be those that the source has at that time.
+        let creates_keys =
+            self.to == CdcStopPoint::EndOfCopy && indexes_and_constraints::is_enabled(self.ctx)?;
+        Ok((is_last && !self.stop_exactly && self.accepts_new_tables()) || creates_keys)
     }
 
     /// Opens the source snapshot needed to replay changes made during the copy. The replay

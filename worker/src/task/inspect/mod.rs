@@ -105,23 +105,7 @@ pub async fn inspect_both(
     spec: &JobSpec,
 ) -> Result<InspectedPair> {
     let spec = &spec.known_ends();
-    let at_source = async {
-        let inspection = source.inspect(Role::Source, spec).await?;
-        fault_injection::point(Fault::InspectMidway).await?;
-        Ok(inspection)
-    };
-    // A job that only compares needs no write access to the target. A repair does.
-    let role = if is_read_only(spec) {
-        Role::Source
-    } else {
-        Role::Target
-    };
-    let inspecting = futures::future::join(at_source, target.inspect(role, spec));
-    let (mut at_source, mut at_target) = match inspecting.await {
-        (Ok(at_source), Ok(at_target)) => (at_source, at_target),
-        (Err(first), Err(second)) => return Err(combine_errors(first, second)),
-        (Err(error), _) | (_, Err(error)) => return Err(error),
-    };
+    let (mut at_source, mut at_target) = read_catalogs(source, target, spec).await?;
     at_target.facts = at_target.facts.after(&at_source.facts);
     let spec = &spec.reading(&at_source.facts);
     let mut notes = std::mem::take(&mut at_source.notes);
@@ -174,6 +158,31 @@ pub async fn inspect_both(
         target_conflict: in_the_way,
         existing: there,
     })
+}
+
+/// Inspects source and target concurrently. If both fail, the error reports both failures.
+async fn read_catalogs(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+) -> Result<(Inspection, Inspection)> {
+    let at_source = async {
+        let inspection = source.inspect(Role::Source, spec).await?;
+        fault_injection::point(Fault::InspectMidway).await?;
+        Ok(inspection)
+    };
+    // A job that only compares needs no write access to the target. A repair does.
+    let role = if is_read_only(spec) {
+        Role::Source
+    } else {
+        Role::Target
+    };
+    let inspecting = futures::future::join(at_source, target.inspect(role, spec));
+    match inspecting.await {
+        (Ok(at_source), Ok(at_target)) => Ok((at_source, at_target)),
+        (Err(first), Err(second)) => Err(combine_errors(first, second)),
+        (Err(error), _) | (_, Err(error)) => Err(error),
+    }
 }
 
 /// Returns a failure if target tables already exist in `require-empty` mode, or are missing for a

@@ -45,21 +45,15 @@ pub async fn run(
         update_plans(tables.to_mut(), &mark);
     }
     let missing = || {
-        Error::permanent(
-            Code::Internal,
-            format!("table {no} is not in the job's plan"),
-        )
+        let what = format!("table {no} is not in the job's plan");
+        Error::permanent(Code::Internal, what)
     };
     let table = tables.get(no.0 as usize).cloned().ok_or_else(missing)?;
+    let suspended = mark.apart.aside.keys();
     let stand = AppliedState {
         at,
         tables,
-        suspended: mark
-            .apart
-            .aside
-            .keys()
-            .map(|no| (*no, SKIP_ALL_CHANGES))
-            .collect(),
+        suspended: suspended.map(|no| (*no, SKIP_ALL_CHANGES)).collect(),
     };
     let (columns, ranges) = part.map_or_else(Default::default, |part| (part.columns, part.ranges));
     let range = RangeReader::new(ctx, table, columns, ranges, None)?;
@@ -84,14 +78,9 @@ pub async fn run(
             in_flight_changes::mark_in_flight(ctx, &stand, no, &mut suspects).await?;
         }
         compared.counts.merge(&count_mismatches(&suspects));
-        let differ = |one: &RowMismatch| {
-            !matches!(
-                one.class,
-                DifferenceKind::InFlight | DifferenceKind::Representation
-            )
-        };
+
         let room = LISTED_MAX - told.len();
-        told.extend(suspects.into_iter().filter(differ).take(room));
+        told.extend(suspects.into_iter().filter(is_real_difference).take(room));
     }
     match (compared.counts.differing(), compared.counts.in_flight) {
         // Any rows that differed at first were equal on the second read.
@@ -104,4 +93,11 @@ pub async fn run(
     }
     compared.listed = describe_differences(&range, &told).await?;
     Ok(TaskResult::Compared(compared))
+}
+
+fn is_real_difference(mismatch: &RowMismatch) -> bool {
+    !matches!(
+        mismatch.class,
+        DifferenceKind::InFlight | DifferenceKind::Representation
+    )
 }

@@ -99,15 +99,20 @@ pub fn check_external_writes(
             } else {
                 warning(what)
             };
-            let means = if is_late {
-                "writes by other clients make source and target differ, and no verification \
-                 has run since these writes"
-            } else {
-                "writes by other clients make source and target differ; the server does not \
-                 report when they happened, so the last verification may have missed them"
-            };
+            let means = unverified_writes_consequence(is_late);
             check.means(means).fix(compare)
         }
+    }
+}
+
+/// Explains external writes. `is_late` is true if no verification can have seen them.
+fn unverified_writes_consequence(is_late: bool) -> &'static str {
+    if is_late {
+        "writes by other clients make source and target differ, and no verification \
+         has run since these writes"
+    } else {
+        "writes by other clients make source and target differ; the server does not \
+         report when they happened, so the last verification may have missed them"
     }
 }
 

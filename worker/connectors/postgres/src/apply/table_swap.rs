@@ -95,31 +95,40 @@ pub async fn swap_tables(
             then.new_table_keys.push(with_not_valid(&key, is_root));
         }
     }
+    run_post_swap_statements(at, &then).await?;
+    at.execute("COMMIT").await?;
+    Ok(())
+}
+
+/// Restores dependent objects, partition attachments and foreign keys after all tables have moved.
+async fn run_post_swap_statements(
+    at: &mut DdlSession,
+    statements: &PostSwapStatements,
+) -> Result<()> {
     let PostSwapStatements {
-        dependents: hung,
+        dependents,
         routines,
-        drops: dropped,
-        attachments: attached,
-        referencing_keys: keys,
-        optional_keys: loose,
-        new_table_keys: tried,
-    } = &then;
-    for statement in [hung, routines, dropped, attached, keys]
+        drops,
+        attachments,
+        referencing_keys,
+        optional_keys,
+        new_table_keys,
+    } = statements;
+    for statement in [dependents, routines, drops, attachments, referencing_keys]
         .into_iter()
         .flatten()
     {
         let changed = at.execute(statement).await;
         changed.map_err(|failed| failed.context(DEPENDENTS_ERROR_PREFIX))?;
     }
-    for key in loose {
+    for key in optional_keys {
         if !try_add_foreign_key(at, key).await? {
             tracing::warn!(%key, "dropping a foreign key that is incompatible with the reloaded table");
         }
     }
-    for key in tried {
+    for key in new_table_keys {
         try_add_foreign_key(at, key).await?;
     }
-    at.execute("COMMIT").await?;
     Ok(())
 }
 

@@ -143,18 +143,23 @@ async fn check_retention(ask: &mut PostgresChecker<'_>) -> Result<Check> {
         found.push(format!(
             "replication slot {slot} is inactive and retains {held} of WAL"
         ));
-        fixes.push(if slot.starts_with("sterna_") {
+        fixes.push(drop_slot_remedy(slot, &ask.request.spec.source.url));
+    }
+
+    /// Returns the command that drops an inactive replication slot.
+    fn drop_slot_remedy(slot: &str, source_url: &str) -> String {
+        if slot.starts_with("sterna_") {
             format!(
                 "sterna operator slot drop {} {slot}  # only if no job or incremental backup \
-                 will resume from this slot",
-                common::base::shell_quoting::shell_quoted(&ask.request.spec.source.url)
+             will resume from this slot",
+                common::base::shell_quoting::shell_quoted(source_url)
             )
         } else {
             format!(
                 "SELECT pg_drop_replication_slot({})",
                 quote_literal(slot).trim_start()
             )
-        });
+        }
     }
     if !idle.is_empty() {
         means.push(

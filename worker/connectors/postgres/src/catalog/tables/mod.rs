@@ -92,27 +92,7 @@ pub async fn read_tables(
     let mut constraints = group_by_relation(constraints, |constraint| constraint.relation);
     let mut indexes = group_by_relation(indexes, |index| index.relation);
     let names: BTreeMap<u32, String> = relations.iter().map(|r| (r.oid, r.sql.clone())).collect();
-    if whole {
-        notes.extend(
-            relations
-                .iter()
-                .filter_map(|heir| inheritance_note(heir, &names)),
-        );
-        notes.extend(
-            relations
-                .iter()
-                .filter(|r| r.root && !r.partition)
-                .map(partitioning_note),
-        );
-        let all = columns.values().flatten();
-        notes.extend(all.filter_map(|column| increment_note(column, &names)));
-    } else {
-        notes.extend(
-            relations
-                .iter()
-                .filter_map(|heir| column_order_note(heir, &columns)),
-        );
-    }
+    notes.extend(migration_notes(&relations, &columns, &names, whole));
     let mut found = Vec::with_capacity(relations.len());
     for relation in sort_parents_first(relations) {
         let columns = columns.remove(&relation.oid).unwrap_or_default();
@@ -150,6 +130,38 @@ pub async fn read_tables(
         });
     }
     Ok(found)
+}
+
+/// Describes the table properties that will differ on the target. See [`read_tables`] for `whole`.
+fn migration_notes(
+    relations: &[RelationRow],
+    columns: &BTreeMap<u32, Vec<ColumnRow>>,
+    names: &BTreeMap<u32, String>,
+    whole: bool,
+) -> Vec<String> {
+    let mut notes = Vec::new();
+    if whole {
+        notes.extend(
+            relations
+                .iter()
+                .filter_map(|heir| inheritance_note(heir, names)),
+        );
+        notes.extend(
+            relations
+                .iter()
+                .filter(|r| r.root && !r.partition)
+                .map(partitioning_note),
+        );
+        let all = columns.values().flatten();
+        notes.extend(all.filter_map(|column| increment_note(column, names)));
+    } else {
+        notes.extend(
+            relations
+                .iter()
+                .filter_map(|heir| column_order_note(heir, columns)),
+        );
+    }
+    notes
 }
 
 /// Returns the number of fractional digits of `money` under the database's `lc_monetary`.

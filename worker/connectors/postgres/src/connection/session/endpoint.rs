@@ -39,21 +39,22 @@ pub struct PgEndpoint {
     pub instance: Option<connector_base::InstancePin>,
 }
 
+fn invalid_url(reason: &str) -> Error {
+    Error::permanent(Code::Usage, format!("invalid PostgreSQL URL: {reason}"))
+}
+
 impl PgEndpoint {
     /// Parses
     /// `postgres://user@host:port/database?schema=…&sslmode=…&sslrootcert=…&host=/socket/dir`.
     pub fn new(endpoint: &Endpoint, password: Password) -> Result<PgEndpoint, Error> {
-        let usage = |what: &str| {
-            let what = format!("invalid PostgreSQL URL: {what}");
-            Error::permanent(Code::Usage, what)
-        };
-        let url = Url::parse(&endpoint.url).map_err(|error| usage(&error.to_string()))?;
+        let url = Url::parse(&endpoint.url).map_err(|error| invalid_url(&error.to_string()))?;
         let text = |part: &str| {
-            decode(part).ok_or_else(|| usage("a percent-encoded component is not valid UTF-8"))
+            decode(part)
+                .ok_or_else(|| invalid_url("a percent-encoded component is not valid UTF-8"))
         };
         let user = match url.username() {
             "" => {
-                return Err(usage(
+                return Err(invalid_url(
                     "the user name is missing (expected postgres://USER@HOST/DATABASE)",
                 ));
             }
@@ -67,7 +68,7 @@ impl PgEndpoint {
         let port = url.port().unwrap_or(5432);
         let database = text(url.path().trim_start_matches('/'))?;
         if database.is_empty() {
-            return Err(usage(
+            return Err(invalid_url(
                 "the database name is missing (expected postgres://USER@HOST/DATABASE)",
             ));
         }
@@ -75,13 +76,13 @@ impl PgEndpoint {
         let (mut tls, mut address) = (TlsOptions::default(), None);
         for (key, value) in url.query_pairs() {
             match (key.as_ref(), value.as_ref()) {
-                ("schema", "") => return Err(usage("the schema parameter is empty")),
+                ("schema", "") => return Err(invalid_url("the schema parameter is empty")),
                 ("schema", name) => schema = name.to_owned(),
                 ("host", directory) if directory.starts_with('/') => host = directory.to_owned(),
                 ("hostaddr", text) => {
                     address = Some(
                         text.parse()
-                            .map_err(|_| usage("hostaddr is not an IP address"))?,
+                            .map_err(|_| invalid_url("hostaddr is not an IP address"))?,
                     )
                 }
                 ("sslrootcert", path) => tls.root_certificate = Some(path.into()),
@@ -89,7 +90,7 @@ impl PgEndpoint {
                 ("sslkey", path) => tls.key = Some(path.into()),
                 ("sslmode", mode) => tls.mode = Some(mode.to_owned()),
                 ("channel_binding", policy) => tls.channel_binding = Some(policy.to_owned()),
-                (other, _) => return Err(usage(&format!("unsupported parameter {other:?}"))),
+                (other, _) => return Err(invalid_url(&format!("unsupported parameter {other:?}"))),
             }
         }
         let whose = pool::compute_pool_key(endpoint, password.current()?.as_ref());
@@ -100,7 +101,7 @@ impl PgEndpoint {
             user,
             database: database.clone(),
             password,
-            tls: tls.resolve().map_err(|why| usage(&why))?,
+            tls: tls.resolve().map_err(|why| invalid_url(&why))?,
             options: std::env::var("PGOPTIONS").unwrap_or_default(),
         };
         let name = format!("{}@{}:{port}/{database}", link.user, link.destination());
