@@ -47,11 +47,11 @@ use crate::throttle::rate_limiter::UnitThrottle;
 pub fn run(input: UnitInput) -> BoxFuture<'static, UnitExit> {
     async move {
         let lease = input.directive.lease;
-        let mut word = input.signal.clone();
+        let mut signal = input.signal.clone();
         let fetching = fetch_job(&input.directive, &input.shared).boxed();
         let fetched = tokio::select! {
             biased;
-            () = wait_for_stop(&mut word) => return UnitExit::Report(WorkUnitOutcome::Released),
+            () = wait_for_stop(&mut signal) => return UnitExit::Report(WorkUnitOutcome::Released),
             fetched = fetching => fetched,
         };
         let (job, pins) = match fetched {
@@ -62,10 +62,10 @@ pub fn run(input: UnitInput) -> BoxFuture<'static, UnitExit> {
             WorkOrder::Run { task } => throttle::throttle_class(task),
             _ => ThrottleClass::AsWork,
         };
-        let pace = UnitThrottle::new(input.shared.throttles.for_job(lease.job), obeys);
+        let unit_throttle = UnitThrottle::new(input.shared.throttles.for_job(lease.job), obeys);
         let ctx = TaskContext {
             lease,
-            throttle: Arc::new(pace),
+            throttle: Arc::new(unit_throttle),
             job,
             shared: input.shared,
             meter: input.meter,
@@ -117,7 +117,7 @@ async fn fetch_job(
 }
 
 async fn run_task(ctx: &TaskContext, kind: TaskKind) -> UnitExit {
-    let mut word = ctx.signal.clone();
+    let mut signal = ctx.signal.clone();
     let work = async {
         fault_injection::point(Fault::WorkerBeforeTask).await?;
         lost_commits::check_before(ctx, &kind).boxed().await?;
@@ -128,7 +128,7 @@ async fn run_task(ctx: &TaskContext, kind: TaskKind) -> UnitExit {
     // Tasks are idempotent, so an interrupted task is simply run again by its next owner.
     tokio::select! {
         biased;
-        () = wait_for_stop(&mut word) => UnitExit::Report(WorkUnitOutcome::Released),
+        () = wait_for_stop(&mut signal) => UnitExit::Report(WorkUnitOutcome::Released),
         () = ctx.throttle.pause_expired() => UnitExit::Report(WorkUnitOutcome::Released),
         result = work => match result {
             Ok(result) => UnitExit::Report(WorkUnitOutcome::Task(result)),

@@ -56,15 +56,15 @@ pub fn check_incremental_result(
         return followed;
     }
     let followed = followed.map_err(|error| advise_full_backup(ctx, error))?;
-    if let TaskResult::Followed(mark) = &followed
-        && !mark.apart.is_empty()
+    if let TaskResult::Followed(checkpoint) = &followed
+        && !checkpoint.apart.is_empty()
     {
-        let newcomers: Vec<&str> = { mark.apart.newcomers.iter() }
+        let new_table_names: Vec<&str> = { checkpoint.apart.newcomers.iter() }
             .map(String::as_str)
             .collect();
         let what = format!(
             "the source has new tables that the previous backup does not contain: {}",
-            newcomers.join(", ")
+            new_table_names.join(", ")
         );
         return Err(advise_full_backup(
             ctx,
@@ -109,7 +109,7 @@ pub async fn release_superseded_logs(ctx: &TaskContext) {
         return;
     }
     let own = &ctx.job.uid;
-    let letting_go = async {
+    let releasing = async {
         let source = ctx.source()?;
         let log = source.followable()?;
         let kept = log.kept().await?;
@@ -132,7 +132,7 @@ pub async fn release_superseded_logs(ctx: &TaskContext) {
         }
         Ok::<(), Error>(())
     };
-    if let Err(error) = letting_go.await {
+    if let Err(error) = releasing.await {
         tracing::warn!(lease = %ctx.lease, %error, "cannot release the change log that the source retains for older backups");
     }
 }

@@ -97,7 +97,7 @@ pub async fn run(
     ctx: &TaskContext,
     from: StartPosition,
     to: CdcStopPoint,
-    apart: UnreplicatedTables,
+    unreplicated: UnreplicatedTables,
     closely: bool,
 ) -> Result<TaskResult> {
     let source: Arc<dyn Connector> = ctx.source()?.into();
@@ -109,7 +109,7 @@ pub async fn run(
         // The real end position is read after the stream is opened.
         _ => from.position.clone(),
     };
-    let mut follow = CdcTask::new(ctx, source, from, to, apart, end);
+    let mut follow = CdcTask::new(ctx, source, from, to, unreplicated, end);
     follow.checkpoint_when_idle = closely;
     follow.run().await
 }
@@ -119,11 +119,11 @@ pub async fn run(
 pub async fn apply_up_to(
     ctx: &TaskContext,
     from: StartPosition,
-    apart: UnreplicatedTables,
+    unreplicated: UnreplicatedTables,
     end: Position,
 ) -> Result<TaskResult> {
     let source: Arc<dyn Connector> = ctx.source()?.into();
-    let mut follow = CdcTask::new(ctx, source, from, CdcStopPoint::Now, apart, end);
+    let mut follow = CdcTask::new(ctx, source, from, CdcStopPoint::Now, unreplicated, end);
     follow.stop_exactly = true;
     follow.stop = Some(follow.end.clone());
     follow.run().await
@@ -135,7 +135,7 @@ impl<'a> CdcTask<'a> {
         source: Arc<dyn Connector>,
         from: StartPosition,
         to: CdcStopPoint,
-        apart: UnreplicatedTables,
+        unreplicated: UnreplicatedTables,
         end: Position,
     ) -> CdcTask<'a> {
         CdcTask {
@@ -149,7 +149,7 @@ impl<'a> CdcTask<'a> {
             pending_ddl: None,
             in_order: BTreeSet::new(),
             last_progress: Instant::now(),
-            suspended: apart,
+            suspended: unreplicated,
             ignored_tables: BTreeSet::new(),
             last_schema_poll: None,
             stop_exactly: false,
@@ -161,15 +161,15 @@ impl<'a> CdcTask<'a> {
 
     /// Applies changes until the task is finished, retrying after transient errors.
     async fn run(mut self) -> Result<TaskResult> {
-        let patience = Duration::from_millis(limits::FOLLOW_STALL_MS);
+        let wait_limit = Duration::from_millis(limits::FOLLOW_STALL_MS);
         let mut attempt = 0;
         loop {
             let began = Instant::now();
             let error = match self.run_stream().await {
-                Ok(Some(mark)) => {
+                Ok(Some(checkpoint)) => {
                     return Ok(match self.revised_objects {
-                        Some(objects) => TaskResult::Revised(Box::new(mark), objects),
-                        None => TaskResult::Followed(Box::new(mark)),
+                        Some(objects) => TaskResult::Revised(Box::new(checkpoint), objects),
+                        None => TaskResult::Followed(Box::new(checkpoint)),
                     });
                 }
                 Ok(None) => continue,
@@ -180,7 +180,7 @@ impl<'a> CdcTask<'a> {
             {
                 continue;
             }
-            if error.class != ErrorClass::Transient || self.last_progress.elapsed() > patience {
+            if error.class != ErrorClass::Transient || self.last_progress.elapsed() > wait_limit {
                 return Err(error);
             }
             attempt = if self.last_progress > began {
@@ -308,8 +308,8 @@ impl<'a> CdcTask<'a> {
     /// reopened.
     async fn poll_schema(&mut self, buffer: &mut ApplyBuffer<'_>) -> Result<bool> {
         let ctx = self.ctx;
-        let looking = self.source.inspect(Role::Source, &ctx.job.spec);
-        let seen = ctx.meter.timed(WaitOn::Source, looking).await?;
+        let inspecting = self.source.inspect(Role::Source, &ctx.job.spec);
+        let seen = ctx.meter.timed(WaitOn::Source, inspecting).await?;
         self.last_schema_poll = Some(Instant::now());
         let (plan, tables) = (ctx.plan()?, seen.tables.clone());
         let cuts_over = self.to == CdcStopPoint::BeforeCutover;
@@ -327,8 +327,12 @@ impl<'a> CdcTask<'a> {
             redefined = indexes_and_constraints::record_new_keys(ctx, buffer, &tables).await?;
         }
         if self.strict() {
-            let newcomers = new_tables::find_new_tables(ctx, tables, &buffer.existing_plans())?;
-            buffer.table_editor().record_new_tables(newcomers).await?;
+            let new_table_names =
+                new_tables::find_new_tables(ctx, tables, &buffer.existing_plans())?;
+            buffer
+                .table_editor()
+                .record_new_tables(new_table_names)
+                .await?;
         }
         Ok(redefined)
     }

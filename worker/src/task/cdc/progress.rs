@@ -68,15 +68,15 @@ impl CdcProgressReporter {
     }
 
     /// Records that the target has committed this checkpoint.
-    pub fn record_applied(&mut self, mark: &Checkpoint) {
-        let counts = self.counts_since_start(mark.counts);
+    pub fn record_applied(&mut self, checkpoint: &Checkpoint) {
+        let counts = self.counts_since_start(checkpoint.counts);
         self.meter
-            .update_lag(|lag, now| lag.record_applied(mark, now));
+            .update_lag(|lag, now| lag.record_applied(checkpoint, now));
         self.meter.update_cdc(|progress| {
-            progress.position = mark.position.to_string();
+            progress.position = checkpoint.position.to_string();
             (progress.read, progress.applied) = (counts, counts);
         });
-        self.position.send_replace(mark.position.clone());
+        self.position.send_replace(checkpoint.position.clone());
     }
 
     /// Records that the target has all changes up to `reached`. `idle` means that the stream has no
@@ -134,8 +134,8 @@ async fn poll_log_state(
         if !compared && let Ok(Ok(machine)) = timeout(every, source.machine()).await {
             compared = true;
             if let Some(micros) = machine.clock_us {
-                let theirs = u64::try_from(micros / 1_000).unwrap_or(0);
-                meter.update_lag(|lag, now| lag.record_source_clock(theirs, now));
+                let source_ms = u64::try_from(micros / 1_000).unwrap_or(0);
+                meter.update_lag(|lag, now| lag.record_source_clock(source_ms, now));
             }
         }
         sleep(every).await;

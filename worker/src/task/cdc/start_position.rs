@@ -50,18 +50,21 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         sets_identity: ctx.job.spec.set_replica_identity,
         current: ctx.shared.lease_validity.check_for(ctx.signal.clone()),
     };
-    let securing = source.followable()?.secure(work);
-    let secured = match ctx.meter.timed(WaitOn::Source, securing).await {
+    let establishing = source.followable()?.secure(work);
+    let start_position = match ctx.meter.timed(WaitOn::Source, establishing).await {
         Err(error) if error.class == ErrorClass::Permanent => {
             return Err(explain_setup_error(ctx, &*source, error).await);
         }
-        secured => secured?,
+        start_position => start_position?,
     };
     // Read the write counters last, because the CDC setup also changes them.
-    let looking = futures::future::try_join(source.mark(), find_outdated_tables(ctx, &*source));
-    let (mark, outdated) = ctx.meter.timed(WaitOn::Source, Box::pin(looking)).await?;
+    let inspecting = futures::future::try_join(source.mark(), find_outdated_tables(ctx, &*source));
+    let (marker, outdated) = ctx
+        .meter
+        .timed(WaitOn::Source, Box::pin(inspecting))
+        .await?;
     let Some(first) = outdated.first() else {
-        return Ok(TaskResult::SecuredAt(secured, mark));
+        return Ok(TaskResult::SecuredAt(start_position, marker));
     };
     if ctx.job.spec.reload.is_some() {
         let name = ctx.plan()?.table(*first).source.full_name();
@@ -69,8 +72,8 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         return Err(Error::permanent(Code::SchemaDrift, what));
     }
     Ok(TaskResult::SecuredLate {
-        secured,
-        mark,
+        secured: start_position,
+        mark: marker,
         outdated,
     })
 }

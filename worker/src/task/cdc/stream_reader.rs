@@ -26,12 +26,12 @@ pub struct BackgroundReader {
 impl BackgroundReader {
     pub fn start(stream: Box<dyn ChangeStream>) -> BackgroundReader {
         let (sender, events) = mpsc::channel(limits::FOLLOW_EVENTS_QUEUE);
-        let (safe, said) = watch::channel(None);
+        let (confirmed, confirmations) = watch::channel(None);
         let mut task = JoinSet::new();
-        task.spawn(forward_events(stream, sender, said));
+        task.spawn(forward_events(stream, sender, confirmations));
         BackgroundReader {
             events,
-            confirmed: safe,
+            confirmed,
             task,
         }
     }
@@ -41,14 +41,14 @@ impl BackgroundReader {
         if let Some(event) = self.recv().await {
             return Ok(event);
         }
-        let cut = || Error::transient(Code::Internal, "the change stream ended unexpectedly");
+        let ended = || Error::transient(Code::Internal, "the change stream ended unexpectedly");
         match self.task.join_next().await {
             Some(Ok(Err(error))) => Err(error),
             // The error is permanent, because the same log position would cause the same panic.
             Some(Err(end)) if end.is_panic() => {
                 Err(Error::permanent(Code::Internal, end.to_string()))
             }
-            _ => Err(cut()),
+            _ => Err(ended()),
         }
     }
 
@@ -76,7 +76,7 @@ impl BackgroundReader {
 async fn forward_events(
     mut stream: Box<dyn ChangeStream>,
     events: mpsc::Sender<QueuedEvent>,
-    mut safe: watch::Receiver<Option<Position>>,
+    mut confirmed: watch::Receiver<Option<Position>>,
 ) -> Result<()> {
     let budget = Arc::new(Semaphore::new(limits::FOLLOW_AHEAD_BYTES));
     loop {
@@ -92,8 +92,8 @@ async fn forward_events(
         if events.send((event, permit)).await.is_err() {
             return Ok(());
         }
-        if safe.has_changed().unwrap_or(false) {
-            let position = safe.borrow_and_update().clone();
+        if confirmed.has_changed().unwrap_or(false) {
+            let position = confirmed.borrow_and_update().clone();
             if let Some(position) = position {
                 stream.confirm(&position).await?;
             }

@@ -18,9 +18,10 @@ const PASSES_MAX: usize = 5;
 /// Copies the large objects once or, if `last` is true, until a pass finds no difference.
 pub async fn run(ctx: &TaskContext, last: bool) -> Result<TaskResult> {
     // A task that is released at each throttle pause would start over and might never finish.
-    let pace = UnitThrottle::without_pause_limit(ctx.shared.throttles.for_job(ctx.lease.job));
+    let unit_throttle =
+        UnitThrottle::without_pause_limit(ctx.shared.throttles.for_job(ctx.lease.job));
     for _ in 0..PASSES_MAX {
-        if !copy_pass(ctx, &pace).await? || !last {
+        if !copy_pass(ctx, &unit_throttle).await? || !last {
             return Ok(TaskResult::Done);
         }
     }
@@ -33,7 +34,7 @@ pub async fn run(ctx: &TaskContext, last: bool) -> Result<TaskResult> {
 
 /// Reads all large objects and writes those that differ on the target. Returns whether any
 /// differed.
-async fn copy_pass(ctx: &TaskContext, pace: &UnitThrottle) -> Result<bool> {
+async fn copy_pass(ctx: &TaskContext, unit_throttle: &UnitThrottle) -> Result<bool> {
     let (source, snapshot, target) = (ctx.source()?, ctx.snapshot()?, ctx.target()?);
     let work = ctx.ddl_request(TaskKind::Objects, Vec::new(), Vec::new())?;
     let (mut read, mut changed) = (LargeObjectCursor::default(), false);
@@ -53,12 +54,13 @@ async fn copy_pass(ctx: &TaskContext, pace: &UnitThrottle) -> Result<bool> {
         ctx.meter.add_rows(0, bytes);
         // Count each chunk as one row. No transaction is open during the wait.
         let (worked, size) = (began.elapsed(), (pieces.len() as u64, bytes));
-        pace.wait(
-            &ctx.shared.lease_validity,
-            worked,
-            &MonitoredSide::ALL,
-            size,
-        )
-        .await;
+        unit_throttle
+            .wait(
+                &ctx.shared.lease_validity,
+                worked,
+                &MonitoredSide::ALL,
+                size,
+            )
+            .await;
     }
 }

@@ -125,12 +125,12 @@ async fn prepare(
     }
     fault_injection::point(Fault::WorkerAfterBegin).await?;
     // Keep the memory reservation, because the writer may buffer a row until it has prepared.
-    let room;
+    let reservation;
     let loaded = if spec.left_out {
         Some(LoadSummary::default())
     } else {
-        room = MemoryReservation::for_rows_of(&ctx.table(spec.table)?.source);
-        load(ctx, writer, spec, room.clone()).await?
+        reservation = MemoryReservation::for_rows_of(&ctx.table(spec.table)?.source);
+        load(ctx, writer, spec, reservation.clone()).await?
     };
     let Some(loaded) = loaded else {
         return Ok(PrepareOutcome::Stopped);
@@ -156,22 +156,22 @@ async fn load(
     ctx: &TaskContext,
     writer: &mut dyn TargetWriter,
     spec: PartitionSpec,
-    room: MemoryReservation,
+    reservation: MemoryReservation,
 ) -> Result<Option<LoadSummary>> {
     let table = ctx.table(spec.table)?;
     let fingerprint = DigestBuilder::new(&table);
     let mut request = ReadRequest::source(&table, spec.columns, spec.ranges);
     request.binary = table.binary;
     request.portion = ctx.throttle.batch_size.clone();
-    request.room = room;
+    request.room = reservation;
     writer.keep_to(ctx.throttle.batch_size.clone());
     request.pinned = ctx.plan()?.follow != FollowMode::Off && table.change_key().is_empty();
     request.counted = needs_count(ctx.plan()?, &table);
     let transform = transforming_reader::compile_transform(ctx, &table)?;
-    let (shared, pace) = (Arc::clone(&ctx.shared), Arc::clone(&ctx.throttle));
+    let (shared, unit_throttle) = (Arc::clone(&ctx.shared), Arc::clone(&ctx.throttle));
     let left_out = move |(rows, bytes)| {
         shared.metrics.add_rows(RowStage::Filtered, rows, 0);
-        pace.record_filtered(rows, bytes);
+        unit_throttle.record_filtered(rows, bytes);
     };
     let portion = request.portion.clone();
     let opening = transforming_reader::read_for_copy(ctx, request, transform, left_out)?;
@@ -220,7 +220,7 @@ async fn load_batches(
     writer: &mut dyn TargetWriter,
     batches: &mut mpsc::Receiver<QueuedBatch>,
 ) -> Result<bool> {
-    let mut word = ctx.signal.clone();
+    let mut signal = ctx.signal.clone();
     // Reading overlaps with loading and waiting, but throttling counts both read time and load time
     // as work.
     let mut loaded = Duration::ZERO;
@@ -228,7 +228,7 @@ async fn load_batches(
         let next = async {
             tokio::select! {
                 biased;
-                () = wait_for_stop(&mut word) => None,
+                () = wait_for_stop(&mut signal) => None,
                 next = batches.recv() => Some(next),
             }
         };
@@ -243,7 +243,7 @@ async fn load_batches(
         ctx.shared.metrics.add_rows(RowStage::Read, rows, bytes);
         tokio::select! {
             biased;
-            () = wait_for_stop(&mut word) => return Ok(false),
+            () = wait_for_stop(&mut signal) => return Ok(false),
             () = ctx.throttle.pause_expired() => return Ok(false),
             () = ctx.wait_for_throttle(worked, &common::throttle::MonitoredSide::ALL, (rows, bytes)) => {}
         }
@@ -309,27 +309,27 @@ async fn acquire(budget: &Arc<Semaphore>, batches: usize) -> Result<OwnedSemapho
 /// Waits for the commit decision or a stop signal, after the transaction was prepared and
 /// acknowledged.
 async fn await_decision(ctx: &TaskContext, mut writer: Box<dyn TargetWriter>) -> UnitExit {
-    let mut word = ctx.signal.clone();
-    let told = word.wait_for(|word| word.commit || word.stop.is_some());
-    let told = match ctx.meter.timed(WaitOn::Decision, told).await {
-        Ok(told) => *told,
+    let mut signal = ctx.signal.clone();
+    let received = signal.wait_for(|signal| signal.commit || signal.stop.is_some());
+    let received = match ctx.meter.timed(WaitOn::Decision, received).await {
+        Ok(received) => *received,
         // The runner was dropped during shutdown. Treat this like losing the leader.
         Err(_) => UnitSignal {
             commit: false,
             stop: Some(UnitStopReason::LeaseLost),
         },
     };
-    if told.commit {
+    if received.commit {
         return commit(ctx, &mut *writer).await;
     }
     let durable = ctx.plan().is_ok_and(|plan| plan.target.durable_prepare);
-    if told.stop == Some(UnitStopReason::LeaseLost) && durable {
+    if received.stop == Some(UnitStopReason::LeaseLost) && durable {
         return UnitExit::LeftPrepared;
     }
-    if told.stop == Some(UnitStopReason::Shutdown) {
-        let patience = Duration::from_millis(limits::STOP_DECISION_MS);
-        let decision = word.wait_for(|word| word.commit);
-        if matches!(timeout(patience, decision).await, Ok(Ok(_))) {
+    if received.stop == Some(UnitStopReason::Shutdown) {
+        let wait_limit = Duration::from_millis(limits::STOP_DECISION_MS);
+        let decision = signal.wait_for(|signal| signal.commit);
+        if matches!(timeout(wait_limit, decision).await, Ok(Ok(_))) {
             return commit(ctx, &mut *writer).await;
         }
     }
@@ -344,7 +344,7 @@ async fn await_decision(ctx: &TaskContext, mut writer: Box<dyn TargetWriter>) ->
 async fn commit(ctx: &TaskContext, writer: &mut dyn TargetWriter) -> UnitExit {
     let deadline = Instant::now() + Duration::from_millis(limits::COMMIT_DEADLINE_MS);
     let durable = ctx.plan().is_ok_and(|plan| plan.target.durable_prepare);
-    let mut word = ctx.signal.clone();
+    let mut signal = ctx.signal.clone();
     let mut attempt = 0;
     loop {
         let committing = commit_once(writer);
@@ -367,7 +367,7 @@ async fn commit(ctx: &TaskContext, writer: &mut dyn TargetWriter) -> UnitExit {
         tracing::info!(lease = %ctx.lease, attempt, %error, "retrying the commit");
         tokio::select! {
             biased;
-            () = wait_for_stop(&mut word) => return exit_with_error(error),
+            () = wait_for_stop(&mut signal) => return exit_with_error(error),
             () = sleep(wait) => {}
         }
     }

@@ -23,32 +23,37 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub async fn run(ctx: &TaskContext, drain: DrainTask) -> Result<TaskResult> {
     let (source, target) = (ctx.source()?, ctx.target()?);
     if drain.look {
-        let mark = target.writable()?.follow_mark(&ctx.job.uid).await?;
-        let mark = mark.unwrap_or_else(|| Checkpoint {
+        let checkpoint = target.writable()?.follow_mark(&ctx.job.uid).await?;
+        let checkpoint = checkpoint.unwrap_or_else(|| Checkpoint {
             position: drain.from.position.clone(),
             ..Checkpoint::default()
         });
-        late_writes::ensure_no_late_writes(ctx, &drain.from, &mark).await?;
-        return Ok(TaskResult::Followed(Box::new(mark)));
+        late_writes::ensure_no_late_writes(ctx, &drain.from, &checkpoint).await?;
+        return Ok(TaskResult::Followed(Box::new(checkpoint)));
     }
     let end = source.followable()?.log_end().await?.order;
     let from = drain.from.position.clone();
-    let order =
-        |mark: &Option<Checkpoint>| mark.as_ref().map_or(from.order, |mark| mark.position.order);
-    let mark = loop {
-        let mark = target.writable()?.follow_mark(&ctx.job.uid).await?;
-        if order(&mark) >= end {
-            break mark;
+    let order = |checkpoint: &Option<Checkpoint>| {
+        checkpoint
+            .as_ref()
+            .map_or(from.order, |checkpoint| checkpoint.position.order)
+    };
+    let checkpoint = loop {
+        let checkpoint = target.writable()?.follow_mark(&ctx.job.uid).await?;
+        if order(&checkpoint) >= end {
+            break checkpoint;
         }
         sleep(POLL_INTERVAL).await;
     };
-    let mark = if drain.seal {
+    let checkpoint = if drain.seal {
         cdc::take_fence(ctx).await?
     } else {
-        mark
+        checkpoint
     };
-    if order(&mark) < end {
-        let position = mark.as_ref().map_or(&from, |mark| &mark.position);
+    if order(&checkpoint) < end {
+        let position = checkpoint
+            .as_ref()
+            .map_or(&from, |checkpoint| &checkpoint.position);
         let what = format!(
             "the new side's CDC checkpoint moved backward to {position} during the cutover"
         );
@@ -60,9 +65,9 @@ pub async fn run(ctx: &TaskContext, drain: DrainTask) -> Result<TaskResult> {
         Fault::CutoverDrained
     })
     .await?;
-    let mark = mark.unwrap_or_else(|| Checkpoint {
+    let checkpoint = checkpoint.unwrap_or_else(|| Checkpoint {
         position: from,
         ..Checkpoint::default()
     });
-    Ok(TaskResult::Followed(Box::new(mark)))
+    Ok(TaskResult::Followed(Box::new(checkpoint)))
 }

@@ -38,8 +38,8 @@ pub async fn run(hook: &Hook, call: &HookCall, may_exec: bool, current: &LeaseCh
     loop {
         let attempt = async {
             match &hook.run {
-                HookRun::Exec(words) if may_exec => exec(words, call).await,
-                HookRun::Exec(words) => Err(commands_disabled_error(words, call)),
+                HookRun::Exec(argv) if may_exec => exec(argv, call).await,
+                HookRun::Exec(argv) => Err(commands_disabled_error(argv, call)),
                 HookRun::Http(url) => post(url, call).await,
             }
         };
@@ -62,8 +62,8 @@ pub async fn run(hook: &Hook, call: &HookCall, may_exec: bool, current: &LeaseCh
 /// Describes the hook for messages: its kind, its program or host, and its job.
 fn describe_hook(run: &HookRun, call: &HookCall) -> String {
     let of = match run {
-        HookRun::Exec(words) => {
-            let program = words.first().map(Path::new);
+        HookRun::Exec(argv) => {
+            let program = argv.first().map(Path::new);
             let name = program.and_then(Path::file_name);
             name.map_or_else(String::new, |name| name.to_string_lossy().into_owned())
         }
@@ -95,8 +95,8 @@ fn timeout_error(hook: &Hook, call: &HookCall) -> Error {
     hook_error(ErrorClass::Transient, what)
 }
 
-fn commands_disabled_error(words: &[String], call: &HookCall) -> Error {
-    let title = describe_hook(&HookRun::Exec(words.to_vec()), call);
+fn commands_disabled_error(argv: &[String], call: &HookCall) -> Error {
+    let title = describe_hook(&HookRun::Exec(argv.to_vec()), call);
     let what = format!("{title} is a program, but this worker is not allowed to run programs");
     let mut error = hook_error(ErrorClass::Permanent, what);
     error.failure.fixes = vec![
@@ -147,8 +147,8 @@ impl Drop for ProcessGroupGuard {
     }
 }
 
-async fn exec(words: &[String], call: &HookCall) -> Result<()> {
-    let title = describe_hook(&HookRun::Exec(words.to_vec()), call);
+async fn exec(argv: &[String], call: &HookCall) -> Result<()> {
+    let title = describe_hook(&HookRun::Exec(argv.to_vec()), call);
     let cannot = |error: std::io::Error| {
         let class = match error.kind() {
             ErrorKind::NotFound | ErrorKind::PermissionDenied => ErrorClass::Permanent,
@@ -156,18 +156,18 @@ async fn exec(words: &[String], call: &HookCall) -> Result<()> {
         };
         hook_error(class, format!("cannot start {title}: {error}"))
     };
-    let (program, arguments) = words.split_first().ok_or_else(|| {
+    let (program, arguments) = argv.split_first().ok_or_else(|| {
         let what = format!("{title} has an empty command");
         hook_error(ErrorClass::Permanent, what)
     })?;
     // Use a file instead of a pipe, which the program's background processes could keep open.
-    let said = tempfile::tempfile().map_err(cannot)?;
+    let output = tempfile::tempfile().map_err(cannot)?;
     let mut child = Command::new(program)
         .args(arguments)
         .envs(hook_environment(call))
         .stdin(Stdio::null())
-        .stdout(said.try_clone().map_err(cannot)?)
-        .stderr(said.try_clone().map_err(cannot)?)
+        .stdout(output.try_clone().map_err(cannot)?)
+        .stderr(output.try_clone().map_err(cannot)?)
         .process_group(0)
         .kill_on_drop(true)
         .spawn()
@@ -179,11 +179,11 @@ async fn exec(words: &[String], call: &HookCall) -> Result<()> {
         group.0 = None;
         return Ok(());
     }
-    let said = read_output_tail(File::from_std(said)).await;
-    Err(exit_error(&title, status, &said))
+    let output = read_output_tail(File::from_std(output)).await;
+    Err(exit_error(&title, status, &output))
 }
 
-fn exit_error(title: &str, status: ExitStatus, said: &str) -> Error {
+fn exit_error(title: &str, status: ExitStatus, output: &str) -> Error {
     let (class, how) = match (status.code(), status.signal()) {
         (Some(EX_TEMPFAIL), _) => (
             ErrorClass::Transient,
@@ -199,25 +199,25 @@ fn exit_error(title: &str, status: ExitStatus, said: &str) -> Error {
             "terminated without an exit status".to_owned(),
         ),
     };
-    let said = match said {
+    let output = match output {
         "" => " and printed no output".to_owned(),
-        said => format!(": {said}"),
+        output => format!(": {output}"),
     };
-    hook_error(class, format!("{title} {how}{said}"))
+    hook_error(class, format!("{title} {how}{output}"))
 }
 
 /// Returns the end of the hook's output as a single line.
 async fn read_output_tail(mut file: File) -> String {
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     let read = async {
         let length = file.metadata().await?.len();
         let from = std::io::SeekFrom::Start(length.saturating_sub(OUTPUT_BYTES_MAX));
         file.seek(from).await?;
-        file.take(OUTPUT_BYTES_MAX).read_to_end(&mut said).await
+        file.take(OUTPUT_BYTES_MAX).read_to_end(&mut output).await
     };
     // A read error only makes the message less detailed.
     let _ = read.await;
-    one_line(&String::from_utf8_lossy(&said))
+    one_line(&String::from_utf8_lossy(&output))
 }
 
 fn one_line(text: &str) -> String {
@@ -260,14 +260,14 @@ async fn post(url: &str, call: &HookCall) -> Result<()> {
         429 | 502..=504 => ErrorClass::Transient,
         _ => ErrorClass::Permanent,
     };
-    let said = answer.text().await.unwrap_or_default();
-    let said: String = one_line(&said)
+    let output = answer.text().await.unwrap_or_default();
+    let output: String = one_line(&output)
         .chars()
         .take(OUTPUT_BYTES_MAX as usize)
         .collect();
     Err(hook_error(
         class,
-        format!("{title} returned HTTP status {status}: {said}"),
+        format!("{title} returned HTTP status {status}: {output}"),
     ))
 }
 
@@ -293,9 +293,9 @@ mod tests {
     }
 
     fn shell(script: &str, timeout_ms: u64) -> Hook {
-        let words = ["sh", "-c", script].map(str::to_owned).to_vec();
+        let argv = ["sh", "-c", script].map(str::to_owned).to_vec();
         Hook {
-            run: HookRun::Exec(words),
+            run: HookRun::Exec(argv),
             timeout_ms,
         }
     }
@@ -304,15 +304,15 @@ mod tests {
     async fn program_receives_the_destination_and_its_output_is_reported() {
         let script = "echo $STERNA_HOOK to $STERNA_AUTHORITY, $STERNA_HOST $STERNA_PORT \
                   $STERNA_DATABASE >&2; exit 3";
-        let ours = LeaseCheck::always();
-        let error = run(&shell(script, 60_000), &call(), true, &ours).await;
+        let lease_check = LeaseCheck::always();
+        let error = run(&shell(script, 60_000), &call(), true, &lease_check).await;
         let error = error.expect_err("status 3");
         assert_eq!(error.class, ErrorClass::Permanent);
         assert_eq!(
             error.failure.what,
             "hook switch (sh) of job shop exited with status 3: switch to target, ::1 5433 my shop"
         );
-        let refused = run(&shell("exit 0", 10_000), &call(), false, &ours).await;
+        let refused = run(&shell("exit 0", 10_000), &call(), false, &lease_check).await;
         let refused = refused.expect_err("programs are not allowed").failure.what;
         assert!(
             refused.contains("is not allowed to run programs"),
@@ -397,10 +397,10 @@ mod tests {
             run: HookRun::Http(url),
             timeout_ms: 30_000,
         };
-        let ours = LeaseCheck::always();
-        let done = run(&hook, &call(), false, &ours).await;
+        let lease_check = LeaseCheck::always();
+        let done = run(&hook, &call(), false, &lease_check).await;
         done.expect("the second attempt succeeds");
-        let error = run(&hook, &call(), false, &ours).await;
+        let error = run(&hook, &call(), false, &lease_check).await;
         let error = error.expect_err("refused");
         let what = error.failure.what;
         assert!(what.contains("409") && !what.contains("s3cret"), "{what}");

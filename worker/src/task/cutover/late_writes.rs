@@ -19,18 +19,24 @@ use crate::task::cdc::update_plans;
 pub async fn ensure_no_late_writes(
     ctx: &TaskContext,
     from: &StartPosition,
-    mark: &Checkpoint,
+    checkpoint: &Checkpoint,
 ) -> Result<()> {
     let source = ctx.source()?;
     let log = source.followable()?;
     let end = log.log_end().await?.order;
-    if end <= mark.position.order {
+    if end <= checkpoint.position.order {
         return Ok(());
     }
     let mut tables = ctx.plan()?.tables.clone();
-    update_plans(&mut tables, mark);
-    let mut since = mark.since.clone();
-    since.extend(mark.apart.aside.keys().map(|no| (*no, SKIP_ALL_CHANGES)));
+    update_plans(&mut tables, checkpoint);
+    let mut since = checkpoint.since.clone();
+    since.extend(
+        checkpoint
+            .apart
+            .aside
+            .keys()
+            .map(|no| (*no, SKIP_ALL_CHANGES)),
+    );
     let name = |no: TableNo| {
         let table = tables.get(no.0 as usize);
         table.map_or_else(|| no.to_string(), |table| table.source.full_name())
@@ -38,18 +44,18 @@ pub async fn ensure_no_late_writes(
     let request = StreamRequest {
         job: ctx.job.keeper().clone(),
         tables: tables.clone(),
-        after: mark.position.clone(),
+        after: checkpoint.position.clone(),
         identity: from.identity.clone(),
         since,
         choice: Some(ctx.job.spec.clone()),
-        strangers: mark.apart.newcomers.clone(),
+        strangers: checkpoint.apart.newcomers.clone(),
         kept_from: None,
     };
     let mut stream = log.changes(request).await?;
     stream.tell_at(end);
-    let patience = Duration::from_millis(WRITE_BLOCK_WAIT_MS);
+    let wait_limit = Duration::from_millis(WRITE_BLOCK_WAIT_MS);
     loop {
-        let event = timeout(patience, stream.next()).await;
+        let event = timeout(wait_limit, stream.next()).await;
         let event = event.map_err(|_| {
             let what = "timed out scanning the old side's change log for writes that bypassed the \
                  write block";

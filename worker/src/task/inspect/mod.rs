@@ -118,13 +118,13 @@ pub async fn inspect_both(
     ));
     let others = table_selection::parent_job_tables(spec, from, &tables);
     let other_flavour = mapping::flavors_differ(&at_source.facts, &at_target.facts);
-    let carried = if from == to && !other_flavour {
+    let migrated = if from == to && !other_flavour {
         at_source.objects.len()
     } else {
         0
     };
     table_selection::ensure_parents_exist(spec, from, to, &tables, &at_target.tables)?;
-    let mut tables = table_selection::select_tables(spec, from, tables, carried)?;
+    let mut tables = table_selection::select_tables(spec, from, tables, migrated)?;
     same_database::ensure_distinct(source, target, spec, &tables).await?;
     let cascaded = table_selection::external_cascade_notes(&tables, &others);
     notes.extend(remove_dangling_keys(&mut tables, &others));
@@ -142,7 +142,7 @@ pub async fn inspect_both(
         }
     };
     let there = there.map(|(tables, objects)| Box::new(ExistingObjects { tables, objects }));
-    let in_the_way = find_target_conflict(target, spec, &tables, from, to).await?;
+    let target_conflict = find_target_conflict(target, spec, &tables, from, to).await?;
     Ok(InspectedPair {
         at_source,
         target: at_target.facts,
@@ -155,7 +155,7 @@ pub async fn inspect_both(
         } else {
             Vec::new()
         },
-        target_conflict: in_the_way,
+        target_conflict,
         existing: there,
     })
 }

@@ -31,13 +31,13 @@ pub fn unmatched_exclude_notes(
 }
 
 /// Returns the source tables that the job selects. Fails if an include pattern matches nothing or
-/// there is nothing to copy. `carried` is the number of other objects to migrate, since a database
+/// there is nothing to copy. `migrated` is the number of other objects to migrate, since a database
 /// may contain only views or routines.
 pub fn select_tables(
     spec: &JobSpec,
     engine: Engine,
     tables: Vec<TableSchema>,
-    carried: usize,
+    migrated: usize,
 ) -> Result<Vec<TableSchema>> {
     let all: Vec<String> = tables.iter().map(TableSchema::full_name).collect();
     let names: Vec<&str> = all.iter().map(String::as_str).collect();
@@ -53,7 +53,7 @@ pub fn select_tables(
         let what = format!("no source table matches {unmatched}; the source contains {there}");
         return Err(Error::permanent(Code::NoTableMatches, what));
     }
-    if tables.is_empty() && carried == 0 {
+    if tables.is_empty() && migrated == 0 {
         let what = "the source contains no tables and no other objects that can be migrated to this \
              target";
         return Err(Error::permanent(Code::NothingToCopy, what));

@@ -12,13 +12,13 @@ use crate::runtime::unit_context::TaskContext;
 use crate::task::verify::schema_check;
 
 pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
-    let (plan, mark) = (ctx.plan()?, schema_check::load_checkpoint(ctx).await?);
+    let (plan, checkpoint) = (ctx.plan()?, schema_check::load_checkpoint(ctx).await?);
     let (mut tables, at) = (plan.tables.clone(), table.0 as usize);
     let mut notes = Vec::new();
     if let Some(own) = tables.get_mut(at) {
         // Suspended tables may lack rows or keys, so they cannot be referenced.
-        notes = remove_keys_to(own, &target_schemas(plan, mark.apart.aside.keys()));
-        let altered = target_schemas(plan, mark.altered.keys());
+        notes = remove_keys_to(own, &target_schemas(plan, checkpoint.apart.aside.keys()));
+        let altered = target_schemas(plan, checkpoint.altered.keys());
         notes.extend(remove_unsupported_keys(&mut own.target, &altered, plan));
     }
     let own = tables.get(at).cloned();

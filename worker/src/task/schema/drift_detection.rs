@@ -168,14 +168,14 @@ pub fn ensure_same_types(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()
 pub fn ensure_replicated_types(
     ctx: &TaskContext,
     tables: &[TableSchema],
-    apart: &UnreplicatedTables,
+    unreplicated: &UnreplicatedTables,
 ) -> Result<()> {
     let spec = &ctx.job.spec;
     if spec.shares_tables() || spec.target.is_archive() {
         return ensure_same_types(ctx, tables);
     }
     let planned = (0u32..).map(TableNo).zip(&ctx.plan()?.tables);
-    let followed = planned.filter(|(no, _)| !apart.aside.contains_key(no));
+    let followed = planned.filter(|(no, _)| !unreplicated.aside.contains_key(no));
     let Some((name, what)) = find_type_change(followed.map(|(_, plan)| plan), tables) else {
         return Ok(());
     };

@@ -22,8 +22,8 @@ pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
     let planned = &plan.ok_or_else(missing)?.source;
     let name = planned.full_name();
     let source = ctx.source()?;
-    let looking = source.inspect(Role::Source, &ctx.job.spec);
-    let seen = ctx.meter.timed(WaitOn::Source, looking).await?;
+    let inspecting = source.inspect(Role::Source, &ctx.job.spec);
+    let seen = ctx.meter.timed(WaitOn::Source, inspecting).await?;
     let stays = |why: &str| {
         let note =
             format!("table {name} was dropped on the source but is kept on the target: {why}");

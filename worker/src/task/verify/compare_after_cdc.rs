@@ -33,24 +33,24 @@ pub async fn run(
     ctx: &TaskContext,
     no: TableNo,
     at: StartPosition,
-    still: bool,
+    writes_blocked: bool,
     part: Option<PartitionSpec>,
 ) -> Result<TaskResult> {
-    let mark = ctx.target()?.writable()?.follow_mark(&ctx.job.uid).await?;
-    let mark = mark.unwrap_or_default();
+    let checkpoint = ctx.target()?.writable()?.follow_mark(&ctx.job.uid).await?;
+    let checkpoint = checkpoint.unwrap_or_default();
     // This runs for every part of every table, so clone the table plans only in the rare case that
     // one was altered.
     let mut tables = Cow::Borrowed(ctx.plan()?.tables.as_slice());
-    if !mark.altered.is_empty() {
-        update_plans(tables.to_mut(), &mark);
+    if !checkpoint.altered.is_empty() {
+        update_plans(tables.to_mut(), &checkpoint);
     }
     let missing = || {
         let what = format!("table {no} is not in the job's plan");
         Error::permanent(Code::Internal, what)
     };
     let table = tables.get(no.0 as usize).cloned().ok_or_else(missing)?;
-    let suspended = mark.apart.aside.keys();
-    let stand = AppliedState {
+    let suspended = checkpoint.apart.aside.keys();
+    let applied_state = AppliedState {
         at,
         tables,
         suspended: suspended.map(|no| (*no, SKIP_ALL_CHANGES)).collect(),
@@ -58,7 +58,7 @@ pub async fn run(
     let (columns, ranges) = part.map_or_else(Default::default, |part| (part.columns, part.ranges));
     let range = RangeReader::new(ctx, table, columns, ranges, None)?;
     let mut comparison = match RangeComparer::begin(&range).await {
-        Err(error) if error.failure.code == Code::SourceFailed && !still => {
+        Err(error) if error.failure.code == Code::SourceFailed && !writes_blocked => {
             return Err(
                 drift_detection::explain_table_error(ctx, &range.table, error, false).await,
             );
@@ -71,27 +71,32 @@ pub async fn run(
         at_target: comparison.summary.at_target,
         ..CompareResult::default()
     };
-    let mut told: Vec<RowMismatch> = Vec::new();
-    while let Some(mut suspects) = comparison.next_unconfirmed().await? {
+    let mut listed: Vec<RowMismatch> = Vec::new();
+    while let Some(mut mismatches) = comparison.next_unconfirmed().await? {
         // During a cutover, the CDC task is still running and is using the change log.
-        if !still {
-            in_flight_changes::mark_in_flight(ctx, &stand, no, &mut suspects).await?;
+        if !writes_blocked {
+            in_flight_changes::mark_in_flight(ctx, &applied_state, no, &mut mismatches).await?;
         }
-        compared.counts.merge(&count_mismatches(&suspects));
+        compared.counts.merge(&count_mismatches(&mismatches));
 
-        let room = LISTED_MAX - told.len();
-        told.extend(suspects.into_iter().filter(is_real_difference).take(room));
+        let remaining = LISTED_MAX - listed.len();
+        listed.extend(
+            mismatches
+                .into_iter()
+                .filter(is_real_difference)
+                .take(remaining),
+        );
     }
     match (compared.counts.differing(), compared.counts.in_flight) {
         // Any rows that differed at first were equal on the second read.
         (0, 0) => compared.at_source = compared.at_target,
         (0, _) => compared.written_since = true,
         _ => {
-            let cascades = unlogged_cascades(ctx, &stand.tables).await?;
-            compared.missed = cascades.missed(&stand.tables, no);
+            let cascades = unlogged_cascades(ctx, &applied_state.tables).await?;
+            compared.missed = cascades.missed(&applied_state.tables, no);
         }
     }
-    compared.listed = describe_differences(&range, &told).await?;
+    compared.listed = describe_differences(&range, &listed).await?;
     Ok(TaskResult::Compared(compared))
 }
 

@@ -84,32 +84,38 @@ struct KeyLookup {
 /// unknown whether the rows differed before the DDL.
 pub async fn mark_in_flight(
     ctx: &TaskContext,
-    stand: &AppliedState<'_>,
+    applied_state: &AppliedState<'_>,
     no: TableNo,
-    suspects: &mut [RowMismatch],
+    mismatches: &mut [RowMismatch],
 ) -> Result<()> {
-    if suspects.is_empty() {
+    if mismatches.is_empty() {
         return Ok(());
     }
     let source = ctx.source()?;
     // This position is after every change that the comparison can have seen.
     let end = source.followable()?.log_end().await?.order;
-    if end <= stand.at.position.order {
+    if end <= applied_state.at.position.order {
         return Ok(());
     }
     let mut question = KeyLookup {
         no,
-        remaining: suspects.iter().map(|one| one.key).collect(),
+        remaining: mismatches.iter().map(|one| one.key).collect(),
     };
     let mut log = LOG_SCAN.lock().await;
-    let known = log.take().filter(|known| known.is_valid_for(ctx, stand));
+    let known = log
+        .take()
+        .filter(|known| known.is_valid_for(ctx, applied_state));
     let mut beyond = match known {
         Some(known) => known,
-        None => InFlightScan::new(ctx, stand, unlogged_cascades(ctx, &stand.tables).await?),
+        None => InFlightScan::new(
+            ctx,
+            applied_state,
+            unlogged_cascades(ctx, &applied_state.tables).await?,
+        ),
     };
     let read = loop {
         let before = beyond.scanned_to.order;
-        let reading = beyond.scan_to(ctx, stand, &*source, end, &mut question);
+        let reading = beyond.scan_to(ctx, applied_state, &*source, end, &mut question);
         match reading.await {
             // Another worker may have taken over the stream. Retry as long as the scan makes
             // progress.
@@ -122,7 +128,7 @@ pub async fn mark_in_flight(
     let unread = beyond.undecodable.get(&no).cloned();
     *log = Some(beyond);
     read?;
-    for one in &mut *suspects {
+    for one in &mut *mismatches {
         let went = emptied && one.class == DifferenceKind::Extra;
         if one.class != DifferenceKind::Representation
             && (went || !question.remaining.contains(&one.key))
@@ -136,8 +142,8 @@ pub async fn mark_in_flight(
             DifferenceKind::Representation | DifferenceKind::InFlight
         )
     };
-    match (unread, stand.tables.get(no.0 as usize)) {
-        (Some(statement), Some(table)) if suspects.iter().any(is_open) => {
+    match (unread, applied_state.tables.get(no.0 as usize)) {
+        (Some(statement), Some(table)) if mismatches.iter().any(is_open) => {
             Err(unverifiable_error(ctx, table, &statement))
         }
         _ => Ok(()),
@@ -158,14 +164,18 @@ fn unverifiable_error(ctx: &TaskContext, table: &TablePlan, statement: &str) -> 
 }
 
 impl InFlightScan {
-    fn new(ctx: &TaskContext, stand: &AppliedState<'_>, cascades: Cascades) -> InFlightScan {
+    fn new(
+        ctx: &TaskContext,
+        applied_state: &AppliedState<'_>,
+        cascades: Cascades,
+    ) -> InFlightScan {
         InFlightScan {
             job: ctx.job.uid.clone(),
-            at: stand.at.clone(),
-            suspended: stand.suspended.clone(),
-            scanned_to: stand.at.position.clone(),
+            at: applied_state.at.clone(),
+            suspended: applied_state.suspended.clone(),
+            scanned_to: applied_state.at.position.clone(),
             modified: BTreeMap::new(),
-            skipped: stand.suspended.clone(),
+            skipped: applied_state.suspended.clone(),
             ignored_tables: BTreeSet::new(),
             undecodable: BTreeMap::new(),
             cascades,
@@ -174,15 +184,16 @@ impl InFlightScan {
     }
 
     /// Returns whether the cached scan is for the same job, position and table definitions.
-    fn is_valid_for(&self, ctx: &TaskContext, stand: &AppliedState<'_>) -> bool {
+    fn is_valid_for(&self, ctx: &TaskContext, applied_state: &AppliedState<'_>) -> bool {
         let same = |(no, touched): (&TableNo, &Result<ModifiedRows>)| {
-            let now = stand.tables.get(no.0 as usize);
+            let now = applied_state.tables.get(no.0 as usize);
             touched
                 .as_ref()
                 .is_ok_and(|touched| Some(&touched.table.plan) == now)
         };
         let place = (&self.job, &self.at, &self.suspended);
-        place == (&ctx.job.uid, &stand.at, &stand.suspended) && self.modified.iter().all(same)
+        place == (&ctx.job.uid, &applied_state.at, &applied_state.suspended)
+            && self.modified.iter().all(same)
     }
 
     fn was_truncated(&self, no: TableNo) -> bool {
@@ -194,7 +205,7 @@ impl InFlightScan {
     async fn scan_to(
         &mut self,
         ctx: &TaskContext,
-        stand: &AppliedState<'_>,
+        applied_state: &AppliedState<'_>,
         source: &dyn Connector,
         end: LogOrder,
         question: &mut KeyLookup,
@@ -208,20 +219,22 @@ impl InFlightScan {
             question.remaining.clear();
         }
         // The timeout applies per event, so a long scan fails only if the stream stalls.
-        let patience = Duration::from_millis(COMPARE_LOG_DEADLINE_MS);
+        let wait_limit = Duration::from_millis(COMPARE_LOG_DEADLINE_MS);
         let mut after = self.scanned_to.clone();
         while after.order < end && !question.remaining.is_empty() {
             tracing::info!(lease = %ctx.lease, from = %after, "final verification is scanning the source's change log for in-flight changes");
             let mut stream = source
                 .followable()?
-                .changes(self.request(stand, after.clone()))
+                .changes(self.request(applied_state, after.clone()))
                 .await?;
             stream.tell_at(end);
             let drift = loop {
-                let event = timeout(patience, stream.next()).await;
+                let event = timeout(wait_limit, stream.next()).await;
                 match event.map_err(|_| stalled_error(question.remaining.len()))?? {
                     ChangeEvent::Begin(_) => {}
-                    ChangeEvent::Rows(batch) => self.record_batch(ctx, stand, &batch, question)?,
+                    ChangeEvent::Rows(batch) => {
+                        self.record_batch(ctx, applied_state, &batch, question)?
+                    }
                     ChangeEvent::Commit { position, .. } | ChangeEvent::Idle { position } => {
                         self.advance_to(&position);
                         if position.order >= end || question.remaining.is_empty() {
@@ -242,18 +255,18 @@ impl InFlightScan {
         Ok(())
     }
 
-    fn request(&self, stand: &AppliedState<'_>, after: Position) -> StreamRequest {
+    fn request(&self, applied_state: &AppliedState<'_>, after: Position) -> StreamRequest {
         StreamRequest {
             job: self.job.clone(),
-            tables: stand.tables.to_vec(),
+            tables: applied_state.tables.to_vec(),
             after,
-            identity: stand.at.identity.clone(),
+            identity: applied_state.at.identity.clone(),
             since: self.skipped.clone(),
             choice: None,
             strangers: self.ignored_tables.clone(),
             // Verification reads ahead of the target. The next incremental backup and other workers
             // still start at the target's position, so the replication slot must not advance.
-            kept_from: Some(stand.at.position.order),
+            kept_from: Some(applied_state.at.position.order),
         }
     }
 
@@ -296,13 +309,13 @@ impl InFlightScan {
     fn record_batch(
         &mut self,
         ctx: &TaskContext,
-        stand: &AppliedState<'_>,
+        applied_state: &AppliedState<'_>,
         batch: &ChangeBatch,
         question: &mut KeyLookup,
     ) -> Result<()> {
         let (no, keeps) = (batch.table, self.has_capacity());
         let found = { self.modified.entry(no) }
-            .or_insert_with(|| ModifiedRows::new(ctx, &stand.tables, no));
+            .or_insert_with(|| ModifiedRows::new(ctx, &applied_state.tables, no));
         if let Ok(touched) = found {
             let taken = touched.visit_keys(batch, &self.cascades, |key, keys| {
                 if keeps {

@@ -24,28 +24,28 @@ use crate::runtime::unit_context::TaskContext;
 pub async fn run(
     ctx: &TaskContext,
     spec: Option<PartitionSpec>,
-    pace: Option<u64>,
+    unit_throttle: Option<u64>,
 ) -> Result<TaskResult> {
     let Some(spec) = spec else {
         let what = "the range comparison task has no key range";
         return Err(Error::permanent(Code::Internal, what));
     };
     let table = ctx.table(spec.table)?;
-    let range = RangeReader::new(ctx, table, spec.columns, spec.ranges, pace)?;
+    let range = RangeReader::new(ctx, table, spec.columns, spec.ranges, unit_throttle)?;
     let examined = compare_range(&range).await?;
     Ok(TaskResult::Examined(Box::new(examined)))
 }
 
 /// Compares the range and returns the counts of differences, with a sample of the differing rows.
 pub(crate) async fn compare_range(range: &RangeReader<'_>) -> Result<RangeResult> {
-    let mut told = Vec::new();
+    let mut listed = Vec::new();
     let mut comparison = RangeComparer::begin(range).await?;
-    while let Some(suspects) = comparison.next().await? {
-        let room = DIFFERENCES_PER_RANGE - told.len();
-        told.extend(suspects.into_iter().take(room));
+    while let Some(mismatches) = comparison.next().await? {
+        let remaining = DIFFERENCES_PER_RANGE - listed.len();
+        listed.extend(mismatches.into_iter().take(remaining));
     }
     let mut examined = comparison.summary;
-    examined.listed = describe_differences(range, &told).await?;
+    examined.listed = describe_differences(range, &listed).await?;
     Ok(examined)
 }
 
@@ -90,12 +90,12 @@ impl<'a, 'b> RangeComparer<'a, 'b> {
 
     /// Returns the next chunk of differing rows after rechecking them, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Vec<RowMismatch>>> {
-        let Some(suspects) = self.next_unconfirmed().await? else {
+        let Some(mismatches) = self.next_unconfirmed().await? else {
             return Ok(None);
         };
-        let suspects = recheck::recheck_rows(self.range, suspects).await?;
-        self.summary.counts.merge(&count_mismatches(&suspects));
-        Ok(Some(suspects))
+        let mismatches = recheck::recheck_rows(self.range, mismatches).await?;
+        self.summary.counts.merge(&count_mismatches(&mismatches));
+        Ok(Some(mismatches))
     }
 
     /// Returns the next chunk of differing rows without rechecking or counting them, or `None` at
@@ -170,20 +170,20 @@ async fn find_mismatches(
 /// Reads the given differing rows from both sides and describes their keys, columns and values.
 pub(crate) async fn describe_differences(
     range: &RangeReader<'_>,
-    suspects: &[RowMismatch],
+    mismatches: &[RowMismatch],
 ) -> Result<Vec<RowDifference>> {
-    if suspects.is_empty() {
+    if mismatches.is_empty() {
         return Ok(Vec::new());
     }
     let (source, target) = tokio::try_join!(
-        range.read_display_rows(MonitoredSide::Source, suspects),
-        range.read_display_rows(MonitoredSide::Target, suspects)
+        range.read_display_rows(MonitoredSide::Source, mismatches),
+        range.read_display_rows(MonitoredSide::Target, mismatches)
     )?;
-    let told = suspects.iter().map(|suspect| {
-        let (one, two) = (source.get(&suspect.key), target.get(&suspect.key));
-        range.describe_difference(*suspect, one, two)
+    let listed = mismatches.iter().map(|mismatch| {
+        let (one, two) = (source.get(&mismatch.key), target.get(&mismatch.key));
+        range.describe_difference(*mismatch, one, two)
     });
-    Ok(told.collect())
+    Ok(listed.collect())
 }
 
 #[cfg(test)]

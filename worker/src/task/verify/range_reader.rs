@@ -43,7 +43,7 @@ impl<'a> RangeReader<'a> {
         table: TablePlan,
         columns: Vec<String>,
         ranges: Vec<KeyRange>,
-        pace: Option<u64>,
+        unit_throttle: Option<u64>,
     ) -> Result<RangeReader<'a>> {
         let key = table.change_key();
         Ok(RangeReader {
@@ -52,13 +52,13 @@ impl<'a> RangeReader<'a> {
             columns,
             ranges,
             key,
-            rows_per_second: pace,
+            rows_per_second: unit_throttle,
         })
     }
 
     pub fn hasher(&self) -> RowChecksummer {
-        let words = cell_encoding(self.ctx.job.spec.source.engine(), self.table.form);
-        let folder = RowChecksummer::new(self.table.rows(), self.table.form, words, &self.key);
+        let encoding = cell_encoding(self.ctx.job.spec.source.engine(), self.table.form);
+        let folder = RowChecksummer::new(self.table.rows(), self.table.form, encoding, &self.key);
         folder.holding(&self.table.held())
     }
 
@@ -96,22 +96,22 @@ impl<'a> RangeReader<'a> {
     async fn open(
         &self,
         end: MonitoredSide,
-        room: &MemoryReservation,
+        reservation: &MemoryReservation,
         filtered: Arc<AtomicU64>,
     ) -> Result<Box<dyn SourceReader>> {
         let mut request = self.request(end);
         request.portion = self.ctx.throttle.batch_size.clone();
-        request.room = room.clone();
+        request.room = reservation.clone();
         // In a migration, rows that the target's reader loses are reported as missing.
         request.counted = end == MonitoredSide::Source || !self.ctx.job.spec.purpose.is_migration();
         if end == MonitoredSide::Target {
             return self.ctx.target()?.read(request).await;
         }
         let transform = transforming_reader::compile_transform(self.ctx, &self.table)?;
-        let (source, pace) = (self.ctx.source()?, Arc::clone(&self.ctx.throttle));
+        let (source, unit_throttle) = (self.ctx.source()?, Arc::clone(&self.ctx.throttle));
         let left_out = move |(rows, bytes)| {
             filtered.fetch_add(rows, Ordering::Relaxed);
-            pace.record_filtered(rows, bytes);
+            unit_throttle.record_filtered(rows, bytes);
         };
         transforming_reader::read_transformed(&*source, request, transform, left_out).await
     }
@@ -121,7 +121,7 @@ impl<'a> RangeReader<'a> {
     async fn reject_miscount(
         &self,
         end: MonitoredSide,
-        room: &MemoryReservation,
+        reservation: &MemoryReservation,
         rows_read: u64,
         counted: u64,
     ) -> Result<()> {
@@ -137,7 +137,7 @@ impl<'a> RangeReader<'a> {
         // A storage engine without transactions has no snapshot: only a difference that repeats exactly is an error.
         let has_snapshot = facts.engine.dialect().marks(&request.table);
         request.counted = true;
-        request.room = room.clone();
+        request.room = reservation.clone();
         for _ in 0..if has_snapshot { 0 } else { RECOUNTS } {
             let mut reader = connector.read(request.clone()).await?;
             let mut rows = 0;
@@ -165,9 +165,9 @@ impl<'a> RangeReader<'a> {
     }
 
     async fn read(&self, end: MonitoredSide, mut visit: impl FnMut(&RowBatch)) -> Result<()> {
-        let room = MemoryReservation::for_rows_of(&self.table.source);
+        let reservation = MemoryReservation::for_rows_of(&self.table.source);
         let filtered = Arc::new(AtomicU64::new(0));
-        let opening = Box::pin(self.open(end, &room, Arc::clone(&filtered)));
+        let opening = Box::pin(self.open(end, &reservation, Arc::clone(&filtered)));
         let mut scan = RangeScan::open(self.ctx, end, self.rows_per_second, opening).await?;
         while let Some(batch) = scan.next_batch().await? {
             self.check_width(&batch)?;
@@ -182,7 +182,7 @@ impl<'a> RangeReader<'a> {
         let rows_read = scan.rows_read() + filtered.load(Ordering::Relaxed);
         match scan.server_count() {
             Some(counted) if counted != rows_read => {
-                Box::pin(self.reject_miscount(end, &room, rows_read, counted)).await
+                Box::pin(self.reject_miscount(end, &reservation, rows_read, counted)).await
             }
             _ => Ok(()),
         }
@@ -216,9 +216,9 @@ impl<'a> RangeReader<'a> {
     pub async fn read_display_rows(
         &self,
         end: MonitoredSide,
-        suspects: &[RowMismatch],
+        mismatches: &[RowMismatch],
     ) -> Result<BTreeMap<u128, RowPreview>> {
-        let wanted: BTreeSet<u128> = suspects.iter().map(|suspect| suspect.key).collect();
+        let wanted: BTreeSet<u128> = mismatches.iter().map(|mismatch| mismatch.key).collect();
         let (mut folder, teller) = (self.hasher(), self.hasher());
         let mut found = BTreeMap::new();
         self.for_each_batch(end, |batch| {
@@ -235,12 +235,12 @@ impl<'a> RangeReader<'a> {
 
     pub fn describe_difference(
         &self,
-        suspect: RowMismatch,
+        mismatch: RowMismatch,
         source: Option<&RowPreview>,
         target: Option<&RowPreview>,
     ) -> RowDifference {
         let (folder, rows) = (self.hasher(), self.table.rows());
-        row_diff::describe_mismatch(suspect, &folder, rows, source, target)
+        row_diff::describe_mismatch(mismatch, &folder, rows, source, target)
     }
 
     /// Returns the range's checksum if both servers can compute it themselves and their results are

@@ -25,19 +25,19 @@ use super::range_reader::RangeReader;
 /// Rechecks the rows and returns the confirmed differences and the rows that are still in flight.
 pub async fn recheck_rows(
     range: &RangeReader<'_>,
-    suspects: Vec<RowMismatch>,
+    mismatches: Vec<RowMismatch>,
 ) -> Result<Vec<RowMismatch>> {
-    let representation = |suspect: &&RowMismatch| suspect.class == DifferenceKind::Representation;
-    let mut settled: Vec<RowMismatch> = suspects.iter().filter(representation).copied().collect();
+    let representation = |mismatch: &&RowMismatch| mismatch.class == DifferenceKind::Representation;
+    let mut settled: Vec<RowMismatch> = mismatches.iter().filter(representation).copied().collect();
     let following = match &range.ctx.job.spec.purpose {
         JobPurpose::Verify(options) => options.following.clone(),
         _ => None,
     };
     // Each row's state at the previous read. With CDC, the first read does not count, because the
     // target may have lagged.
-    let mut open: BTreeMap<u128, Option<u128>> = { suspects.iter() }
-        .filter(|suspect| !representation(suspect))
-        .map(|suspect| (suspect.key, following.is_none().then_some(suspect.state)))
+    let mut open: BTreeMap<u128, Option<u128>> = { mismatches.iter() }
+        .filter(|mismatch| !representation(mismatch))
+        .map(|mismatch| (mismatch.key, following.is_none().then_some(mismatch.state)))
         .collect();
     for round in 0..RECHECK_ROUNDS {
         if open.is_empty() {
@@ -135,8 +135,8 @@ async fn wait_for_catch_up(range: &RangeReader<'_>, job: &JobUid) -> Result<bool
     let target = range.ctx.target()?;
     let deadline = Instant::now() + Duration::from_millis(POSITION_WAIT_MS);
     while Instant::now() < deadline {
-        let mark = target.writable()?.follow_mark(job).await?;
-        if mark.is_some_and(|mark| mark.position.order >= end.order) {
+        let checkpoint = target.writable()?.follow_mark(job).await?;
+        if checkpoint.is_some_and(|checkpoint| checkpoint.position.order >= end.order) {
             return Ok(true);
         }
         sleep(Duration::from_millis(50)).await;

@@ -32,17 +32,17 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
         source.inspect(Role::Source, &ctx.job.spec),
         target_definitions(ctx)
     )?;
-    let mark = load_checkpoint(ctx).await?;
-    let (tables, apart) = (seen.tables.clone(), mark.apart.clone());
+    let checkpoint = load_checkpoint(ctx).await?;
+    let (tables, unreplicated) = (seen.tables.clone(), checkpoint.apart.clone());
     let (now, spec) = replan(ctx, seen)?;
-    let changed = changed_since(ctx, &now, &spec, mark).await?;
+    let changed = changed_since(ctx, &now, &spec, checkpoint).await?;
     let missing_keys = missing_keys::find_missing_keys(&now, is_same_dialect(plan), made, &changed);
     // Without CDC, column types were checked at the end of the copy. Missing tables and columns
     // take precedence and are reported together.
     let is_replayed = plan.follow != FollowMode::Off
         && schema_drift::changes_affecting_data(&changed, plan, &ctx.job.spec).is_empty();
     if is_replayed {
-        drift_detection::ensure_replicated_types(ctx, &tables, &apart)?;
+        drift_detection::ensure_replicated_types(ctx, &tables, &unreplicated)?;
     }
     // Read the write counters after the catalog, so that they reflect any DDL in between.
     let now = match &before {
@@ -55,7 +55,7 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
         BTreeSet::new()
     };
     let row_counts = if is_replayed {
-        count_rows(ctx, &unmoved, &apart).await?
+        count_rows(ctx, &unmoved, &unreplicated).await?
     } else {
         Vec::new()
     };
@@ -72,16 +72,17 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
 async fn count_rows(
     ctx: &TaskContext,
     tables: &BTreeSet<TableNo>,
-    apart: &UnreplicatedTables,
+    unreplicated: &UnreplicatedTables,
 ) -> Result<Vec<(TableNo, u64)>> {
     let mut counts = Vec::new();
     if ctx.job.spec.has_rows() {
         return Ok(counts);
     }
     let source = ctx.source()?;
-    let pace = UnitThrottle::without_pause_limit(ctx.shared.throttles.for_job(ctx.lease.job));
+    let unit_throttle =
+        UnitThrottle::without_pause_limit(ctx.shared.throttles.for_job(ctx.lease.job));
     for no in tables {
-        if apart.aside.contains_key(no) {
+        if unreplicated.aside.contains_key(no) {
             continue;
         }
         let request = ReadRequest::source(&ctx.table(*no)?, Vec::new(), Vec::new());
@@ -91,13 +92,14 @@ async fn count_rows(
             .timed(WaitOn::Source, source.count_rows(request))
             .await?;
         counts.extend(rows.map(|rows| (*no, rows)));
-        pace.wait(
-            &ctx.shared.lease_validity,
-            began.elapsed(),
-            &[MonitoredSide::Source],
-            (0, 0),
-        )
-        .await;
+        unit_throttle
+            .wait(
+                &ctx.shared.lease_validity,
+                began.elapsed(),
+                &[MonitoredSide::Source],
+                (0, 0),
+            )
+            .await;
     }
     Ok(counts)
 }
@@ -219,8 +221,8 @@ pub async fn load_checkpoint(ctx: &TaskContext) -> Result<Checkpoint> {
         return Ok(Checkpoint::default());
     }
     let target = ctx.target()?;
-    let mark = target.writable()?.follow_mark(&ctx.job.uid).await?;
-    Ok(mark.unwrap_or_default())
+    let checkpoint = target.writable()?.follow_mark(&ctx.job.uid).await?;
+    Ok(checkpoint.unwrap_or_default())
 }
 
 async fn changed_since(

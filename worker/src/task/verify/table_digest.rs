@@ -114,8 +114,8 @@ async fn compute_digest(
     let mut scan = if at_source {
         let transform = transforming_reader::compile_transform(ctx, table)?;
         // Filtered rows were already counted in the metrics during the copy.
-        let pace = Arc::clone(&ctx.throttle);
-        let left_out = move |(rows, bytes)| pace.record_filtered(rows, bytes);
+        let unit_throttle = Arc::clone(&ctx.throttle);
+        let left_out = move |(rows, bytes)| unit_throttle.record_filtered(rows, bytes);
         let opening = transforming_reader::read_for_copy(ctx, request, transform, left_out)?;
         RangeScan::open(ctx, MonitoredSide::Source, None, Box::pin(opening)).await?
     } else {

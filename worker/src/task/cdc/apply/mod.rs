@@ -469,7 +469,9 @@ impl<'a> ApplyBuffer<'a> {
                 self.checkpoints.pending.touched.insert(no);
                 self.checkpoints.pending.altered.insert(no, *table);
             }
-            SchemaChangeOutcome::Suspended(apart) => self.checkpoints.pending.apart.merge(&apart),
+            SchemaChangeOutcome::Suspended(unreplicated) => {
+                self.checkpoints.pending.apart.merge(&unreplicated)
+            }
         }
         self.checkpoints.commit(&mut self.session).await
     }

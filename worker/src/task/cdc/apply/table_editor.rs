@@ -46,8 +46,8 @@ impl TableEditor<'_, '_> {
     }
 
     /// Records the source tables that match the job's patterns but are not in its plan.
-    pub async fn record_new_tables(&mut self, newcomers: BTreeSet<String>) -> Result<()> {
-        self.checkpoints.pending.apart.newcomers = newcomers;
+    pub async fn record_new_tables(&mut self, new_table_names: BTreeSet<String>) -> Result<()> {
+        self.checkpoints.pending.apart.newcomers = new_table_names;
         if self.checkpoints.pending.apart == self.checkpoints.committed().apart {
             Ok(())
         } else {
@@ -60,13 +60,13 @@ impl TableEditor<'_, '_> {
     pub async fn record_definitions(
         &mut self,
         altered: BTreeMap<TableNo, TablePlan>,
-        apart: &UnreplicatedTables,
+        unreplicated: &UnreplicatedTables,
     ) -> Result<bool> {
-        if altered.is_empty() && apart.aside.is_empty() {
+        if altered.is_empty() && unreplicated.aside.is_empty() {
             return Ok(false);
         }
         self.checkpoints.pending.altered.extend(altered);
-        self.checkpoints.pending.apart.merge(apart);
+        self.checkpoints.pending.apart.merge(unreplicated);
         self.checkpoints.commit(self.session).await?;
         Ok(true)
     }
@@ -98,7 +98,7 @@ impl TableEditor<'_, '_> {
     pub async fn begin_swap(&mut self, joining: PendingSwap) -> Result<()> {
         for no in joining.tables.keys() {
             // Stop replicating to the old copy while the outcome of the swap is unknown.
-            let aside = TableSuspension {
+            let suspension = TableSuspension {
                 why: SWAP_REASON.to_owned(),
                 gone: false,
             };
@@ -107,7 +107,7 @@ impl TableEditor<'_, '_> {
                 .apart
                 .aside
                 .entry(*no)
-                .or_insert(aside);
+                .or_insert(suspension);
         }
         self.checkpoints.pending.joining = Some(Box::new(joining));
         self.checkpoints.commit(self.session).await
@@ -120,7 +120,7 @@ impl TableEditor<'_, '_> {
             .pending
             .apart
             .aside
-            .retain(|_, aside| aside.why != SWAP_REASON);
+            .retain(|_, suspension| suspension.why != SWAP_REASON);
         self.checkpoints.commit(self.session).await
     }
 

@@ -78,34 +78,34 @@ pub async fn resolve_schema_change(
     if drift.tables.is_empty() {
         return resolve_unplanned_table(ctx, buffer, drift, seen.tables);
     }
-    let concerned = current_definitions(buffer, drift, &seen.tables);
-    let absent = unlisted_tables(buffer, drift, &concerned, &seen.tables);
+    let affected = current_definitions(buffer, drift, &seen.tables);
+    let absent = unlisted_tables(buffer, drift, &affected, &seen.tables);
     for table in &absent {
         source.confirm_gone(table).await?;
     }
-    if let [(no, Some(present))] = concerned.as_slice()
+    if let [(no, Some(present))] = affected.as_slice()
         && let Some(settled) = try_adopt_definition(ctx, buffer, drift, *no, present).await?
     {
         return Ok(settled);
     }
     if spec.drift == DriftMode::Stop {
-        return Err(drift_error_with_remedies(ctx, buffer, drift, &concerned));
+        return Err(drift_error_with_remedies(ctx, buffer, drift, &affected));
     }
-    let aside = concerned.into_iter().map(|(no, present)| {
-        let aside = TableSuspension {
+    let suspension = affected.into_iter().map(|(no, present)| {
+        let suspension = TableSuspension {
             why: drift.statement.chars().take(STATEMENT_CHARS_MAX).collect(),
             gone: present.is_none(),
         };
-        (no, aside)
+        (no, suspension)
     });
     // Skip new tables that have already been renamed again.
-    let came = { drift.new.iter() }.filter(|name| is_listed(&seen.tables, name));
-    let apart = UnreplicatedTables {
-        aside: aside.collect(),
-        newcomers: came.cloned().collect(),
+    let created = { drift.new.iter() }.filter(|name| is_listed(&seen.tables, name));
+    let unreplicated = UnreplicatedTables {
+        aside: suspension.collect(),
+        newcomers: created.cloned().collect(),
     };
     tracing::info!(lease = %ctx.lease, table = %drift.name, statement = %drift.statement, "replication of the table is suspended after a schema change");
-    Ok(SchemaChangeOutcome::Suspended(apart))
+    Ok(SchemaChangeOutcome::Suspended(unreplicated))
 }
 
 /// Handles a logged table that is not in the plan. A new table that matches the job's patterns is
@@ -117,17 +117,17 @@ fn resolve_unplanned_table(
     tables: Vec<TableSchema>,
 ) -> Result<SchemaChangeOutcome> {
     let own = { tables.iter() }.filter(|table| table.member != Some(PartitionRole::Leaf));
-    let mut strangers: BTreeSet<String> = own.map(TableSchema::full_name).collect();
-    let newcomers = new_tables::find_new_tables(ctx, tables, &buffer.existing_plans())?;
+    let mut ignored_tables: BTreeSet<String> = own.map(TableSchema::full_name).collect();
+    let new_table_names = new_tables::find_new_tables(ctx, tables, &buffer.existing_plans())?;
     // The statement created the table, or the table is logged because a reload has started to copy
     // it.
-    let is_known = newcomers
+    let is_known = new_table_names
         .iter()
         .any(|name| matches_logged_name(&drift.name, name));
     if is_known || !drift.new.is_empty() {
         return Ok(SchemaChangeOutcome::Suspended(UnreplicatedTables {
             aside: BTreeMap::new(),
-            newcomers,
+            newcomers: new_table_names,
         }));
     }
     // An incremental backup would lack the rows that the table contained at that time.
@@ -135,9 +135,9 @@ fn resolve_unplanned_table(
         return Err(drift_error(ctx, drift, &drift.why));
     }
     tracing::info!(lease = %ctx.lease, table = %drift.name, "ignoring changes of a table that is not part of the job");
-    strangers.retain(|name| !newcomers.contains(name));
-    strangers.insert(drift.name.clone());
-    Ok(SchemaChangeOutcome::IgnoredTables(strangers))
+    ignored_tables.retain(|name| !new_table_names.contains(name));
+    ignored_tables.insert(drift.name.clone());
+    Ok(SchemaChangeOutcome::IgnoredTables(ignored_tables))
 }
 
 /// Returns the current source definition of each table that the statement affects, or `None` for a
@@ -152,8 +152,8 @@ fn current_definitions(
         let mut present = tables.iter();
         present.find(|table| table.full_name() == name).cloned()
     };
-    let concerned = drift.tables.iter();
-    concerned.map(|no| (*no, now(no))).collect()
+    let affected = drift.tables.iter();
+    affected.map(|no| (*no, now(no))).collect()
 }
 
 /// Returns the old and new names of affected tables that the source does not list. A renamed table
@@ -161,10 +161,10 @@ fn current_definitions(
 fn unlisted_tables(
     buffer: &ApplyBuffer<'_>,
     drift: &SchemaChangeEvent,
-    concerned: &[(TableNo, Option<TableSchema>)],
+    affected: &[(TableNo, Option<TableSchema>)],
     tables: &[TableSchema],
 ) -> Vec<TableRef> {
-    let gone = concerned.iter().filter(|(_, present)| present.is_none());
+    let gone = affected.iter().filter(|(_, present)| present.is_none());
     let gone = gone.filter_map(|(no, _)| buffer.plan(*no));
     let mut absent: Vec<TableRef> = gone.map(|plan| plan.source.place()).collect();
     if !absent.is_empty() {
@@ -196,7 +196,7 @@ async fn try_adopt_definition(
     no: TableNo,
     present: &TableSchema,
 ) -> Result<Option<SchemaChangeOutcome>> {
-    let by_itself = ctx.job.spec.drift == DriftMode::Apply;
+    let applies_drift = ctx.job.spec.drift == DriftMode::Apply;
     let Some(before) = buffer.plan(no).cloned() else {
         return Ok(None);
     };
@@ -225,7 +225,7 @@ async fn try_adopt_definition(
                 if is_done { altered(table) } else { Ok(None) }
             }
             // The target still has the dropped unique key and would reject rows.
-            _ if freed && by_itself => Ok(None),
+            _ if freed && applies_drift => Ok(None),
             // New indexes are created when the job ends.
             true => altered(indexes_and_constraints::with_keys(before, table)),
             // The difference comes from a later statement in the change log.
@@ -237,7 +237,7 @@ async fn try_adopt_definition(
     if buffer.copy_may_be_ahead(no) {
         return Ok(None);
     }
-    if by_itself {
+    if applies_drift {
         let is_plain =
             |added: &AddedColumn| is_plain_addition(&before.source, &table.source, added) && !freed;
         if !drift.added.as_ref().is_some_and(is_plain) || before.rule.is_some() {
@@ -322,21 +322,21 @@ fn drift_error_with_remedies(
     ctx: &TaskContext,
     buffer: &ApplyBuffer<'_>,
     drift: &SchemaChangeEvent,
-    concerned: &[(TableNo, Option<TableSchema>)],
+    affected: &[(TableNo, Option<TableSchema>)],
 ) -> Error {
-    if concerned.iter().any(|(_, present)| present.is_none()) {
+    if affected.iter().any(|(_, present)| present.is_none()) {
         // The table may have been renamed to one of the new tables.
-        let came = &buffer.checkpoint().apart.newcomers;
+        let created = &buffer.checkpoint().apart.newcomers;
         return build_drift_error(
             ctx,
             drift,
             "the table no longer exists on the source",
             schema_drift::RELOAD_DROPPED_HINT,
-            came,
+            created,
         );
     }
     let mut error = drift_error(ctx, drift, &drift.why);
-    if let [(no, Some(present))] = concerned
+    if let [(no, Some(present))] = affected
         && let Some(before) = buffer.plan(*no).filter(|_| !buffer.copy_may_be_ahead(*no))
         && replan_table(ctx, buffer, before, present)
             .is_ok_and(|now| is_detectable_on_target(ctx, before, &now))
@@ -354,13 +354,13 @@ pub fn drift_error(ctx: &TaskContext, drift: &SchemaChangeEvent, why: &str) -> E
 }
 
 /// Builds a schema change error that advises reloading the affected tables and the new tables in
-/// `came`. `then` describes the effect of that reload.
+/// `created`. `then` describes the effect of that reload.
 fn build_drift_error(
     ctx: &TaskContext,
     drift: &SchemaChangeEvent,
     why: &str,
     then: &str,
-    came: &BTreeSet<String>,
+    created: &BTreeSet<String>,
 ) -> Error {
     let SchemaChangeEvent {
         name, statement, ..
@@ -371,7 +371,7 @@ fn build_drift_error(
     );
     let mut error = Error::permanent(Code::SchemaDrift, what);
     let mut tables: Vec<&str> = name.split(", ").collect();
-    let more: Vec<&str> = { came.iter().map(String::as_str) }
+    let more: Vec<&str> = { created.iter().map(String::as_str) }
         .filter(|new| !tables.contains(new))
         .collect();
     tables.extend(more);

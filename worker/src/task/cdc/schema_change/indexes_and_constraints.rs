@@ -45,7 +45,7 @@ pub async fn sync_definitions(
     tables: &[TableSchema],
     may_copy: bool,
 ) -> Result<bool> {
-    let (mut altered, mut apart) = (BTreeMap::new(), UnreplicatedTables::default());
+    let (mut altered, mut unreplicated) = (BTreeMap::new(), UnreplicatedTables::default());
     let mut found = find_redefined_tables(ctx, buffer, tables);
     // Alter parents first: dropping a parent's index also drops those of its partitions.
     found.sort_by_key(|(_, before, _)| before.source.member == Some(PartitionRole::Leaf));
@@ -54,18 +54,22 @@ pub async fn sync_definitions(
             altered.insert(no, table);
         } else if may_copy {
             let why = REDEFINED_REASON.to_owned();
-            apart.aside.insert(no, TableSuspension { why, gone: false });
+            unreplicated
+                .aside
+                .insert(no, TableSuspension { why, gone: false });
         }
     }
     if may_copy {
         for no in reparented_tables(ctx.plan()?, buffer, tables) {
             let why = "its partition bounds or parent tables changed".to_owned();
-            apart.aside.insert(no, TableSuspension { why, gone: false });
+            unreplicated
+                .aside
+                .insert(no, TableSuspension { why, gone: false });
         }
     }
     buffer
         .table_editor()
-        .record_definitions(altered, &apart)
+        .record_definitions(altered, &unreplicated)
         .await
 }
 
@@ -209,10 +213,10 @@ pub fn replan_table(
     let others = buffer.plans();
     // Omit foreign keys to dropped tables, as a reload does. Otherwise the table would differ again
     // after every reload.
-    let apart = &buffer.checkpoint().apart;
+    let unreplicated = &buffer.checkpoint().apart;
     let is_there = |(no, other): &(TableNo, &TablePlan)| {
-        let is_gone = apart.aside.get(no).is_some_and(|aside| aside.gone);
-        !is_gone || apart.newcomers.contains(&other.source.full_name())
+        let is_gone = unreplicated.aside.get(no).is_some_and(|aside| aside.gone);
+        !is_gone || unreplicated.newcomers.contains(&other.source.full_name())
     };
     let there = (0u32..).map(TableNo).zip(&others).filter(is_there);
     let names: Vec<String> = there.map(|(_, other)| other.source.name.clone()).collect();

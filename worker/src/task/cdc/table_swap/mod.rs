@@ -68,8 +68,8 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
     // The list is empty if an earlier attempt completed the swap but its result was lost.
     if !joining.tables.is_empty() {
         fault_injection::point(Fault::JoinBeforeExchange).await?;
-        let exchanges = build_swaps(&job, &joining, &buffer.suspended_targets())?;
-        if let Err(error) = buffer.table_editor().swap(&exchanges).await {
+        let swaps = build_swaps(&job, &joining, &buffer.suspended_targets())?;
+        if let Err(error) = buffer.table_editor().swap(&swaps).await {
             // After a permanent error no table was changed, so cancel the swap.
             if error.class == ErrorClass::Permanent {
                 drop(buffer);
@@ -169,7 +169,7 @@ async fn catch_up_staging(
         false,
     );
     match replaying.await? {
-        TaskResult::Followed(mark) => Ok(mark.position),
+        TaskResult::Followed(checkpoint) => Ok(checkpoint.position),
         other => {
             let what =
                 format!("CDC for the staging tables returned an unexpected result: {other:?}");
@@ -204,9 +204,9 @@ fn build_swaps(
     let aside = connector::staging_plan(reload_plan(job)?, reload);
     let pair = |table: &TablePlan| {
         let name = table.source.full_name();
-        let beside = { aside.tables.iter() }.find(|beside| beside.source.full_name() == name);
+        let staging = { aside.tables.iter() }.find(|staging| staging.source.full_name() == name);
         Some(TableSwap {
-            beside: beside?.clone(),
+            beside: staging?.clone(),
             table: table.clone(),
             left: Arc::clone(left),
         })

@@ -69,7 +69,8 @@ async fn count(ctx: &TaskContext, check_schema: bool) -> Result<SnapshotResult> 
     let snapshot = ctx.shared.snapshots.for_job(ctx.lease.job)?;
     let mut tables = Vec::new();
     // A task that is released at each throttle pause would start over and might never finish.
-    let pace = UnitThrottle::without_pause_limit(ctx.shared.throttles.for_job(ctx.lease.job));
+    let unit_throttle =
+        UnitThrottle::without_pause_limit(ctx.shared.throttles.for_job(ctx.lease.job));
     let chunks = ctx.plan()?.tables.chunks(TABLES_PER_COUNT_MAX);
     let chunks: Vec<&[TablePlan]> = chunks.flat_map(|chunk| chunk.chunk_by(are_small)).collect();
     for chunk in chunks {
@@ -84,13 +85,14 @@ async fn count(ctx: &TaskContext, check_schema: bool) -> Result<SnapshotResult> 
             Ok(counts) => tables.extend(counts),
             Err(error) => return Err(drift_detection::explain_snapshot_error(ctx, error).await),
         }
-        pace.wait(
-            &ctx.shared.lease_validity,
-            began.elapsed(),
-            &[MonitoredSide::Source],
-            (0, 0),
-        )
-        .await;
+        unit_throttle
+            .wait(
+                &ctx.shared.lease_validity,
+                began.elapsed(),
+                &[MonitoredSide::Source],
+                (0, 0),
+            )
+            .await;
     }
     Ok(SnapshotResult::Counted(SnapshotRowCounts {
         tables,
@@ -167,8 +169,8 @@ async fn probe(
     schema_as_planned: bool,
 ) -> Result<SourceActivity> {
     let source = ctx.source()?;
-    let (mark, since) = (source.mark().await?, Instant::now());
-    let is_unchanged = snapshot.is_some() && mark.as_ref() == snapshot;
+    let (marker, since) = (source.mark().await?, Instant::now());
+    let is_unchanged = snapshot.is_some() && marker.as_ref() == snapshot;
     if !is_unchanged || !schema_as_planned {
         // Reads use the current definition of a table, not that of the snapshot.
         let tables = source.inspect(Role::Source, &ctx.job.spec).await?.tables;
@@ -179,12 +181,12 @@ async fn probe(
         return Ok(SourceActivity::Unchanged);
     }
     let Some(watch) = watch_ms
-        .filter(|_| mark.is_some())
+        .filter(|_| marker.is_some())
         .map(Duration::from_millis)
     else {
         return Ok(SourceActivity::Unknown);
     };
-    while source.mark().await? == mark {
+    while source.mark().await? == marker {
         let Some(left) = watch.checked_sub(since.elapsed()) else {
             return Ok(SourceActivity::Idle);
         };

@@ -39,11 +39,11 @@ async fn take_any(ctx: &TaskContext, asked: &OpenSnapshotRequest) -> Result<Snap
         let was_idle = before.is_some() && before == earlier;
         if was_idle || attempt == 0 {
             let snapshot = source.snapshot(&request).await?;
-            let mark = marker_if_unchanged(&*source, &before).await;
+            let marker = marker_if_unchanged(&*source, &before).await;
             // An exported snapshot's marker is exact.
-            let mark = mark.filter(|_| was_idle || snapshot.export().is_some());
-            if mark.is_some() || snapshot.is_synchronized() {
-                return Ok((snapshot, mark));
+            let marker = marker.filter(|_| was_idle || snapshot.export().is_some());
+            if marker.is_some() || snapshot.is_synchronized() {
+                return Ok((snapshot, marker));
             }
         }
         earlier = before;
@@ -130,11 +130,11 @@ fn request(ctx: &TaskContext, asked: &OpenSnapshotRequest) -> Result<SnapshotReq
     })
 }
 
-fn register_snapshot(ctx: &TaskContext, (snapshot, mark): SnapshotWithMarker) -> SnapshotResult {
+fn register_snapshot(ctx: &TaskContext, (snapshot, marker): SnapshotWithMarker) -> SnapshotResult {
     let opened = OpenedSnapshot {
         sessions: snapshot.sessions(),
         export: snapshot.export(),
-        mark,
+        mark: marker,
     };
     tracing::info!(job = %ctx.lease.job, sessions = opened.sessions, "source snapshot opened");
     ctx.shared.snapshots.insert(ctx.lease, snapshot);

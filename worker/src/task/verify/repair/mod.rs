@@ -33,17 +33,17 @@ pub async fn run(
     let no = find_table_number(ctx, &spec.table)?;
     let range = RangeReader::new(ctx, ctx.table(no)?, spec.columns, spec.ranges, None)?;
     let mut repaired = RepairResult::default();
-    let mut told = Vec::new();
+    let mut listed = Vec::new();
     let mut work: Option<RepairWriter<'_, '_>> = None;
     let mut comparison = RangeComparer::begin(&range).await?;
-    while let Some(suspects) = comparison.next().await? {
-        let wanted: Vec<RowMismatch> = { suspects.iter() }
-            .filter(|suspect| should_repair(suspect, options, &spec.keys))
+    while let Some(mismatches) = comparison.next().await? {
+        let wanted: Vec<RowMismatch> = { mismatches.iter() }
+            .filter(|mismatch| should_repair(mismatch, options, &spec.keys))
             .copied()
             .collect();
         count_repairs(&mut repaired, &wanted);
-        let room = DIFFERENCES_PER_RANGE - told.len();
-        told.extend(suspects.into_iter().take(room));
+        let remaining = DIFFERENCES_PER_RANGE - listed.len();
+        listed.extend(mismatches.into_iter().take(remaining));
         if options.dry_run || wanted.is_empty() {
             continue;
         }
@@ -59,7 +59,7 @@ pub async fn run(
         range_comparison::compare_range(&range).await?
     } else {
         RangeResult {
-            listed: range_comparison::describe_differences(&range, &told).await?,
+            listed: range_comparison::describe_differences(&range, &listed).await?,
             ..comparison.summary
         }
     };
@@ -67,11 +67,11 @@ pub async fn run(
 }
 
 fn count_repairs(repaired: &mut RepairResult, wanted: &[RowMismatch]) {
-    for suspect in wanted {
-        match suspect.class {
-            DifferenceKind::Missing => repaired.inserted += suspect.copies,
-            DifferenceKind::Different => repaired.updated += suspect.copies,
-            DifferenceKind::Extra => repaired.deleted += suspect.copies,
+    for mismatch in wanted {
+        match mismatch.class {
+            DifferenceKind::Missing => repaired.inserted += mismatch.copies,
+            DifferenceKind::Different => repaired.updated += mismatch.copies,
+            DifferenceKind::Extra => repaired.deleted += mismatch.copies,
             DifferenceKind::Representation | DifferenceKind::InFlight => {}
         }
     }
@@ -86,22 +86,22 @@ fn find_table_number(ctx: &TaskContext, name: &str) -> Result<TableNo> {
     })
 }
 
-fn should_repair(suspect: &RowMismatch, options: &RepairOptions, keys: &[String]) -> bool {
-    let class = match suspect.class {
+fn should_repair(mismatch: &RowMismatch, options: &RepairOptions, keys: &[String]) -> bool {
+    let class = match mismatch.class {
         DifferenceKind::Missing | DifferenceKind::Extra | DifferenceKind::Different => {
-            suspect.class
+            mismatch.class
         }
         DifferenceKind::Representation | DifferenceKind::InFlight => return false,
     };
     let by_class = options.only.is_empty() || options.only.contains(&class);
-    by_class && (keys.is_empty() || keys.contains(&format!("{:032x}", suspect.key)))
+    by_class && (keys.is_empty() || keys.contains(&format!("{:032x}", mismatch.key)))
 }
 
 async fn repair_chunk(work: &mut RepairWriter<'_, '_>, wanted: &[RowMismatch]) -> Result<()> {
     let these = |classes: &'static [DifferenceKind]| {
         wanted
             .iter()
-            .filter(move |suspect| classes.contains(&suspect.class))
+            .filter(move |mismatch| classes.contains(&mismatch.class))
     };
     let go = these(&[DifferenceKind::Extra, DifferenceKind::Different]);
     work.run(RepairOperation::Delete, go).await?;

@@ -78,11 +78,11 @@ impl<'a, 'b> RepairWriter<'a, 'b> {
     pub async fn run(
         &mut self,
         kind: RepairOperation,
-        suspects: impl Iterator<Item = &RowMismatch>,
+        mismatches: impl Iterator<Item = &RowMismatch>,
     ) -> Result<()> {
         let mut wanted: BTreeMap<u128, u64> = BTreeMap::new();
-        for suspect in suspects {
-            *wanted.entry(suspect.key).or_default() += suspect.copies;
+        for mismatch in mismatches {
+            *wanted.entry(mismatch.key).or_default() += mismatch.copies;
         }
         while !wanted.is_empty() {
             let found = read_wanted_rows(self.range, kind, &mut wanted).await?;

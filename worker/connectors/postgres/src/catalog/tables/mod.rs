@@ -144,7 +144,7 @@ fn migration_notes(
         notes.extend(
             relations
                 .iter()
-                .filter_map(|heir| inheritance_note(heir, names)),
+                .filter_map(|child| inheritance_note(child, names)),
         );
         notes.extend(
             relations
@@ -158,7 +158,7 @@ fn migration_notes(
         notes.extend(
             relations
                 .iter()
-                .filter_map(|heir| column_order_note(heir, columns)),
+                .filter_map(|child| column_order_note(child, columns)),
         );
     }
     notes
@@ -176,15 +176,15 @@ pub async fn read_money_scale(session: &mut PgSession) -> Result<u8> {
 
 /// Returns a note for a child table: other engines have no inheritance, so queries on its parents
 /// will not include its rows.
-fn inheritance_note(heir: &RelationRow, names: &BTreeMap<u32, String>) -> Option<String> {
-    let parents = heir.parents.iter().filter_map(|oid| names.get(oid));
+fn inheritance_note(child: &RelationRow, names: &BTreeMap<u32, String>) -> Option<String> {
+    let parents = child.parents.iter().filter_map(|oid| names.get(oid));
     let parents: Vec<&str> = parents.map(String::as_str).collect();
-    let inherits = !heir.partition && !parents.is_empty();
+    let inherits = !child.partition && !parents.is_empty();
     inherits.then(|| {
         format!(
             "table {} inherits from {}: inheritance is not migrated to another engine, so \
              each target table contains only its own rows",
-            heir.sql,
+            child.sql,
             parents.join(", ")
         )
     })
@@ -193,10 +193,10 @@ fn inheritance_note(heir: &RelationRow, names: &BTreeMap<u32, String>) -> Option
 /// Returns a note if a child table's column order cannot be reproduced. A column added later to a
 /// parent comes last in existing children, but CREATE TABLE puts inherited columns first.
 fn column_order_note(
-    heir: &RelationRow,
+    child: &RelationRow,
     columns: &BTreeMap<u32, Vec<ColumnRow>>,
 ) -> Option<String> {
-    if heir.partition || heir.parents.is_empty() {
+    if child.partition || child.parents.is_empty() {
         return None;
     }
     let of = |oid: &u32| {
@@ -207,14 +207,14 @@ fn column_order_note(
             .map(|column| &column.name)
     };
     let mut seen = BTreeSet::new();
-    let made = heir.parents.iter().chain([&heir.oid]).flat_map(of);
+    let made = child.parents.iter().chain([&child.oid]).flat_map(of);
     made.filter(|name| seen.insert(*name))
-        .ne(of(&heir.oid))
+        .ne(of(&child.oid))
         .then(|| {
             format!(
                 "table {} has a different column order on the target, with inherited columns \
              first: this affects SELECT * and INSERT without a column list",
-                heir.sql
+                child.sql
             )
         })
 }
