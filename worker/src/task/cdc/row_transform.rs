@@ -12,7 +12,7 @@ use common::cdc::net_changes::{NetChangeBuilder, OwnedRow, iter_changes};
 use common::cdc::{ChangeBatch, ChangeCounts, ChangeOp};
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
-use common::schema::{Engine, TableSchema};
+use common::schema::TableSchema;
 use common::transform::Transform;
 use connector_base::{Error, Result};
 
@@ -219,7 +219,7 @@ pub type ReplicatedTables = BTreeMap<TableNo, ReplicatedTable>;
 
 /// Returns the statement that makes PostgreSQL log the full rows of `table`.
 fn replica_identity_full_sql(table: &TableSchema) -> String {
-    let quote = |name: &String| Engine::Postgres.facts().lexis.quoted(name);
+    let quote = |name: &String| format!("\"{}\"", name.replace('"', "\"\""));
     let parts: Vec<String> = table
         .schema
         .iter()

@@ -24,14 +24,14 @@ use crate::runtime::unit_context::TaskContext;
 pub async fn run(
     ctx: &TaskContext,
     spec: Option<PartitionSpec>,
-    unit_throttle: Option<u64>,
+    rows_per_second: Option<u64>,
 ) -> Result<TaskResult> {
     let Some(spec) = spec else {
         let what = "the range comparison task has no key range";
         return Err(Error::permanent(Code::Internal, what));
     };
     let table = ctx.table(spec.table)?;
-    let range = RangeReader::new(ctx, table, spec.columns, spec.ranges, unit_throttle)?;
+    let range = RangeReader::new(ctx, table, spec.columns, spec.ranges, rows_per_second)?;
     let examined = compare_range(&range).await?;
     Ok(TaskResult::Examined(Box::new(examined)))
 }

@@ -43,7 +43,7 @@ impl<'a> RangeReader<'a> {
         table: TablePlan,
         columns: Vec<String>,
         ranges: Vec<KeyRange>,
-        unit_throttle: Option<u64>,
+        rows_per_second: Option<u64>,
     ) -> Result<RangeReader<'a>> {
         let key = table.change_key();
         Ok(RangeReader {
@@ -52,7 +52,7 @@ impl<'a> RangeReader<'a> {
             columns,
             ranges,
             key,
-            rows_per_second: unit_throttle,
+            rows_per_second,
         })
     }
 

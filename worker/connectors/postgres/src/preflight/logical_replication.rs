@@ -146,21 +146,6 @@ async fn check_retention(ask: &mut PostgresChecker<'_>) -> Result<Check> {
         fixes.push(drop_slot_remedy(slot, &ask.request.spec.source.url));
     }
 
-    /// Returns the command that drops an inactive replication slot.
-    fn drop_slot_remedy(slot: &str, source_url: &str) -> String {
-        if slot.starts_with("sterna_") {
-            format!(
-                "sterna operator slot drop {} {slot}  # only if no job or incremental backup \
-             will resume from this slot",
-                common::base::shell_quoting::shell_quoted(source_url)
-            )
-        } else {
-            format!(
-                "SELECT pg_drop_replication_slot({})",
-                quote_literal(slot).trim_start()
-            )
-        }
-    }
     if !idle.is_empty() {
         means.push(
             "an inactive replication slot retains WAL and can fill the source's disk; drop it \
@@ -208,6 +193,22 @@ async fn check_retention(ask: &mut PostgresChecker<'_>) -> Result<Check> {
         .warning(name, Code::LogLost, format_name_list(&found))
         .means(means.join("; "));
     Ok(with_fixes(check, fixes))
+}
+
+/// Returns the command that drops an inactive replication slot.
+fn drop_slot_remedy(slot: &str, source_url: &str) -> String {
+    if slot.starts_with("sterna_") {
+        format!(
+            "sterna operator slot drop {} {slot}  # only if no job or incremental backup \
+             will resume from this slot",
+            common::base::shell_quoting::shell_quoted(source_url)
+        )
+    } else {
+        format!(
+            "SELECT pg_drop_replication_slot({})",
+            quote_literal(slot).trim_start()
+        )
+    }
 }
 
 async fn check_privileges(ask: &mut PostgresChecker<'_>) -> Result<Check> {

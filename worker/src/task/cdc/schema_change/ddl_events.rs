@@ -91,7 +91,7 @@ pub async fn resolve_schema_change(
     if spec.drift == DriftMode::Stop {
         return Err(drift_error_with_remedies(ctx, buffer, drift, &affected));
     }
-    let suspension = affected.into_iter().map(|(no, present)| {
+    let suspensions = affected.into_iter().map(|(no, present)| {
         let suspension = TableSuspension {
             why: drift.statement.chars().take(STATEMENT_CHARS_MAX).collect(),
             gone: present.is_none(),
@@ -101,7 +101,7 @@ pub async fn resolve_schema_change(
     // Skip new tables that have already been renamed again.
     let created = { drift.new.iter() }.filter(|name| is_listed(&seen.tables, name));
     let unreplicated = UnreplicatedTables {
-        aside: suspension.collect(),
+        aside: suspensions.collect(),
         newcomers: created.cloned().collect(),
     };
     tracing::info!(lease = %ctx.lease, table = %drift.name, statement = %drift.statement, "replication of the table is suspended after a schema change");
