@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use common::archive::ABANDONED_TEXT;
 
+use super::help_text::heading;
 use super::job_args::CloneArgs;
 use super::parse_duration;
 use super::verify_args::parse_percent;
@@ -158,25 +159,32 @@ pub struct PruneArgs {
     pub archive: String,
     /// Keep the newest N backups
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    #[arg(help_heading = heading::RETENTION)]
     pub keep_last: u32,
     /// Keep one backup for each of the last N hours that have a backup
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    #[arg(help_heading = heading::RETENTION)]
     pub keep_hourly: u32,
     /// Keep one backup for each of the last N days that have a backup
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    #[arg(help_heading = heading::RETENTION)]
     pub keep_daily: u32,
     /// Keep one backup for each of the last N weeks that have a backup; weeks start on Monday
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    #[arg(help_heading = heading::RETENTION)]
     pub keep_weekly: u32,
     /// Keep one backup for each of the last N months that have a backup
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    #[arg(help_heading = heading::RETENTION)]
     pub keep_monthly: u32,
     /// Keep one backup for each of the last N years that have a backup
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    #[arg(help_heading = heading::RETENTION)]
     pub keep_yearly: u32,
     /// Keep all backups taken within this time of the newest one, such as 30d or 6months (6m is 6
     /// minutes)
     #[arg(long, value_name = "DURATION", value_parser = parse_keep_within)]
+    #[arg(help_heading = heading::RETENTION)]
     pub keep_within: Option<KeepWithin>,
     /// Verify the checksums of every kept backup before removing any
     #[arg(long)]

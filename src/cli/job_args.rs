@@ -7,6 +7,8 @@ use clap::{Args, ValueEnum};
 use common::plan::data_loss::LossAcceptance;
 use common::spec::transform_rules::TypeCast;
 
+use super::help_text::heading;
+
 /// Options that define a migration, given with two URLs or with a job file.
 #[derive(Clone, Debug, Args)]
 pub struct JobArgs {
@@ -22,88 +24,100 @@ pub struct JobArgs {
     pub file: Option<PathBuf>,
     /// Include only tables that match this pattern (may be repeated)
     #[arg(short = 't', long = "table", value_name = "GLOB")]
+    #[arg(help_heading = heading::SELECTION)]
     pub tables: Vec<String>,
     /// Exclude tables that match this pattern, or other objects by kind and name, such as 'view
     /// old_*' (may be repeated)
     #[arg(short = 'x', long = "exclude", value_name = "GLOB")]
+    #[arg(help_heading = heading::SELECTION)]
     pub exclude: Vec<String>,
     /// Accept a lossy conversion for matching columns, such as zero-date:orders.placed or
     /// 'nul-in-text:*' (may be repeated); `sterna explain` lists the codes
     #[arg(long, value_name = "CODE:TABLE.COLUMN")]
+    #[arg(help_heading = heading::MAPPING)]
     pub accept: Vec<LossAcceptance>,
     /// Map a source column type to a target type, such as 'tinyint(1)=boolean' (may be repeated)
     #[arg(long = "cast", value_name = "FROM=TO")]
+    #[arg(help_heading = heading::MAPPING)]
     pub casts: Vec<TypeCast>,
     /// Rename a source schema (in MySQL, a database) on the target (may be repeated)
     #[arg(long = "map-schema", value_name = "FROM=TO", value_parser = parse_schema_mapping)]
+    #[arg(help_heading = heading::MAPPING)]
     pub schemas: Vec<(String, String)>,
     /// Also copy PostgreSQL large objects
-    #[arg(long)]
+    #[arg(long, help_heading = heading::SELECTION)]
     pub large_objects: bool,
     /// Also copy the accounts that have privileges on the source database, with their passwords and
     /// privileges (same engine only)
-    #[arg(long)]
+    #[arg(long, help_heading = heading::SELECTION)]
     pub grants: bool,
     /// Choose how to handle tables that already exist on the target [default: require-empty]
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, help_heading = heading::TARGET)]
     pub target_mode: Option<TargetModeArg>,
-    /// Allow recreate and truncate on a target that a cutover made the active side; rows written there
-    /// since the cutover are lost
-    #[arg(long)]
+    /// Allow recreate and truncate on a target that a cutover made the active side; rows written
+    /// there since the cutover are lost
+    #[arg(long, help_heading = heading::TARGET)]
     pub overwrite_active_target: bool,
     /// Choose how the copy is verified [default: full]
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, help_heading = heading::CONSISTENCY)]
     pub verify: Option<VerifyModeArg>,
     /// Allow writes to the source during the copy, even though the copy may then be inconsistent
-    #[arg(long)]
+    #[arg(long, help_heading = heading::CONSISTENCY)]
     pub allow_changing_source: bool,
     /// After the initial copy, replicate changes continuously (CDC) until the job is completed
-    #[arg(long)]
+    #[arg(long, help_heading = heading::CDC)]
     pub follow: bool,
     /// Do not replay changes made during the copy, even if the binlog or WAL is available; the
     /// source must not be written to
     #[arg(long, conflicts_with = "follow")]
+    #[arg(help_heading = heading::CONSISTENCY)]
     pub no_replay: bool,
     /// Read one consistent snapshot even if the binlog or WAL could be replayed
     #[arg(long, conflicts_with_all = ["follow", "no_replay", "allow_changing_source"])]
+    #[arg(help_heading = heading::CONSISTENCY)]
     pub snapshot: bool,
-    /// Allow blocking writes on a MySQL or MariaDB source for up to two seconds, so that several sessions can read
-    /// its snapshot
-    #[arg(long)]
+    /// Allow blocking writes on a MySQL or MariaDB source for up to two seconds, so that several
+    /// sessions can read its snapshot
+    #[arg(long, help_heading = heading::CONSISTENCY)]
     pub snapshot_lock: bool,
     /// Choose how to handle schema changes on the source during CDC [default: stop]
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, help_heading = heading::CDC)]
     pub drift: Option<DriftArg>,
     /// Choose what happens to a target table when its source table is dropped during CDC [default:
     /// keep]
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, help_heading = heading::CDC)]
     pub dropped: Option<DroppedArg>,
     /// Set REPLICA IDENTITY FULL on PostgreSQL tables without a primary key while the job needs
     /// their changes, and restore the previous setting afterwards
-    #[arg(long)]
+    #[arg(long, help_heading = heading::CDC)]
     pub set_replica_identity: bool,
     /// Set the size of a partition, the unit in which rows are committed and retried [default:
     /// 64MiB]
     #[arg(long, value_name = "SIZE")]
     #[arg(value_parser = common::base::byte_size::parse_bytes)]
+    #[arg(help_heading = heading::PERFORMANCE)]
     pub partition_size: Option<u64>,
     /// Limit concurrent work on the source to N connections [default: the number of worker slots]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(2..))]
+    #[arg(help_heading = heading::PERFORMANCE)]
     pub max_source_connections: Option<u32>,
     /// Limit concurrent work on the target to N connections [default: the number of worker slots]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(2..))]
+    #[arg(help_heading = heading::PERFORMANCE)]
     pub max_target_connections: Option<u32>,
     /// Set a job-file key, such as throttle.max_rate.rows=50k/s (may be repeated)
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
     /// Disable automatic throttling, even if the job slows other queries on the source
-    #[arg(long)]
+    #[arg(long, help_heading = heading::PERFORMANCE)]
     pub no_governor: bool,
     /// Run this many workers in this process
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
+    #[arg(help_heading = heading::PERFORMANCE)]
     pub workers: u32,
     /// Process up to this many partitions or key ranges concurrently in each worker
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=256))]
+    #[arg(help_heading = heading::PERFORMANCE)]
     pub slots: u32,
 }
 
@@ -139,9 +153,10 @@ pub struct CloneArgs {
     /// Store the job's progress in this directory [default: one directory per source and target
     /// under $XDG_STATE_HOME/sterna]
     #[arg(long, value_name = "DIR")]
+    #[arg(help_heading = heading::CONTROL)]
     pub state_dir: Option<PathBuf>,
     /// Finish a --follow job: apply the changes logged so far and verify the target
-    #[arg(long)]
+    #[arg(long, help_heading = heading::CDC)]
     pub complete: bool,
     /// Copy the matching tables again when resuming a CDC job; this also resumes a job that failed
     /// because of them
@@ -151,17 +166,21 @@ pub struct CloneArgs {
         value_delimiter = ',',
         conflicts_with = "cancel"
     )]
+    #[arg(help_heading = heading::CDC)]
     pub reload: Vec<String>,
     /// Cancel the stopped or failed job for this source and target: resolve its open transactions
     /// and remove its replication slot or triggers, keeping committed rows
     #[arg(long, conflicts_with = "complete")]
+    #[arg(help_heading = heading::CONTROL)]
     pub cancel: bool,
     /// Skip the confirmation prompt before target tables are dropped or truncated, which is shown
     /// only on a terminal
     #[arg(short, long)]
+    #[arg(help_heading = heading::TARGET)]
     pub yes: bool,
     /// Choose how progress is shown on stderr
     #[arg(long, value_enum, default_value_t = ProgressMode::Auto)]
+    #[arg(help_heading = heading::CONTROL)]
     pub progress: ProgressMode,
 }
 
@@ -272,6 +291,7 @@ pub enum ProgressMode {
     Plain,
     /// Print a JSON object every second
     Json,
+    /// Show no progress
     None,
 }
 

@@ -35,6 +35,7 @@ pub use self::verify_args::{CheckArgs, RepairArgs, VerifyArgs};
 #[derive(Debug, Parser)]
 #[command(name = "sterna", version, after_help = EXAMPLES, propagate_version = true)]
 #[command(arg_required_else_help = true, subcommand_required = true)]
+#[command(help_template = help_text::root_template())]
 pub struct Cli {
     #[command(flatten)]
     pub global: GlobalArgs,
@@ -152,11 +153,13 @@ pub enum Command {
     Explain(ExplainArgs),
     /// Print a shell completion script
     Completions {
+        /// Shell to generate the script for
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
     /// Print the man page, or write the man pages of all commands to a directory
     Man {
+        /// Directory for the man pages [default: print the main page on stdout]
         #[arg(value_name = "DIR")]
         dir: Option<PathBuf>,
     },
@@ -350,7 +353,8 @@ Example:
 pub struct WaitArgs {
     #[command(flatten)]
     pub job: JobArg,
-    #[arg(long = "for", value_name = "PHASE", default_value = "Completed", help = phase_names())]
+    #[arg(long = "for", value_name = "PHASE", default_value = "Completed")]
+    #[arg(help = format!("Wait for this phase: {}", phase_names()))]
     #[arg(value_parser = parse_phase)]
     pub phase: Phase,
     /// Stop waiting after this long, such as 90s, 10m or 2h
@@ -415,7 +419,10 @@ pub enum RaftCommand {
         learner: bool,
     },
     /// Remove a coordinator from the cluster
-    RemovePeer { name: String },
+    RemovePeer {
+        /// Name of the coordinator, as shown by `sterna operator raft list-peers`
+        name: String,
+    },
     /// Transfer leadership to another coordinator
     TransferLeader {
         /// Make this coordinator the leader [default: the most up-to-date voter]
@@ -435,9 +442,15 @@ pub enum NodeCommand {
     /// List the workers
     List,
     /// Stop assigning new work to a worker
-    Drain { worker: String },
+    Drain {
+        /// Name of the worker, as shown by `sterna node list`
+        worker: String,
+    },
     /// Resume assigning work to a drained worker
-    Undrain { worker: String },
+    Undrain {
+        /// Name of the worker, as shown by `sterna node list`
+        worker: String,
+    },
 }
 
 #[derive(Clone, Debug, Args)]
@@ -494,6 +507,22 @@ mod tests {
             .collect();
         for code in common::base::error_code::Code::ALL {
             assert!(listed.contains(&code.exit()), "{code} {}", code.exit());
+        }
+    }
+
+    #[test]
+    fn every_visible_argument_has_help() {
+        let mut commands = vec![Cli::command()];
+        while let Some(command) = commands.pop() {
+            for arg in command.get_arguments() {
+                assert!(arg.get_help().is_some(), "{command}: {}", arg.get_id());
+            }
+            commands.extend(
+                command
+                    .get_subcommands()
+                    .filter(|inner| !inner.is_hide_set())
+                    .cloned(),
+            );
         }
     }
 }

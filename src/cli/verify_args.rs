@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use super::help_text::heading;
 use super::job_args::{JobArgs, ProgressMode};
 use super::parse_duration;
 
@@ -61,15 +62,18 @@ pub struct VerifyArgs {
     pub of: Option<String>,
     /// Compare only these columns and the key columns (may be repeated)
     #[arg(long = "columns", value_name = "TABLE.COLUMN", value_parser = parse_column)]
+    #[arg(help_heading = heading::SELECTION)]
     pub columns: Vec<String>,
     /// Compare only this percentage of each table's key ranges, such as 5%
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
+    #[arg(help_heading = heading::SELECTION)]
     pub sample: Option<u32>,
     /// Compute checksums on the servers and transfer rows only where they differ (same engine only)
-    #[arg(long)]
+    #[arg(long, help_heading = heading::PERFORMANCE)]
     pub fast: bool,
     /// Limit the rows read per second from source and target combined, such as 200k
     #[arg(long, value_name = "ROWS", value_parser = parse_rate)]
+    #[arg(help_heading = heading::PERFORMANCE)]
     pub rate: Option<u64>,
     /// Write a repair plan for `sterna repair` to this file
     #[arg(long, value_name = "FILE")]
@@ -79,11 +83,15 @@ pub struct VerifyArgs {
     pub html: Option<PathBuf>,
     /// Store progress in this directory, from which the same command resumes
     #[arg(long, value_name = "DIR", env = "STERNA_STATE_DIR")]
+    #[arg(help_heading = heading::CONTROL)]
     pub state_dir: Option<PathBuf>,
+    /// Choose how progress is shown on stderr
     #[arg(long, value_enum, default_value_t = ProgressMode::Auto)]
+    #[arg(help_heading = heading::CONTROL)]
     pub progress: ProgressMode,
     /// Stop waiting for the cluster after this long (with -j)
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
+    #[arg(help_heading = heading::CONTROL)]
     pub timeout: Duration,
 }
 
@@ -109,13 +117,19 @@ pub struct RepairArgs {
     pub only: Vec<String>,
     /// Run this many workers in this process
     #[arg(long, default_value_t = 1)]
+    #[arg(help_heading = heading::PERFORMANCE)]
     pub workers: u32,
+    /// Repair up to this many key ranges concurrently in each worker
     #[arg(long, default_value_t = 4)]
+    #[arg(help_heading = heading::PERFORMANCE)]
     pub slots: u32,
     /// Store progress in this directory, from which the same command resumes
     #[arg(long, value_name = "DIR", env = "STERNA_STATE_DIR")]
+    #[arg(help_heading = heading::CONTROL)]
     pub state_dir: Option<PathBuf>,
+    /// Choose how progress is shown on stderr
     #[arg(long, value_enum, default_value_t = ProgressMode::Auto)]
+    #[arg(help_heading = heading::CONTROL)]
     pub progress: ProgressMode,
 }
 
