@@ -525,4 +525,13 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn repair_needs_at_least_one_worker_and_slot() {
+        for option in ["--workers", "--slots"] {
+            let parse =
+                |count| Cli::try_parse_from(["sterna", "repair", "--plan=p", option, count]);
+            assert!(parse("0").is_err() && parse("1").is_ok(), "{option}");
+        }
+    }
 }

@@ -116,11 +116,11 @@ pub struct RepairArgs {
     #[arg(long, value_name = "CLASS", value_parser = ["missing", "extra", "different"])]
     pub only: Vec<String>,
     /// Run this many workers in this process
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(help_heading = heading::PERFORMANCE)]
     pub workers: u32,
     /// Repair up to this many key ranges concurrently in each worker
-    #[arg(long, default_value_t = 4)]
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(help_heading = heading::PERFORMANCE)]
     pub slots: u32,
     /// Store progress in this directory, from which the same command resumes
