@@ -53,7 +53,7 @@ pub struct GlobalArgs {
     #[arg(short, long, global = true, value_enum, default_value_t = OutputFormat::Table)]
     #[arg(help_heading = GLOBAL_HEADING)]
     pub output: OutputFormat,
-    /// Connect to the cluster through any of these coordinator addresses
+    /// Connect to the cluster through any of these coordinator addresses [default: 127.0.0.1:7400]
     #[arg(
         short = 'C',
         long,
@@ -63,11 +63,11 @@ pub struct GlobalArgs {
     )]
     #[arg(
         value_name = "HOST:PORT,..",
-        default_value = DEFAULT_CLUSTER,
+        
         hide_env_values = true,
         help_heading = GLOBAL_HEADING
     )]
-    pub cluster: Vec<String>,
+    cluster: Vec<String>,
     /// Suppress progress and hints; errors are still printed
     #[arg(short, long, global = true, help_heading = GLOBAL_HEADING)]
     pub quiet: bool,
@@ -78,6 +78,19 @@ pub struct GlobalArgs {
     /// Disable colored output (or set the environment variable NO_COLOR)
     #[arg(long, global = true, help_heading = GLOBAL_HEADING)]
     pub no_color: bool,
+}
+
+impl GlobalArgs {
+    /// Returns the addresses from `-C` or `STERNA_ADDR`, or `None` if neither is set.
+    pub fn specified_cluster(&self) -> Option<&[String]> {
+        (!self.cluster.is_empty()).then_some(self.cluster.as_slice())
+    }
+
+    /// Returns the specified coordinator addresses, or else the default address.
+    pub fn cluster(&self) -> Vec<String> {
+        self.specified_cluster()
+            .map_or_else(|| vec![DEFAULT_CLUSTER.to_owned()], <[String]>::to_vec)
+    }
 }
 
 /// The coordinator address used when neither `-C` nor `STERNA_ADDR` is set.
@@ -533,5 +546,14 @@ mod tests {
                 |count| Cli::try_parse_from(["sterna", "repair", "--plan=p", option, count]);
             assert!(parse("0").is_err() && parse("1").is_ok(), "{option}");
         }
+    }
+
+    #[test]
+    fn explicit_default_address_specifies_a_cluster() {
+        let mut global = Cli::parse_from(["sterna", "jobs", "-C", DEFAULT_CLUSTER]).global;
+        assert!(global.specified_cluster().is_some());
+        global.cluster.clear();
+        assert!(global.specified_cluster().is_none());
+        assert_eq!(global.cluster(), [DEFAULT_CLUSTER]);
     }
 }

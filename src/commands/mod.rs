@@ -30,7 +30,7 @@ use crate::signals::Signals;
 /// Runs the parsed command and returns its exit status.
 pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
     let Cli { global, command } = cli;
-    let client = || ClusterClient::new(&global.cluster);
+    let client = || ClusterClient::new(&global.cluster());
     match command {
         Command::Clone(args) => Box::pin(clone::run(args, None, &global, signals)).await,
         Command::Follow(args) => {

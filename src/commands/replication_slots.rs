@@ -8,7 +8,7 @@ use common::state::Phase;
 use common::status::API_VERSION;
 use worker::replication_slots;
 
-use crate::cli::{DEFAULT_CLUSTER, GlobalArgs, OutputFormat, SlotCommand};
+use crate::cli::{GlobalArgs, OutputFormat, SlotCommand};
 use crate::cluster_client::ClusterClient;
 use crate::config::{endpoint_url, job_builder};
 use crate::embedded::state_dir::{self, StateDirMetadata};
@@ -53,11 +53,10 @@ async fn require_orphaned(name: &str, global: &GlobalArgs) -> Result<()> {
         );
         return refused.map_err(|failure| failure.fix(lost));
     }
-    if global.cluster == [DEFAULT_CLUSTER] {
-        // The user did not specify a cluster.
+    let Some(cluster) = global.specified_cluster() else {
         return Ok(());
-    }
-    let client = ClusterClient::new(&global.cluster)?;
+    };
+    let client = ClusterClient::new(cluster)?;
     for line in client.jobs().await?.jobs {
         let is_over = matches!(line.phase, Phase::Completed | Phase::Cancelled);
         if !is_over && client.job_status(&line.job).await?.uid == uid {

@@ -44,7 +44,7 @@ pub fn set_cluster_address(address: Option<String>) {
 /// commands need `-C`.
 pub fn explicit_cluster_address(global: &GlobalArgs) -> Option<String> {
     let usual = std::env::var("STERNA_ADDR").unwrap_or_else(|_| DEFAULT_CLUSTER.to_owned());
-    let named = global.cluster.join(",");
+    let named = global.cluster().join(",");
     (named != usual).then_some(named)
 }
 

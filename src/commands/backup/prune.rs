@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::open_archive;
 use super::retention::{BackupInventory, RetentionReasons};
-use crate::cli::{DEFAULT_CLUSTER, GlobalArgs, OutputFormat, PruneArgs};
+use crate::cli::{GlobalArgs, OutputFormat, PruneArgs};
 use crate::cluster_client::ClusterClient;
 use crate::embedded::state_dir;
 use crate::output::error::Result;
@@ -161,11 +161,10 @@ async fn find_resumable_jobs(
             owners.insert((*name).to_owned(), way);
         }
     }
-    if global.cluster == [DEFAULT_CLUSTER] {
-        // The user did not specify a cluster.
+    let Some(cluster) = global.specified_cluster() else {
         return Ok(owners);
-    }
-    let client = ClusterClient::new(&global.cluster)?;
+    };
+    let client = ClusterClient::new(cluster)?;
     for line in client.jobs().await?.jobs {
         if matches!(line.phase, Phase::Completed | Phase::Cancelled) {
             continue;
