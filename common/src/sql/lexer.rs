@@ -233,7 +233,7 @@ impl Syntax {
                 (TokenKind::Comment, run(|c| c != '\n'))
             }
             '/' if self.comments != CommentStyle::None && sql.starts_with("/*") => {
-                (TokenKind::Comment, sql.find("*/").map(|at| at + 2))
+                (TokenKind::Comment, sql[2..].find("*/").map(|at| at + 4))
             }
             '"' if !self.double_quoted_strings => (TokenKind::QuotedIdentifier, quoted(sql, false)),
             '`' if self.backtick_identifiers => (TokenKind::QuotedIdentifier, quoted(sql, false)),
@@ -432,5 +432,11 @@ mod tests {
         assert_eq!(SQLITE.parenthesized("(f()"), None);
         assert_eq!(SQLITE.unquote("[a]"), "a");
         assert_eq!(SQLITE.unquote("[a].[b]"), "[a].[b]");
+    }
+
+    #[test]
+    fn comment_delimiters_do_not_share_an_asterisk() {
+        assert_tokens(MYSQL, "a /*/ b */ c /**/ d", "a c d");
+        assert_tokens(SQLITE, "a /*/ b", "a");
     }
 }
