@@ -439,7 +439,20 @@ pub(crate) fn child_job_uid(parent: &JobUid, number: u64) -> JobUid {
 
 /// Removes the escaping brackets from a pattern, for display.
 fn unescape_pattern(pattern: &str) -> String {
-    pattern.replace(['[', ']'], "")
+    let mut name = String::new();
+    let mut rest = pattern;
+    while let Some((before, after)) = rest.split_once('[') {
+        name.push_str(before);
+        let mut chars = after.chars();
+        if let (Some(escaped), Some(']')) = (chars.next(), chars.next()) {
+            name.push(escaped);
+            rest = chars.as_str();
+        } else {
+            name.push('[');
+            rest = after;
+        }
+    }
+    name + rest
 }
 
 /// Returns the suffix of a reload job's name, such as `orders`, or `orders+2` for three patterns.
@@ -450,5 +463,20 @@ fn reload_label(patterns: &[String]) -> String {
     match patterns.len() {
         0 | 1 => first,
         more => format!("{first}+{}", more - 1),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unescaping_restores_the_table_name() {
+        for name in ["orders", "a[1]", "[]", "é*?", r"a\b"] {
+            assert_eq!(
+                unescape_pattern(&crate::base::glob_pattern::escape(name)),
+                name
+            );
+        }
     }
 }
