@@ -312,14 +312,7 @@ pub fn build_plan_among(
     let mut notes = std::mem::take(&mut catalog.notes);
     table_schema::reject_mask_leaks(&catalog, spec)?;
     let generated = generated_columns::materialized_columns(&catalog);
-    for table in &mut catalog.tables {
-        notes.extend(mapping::prepare_canonical_read(
-            &mut table.schema,
-            spec,
-            from,
-            to,
-        ));
-    }
+    prepare_canonical_reads(&mut catalog, spec, &mut notes);
     let snapshot = reads_snapshot(spec, catalog.log.as_ref());
     let follow = resolve_follow_mode(spec, catalog.log.take(), &mut notes)?;
     let sources: Vec<&TableSchema> = { catalog.tables.iter() }
@@ -369,6 +362,19 @@ pub fn build_plan_among(
         surveyed: true,
         snapshot,
     })))
+}
+
+/// Adapts each source table to the way it is read for the target engine.
+fn prepare_canonical_reads(catalog: &mut Catalog, spec: &JobSpec, notes: &mut Vec<String>) {
+    let (from, to) = (catalog.source.engine, catalog.target.engine);
+    for table in &mut catalog.tables {
+        notes.extend(mapping::prepare_canonical_read(
+            &mut table.schema,
+            spec,
+            from,
+            to,
+        ));
+    }
 }
 
 /// Applies the job's rules to the tables and maps the results to target definitions.

@@ -223,23 +223,24 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
         };
         notes.push(format!("{table} {state} ({})", aside.why));
     }
+    add_failed_reload_notes(job, plan, &mut notes);
+    let new_tables = job.apart.newcomers.iter();
+    notes.extend(new_tables.map(|table| new_table_note(job, table)));
+    notes
+}
+
+/// Adds a note for each failed reload of a table that is neither suspended nor new.
+fn add_failed_reload_notes(job: &Job, plan: &Plan, notes: &mut Vec<String>) {
     let numbered = (0u32..).map(TableNo).zip(&plan.tables);
     let aside = numbered.filter(|(no, _)| job.apart.aside.contains_key(no));
     let aside: Vec<String> = aside.map(|(_, table)| table.source.full_name()).collect();
-    let told = |table: &String| aside.contains(table) || job.apart.newcomers.contains(table);
-    for (table, failure) in { job.not_reloaded.iter() }.filter(|(table, _)| !told(table)) {
+    let has_note = |table: &String| aside.contains(table) || job.apart.newcomers.contains(table);
+    for (table, failure) in { job.not_reloaded.iter() }.filter(|(table, _)| !has_note(table)) {
         let why = &failure.what;
         notes.push(format!(
             "{table} could not be reloaded and is unchanged on the target: {why}"
         ));
     }
-    notes.extend(
-        job.apart
-            .newcomers
-            .iter()
-            .map(|table| new_table_note(job, table)),
-    );
-    notes
 }
 
 /// Returns the note for a table that was created on the source after the job was planned.

@@ -43,17 +43,7 @@ pub fn plan_verification(
     let alike = ends.same_flavor;
     plan.schema_differences =
         schema_diff::diff_schemas(&plan.target, alike, &plan.tables, &plan.objects, &there);
-    let follows =
-        matches!(&spec.purpose, JobPurpose::Verify(options) if options.following.is_some());
-    for object in std::mem::take(&mut plan.objects) {
-        // A CDC job creates these objects only on completion, because they would act on replicated
-        // changes.
-        if object.optional || (follows && object.stage == ObjectStage::AfterData) {
-            plan.schema_differences.retain(|one| {
-                one.found.is_some() || one.kind != object.kind || one.object != object.name
-            });
-        }
-    }
+    ignore_expected_missing_objects(&mut plan, spec);
     // The other notes describe what a copy omits, which is irrelevant here.
     plan.notes
         .retain(|note| crate::plan::preflight_result::is_visibility_note(note));
@@ -89,6 +79,21 @@ pub fn plan_verification(
     }
     plan.tables = tables;
     Ok(plan)
+}
+
+/// Removes the plan's objects, and the differences for those that the target need not have yet.
+fn ignore_expected_missing_objects(plan: &mut Plan, spec: &JobSpec) {
+    let follows =
+        matches!(&spec.purpose, JobPurpose::Verify(options) if options.following.is_some());
+    for object in std::mem::take(&mut plan.objects) {
+        // A CDC job creates these objects only on completion, because they would act on replicated
+        // changes.
+        if object.optional || (follows && object.stage == ObjectStage::AfterData) {
+            plan.schema_differences.retain(|one| {
+                one.found.is_some() || one.kind != object.kind || one.object != object.name
+            });
+        }
+    }
 }
 
 /// Finds table partitions and child tables that exist only on the target. Their rows are visible

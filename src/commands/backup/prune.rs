@@ -197,10 +197,10 @@ fn plan_prune(
         .max();
     let patience = u64::try_from(unfinished_after.as_millis()).unwrap_or(u64::MAX);
     let one = |found: &ListedBackup| {
-        let (fate, why, bytes) = match &found.state {
+        let (action, why, bytes) = match &found.state {
             BackupState::Whole(summary) => {
                 let based = unreadable.filter(|other| *other > &found.name);
-                let (fate, why) = match (reasons.get(&found.name), based) {
+                let (action, why) = match (reasons.get(&found.name), based) {
                     _ if keep.is_empty() => (
                         PruneAction::Retain,
                         "no retention rule was specified".to_owned(),
@@ -212,20 +212,36 @@ fn plan_prune(
                     ),
                     (None, None) => (PruneAction::Delete, "no retention rule keeps it".to_owned()),
                 };
-                (fate, why, summary.bytes)
+                (action, why, summary.bytes)
             }
             BackupState::Unreadable(failure) => {
                 (PruneAction::Retain, failure.code.title().to_owned(), 0)
             }
             BackupState::Unfinished(rest) => {
-                let (fate, why) = match owners.get(&found.name) {
+                let (action, why) = match owners.get(&found.name) {
                     Some(owner) => (PruneAction::Retain, format!("unfinished: {owner}")),
                     None => classify_unfinished(&found.name, rest, now, patience),
                 };
-                (fate, why, rest.bytes)
+                (action, why, rest.bytes)
             }
             BackupState::GivenUp(at, rest) => {
-                let is_old = now.since(at.0) > ABANDONED_MARKER_TTL.as_millis() as u64;
+                classify_abandoned(at.0, rest, now)
+}
+        };
+        PruneDecision {
+            name: found.name.clone(),
+            action,
+            reason: why,
+            bytes,
+            strays: Vec::new(),
+        }
+    };
+    found.iter().map(one).collect()
+}
+
+/// Returns the action, its reason and the bytes freed for a backup that was abandoned earlier.
+fn classify_abandoned(abandoned_at: Millis, rest: &IncompleteBackup, now: Millis) -> (PruneAction, String, u64) {
+let is_old = now.since(abandoned_at) > ABANDONED_MARKER_TTL.as_millis() as u64;
                 match (rest.objects, is_old) {
                     (0, false) => (
                         PruneAction::Retain,
@@ -244,17 +260,6 @@ fn plan_prune(
                     ),
                 }
             }
-        };
-        PruneDecision {
-            name: found.name.clone(),
-            action: fate,
-            reason: why,
-            bytes,
-            strays: Vec::new(),
-        }
-    };
-    found.iter().map(one).collect()
-}
 
 /// Chooses the action for an unfinished backup without a known job, from the time of its last
 /// write.
@@ -427,7 +432,7 @@ mod tests {
         let now: ArchiveTimestamp = "2026-12-20".parse().expect("a day");
         let owners = owners
             .iter()
-            .map(|name| (name.clone(), "somebody".to_owned()))
+            .map(|name| (name.clone(), "a job".to_owned()))
             .collect();
         let day = Duration::from_secs(86_400);
         let decided = plan_prune(
@@ -469,9 +474,9 @@ mod tests {
             last: 1,
             ..RetentionPolicy::default()
         };
-        let fates = planned_actions(&found, &last, &[]);
+        let actions = planned_actions(&found, &last, &[]);
         assert_eq!(
-            fates,
+            actions,
             [
                 PruneAction::Delete,
                 PruneAction::Retain,
@@ -495,9 +500,9 @@ mod tests {
             last: 1,
             ..RetentionPolicy::default()
         };
-        let fates = planned_actions(&found, &last, &[name_for_day(4)]);
+        let actions = planned_actions(&found, &last, &[name_for_day(4)]);
         assert_eq!(
-            fates,
+            actions,
             [
                 PruneAction::Retain,
                 PruneAction::Delete,
@@ -551,9 +556,9 @@ mod tests {
             unfinished(2, "2026-12-19 23:00"),
             unfinished(3, "2026-12-04"),
         ];
-        let fates = planned_actions(&found, &RetentionPolicy::default(), &[name_for_day(3)]);
+        let actions = planned_actions(&found, &RetentionPolicy::default(), &[name_for_day(3)]);
         assert_eq!(
-            fates,
+            actions,
             [
                 PruneAction::Abandon,
                 PruneAction::Retain,

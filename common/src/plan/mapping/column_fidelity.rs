@@ -227,15 +227,7 @@ fn assess_column(
         }
         return judged;
     }
-    let known = type_name_parser::parse_canonical_type(ends.to, &target.native_type);
-    // For an existing enum or domain, trust the canonical type from the target's catalog, unless it
-    // is text, which could stand for any type.
-    let is_open = matches!(
-        target.canonical,
-        CanonicalType::Text { .. } | CanonicalType::Any
-    );
-    let is_told = ends.onto && !is_open;
-    let known = known.or_else(|| is_told.then(|| target.canonical.clone()));
+    let known = known_target_type(ends, target);
     match column_conversion(ends, source, target) {
         _ if is_cast && known.is_none() => {
             judged.losses.push(Loss::TypeCast);
@@ -273,6 +265,19 @@ fn assess_column(
     judged.widened = is_widened(ends, source, target, known.as_ref());
     judged.remark = conversion_remark(ends, source, target);
     judged
+}
+
+/// Returns the canonical type of a target column, or `None` if Sterna does not know the type.
+fn known_target_type(ends: &MappingContext<'_>, target: &Column) -> Option<CanonicalType> {
+    let known = type_name_parser::parse_canonical_type(ends.to, &target.native_type);
+    // For an existing enum or domain, trust the canonical type from the target's catalog, unless it
+    // is text, which could stand for any type.
+    let is_open = matches!(
+        target.canonical,
+        CanonicalType::Text { .. } | CanonicalType::Any
+    );
+    let trusts_catalog = ends.onto && !is_open;
+    known.or_else(|| trusts_catalog.then(|| target.canonical.clone()))
 }
 
 /// Returns whether an existing target column is transferred as text but has a `declared` type that

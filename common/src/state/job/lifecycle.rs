@@ -262,22 +262,7 @@ impl State {
                 return;
             }
             if let Some(ending) = job.ending {
-                // Reload and reverse replication jobs must finish their cleanup first.
-                let others = self.reload_of(id).is_some() || self.has_active_reverse_job(id);
-                if ending != Ending::Failed && others {
-                    return;
-                }
-                let job = self
-                    .jobs
-                    .get_mut(&id)
-                    .expect("the caller checked that the job exists");
-                job.ending = None;
-                let phase = match ending {
-                    Ending::Completed => Phase::Completed,
-                    Ending::Failed => Phase::Failed,
-                    Ending::Cancelled => Phase::Cancelled,
-                };
-                return self.enter_phase(id, phase);
+                return self.enter_final_phase(id, ending);
             }
             let phase = job.phase;
             if phase == Phase::Following && (self.yield_to_cutover(id) || self.advance_reloads(id))
@@ -333,6 +318,26 @@ impl State {
                 _ => return,
             }
         }
+    }
+
+    /// Ends a job whose own cleanup is done.
+    fn enter_final_phase(&mut self, id: JobId, ending: Ending) {
+        // Reload and reverse replication jobs must finish their cleanup first.
+        let others = self.reload_of(id).is_some() || self.has_active_reverse_job(id);
+        if ending != Ending::Failed && others {
+            return;
+        }
+        let job = self
+            .jobs
+            .get_mut(&id)
+            .expect("the caller checked that the job exists");
+        job.ending = None;
+        let phase = match ending {
+            Ending::Completed => Phase::Completed,
+            Ending::Failed => Phase::Failed,
+            Ending::Cancelled => Phase::Cancelled,
+        };
+        self.enter_phase(id, phase);
     }
 }
 

@@ -32,15 +32,11 @@ impl Job {
             (TaskKind::Index { table }, TaskResult::Done) => {
                 self.totals[table.0 as usize].indexed = true;
             }
-            (TaskKind::ForeignKeys { table }, TaskResult::Done) => {
-                self.noted.remove(table);
-            }
+            (TaskKind::ForeignKeys { table }, TaskResult::Done) => _ = self.noted.remove(table),
             (
                 TaskKind::ForeignKeys { table } | TaskKind::Drop { table },
                 TaskResult::Noted(notes),
-            ) => {
-                self.noted.insert(*table, notes);
-            }
+            ) => _ = self.noted.insert(*table, notes),
             (TaskKind::Drop { table }, TaskResult::Done) => _ = self.dropped.insert(*table),
             (TaskKind::Create | TaskKind::Key { .. } | TaskKind::Release, TaskResult::Done) => {}
             (
@@ -51,10 +47,11 @@ impl Job {
                 self.record_schema_changes(found.changed)
             }
             (TaskKind::Secure, result) => self.apply_start_position_result(result)?,
-            (TaskKind::Follow { .. } | TaskKind::Join(_), TaskResult::Followed(mark)) => {
-                if matches!(kind, TaskKind::Join(_)) {
-                    self.record_table_swap(&mark);
-                }
+            (TaskKind::Follow { .. } | TaskKind::Drain(_), TaskResult::Followed(mark)) => {
+                return Ok(self.record_checkpoint(*mark));
+            }
+            (TaskKind::Join(_), TaskResult::Followed(mark)) => {
+                self.record_table_swap(&mark);
                 return Ok(self.record_checkpoint(*mark));
             }
             (TaskKind::Follow { .. }, TaskResult::Revised(mark, objects)) => {
@@ -75,9 +72,6 @@ impl Job {
             }
             (TaskKind::Resolve { .. }, TaskResult::Resolved { .. })
             | (TaskKind::CountRows(_), TaskResult::Done) => {}
-            (TaskKind::Drain(_), TaskResult::Followed(mark)) => {
-                return Ok(self.record_checkpoint(*mark));
-            }
             (TaskKind::Cutover(step), result) => return self.apply_cutover_result(step, result),
             (TaskKind::Snapshot(task), result) if self.record_snapshot_result(task, &result) => {}
             (kind, result) => return Err(unexpected_result(kind, &result)),
