@@ -63,7 +63,6 @@ pub struct GlobalArgs {
     )]
     #[arg(
         value_name = "HOST:PORT,..",
-        
         hide_env_values = true,
         help_heading = GLOBAL_HEADING
     )]

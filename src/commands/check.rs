@@ -110,9 +110,9 @@ fn render_text(checks: &[Check]) -> String {
 
 fn summary_line(checks: &[Check]) -> String {
     format!(
-        "{} passed, {} warnings, {} failed",
+        "{} passed, {}, {} failed",
         count_grade(checks, CheckOutcome::Passed),
-        count_grade(checks, CheckOutcome::Warning),
+        output::plural(count_grade(checks, CheckOutcome::Warning) as u64, "warning"),
         count_grade(checks, CheckOutcome::Failed)
     )
 }
@@ -172,7 +172,7 @@ mod tests {
                 Code::LogUnusable,
                 "log_bin is <OFF>",
             )
-            .means("changes can't be followed")
+            .means("CDC is unavailable")
             .fix("SET GLOBAL x = 1"),
         ];
         let text = render_text(&checks);

@@ -107,7 +107,7 @@ fn report_result(status: &JobStatus, args: &RepairArgs, global: &GlobalArgs) -> 
         OutputFormat::Table => output::print_line(&render_text(status, verify, args.dry_run))?,
     }
     if exit != 0 && args.only.is_empty() {
-        let what = format!("{left} rows");
+        let what = output::plural(left, "differing row");
         error::print_to_stderr(
             &Failure::new(Code::RepairFailed, what),
             crate::logging::use_color(global),
@@ -140,13 +140,14 @@ fn render_text(status: &JobStatus, verify: &VerifyStatus, dry_run: bool) -> Stri
         row.extend([found.inserted, found.updated, found.deleted, left].map(output::format_count));
         row
     });
-    let headers = ["TABLE", "#INSERTED", "#UPDATED", "#DELETED", "#LEFT"];
+    let headers = ["TABLE", "#INSERTED", "#UPDATED", "#DELETED", "#REMAINING"];
     let closing = match (dry_run, total_counts(verify).differing()) {
         (true, _) => "dry run: nothing was changed".to_owned(),
         (false, 0) => match crate::output::migration_report::describe_uncompared(status) {
             Some(left_out) => format!("repaired: the compared columns are equal; {left_out}"),
             None => "repaired: source and target now match for all rows in the plan".to_owned(),
         },
+        (false, 1) => "1 row still differs".to_owned(),
         (false, left) => format!("{left} rows still differ"),
     };
     format!(

@@ -99,7 +99,7 @@ async fn print_slots(source: &str, global: &GlobalArgs) -> Result<()> {
         ]
     });
     output::print_line(&output::render_table(
-        &["NAME", "IN USE", "#LOG"],
+        &["NAME", "IN USE", "#RETAINED WAL"],
         rows.collect(),
     ))
 }

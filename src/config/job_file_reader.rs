@@ -5,6 +5,7 @@ use std::io::Read;
 use std::path::Path;
 
 use common::archive::is_archive;
+use common::base::counts::plural;
 use common::base::error_code::{Code, Failure};
 use common::schema::Engine;
 use common::spec::job::JobSpec;
@@ -111,8 +112,8 @@ fn problems_to_failure(path: &Path, problems: &[FileProblem]) -> Failure {
     let mut lines: Vec<String> = problems.iter().take(PROBLEMS_SHOWN_MAX).map(line).collect();
     if problems.len() > PROBLEMS_SHOWN_MAX {
         lines.push(format!(
-            "and {} more problems",
-            problems.len() - PROBLEMS_SHOWN_MAX
+            "and {}",
+            plural((problems.len() - PROBLEMS_SHOWN_MAX) as u64, "more problem")
         ));
     }
     Failure::new(Code::JobFile, lines.join("\n"))
@@ -227,27 +228,27 @@ typ = "int"
 name = "a"
 "#;
 
-    const EXPECTED_RULE_PROBLEMS: &str = r#"4: accept there is no loss "zer-date"; did you mean zero-date? The codes are zero-date, date-range, nul-in-text, not-a-number, number-range, negative-zero, storage-class, text-length, not-a-member, invalid-text, type-cast, row-identity
-5: accept say for which column: zero-date:TABLE.COLUMN, where both may be patterns, or zero-date:*
-6: accept is a number, a text in quotes is needed
+    const EXPECTED_RULE_PROBLEMS: &str = r#"4: accept unknown loss code "zer-date"; did you mean zero-date? valid codes: zero-date, date-range, nul-in-text, not-a-number, number-range, negative-zero, storage-class, text-length, not-a-member, invalid-text, type-cast, row-identity
+5: accept a column is required: use zero-date:TABLE.COLUMN (both may be patterns) or zero-date:* for all columns
+6: accept is a number, but must be a quoted string
 10: casts[2].from is not a pattern: unclosed character class; missing ']'
 10: casts[2].to is missing
 10: casts[2].too is not a known key; did you mean `to`?
-12: large_objects is text, true or false is needed
-13: schema_map.other is a number, a name is needed
-21: table[1].filter is a number, text is needed
+12: large_objects is a string, but must be true or false
+13: schema_map.other is a number, but must be a schema name
+21: table[1].filter is a number, but must be a string
 22: table[1].column[1].name is missing
-27: table[1].column[2].trim "botth" is not a choice; did you mean "both"?
-30: table[1].column[3].drop leaves the column out: nothing else can be done with it
+27: table[1].column[2].trim "botth" is not a valid value; did you mean "both"?
+30: table[1].column[3].drop cannot be combined with rename, cast, trim, null_if or mask
 34: table[1].column[4].mask.hash.salt must be a reference that the worker resolves: { file = "/path" } or { env = "NAME" }
-36: table[1].column[5].name "z" is there twice
+36: table[1].column[5].name column "z" has more than one rule
 37: table[1].column[5].mask needs exactly one of `hash` and `redact`
 40: table[1].column[6].mask needs exactly one of `hash` and `redact`
-41: table[1].column[6].null_if is text, a list of texts is needed
+41: table[1].column[6].null_if is a string, but must be a list of strings
 42: table[1].computed[1].expression is missing
 42: table[1].computed[1].type is missing
 44: table[1].computed[1].typ is not a known key; did you mean `type`?
-46: table[2].name "a" has a rule in line 19 already"#;
+46: table[2].name "a" already has a rule on line 19"#;
 
     #[test]
     fn all_rule_problems_are_reported_together() {

@@ -288,7 +288,7 @@ fn interrupted(_: StopSignal) -> Failure {
 fn control_hint(embedded: &EmbeddedCluster, verbs: &str, spec: &JobSpec) -> String {
     let address = embedded.addresses().join(",");
     format!(
-        "meanwhile, elsewhere: sterna -C {address} {verbs} -j {}",
+        "to control this job: sterna -C {address} {verbs} -j {}",
         spec.name
     )
 }

@@ -60,8 +60,8 @@ pub fn progress_fields(status: &JobStatus) -> Vec<String> {
         parts = vec!["paused".to_owned()];
     }
     parts.extend(format_lag(follow).map(|lag| format!("lag {lag}")));
-    let rows = output::format_count(follow.applied.rows());
-    parts.push(format!("{rows} changes applied"));
+    let changes = output::plural(follow.applied.rows(), "change");
+    parts.push(format!("{changes} applied"));
     let rate = follow.applied_per_second.rows();
     if rate > 0.0 {
         parts.push(format!("{}/s", output::format_compact(rate)));
@@ -150,11 +150,11 @@ fn format_headroom(follow: &FollowStatus) -> String {
 
 fn format_rates(rates: &ChangeRates, total: u64) -> String {
     format!(
-        "{} inserts/s, {} updates/s, {} deletes/s, {} transactions/s; {} changes",
+        "{} inserts/s, {} updates/s, {} deletes/s, {} transactions/s; {}",
         output::format_compact(rates.inserts),
         output::format_compact(rates.updates),
         output::format_compact(rates.deletes),
         output::format_compact(rates.transactions),
-        output::format_count(total),
+        output::plural(total, "change"),
     )
 }

@@ -88,8 +88,8 @@ mod tests {
                 "next: sterna -C h:1 status -j a   or   sterna -C h:1 wait -j a",
             ),
             (
-                "mend it, then `sterna resume`",
-                "mend it, then `sterna -C h:1 resume`",
+                "fix it, then `sterna resume`",
+                "fix it, then `sterna -C h:1 resume`",
             ),
             ("sterna verify -j a", "sterna -C h:1 verify -j a"),
         ] {

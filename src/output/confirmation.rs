@@ -44,17 +44,17 @@ fn overwrite_prompt(spec: &JobSpec, doomed: &[OverwrittenTable]) -> String {
     let width = shown.iter().map(|table| table.name.chars().count()).max();
     let width = width.unwrap_or(0);
     for OverwrittenTable { name, rows, more } in shown {
-        let rows = output::format_count(*rows);
+        let rows = output::plural(*rows, "row");
         let rows = if *more {
             format!("more than {rows}")
         } else {
             rows
         };
-        text.push_str(&format!("  {name:<width$}  {rows} rows\n"));
+        text.push_str(&format!("  {name:<width$}  {rows}\n"));
     }
     if doomed.len() > shown.len() {
-        let more = doomed.len() - shown.len();
-        text.push_str(&format!("  and {more} more tables\n"));
+        let more = output::plural((doomed.len() - shown.len()) as u64, "more table");
+        text.push_str(&format!("  and {more}\n"));
     }
     text.push_str("Their rows will be lost. Continue? Type yes:");
     text

@@ -120,7 +120,7 @@ mod tests {
         let text = render_text(&failure, false);
         assert_eq!(
             text,
-            "error[ST3001]: the target already holds tables of these names\n\
+            "error[ST3001]: the target already contains tables with the same names\n\
              \x20 what    table orders\n\
              \x20 effect  nothing was changed\n\
              \x20 do      use another database\n\

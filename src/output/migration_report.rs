@@ -29,7 +29,14 @@ pub fn render_text(status: &JobStatus, verify: VerifyMode) -> String {
                 .map_or_else(String::new, SplitSummary::to_string),
         ]
     });
-    let headers = ["TABLE", "#ROWS", "#BYTES", "#PARTITIONS", "VERIFIED", "CUT"];
+    let headers = [
+        "TABLE",
+        "#ROWS",
+        "#BYTES",
+        "#PARTITIONS",
+        "VERIFIED",
+        "SPLIT",
+    ];
     let mut rows: Vec<Vec<String>> = rows.collect();
     let mut tables = output::render_table(&headers, rows.clone());
     let wide = |line: &str| line.chars().count() > output::terminal_width();
@@ -65,9 +72,9 @@ pub fn render_text(status: &JobStatus, verify: VerifyMode) -> String {
         describe_source_consistency(status.source_proof)
     ));
     if status.partitions.redone > 0 {
-        let redone = output::format_count(status.partitions.redone);
+        let redone = output::plural(status.partitions.redone, "partition");
         lines.push(format!(
-            "retried   {redone} partitions were copied again after a worker loss or failure"
+            "retried   {redone} copied again after a worker loss or failure"
         ));
     }
     lines.extend(

@@ -15,6 +15,7 @@ use std::io::{IsTerminal, Write as _};
 use std::time::Duration;
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
+pub use common::base::counts::{format_count, plural};
 use common::base::error_code::{Code, Failure};
 use common::base::shell_quoting::is_terminal_control;
 use serde::Serialize;
@@ -129,25 +130,6 @@ pub fn json_cell(row: &Value, key: &str) -> String {
         },
         other => other.to_string(),
     }
-}
-
-/// A count with its noun: `1 table`, `3 tables`.
-pub fn plural(number: u64, noun: &str) -> String {
-    let suffix = if number == 1 { "" } else { "s" };
-    format!("{} {noun}{suffix}", format_count(number))
-}
-
-/// Formats a count with thousands separators, such as `1 234 567`.
-pub fn format_count(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            text.push(' ');
-        }
-        text.push(digit);
-    }
-    text
 }
 
 /// Formats a number with a unit prefix, such as `318 k` or `1.2 M`.

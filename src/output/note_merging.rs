@@ -51,21 +51,21 @@ mod tests {
             "view Order Totals is not carried to another engine",
             "b: text is compared",
             "view w is not carried to another engine",
-            "accounts are not carried",
+            "accounts are not migrated",
             "c: text is compared",
             "b: other",
             "trigger x is not carried to another engine",
-            "index i is not made: too long",
-            "index j is not made: too long",
-            "index k is not made: too long",
+            "index i is not created: too long",
+            "index j is not created: too long",
+            "index k is not created: too long",
         ];
         let lines = [
             "text is compared: a, b, c",
             "a: other",
             "view Order Totals; view w; trigger x: not migrated to a different engine",
-            "accounts are not carried",
+            "accounts are not migrated",
             "b: other",
-            "index i is not made; index j is not made; index k is not made: too long",
+            "index i is not created; index j is not created; index k is not created: too long",
         ];
         assert_eq!(merge_similar(notes), lines);
     }

@@ -248,7 +248,10 @@ impl Manifest {
         match (self.kind, self.parent.as_deref()) {
             (BackupKind::Full, None) => {}
             (BackupKind::Incremental, Some(parent)) if is_backup_name(parent) => {}
-            _ => return Err("has an invalid parent".to_owned()),
+            (BackupKind::Incremental, None) => {
+                return Err("is incremental but names no parent".to_owned());
+            }
+            (_, Some(parent)) => return Err(format!("has an invalid parent: {parent:.64}")),
         }
         let fields = [&self.sterna, &self.job, &self.source.version].into_iter();
         let mut fields = fields
@@ -259,7 +262,11 @@ impl Manifest {
         if fields.any(|field| field.len() > FIELD_BYTES_MAX)
             || positions.any(|at| at.text.len() > MESSAGE_BYTES_MAX / 8)
         {
-            return Err("has an oversized field".to_owned());
+            return Err(format!(
+                "has an oversized field: the limit is {FIELD_BYTES_MAX} bytes for names and \
+                 versions, and {} bytes for positions",
+                MESSAGE_BYTES_MAX / 8
+            ));
         }
         if self.schema.bytes > METADATA_BYTES_MAX {
             return Err(format!(

@@ -235,7 +235,7 @@ mod tests {
         retain_with_ancestors(
             &all[..3],
             &mut held,
-            ("2026-12-02", "one is made from it".to_owned()),
+            ("2026-12-02", "required by incremental backup".to_owned()),
         );
         assert!(held.keys().eq(["2026-12-01", "2026-12-02"]), "{held:?}");
         // The traversal stops at a missing parent or a cycle.

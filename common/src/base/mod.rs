@@ -2,6 +2,7 @@
 //! injection.
 
 pub mod byte_size;
+pub mod counts;
 pub mod did_you_mean;
 pub mod error_code;
 pub mod fault_injection;

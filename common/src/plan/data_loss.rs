@@ -52,7 +52,7 @@ macro_rules! losses {
 losses! {
     ZeroDate = "zero-date", "dates with a zero or impossible day, month or year", "becomes NULL";
     DateRange = "date-range", "dates before the year 1, after 9999, or infinite", "becomes NULL";
-    NulInText = "nul-in-text", "text with a NUL byte", "the NUL bytes are removed";
+    NulInText = "nul-in-text", "text with a NUL byte", "has its NUL bytes removed";
     NotANumber = "not-a-number", "NaN and infinite numbers", "becomes NULL";
     NumberRange = "number-range", "numbers and times outside the range or precision of the target type", "is rounded (a time is truncated) to the target's precision; an out-of-range value \
          still stops the job";
@@ -60,7 +60,7 @@ losses! {
     StorageClass = "storage-class", "values whose storage class does not match the column's declared type", "is converted with the source's CAST";
     TextLength = "text-length", "text or binary values longer than the target type allows", "is truncated";
     NotAMember = "not-a-member", "values that are not in the enum, and strings that are not valid UUIDs", "becomes NULL";
-    InvalidText = "invalid-text", "text that is not valid in its character set", "the invalid bytes become U+FFFD";
+    InvalidText = "invalid-text", "text that is not valid in its character set", "has its invalid bytes replaced by U+FFFD";
     TypeCast = "type-cast", "a cast that may change values", "is converted by the target server";
     RowIdentity = "row-identity", "distinct rows that a unique key on the target treats as duplicates", "is not changed: such a row still stops the job";
 }
@@ -68,7 +68,10 @@ losses! {
 impl Loss {
     /// Returns whether accepting this loss replaces the affected values with NULL.
     pub fn leaves_null(self) -> bool {
-        self.accepted() == "becomes NULL"
+        matches!(
+            self,
+            Loss::ZeroDate | Loss::DateRange | Loss::NotANumber | Loss::NotAMember
+        )
     }
 }
 

@@ -346,7 +346,14 @@ impl Consensus {
     /// Waits for the successor to catch up while new proposals are refused, then asks it to start
     /// an election. No leader lease withholds this member's own vote, so the successor can win.
     async fn transfer_to(&self, id: u64, peer: &Peer) -> Result<(), ProposeError> {
-        self.wait_for_catch_up(id, 0, TRANSFER_DEADLINE).await?;
+        self.wait_for_catch_up(id, 0, TRANSFER_DEADLINE)
+            .await
+            .map_err(|error| match error {
+                ProposeError::Refused(_) => refused(format!(
+                    "coordinator {peer} did not catch up within {TRANSFER_DEADLINE:?}"
+                )),
+                other => other,
+            })?;
         let mut client = self
             .inner
             .network
@@ -357,7 +364,7 @@ impl Consensus {
         let leads = |metrics: &Metrics| metrics.current_leader == Some(id);
         let wait = self.inner.raft.wait(Some(TRANSFER_DEADLINE));
         match asked {
-            Ok(_) if wait.metrics(leads, "handed over").await.is_ok() => Ok(()),
+            Ok(_) if wait.metrics(leads, "leadership transfer").await.is_ok() => Ok(()),
             Ok(_) => Err(refused(format!(
                 "coordinator {peer} did not become the leader in time"
             ))),

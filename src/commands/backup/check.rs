@@ -243,9 +243,9 @@ fn render_text(all: &[BackupCheckResult]) -> String {
         };
         let word = if looked.is_intact() { "ok" } else { "DAMAGED" };
         lines.push(format!(
-            "{name}  {word}  {}, {} objects, {} of them read ({})",
+            "{name}  {word}  {}, {}, {} of them read ({})",
             output::plural(looked.tables.len() as u64, "table"),
-            checked.objects,
+            output::plural(checked.objects as u64, "object"),
             checked.read,
             output::format_bytes(checked.read_bytes)
         ));
@@ -255,9 +255,9 @@ fn render_text(all: &[BackupCheckResult]) -> String {
         }
         if checked.strays > 0 {
             lines.push(format!(
-                "  {} files ({}) are not in the manifest and are ignored by a restore: \
-                 `sterna backup prune` removes them",
-                checked.strays,
+                "  {} ({}) not in the manifest: ignored by a restore and removed by \
+                 `sterna backup prune`",
+                output::plural(checked.strays as u64, "file"),
                 output::format_bytes(checked.stray_bytes)
             ));
         }

@@ -39,7 +39,7 @@ pub async fn list(args: ArchiveArgs, global: &GlobalArgs) -> Result<u8> {
     ];
     let mut rows: Vec<Vec<String>> = found.iter().map(table_row).collect();
     if found.iter().any(|found| parent_name(found).is_some()) {
-        headers.push("GOES ON FROM");
+        headers.push("PARENT");
         for (row, found) in rows.iter_mut().zip(&found) {
             row.push(parent_name(found).unwrap_or("-").to_owned());
         }
@@ -147,8 +147,8 @@ pub async fn show(args: BackupShowArgs, global: &GlobalArgs) -> Result<u8> {
         ]
     });
     let (counted, unit) = match manifest.parent {
-        Some(_) => ("#CHANGES", "changes"),
-        None => ("#ROWS", "rows"),
+        Some(_) => ("#CHANGES", "change"),
+        None => ("#ROWS", "row"),
     };
     let headers = ["TABLE", counted, "#OBJECTS", "#SIZE"];
     let mut lines = vec![
@@ -157,9 +157,9 @@ pub async fn show(args: BackupShowArgs, global: &GlobalArgs) -> Result<u8> {
     ];
     let summary = BackupSummary::of(&manifest);
     lines.push(format!(
-        "backup    {name}: {}, {} {unit}, {}",
+        "backup    {name}: {}, {}, {}",
         output::plural(summary.tables as u64, "table"),
-        output::format_count(summary.rows),
+        output::plural(summary.rows, unit),
         output::format_bytes(summary.bytes)
     ));
     lines.push(format!("source    {}", describe_source(&summary)));

@@ -104,8 +104,8 @@ async fn confirm_minutes(args: &PruneArgs, decided: &[PruneDecision]) -> Result<
         return Ok(());
     };
     let warning = format!(
-        "warning: --keep-within keeps {} minutes: `m` means minutes, not months. Write `months` or `min` to be explicit",
-        within.duration.as_secs() / 60
+        "warning: --keep-within keeps {}: `m` means minutes, not months. Write `months` or `min` to be explicit",
+        output::plural(within.duration.as_secs() / 60, "minute")
     );
     output::print_note(false, &warning);
     let removed = decided
@@ -224,9 +224,7 @@ fn plan_prune(
                 };
                 (action, why, rest.bytes)
             }
-            BackupState::GivenUp(at, rest) => {
-                classify_abandoned(at.0, rest, now)
-}
+            BackupState::GivenUp(at, rest) => classify_abandoned(at.0, rest, now),
         };
         PruneDecision {
             name: found.name.clone(),
@@ -240,26 +238,30 @@ fn plan_prune(
 }
 
 /// Returns the action, its reason and the bytes freed for a backup that was abandoned earlier.
-fn classify_abandoned(abandoned_at: Millis, rest: &IncompleteBackup, now: Millis) -> (PruneAction, String, u64) {
-let is_old = now.since(abandoned_at) > ABANDONED_MARKER_TTL.as_millis() as u64;
-                match (rest.objects, is_old) {
-                    (0, false) => (
-                        PruneAction::Retain,
-                        "marker of an abandoned backup".to_owned(),
-                        0,
-                    ),
-                    (0, true) => (
-                        PruneAction::Delete,
-                        "expired marker of an abandoned backup".to_owned(),
-                        0,
-                    ),
-                    _ => (
-                        PruneAction::DeleteLeftovers,
-                        "leftover files of an abandoned backup".to_owned(),
-                        rest.bytes,
-                    ),
-                }
-            }
+fn classify_abandoned(
+    abandoned_at: Millis,
+    rest: &IncompleteBackup,
+    now: Millis,
+) -> (PruneAction, String, u64) {
+    let is_old = now.since(abandoned_at) > ABANDONED_MARKER_TTL.as_millis() as u64;
+    match (rest.objects, is_old) {
+        (0, false) => (
+            PruneAction::Retain,
+            "marker of an abandoned backup".to_owned(),
+            0,
+        ),
+        (0, true) => (
+            PruneAction::Delete,
+            "expired marker of an abandoned backup".to_owned(),
+            0,
+        ),
+        _ => (
+            PruneAction::DeleteLeftovers,
+            "leftover files of an abandoned backup".to_owned(),
+            rest.bytes,
+        ),
+    }
+}
 
 /// Chooses the action for an unfinished backup without a known job, from the time of its last
 /// write.
@@ -311,8 +313,9 @@ async fn find_strays(
     let bytes: u64 = strays.iter().map(|entry| entry.bytes).sum();
     let (count, size) = (strays.len(), output::format_bytes(bytes));
     one.reason = format!(
-        "{}; pruning {count} stray files ({size}) that are not in its manifest",
-        one.reason
+        "{}; pruning {} ({size}) not in its manifest",
+        one.reason,
+        output::plural(count as u64, "stray file")
     );
     one.strays = strays.into_iter().map(|entry| entry.path).collect();
     Ok(())
@@ -375,7 +378,7 @@ fn print_decisions(
             one.reason.clone(),
         ]
     });
-    let table = output::render_table(&["BACKUP", "", "#SIZE", "WHY"], rows.collect());
+    let table = output::render_table(&["BACKUP", "", "#SIZE", "REASON"], rows.collect());
     let (count, size) = (gone.len(), output::format_bytes(bytes));
     let sum = if args.dry_run {
         format!("dry run: {count} would be removed, {size}; nothing was removed")

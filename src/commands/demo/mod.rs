@@ -216,7 +216,7 @@ impl Demo {
             .iter()
             .map(|table| comparison_row(table, after))
             .collect();
-        output::print_line(&output::render_table(&["TABLE", "#ROWS", "PROOF"], rows))
+        output::print_line(&output::render_table(&["TABLE", "#ROWS", "RESULT"], rows))
             .map(|()| exit)?;
         for extra in after
             .iter()
@@ -229,9 +229,9 @@ impl Demo {
                 "the copy finished before both processes could be killed: increase --rows",
             );
         }
-        let redone = status.partitions.redone;
+        let redone = output::plural(status.partitions.redone, "partition");
         output::print_line(&if equal {
-            format!("\nsource = target. {redone} partitions were copied again.")
+            format!("\nsource = target. {redone} had to be copied again.")
         } else {
             "\nsource and target DIFFER.".to_owned()
         })?;
@@ -244,7 +244,10 @@ fn comparison_row(table: &DemoTableChecksum, after: &[DemoTableChecksum]) -> Vec
     let proof = match copy {
         None => "missing on the target".to_owned(),
         Some(copy) if copy == table => format!("source = target ({:016x})", table.hash),
-        Some(copy) => format!("DIFFERENT: {} rows on the target", copy.rows),
+        Some(copy) => format!(
+            "DIFFERENT: {} on the target",
+            output::plural(copy.rows, "row")
+        ),
     };
     vec![table.table.clone(), output::format_count(table.rows), proof]
 }
@@ -257,9 +260,9 @@ fn phase_line(status: &JobStatus) -> String {
             status.tables.len()
         ),
         Phase::Completed => format!(
-            "Completed: {} rows, {} partitions retried",
-            output::format_count(status.rows_copied),
-            status.partitions.redone
+            "Completed: {}, {} retried",
+            output::plural(status.rows_copied, "row"),
+            output::plural(status.partitions.redone, "partition")
         ),
         phase => phase.to_string(),
     }

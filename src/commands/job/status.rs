@@ -121,7 +121,7 @@ fn describe_phase(status: &JobStatus) -> String {
         output::format_duration(time)
     );
     let intent = format!("{:?}", status.intent);
-    if intent != "Run" && !status.phase.is_ended() {
+    if status.intent != Intent::Run && !status.phase.is_ended() {
         text.push_str(&format!("  ({} requested)", intent.to_lowercase()));
     }
     if status.verified {
@@ -155,7 +155,7 @@ fn render_tables(status: &JobStatus) -> String {
         "#BYTES",
         "INDEXED",
         "VERIFIED",
-        "CUT",
+        "SPLIT",
     ];
     output::render_table(&headers, rows.collect())
 }

@@ -41,7 +41,7 @@ pub fn render_text(outcome: &PlanReport, spec: &JobSpec, all_columns: bool) -> S
         page.list(outcome.unplanned.iter().map(String::as_str));
     }
     if !outcome.not_migrated.is_empty() {
-        page.heading("NOT CARRIED");
+        page.heading("NOT MIGRATED");
         let all = note_merging::merge_similar(outcome.not_migrated.iter().map(String::as_str));
         page.list(all.iter().map(String::as_str));
     }
@@ -133,9 +133,9 @@ fn render_tables(plan: &Plan, spec: &JobSpec) -> String {
         }
         row
     });
-    let mut headers = vec!["TABLE", "#ROWS", "#BYTES", "#PARTITIONS", "CUT"];
+    let mut headers = vec!["TABLE", "#ROWS", "#BYTES", "#PARTITIONS", "SPLIT"];
     if renamed {
-        headers.insert(1, "TO");
+        headers.insert(1, "TARGET");
     }
     output::render_table(&headers, rows.collect())
 }
@@ -259,10 +259,10 @@ fn verdict_label(verdict: Fidelity) -> &'static str {
 fn append_estimate(estimate: &JobEstimate, page: &mut WrappedText) {
     page.lines.push(String::new());
     let text = format!(
-        "~{} rows, ~{} in {} partitions; {} to {} ({})",
-        output::format_count(estimate.rows),
+        "~{}, ~{} in {}; {} to {} ({})",
+        output::plural(estimate.rows, "row"),
         output::format_bytes(estimate.bytes),
-        estimate.partitions,
+        output::plural(estimate.partitions.into(), "partition"),
         output::format_duration(estimate.fastest),
         output::format_duration(estimate.slowest),
         JobEstimate::assumption(),

@@ -170,9 +170,9 @@ fn differences_section(proof: &VerifyReport<'_>) -> String {
         html::render_table(caption, &headers, &rows)
     );
     if proof.verify.untold > 0 {
-        let untold = output::format_count(proof.verify.untold);
+        let untold = output::plural(proof.verify.untold, "more difference");
         section.push_str(&format!(
-            "<p class=\"soft\">{untold} more differences were counted but are not listed.</p>\n"
+            "<p class=\"soft\">{untold} counted but not listed.</p>\n"
         ));
     }
     section

@@ -127,10 +127,7 @@ impl<'a> VerifyReport<'a> {
     /// Summarizes the outcome in one sentence.
     pub fn summary(&self) -> String {
         let counts = self.counts();
-        let (rows, tables) = (
-            output::format_count(self.row_counts().0),
-            self.verify.tables.len(),
-        );
+        let (rows, tables) = (plural(self.row_counts().0, "row"), self.verify.tables.len());
         let of = if self.verify.sampled {
             " of the sample"
         } else {
@@ -142,8 +139,13 @@ impl<'a> VerifyReport<'a> {
         });
         match self.outcome() {
             VerifyOutcome::Equal => format!(
-                "equal: {rows} rows{of} in {} match on source and target{limit}",
-                plural(tables as u64, "table")
+                "equal: {rows}{of} in {} {} on source and target{limit}",
+                plural(tables as u64, "table"),
+                if self.row_counts().0 == 1 {
+                    "matches"
+                } else {
+                    "match"
+                }
             ),
             VerifyOutcome::RowsDiffer | VerifyOutcome::SchemaDiffers => {
                 let rows = [
@@ -459,7 +461,7 @@ mod tests {
             "999 999",
             "orders_by_day",
             "absent",
-            "3 more differences were counted but are not listed",
+            "3 more differences counted but not listed",
             "NULL",
             "'NULL'",
             "''",
@@ -556,11 +558,11 @@ mod tests {
             "a completed job reports its compared rows"
         );
         status.phase = Phase::Planning;
-        assert_eq!(rows_compared(&status), None, "it hasn't begun");
+        assert_eq!(rows_compared(&status), None, "verification has not started");
         status.phase = Phase::Verifying;
         assert_eq!(rows_compared(&status), Some(1_000_000));
         assert_eq!(percent_compared(&status), Some(100));
         let parts = progress_fields(&status).expect("runs").join(" · ");
-        assert_eq!(parts, "4 of 4 ranges · 6 rows differ · 5 in flight");
+        assert_eq!(parts, "4 of 4 ranges · 6 differing rows · 5 in flight");
     }
 }

@@ -26,9 +26,9 @@ pub fn progress_fields(status: &JobStatus) -> Option<Vec<String>> {
     let verify = started_verification(status)?;
     let (done, all) = range_counts(verify);
     let mut parts = vec![format!(
-        "{} of {} ranges",
+        "{} of {}",
         output::format_count(done),
-        output::format_count(all)
+        output::plural(all, "range")
     )];
     let repaired = |t: &common::verify::TableVerdict| t.inserted + t.updated + t.deleted;
     let repaired: u64 = verify.tables.iter().map(repaired).sum();
@@ -42,10 +42,7 @@ pub fn progress_fields(status: &JobStatus) -> Option<Vec<String>> {
     }
     let counts = total_counts(verify);
     if counts.differing() > 0 {
-        parts.push(format!(
-            "{} rows differ",
-            output::format_count(counts.differing())
-        ));
+        parts.push(output::plural(counts.differing(), "differing row"));
     }
     if counts.in_flight > 0 {
         parts.push(format!(

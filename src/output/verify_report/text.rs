@@ -28,10 +28,10 @@ pub fn render_text(proof: &VerifyReport<'_>) -> String {
     let (at_source, at_target) = proof.row_counts();
     let time = proof.elapsed();
     let mut sum = format!(
-        "{}, {} source rows and {} target rows compared in {}",
+        "{}, {} and {} compared in {}",
         plural(proof.verify.tables.len() as u64, "table"),
-        output::format_count(at_source),
-        output::format_count(at_target),
+        plural(at_source, "source row"),
+        plural(at_target, "target row"),
         output::format_duration(time),
     );
     if time.as_secs_f64() > 0.5 {
@@ -106,7 +106,7 @@ fn render_schema_differences(verify: &VerifyStatus) -> String {
             side(&one.found),
         ]
     });
-    let headers = ["SCHEMA OF", "KIND", "NAME", "EXPECTED", "FOUND"];
+    let headers = ["OBJECT", "KIND", "NAME", "EXPECTED", "FOUND"];
     output::render_table(&headers, rows.collect())
 }
 
@@ -121,14 +121,14 @@ fn render_row_differences(proof: &VerifyReport<'_>) -> Vec<String> {
     let left = all.saturating_sub(LISTED_MAX) as u64;
     if left > 0 {
         lines.push(format!(
-            "{} more differences; use -o json or --html FILE to list them",
-            output::format_count(left)
+            "{}; use -o json or --html FILE to list them",
+            plural(left, "more difference")
         ));
     }
     if proof.verify.untold > 0 {
         lines.push(format!(
-            "{} more differences were counted but are not listed",
-            output::format_count(proof.verify.untold)
+            "{} counted but not listed",
+            plural(proof.verify.untold, "more difference")
         ));
     }
     lines

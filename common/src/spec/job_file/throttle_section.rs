@@ -391,7 +391,7 @@ mod tests {
             (
                 "throttle.max_rate.rows",
                 "fast",
-                "throttle.max_rate.rows \"fast\" is not a rate",
+                "throttle.max_rate.rows \"fast\" is not a valid row rate",
             ),
             ("throttle.max_rat", "1", "did you mean `max_rate`?"),
             (

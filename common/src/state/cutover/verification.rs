@@ -1,6 +1,7 @@
 //! The verification required for a cutover. Small databases are verified while writes are blocked;
 //! larger ones need a recent full verification.
 
+use crate::base::counts::plural;
 use crate::base::error_code::Code;
 use crate::base::id::{JobId, TableNo, TaskNo};
 use crate::base::limits::{CUTOVER_VERIFY_BYTES, CUTOVER_VERIFY_TABLES};
@@ -113,18 +114,22 @@ impl Job {
         };
         let schema = self.plan.iter().flat_map(|plan| &plan.schema_differences);
         let found = [
-            (rows.differing(), "differing rows"),
+            (rows.differing(), "differing row", ""),
             (
                 rows.in_flight,
-                "rows that kept changing and could not be verified",
+                "row",
+                " that kept changing and could not be verified",
             ),
             (
                 schema.filter(|one| !is_made(one)).count() as u64,
-                "schema differences",
+                "schema difference",
+                "",
             ),
         ];
-        let mut found = found.into_iter().filter(|(count, _)| *count > 0);
-        found.next().map(|(count, what)| format!("{count} {what}"))
+        let mut found = found.into_iter().filter(|(count, ..)| *count > 0);
+        found
+            .next()
+            .map(|(count, noun, rest)| plural(count, noun) + rest)
     }
 
     /// Returns whether this job is a completed verification of all data that `stream` replicates.

@@ -232,7 +232,10 @@ fn expression_errors_name_the_row_and_hide_values() {
     for (text, wanted) in [
         ("agee > 18", "did you mean age?"),
         ("age >", "at 1:"),
-        ("age > 'x'", "doesn't take (int, string)"),
+        (
+            "age > 'x'",
+            "does not accept arguments of type (int, string)",
+        ),
         ("upper(string(age)) == ''", "unknown function upper"),
         ("row[\"agee\"] == 1", "did you mean age?"),
         ("[1, 2].exists(x, x == y)", "there is no column y"),

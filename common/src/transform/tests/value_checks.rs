@@ -240,7 +240,7 @@ fn accepted_null_fails_in_a_not_null_column() {
         .apply(batch(1, &["0000-00-00"]))
         .expect_err("not null");
     assert_eq!(failure.code, Code::NotRepresentable);
-    assert!(failure.what.contains("takes no NULL"), "{failure}");
+    assert!(failure.what.contains("is NOT NULL"), "{failure}");
 }
 
 #[test]

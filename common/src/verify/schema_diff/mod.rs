@@ -375,7 +375,7 @@ mod tests {
         );
         one(
             |c| c.auto_increment = true,
-            "auto_increment v: doesn't number itself / numbers itself",
+            "auto_increment v: no auto-increment / auto-increment",
         );
     }
 

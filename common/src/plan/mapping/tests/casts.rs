@@ -145,7 +145,11 @@ fn impossible_casts_are_rejected() {
     });
     let failure = failure.expect_err("impossible");
     assert_eq!(failure.code, Code::UnsupportedType);
-    for named in ["t.b (blob) can't become date", "t.u (uuid)", "t.x"] {
+    for named in [
+        "t.b (blob) cannot be converted to date",
+        "t.u (uuid)",
+        "t.x",
+    ] {
         assert!(failure.what.contains(named), "{named}: {failure}");
     }
 }
@@ -212,7 +216,10 @@ fn unused_acceptances_are_reported() {
         failure.what.contains("zero-date:t.nope matches no column"),
         "{failure}"
     );
-    assert!(failure.what.contains("zero-date:t.s: "), "{failure}");
+    assert!(
+        failure.what.contains("zero-date:t.s is unnecessary"),
+        "{failure}"
+    );
     assert!(
         !failure.what.contains("t.d") && !failure.what.contains('*'),
         "{failure}"
