@@ -372,10 +372,9 @@ impl Failure {
         matches!(self.code, Code::NotRepresentable | Code::ValueChanged)
     }
 
-    /// Adds a statement or command that fixes the error.
-    pub fn fix(mut self, fix: impl Into<String>) -> Failure {
-        self.fixes.push(fix.into());
-        self
+    /// Adds a statement or command that fixes the error in every kind of job.
+    pub fn fix(self, fix: impl Into<String>) -> Failure {
+        self.remedy(Remedy::step(fix))
     }
 
     /// Adds advice that depends on the kind of job or on how the job is run.
@@ -454,5 +453,12 @@ mod tests {
                 "{code}"
             );
         }
+    }
+
+    #[test]
+    fn plain_fixes_are_not_classified_by_their_wording() {
+        let fix = "avoid --target-mode recreate";
+        let failure = Failure::new(Code::Usage, "").fix(fix);
+        assert_eq!(failure.remedies(), [Remedy::step(fix)]);
     }
 }

@@ -23,6 +23,7 @@ use super::{Applied, CutoverAttempt, CutoverStep, EventKind, Intent, Job, Phase,
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::JobId;
 use crate::base::limits::LATE_WRITE_CHECK_VALID_MS;
+use crate::base::remedy::Remedy;
 use crate::cutover::{Side, reverse_plan};
 use crate::plan::preflight_result::{Check, CheckOutcome};
 use crate::spec::job::FollowMode;
@@ -317,7 +318,7 @@ pub fn cutover_refusal(found: &[Check]) -> Failure {
         fixes.extend(check.fixes.iter().cloned());
     }
     let mut failure = Failure::new(Code::CutoverRefused, what.join("; "));
-    failure.fixes = fixes;
+    failure.add_remedies(fixes.into_iter().map(Remedy::step));
     failure
 }
 
