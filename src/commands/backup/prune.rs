@@ -90,7 +90,7 @@ pub async fn run(args: PruneArgs, global: &GlobalArgs) -> Result<u8> {
     confirm_minutes(&args, &decided).await?;
     if !args.dry_run {
         // Process the newest backup first. Newly abandoned backups keep their marker.
-        for one in decided.iter().rev() {
+        for one in decided.iter_mut().rev() {
             apply_decision(&archive, one, now).await?;
         }
     }
@@ -321,7 +321,7 @@ async fn find_strays(
     Ok(())
 }
 
-async fn apply_decision(archive: &StoreFolder, one: &PruneDecision, now: Millis) -> Result<()> {
+async fn apply_decision(archive: &StoreFolder, one: &mut PruneDecision, now: Millis) -> Result<()> {
     let name = &one.name;
     let done = async {
         match one.action {
@@ -336,6 +336,8 @@ async fn apply_decision(archive: &StoreFolder, one: &PruneDecision, now: Millis)
                 if backup_catalog::abandon_backup(archive, name, now).await? {
                     backup_catalog::delete_abandoned_files(archive, name).await
                 } else {
+                    one.action = PruneAction::Retain;
+                    one.reason = "its job finished it during pruning".to_owned();
                     Ok(())
                 }
             }
@@ -568,5 +570,27 @@ mod tests {
                 PruneAction::Retain
             ]
         );
+    }
+
+    #[tokio::test]
+    async fn backup_finished_during_pruning_is_reported_as_kept() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let name = name_for_day(1);
+        let backup = dir.path().join(&name);
+        std::fs::create_dir(&backup).expect("a directory");
+        std::fs::write(backup.join(common::archive::MANIFEST_FILE), "{}").expect("a manifest");
+        let archive =
+            open_archive(&format!("file://{}", dir.path().display())).expect("an archive");
+        let mut decision = PruneDecision {
+            name,
+            action: PruneAction::Abandon,
+            reason: String::new(),
+            bytes: 0,
+            strays: Vec::new(),
+        };
+        apply_decision(&archive, &mut decision, Millis(1))
+            .await
+            .expect("pruning succeeds");
+        assert_eq!(decision.action, PruneAction::Retain);
     }
 }
