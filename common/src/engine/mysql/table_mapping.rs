@@ -163,8 +163,12 @@ fn name_foreign_keys(tables: &mut [TableSchema]) {
             let wanted = key.name.to_lowercase();
             if !wanted.is_empty() && !seen.insert((table.schema.clone(), wanted)) {
                 let short: String = name.chars().take(50).collect();
-                key.name = format!("{short}_fk{}", place + 1);
-                seen.insert((table.schema.clone(), key.name.to_lowercase()));
+                for number in place + 1.. {
+                    key.name = format!("{short}_fk{number}");
+                    if seen.insert((table.schema.clone(), key.name.to_lowercase())) {
+                        break;
+                    }
+                }
             }
         }
     }

@@ -258,3 +258,23 @@ fn referencing_column_needs_no_accepted_loss() {
     assert_eq!(natives(&child), ["BIGINT"]);
     assert_eq!(verdicts[0].verdict, Fidelity::Widened);
 }
+
+#[test]
+fn renamed_foreign_keys_are_unique_in_mysql() {
+    let parent = table("p", vec![column("id", "bigint", INT)], &["id"]);
+    let [a, b, c] = ["a", "b", "c"].map(|suffix| TableSchema {
+        name: "t".repeat(50) + suffix,
+        foreign_keys: vec![key(None, "p")],
+        ..parent.clone()
+    });
+    let mapped = map_with(
+        &[&parent, &a, &b, &c],
+        Engine::Postgres,
+        Engine::Mysql,
+        |_| {},
+    );
+    let tables = mapped.expect("mapped").tables;
+    let keys = tables.iter().flat_map(|(table, _)| &table.foreign_keys);
+    let names: std::collections::BTreeSet<_> = keys.map(|key| &key.name).collect();
+    assert_eq!(names.len(), 3, "{names:?}");
+}
