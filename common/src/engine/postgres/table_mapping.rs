@@ -175,11 +175,22 @@ fn name_indexes(tables: &mut [TableSchema], mapping: &mut MappingDiagnostics) {
             // The new name may itself collide with another index.
             let mut more = 2;
             while uses.contains_key(&free) {
-                free.1 = format!("{}_{more}", index.name);
+                free.1 = numbered_name(&index.name, more);
                 more += 1;
             }
             index.name.clone_from(&free.1);
             uses.insert(free, 1);
+        }
+    }
+}
+
+/// Appends `_NUMBER` to a name, truncating the name so that the result is a valid identifier.
+fn numbered_name(name: &str, number: u32) -> String {
+    let mut prefix = name.to_owned();
+    loop {
+        let numbered = format!("{prefix}_{number}");
+        if Engine::Postgres.facts().names.fits(&numbered) || prefix.pop().is_none() {
+            return numbered;
         }
     }
 }
@@ -189,5 +200,16 @@ fn prefix_with_table_name(index: &mut Index, place: usize, table: &str, shared: 
         index.name = format!("{table}_unique_{}", place + 1);
     } else if shared {
         index.name = format!("{table}_{}", index.name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbered_index_names_fit_in_63_bytes() {
+        assert_eq!(numbered_name("a", 2), "a_2");
+        assert_eq!(numbered_name(&"é".repeat(31), 2), "é".repeat(30) + "_2");
     }
 }
