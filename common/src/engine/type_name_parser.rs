@@ -34,7 +34,12 @@ impl ParsedTypeName {
             });
         };
         let (inner, tail) = rest.rsplit_once(')')?;
-        let labels = Syntax::STANDARD.strings(inner);
+        // Only MySQL type names contain labels.
+        let syntax = Syntax {
+            backslash_escapes: true,
+            ..Syntax::STANDARD
+        };
+        let labels = syntax.strings(inner);
         let texts: Vec<String> = labels.map(|label| label.value()).collect();
         let numbers = if texts.is_empty() {
             inner.split(',').map(|n| n.trim().parse().ok()).collect()
@@ -128,5 +133,11 @@ mod tests {
         let split = mysql.split_collation("varchar(9) COLLATE utf8mb4_general_ci");
         assert_eq!(split.0, "varchar(9)");
         assert_eq!(split.1.as_deref(), Some("utf8mb4_general_ci"));
+    }
+
+    #[test]
+    fn backslashes_in_enum_labels_are_decoded() {
+        let parsed = ParsedTypeName::of(r"enum('a\\b','c\'d')").expect("a type name");
+        assert_eq!(parsed.texts, [r"a\b", "c'd"]);
     }
 }
