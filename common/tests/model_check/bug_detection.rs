@@ -199,13 +199,13 @@ const BUG_CASES: &[BugCase] = &[
 fn every_injected_bug_is_detected() {
     let mut wrong = Vec::new();
     for (bugs, dialect, may_kill, workers, budget, finds) in BUG_CASES {
-        let mut scene = new_scenario(*dialect, *workers, 1, *budget);
-        scene.server.may_kill = *may_kill;
-        scene.server.bugs = bugs;
+        let mut scenario = new_scenario(*dialect, *workers, 1, *budget);
+        scenario.server.may_kill = *may_kill;
+        scenario.server.bugs = bugs;
         if *budget > 1 {
-            scene.faults = &[FaultKind::Permanent, FaultKind::Zombie];
+            scenario.faults = &[FaultKind::Permanent, FaultKind::Zombie];
         }
-        let explored = explore(&scene);
+        let explored = explore(&scenario);
         let found = explored
             .counterexample
             .as_ref()

@@ -142,23 +142,23 @@ impl Action {
 }
 
 impl GlobalState {
-    pub fn new(scene: &Scenario) -> GlobalState {
+    pub fn new(scenario: &Scenario) -> GlobalState {
         GlobalState {
             replicated: 0,
             term: 1,
-            processes: (0..scene.workers)
+            processes: (0..scenario.workers)
                 .map(|name| WorkerProcess::new(name, 0))
                 .collect(),
             target: ModelTarget::new(),
-            delayed_directives: vec![None; scene.workers as usize],
+            delayed_directives: vec![None; scenario.workers as usize],
             delayed_report: None,
             decided: [0; PARTITIONS],
-            faults_left: scene.budget,
+            faults_left: scenario.budget,
         }
     }
 
     /// Fills `actions` with all candidate actions in this state. Some may have no effect.
-    pub fn actions(&self, scene: &Scenario, actions: &mut Vec<Action>) {
+    pub fn actions(&self, scenario: &Scenario, actions: &mut Vec<Action>) {
         actions.clear();
         actions.extend([Action::Tick, Action::HearOld, Action::Resume]);
         for process in &self.processes {
@@ -172,7 +172,7 @@ impl GlobalState {
         actions.extend([Action::ElectLeader, Action::RestartTarget, Action::Cancel]);
         actions.retain(|action| match action.fault() {
             None => true,
-            Some(fault) => self.faults_left > 0 && scene.faults.contains(&fault),
+            Some(fault) => self.faults_left > 0 && scenario.faults.contains(&fault),
         });
     }
 
@@ -222,11 +222,11 @@ impl GlobalState {
     /// Returns the state after an action, or `None` if the action has no effect.
     pub fn successor(
         &self,
-        scene: &Scenario,
+        scenario: &Scenario,
         control: &mut ControlPlane,
         action: Action,
     ) -> Option<GlobalState> {
-        let mut next = self.after_action(scene, control, action)?;
+        let mut next = self.after_action(scenario, control, action)?;
         if next == *self {
             return None;
         }
@@ -240,12 +240,12 @@ impl GlobalState {
     /// Applies `action` to a copy of this state. Returns `None` if the action is not enabled.
     fn after_action(
         &self,
-        scene: &Scenario,
+        scenario: &Scenario,
         control: &mut ControlPlane,
         action: Action,
     ) -> Option<GlobalState> {
         let mut next = self.clone();
-        let server = scene.server;
+        let server = scenario.server;
         match action {
             Action::Tick => next.tick_leader(control, &LeaderInput::Tick),
             Action::Hear(p) => {
@@ -270,18 +270,18 @@ impl GlobalState {
             Action::Resume => return None,
             Action::Cancel => next.tick_leader(control, &LeaderInput::Cancel),
             Action::Take(p) => {
-                next.deliver_directives(scene, control, p, (self.term, self.replicated))?
+                next.deliver_directives(scenario, control, p, (self.term, self.replicated))?
             }
             Action::TakeOld(p) => {
                 let message = next.delayed_directives[p as usize].take()?;
-                next.deliver_directives(scene, control, p, message)?;
+                next.deliver_directives(scenario, control, p, message)?;
             }
             Action::TakeAhead(p) => {
                 if !server.has_bug(InjectedBug::DecisionNotLogged) {
                     return None;
                 }
                 let ahead = control.tick(self.replicated, &LeaderInput::Tick).next_state;
-                next.deliver_directives(scene, control, p, (self.term, ahead))?;
+                next.deliver_directives(scenario, control, p, (self.term, ahead))?;
             }
             Action::Step(p, u, delivery) => next.step(server, p, u, delivery),
             Action::FailToLoad(p, u, permanent) => {
@@ -363,7 +363,7 @@ impl GlobalState {
 
     fn deliver_directives(
         &mut self,
-        scene: &Scenario,
+        scenario: &Scenario,
         control: &mut ControlPlane,
         p: u8,
         (term, state): (u8, u32),
@@ -374,7 +374,7 @@ impl GlobalState {
             return None;
         }
         process.term = term;
-        process.apply_directives(&wanted, !scene.server.has_bug(InjectedBug::LeaseTwice));
+        process.apply_directives(&wanted, !scenario.server.has_bug(InjectedBug::LeaseTwice));
         Some(())
     }
 

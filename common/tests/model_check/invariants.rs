@@ -12,7 +12,7 @@ pub type Violation = (&'static str, String);
 
 pub fn check_invariants(
     world: &GlobalState,
-    scene: &Scenario,
+    scenario: &Scenario,
     control: &ControlPlane,
 ) -> Option<Violation> {
     let facts = control.summary(world.replicated);
@@ -30,7 +30,7 @@ pub fn check_invariants(
         facts.phase,
         Phase::Indexing | Phase::Verifying | Phase::Completed
     );
-    for no in 0..PARTITIONS.min(scene.partitions as usize) {
+    for no in 0..PARTITIONS.min(scenario.partitions as usize) {
         let copies = target.copies[no];
         if copies > 1 || (past && copies != 1) {
             let what = format!("the target contains {copies} copies of the rows of p{no}");

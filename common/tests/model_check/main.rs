@@ -88,15 +88,15 @@ fn new_scenario(dialect: TargetDialect, workers: u8, partitions: u8, budget: u8)
 }
 
 /// Asserts that no state violates an invariant and that every state can reach a valid final state.
-fn assert_safe_and_live(scene: &Scenario) -> Exploration {
-    let explored = explore(scene);
+fn assert_safe_and_live(scenario: &Scenario) -> Exploration {
+    let explored = explore(scenario);
     let Scenario {
         server,
         workers,
         partitions,
         budget,
         ..
-    } = scene;
+    } = scenario;
     let kill = if server.may_kill {
         ""
     } else {
@@ -105,7 +105,7 @@ fn assert_safe_and_live(scene: &Scenario) -> Exploration {
     let name = format!(
         "{:?}{kill}, {workers} workers, {partitions} partitions, {budget} of {} faults",
         server.dialect,
-        scene.faults.len()
+        scenario.faults.len()
     );
     println!("{name}: {explored}");
     if let Some(found) = &explored.counterexample {
@@ -163,12 +163,12 @@ fn two_partitions_do_not_interfere() {
 #[test]
 fn fence_is_sufficient_without_the_kill_privilege() {
     for dialect in DIALECTS {
-        let mut scene = new_scenario(dialect, 2, 1, 1);
-        scene.server.may_kill = false;
+        let mut scenario = new_scenario(dialect, 2, 1, 1);
+        scenario.server.may_kill = false;
         if search_size() == SearchSize::Large {
-            scene.budget = 2;
+            scenario.budget = 2;
         }
-        assert_safe_and_live(&scene);
+        assert_safe_and_live(&scenario);
     }
 }
 
@@ -180,10 +180,10 @@ fn invariants_hold_with_three_lease_and_connection_faults() {
         SearchSize::Debug | SearchSize::Usual => 1,
         SearchSize::Large => 2,
     };
-    let mut scene = new_scenario(TargetDialect::Mariadb, workers, 1, 3);
-    scene.faults = &[FaultKind::Zombie, FaultKind::Cut, FaultKind::Late];
+    let mut scenario = new_scenario(TargetDialect::Mariadb, workers, 1, 3);
+    scenario.faults = &[FaultKind::Zombie, FaultKind::Cut, FaultKind::Late];
     if search_size() == SearchSize::Debug {
-        scene.budget = 2;
+        scenario.budget = 2;
     }
-    assert_safe_and_live(&scene);
+    assert_safe_and_live(&scenario);
 }

@@ -115,12 +115,12 @@ struct StateGraph<'a> {
 }
 
 /// Explores all states of a scenario, stopping at the first violation.
-pub fn explore(scene: &Scenario) -> Exploration {
+pub fn explore(scenario: &Scenario) -> Exploration {
     let started = Instant::now();
-    let durable = scene.server.is_durable();
+    let durable = scenario.server.is_durable();
     let mut graph = StateGraph {
-        scenario: scene,
-        control: ControlPlane::new(scene.workers, scene.partitions, durable),
+        scenario,
+        control: ControlPlane::new(scenario.workers, scenario.partitions, durable),
         visited: VisitedStates::default(),
         parents: Vec::new(),
         fair_edges: Vec::new(),

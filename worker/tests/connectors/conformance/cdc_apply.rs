@@ -71,8 +71,8 @@ fn single_insert(id: u64, strict: bool) -> NetChanges {
     net
 }
 
-pub async fn random_change_sets_match_the_model(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::with_tables(ground, "random", TABLE).await else {
+pub async fn random_change_sets_match_the_model(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::with_tables(backend, "random", TABLE).await else {
         return;
     };
     let index = case.ddl_work(1, case.index_task());
@@ -111,8 +111,8 @@ async fn assert_mismatch(case: &ConformanceFixture<'_>, net: NetChanges, named: 
     applier.commit(&[]).await.expect_err("poisoned");
 }
 
-pub async fn strict_apply_reports_mismatched_rows(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::with_tables(ground, "strict", TABLE).await else {
+pub async fn strict_apply_reports_mismatched_rows(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::with_tables(backend, "strict", TABLE).await else {
         return;
     };
     let mut applier = start_applier(&case, 1, 0).await;
@@ -152,8 +152,8 @@ pub async fn strict_apply_reports_mismatched_rows(ground: &dyn TestBackend) {
     assert_eq!(target_rows(&case).await.len(), 290);
 }
 
-pub async fn stale_applier_cannot_commit_changes_or_checkpoint(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::with_tables(ground, "follower", TABLE).await else {
+pub async fn stale_applier_cannot_commit_changes_or_checkpoint(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::with_tables(backend, "follower", TABLE).await else {
         return;
     };
     let mut first = start_applier(&case, 1, 0).await;
@@ -194,8 +194,8 @@ pub async fn stale_applier_cannot_commit_changes_or_checkpoint(ground: &dyn Test
 
 /// An owner that hangs during its commit, after updating the fence, is terminated. Its changes and
 /// its checkpoint are either both committed or both absent.
-pub async fn interrupted_apply_commit_is_atomic(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::with_tables(ground, "hang", TABLE).await else {
+pub async fn interrupted_apply_commit_is_atomic(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::with_tables(backend, "hang", TABLE).await else {
         return;
     };
     let mut rows = 0;
@@ -221,8 +221,8 @@ pub async fn interrupted_apply_commit_is_atomic(ground: &dyn TestBackend) {
     }
 }
 
-pub async fn lanes_have_separate_checkpoints(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::with_tables(ground, "lanes", TABLE).await else {
+pub async fn lanes_have_separate_checkpoints(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::with_tables(backend, "lanes", TABLE).await else {
         return;
     };
     let (mut left, mut right) = (
@@ -271,9 +271,9 @@ fn with_other_server_identity(noted: &str) -> String {
 
 /// Writes by other sessions to a CDC target are distinguished from the job's own writes until the
 /// write block is enabled. An engine that cannot distinguish them reports the result as unknown.
-pub async fn external_writes_are_distinguished_from_job_writes(ground: &dyn TestBackend) {
+pub async fn external_writes_are_distinguished_from_job_writes(backend: &dyn TestBackend) {
     let tables = format!("{TABLE}; CREATE TABLE z (id INTEGER NOT NULL PRIMARY KEY)");
-    let Some(case) = ConformanceFixture::with_tables(ground, "strangers", &tables).await else {
+    let Some(case) = ConformanceFixture::with_tables(backend, "strangers", &tables).await else {
         return;
     };
     let guard = case

@@ -66,15 +66,15 @@ async fn write_changes(case: &ConformanceFixture<'_>) {
 /// Plans a CDC job between two databases of the same engine. Returns `None` if the server is
 /// unavailable.
 async fn cdc_fixture<'a>(
-    ground: &'a dyn TestBackend,
+    backend: &'a dyn TestBackend,
     name: &str,
 ) -> Option<ConformanceFixture<'a>> {
-    let from = ground.source(name).await?;
-    ground.run(&from, TABLES).await;
-    let to = ground.empty_database(name).await?;
+    let from = backend.source(name).await?;
+    backend.run(&from, TABLES).await;
+    let to = backend.empty_database(name).await?;
     let mut spec = JobSpec::new(name, from.endpoint.clone(), to.endpoint.clone());
     spec.follow = FollowMode::Live;
-    let mut case = ConformanceFixture::between(ground, from, to, spec).await;
+    let mut case = ConformanceFixture::between(backend, from, to, spec).await;
     // Use the text format, as the change log does.
     for table in &mut case.plan.tables {
         table.binary = false;
@@ -106,8 +106,8 @@ async fn finish_job(pair: &CdcPair<'_>) {
     }
 }
 
-pub async fn concurrent_writes_are_replicated_exactly(ground: &dyn TestBackend) {
-    let Some(case) = cdc_fixture(ground, "living").await else {
+pub async fn concurrent_writes_are_replicated_exactly(backend: &dyn TestBackend) {
+    let Some(case) = cdc_fixture(backend, "living").await else {
         return;
     };
     // Write after the start position but before the copy ends, so that the copy already contains
@@ -121,7 +121,7 @@ pub async fn concurrent_writes_are_replicated_exactly(ground: &dyn TestBackend) 
     let pair = pair.await;
     pair.catch_up(1, false).await.expect("replayed");
     assert_equal(&pair.case).await;
-    ground.run(&pair.case.from, RESET).await;
+    backend.run(&pair.case.from, RESET).await;
     write_changes(&pair.case).await;
     let end = pair.catch_up(2, true).await.expect("followed");
     assert_equal(&pair.case).await;
@@ -133,8 +133,8 @@ pub async fn concurrent_writes_are_replicated_exactly(ground: &dyn TestBackend) 
 }
 
 /// Restarts CDC after every transaction. No transaction may be repeated or skipped.
-pub async fn stream_resumes_from_any_position(ground: &dyn TestBackend) {
-    let Some(case) = cdc_fixture(ground, "anywhere").await else {
+pub async fn stream_resumes_from_any_position(backend: &dyn TestBackend) {
+    let Some(case) = cdc_fixture(backend, "anywhere").await else {
         return;
     };
     let pair = CdcPair::initial_copy(case, async |_| {}).await;
@@ -158,8 +158,10 @@ pub async fn stream_resumes_from_any_position(ground: &dyn TestBackend) {
     finish_job(&pair).await;
 }
 
-pub async fn second_applier_fences_the_first_and_missing_row_is_reported(ground: &dyn TestBackend) {
-    let Some(case) = cdc_fixture(ground, "second").await else {
+pub async fn second_applier_fences_the_first_and_missing_row_is_reported(
+    backend: &dyn TestBackend,
+) {
+    let Some(case) = cdc_fixture(backend, "second").await else {
         return;
     };
     let pair = CdcPair::initial_copy(case, async |_| {}).await;
@@ -175,8 +177,8 @@ pub async fn second_applier_fences_the_first_and_missing_row_is_reported(ground:
     drop((first, second));
     pair.catch_up(3, false).await.expect("replayed");
     let (from, to) = (&pair.case.from, &pair.case.to);
-    ground.run(to, &["DELETE FROM a WHERE id = 3"]).await;
-    ground
+    backend.run(to, &["DELETE FROM a WHERE id = 3"]).await;
+    backend
         .run(from, &["UPDATE a SET v = 'new' WHERE id = 3"])
         .await;
     let error = pair
@@ -188,8 +190,8 @@ pub async fn second_applier_fences_the_first_and_missing_row_is_reported(ground:
     finish_job(&pair).await;
 }
 
-pub async fn altered_table_stops_the_stream_with_schema_drift(ground: &dyn TestBackend) {
-    let Some(case) = cdc_fixture(ground, "altered").await else {
+pub async fn altered_table_stops_the_stream_with_schema_drift(backend: &dyn TestBackend) {
+    let Some(case) = cdc_fixture(backend, "altered").await else {
         return;
     };
     let pair = CdcPair::initial_copy(case, async |_| {}).await;
@@ -199,21 +201,21 @@ pub async fn altered_table_stops_the_stream_with_schema_drift(ground: &dyn TestB
         "ALTER TABLE a ADD COLUMN c INT DEFAULT 7",
         "INSERT INTO a (id, v) VALUES (7, 'after')",
     ];
-    ground.run(&pair.case.from, &altered).await;
+    backend.run(&pair.case.from, &altered).await;
     let error = pair.catch_up(2, true).await.expect_err("a drift");
     assert_eq!(error.failure.code, Code::SchemaDrift);
     assert!(error.failure.what.starts_with("a: "), "{error}");
     finish_job(&pair).await;
 }
 
-pub async fn cdc_setup_and_release_are_idempotent(ground: &dyn TestBackend) {
-    let Some(case) = cdc_fixture(ground, "secured").await else {
+pub async fn cdc_setup_and_release_are_idempotent(backend: &dyn TestBackend) {
+    let Some(case) = cdc_fixture(backend, "secured").await else {
         return;
     };
     let first = establish_start(&case)
         .await
         .expect("the start position should be established");
-    ground.run(&case.from, &["DELETE FROM a"]).await;
+    backend.run(&case.from, &["DELETE FROM a"]).await;
     let second = establish_start(&case).await.expect("again");
     assert_eq!(first.identity, second.identity);
     assert!(second.position.order >= first.position.order);
@@ -224,7 +226,7 @@ pub async fn cdc_setup_and_release_are_idempotent(ground: &dyn TestBackend) {
         .await
         .expect("releasing twice should succeed");
     assert_eq!(
-        ground.leftovers(&case.from, job).await,
+        backend.leftovers(&case.from, job).await,
         Vec::<String>::new()
     );
 }

@@ -48,7 +48,7 @@ async fn dump_rows(at: &ScratchDatabase) -> Vec<String> {
 
 /// Copies from an SQLite file to the engine, then to a second database of that engine, and back to
 /// a file.
-pub async fn database_round_trip_preserves_rows(ground: &dyn TestBackend) {
+pub async fn database_round_trip_preserves_rows(backend: &dyn TestBackend) {
     let (first, last) = (
         ScratchDatabase::sqlite_file("first"),
         ScratchDatabase::sqlite_file("last"),
@@ -56,8 +56,8 @@ pub async fn database_round_trip_preserves_rows(ground: &dyn TestBackend) {
     let path = first.endpoint.url.trim_start_matches("sqlite:").to_owned();
     run_script(path.as_ref(), SHOP).await;
     let (Some(one), Some(other)) = (
-        ground.empty_database("one").await,
-        ground.empty_database("other").await,
+        backend.empty_database("one").await,
+        backend.empty_database("other").await,
     ) else {
         return;
     };
@@ -78,8 +78,8 @@ pub async fn database_round_trip_preserves_rows(ground: &dyn TestBackend) {
     assert_eq!(dump_rows(&last).await, dump_rows(&first).await);
 }
 
-pub async fn existing_tables_follow_the_target_mode(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "mode").await else {
+pub async fn existing_tables_follow_the_target_mode(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "mode").await else {
         return;
     };
     case.copy_and_commit(1).await;
@@ -133,8 +133,8 @@ pub async fn existing_tables_follow_the_target_mode(ground: &dyn TestBackend) {
     assert_eq!(refused.failure.code, Code::TargetDiffers, "{refused}");
 }
 
-pub async fn create_task_is_idempotent_and_fenced(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "created").await else {
+pub async fn create_task_is_idempotent_and_fenced(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "created").await else {
         return;
     };
     let create = async |epoch| {
@@ -154,8 +154,8 @@ pub async fn create_task_is_idempotent_and_fenced(ground: &dyn TestBackend) {
 }
 
 /// Inspection leaves nothing behind, and a dropped reader holds no locks.
-pub async fn inspection_and_reads_leave_nothing_behind(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "looked").await else {
+pub async fn inspection_and_reads_leave_nothing_behind(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "looked").await else {
         return;
     };
     case.copy_and_commit(1).await;

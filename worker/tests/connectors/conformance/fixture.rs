@@ -35,22 +35,22 @@ pub struct ConformanceFixture<'a> {
 }
 
 impl<'a> ConformanceFixture<'a> {
-    pub async fn new(ground: &'a dyn TestBackend, name: &str) -> Option<ConformanceFixture<'a>> {
-        ConformanceFixture::with_tables(ground, name, TABLE).await
+    pub async fn new(backend: &'a dyn TestBackend, name: &str) -> Option<ConformanceFixture<'a>> {
+        ConformanceFixture::with_tables(backend, name, TABLE).await
     }
 
     /// Creates a fixture whose source is built by the SQL script `tables`.
     pub async fn with_tables(
-        ground: &'a dyn TestBackend,
+        backend: &'a dyn TestBackend,
         name: &str,
         tables: &str,
     ) -> Option<ConformanceFixture<'a>> {
         let from = ScratchDatabase::sqlite_file("source");
         let path = from.endpoint.url.trim_start_matches("sqlite:").to_owned();
         run_script(path.as_ref(), tables).await;
-        let to = ground.empty_database(name).await?;
+        let to = backend.empty_database(name).await?;
         let spec = JobSpec::new(name, from.endpoint.clone(), to.endpoint.clone());
-        let mut case = ConformanceFixture::between(ground, from, to, spec).await;
+        let mut case = ConformanceFixture::between(backend, from, to, spec).await;
         // Use the canonical value format for every target engine, including SQLite.
         for table in &mut case.plan.tables {
             table.form = common::schema::CellForm::Canonical;
@@ -61,7 +61,7 @@ impl<'a> ConformanceFixture<'a> {
 
     /// Plans a job between two databases without creating any target tables.
     pub async fn between(
-        ground: &'a dyn TestBackend,
+        backend: &'a dyn TestBackend,
         from: ScratchDatabase,
         to: ScratchDatabase,
         spec: JobSpec,
@@ -72,7 +72,7 @@ impl<'a> ConformanceFixture<'a> {
         );
         let plan = job_steps::plan_test_job(source.as_ref(), target.as_ref(), &spec).await;
         ConformanceFixture {
-            backend: ground,
+            backend,
             job: job_steps::unique_id(),
             spec,
             plan,

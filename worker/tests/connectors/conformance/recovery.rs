@@ -17,8 +17,8 @@ use crate::support::interrupt_future::poll_at_most;
 const MIN_INTERRUPTIONS: u32 = 10;
 
 /// After a takeover is interrupted at any await point, the next takeover finds the correct state.
-pub async fn interrupted_takeover_can_be_retried(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "cut").await else {
+pub async fn interrupted_takeover_can_be_retried(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "cut").await else {
         return;
     };
     let (mut old, loaded) = case.loaded_writer(1).await;
@@ -65,8 +65,8 @@ pub async fn interrupted_takeover_can_be_retried(ground: &dyn TestBackend) {
 
 /// After a commit on the preparing session is interrupted at any await point, the next owner finds
 /// the transaction either fully committed or absent.
-pub async fn interrupted_commit_is_atomic(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "commit").await else {
+pub async fn interrupted_commit_is_atomic(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "commit").await else {
         return;
     };
     for polls in 1.. {
@@ -116,8 +116,8 @@ async fn truncate_target(case: &ConformanceFixture<'_>) {
 
 /// Interrupts the three code paths that carry out a commit decision, rotating among them from one
 /// await point to the next.
-pub async fn interrupted_recovery_commit_can_be_retried(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "decided").await else {
+pub async fn interrupted_recovery_commit_can_be_retried(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "decided").await else {
         return;
     };
     if !case.is_durable() {
@@ -197,8 +197,8 @@ async fn commit_within_polls(
 }
 
 /// A stale cleanup task that runs after the job was resumed must not affect newer owners.
-pub async fn a_late_resolver_leaves_newer_owners_alone(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "late").await else {
+pub async fn a_late_resolver_leaves_newer_owners_alone(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "late").await else {
         return;
     };
     let (mut owner, loaded) = case.loaded_writer(3).await;
@@ -223,8 +223,8 @@ pub async fn a_late_resolver_leaves_newer_owners_alone(ground: &dyn TestBackend)
     assert_eq!(case.leftovers().await, Vec::<String>::new());
 }
 
-pub async fn resolving_leaves_nothing_behind(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "resolve").await else {
+pub async fn resolving_leaves_nothing_behind(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "resolve").await else {
         return;
     };
     let durable = u32::from(case.is_durable());
@@ -265,8 +265,8 @@ pub async fn resolving_leaves_nothing_behind(ground: &dyn TestBackend) {
 
 /// Jobs share the metadata tables. A finishing job must not request a table lock while another job
 /// is active, because all other sessions would queue behind the request.
-pub async fn job_cleanup_does_not_wait_for_other_jobs(ground: &dyn TestBackend) {
-    let Some(mut case) = ConformanceFixture::new(ground, "neighbour").await else {
+pub async fn job_cleanup_does_not_wait_for_other_jobs(backend: &dyn TestBackend) {
+    let Some(mut case) = ConformanceFixture::new(backend, "neighbour").await else {
         return;
     };
     let (mut writer, loaded) = case.loaded_writer(1).await;
@@ -291,16 +291,16 @@ pub async fn job_cleanup_does_not_wait_for_other_jobs(ground: &dyn TestBackend) 
 }
 
 /// Deleting a job's fence rows causes a specific, permanent error, even for the current owner.
-pub async fn missing_metadata_is_a_permanent_error(ground: &dyn TestBackend) {
-    let Some(fence) = ground.fence_table() else {
+pub async fn missing_metadata_is_a_permanent_error(backend: &dyn TestBackend) {
+    let Some(fence) = backend.fence_table() else {
         return;
     };
-    let Some(case) = ConformanceFixture::new(ground, "gone").await else {
+    let Some(case) = ConformanceFixture::new(backend, "gone").await else {
         return;
     };
     let (mut writer, loaded) = case.loaded_writer(1).await;
     let delete = format!("DELETE FROM {fence} WHERE job = '{}'", case.job);
-    ground.run(&case.to, &[&delete]).await;
+    backend.run(&case.to, &[&delete]).await;
     let error = writer.prepare(loaded).await.expect_err("no fence");
     assert_eq!(error.class, ErrorClass::Permanent, "{error}");
     assert_eq!(error.failure.code, Code::TargetRejected);

@@ -11,8 +11,8 @@ use tokio::time::timeout;
 use super::backend::TestBackend;
 use super::fixture::{ConformanceFixture, ROWS};
 
-pub async fn rows_and_ledger_commit_atomically(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "together").await else {
+pub async fn rows_and_ledger_commit_atomically(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "together").await else {
         return;
     };
     let (mut writer, loaded) = case.loaded_writer(1).await;
@@ -38,9 +38,9 @@ pub async fn rows_and_ledger_commit_atomically(ground: &dyn TestBackend) {
     assert_eq!(case.row_count().await, ROWS);
 }
 
-pub async fn orphaned_transaction_follows_the_recorded_decision(ground: &dyn TestBackend) {
+pub async fn orphaned_transaction_follows_the_recorded_decision(backend: &dyn TestBackend) {
     for (name, decided) in [("decided", Some(Epoch(1))), ("undecided", None)] {
-        let Some(case) = ConformanceFixture::new(ground, name).await else {
+        let Some(case) = ConformanceFixture::new(backend, name).await else {
             return;
         };
         let (mut writer, loaded) = case.loaded_writer(1).await;
@@ -68,16 +68,16 @@ pub async fn orphaned_transaction_follows_the_recorded_decision(ground: &dyn Tes
 
 /// The other tests adapt to the capabilities that an engine reports, so under-reporting would
 /// silently weaken them.
-pub async fn engine_reports_durable_prepare(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "durable").await else {
+pub async fn engine_reports_durable_prepare(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "durable").await else {
         return;
     };
     assert!(case.is_durable() && case.is_multi_writer());
 }
 
 /// The original owner stays connected if prepared transactions are durable.
-pub async fn another_worker_commits_what_was_prepared(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "other").await else {
+pub async fn another_worker_commits_what_was_prepared(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "other").await else {
         return;
     };
     let (mut owner, loaded) = case.loaded_writer(1).await;
@@ -101,8 +101,8 @@ pub async fn another_worker_commits_what_was_prepared(ground: &dyn TestBackend) 
 }
 
 /// A new owner terminates the previous owner's session or, on a single-writer engine, waits for it.
-pub async fn new_owner_takes_over_from_a_connected_owner(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "zombie").await else {
+pub async fn new_owner_takes_over_from_a_connected_owner(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "zombie").await else {
         return;
     };
     let (mut first, loaded) = case.loaded_writer(1).await;
@@ -134,8 +134,8 @@ pub async fn new_owner_takes_over_from_a_connected_owner(ground: &dyn TestBacken
 }
 
 /// A superseded owner cannot commit, even if it had prepared and was only waiting for the decision.
-pub async fn superseded_prepared_owner_cannot_commit(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "complete").await else {
+pub async fn superseded_prepared_owner_cannot_commit(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "complete").await else {
         return;
     };
     let (mut zombie, loaded) = case.loaded_writer(1).await;
@@ -154,17 +154,17 @@ pub async fn superseded_prepared_owner_cannot_commit(ground: &dyn TestBackend) {
 }
 
 /// Raises only the fence, as happens when terminating the old owner's session is not permitted.
-pub async fn stale_owner_with_an_open_session_cannot_prepare(ground: &dyn TestBackend) {
-    let Some(fence) = ground.fence_table() else {
+pub async fn stale_owner_with_an_open_session_cannot_prepare(backend: &dyn TestBackend) {
+    let Some(fence) = backend.fence_table() else {
         return;
     };
-    let Some(case) = ConformanceFixture::new(ground, "fence").await else {
+    let Some(case) = ConformanceFixture::new(backend, "fence").await else {
         return;
     };
     let (mut zombie, loaded) = case.loaded_writer(1).await;
     let job = &case.job;
     let raise = format!("UPDATE {fence} SET epoch = 2 WHERE job = '{job}' AND unit = 'p0'");
-    ground.run(&case.to, &[&raise]).await;
+    backend.run(&case.to, &[&raise]).await;
     let error = zombie.prepare(loaded).await.expect_err("fenced");
     assert_eq!(error.class, ErrorClass::Fenced, "{error}");
     zombie.rollback().await.expect("rolled back");
@@ -172,8 +172,8 @@ pub async fn stale_owner_with_an_open_session_cannot_prepare(ground: &dyn TestBa
     assert_eq!(case.row_count().await, 0);
 }
 
-pub async fn duplicate_key_fails_the_transaction(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "twice").await else {
+pub async fn duplicate_key_fails_the_transaction(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "twice").await else {
         return;
     };
     let (mut writer, loaded) = case.loaded_writer(1).await;
@@ -204,8 +204,8 @@ pub async fn duplicate_key_fails_the_transaction(ground: &dyn TestBackend) {
     assert_eq!(case.prepared().await, []);
 }
 
-pub async fn row_count_mismatch_fails_prepare(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "count").await else {
+pub async fn row_count_mismatch_fails_prepare(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "count").await else {
         return;
     };
     let (mut writer, mut loaded) = case.loaded_writer(1).await;
@@ -220,8 +220,8 @@ pub async fn row_count_mismatch_fails_prepare(ground: &dyn TestBackend) {
     assert_eq!(case.row_count().await, 0);
 }
 
-pub async fn rolling_back_leaves_nothing(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "back").await else {
+pub async fn rolling_back_leaves_nothing(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "back").await else {
         return;
     };
     let (mut writer, loaded) = case.loaded_writer(3).await;
@@ -240,8 +240,8 @@ pub async fn rolling_back_leaves_nothing(ground: &dyn TestBackend) {
     assert_eq!(late.expect_err("too old").class, ErrorClass::Fenced);
 }
 
-pub async fn a_dropped_load_leaves_no_rows_and_no_lock(ground: &dyn TestBackend) {
-    let Some(case) = ConformanceFixture::new(ground, "drop").await else {
+pub async fn a_dropped_load_leaves_no_rows_and_no_lock(backend: &dyn TestBackend) {
+    let Some(case) = ConformanceFixture::new(backend, "drop").await else {
         return;
     };
     let (writer, _) = case.loaded_writer(1).await;

@@ -163,14 +163,14 @@ impl MysqlCheckContext {
 
 async fn run_scenarios(port: u16, wrongs: &[Misconfiguration]) {
     for wrong in wrongs {
-        let scene = MysqlCheckContext {
+        let scenario = MysqlCheckContext {
             port,
             user: wrong.user,
             role: wrong.role,
             follow: wrong.follow,
         };
         run_at(port, "", wrong.statements).await;
-        scene.assert_fix_works(wrong.name, wrong.grade).await;
+        scenario.assert_fix_works(wrong.name, wrong.grade).await;
         run_at(port, "", wrong.cleanup).await;
     }
     for role in [Role::Source, Role::Target] {
@@ -321,7 +321,7 @@ const MYSQL_SCENARIOS: &[Misconfiguration] = &[
 
 /// Tests the checks for prepared and open transactions of other sessions.
 async fn check_other_sessions(port: u16) {
-    let scene = |role| MysqlCheckContext {
+    let scenario = |role| MysqlCheckContext {
         port,
         user: "root",
         role,
@@ -337,7 +337,7 @@ async fn check_other_sessions(port: u16) {
         other.query_drop(sql).await.expect(sql);
     }
     other.disconnect().await.expect("closed");
-    scene(Role::Target)
+    scenario(Role::Target)
         .assert_fix_works("prepared-transactions", Warning)
         .await;
 
@@ -345,7 +345,7 @@ async fn check_other_sessions(port: u16) {
     for sql in ["BEGIN", "INSERT INTO t VALUES (8, 'open')"] {
         other.query_drop(sql).await.expect(sql);
     }
-    scene(Role::Target)
+    scenario(Role::Target)
         .assert_fix_works("foreign-writers", Warning)
         .await;
     drop(other);
@@ -378,18 +378,18 @@ async fn each_check_fails_alone_and_its_fix_works_on_mysql9() {
 async fn cdc_requires_the_binlog() {
     let server = private_server("--skip-log-bin --sync-binlog=1").await;
     run_at(server.port, "", PASSING_SETUP).await;
-    let scene = |follow| MysqlCheckContext {
+    let scenario = |follow| MysqlCheckContext {
         port: server.port,
         user: "root",
         role: Role::Source,
         follow,
     };
-    let bad = scene(FollowMode::Live)
+    let bad = scenario(FollowMode::Live)
         .assert_only_failure("binary-log", Failed)
         .await;
     assert!(bad.fixes[0].contains("--log-bin"), "{bad:#?}");
-    scene(FollowMode::Auto)
+    scenario(FollowMode::Auto)
         .assert_only_failure("binary-log", Warning)
         .await;
-    scene(FollowMode::Off).wait_until_passing().await;
+    scenario(FollowMode::Off).wait_until_passing().await;
 }

@@ -151,9 +151,9 @@ async fn non_database_file_is_rejected() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("letter.db");
     std::fs::write(&path, "Dear Sir or Madam, ".repeat(200)).expect("written");
-    let mut scene = SqliteCheckContext::target(path, Vec::new());
-    scene.role = Role::Source;
-    let bad = scene.failing_checks().await;
+    let mut scenario = SqliteCheckContext::target(path, Vec::new());
+    scenario.role = Role::Source;
+    let bad = scenario.failing_checks().await;
     assert!(
         bad.iter().any(|bad| bad.grade == CheckOutcome::Failed),
         "{bad:#?}"
@@ -163,65 +163,67 @@ async fn non_database_file_is_rejected() {
 #[tokio::test]
 async fn unmet_cdc_prerequisites_are_reported() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut scene = SqliteCheckContext::source(dir.path(), "").await;
-    scene.assert_passing().await;
-    scene.follow = FollowMode::Live;
-    scene.assert_fix_works("log", CheckOutcome::Failed).await;
-    make_read_only(&scene.path);
-    scene.assert_fix_works("log", CheckOutcome::Failed).await;
+    let mut scenario = SqliteCheckContext::source(dir.path(), "").await;
+    scenario.assert_passing().await;
+    scenario.follow = FollowMode::Live;
+    scenario.assert_fix_works("log", CheckOutcome::Failed).await;
+    make_read_only(&scenario.path);
+    scenario.assert_fix_works("log", CheckOutcome::Failed).await;
     make_read_only(dir.path());
-    scene.assert_fix_works("log", CheckOutcome::Warning).await;
+    scenario
+        .assert_fix_works("log", CheckOutcome::Warning)
+        .await;
 }
 
 #[tokio::test]
 async fn corrupt_file_is_reported_and_recoverable() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut scene = SqliteCheckContext::source(dir.path(), "").await;
-    let mut bytes = std::fs::read(&scene.path).expect("read");
+    let mut scenario = SqliteCheckContext::source(dir.path(), "").await;
+    let mut bytes = std::fs::read(&scenario.path).expect("read");
     // Overwrite the header of a leaf page of the table, which holds the cell count.
     let page = bytes.len() / 4096 / 2 * 4096;
     bytes[page..page + 200].fill(0xa5);
-    std::fs::write(&scene.path, bytes).expect("written");
-    let bad = scene
+    std::fs::write(&scenario.path, bytes).expect("written");
+    let bad = scenario
         .assert_only_failure("integrity", CheckOutcome::Failed)
         .await;
-    run_fix(&scene.path, &bad.fixes[0]).await;
-    scene.path = scene.path.with_extension("recovered");
-    scene.assert_passing().await;
+    run_fix(&scenario.path, &bad.fixes[0]).await;
+    scenario.path = scenario.path.with_extension("recovered");
+    scenario.assert_passing().await;
 }
 
 #[tokio::test]
 async fn not_null_violations_are_reported() {
     let dir = tempfile::tempdir().expect("a directory");
-    let scene = SqliteCheckContext::source(
+    let scenario = SqliteCheckContext::source(
         dir.path(),
         "CREATE TABLE promised (id INTEGER PRIMARY KEY, a TEXT); INSERT INTO promised VALUES (1, NULL); \
          PRAGMA writable_schema = ON; UPDATE sqlite_master SET sql = 'CREATE TABLE promised (id INTEGER \
          PRIMARY KEY, a TEXT NOT NULL)' WHERE name = 'promised'; PRAGMA writable_schema = RESET;",
     )
     .await;
-    let bad = scene
+    let bad = scenario
         .assert_only_failure("integrity", CheckOutcome::Warning)
         .await;
     assert!(bad.found.contains("promised.a"), "{bad:#?}");
-    run_script(&scene.path, "DELETE FROM promised").await;
-    scene.assert_passing().await;
+    run_script(&scenario.path, "DELETE FROM promised").await;
+    scenario.assert_passing().await;
 }
 
 #[tokio::test]
 async fn foreign_key_violations_are_reported() {
     let dir = tempfile::tempdir().expect("a directory");
-    let scene = SqliteCheckContext::source(
+    let scenario = SqliteCheckContext::source(
         dir.path(),
         "CREATE TABLE line (id INTEGER PRIMARY KEY, orders INT REFERENCES orders (id)); \
          INSERT INTO line VALUES (1, 1), (2, 999999), (3, 999999), (4, NULL);",
     )
     .await;
-    let bad = scene
+    let bad = scenario
         .assert_fix_works("foreign-keys", CheckOutcome::Warning)
         .await;
     assert!(bad.found.contains("2 rows of line"), "{bad:#?}");
-    let left = query_column(&scene.path, "SELECT count(*) || '' FROM line").await;
+    let left = query_column(&scenario.path, "SELECT count(*) || '' FROM line").await;
     assert_eq!(left, ["2"]);
 }
 
@@ -235,9 +237,9 @@ async fn read_only_target_is_reported() {
         .assert_fix_works("read-only", CheckOutcome::Failed)
         .await;
     let new = SqliteCheckContext::target(dir.path().join("new.db"), source.tables);
-    for scene in [&there, &new] {
+    for scenario in [&there, &new] {
         make_read_only(dir.path());
-        scene
+        scenario
             .assert_fix_works("read-only", CheckOutcome::Failed)
             .await;
     }

@@ -57,7 +57,7 @@ impl BinlogFixture {
             plans.push(plan(&source, table).await);
         }
         let job = new_job_id();
-        let mut followed = BinlogFixture {
+        let mut fixture = BinlogFixture {
             port,
             database,
             source,
@@ -65,9 +65,9 @@ impl BinlogFixture {
             tables: plans,
             identity: String::new(),
         };
-        let secured = followed.establish_start().await;
-        followed.identity = secured.identity.clone();
-        (followed, secured)
+        let secured = fixture.establish_start().await;
+        fixture.identity = secured.identity.clone();
+        (fixture, secured)
     }
 
     pub async fn establish_start(&self) -> StartPosition {
@@ -211,8 +211,8 @@ pub fn transactions_of(transactions: &[&[&str]]) -> Vec<RenderedTransaction> {
 }
 
 async fn check_transactions(port: u16) {
-    let (followed, p0) = BinlogFixture::begin(port, "whole_tx", &TABLES).await;
-    followed
+    let (fixture, p0) = BinlogFixture::begin(port, "whole_tx", &TABLES).await;
+    fixture
         .run(&[
             "CREATE TABLE other (id INT PRIMARY KEY)",
             "INSERT INTO other VALUES (1)",
@@ -243,15 +243,14 @@ async fn check_transactions(port: u16) {
         &["a:1,uno>4,uno"],
         &["b truncated"],
     ]);
-    let (found, end) = followed.read_from(&p0.position).await;
+    let (found, end) = fixture.read_from(&p0.position).await;
     assert_eq!(found, expected);
     // Resuming from any commit position yields exactly the later transactions.
-    let mut stream = followed.open(&p0.position).await.expect("opened");
+    let mut stream = fixture.open(&p0.position).await.expect("opened");
     let mut positions = Vec::new();
     while positions.len() < expected.len() {
-        if let StreamItem::Whole(_, position) = next_item(&mut stream, &followed.tables)
-            .await
-            .expect("read")
+        if let StreamItem::Whole(_, position) =
+            next_item(&mut stream, &fixture.tables).await.expect("read")
         {
             positions.push(position);
         }
@@ -259,22 +258,22 @@ async fn check_transactions(port: u16) {
     // MariaDB blocks a job's next stream while it is still writing to the previous, unread one.
     drop(stream);
     for (at, position) in positions.iter().enumerate() {
-        let (rest, _) = followed.read_from(position).await;
+        let (rest, _) = fixture.read_from(position).await;
         assert_eq!(rest, expected[at + 1..], "after {position}");
     }
-    assert_eq!(followed.read_from(&end).await.0, transactions_of(&[]));
-    assert_backlog_shrinks(&followed, &p0.position, &end).await;
-    followed
+    assert_eq!(fixture.read_from(&end).await.0, transactions_of(&[]));
+    assert_backlog_shrinks(&fixture, &p0.position, &end).await;
+    fixture
         .source
-        .release(&followed.job)
+        .release(&fixture.job)
         .await
         .expect("released");
 }
 
 /// Asserts that the reported binlog backlog is smaller at `end` than at `start`.
-async fn assert_backlog_shrinks(followed: &BinlogFixture, start: &Position, end: &Position) {
+async fn assert_backlog_shrinks(fixture: &BinlogFixture, start: &Position, end: &Position) {
     let behind = async |position| {
-        let state = followed.source.log_state(&followed.job, position).await;
+        let state = fixture.source.log_state(&fixture.job, position).await;
         state.expect("known").behind_bytes
     };
     // Other tests write to the same binlog, so retry until no write falls between the measurements.
@@ -304,8 +303,8 @@ async fn mysql_streams_complete_transactions() {
 /// Prepares XA transactions, commits other transactions, reopens the stream, and then commits or
 /// rolls back the XA transactions.
 async fn check_xa_transactions(port: u16) {
-    let (followed, p0) = BinlogFixture::begin(port, "xa_follow", &TABLES).await;
-    let database = &followed.database;
+    let (fixture, p0) = BinlogFixture::begin(port, "xa_follow", &TABLES).await;
+    let database = &fixture.database;
     for (xid, row) in [
         ("one", "(1, 'xa')"),
         ("two", "(2, 'xa')"),
@@ -322,8 +321,8 @@ async fn check_xa_transactions(port: u16) {
         }
         conn.disconnect().await.expect("closed");
     }
-    followed.run(&["INSERT INTO a VALUES (10, 'x')"]).await;
-    let (found, middle) = followed.read_from(&p0.position).await;
+    fixture.run(&["INSERT INTO a VALUES (10, 'x')"]).await;
+    let (found, middle) = fixture.read_from(&p0.position).await;
     assert_eq!(found, transactions_of(&[&["a+10,x"]]));
     assert!(middle.text.contains(" from "), "{middle}");
     let finish = |sql: &'static str| async move {
@@ -336,10 +335,10 @@ async fn check_xa_transactions(port: u16) {
         }
     };
     finish("XA COMMIT 'two','b',7").await;
-    followed
+    fixture
         .run(&["FLUSH BINARY LOGS", "INSERT INTO a VALUES (11, 'y')"])
         .await;
-    let (found, later) = followed.read_from(&middle).await;
+    let (found, later) = fixture.read_from(&middle).await;
     assert_eq!(found, transactions_of(&[&["a+2,xa"], &["a+11,y"]]));
     assert!(later.text.contains(" from "), "{later}");
     finish("XA ROLLBACK 'one','b',7").await;
@@ -355,7 +354,7 @@ async fn check_xa_transactions(port: u16) {
             transactions_of(&[&["a+10,x"], &["a+2,xa"], &["a+11,y"], &["a+3,xa"]]),
         ),
     ] {
-        let (found, end) = followed.read_from(start).await;
+        let (found, end) = fixture.read_from(start).await;
         assert_eq!(found, expected, "from {start}");
         assert!(!end.text.contains(" from "), "{end}");
     }
@@ -378,18 +377,18 @@ async fn mysql_streams_xa_transactions_at_commit() {
 }
 
 async fn check_schema_drift(port: u16) {
-    let (followed, p0) = BinlogFixture::begin(port, "drift_follow", &TABLES).await;
-    followed
+    let (fixture, p0) = BinlogFixture::begin(port, "drift_follow", &TABLES).await;
+    fixture
         .run(&[
             "INSERT INTO a VALUES (1, 'x')",
             "ALTER TABLE a ADD COLUMN w INT",
             "INSERT INTO a VALUES (2, 'y', 3)",
         ])
         .await;
-    let statement = followed.first_drift(&p0.position).await.expect("a drift");
+    let statement = fixture.first_drift(&p0.position).await.expect("a drift");
     assert_eq!(statement, "ALTER TABLE a ADD COLUMN w INT");
     // Resume after the statement with the new table definitions.
-    let mut stream = followed.open(&p0.position).await.expect("opened");
+    let mut stream = fixture.open(&p0.position).await.expect("opened");
     let beyond = loop {
         match timeout(DEADLINE, stream.next()).await.expect("in time") {
             Ok(ChangeEvent::Drift(drift)) => break drift.position,
@@ -399,15 +398,15 @@ async fn check_schema_drift(port: u16) {
     };
     drop(stream);
     let now = vec![
-        plan(&followed.source, "a").await,
-        plan(&followed.source, "b").await,
+        plan(&fixture.source, "a").await,
+        plan(&fixture.source, "b").await,
     ];
-    let followed = BinlogFixture {
+    let fixture = BinlogFixture {
         tables: now,
-        ..followed
+        ..fixture
     };
     assert_eq!(
-        followed.read_from(&beyond).await.0,
+        fixture.read_from(&beyond).await.0,
         transactions_of(&[&["a+2,y,3"]])
     );
 }
@@ -426,8 +425,8 @@ async fn schema_change_stops_the_mysql_stream() {
 }
 
 async fn check_large_rows(port: u16) {
-    let (followed, p0) = BinlogFixture::begin(port, "large_follow", &TABLES).await;
-    followed
+    let (fixture, p0) = BinlogFixture::begin(port, "large_follow", &TABLES).await;
+    fixture
         .run(&[
             "INSERT INTO b VALUES (1, REPEAT('x', 20 << 20))",
             "INSERT INTO a VALUES (1, 'after')",
@@ -438,7 +437,7 @@ async fn check_large_rows(port: u16) {
             "COMMIT",
         ])
         .await;
-    let (found, _) = followed.read_from(&p0.position).await;
+    let (found, _) = fixture.read_from(&p0.position).await;
     let expected = transactions_of(&[
         &["b+1,20971520 bytes"],
         &["a+1,after"],
@@ -465,8 +464,8 @@ async fn mysql_streams_compressed_transactions() {
     let Some(server) = Mysql9::shared() else {
         return;
     };
-    let (followed, p0) = BinlogFixture::begin(server.port, "zip_follow", &TABLES).await;
-    followed
+    let (fixture, p0) = BinlogFixture::begin(server.port, "zip_follow", &TABLES).await;
+    fixture
         .run(&[
             "SET SESSION binlog_transaction_compression = ON",
             "INSERT INTO a VALUES (1, 'one')",
@@ -483,5 +482,5 @@ async fn mysql_streams_compressed_transactions() {
         &["b+1,2000000 bytes", "a:1,one>1,uno"],
         &["a-1,uno"],
     ]);
-    assert_eq!(followed.read_from(&p0.position).await.0, expected);
+    assert_eq!(fixture.read_from(&p0.position).await.0, expected);
 }

@@ -24,8 +24,8 @@ async fn binlog_is_read_with_any_checksum_and_compression_setting() {
         "--binlog-checksum=CRC32 --binlog-annotate-row-events=OFF",
     ] {
         let server = private_server(options).await;
-        let (followed, p0) = BinlogFixture::begin(server.port, "ways", &TABLES).await;
-        followed
+        let (fixture, p0) = BinlogFixture::begin(server.port, "ways", &TABLES).await;
+        fixture
             .run(&[
                 "INSERT INTO a VALUES (1, 'one'), (2, 'two')",
                 "INSERT INTO b VALUES (1, REPEAT('x', 3000000))",
@@ -42,7 +42,7 @@ async fn binlog_is_read_with_any_checksum_and_compression_setting() {
             &["b-1,3000000 bytes"],
         ]);
         assert_eq!(
-            followed.read_from(&p0.position).await.0,
+            fixture.read_from(&p0.position).await.0,
             expected,
             "{options}"
         );
@@ -54,10 +54,10 @@ async fn binlog_is_read_with_any_checksum_and_compression_setting() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stream_resumes_after_mariadb_restart() {
     let mut server = private_server("").await;
-    let (followed, p0) = BinlogFixture::begin(server.port, "again", &TABLES).await;
-    followed.run(&["INSERT INTO a VALUES (1, 'one')"]).await;
-    let mut stream = followed.open(&p0.position).await.expect("opened");
-    let (found, mut position) = followed.read_to_end(&mut stream).await;
+    let (fixture, p0) = BinlogFixture::begin(server.port, "again", &TABLES).await;
+    fixture.run(&["INSERT INTO a VALUES (1, 'one')"]).await;
+    let mut stream = fixture.open(&p0.position).await.expect("opened");
+    let (found, mut position) = fixture.read_to_end(&mut stream).await;
     assert_eq!(found, transactions_of(&[&["a+1,one"]]));
     for round in 2..4 {
         if round == 2 {
@@ -73,9 +73,9 @@ async fn stream_resumes_after_mariadb_restart() {
         assert_eq!(error.class, ErrorClass::Transient, "{error}");
         server.launch().await;
         let insert = format!("INSERT INTO a VALUES ({round}, 'more')");
-        followed.run(&[&insert]).await;
-        stream = followed.open(&position).await.expect("opened");
-        let (found, end) = followed.read_to_end(&mut stream).await;
+        fixture.run(&[&insert]).await;
+        stream = fixture.open(&position).await.expect("opened");
+        let (found, end) = fixture.read_to_end(&mut stream).await;
         assert_eq!(found, transactions_of(&[&[&format!("a+{round},more")]]));
         position = end;
     }
@@ -85,12 +85,12 @@ async fn stream_resumes_after_mariadb_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn awaited_position_is_reported_when_reached() {
     for port in shared_ports() {
-        let (followed, p0) = BinlogFixture::begin(port, "awaited", &TABLES).await;
+        let (fixture, p0) = BinlogFixture::begin(port, "awaited", &TABLES).await;
         let table = "CREATE TABLE other (id INT PRIMARY KEY AUTO_INCREMENT)";
         let write = "INSERT INTO other VALUES ()";
-        followed.run(&[table, write]).await;
+        fixture.run(&[table, write]).await;
         let log_end = async || {
-            followed
+            fixture
                 .source
                 .log_end()
                 .await
@@ -98,9 +98,9 @@ async fn awaited_position_is_reported_when_reached() {
                 .order
         };
         let awaited = log_end().await;
-        followed.run(&[write, write, write]).await;
+        fixture.run(&[write, write, write]).await;
         let end = log_end().await;
-        let mut stream = followed.open(&p0.position).await.expect("opened");
+        let mut stream = fixture.open(&p0.position).await.expect("opened");
         stream.tell_at(awaited);
         let told = loop {
             match stream.next().await.expect("an event") {
@@ -118,10 +118,10 @@ async fn stream_resumes_after_mysql_restart() {
     let Some(server) = Mysql9::start() else {
         return;
     };
-    let (followed, p0) = BinlogFixture::begin(server.port, "again", &TABLES).await;
-    followed.run(&["INSERT INTO a VALUES (1, 'one')"]).await;
-    let mut stream = followed.open(&p0.position).await.expect("opened");
-    let (found, position) = followed.read_to_end(&mut stream).await;
+    let (fixture, p0) = BinlogFixture::begin(server.port, "again", &TABLES).await;
+    fixture.run(&["INSERT INTO a VALUES (1, 'one')"]).await;
+    let mut stream = fixture.open(&p0.position).await.expect("opened");
+    let (found, position) = fixture.read_to_end(&mut stream).await;
     assert_eq!(found, transactions_of(&[&["a+1,one"]]));
     server.kill();
     let error = loop {
@@ -131,15 +131,15 @@ async fn stream_resumes_after_mysql_restart() {
     };
     assert_eq!(error.class, ErrorClass::Transient, "{error}");
     server.restart();
-    followed.run(&["INSERT INTO a VALUES (2, 'more')"]).await;
+    fixture.run(&["INSERT INTO a VALUES (2, 'more')"]).await;
     assert_eq!(
-        followed.read_from(&position).await.0,
+        fixture.read_from(&position).await.0,
         transactions_of(&[&["a+2,more"]])
     );
     // Resetting the binlog restarts its file names and GTIDs.
     run_at(server.port, "", &["RESET BINARY LOGS AND GTIDS"]).await;
-    followed.run(&["INSERT INTO a VALUES (3, 'x')"]).await;
-    let error = followed.first_drift(&position).await.expect_err("refused");
+    fixture.run(&["INSERT INTO a VALUES (3, 'x')"]).await;
+    let error = fixture.first_drift(&position).await.expect_err("refused");
     let codes = [Code::LogLost, Code::SourceOther];
     assert!(codes.contains(&error.failure.code), "{error}");
 }
@@ -147,20 +147,20 @@ async fn stream_resumes_after_mysql_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn purged_or_reset_binlog_is_reported() {
     let server = private_server("").await;
-    let (followed, p0) = BinlogFixture::begin(server.port, "purge", &TABLES).await;
-    followed
+    let (fixture, p0) = BinlogFixture::begin(server.port, "purge", &TABLES).await;
+    fixture
         .run(&[
             "INSERT INTO a VALUES (1, 'one')",
             "FLUSH BINARY LOGS",
             "INSERT INTO a VALUES (2, 'two')",
         ])
         .await;
-    let (_, end) = followed.read_from(&p0.position).await;
+    let (_, end) = fixture.read_from(&p0.position).await;
     // The server does not purge a file that a session is still reading.
     let deadline = Instant::now() + Duration::from_secs(120);
     let error = loop {
-        followed.run(&["PURGE BINARY LOGS TO 'bin.000002'"]).await;
-        match followed.open(&p0.position).await {
+        fixture.run(&["PURGE BINARY LOGS TO 'bin.000002'"]).await;
+        match fixture.open(&p0.position).await {
             Err(error) => break error,
             Ok(_) if Instant::now() > deadline => panic!("the binlog file was not purged"),
             Ok(_) => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -175,22 +175,22 @@ async fn purged_or_reset_binlog_is_reported() {
         "{error}"
     );
     assert_eq!(error.class, ErrorClass::Permanent);
-    assert_eq!(followed.read_from(&end).await.0, transactions_of(&[]));
+    assert_eq!(fixture.read_from(&end).await.0, transactions_of(&[]));
     // Create a new binlog whose files have the same names and extend beyond the saved position.
-    followed.run(&["RESET MASTER", "FLUSH BINARY LOGS"]).await;
+    fixture.run(&["RESET MASTER", "FLUSH BINARY LOGS"]).await;
     let row = "INSERT INTO b VALUES (1, REPEAT('x', 100000))";
-    followed.run(&[row]).await;
-    let error = followed.first_drift(&end).await.expect_err("refused");
+    fixture.run(&[row]).await;
+    let error = fixture.first_drift(&end).await.expect_err("refused");
     assert_eq!(error.failure.code, Code::SourceOther, "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_positions_fall_on_transaction_boundaries() {
     for port in shared_ports() {
-        let (followed, p0) = BinlogFixture::begin(port, "beside", &TABLES).await;
+        let (fixture, p0) = BinlogFixture::begin(port, "beside", &TABLES).await;
         run_at(port, "beside_t", &["CREATE TABLE log (n INT)"]).await;
         let mut others = connect_at(port, "beside_t").await;
-        let mut stream = followed.open(&p0.position).await.expect("opened");
+        let mut stream = fixture.open(&p0.position).await.expect("opened");
         let ended = AtomicBool::new(false);
         let writing = async {
             while !ended.load(Ordering::Relaxed) {
@@ -216,7 +216,7 @@ async fn idle_positions_fall_on_transaction_boundaries() {
         drop(stream);
         for position in said {
             assert_eq!(
-                followed.read_from(&position).await.0,
+                fixture.read_from(&position).await.0,
                 transactions_of(&[]),
                 "{position}"
             );
@@ -229,9 +229,9 @@ async fn idle_positions_fall_on_transaction_boundaries() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_reader_does_not_block_the_next_stream() {
     let server = private_server("--binlog-checksum=CRC32").await;
-    let (followed, p0) = BinlogFixture::begin(server.port, "stuck", &TABLES).await;
-    let _still = followed.open(&p0.position).await.expect("opened");
-    followed
+    let (fixture, p0) = BinlogFixture::begin(server.port, "stuck", &TABLES).await;
+    let _still = fixture.open(&p0.position).await.expect("opened");
+    fixture
         .run(&["INSERT INTO b SELECT seq, REPEAT('x', 1000000) FROM seq_1_to_60"])
         .await;
     let is_stuck = async |command: &str| {
@@ -246,10 +246,10 @@ async fn stalled_reader_does_not_block_the_next_stream() {
         || is_stuck("Binlog Dump"),
     )
     .await;
-    let _silent = followed.open(&p0.position).await.expect("opened");
+    let _silent = fixture.open(&p0.position).await.expect("opened");
     until("the server to kill the stalled reader", secs(60), || {
         is_stuck("Killed")
     })
     .await;
-    assert_eq!(followed.read_from(&p0.position).await.0.len(), 1);
+    assert_eq!(fixture.read_from(&p0.position).await.0.len(), 1);
 }

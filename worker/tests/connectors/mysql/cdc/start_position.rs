@@ -12,8 +12,8 @@ use crate::mysql::support::{connect_at, private_server, query_at};
 /// Checks that establishing the start position waits for the transactions that are open at that
 /// position, and only for those.
 async fn check_open_transactions(port: u16, waits_for_ordinary: bool) {
-    let (followed, _) = BinlogFixture::begin(port, "p0_wait", &TABLES).await;
-    let mut conn = connect_at(port, &followed.database).await;
+    let (fixture, _) = BinlogFixture::begin(port, "p0_wait", &TABLES).await;
+    let mut conn = connect_at(port, &fixture.database).await;
     for prepared in [false, true] {
         let (begin, rest): (&str, &[&str]) = if prepared {
             ("XA START 'p0'", &["XA END 'p0'", "XA PREPARE 'p0'"])
@@ -28,23 +28,23 @@ async fn check_open_transactions(port: u16, waits_for_ordinary: bool) {
             conn.query_drop(*statement).await.expect("prepared");
         }
         if prepared || waits_for_ordinary {
-            let early = timeout(Duration::from_secs(1), followed.establish_start()).await;
+            let early = timeout(Duration::from_secs(1), fixture.establish_start()).await;
             assert!(early.is_err(), "prepared: {prepared}");
         } else {
-            followed.establish_start().await;
+            fixture.establish_start().await;
         }
         let end = if prepared {
             "XA ROLLBACK 'p0'"
         } else {
             "ROLLBACK"
         };
-        let (secured, ended) = tokio::join!(followed.establish_start(), async {
+        let (secured, ended) = tokio::join!(fixture.establish_start(), async {
             sleep(Duration::from_millis(200)).await;
             conn.query_drop(end).await
         });
         ended.expect("ended");
         assert_eq!(
-            followed.read_from(&secured.position).await.0,
+            fixture.read_from(&secured.position).await.0,
             transactions_of(&[])
         );
     }
@@ -73,13 +73,13 @@ async fn start_position_tolerates_a_statement_with_an_emoji() {
     let Some(server) = Mysql9::shared() else {
         return;
     };
-    let (followed, _) = BinlogFixture::begin(server.port, "p0_emoji", &TABLES).await;
-    let mut conn = connect_at(server.port, &followed.database).await;
+    let (fixture, _) = BinlogFixture::begin(server.port, "p0_emoji", &TABLES).await;
+    let mut conn = connect_at(server.port, &fixture.database).await;
     for statement in ["BEGIN", "INSERT INTO a VALUES (1, 'x')"] {
         conn.query_drop(statement).await.expect("run");
     }
     let id = conn.id();
-    let (secured, refused) = tokio::join!(followed.establish_start(), async {
+    let (secured, refused) = tokio::join!(fixture.establish_start(), async {
         let held = conn.query_drop("SELECT '\u{1f600}', SLEEP(60)");
         let refused = async {
             let mut other = connect_at(server.port, "").await;
@@ -96,7 +96,7 @@ async fn start_position_tolerates_a_statement_with_an_emoji() {
                 "SELECT MAX(event_id) FROM performance_schema.events_statements_history JOIN \
                  performance_schema.threads USING (thread_id) WHERE processlist_db = '{}' AND sql_text \
                  LIKE '%innodb_trx%'",
-                followed.database
+                fixture.database
             );
             let before = query_at(server.port, "", &asked).await;
             while query_at(server.port, "", &asked).await == before && Instant::now() < deadline {
@@ -115,6 +115,6 @@ async fn start_position_tolerates_a_statement_with_an_emoji() {
         "the server no longer has this bug, so the workaround can be removed"
     );
     // The transaction committed after the start position was read.
-    let (found, _) = followed.read_from(&secured.position).await;
+    let (found, _) = fixture.read_from(&secured.position).await;
     assert_eq!(found, transactions_of(&[&["a+1,x"]]));
 }

@@ -16,15 +16,15 @@ async fn partial_json_updates_are_rejected() {
         return;
     };
     let tables = [("j", "CREATE TABLE j (id INT PRIMARY KEY, d JSON)")];
-    let (followed, p0) = BinlogFixture::begin(server.port, "json_follow", &tables).await;
-    followed
+    let (fixture, p0) = BinlogFixture::begin(server.port, "json_follow", &tables).await;
+    fixture
         .run(&[
             "INSERT INTO j VALUES (1, '{\"a\": \"0123456789012345678901234567890\", \"b\": 1}')",
             "SET SESSION binlog_row_value_options = PARTIAL_JSON",
             "UPDATE j SET d = JSON_SET(d, '$.b', 2)",
         ])
         .await;
-    let error = followed
+    let error = fixture
         .first_drift(&p0.position)
         .await
         .expect_err("refused");
@@ -38,15 +38,15 @@ async fn partial_row_images_are_rejected() {
         Mysql9::shared().map(|server| server.port),
     ] {
         let Some(port) = port else { continue };
-        let (followed, p0) = BinlogFixture::begin(port, "image_follow", &TABLES).await;
-        followed
+        let (fixture, p0) = BinlogFixture::begin(port, "image_follow", &TABLES).await;
+        fixture
             .run(&[
                 "INSERT INTO a VALUES (1, 'x')",
                 "SET SESSION binlog_row_image = 'MINIMAL'",
                 "UPDATE a SET v = 'y'",
             ])
             .await;
-        let error = followed
+        let error = fixture
             .first_drift(&p0.position)
             .await
             .expect_err("refused");
@@ -62,8 +62,8 @@ async fn statement_format_dml_is_reported_as_drift() {
         Mysql9::shared().map(|server| server.port),
     ] {
         let Some(port) = port else { continue };
-        let (followed, p0) = BinlogFixture::begin(port, "words_follow", &TABLES).await;
-        followed
+        let (fixture, p0) = BinlogFixture::begin(port, "words_follow", &TABLES).await;
+        fixture
             .run(&[
                 "INSERT INTO a VALUES (1, 'x')",
                 "SET SESSION binlog_format = 'STATEMENT'",
@@ -71,7 +71,7 @@ async fn statement_format_dml_is_reported_as_drift() {
                 "UPDATE a SET v = 'y'",
             ])
             .await;
-        let told = followed.first_drift(&p0.position).await.expect("a drift");
+        let told = fixture.first_drift(&p0.position).await.expect("a drift");
         assert_eq!(told, "UPDATE a SET v = 'y'");
     }
 }
@@ -90,8 +90,8 @@ async fn hidden_table_is_not_mistaken_for_a_dropped_table() {
             ("secret", "CREATE TABLE secret (id INT PRIMARY KEY)"),
             ("seen", "CREATE TABLE seen (id INT PRIMARY KEY)"),
         ];
-        let (followed, _) = BinlogFixture::begin(port, "hidden", &tables).await;
-        followed
+        let (fixture, _) = BinlogFixture::begin(port, "hidden", &tables).await;
+        fixture
             .run(&[
                 "CREATE USER narrow",
                 "GRANT SELECT ON gone TO narrow",
@@ -101,11 +101,11 @@ async fn hidden_table_is_not_mistaken_for_a_dropped_table() {
                 "CREATE VIEW seen AS SELECT 1 AS id",
             ])
             .await;
-        let mut endpoint = endpoint_at(port, &followed.database);
+        let mut endpoint = endpoint_at(port, &fixture.database);
         endpoint.url = endpoint.url.replace("root@", "narrow@");
         let source = MysqlConnector::new(&endpoint, &Secrets::default()).expect("a valid URL");
         for (name, is_gone) in [("gone", true), ("secret", false), ("seen", true)] {
-            let table = followed.tables.iter().find(|t| t.source.name == name);
+            let table = fixture.tables.iter().find(|t| t.source.name == name);
             let place = table
                 .expect("the table should be in the plan")
                 .source
@@ -119,7 +119,7 @@ async fn hidden_table_is_not_mistaken_for_a_dropped_table() {
                 }
             }
         }
-        followed.run(&["DROP USER narrow"]).await;
+        fixture.run(&["DROP USER narrow"]).await;
     }
 }
 
@@ -131,11 +131,11 @@ async fn suggested_grant_provides_all_cdc_privileges() {
         Mysql9::shared().map(|server| server.port),
     ] {
         let Some(port) = port else { continue };
-        let (followed, _) = BinlogFixture::begin(port, "granted", &TABLES).await;
-        followed
+        let (fixture, _) = BinlogFixture::begin(port, "granted", &TABLES).await;
+        fixture
             .run(&["CREATE USER plain", "GRANT SELECT ON * TO plain"])
             .await;
-        let mut endpoint = endpoint_at(port, &followed.database);
+        let mut endpoint = endpoint_at(port, &fixture.database);
         endpoint.url = endpoint.url.replace("root@", "plain@");
         let facts = async || {
             let source = MysqlConnector::new(&endpoint, &Secrets::default()).expect("a valid URL");
@@ -144,9 +144,9 @@ async fn suggested_grant_provides_all_cdc_privileges() {
         let CdcAvailability::Unusable(refused) = facts().await else {
             panic!("an account with only SELECT was allowed to use CDC");
         };
-        followed.run(&[&refused.fixes[0]]).await;
+        fixture.run(&[&refused.fixes[0]]).await;
         assert_eq!(facts().await, CdcAvailability::Usable, "after {refused}");
-        followed.run(&["DROP USER plain"]).await;
+        fixture.run(&["DROP USER plain"]).await;
     }
 }
 
@@ -155,12 +155,12 @@ async fn stream_rejects_a_different_server() {
     let Some(server) = Mysql9::shared() else {
         return;
     };
-    let (followed, p0) = BinlogFixture::begin(server.port, "other_follow", &TABLES).await;
-    let followed = BinlogFixture {
+    let (fixture, p0) = BinlogFixture::begin(server.port, "other_follow", &TABLES).await;
+    let fixture = BinlogFixture {
         identity: "mysql server_uuid 0".to_owned(),
-        ..followed
+        ..fixture
     };
-    let error = followed
+    let error = fixture
         .first_drift(&p0.position)
         .await
         .expect_err("refused");
@@ -174,23 +174,19 @@ async fn user_supplied_position_is_validated_and_used() {
         Mysql9::shared().map(|server| server.port),
     ] {
         let Some(port) = port else { continue };
-        let (followed, _) = BinlogFixture::begin(port, "given_follow", &TABLES).await;
-        let end = followed.source.log_end().await.expect("known");
-        followed.run(&["INSERT INTO a VALUES (1, 'x')"]).await;
-        let given = followed
-            .source
-            .log_position(&end.text)
-            .await
-            .expect("taken");
+        let (fixture, _) = BinlogFixture::begin(port, "given_follow", &TABLES).await;
+        let end = fixture.source.log_end().await.expect("known");
+        fixture.run(&["INSERT INTO a VALUES (1, 'x')"]).await;
+        let given = fixture.source.log_position(&end.text).await.expect("taken");
         assert_eq!(given.position.order, end.order);
-        assert_eq!(given.identity, followed.identity);
+        assert_eq!(given.identity, fixture.identity);
         assert_eq!(
-            followed.read_from(&given.position).await.0,
+            fixture.read_from(&given.position).await.0,
             transactions_of(&[&["a+1,x"]])
         );
-        let wrong = followed.source.log_position("bin.999999:4").await;
+        let wrong = fixture.source.log_position("bin.999999:4").await;
         assert_eq!(wrong.expect_err("refused").failure.code, Code::LogLost);
-        let wrong = followed.source.log_position("yesterday").await;
+        let wrong = fixture.source.log_position("yesterday").await;
         assert_eq!(wrong.expect_err("refused").failure.code, Code::Usage);
     }
 }
@@ -203,14 +199,14 @@ async fn log_facts_report_tables_that_prevent_cdc() {
         Mysql9::shared().map(|server| server.port),
     ] {
         let Some(port) = port else { continue };
-        let (followed, _) = BinlogFixture::begin(port, "facts_follow", &TABLES).await;
-        let source = &followed.source;
+        let (fixture, _) = BinlogFixture::begin(port, "facts_follow", &TABLES).await;
+        let source = &fixture.source;
         let facts = |tables: Vec<common::schema::TableSchema>| async move {
             source.log_facts(&tables, &spec()).await.expect("asked")
         };
-        let tables = followed.tables.iter().map(|table| table.source.clone());
+        let tables = fixture.tables.iter().map(|table| table.source.clone());
         assert_eq!(facts(tables.collect()).await, CdcAvailability::Usable);
-        followed
+        fixture
             .run(&[
                 "CREATE TABLE m (id INT PRIMARY KEY) ENGINE=MyISAM",
                 "CREATE TABLE c (id FLOAT PRIMARY KEY, up FLOAT, CONSTRAINT gone FOREIGN KEY (up) \
@@ -255,16 +251,16 @@ async fn mysql_logs_cascades_executed_in_the_sql_layer() {
              DELETE CASCADE ON UPDATE SET NULL)",
         ),
     ];
-    let (followed, p0) = BinlogFixture::begin(server.port, "cascade_follow", &tables).await;
-    let schemas = followed.tables.iter().map(|table| table.source.clone());
-    let facts = followed
+    let (fixture, p0) = BinlogFixture::begin(server.port, "cascade_follow", &tables).await;
+    let schemas = fixture.tables.iter().map(|table| table.source.clone());
+    let facts = fixture
         .source
         .log_facts(&schemas.collect::<Vec<_>>(), &spec())
         .await;
     if facts.expect("asked") != common::cdc::CdcAvailability::Usable {
         return;
     }
-    followed
+    fixture
         .run(&[
             "INSERT INTO p VALUES (1), (2)",
             "INSERT INTO c VALUES (10, 1), (20, 2)",
@@ -272,7 +268,7 @@ async fn mysql_logs_cascades_executed_in_the_sql_layer() {
             "UPDATE p SET id = 3",
         ])
         .await;
-    let (found, _) = followed.read_from(&p0.position).await;
+    let (found, _) = fixture.read_from(&p0.position).await;
     let mut last: Vec<String> = found.into_iter().skip(2).flatten().collect();
     last.sort();
     assert_eq!(last, ["c-10,1", "c:20,2>20,NULL", "p-1", "p:2>3"]);

@@ -32,9 +32,9 @@ async fn wait_for_transaction_poll(port: u16) {
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_older_than_the_triggers_can_still_write() {
     let server = private_server("").await;
-    let (followed, _) = BinlogFixture::begin(server.port, "older", &TABLES).await;
-    let work = write_block_work(&followed.job, 1, &[followed.tables[0].source.clone()]);
-    let mut app = connect_at(server.port, &followed.database).await;
+    let (fixture, _) = BinlogFixture::begin(server.port, "older", &TABLES).await;
+    let work = write_block_work(&fixture.job, 1, &[fixture.tables[0].source.clone()]);
+    let mut app = connect_at(server.port, &fixture.database).await;
     let begun = app.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT");
     begun.await.expect("begun");
     run_at(server.port, "", &ENABLE_GENERAL_LOG).await;
@@ -47,28 +47,28 @@ async fn transaction_older_than_the_triggers_can_still_write() {
         // Sterna waits at most five seconds for such transactions.
         assert!(written.is_ok() || took > secs(5), "{written:?}");
     };
-    let (armed, ()) = tokio::join!(followed.source.arm(&work, false), writing);
+    let (armed, ()) = tokio::join!(fixture.source.arm(&work, false), writing);
     armed.expect("write block installed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn manual_write_block_waits_for_an_open_writer() {
     let server = private_server("").await;
-    let (followed, _) = BinlogFixture::begin(server.port, "ending", &TABLES).await;
-    let mut work = write_block_work(&followed.job, 1, &[followed.tables[0].source.clone()]);
+    let (fixture, _) = BinlogFixture::begin(server.port, "ending", &TABLES).await;
+    let mut work = write_block_work(&fixture.job, 1, &[fixture.tables[0].source.clone()]);
     work.stop = WriteBlockMethod::ByHand;
-    let mut app = connect_at(server.port, &followed.database).await;
+    let mut app = connect_at(server.port, &fixture.database).await;
     for sql in ["BEGIN", "INSERT INTO t VALUES (1)"] {
         app.query_drop(sql).await.expect(sql);
     }
     run_at(server.port, "", &ENABLE_GENERAL_LOG).await;
     let closing = async {
-        followed
+        fixture
             .source
             .close(&work)
             .await
             .expect("the write block should succeed after the writer commits");
-        query_at(server.port, &followed.database, "SELECT COUNT(*) FROM t").await
+        query_at(server.port, &fixture.database, "SELECT COUNT(*) FROM t").await
     };
     let ending = async {
         wait_for_transaction_poll(server.port).await;

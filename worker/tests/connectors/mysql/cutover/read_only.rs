@@ -17,21 +17,21 @@ const TABLES: [(&str, &str); 1] = [("t", "CREATE TABLE t (id INT PRIMARY KEY)")]
 const PERSISTED_READ_ONLY_SQL: &str = "SELECT COUNT(*) FROM performance_schema.persisted_variables WHERE variable_name = \
     'read_only' AND variable_value = 'ON'";
 
-fn read_only_work(followed: &BinlogFixture) -> WriteBlockRequest {
-    let tables = followed.tables.iter();
+fn read_only_work(fixture: &BinlogFixture) -> WriteBlockRequest {
+    let tables = fixture.tables.iter();
     let tables: Vec<TableSchema> = tables.map(|plan| plan.source.clone()).collect();
     WriteBlockRequest {
         stop: WriteBlockMethod::ReadOnly,
-        ..write_block_work(&followed.job, 7, &tables)
+        ..write_block_work(&fixture.job, 7, &tables)
     }
 }
 
 /// Returns the result of the `write-stop-rights` check, ignoring checks about other activity on the
 /// server.
-async fn privilege_check(followed: &BinlogFixture) -> (CheckOutcome, String) {
-    let found = followed
+async fn privilege_check(fixture: &BinlogFixture) -> (CheckOutcome, String) {
+    let found = fixture
         .source
-        .findings(&read_only_work(followed), CutoverRole::Old)
+        .findings(&read_only_work(fixture), CutoverRole::Old)
         .await;
     let mut found = found.into_iter();
     let rights = found.find(|check| check.name == "write-stop-rights");
@@ -53,13 +53,13 @@ async fn assert_second_job_rejected(neighbour: &BinlogFixture) {
 }
 
 /// Connects as an unprivileged application account.
-async fn connect_as_app(followed: &BinlogFixture) -> mysql_async::Conn {
+async fn connect_as_app(fixture: &BinlogFixture) -> mysql_async::Conn {
     let options = mysql_async::OptsBuilder::default()
         .ip_or_hostname("127.0.0.1")
-        .tcp_port(followed.port)
+        .tcp_port(fixture.port)
         .user(Some("app"))
         .prefer_socket(false)
-        .db_name(Some(followed.database.clone()));
+        .db_name(Some(fixture.database.clone()));
     mysql_async::Conn::new(options)
         .await
         .expect("authenticated")
@@ -70,21 +70,21 @@ async fn read_only_mysql_accepts_only_sterna_writes() {
     let Some(server) = Mysql9::start() else {
         return;
     };
-    let (followed, _) = BinlogFixture::begin(server.port, "closed", &TABLES).await;
-    let source = &followed.source;
-    let mut work = read_only_work(&followed);
+    let (fixture, _) = BinlogFixture::begin(server.port, "closed", &TABLES).await;
+    let source = &fixture.source;
+    let mut work = read_only_work(&fixture);
     let users = ["CREATE USER app, nightly", "GRANT ALL ON closed_s.* TO app"];
-    followed.run(&users).await;
-    assert_eq!(privilege_check(&followed).await.0, CheckOutcome::Passed);
-    let mut app = connect_as_app(&followed).await;
+    fixture.run(&users).await;
+    assert_eq!(privilege_check(&fixture).await.0, CheckOutcome::Passed);
+    let mut app = connect_as_app(&fixture).await;
     let grant = "GRANT CONNECTION_ADMIN ON *.* TO app, nightly";
-    followed.run(&[grant]).await;
+    fixture.run(&[grant]).await;
     let connected_account = (CheckOutcome::Failed, "'app'@'%'".to_owned());
-    assert_eq!(privilege_check(&followed).await, connected_account);
+    assert_eq!(privilege_check(&fixture).await, connected_account);
     let revoke = "REVOKE CONNECTION_ADMIN ON *.* FROM app";
-    followed.run(&[revoke]).await;
+    fixture.run(&[revoke]).await;
     let idle_account = (CheckOutcome::Warning, "'nightly'@'%'".to_owned());
-    assert_eq!(privilege_check(&followed).await, idle_account);
+    assert_eq!(privilege_check(&fixture).await, idle_account);
     let (neighbour, _) = BinlogFixture::begin(server.port, "beside", &TABLES).await;
     // A transaction that has written but not yet committed must fail to commit.
     app.query_drop("BEGIN").await.expect("begun");
@@ -96,14 +96,14 @@ async fn read_only_mysql_accepts_only_sterna_writes() {
     assert_second_job_rejected(&neighbour).await;
     // The write block's metadata alone must reject the second job, as when both jobs start
     // simultaneously.
-    followed.run(&["SET GLOBAL read_only = OFF"]).await;
+    fixture.run(&["SET GLOBAL read_only = OFF"]).await;
     assert_second_job_rejected(&neighbour).await;
-    followed.run(&["SET GLOBAL read_only = ON"]).await;
+    fixture.run(&["SET GLOBAL read_only = ON"]).await;
     assert_eq!(
         query_at(server.port, "", PERSISTED_READ_ONLY_SQL).await,
         "1"
     );
-    followed.run(&["INSERT INTO t VALUES (2)"]).await;
+    fixture.run(&["INSERT INTO t VALUES (2)"]).await;
     work.turn = 6;
     let late = source
         .open(&work)
@@ -121,19 +121,19 @@ async fn read_only_mysql_accepts_only_sterna_writes() {
         "0"
     );
     let rows = "SELECT GROUP_CONCAT(id ORDER BY id) FROM t";
-    assert_eq!(query_at(server.port, &followed.database, rows).await, "2,3");
-    assert_manual_block_rejects_prepared(&followed, work).await;
+    assert_eq!(query_at(server.port, &fixture.database, rows).await, "2,3");
+    assert_manual_block_rejects_prepared(&fixture, work).await;
 }
 
 /// With a manual write block, Sterna waits for open write transactions and rejects prepared ones.
-async fn assert_manual_block_rejects_prepared(followed: &BinlogFixture, work: WriteBlockRequest) {
-    let source = &followed.source;
+async fn assert_manual_block_rejects_prepared(fixture: &BinlogFixture, work: WriteBlockRequest) {
+    let source = &fixture.source;
     let others = WriteBlockRequest {
         stop: WriteBlockMethod::ByHand,
         ..work
     };
     source.close(&others).await.expect("no session is writing");
-    let mut prepared = connect_at(followed.port, &followed.database).await;
+    let mut prepared = connect_at(fixture.port, &fixture.database).await;
     for sql in [
         "XA START 'x'",
         "INSERT INTO t VALUES (4)",
@@ -153,8 +153,8 @@ async fn assert_manual_block_rejects_prepared(followed: &BinlogFixture, work: Wr
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mariadb_is_rejected_because_read_only_is_not_persisted() {
-    let (followed, _) = BinlogFixture::begin(shared_port(), "forgets", &TABLES).await;
-    let found = privilege_check(&followed).await;
+    let (fixture, _) = BinlogFixture::begin(shared_port(), "forgets", &TABLES).await;
+    let found = privilege_check(&fixture).await;
     let expected = "MariaDB does not persist read_only across a restart".to_owned();
     assert_eq!(found, (CheckOutcome::Failed, expected));
 }

@@ -85,19 +85,19 @@ async fn run_writer(port: u16, database: String, writer: Arc<WriterState>) {
     }
 }
 
-fn schemas(followed: &BinlogFixture) -> Vec<TableSchema> {
-    let tables = followed.tables.iter();
+fn schemas(fixture: &BinlogFixture) -> Vec<TableSchema> {
+    let tables = fixture.tables.iter();
     tables.map(|plan| plan.source.clone()).collect()
 }
 
 /// Blocks and unblocks writes repeatedly, and checks that row counts do not change while writes are
 /// blocked.
 async fn check_no_late_writes(port: u16, name: &str) {
-    let (followed, p0) = BinlogFixture::begin(port, name, &TABLES).await;
-    let source = &followed.source;
-    let mut work = write_block_work(&followed.job, 1, &schemas(&followed));
+    let (fixture, p0) = BinlogFixture::begin(port, name, &TABLES).await;
+    let source = &fixture.source;
+    let mut work = write_block_work(&fixture.job, 1, &schemas(&fixture));
     let writers = WriterGroup::new(6);
-    let database = &followed.database;
+    let database = &fixture.database;
     let each = writers.handles();
     let tasks = each.map(|writer| tokio::spawn(run_writer(port, database.clone(), writer)));
     let tasks: Vec<_> = tasks.collect();
@@ -129,7 +129,7 @@ async fn check_no_late_writes(port: u16, name: &str) {
         }
     }
     let (end, rows) = last.expect("some rounds");
-    let mut stream = followed.open(&p0.position).await.expect("a stream");
+    let mut stream = fixture.open(&p0.position).await.expect("a stream");
     // The write block's own DDL and updates are in the binlog but must not appear in the stream.
     assert_eq!(count_inserts(stream.as_mut(), &end).await.to_string(), rows);
     drop(stream);
@@ -161,15 +161,15 @@ async fn mysql_write_block_allows_no_late_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_trigger_is_detected_before_writes_are_blocked() {
-    let (followed, _) = BinlogFixture::begin(shared_port(), "unguarded", &TABLES).await;
-    let source = &followed.source;
+    let (fixture, _) = BinlogFixture::begin(shared_port(), "unguarded", &TABLES).await;
+    let source = &fixture.source;
     // On Linux, table `A` is distinct from table `a`, whose triggers remain in place.
-    followed.run(&["CREATE TABLE A (id INT PRIMARY KEY)"]).await;
-    let mut tables = schemas(&followed);
+    fixture.run(&["CREATE TABLE A (id INT PRIMARY KEY)"]).await;
+    let mut tables = schemas(&fixture);
     let mut upper = tables[0].clone();
     upper.name = "A".to_owned();
     tables.push(upper);
-    let work = write_block_work(&followed.job, 1, &tables);
+    let work = write_block_work(&fixture.job, 1, &tables);
     source
         .arm(&work, false)
         .await
@@ -179,12 +179,12 @@ async fn missing_trigger_is_detected_before_writes_are_blocked() {
         .await
         .expect("all triggers should exist");
     // The first trigger belongs to `A`.
-    let removed = format!("DROP TRIGGER sterna_guard_{}_1", followed.job);
-    followed.run(&[removed.as_str()]).await;
+    let removed = format!("DROP TRIGGER sterna_guard_{}_1", fixture.job);
+    fixture.run(&[removed.as_str()]).await;
     let error = source.still_guarded(&work).await;
     let error = error.expect_err("one trigger is missing");
     assert_eq!(error.failure.code, Code::CheckFound, "{error}");
-    followed.run(&["INSERT INTO c VALUES (1, 1)"]).await;
+    fixture.run(&["INSERT INTO c VALUES (1, 1)"]).await;
     source.disarm(&work).await.expect("write block removed");
 }
 
@@ -197,8 +197,8 @@ fn next_id(table: u32, next: u64) -> SequenceValue {
 }
 
 /// Prepares an XA transaction that inserts a row, and returns its connection.
-async fn prepare_xa_insert(followed: &BinlogFixture) -> mysql_async::Conn {
-    let mut conn = connect_at(followed.port, &followed.database).await;
+async fn prepare_xa_insert(fixture: &BinlogFixture) -> mysql_async::Conn {
+    let mut conn = connect_at(fixture.port, &fixture.database).await;
     for sql in [
         "XA START 'x'",
         "INSERT INTO t VALUES (1)",
@@ -222,8 +222,8 @@ async fn write_block_survives_a_crash_and_cannot_be_bypassed() {
         ),
         ("t", "CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY)"),
     ];
-    let (followed, _) = BinlogFixture::begin(server.port, "shut", &tables).await;
-    followed
+    let (fixture, _) = BinlogFixture::begin(server.port, "shut", &tables).await;
+    fixture
         .run(&[
             "CREATE TABLE parent (id INT PRIMARY KEY)",
             "INSERT INTO parent VALUES (1)",
@@ -231,8 +231,8 @@ async fn write_block_survives_a_crash_and_cannot_be_bypassed() {
             "ALTER TABLE child ADD FOREIGN KEY (parent) REFERENCES parent (id) ON DELETE SET NULL",
         ])
         .await;
-    let source = &followed.source;
-    let mut work = write_block_work(&followed.job, 7, &schemas(&followed));
+    let source = &fixture.source;
+    let mut work = write_block_work(&fixture.job, 7, &schemas(&fixture));
     let error = source
         .close(&work)
         .await
@@ -242,12 +242,12 @@ async fn write_block_survives_a_crash_and_cannot_be_bypassed() {
         .arm(&work, false)
         .await
         .expect("write block installed");
-    block_writes_after_xa_commit(&followed, &work).await;
+    block_writes_after_xa_commit(&fixture, &work).await;
     let raised = source.raise(&work, &[next_id(1, 70)]).await;
     raised.expect("raised");
     server.kill();
     server.launch().await;
-    let mut conn = connect_at(server.port, &followed.database).await;
+    let mut conn = connect_at(server.port, &fixture.database).await;
     for sql in [
         "INSERT INTO t VALUES (2)",
         "INSERT IGNORE INTO t VALUES (2)",
@@ -265,8 +265,8 @@ async fn write_block_survives_a_crash_and_cannot_be_bypassed() {
     work.turn = 8;
     source.open(&work).await.expect("opened");
     let rows = ["INSERT INTO t VALUES ()", "DELETE FROM parent"];
-    followed.run(&rows).await;
-    let newest = query_at(server.port, &followed.database, "SELECT MAX(id) FROM t");
+    fixture.run(&rows).await;
+    let newest = query_at(server.port, &fixture.database, "SELECT MAX(id) FROM t");
     assert_eq!(
         newest.await,
         "70",
@@ -284,10 +284,10 @@ async fn write_block_survives_a_crash_and_cannot_be_bypassed() {
 }
 
 /// Asserts that a prepared transaction prevents the write block, then commits it and blocks writes.
-async fn block_writes_after_xa_commit(followed: &BinlogFixture, work: &WriteBlockRequest) {
-    let source = &followed.source;
+async fn block_writes_after_xa_commit(fixture: &BinlogFixture, work: &WriteBlockRequest) {
+    let source = &fixture.source;
     // MariaDB releases the transaction's locks when it is prepared, so it could commit at any time.
-    let mut other = prepare_xa_insert(followed).await;
+    let mut other = prepare_xa_insert(fixture).await;
     let found = source.findings(work, CutoverRole::Old).await;
     let bad = found
         .iter()

@@ -129,7 +129,7 @@ impl SchemaPollFixture {
         server.sql(name, TABLES);
         let source = connector(&server.url(name));
         let all = table_plans(&source, &server.url(name), form).await;
-        let mut scene = SchemaPollFixture {
+        let mut scenario = SchemaPollFixture {
             name,
             form,
             job: new_job_id(),
@@ -139,9 +139,9 @@ impl SchemaPollFixture {
                 identity: String::new(),
             },
         };
-        scene.select_tables();
-        scene.resume_from = establish_start(&source, &scene.job, &scene.plans).await;
-        scene
+        scenario.select_tables();
+        scenario.resume_from = establish_start(&source, &scenario.job, &scenario.plans).await;
+        scenario
     }
 
     /// Keeps only the job's tables, in the order in which messages list them.
@@ -198,17 +198,17 @@ fn assert_drift(sql: &str, drift: Option<&SchemaChangeEvent>, expected: Option<(
 
 #[tokio::test]
 async fn ddl_that_may_change_rows_is_reported() {
-    let mut scene = SchemaPollFixture::new("looks", CellForm::Native).await;
+    let mut scenario = SchemaPollFixture::new("looks", CellForm::Native).await;
     for (sql, expected) in STATEMENTS {
-        let drift = scene.run(sql).await;
+        let drift = scenario.run(sql).await;
         assert_drift(sql, drift.as_ref(), *expected);
     }
-    scene.release().await;
+    scenario.release().await;
 }
 
 #[tokio::test]
 async fn partition_ddl_is_reported_if_it_affects_rows() {
-    let mut scene = SchemaPollFixture::new("looks_parts", CellForm::Canonical).await;
+    let mut scenario = SchemaPollFixture::new("looks_parts", CellForm::Canonical).await;
     let attached = "CREATE TABLE r3 (LIKE r INCLUDING ALL); INSERT INTO r3 VALUES (301, 1); ALTER TABLE r \
                     ATTACH PARTITION r3 FOR VALUES FROM (300) TO (400); COMMIT";
     for (sql, expected) in [
@@ -240,24 +240,30 @@ async fn partition_ddl_is_reported_if_it_affects_rows() {
             Some("not all, of its table partitions were truncated"),
         ),
     ] {
-        let drift = scene.run(sql).await;
+        let drift = scenario.run(sql).await;
         assert_drift(sql, drift.as_ref(), expected.map(|words| ("r", words)));
     }
-    scene.release().await;
+    scenario.release().await;
 }
 
 /// An open stream detects DDL even if no row change follows.
 #[tokio::test]
 async fn idle_stream_polls_the_catalog() {
-    let scene = SchemaPollFixture::new("looks_open", CellForm::Native).await;
-    let source = connector(&cdc_server().url(scene.name));
-    let mut stream = open_stream(&source, &scene.job, &scene.plans, &scene.resume_from).await;
+    let scenario = SchemaPollFixture::new("looks_open", CellForm::Native).await;
+    let source = connector(&cdc_server().url(scenario.name));
+    let mut stream = open_stream(
+        &source,
+        &scenario.job,
+        &scenario.plans,
+        &scenario.resume_from,
+    )
+    .await;
     let end = source
         .log_end()
         .await
         .expect("the end position should be readable");
     assert_eq!(read_until_drift(stream.as_mut(), &end).await.1, None);
-    cdc_server().sql(scene.name, "DROP TABLE r2");
+    cdc_server().sql(scenario.name, "DROP TABLE r2");
     let never = Position {
         order: common::cdc::LogOrder(u64::MAX, 0),
         text: String::new(),
@@ -270,19 +276,19 @@ async fn idle_stream_polls_the_catalog() {
         "{drift:?}"
     );
     drop(stream);
-    scene.release().await;
+    scenario.release().await;
 }
 
 /// If the WAL has rows of a dropped table partition, a schema change is reported for its root
 /// table. Once that table is suspended, the other tables continue.
 #[tokio::test]
 async fn rows_of_a_dropped_partition_are_attributed_to_its_root() {
-    let mut scene = SchemaPollFixture::new("looks_gone", CellForm::Canonical).await;
+    let mut scenario = SchemaPollFixture::new("looks_gone", CellForm::Canonical).await;
     let sql = "INSERT INTO r VALUES (2, 1); INSERT INTO t VALUES (2, 2, 'b', NULL); DROP TABLE r1";
-    let drift = scene.run(sql).await;
+    let drift = scenario.run(sql).await;
     assert_drift(sql, drift.as_ref(), Some(("r", "dropped or detached")));
-    let source = connector(&cdc_server().url(scene.name));
-    let mut request = stream_request(&scene.job, &scene.plans, &scene.resume_from);
+    let source = connector(&cdc_server().url(scenario.name));
+    let mut request = stream_request(&scenario.job, &scenario.plans, &scenario.resume_from);
     let told = drift.iter().flat_map(|drift| &drift.tables);
     request.since = told.map(|no| (*no, SKIP_ALL_CHANGES)).collect();
     let end = source
@@ -292,30 +298,30 @@ async fn rows_of_a_dropped_partition_are_attributed_to_its_root() {
     let mut stream = source.changes(request).await.expect("a stream");
     let events = read_until(stream.as_mut(), &end).await;
     assert_eq!(
-        format_events(&scene.plans, &events),
+        format_events(&scenario.plans, &events),
         ["t: insert 2|2|b|NULL", "commit"]
     );
     drop(stream);
-    scene.release().await;
+    scenario.release().await;
 }
 
 /// A renamed table or detached table partition still appears in the WAL. The affected table of the
 /// job is reported once, and the other tables continue.
 #[tokio::test]
 async fn rows_of_renamed_or_detached_tables_are_skipped() {
-    let scene = SchemaPollFixture::new("looks_left", CellForm::Canonical).await;
+    let scenario = SchemaPollFixture::new("looks_left", CellForm::Canonical).await;
     let server = cdc_server();
     server.sql(
-        scene.name,
+        scenario.name,
         "INSERT INTO r VALUES (102, 1); ALTER TABLE r DETACH PARTITION r2; ALTER TABLE other RENAME TO elsewhere; \
          INSERT INTO elsewhere VALUES (2, 2, 'e', NULL); INSERT INTO t VALUES (2, 2, 'b', NULL)",
     );
-    let source = connector(&server.url(scene.name));
+    let source = connector(&server.url(scenario.name));
     let end = source
         .log_end()
         .await
         .expect("the end position should be readable");
-    let mut request = stream_request(&scene.job, &scene.plans, &scene.resume_from);
+    let mut request = stream_request(&scenario.job, &scenario.plans, &scenario.resume_from);
     for name in ["other", "r", "public.r2", "public.elsewhere"] {
         let mut stream = source.changes(request.clone()).await.expect("a stream");
         let (_, drift) = read_until_drift(stream.as_mut(), &end).await;
@@ -328,7 +334,7 @@ async fn rows_of_renamed_or_detached_tables_are_skipped() {
     let mut stream = source.changes(request).await.expect("a stream");
     let events = read_until(stream.as_mut(), &end).await;
     let inserted = ["t: insert 2|2|b|NULL", "commit"];
-    assert_eq!(format_events(&scene.plans, &events), inserted);
+    assert_eq!(format_events(&scenario.plans, &events), inserted);
     drop(stream);
-    scene.release().await;
+    scenario.release().await;
 }

@@ -173,13 +173,13 @@ async fn configured_server_passes_and_checks_create_no_objects() {
     let objects = "SELECT count(*) FROM pg_class";
     let before = server.sql("check_good", objects);
     for role in [Role::Source, Role::Target] {
-        let scene = PostgresCheckContext::new(server, "check_good", role);
-        let checks = scene.checks().await;
+        let scenario = PostgresCheckContext::new(server, "check_good", role);
+        let checks = scenario.checks().await;
         let mut names: Vec<_> = checks.iter().map(|check| check.name.clone()).collect();
         names.sort();
         names.dedup();
         assert_eq!(names.len(), checks.len(), "a name twice: {checks:#?}");
-        scene.wait_until_passing().await;
+        scenario.wait_until_passing().await;
     }
     assert_eq!(server.sql("check_good", objects), before);
 }
@@ -192,16 +192,16 @@ async fn unreadable_tables_are_reported() {
         "CREATE SCHEMA hidden; CREATE TABLE hidden.t (id int PRIMARY KEY); \
          CREATE ROLE check_reader LOGIN",
     );
-    let mut scene = PostgresCheckContext::new(server, "check_read", Role::Source);
-    scene.user = "check_reader";
-    scene.follow = FollowMode::Off;
-    let bad = scene
+    let mut scenario = PostgresCheckContext::new(server, "check_read", Role::Source);
+    scenario.user = "check_reader";
+    scenario.follow = FollowMode::Off;
+    let bad = scenario
         .assert_fix_works("privileges", CheckOutcome::Failed)
         .await;
     assert!(bad.found.contains("orders") && bad.found.contains("hidden"));
 
     server.sql("check_read", "ALTER TABLE orders ENABLE ROW LEVEL SECURITY");
-    scene
+    scenario
         .assert_fix_works("row-security", CheckOutcome::Failed)
         .await;
 }
@@ -214,15 +214,15 @@ async fn missing_cdc_privileges_are_reported() {
         "CREATE ROLE check_owner; CREATE ROLE check_follower LOGIN; \
          ALTER TABLE orders OWNER TO check_owner; GRANT SELECT ON orders TO check_follower",
     );
-    let mut scene = PostgresCheckContext::new(server, "check_follower", Role::Source);
-    scene.user = "check_follower";
-    scene.follow = FollowMode::Auto;
-    let bad = scene
+    let mut scenario = PostgresCheckContext::new(server, "check_follower", Role::Source);
+    scenario.user = "check_follower";
+    scenario.follow = FollowMode::Auto;
+    let bad = scenario
         .assert_only_failure("log-privileges", CheckOutcome::Warning)
         .await;
     assert_eq!(bad.fixes.len(), 3, "{bad:#?}");
-    scene.follow = FollowMode::Live;
-    scene
+    scenario.follow = FollowMode::Live;
+    scenario
         .assert_fix_works("log-privileges", CheckOutcome::Failed)
         .await;
 }
@@ -230,16 +230,16 @@ async fn missing_cdc_privileges_are_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn keyless_and_unlogged_tables_are_reported() {
     let server = create_passing_database("check_tables");
-    let scene = PostgresCheckContext::new(server, "check_tables", Role::Source);
+    let scenario = PostgresCheckContext::new(server, "check_tables", Role::Source);
     server.sql("check_tables", "CREATE TABLE keyless (a int)");
-    scene
+    scenario
         .assert_fix_works("keyless-tables", CheckOutcome::Failed)
         .await;
     server.sql(
         "check_tables",
         "CREATE UNLOGGED TABLE fleeting (id int PRIMARY KEY)",
     );
-    scene
+    scenario
         .assert_fix_works("storage", CheckOutcome::Failed)
         .await;
 }
@@ -247,20 +247,20 @@ async fn keyless_and_unlogged_tables_are_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_indexes_and_outdated_collations_are_reported() {
     let server = create_passing_database("check_indexes");
-    let scene = PostgresCheckContext::new(server, "check_indexes", Role::Source);
+    let scenario = PostgresCheckContext::new(server, "check_indexes", Role::Source);
     server.sql(
         "check_indexes",
         "CREATE INDEX of_notes ON orders (note); UPDATE pg_index SET indisvalid = false WHERE \
          indexrelid = 'of_notes'::regclass",
     );
-    scene
+    scenario
         .assert_fix_works("indexes", CheckOutcome::Warning)
         .await;
     server.sql(
         "check_indexes",
         "CREATE COLLATION older (provider = icu, locale = 'en', version = '1')",
     );
-    scene
+    scenario
         .assert_fix_works("collations", CheckOutcome::Warning)
         .await;
 }
@@ -272,10 +272,10 @@ async fn blocking_transactions_are_reported() {
     let name = "postgres";
     server.sql(name, "CREATE TABLE orders (id int PRIMARY KEY)");
     for role in [Role::Source, Role::Target] {
-        let scene = PostgresCheckContext::new(&server, name, role);
+        let scenario = PostgresCheckContext::new(&server, name, role);
         let lost = "BEGIN; INSERT INTO orders VALUES (1); PREPARE TRANSACTION 'it''s lost'";
         server.sql(name, lost);
-        scene
+        scenario
             .assert_fix_works("prepared-transactions", CheckOutcome::Warning)
             .await;
         let idle = Command::new(bin_dir().join("psql"))
@@ -292,7 +292,7 @@ async fn blocking_transactions_are_reported() {
             "SELECT count(*) = 1 FROM pg_stat_activity WHERE state = 'idle in transaction' AND \
              state_change < clock_timestamp() - interval '5.1 s'",
         );
-        scene
+        scenario
             .assert_fix_works("long-transactions", CheckOutcome::Warning)
             .await;
         drop(idle);
@@ -304,8 +304,8 @@ async fn blocking_transactions_are_reported() {
     );
     let sleeps = "SELECT count(*) = 1 FROM pg_stat_activity WHERE query = 'SELECT pg_sleep(300)'";
     wait_until_true(&server, name, sleeps);
-    let scene = PostgresCheckContext::new(&server, name, Role::Target);
-    scene
+    let scenario = PostgresCheckContext::new(&server, name, Role::Target);
+    scenario
         .assert_fix_works("foreign-writers", CheckOutcome::Warning)
         .await;
     drop(writer);
@@ -320,43 +320,43 @@ async fn missing_write_privileges_are_reported() {
          GRANT SET ON PARAMETER session_replication_role TO check_writer; \
          REVOKE CREATE ON SCHEMA public FROM public",
     );
-    let mut scene = PostgresCheckContext::new(server, "check_write", Role::Target);
-    scene.user = "check_writer";
-    scene
+    let mut scenario = PostgresCheckContext::new(server, "check_write", Role::Target);
+    scenario.user = "check_writer";
+    scenario
         .assert_fix_works("privileges", CheckOutcome::Failed)
         .await;
-    scene.mode = TargetMode::Append;
-    scene
+    scenario.mode = TargetMode::Append;
+    scenario
         .assert_fix_works("existing-tables", CheckOutcome::Failed)
         .await;
-    scene.mode = TargetMode::Truncate;
-    scene
+    scenario.mode = TargetMode::Truncate;
+    scenario
         .assert_fix_works("existing-tables", CheckOutcome::Failed)
         .await;
     server.sql("check_write", "ALTER TABLE orders OWNER TO postgres");
-    scene.mode = TargetMode::Recreate;
-    scene
+    scenario.mode = TargetMode::Recreate;
+    scenario
         .assert_fix_works("existing-tables", CheckOutcome::Failed)
         .await;
     server.sql(
         "check_write",
         "REVOKE SET ON PARAMETER session_replication_role FROM check_writer",
     );
-    scene
+    scenario
         .assert_fix_works("replication-role", CheckOutcome::Warning)
         .await;
     let read_only = "ALTER ROLE check_writer SET default_transaction_read_only = on";
     server.sql("check_write", read_only);
-    scene
+    scenario
         .assert_fix_works("read-only", CheckOutcome::Failed)
         .await;
     let read_only = "ALTER DATABASE check_write SET default_transaction_read_only = on";
     server.sql("postgres", read_only);
-    scene
+    scenario
         .assert_fix_works("read-only", CheckOutcome::Failed)
         .await;
     server.sql("check_write", "ALTER ROLE check_writer CONNECTION LIMIT 3");
-    scene
+    scenario
         .assert_fix_works("connections", CheckOutcome::Warning)
         .await;
 }
@@ -367,10 +367,10 @@ async fn missing_write_privileges_are_reported() {
 async fn missing_verify_and_repair_privileges_are_reported() {
     let server = create_passing_database("check_compare");
     server.sql("check_compare", "CREATE ROLE check_judge LOGIN");
-    let mut scene = PostgresCheckContext::new(server, "check_compare", Role::Target);
-    scene.user = "check_judge";
-    scene.purpose = JobPurpose::Verify(VerifyOptions::default());
-    scene
+    let mut scenario = PostgresCheckContext::new(server, "check_compare", Role::Target);
+    scenario.user = "check_judge";
+    scenario.purpose = JobPurpose::Verify(VerifyOptions::default());
+    scenario
         .assert_fix_works("existing-tables", CheckOutcome::Failed)
         .await;
     server.sql(
@@ -378,8 +378,8 @@ async fn missing_verify_and_repair_privileges_are_reported() {
         "GRANT CREATE ON SCHEMA public TO check_judge; \
          GRANT SET ON PARAMETER session_replication_role TO check_judge",
     );
-    scene.purpose = JobPurpose::Repair(RepairOptions::default());
-    scene
+    scenario.purpose = JobPurpose::Repair(RepairOptions::default());
+    scenario
         .assert_fix_works("existing-tables", CheckOutcome::Failed)
         .await;
 }
@@ -387,13 +387,13 @@ async fn missing_verify_and_repair_privileges_are_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn triggers_that_the_job_would_fire_are_reported() {
     let server = create_passing_database("check_triggers");
-    let scene = PostgresCheckContext::new(server, "check_triggers", Role::Target);
+    let scenario = PostgresCheckContext::new(server, "check_triggers", Role::Target);
     server.sql(
         "check_triggers",
         "CREATE FUNCTION nothing() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END'; \
          CREATE EVENT TRIGGER watcher ON ddl_command_end EXECUTE FUNCTION nothing()",
     );
-    scene
+    scenario
         .assert_fix_works("triggers", CheckOutcome::Warning)
         .await;
     server.sql(
@@ -402,7 +402,7 @@ async fn triggers_that_the_job_would_fire_are_reported() {
          CREATE TRIGGER t BEFORE INSERT ON orders FOR EACH ROW EXECUTE FUNCTION same(); \
          ALTER TABLE orders ENABLE ALWAYS TRIGGER t",
     );
-    scene
+    scenario
         .assert_fix_works("triggers", CheckOutcome::Warning)
         .await;
 }
@@ -420,19 +420,19 @@ async fn risky_database_encodings_are_reported() {
         );
     };
     make("check_bytes", "SQL_ASCII");
-    let scene = PostgresCheckContext::new(server, "check_bytes", Role::Source);
-    scene
+    let scenario = PostgresCheckContext::new(server, "check_bytes", Role::Source);
+    scenario
         .assert_only_failure("encoding", CheckOutcome::Warning)
         .await;
     make("check_latin", "LATIN1");
     PostgresCheckContext::new(server, "check_latin", Role::Source)
         .wait_until_passing()
         .await;
-    let scene = PostgresCheckContext::new(server, "check_latin", Role::Target);
-    let bad = scene
+    let scenario = PostgresCheckContext::new(server, "check_latin", Role::Target);
+    let bad = scenario
         .assert_only_failure("encoding", CheckOutcome::Warning)
         .await;
-    scene.run_fixes(&bad);
-    let scene = PostgresCheckContext::new(server, "check_latin_utf8", Role::Target);
-    scene.wait_until_passing().await;
+    scenario.run_fixes(&bad);
+    let scenario = PostgresCheckContext::new(server, "check_latin_utf8", Role::Target);
+    scenario.wait_until_passing().await;
 }
