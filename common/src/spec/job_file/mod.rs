@@ -3,12 +3,16 @@
 //! YAML or JSON).
 
 mod cutover_section;
+mod keys;
+mod reference_page;
 mod rule_sections;
 mod throttle_export;
 mod throttle_section;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::keys::Section;
+pub use self::reference_page::render_job_file_page;
 pub use self::throttle_export::{
     diff_throttle, flatten_tree, merge_tree, remove_key, throttle_to_tree,
 };
@@ -115,30 +119,6 @@ struct JobFileParser {
     lines: BTreeMap<String, u32>,
 }
 
-/// The top-level keys of a job file.
-const JOB_KEYS: [&str; 20] = [
-    "version",
-    "name",
-    "source",
-    "target",
-    "tables",
-    "verify",
-    "allow_changing_source",
-    "snapshot",
-    "follow",
-    "cutover",
-    "chunk",
-    "parallel",
-    "throttle",
-    "windows",
-    "accept",
-    "casts",
-    "schema_map",
-    "large_objects",
-    "grants",
-    "table",
-];
-
 impl JobFileParser {
     fn report(&mut self, line: u32, path: &str, message: impl Into<String>) {
         let (path, message) = (path.to_owned(), message.into());
@@ -178,7 +158,22 @@ impl JobFileParser {
     }
 
     /// Returns the entries of a table and reports unknown and duplicate keys.
-    fn read_fields<'a>(&mut self, node: &'a ConfigNode, path: &str, known: &[&str]) -> Fields<'a> {
+    fn read_fields<'a>(
+        &mut self,
+        node: &'a ConfigNode,
+        path: &str,
+        section: &Section,
+    ) -> Fields<'a> {
+        self.read_named_fields(node, path, &section.key_names())
+    }
+
+    /// Like [`Self::read_fields`], but accepts only the keys in `known`.
+    fn read_named_fields<'a>(
+        &mut self,
+        node: &'a ConfigNode,
+        path: &str,
+        known: &[&str],
+    ) -> Fields<'a> {
         let ConfigValue::Map(entries) = &node.value else {
             self.wrong_type(node, path, "a table of key-value pairs");
             return Fields::new();
@@ -254,7 +249,7 @@ impl JobFileParser {
     }
 
     fn read_job(&mut self, root: &ConfigNode) -> JobSpec {
-        let fields = self.read_fields(root, "", &JOB_KEYS);
+        let fields = self.read_fields(root, "", &keys::JOB);
         if let Some(node) = fields.get("version")
             && node.value != ConfigValue::Int(JOB_FILE_VERSION)
         {
@@ -268,9 +263,8 @@ impl JobFileParser {
             }
         }
         let name = self.read_string(&fields, "name", true).unwrap_or_default();
-        let (source, _) = self.read_endpoint(&fields, "source", &["url", "user", "password"]);
-        let keys = ["url", "user", "password", "mode", "overwrite_active"];
-        let (target, more) = self.read_endpoint(&fields, "target", &keys);
+        let (source, _) = self.read_endpoint(&fields, "source", &keys::SOURCE);
+        let (target, more) = self.read_endpoint(&fields, "target", &keys::TARGET);
         let mut spec = JobSpec::new(name, source, target);
         if let Some(mode) = self.read_choice(&more, "target.mode", &TargetMode::ALL) {
             spec.target_mode = mode;
@@ -284,16 +278,12 @@ impl JobFileParser {
         spec.large_objects = self.read_bool(&fields, "large_objects");
         spec.grants = self.read_bool(&fields, "grants");
         if let Some(node) = fields.get("tables") {
-            let tables = self.read_fields(node, "tables", &["include", "exclude"]);
+            let tables = self.read_fields(node, "tables", &keys::TABLES);
             spec.include = self.read_globs(&tables, "tables.include");
             spec.exclude = self.read_globs(&tables, "tables.exclude");
         }
         if let Some(node) = fields.get("follow") {
-            let follow = self.read_fields(
-                node,
-                "follow",
-                &["mode", "drift", "dropped", "set_replica_identity", "from"],
-            );
+            let follow = self.read_fields(node, "follow", &keys::FOLLOW);
             self.read_follow(&follow, more.contains_key("mode"), &mut spec);
         }
         if let Some(node) = fields.get("cutover") {
@@ -306,8 +296,7 @@ impl JobFileParser {
             self.read_chunk(node, &mut spec);
         }
         if let Some(node) = fields.get("parallel") {
-            let keys = ["max_source_connections", "max_target_connections"];
-            let parallel = self.read_fields(node, "parallel", &keys);
+            let parallel = self.read_fields(node, "parallel", &keys::PARALLEL);
             spec.parallel = ConnectionLimits {
                 max_source_connections: self
                     .read_count(&parallel, "parallel.max_source_connections"),
@@ -339,14 +328,13 @@ impl JobFileParser {
     }
 
     fn read_snapshot(&mut self, node: &ConfigNode, spec: &mut JobSpec) {
-        let snapshot = self.read_fields(node, "snapshot", &["always", "lock"]);
+        let snapshot = self.read_fields(node, "snapshot", &keys::SNAPSHOT);
         spec.snapshot.always = self.read_bool(&snapshot, "snapshot.always");
         spec.snapshot.lock = self.read_bool(&snapshot, "snapshot.lock");
     }
 
     fn read_chunk(&mut self, node: &ConfigNode, spec: &mut JobSpec) {
-        let keys = ["partition_bytes", "bucket_bytes", "split_bytes_min"];
-        let chunk = self.read_fields(node, "chunk", &keys);
+        let chunk = self.read_fields(node, "chunk", &keys::CHUNK);
         let set = |value: Option<u64>, to: &mut u64| *to = value.unwrap_or(*to);
         set(
             self.read_size(&chunk, "chunk.partition_bytes"),
@@ -411,7 +399,7 @@ impl JobFileParser {
         &mut self,
         root: &Fields<'a>,
         path: &str,
-        keys: &[&str],
+        section: &Section,
     ) -> (Endpoint, Fields<'a>) {
         let mut endpoint = Endpoint {
             url: String::new(),
@@ -421,7 +409,7 @@ impl JobFileParser {
             self.report_at(path, "is missing");
             return (endpoint, Fields::new());
         };
-        let fields = self.read_fields(node, path, keys);
+        let fields = self.read_fields(node, path, section);
         if !matches!(node.value, ConfigValue::Map(_)) {
             return (endpoint, fields);
         }
@@ -456,7 +444,7 @@ impl JobFileParser {
             self.report(node.line, path, message);
             return None;
         }
-        let fields = self.read_fields(node, path, &["file", "env"]);
+        let fields = self.read_fields(node, path, &keys::SECRET);
         let file = self.read_string(&fields, &join_path(path, "file"), false);
         let env = self.read_string(&fields, &join_path(path, "env"), false);
         match (file, env) {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ConfigNode, ConfigValue, Fields, JobFileParser, join_path};
+use super::{ConfigNode, ConfigValue, Fields, JobFileParser, join_path, keys};
 use crate::base::glob_pattern::Pattern;
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::{ColumnRule, ComputedColumn, Mask, TableRule, Trim, TypeCast};
@@ -24,9 +24,9 @@ impl JobFileParser {
             }
         }
         for (path, node) in self.read_items(fields, "casts") {
-            let keys = self.read_fields(node, &path, &["from", "to"]);
-            let from = self.read_string(&keys, &join_path(&path, "from"), true);
-            let to = self.read_string(&keys, &join_path(&path, "to"), true);
+            let cast = self.read_fields(node, &path, &keys::CAST);
+            let from = self.read_string(&cast, &join_path(&path, "from"), true);
+            let to = self.read_string(&cast, &join_path(&path, "to"), true);
             if let Some(error) = from.as_deref().and_then(|from| Pattern::parse(from).err()) {
                 let message = format!("is not a pattern: {}", error.reason);
                 self.report_at(&join_path(&path, "from"), message);
@@ -77,8 +77,7 @@ impl JobFileParser {
     }
 
     fn read_table_rule(&mut self, node: &ConfigNode, path: &str) -> TableRule {
-        let keys = ["name", "rename", "filter", "column", "computed"];
-        let fields = self.read_fields(node, path, &keys);
+        let fields = self.read_fields(node, path, &keys::TABLE);
         let mut rule = TableRule {
             table: self.read_name(&fields, &join_path(path, "name"), true),
             rename: self.read_optional_name(&fields, &join_path(path, "rename")),
@@ -95,7 +94,7 @@ impl JobFileParser {
             rule.columns.push(column);
         }
         for (path, node) in self.read_items(&fields, &join_path(path, "computed")) {
-            let fields = self.read_fields(node, &path, &["name", "type", "expression"]);
+            let fields = self.read_fields(node, &path, &keys::COMPUTED);
             rule.computed.push(ComputedColumn {
                 column: self.read_name(&fields, &join_path(&path, "name"), true),
                 ty: self.read_name(&fields, &join_path(&path, "type"), true),
@@ -106,8 +105,7 @@ impl JobFileParser {
     }
 
     fn read_column_rule(&mut self, node: &ConfigNode, path: &str) -> ColumnRule {
-        let keys = ["name", "rename", "drop", "trim", "null_if", "mask", "cast"];
-        let fields = self.read_fields(node, path, &keys);
+        let fields = self.read_fields(node, path, &keys::COLUMN);
         let null_if = self.read_strings(&fields, &join_path(path, "null_if"));
         let rule = ColumnRule {
             column: self.read_name(&fields, &join_path(path, "name"), true),
@@ -128,7 +126,7 @@ impl JobFileParser {
     }
 
     fn read_mask(&mut self, node: &ConfigNode, path: &str) -> Option<Mask> {
-        let fields = self.read_fields(node, path, &["hash", "redact"]);
+        let fields = self.read_fields(node, path, &keys::MASK);
         if !matches!(node.value, ConfigValue::Map(_)) {
             return None;
         }
@@ -136,7 +134,7 @@ impl JobFileParser {
         let redact = self.read_string(&fields, &join_path(path, "redact"), false);
         let hash = fields.get("hash").map(|node| {
             let path = join_path(path, "hash");
-            let fields = self.read_fields(node, &path, &["salt"]);
+            let fields = self.read_fields(node, &path, &keys::HASH_MASK);
             let path = join_path(&path, "salt");
             match fields.get("salt") {
                 Some(node) => self.read_secret(node, &path),

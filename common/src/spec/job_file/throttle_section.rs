@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use super::keys::{self, Section};
 use super::{ConfigNode, ConfigValue, Fields, FileProblem, JobFileParser, has_password, join_path};
 use crate::engine::url_compat;
 use crate::spec::job::Endpoint;
@@ -10,17 +11,6 @@ use crate::throttle::{
     LoadLimits, MetricValue, MonitoredSide, RateLimit, Replica, ThrottleSettings, TimeOfDay,
     TimeWindow, Weekdays, is_time_zone, parse_bytes_rate, parse_duration_ms, parse_rows_rate,
 };
-
-const THROTTLE_KEYS: [&str; 8] = [
-    "max_rate",
-    "max_load",
-    "critical_load",
-    "max_replica_lag",
-    "replicas",
-    "http",
-    "command",
-    "governor",
-];
 
 /// Parses a value tree that contains only the `throttle` and `windows` keys.
 pub fn read_throttle(root: &ConfigNode) -> Result<ThrottleSettings, Vec<FileProblem>> {
@@ -44,7 +34,7 @@ pub fn unknown_throttle_keys(root: &ConfigNode) -> Vec<FileProblem> {
 fn check_throttle(root: &ConfigNode) -> (ThrottleSettings, JobFileParser) {
     let mut check = JobFileParser::default();
     check.lines.insert(String::new(), root.line);
-    let fields = check.read_fields(root, "", &["throttle", "windows"]);
+    let fields = check.read_named_fields(root, "", &["throttle", "windows"]);
     let throttle = check.read_throttle_sections(&fields);
     check.problems.sort();
     (throttle, check)
@@ -54,11 +44,12 @@ impl JobFileParser {
     pub(super) fn read_throttle_sections(&mut self, root: &Fields<'_>) -> ThrottleSettings {
         let mut throttle = ThrottleSettings::default();
         if let Some(node) = root.get("throttle") {
-            let fields = self.read_fields(node, "throttle", &THROTTLE_KEYS);
+            let fields = self.read_fields(node, "throttle", &keys::THROTTLE);
             throttle.max_rate = self.read_rate(&fields, "throttle.max_rate");
-            (throttle.max_load, _) = self.read_load_limits(&fields, "throttle.max_load", &[]);
+            (throttle.max_load, _) =
+                self.read_load_limits(&fields, "throttle.max_load", &keys::MAX_LOAD);
             let path = "throttle.critical_load";
-            let (critical, more) = self.read_load_limits(&fields, path, &["recheck"]);
+            let (critical, more) = self.read_load_limits(&fields, path, &keys::CRITICAL_LOAD);
             throttle.critical_load = critical;
             if let Some(ms) =
                 self.read_parsed(&more, &join_path(path, "recheck"), parse_duration_ms)
@@ -105,28 +96,26 @@ impl JobFileParser {
         let Some(node) = fields.get("max_rate") else {
             return RateLimit::default();
         };
-        let fields = self.read_fields(node, path, &["rows", "bytes"]);
+        let fields = self.read_fields(node, path, &keys::RATE);
         RateLimit {
             rows: self.read_parsed(&fields, &join_path(path, "rows"), parse_rows_rate),
             bytes: self.read_parsed(&fields, &join_path(path, "bytes"), parse_bytes_rate),
         }
     }
 
-    /// Reads the load thresholds for source and target. Also returns the section's fields, which
-    /// may include the keys in `more`.
+    /// Reads the load thresholds for source and target. Also returns the section's fields.
     fn read_load_limits<'a>(
         &mut self,
         fields: &Fields<'a>,
         path: &str,
-        more: &[&str],
+        section: &Section,
     ) -> (LoadLimits, Fields<'a>) {
         let key = path.rsplit('.').next().unwrap_or(path);
         let mut loads = LoadLimits::default();
         let Some(node) = fields.get(key) else {
             return (loads, Fields::new());
         };
-        let known: Vec<&str> = ["source", "target"].iter().chain(more).copied().collect();
-        let fields = self.read_fields(node, path, &known);
+        let fields = self.read_fields(node, path, section);
         for end in MonitoredSide::ALL {
             let name = end.to_string();
             if let Some(node) = fields.get(name.as_str()) {
@@ -202,8 +191,7 @@ impl JobFileParser {
                 ConfigValue::Text(text) => self.read_replica(text, &path),
                 _ => {
                     let alone = Fields::from([(path.as_str(), item)]);
-                    let (endpoint, _) =
-                        self.read_endpoint(&alone, &path, &["url", "user", "password"]);
+                    let (endpoint, _) = self.read_endpoint(&alone, &path, &keys::SOURCE);
                     self.replica_from_endpoint(endpoint, &path)
                 }
             });
@@ -262,9 +250,8 @@ impl JobFileParser {
     }
 
     fn read_window(&mut self, node: &ConfigNode, path: &str) -> Option<TimeWindow> {
-        let keys = ["days", "from", "to", "tz", "max_rate", "pause"];
         let known = self.problems.len();
-        let fields = self.read_fields(node, path, &keys);
+        let fields = self.read_fields(node, path, &keys::WINDOW);
         let days = self.read_parsed(&fields, &join_path(path, "days"), str::parse::<Weekdays>);
         let from = self.read_parsed(&fields, &join_path(path, "from"), str::parse::<TimeOfDay>);
         let to = self.read_parsed(&fields, &join_path(path, "to"), str::parse::<TimeOfDay>);

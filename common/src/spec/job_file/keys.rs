@@ -1,0 +1,314 @@
+//! The sections and keys of a job file. The parser accepts only the keys listed here, and
+//! docs/reference/job-file.md is generated from the same table.
+
+/// A group of keys that appear together.
+pub(super) struct Section {
+    /// The heading in the manual.
+    pub title: &'static str,
+    pub introduction: &'static str,
+    pub keys: &'static [Key],
+}
+
+pub(super) struct Key {
+    pub name: &'static str,
+    pub value_type: &'static str,
+    pub when_absent: WhenAbsent,
+    /// The equivalent command-line options.
+    pub flags: &'static [&'static str],
+    pub meaning: &'static str,
+}
+
+/// The effect of omitting a key.
+#[derive(Clone, Copy)]
+pub(super) enum WhenAbsent {
+    Required,
+    /// The setting is empty or disabled.
+    Unset,
+    Bool(bool),
+    Int(i64),
+    Text(&'static str),
+}
+
+impl Section {
+    pub(super) fn key_names(&self) -> Vec<&'static str> {
+        self.keys.iter().map(|key| key.name).collect()
+    }
+}
+
+/// Each key is written as `NAME: TYPE = DEFAULT, [FLAGS], MEANING;`.
+macro_rules! sections {
+    ($( $section:ident = $title:literal, $introduction:literal {
+        $( $name:literal: $value_type:literal = $absent:ident $(($value:expr))?,
+           [$($flag:literal),*], $meaning:literal; )*
+    } )*) => {
+        $( pub(super) const $section: Section = Section {
+            title: $title,
+            introduction: $introduction,
+            keys: &[$( Key {
+                name: $name,
+                value_type: $value_type,
+                when_absent: WhenAbsent::$absent $(($value))?,
+                flags: &[$($flag),*],
+                meaning: $meaning,
+            } ),*],
+        }; )*
+
+        /// All sections, in the order of the manual.
+        pub(super) const SECTIONS: &[Section] = &[$($section),*];
+    };
+}
+
+sections! {
+    JOB = "Top-level keys", "In TOML, put plain keys before the first section header." {
+        "version": "integer" = Int(super::JOB_FILE_VERSION), [], "Version of the file format.";
+        "name": "string" = Required, [], "Job name: 1 to 64 letters, digits, `-`, `_` or `.`.";
+        "source": "[section](#source)" = Required, [], "The database or archive to read.";
+        "target": "[section](#target)" = Required, [], "The database or archive to write.";
+        "tables": "[section](#tables)" = Unset, [], "Table selection.";
+        "verify": "string" = Text("full"), ["--verify"],
+            "`full` reads back and compares every target row; `none` skips verification.";
+        "allow_changing_source": "boolean" = Bool(false), ["--allow-changing-source"],
+            "Allow writes to the source even if they make the copy inconsistent.";
+        "snapshot": "[section](#snapshot)" = Unset, [], "Snapshot mode.";
+        "follow": "[section](#follow)" = Unset, [], "Change data capture (CDC).";
+        "cutover": "[section](#cutover)" = Unset, [], "Cutover and failback.";
+        "chunk": "[section](#chunk)" = Unset, [], "Partition sizes.";
+        "parallel": "[section](#parallel)" = Unset, [], "Connection limits.";
+        "throttle": "[section](#throttle)" = Unset, [], "Rate and load limits.";
+        "windows": "[list of sections](#windows)" = Unset, [], "Throttling by time of day.";
+        "accept": "list of strings" = Unset, ["--accept"],
+            "Accepted [data losses](types.md#loss-codes), each as `CODE:TABLE.COLUMN`.";
+        "casts": "[list of sections](#casts)" = Unset, ["--cast"], "Type mapping overrides.";
+        "schema_map": "map of strings" = Unset, ["--map-schema"],
+            "Target name of each source schema, such as `{ sales = \"shop\" }`.";
+        "large_objects": "boolean" = Bool(false), ["--large-objects"],
+            "Also copy PostgreSQL large objects.";
+        "grants": "boolean" = Bool(false), ["--grants"],
+            "Also copy accounts and their privileges (same engine only).";
+        "table": "[list of sections](#table)" = Unset, [], "Transformation rules.";
+    }
+    SOURCE = "`[source]`", "See [connections](../setup/connections.md) for URLs and TLS options." {
+        "url": "string" = Required, [], "URL of the database or archive, without a password.";
+        "user": "string" = Unset, [], "User name, if the URL has none.";
+        "password": "[secret](#secrets)" = Unset, [], "Location of the password.";
+    }
+    TARGET = "`[target]`", "The target must differ from the source." {
+        "url": "string" = Required, [], "URL of the database or archive, without a password.";
+        "user": "string" = Unset, [], "User name, if the URL has none.";
+        "password": "[secret](#secrets)" = Unset, [], "Location of the password.";
+        "mode": "string" = Text("require-empty"), ["--target-mode"],
+            "If a table exists: `require-empty` fails, `append` adds rows, `truncate` deletes its \
+             rows first, and `recreate` drops it.";
+        "overwrite_active": "boolean" = Bool(false), ["--overwrite-active-target"],
+            "Allow `truncate` and `recreate` after a cutover. Rows written since then are lost.";
+    }
+    TABLES = "`[tables]`", "By default, a job migrates all tables." {
+        "include": "list of patterns" = Unset, ["--table"], "Migrate only the matching tables.";
+        "exclude": "list of patterns" = Unset, ["--exclude"],
+            "Skip the matching tables, or other objects by kind and name, such as `view old_*`.";
+    }
+    SNAPSHOT = "`[snapshot]`", "See [snapshot mode](../guides/copy.md#snapshot-mode)." {
+        "always": "boolean" = Bool(false), ["--snapshot"],
+            "Read one consistent snapshot even if the binlog or WAL could be replayed.";
+        "lock": "boolean" = Bool(false), ["--snapshot-lock"],
+            "Allow blocking writes on MySQL or MariaDB for up to two seconds, so that several \
+             sessions can read the snapshot.";
+    }
+    FOLLOW = "`[follow]`",
+        "See [CDC](../guides/cdc.md) and [schema changes](../guides/schema-changes.md). The modes \
+         are:\n\n\
+         - `live` (`--follow`): copy, then replicate until the job is completed or cancelled.\n\
+         - `point-in-time`: copy, replay the changes made during the copy, and stop.\n\
+         - `auto`: `point-in-time` if the binlog or WAL is usable, otherwise snapshot mode.\n\
+         - `off` (`--no-replay`): copy only, and fail if the source is written to." {
+        "mode": "string" = Text("auto"), ["--follow", "--no-replay"],
+            "Handling of writes to the source.";
+        "drift": "string" = Text("stop"), ["--drift"],
+            "After a schema change, `stop` stops the job; `apply` alters or reloads the table.";
+        "dropped": "string" = Text("keep"), ["--dropped"],
+            "If a source table is dropped, `keep` the target table or `drop` it at completion.";
+        "set_replica_identity": "boolean" = Bool(false), ["--set-replica-identity"],
+            "Temporarily make PostgreSQL log complete rows for tables without a primary key.";
+        "from": "string" = Unset, ["--from"],
+            "Skip the copy and replicate from this [position](cli/follow.md). `target.mode` then \
+             defaults to `append`.";
+    }
+    CUTOVER = "`[cutover]`", "See [cutover and failback](../guides/cutover-failback.md)." {
+        "max_lag": "duration" = Text("2s"), [],
+            "Maximum replication lag at which the cutover may block writes.";
+        "max_write_stop": "duration" = Text("30s"), [],
+            "Maximum write downtime before the commit point; a slower cutover is rolled back.";
+        "max_proof_age": "duration" = Text("1d"), [],
+            "Maximum age of the last verification; `none` requires no verification.";
+        "reverse": "boolean" = Bool(true), [], "Start reverse replication, which allows failback.";
+        "stop": "string or [hook](#hooks)" = Text("triggers"), [],
+            "Method of blocking writes on the source: `triggers`, `read-only`, `by-hand` or a hook.";
+        "hold": "[hook](#hooks)" = Unset, [], "Pauses client traffic. Requires `release`.";
+        "switch": "[hook](#hooks)" = Unset, [], "Switches client traffic to the new active side.";
+        "release": "[hook](#hooks)" = Unset, [], "Resumes client traffic, also after a rollback.";
+    }
+    CHUNK = "`[chunk]`",
+        "Sizes are based on the source's estimates. The defaults of `bucket_bytes` and\n\
+         `split_bytes_min` are capped at `partition_bytes`." {
+        "partition_bytes": "size" = Text("64MiB"), ["--partition-size"],
+            "Size of a partition, the unit in which rows are committed and retried.";
+        "bucket_bytes": "size" = Text("16MiB"), [],
+            "Size of the key ranges from which partitions are built; at most `partition_bytes`.";
+        "split_bytes_min": "size" = Text("8MiB"), [], "Tables up to this size are one partition.";
+    }
+    PARALLEL = "`[parallel]`", "By default, only the number of worker slots limits concurrency." {
+        "max_source_connections": "integer" = Unset, ["--max-source-connections"],
+            "Limit on concurrent work on the source; at least 2.";
+        "max_target_connections": "integer" = Unset, ["--max-target-connections"],
+            "Limit on concurrent work on the target; at least 2.";
+    }
+    THROTTLE = "`[throttle]`",
+        "See [throttling](../guides/throttling.md). `sterna set` changes these keys while a job \
+         runs." {
+        "max_rate": "[rate limit](#rate-limits)" = Unset, [], "Limit for all workers together.";
+        "max_load": "[section](#throttlemax_load)" = Unset, [], "Slow down above this load.";
+        "critical_load": "[section](#throttlecritical_load)" = Unset, [], "Pause at this load.";
+        "max_replica_lag": "duration" = Unset, [], "Slow down if one of `replicas` lags more.";
+        "replicas": "list" = Unset, [],
+            "Each is a URL, a section like `[source]`, or on PostgreSQL `source:NAME` or \
+             `target:NAME` with the name that its primary reports.";
+        "http": "string" = Unset, [], "Pause unless this URL returns a 2xx status.";
+        "command": "string" = Unset, [],
+            "Pause unless this command exits with 0. Cluster workers need `--allow-commands`.";
+        "governor": "boolean" = Bool(true), ["--no-governor"],
+            "Throttle automatically when the job slows other queries on the source.";
+    }
+    MAX_LOAD = "`[throttle.max_load]`", "The job slows down while a threshold is exceeded." {
+        "source": "thresholds" = Unset, [], "Thresholds for the source.";
+        "target": "thresholds" = Unset, [], "Thresholds for the target.";
+    }
+    CRITICAL_LOAD = "`[throttle.critical_load]`",
+        "The job pauses if a threshold is reached and a second measurement confirms it." {
+        "source": "thresholds" = Unset, [], "Thresholds for the source.";
+        "target": "thresholds" = Unset, [], "Thresholds for the target.";
+        "recheck": "duration" = Text("2.5s"), [], "Delay before the second measurement.";
+    }
+    WINDOW = "`[[windows]]`", "A weekly period. It needs `max_rate` or `pause = true`." {
+        "days": "string" = Text("mon-sun"), [],
+            "Days on which the window starts, such as `mon-fri` or `sat,sun`.";
+        "from": "string" = Text("00:00"), [], "Start time.";
+        "to": "string" = Text("24:00"), [], "End time; on the next day unless later than `from`.";
+        "tz": "string" = Required, [], "IANA time zone, such as `Europe/Paris` or `UTC`.";
+        "max_rate": "[rate limit](#rate-limits)" = Unset, [], "Limit during the window.";
+        "pause": "boolean" = Bool(false), [], "Pause the job during the window, including CDC.";
+    }
+    CAST = "`[[casts]]`", "Overrides the [default mapping](types.md) of a type in all tables." {
+        "from": "pattern" = Required, [], "Source type, such as `tinyint(1)*`.";
+        "to": "string" = Required, [], "Target type, in the target's SQL dialect.";
+    }
+    TABLE = "`[[table]]`", "Rules for one table. See [transformations](../guides/transform.md)." {
+        "name": "string" = Required, [], "Name on the source, with its schema if it has one.";
+        "rename": "string" = Unset, [], "Name on the target.";
+        "filter": "expression" = Unset, [], "Migrate only the rows for which this is true.";
+        "column": "[list of sections](#tablecolumn)" = Unset, [], "Column rules.";
+        "computed": "[list of sections](#tablecomputed)" = Unset, [], "Additional columns.";
+    }
+    COLUMN = "`[[table.column]]`", "`trim`, `null_if` and `mask` are applied in that order." {
+        "name": "string" = Required, [], "Name on the source.";
+        "rename": "string" = Unset, [], "Name on the target.";
+        "drop": "boolean" = Bool(false), [], "Omit the column. Excludes all other rules.";
+        "trim": "string" = Unset, [], "Remove white space from text: `both`, `left` or `right`.";
+        "null_if": "list of strings" = Unset, [], "Values that become NULL.";
+        "mask": "[mask](#masks)" = Unset, [], "Hash or redact the values.";
+        "cast": "string" = Unset, [], "Target type. Cannot be combined with `mask`.";
+    }
+    COMPUTED = "`[[table.computed]]`", "Adds a nullable column to the target table." {
+        "name": "string" = Required, [], "Name on the target.";
+        "type": "string" = Required, [], "Target type.";
+        "expression": "expression" = Required, [], "Value, computed from the original source row.";
+    }
+    MASK = "Masks", "Set exactly one key, as in `mask = { redact = \"hidden\" }`." {
+        "hash": "[section](#hash-masks)" = Unset, [],
+            "Replace each value with its HMAC-SHA-256, as 64 hexadecimal digits.";
+        "redact": "string" = Unset, [], "Replace each value with this text.";
+    }
+    HASH_MASK = "Hash masks", "Example: `mask = { hash = { salt = { env = \"SALT\" } } }`." {
+        "salt": "[secret](#secrets)" = Required, [], "HMAC key; must be the same on all workers.";
+    }
+    RATE = "Rate limits", "Example: `max_rate = { rows = \"50k/s\" }`." {
+        "rows": "string" = Unset, [], "Rows per second, such as `800/s`, `50k/s` or `1.5M/s`.";
+        "bytes": "string" = Unset, [], "A size per second, such as `200MB/s`.";
+    }
+    HOOK = "Hooks",
+        "Set either `exec` or `http`. See the [hook interface](../../deploy/switch/README.md)." {
+        "exec": "list of strings" = Unset, [],
+            "Program and arguments, run without a shell. Cluster workers need `--allow-commands`.";
+        "http": "string" = Unset, [], "URL that receives a POST request and must return 2xx.";
+        "timeout": "duration" = Text("10s"), [], "Time limit for one call.";
+    }
+    SECRET = "Secrets",
+        "Set exactly one key. The job stores only the reference, which each worker resolves." {
+        "file": "string" = Unset, [], "Path of a file that contains the secret.";
+        "env": "string" = Unset, [], "Name of an environment variable that contains the secret.";
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spec::job_file::{ConfigEntry, ConfigNode, ConfigValue, parse_job_file};
+
+    fn text(text: &str) -> ConfigValue {
+        ConfigValue::Text(text.to_owned())
+    }
+
+    fn node(value: ConfigValue) -> ConfigNode {
+        ConfigNode { line: 1, value }
+    }
+
+    fn default_entry(key: &Key) -> Option<(&'static str, ConfigValue)> {
+        let value = match key.when_absent {
+            WhenAbsent::Required | WhenAbsent::Unset => return None,
+            WhenAbsent::Bool(value) => ConfigValue::Bool(value),
+            WhenAbsent::Int(value) => ConfigValue::Int(value),
+            WhenAbsent::Text(value) => text(value),
+        };
+        Some((key.name, value))
+    }
+
+    /// Builds a job file with every section that has defaults.
+    fn job_file(explicit_defaults: bool) -> ConfigNode {
+        let map = |section: &Section, mut pairs: Vec<(&'static str, ConfigValue)>| {
+            if explicit_defaults {
+                pairs.extend(section.keys.iter().filter_map(default_entry));
+            }
+            let entries = pairs.into_iter().map(|(key, value)| ConfigEntry {
+                key: key.to_owned(),
+                line: 1,
+                node: node(value),
+            });
+            ConfigValue::Map(entries.collect())
+        };
+        let list = |item| ConfigValue::List(vec![node(item)]);
+        let hook = map(&HOOK, vec![("exec", list(text("true")))]);
+        let rate = map(&RATE, vec![("rows", text("5k/s"))]);
+        let window = map(&WINDOW, vec![("tz", text("UTC")), ("max_rate", rate)]);
+        let column = map(&COLUMN, vec![("name", text("c")), ("rename", text("d"))]);
+        let table = map(&TABLE, vec![("name", text("t")), ("column", list(column))]);
+        let load = map(&CRITICAL_LOAD, vec![]);
+        let pairs = vec![
+            ("name", text("shop")),
+            ("source", map(&SOURCE, vec![("url", text("sqlite:a"))])),
+            ("target", map(&TARGET, vec![("url", text("sqlite:b"))])),
+            ("snapshot", map(&SNAPSHOT, vec![])),
+            ("follow", map(&FOLLOW, vec![])),
+            ("cutover", map(&CUTOVER, vec![("switch", hook)])),
+            ("chunk", map(&CHUNK, vec![])),
+            ("throttle", map(&THROTTLE, vec![("critical_load", load)])),
+            ("windows", list(window)),
+            ("table", list(table)),
+        ];
+        node(map(&JOB, pairs))
+    }
+
+    #[test]
+    fn documented_defaults_match_the_parser() {
+        let implicit = parse_job_file(&job_file(false)).expect("the job file is valid");
+        assert_eq!(parse_job_file(&job_file(true)), Ok(implicit));
+    }
+}
