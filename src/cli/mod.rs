@@ -474,7 +474,7 @@ pub struct ExplainArgs {
 
 #[derive(Clone, Debug, Args)]
 pub struct DocsArgs {
-    /// Pages to generate: `errors`, `cli` or `types`
+    /// Pages to generate: `reference`, `errors`, `cli` or `types`
     pub kind: String,
     pub dir: PathBuf,
 }

@@ -130,24 +130,4 @@ mod tests {
         assert_eq!(json["error"]["code"], "ST3001");
         assert_eq!(json["exit_code"], 8);
     }
-
-    #[test]
-    fn the_pages_in_docs_are_up_to_date() {
-        let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/errors");
-        for code in Code::ALL {
-            let path = format!("{dir}/{code}.md");
-            let found = std::fs::read_to_string(&path).unwrap_or_default();
-            assert_eq!(
-                found,
-                render_code_page(*code),
-                "run `sterna docs errors docs/errors`"
-            );
-        }
-        let pages = std::fs::read_dir(dir).expect("docs/errors exists").count();
-        assert_eq!(
-            pages,
-            Code::ALL.len() + 1,
-            "docs/errors must contain one page per code and an index"
-        );
-    }
 }

@@ -35,7 +35,7 @@ const POSTGRES_EDGE_CASES: &[&str] = &[
 
 /// Returns the code block that follows the text `after` on the manual's archive page.
 pub fn manual_code_block(after: &str) -> String {
-    let page = include_str!("../../docs/archive.md");
+    let page = include_str!("../../docs/reference/archive-format.md");
     let (_, rest) = page.split_once(after).expect("the page contains the text");
     let block = rest.split("```").nth(1).expect("a block follows");
     block
@@ -85,7 +85,8 @@ async fn duckdb_reads_an_archive() {
     };
     let scene = BackupFixture::new().await;
     scene.back_up().await;
-    let query = manual_code_block("**Questions**").replace("ARCHIVE", &scene.dir.file("archive"));
+    let query =
+        manual_code_block("### Query a backup").replace("ARCHIVE", &scene.dir.file("archive"));
     let script = "import duckdb, sys; print(*duckdb.sql(sys.argv[1]).fetchall()[0])";
     let asked = Command::new(python).args(["-c", script, &query]).output();
     let asked = asked.expect("it runs");
@@ -130,7 +131,7 @@ async fn duckdb_and_psql_restore_an_archive() {
             "-euo",
             "pipefail",
             "-c",
-            &manual_code_block("**Back into PostgreSQL**"),
+            &manual_code_block("### Restore into PostgreSQL"),
         ])
         .env("db", &target.url)
         .env("PATH", path)

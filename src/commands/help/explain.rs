@@ -5,9 +5,10 @@ use common::base::error_code::{Code, Failure};
 use common::plan::data_loss::Loss;
 use serde_json::json;
 
+use super::error_pages::render_error_page;
 use crate::cli::{GlobalArgs, OutputFormat};
 use crate::output;
-use crate::output::error::{Result, render_code_page};
+use crate::output::error::Result;
 
 enum ExplainTopic {
     Error(Code),
@@ -23,7 +24,7 @@ pub fn run(code: Option<&str>, global: &GlobalArgs) -> Result<u8> {
             "losses": Loss::ALL.iter().map(|one| loss_code_json(*one)).collect::<Vec<_>>(),
         }))?,
         (Some(ExplainTopic::Error(code)), OutputFormat::Table) => {
-            output::print_line(&render_code_page(code))?
+            output::print_line(&render_error_page(code))?
         }
         (Some(ExplainTopic::Loss(one)), OutputFormat::Table) => {
             output::print_line(&loss_page(one))?

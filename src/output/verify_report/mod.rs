@@ -513,11 +513,11 @@ mod tests {
         );
         assert_eq!(json["next_steps"].as_array().map(Vec::len), Some(3));
         // Every field must be documented.
-        let docs = include_str!("../../../docs/verify.md");
+        let docs = include_str!("../../../docs/reference/json-output.md");
         for field in json.as_object().expect("an object").keys() {
             assert!(
                 docs.contains(&format!("`{field}`")),
-                "docs/verify.md: {field}"
+                "docs/reference/json-output.md: {field}"
             );
         }
     }

@@ -142,7 +142,8 @@ fn assert_duckdb_reads_chain(archive: &Database) {
         "backups started in the same second have no defined order"
     );
     let full = &names[0];
-    let query = manual_code_block("**A chain**").replace("ARCHIVE", &archive.name);
+    let query =
+        manual_code_block("### Query an incremental chain").replace("ARCHIVE", &archive.name);
     let query = query.replace("FULL", full);
     let script = "import duckdb, sys; rows = duckdb.sql(sys.argv[1]); \
                   print(*rows.aggregate('count(*), sum(id), count(v)').fetchall()[0])";

@@ -16,11 +16,11 @@ use test_support::test_env::{Database, Kind, TestEnv};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectHandling {
     /// The plan creates the object.
-    Made,
+    Created,
     /// The plan reports that the object is not migrated or is converted to something else.
-    Named,
+    Reported,
     /// The object is created if both servers are MariaDB or both are MySQL, and reported otherwise.
-    Like,
+    SameFlavor,
 }
 
 /// Target engines, in the order of the array in [`ObjectKindCase`].
@@ -32,8 +32,8 @@ const TARGETS: [(Kind, &str); 4] = [
 ];
 
 /// Shorthand for the object lists.
-pub const CREATED: ObjectHandling = ObjectHandling::Made;
-pub const REPORTED: ObjectHandling = ObjectHandling::Named;
+pub const CREATED: ObjectHandling = ObjectHandling::Created;
+pub const REPORTED: ObjectHandling = ObjectHandling::Reported;
 
 /// A kind of object: its catalogs, its description, SQL that creates an example (empty if the
 /// server may not support it), the text to search for in the plan, and its handling on each target.
@@ -50,21 +50,24 @@ pub type IgnoredCatalogs = (&'static str, &'static [&'static str]);
 
 /// Creates the objects in `source` and asserts that the plan for each target engine handles them as
 /// listed.
-async fn assert_plans_handle_objects(lab: &TestEnv, source: &Database, objects: &[ObjectKindCase]) {
-    let made: Vec<&str> = objects.iter().map(|object| object.2).collect();
-    let made: Vec<&str> = made.into_iter().filter(|sql| !sql.is_empty()).collect();
+async fn assert_plans_handle_objects(env: &TestEnv, source: &Database, objects: &[ObjectKindCase]) {
+    let statements: Vec<&str> = objects.iter().map(|object| object.2).collect();
+    let statements: Vec<&str> = statements
+        .into_iter()
+        .filter(|sql| !sql.is_empty())
+        .collect();
     match source.kind {
-        Kind::Sqlite | Kind::Postgres => source.script(&made.join(";\n")).await,
-        _ => source.exec(&made).await,
+        Kind::Sqlite | Kind::Postgres => source.script(&statements.join(";\n")).await,
+        _ => source.exec(&statements).await,
     }
     let mut wrong = Vec::new();
     for (at, (kind, title)) in TARGETS.into_iter().enumerate() {
-        if kind == Kind::Mysql9 && lab.mysql9.is_none() {
+        if kind == Kind::Mysql9 && env.mysql9.is_none() {
             continue;
         }
-        let target = lab.database(kind, "tgt").await;
+        let target = env.database(kind, "tgt").await;
         let args = ["plan", &source.url, &target.url, "-o", "json"];
-        let planned = Sterna::new(lab.dir.path(), &args).run().await;
+        let planned = Sterna::new(env.dir.path(), &args).run().await;
         let plan = planned.json();
         assert_eq!(planned.code, 0, "to {title}: {:#}", plan["problems"]);
         let texts = |keys: &[&str]| -> String {
@@ -72,16 +75,19 @@ async fn assert_plans_handle_objects(lab: &TestEnv, source: &Database, objects: 
             let lines = lists.flatten().filter_map(|line| line.as_str());
             lines.collect::<Vec<_>>().join("\n").to_lowercase()
         };
-        let (ddl, named) = (texts(&["ddl"]), texts(&["not_carried", "notes"]));
-        for (_, what, sql, word, fates) in objects {
-            let text = match fates[at] {
-                ObjectHandling::Made => &ddl,
-                ObjectHandling::Like if kind == source.kind => &ddl,
-                ObjectHandling::Named | ObjectHandling::Like => &named,
+        let (ddl, reported) = (texts(&["ddl"]), texts(&["not_carried", "notes"]));
+        for (_, what, sql, word, handlings) in objects {
+            let text = match handlings[at] {
+                ObjectHandling::Created => &ddl,
+                ObjectHandling::SameFlavor if kind == source.kind => &ddl,
+                ObjectHandling::Reported | ObjectHandling::SameFlavor => &reported,
             };
             let found = text.contains(&word.to_lowercase());
             if !sql.is_empty() && !found {
-                wrong.push(format!("to {title}: {what} ({word}) isn't {:?}", fates[at]));
+                wrong.push(format!(
+                    "to {title}: {what} ({word}) is not {:?}",
+                    handlings[at]
+                ));
             }
         }
     }
@@ -94,13 +100,13 @@ fn assert_catalogs_covered(
     objects: &[ObjectKindCase],
     rest: &[IgnoredCatalogs],
 ) {
-    let places = objects.iter().flat_map(|object| object.0.split(", "));
+    let catalogs = objects.iter().flat_map(|object| object.0.split(", "));
     let known: BTreeSet<&str> = { rest.iter() }
-        .flat_map(|(_, places)| places.iter().copied())
-        .chain(places)
+        .flat_map(|(_, catalogs)| catalogs.iter().copied())
+        .chain(catalogs)
         .collect();
     let missing: Vec<String> = { found.into_iter() }
-        .filter(|place| !known.contains(place.as_str()))
+        .filter(|catalog| !known.contains(catalog.as_str()))
         .collect();
     assert!(
         missing.is_empty(),
@@ -111,7 +117,7 @@ fn assert_catalogs_covered(
 
 #[test]
 fn objects_reference_page_is_up_to_date() {
-    const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/objects.md");
+    const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/objects.md");
     const BEGIN: &str = "<!-- written by tests/schema/object_kinds/mod.rs -->\n";
     let page = std::fs::read_to_string(PAGE).expect("the page should exist");
     let (before, _) = page
@@ -126,15 +132,15 @@ fn objects_reference_page_is_up_to_date() {
         let targets = TARGETS.map(|(_, title)| format!("to {title}")).join(" | ");
         let _ = writeln!(
             wanted,
-            "\n## From {title}\n\n| | {targets} |\n|---|---|---|---|---|"
+            "\n## From {title}\n\n| Object | {targets} |\n|---|---|---|---|---|"
         );
-        for (_, what, _, _, fates) in objects {
-            let fates = fates.map(|fate| match fate {
-                ObjectHandling::Made => "made",
-                ObjectHandling::Named => "named",
-                ObjectHandling::Like => "made from its like, else named",
+        for (_, what, _, _, handlings) in objects {
+            let handlings = handlings.map(|handling| match handling {
+                ObjectHandling::Created => "created",
+                ObjectHandling::Reported => "reported",
+                ObjectHandling::SameFlavor => "same flavor",
             });
-            let _ = writeln!(wanted, "| {what} | {} |", fates.join(" | "));
+            let _ = writeln!(wanted, "| {what} | {} |", handlings.join(" | "));
         }
     }
     if std::env::var_os("UPDATE").is_some() {

@@ -13,8 +13,8 @@ use super::{
 const SAME_ENGINE: [ObjectHandling; 4] = [REPORTED, CREATED, CREATED, REPORTED];
 const SAME_FLAVOR: [ObjectHandling; 4] = [
     REPORTED,
-    ObjectHandling::Like,
-    ObjectHandling::Like,
+    ObjectHandling::SameFlavor,
+    ObjectHandling::SameFlavor,
     REPORTED,
 ];
 const ALL_TARGETS: [ObjectHandling; 4] = [CREATED; 4];
@@ -37,7 +37,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "STATISTICS",
-        "comment of an index, and its invisibility",
+        "index comment and visibility",
         "CREATE INDEX k_noted ON k_table (a, id) COMMENT 'x'",
         "k_noted",
         SAME_FLAVOR,
@@ -51,14 +51,14 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "CHECK_CONSTRAINTS",
-        "CHECK that all engines mean the same by",
+        "portable CHECK constraint",
         "ALTER TABLE k_table ADD CONSTRAINT k_check CHECK (a > 0)",
         "k_check",
         ALL_TARGETS,
     ),
     (
         "CHECK_CONSTRAINTS",
-        "any other CHECK",
+        "engine-specific CHECK constraint",
         "ALTER TABLE k_table ADD CONSTRAINT k_own_check CHECK (t REGEXP 'x')",
         "k_own_check",
         SAME_FLAVOR,
@@ -72,28 +72,28 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "COLUMNS",
-        "default that is a value, or the present time",
+        "constant or current-time default",
         "ALTER TABLE k_table ADD d VARCHAR(9) DEFAULT 'k_value'",
         "k_value",
         ALL_TARGETS,
     ),
     (
         "COLUMNS",
-        "any other default",
+        "expression default",
         "ALTER TABLE k_table ADD e INT DEFAULT (length('k_length'))",
         "k_length",
         SAME_ENGINE,
     ),
     (
         "COLUMNS",
-        "generated column: elsewhere an ordinary one",
+        "generated column",
         "ALTER TABLE k_table ADD k_generated INT AS (a * 2) STORED",
         "k_generated",
         SAME_ENGINE,
     ),
     (
         "COLUMNS",
-        "column that changes itself",
+        "ON UPDATE CURRENT_TIMESTAMP",
         "CREATE TABLE k_moments (id INT PRIMARY KEY, k_moment DATETIME DEFAULT CURRENT_TIMESTAMP ON UPDATE \
          CURRENT_TIMESTAMP)",
         "k_moment",
@@ -101,14 +101,14 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "PARTITIONS",
-        "partitions",
+        "table partitioning",
         "CREATE TABLE k_parts (id INT PRIMARY KEY) PARTITION BY HASH (id) PARTITIONS 2",
         "k_parts",
         SAME_FLAVOR,
     ),
     (
         "TABLES, COLUMNS",
-        "comment of a table or column",
+        "table or column comment",
         "CREATE TABLE k_remark (id INT PRIMARY KEY) COMMENT 'of k_remark'",
         "of k_remark",
         [CREATED, CREATED, CREATED, REPORTED],
@@ -122,7 +122,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "ROUTINES, PARAMETERS",
-        "function, procedure, or package of MariaDB",
+        "function, procedure or MariaDB package",
         "CREATE PROCEDURE k_procedure() SELECT 1",
         "k_procedure",
         SAME_FLAVOR,
@@ -141,29 +141,29 @@ pub const OBJECTS: &[ObjectKindCase] = &[
         "k_event",
         SAME_FLAVOR,
     ),
-    ("SEQUENCES", "sequence of MariaDB", "", "", SAME_FLAVOR),
+    ("SEQUENCES", "sequence (MariaDB)", "", "", SAME_FLAVOR),
     (
         "PERIODS, KEY_PERIOD_USAGE",
-        "period of MariaDB",
+        "period (MariaDB)",
         "",
         "",
         SAME_FLAVOR,
     ),
     (
         "LIBRARIES, ROUTINE_LIBRARIES",
-        "library of MySQL 9",
+        "library (MySQL 9)",
         "",
         "",
         SAME_FLAVOR,
     ),
     (
         "JSON_DUALITY_VIEWS, JSON_DUALITY_VIEW_COLUMNS, JSON_DUALITY_VIEW_LINKS, JSON_DUALITY_VIEW_TABLES",
-        "JSON duality view of MySQL 9",
+        "JSON duality view (MySQL 9)",
         "",
         "",
         NO_TARGET,
     ),
-    ("COLUMN_STATISTICS", "histogram of MySQL", "", "", NO_TARGET),
+    ("COLUMN_STATISTICS", "histogram (MySQL)", "", "", NO_TARGET),
     (
         "USER_PRIVILEGES, SCHEMA_PRIVILEGES, TABLE_PRIVILEGES, COLUMN_PRIVILEGES, USER_ATTRIBUTES, \
          APPLICABLE_ROLES, ENABLED_ROLES, ADMINISTRABLE_ROLE_AUTHORIZATIONS, ROLE_COLUMN_GRANTS, \
@@ -177,7 +177,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
 
 pub const IGNORED_CATALOGS: &[IgnoredCatalogs] = &[
     (
-        "What the server says of itself, its sessions and its files",
+        "Server, session and file status",
         &[
             "ALL_PLUGINS",
             "CHARACTER_SETS",
@@ -213,7 +213,7 @@ pub const IGNORED_CATALOGS: &[IgnoredCatalogs] = &[
         ],
     ),
     (
-        "What is said above in other words, or is the new database's own",
+        "Other views of the listed objects, and database-level settings",
         &[
             "COLUMNS_EXTENSIONS",
             "GEOMETRY_COLUMNS",
@@ -228,19 +228,21 @@ pub const IGNORED_CATALOGS: &[IgnoredCatalogs] = &[
 
 async fn check_object_kinds(kind: Kind) {
     let kinds = [Kind::Postgres, Kind::Mariadb, Kind::Mysql9];
-    let lab = match TestEnv::new(&kinds).await {
-        Some(lab) => lab,
+    let env = match TestEnv::new(&kinds).await {
+        Some(env) => env,
         None if kind == Kind::Mysql9 => return,
-        None => TestEnv::new(&kinds[..2]).await.expect("always there"),
+        None => TestEnv::new(&kinds[..2])
+            .await
+            .expect("PostgreSQL and MariaDB are installed"),
     };
-    let source: Database = lab.database(kind, "src").await;
-    assert_plans_handle_objects(&lab, &source, OBJECTS).await;
+    let source: Database = env.database(kind, "src").await;
+    assert_plans_handle_objects(&env, &source, OBJECTS).await;
     let mut conn = test_env::connect_mysql(&source.url).await;
     // Skip the tables that expose InnoDB and thread pool internals.
     let sql = "SELECT UPPER(table_name) FROM information_schema.tables WHERE table_schema = 'information_schema' \
                AND table_name NOT LIKE 'INNODB%' AND table_name NOT LIKE 'THREAD_POOL%' AND table_name NOT LIKE \
                'TP_THREAD%'";
-    let found: Vec<String> = conn.query(sql).await.expect("a list");
+    let found: Vec<String> = conn.query(sql).await.expect("the catalog query succeeds");
     assert_catalogs_covered(found, OBJECTS, IGNORED_CATALOGS);
     let _ = conn.disconnect().await;
 }

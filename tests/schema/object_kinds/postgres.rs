@@ -22,7 +22,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "pg_class p, pg_class I, pg_partitioned_table, pg_inherits",
-        "partitions",
+        "table partitioning",
         "CREATE TABLE k_root (id int) PARTITION BY RANGE (id); CREATE TABLE k_part PARTITION OF k_root FOR VALUES \
          FROM (0) TO (9)",
         "k_root",
@@ -31,8 +31,8 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     (
         "pg_inherits",
         "inheritance",
-        "CREATE TABLE k_heir () INHERITS (k_table)",
-        "k_heir",
+        "CREATE TABLE k_child () INHERITS (k_table)",
+        "k_child",
         SAME_ENGINE,
     ),
     (
@@ -44,14 +44,14 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "pg_index",
-        "index on an expression, or of another kind than a B-tree",
+        "expression index or non-B-tree index",
         "CREATE INDEX k_expression ON k_table (lower(t))",
         "k_expression",
         SAME_ENGINE,
     ),
     (
         "pg_index",
-        "index over some rows",
+        "partial index",
         "CREATE INDEX k_partial ON k_table (a) WHERE a > 0",
         "k_partial",
         ALL_TARGETS,
@@ -65,14 +65,14 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "pg_constraint c",
-        "CHECK that all engines mean the same by",
+        "portable CHECK constraint",
         "ALTER TABLE k_table ADD CONSTRAINT k_check CHECK (a > 0)",
         "k_check",
         ALL_TARGETS,
     ),
     (
         "pg_constraint c",
-        "any other CHECK",
+        "engine-specific CHECK constraint",
         "ALTER TABLE k_table ADD CONSTRAINT k_own_check CHECK (t ~ 'x')",
         "k_own_check",
         SAME_ENGINE,
@@ -93,28 +93,28 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "pg_attrdef",
-        "default that is a value, or the present time",
+        "constant or current-time default",
         "ALTER TABLE k_table ADD d text DEFAULT 'k_value'",
         "k_value",
         ALL_TARGETS,
     ),
     (
         "pg_attrdef",
-        "any other default",
+        "expression default",
         "ALTER TABLE k_table ADD e int DEFAULT length('k_length')",
         "k_length",
         SAME_ENGINE,
     ),
     (
         "pg_attrdef",
-        "generated column: elsewhere an ordinary one",
+        "generated column",
         "ALTER TABLE k_table ADD k_generated int GENERATED ALWAYS AS (a * 2) STORED",
         "k_generated",
         SAME_ENGINE,
     ),
     (
         "pg_sequence",
-        "column that counts in steps",
+        "identity column with a custom increment",
         "CREATE TABLE k_steps (id int GENERATED ALWAYS AS IDENTITY (INCREMENT BY 3) PRIMARY KEY)",
         "k_steps",
         SAME_ENGINE,
@@ -128,7 +128,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "pg_description",
-        "comment of a table or column",
+        "table or column comment",
         "CREATE TABLE k_remark (id int PRIMARY KEY); COMMENT ON TABLE k_remark IS 'of k_remark'",
         "of k_remark",
         [CREATED, CREATED, CREATED, REPORTED],
@@ -191,7 +191,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "pg_policy",
-        "row security",
+        "row-level security policy",
         "CREATE POLICY k_policy ON k_table USING (true)",
         "k_policy",
         SAME_ENGINE,
@@ -205,14 +205,14 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "pg_type e, pg_enum",
-        "enumeration; a column of it is carried",
+        "enum type",
         "CREATE TYPE k_enum AS ENUM ('a')",
         "k_enum",
         SAME_ENGINE,
     ),
     (
         "pg_type d",
-        "domain; a column of it is carried",
+        "domain",
         "CREATE DOMAIN k_domain AS int CHECK (VALUE > 0)",
         "k_domain",
         SAME_ENGINE,
@@ -255,7 +255,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ("pg_extension", "extension", "", "", SAME_ENGINE),
     (
         "pg_extension",
-        "rows that an extension keeps for its users",
+        "rows of an extension's configuration tables",
         "CREATE TABLE k_setting (a int); INSERT INTO k_setting VALUES (1); ALTER EXTENSION plpgsql ADD TABLE k_setting; \
          UPDATE pg_extension SET extconfig = ARRAY['k_setting'::regclass::oid], extcondition = ARRAY['WHERE a > 0'] \
          WHERE extname = 'plpgsql'",
@@ -299,7 +299,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "pg_cast",
-        "cast from or to a type of your own",
+        "cast from or to a user-defined type",
         "CREATE CAST (k_composite AS int) WITH INOUT",
         "k_composite AS integer",
         SAME_ENGINE,
@@ -334,7 +334,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "pg_foreign_data_wrapper, pg_foreign_server, pg_user_mapping",
-        "foreign server, with its wrapper and users",
+        "foreign server, foreign-data wrapper, user mapping",
         "CREATE FOREIGN DATA WRAPPER k_wrapper; CREATE SERVER k_server FOREIGN DATA WRAPPER k_wrapper",
         "k_server",
         NO_TARGET,
@@ -370,7 +370,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "pg_largeobject, pg_largeobject_metadata",
-        "large objects: with `--large-objects` they are copied",
+        "large object",
         "SELECT lo_create(0)",
         "large objects",
         NO_TARGET,
@@ -384,7 +384,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "pg_tablespace, pg_db_role_setting, pg_database, pg_shdescription, pg_seclabel, pg_shseclabel",
-        "tablespaces, security labels, the database's own settings",
+        "tablespaces, security labels, database-level settings",
         "GRANT SELECT ON k_table TO PUBLIC",
         "security labels",
         NO_TARGET,
@@ -392,7 +392,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
 ];
 
 pub const IGNORED_CATALOGS: &[IgnoredCatalogs] = &[(
-    "What the server makes of the above by itself, or keeps for itself",
+    "Derived or internal data that the server maintains",
     &[
         "pg_class t",
         "pg_depend",
@@ -406,13 +406,15 @@ pub const IGNORED_CATALOGS: &[IgnoredCatalogs] = &[(
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres_objects_are_created_or_reported() {
     let kinds = [Kind::Postgres, Kind::Mariadb, Kind::Mysql9];
-    let lab = match TestEnv::new(&kinds).await {
-        Some(lab) => lab,
-        None => TestEnv::new(&kinds[..2]).await.expect("always there"),
+    let env = match TestEnv::new(&kinds).await {
+        Some(env) => env,
+        None => TestEnv::new(&kinds[..2])
+            .await
+            .expect("PostgreSQL and MariaDB are installed"),
     };
-    let source = lab.database(Kind::Postgres, "src").await;
-    assert_plans_handle_objects(&lab, &source, OBJECTS).await;
-    let server = lab.postgres.expect("asked for");
+    let source = env.database(Kind::Postgres, "src").await;
+    assert_plans_handle_objects(&env, &source, OBJECTS).await;
+    let server = env.postgres.expect("PostgreSQL was requested");
     // For catalogs that hold several kinds of objects, each kind must be listed.
     let several = [
         ("pg_class", "relkind"),
@@ -423,9 +425,9 @@ async fn postgres_objects_are_created_or_reported() {
     let mut sql = "SELECT relname FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' \
                    AND relname NOT IN ('pg_class', 'pg_type', 'pg_proc', 'pg_constraint')"
         .to_owned();
-    for (catalogue, code) in several {
+    for (catalog, code) in several {
         sql.push_str(&format!(
-            " UNION SELECT DISTINCT '{catalogue} ' || {code}::text FROM {catalogue}"
+            " UNION SELECT DISTINCT '{catalog} ' || {code}::text FROM {catalog}"
         ));
     }
     let found = server.sql(&source.name, &sql);

@@ -30,21 +30,21 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "index",
-        "index on an expression",
+        "expression index",
         "CREATE INDEX k_expression ON k_table (lower(t))",
         "k_expression",
         SAME_ENGINE,
     ),
     (
         "index",
-        "unique index over some rows",
+        "partial unique index",
         "CREATE UNIQUE INDEX k_partial ON k_table (a) WHERE a > 0",
         "k_partial",
         [CREATED, REPORTED, REPORTED, CREATED],
     ),
     (
         "table",
-        "CHECK that all engines mean the same by",
+        "portable CHECK constraint",
         "CREATE TABLE k_checked (id INTEGER PRIMARY KEY, a int, CONSTRAINT k_check CHECK (a > 0), CONSTRAINT \
          k_own_check CHECK (a GLOB '[0-9]'))",
         "k_check",
@@ -52,28 +52,28 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "table",
-        "any other CHECK",
+        "engine-specific CHECK constraint",
         "INSERT INTO k_checked VALUES (1, 1)",
         "k_own_check",
         SAME_ENGINE,
     ),
     (
         "table",
-        "generated column: elsewhere an ordinary one",
+        "generated column",
         "CREATE TABLE k_computes (id INTEGER PRIMARY KEY, k_generated int AS (id * 2))",
         "k_generated",
         SAME_ENGINE,
     ),
     (
         "table",
-        "default that is an expression",
+        "expression default",
         "CREATE TABLE k_defaults (id INTEGER PRIMARY KEY, a int DEFAULT (length('k_length')))",
         "k_length",
         SAME_ENGINE,
     ),
     (
         "table",
-        "text that is compared without case",
+        "case-insensitive collation (NOCASE)",
         "CREATE TABLE k_folds (id INTEGER PRIMARY KEY, k_folded text COLLATE NOCASE)",
         "k_folded",
         SAME_ENGINE,
@@ -94,14 +94,14 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "virtual, shadow, fts3, fts4, fts5, rtree, rtree_i32",
-        "full-text or R*Tree table with rows of its own",
+        "full-text or R*Tree table that stores its rows",
         "CREATE VIRTUAL TABLE k_found USING fts5(body)",
         "k_found",
         ALL_TARGETS,
     ),
     (
         "fts3, fts4, fts5",
-        "full-text index of another table",
+        "external-content full-text index",
         "CREATE VIRTUAL TABLE k_search USING fts5(t, content='k_table', content_rowid='id')",
         "k_search",
         SAME_ENGINE,
@@ -115,7 +115,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "user_version, application_id",
-        "numbers of the application",
+        "`user_version` and `application_id`",
         "PRAGMA user_version = 7",
         "user_version = 7",
         SAME_ENGINE,
@@ -124,11 +124,11 @@ pub const OBJECTS: &[ObjectKindCase] = &[
 
 pub const IGNORED_CATALOGS: &[IgnoredCatalogs] = &[
     (
-        "Settings of a file that are the new one's own",
+        "File settings that the target keeps",
         &["auto_vacuum", "encoding", "journal_mode", "page_size"],
     ),
     (
-        "Modules whose tables are there without being made",
+        "Eponymous virtual tables, which always exist",
         &["bytecode", "json_each", "json_tree", "tables_used"],
     ),
 ];
@@ -136,16 +136,22 @@ pub const IGNORED_CATALOGS: &[IgnoredCatalogs] = &[
 #[tokio::test(flavor = "multi_thread")]
 async fn sqlite_objects_are_created_or_reported() {
     let kinds = [Kind::Postgres, Kind::Mariadb, Kind::Mysql9];
-    let lab = match TestEnv::new(&kinds).await {
-        Some(lab) => lab,
-        None => TestEnv::new(&kinds[..2]).await.expect("always there"),
+    let env = match TestEnv::new(&kinds).await {
+        Some(env) => env,
+        None => TestEnv::new(&kinds[..2])
+            .await
+            .expect("PostgreSQL and MariaDB are installed"),
     };
-    let source = lab.database(Kind::Sqlite, "src").await;
-    assert_plans_handle_objects(&lab, &source, OBJECTS).await;
+    let source = env.database(Kind::Sqlite, "src").await;
+    assert_plans_handle_objects(&env, &source, OBJECTS).await;
     let mut conn = oracle::open_sqlite(&source.name).await;
     let sql = "SELECT type FROM pragma_table_list UNION SELECT type FROM sqlite_schema UNION SELECT name FROM \
                pragma_module_list WHERE name NOT LIKE 'pragma%'";
     let found = sqlx::query_scalar::<_, String>(sql).fetch_all(&mut conn);
-    assert_catalogs_covered(found.await.expect("a list"), OBJECTS, IGNORED_CATALOGS);
+    assert_catalogs_covered(
+        found.await.expect("the catalog query succeeds"),
+        OBJECTS,
+        IGNORED_CATALOGS,
+    );
     let _ = conn.close().await;
 }

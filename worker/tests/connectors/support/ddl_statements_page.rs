@@ -6,17 +6,24 @@ use std::fmt::Write;
 /// Setup SQL, and pairs of a statement and its effect.
 pub type StatementGroup = (&'static str, &'static [(&'static str, &'static str)]);
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/statements.md");
+const PAGE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../docs/reference/ddl-statements.md"
+);
 const END: &str = "<!-- end -->\n";
 
 fn render_tables(groups: &[StatementGroup]) -> String {
     let mut text = String::new();
     for (before, statements) in groups {
-        let made = before.split("; ").filter(|sql| !sql.starts_with("INSERT"));
-        let made: Vec<String> = made.map(|sql| format!("`{sql}`")).collect();
-        let _ = writeln!(text, "\n{}:\n\n| statement | |\n|---|---|", made.join(", "));
-        for (sql, told) in *statements {
-            let _ = writeln!(text, "| `{sql}` | {told} |");
+        let definitions = before.split("; ").filter(|sql| !sql.starts_with("INSERT"));
+        let definitions: Vec<String> = definitions.map(|sql| format!("`{sql}`")).collect();
+        let _ = writeln!(
+            text,
+            "\n{}:\n\n| Statement | Effect |\n|---|---|",
+            definitions.join(", ")
+        );
+        for (sql, effect) in *statements {
+            let _ = writeln!(text, "| `{sql}` | {effect} |");
         }
     }
     text
@@ -30,7 +37,9 @@ pub fn assert_section_up_to_date(by: &str, groups: &[StatementGroup]) {
     let (before, rest) = page
         .split_once(&begin)
         .expect("the page should contain the marker for generated tables");
-    let (_, after) = rest.split_once(END).expect("its end");
+    let (_, after) = rest
+        .split_once(END)
+        .expect("the page should contain the end marker");
     let wanted = format!("{before}{begin}{}\n{END}{after}", render_tables(groups));
     if std::env::var_os("UPDATE").is_some() {
         return std::fs::write(PAGE, wanted).expect("written");

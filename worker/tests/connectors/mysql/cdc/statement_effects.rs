@@ -49,10 +49,10 @@ pub fn parse_cases() -> Vec<(&'static str, &'static str, [&'static str; 2])> {
 
 fn numbered_cases() -> Vec<StatementCase> {
     let numbered = parse_cases().into_iter().enumerate();
-    let line = |(no, (before, sql, told)): (usize, (&str, &str, [&str; 2]))| StatementCase {
+    let line = |(no, (before, sql, effect)): (usize, (&str, &str, [&str; 2]))| StatementCase {
         setup: number_tables(before, no),
         sql: number_tables(sql, no),
-        expected: told.map(|told| number_tables(told, no)),
+        expected: effect.map(|effect| number_tables(effect, no)),
         tables: ["t", "u"].map(|name| format!("{name}{no}")),
     };
     numbered.map(line).collect()
@@ -89,18 +89,18 @@ async fn table_rows(conn: &mut Conn, table: &str) -> Option<Vec<(String, Option<
 }
 
 /// Returns the effect that the stream reports between two binlog positions.
-async fn observed_effect(followed: &BinlogFixture, after: Position, end: &Position) -> String {
+async fn observed_effect(fixture: &BinlogFixture, after: Position, end: &Position) -> String {
     let request = StreamRequest {
-        job: followed.job.clone(),
-        tables: followed.tables.clone(),
+        job: fixture.job.clone(),
+        tables: fixture.tables.clone(),
         after,
-        identity: followed.identity.clone(),
+        identity: fixture.identity.clone(),
         since: BTreeMap::new(),
         choice: Some(spec()),
         strangers: Default::default(),
         kept_from: None,
     };
-    let mut stream = followed.source.changes(request).await.expect("opened");
+    let mut stream = fixture.source.changes(request).await.expect("opened");
     let mut found = "nothing".to_owned();
     loop {
         let event = timeout(DEADLINE, stream.next()).await.expect("in time");
@@ -119,7 +119,7 @@ async fn observed_effect(followed: &BinlogFixture, after: Position, end: &Positi
             Ok(ChangeEvent::Drift(drift)) => {
                 let effect = match drift.effect {
                     _ if drift.tables.is_empty() => "",
-                    DdlEffect::Beside => "beside",
+                    DdlEffect::Beside => "metadata",
                     DdlEffect::Columns => "columns",
                     DdlEffect::Rows => "rows",
                 };
@@ -136,8 +136,8 @@ async fn observed_effect(followed: &BinlogFixture, after: Position, end: &Positi
 }
 
 async fn check_every_statement(port: u16, is_mysql: bool) {
-    let (mut followed, _) = BinlogFixture::begin(port, "stated", &[]).await;
-    let database = followed.database.clone();
+    let (mut fixture, _) = BinlogFixture::begin(port, "stated", &[]).await;
+    let database = fixture.database.clone();
     let mut conn = connect_at(port, &database).await;
     run(
         &mut conn,
@@ -149,23 +149,23 @@ async fn check_every_statement(port: u16, is_mysql: bool) {
     for line in &all {
         run(&mut conn, &line.setup).await;
     }
-    let inspected = followed.source.inspect(Role::Source, &spec()).await;
+    let inspected = fixture.source.inspect(Role::Source, &spec()).await;
     let inspected = inspected.expect("inspected");
     let tables = inspected.tables.iter();
     let plans: Vec<TablePlan> = tables.map(|t| plan_of(&inspected, &t.name)).collect();
     let mut wrong = Vec::new();
     for line in &all {
         let of_line = |plan: &&TablePlan| line.tables.contains(&plan.source.name);
-        followed.tables = plans.iter().filter(of_line).cloned().collect();
+        fixture.tables = plans.iter().filter(of_line).cloned().collect();
         let before = table_rows(&mut conn, &line.tables[0]).await;
-        let start = followed.source.log_end().await.expect("known");
+        let start = fixture.source.log_end().await.expect("known");
         let mut session = connect_at(port, &database).await;
         run(&mut session, &line.sql).await;
-        let end = followed.source.log_end().await.expect("known");
-        let found = observed_effect(&followed, start, &end).await;
+        let end = fixture.source.log_end().await.expect("known");
+        let found = observed_effect(&fixture, start, &end).await;
         let changed = table_rows(&mut conn, &line.tables[0]).await != before;
         let expected = &line.expected[usize::from(is_mysql)];
-        let missed = changed && ["nothing", "beside", "columns"].contains(&found.as_str());
+        let missed = changed && ["nothing", "metadata", "columns"].contains(&found.as_str());
         if found != *expected || missed {
             let rows = if changed {
                 "rows changed"

@@ -5,23 +5,26 @@ use std::fmt::Write;
 
 use super::statement_effects::parse_cases;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/statements.md");
+const PAGE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../docs/reference/ddl-statements.md"
+);
 const BEGIN: &str =
     "<!-- written by worker/tests/connectors/mysql/cdc/statements_doc_page.rs -->\n";
 const END: &str = "<!-- end -->\n";
 
 /// Returns the page's label for an effect.
-fn effect_label(told: &str) -> String {
-    let (effect, new) = told.split_once('+').unwrap_or((told, ""));
+fn effect_label(effect: &str) -> String {
+    let (effect, new) = effect.split_once('+').unwrap_or((effect, ""));
     let effect = match effect.trim() {
         "changes" => "applied",
-        "truncated" => "emptied",
-        "nothing" => "passed over",
-        "columns" => "**columns**",
-        "beside" => "**keys**",
-        "rows" => "**rows**",
-        "refused" => "**refused**",
-        "-" => "",
+        "truncated" => "truncated",
+        "nothing" => "ignored",
+        "columns" => "**column change**",
+        "metadata" => "**metadata change**",
+        "rows" => "**reload**",
+        "refused" => "**unsupported**",
+        "-" => "n/a",
         _ => "**new table**",
     };
     if new.is_empty() || effect.contains("new") {
@@ -33,7 +36,7 @@ fn effect_label(told: &str) -> String {
 
 fn render_tables() -> String {
     let (mut text, mut last) = (String::new(), "");
-    for (before, sql, told) in parse_cases() {
+    for (before, sql, effect) in parse_cases() {
         if before != last {
             last = before;
             let tables = before.split("; ").filter(|sql| sql.starts_with("CREATE"));
@@ -41,10 +44,10 @@ fn render_tables() -> String {
             let tables = tables.join(", ");
             let _ = writeln!(
                 text,
-                "\n{tables}:\n\n| statement | MariaDB | MySQL |\n|---|---|---|"
+                "\n{tables}:\n\n| Statement | MariaDB | MySQL |\n|---|---|---|"
             );
         }
-        let [mariadb, mysql] = told.map(effect_label);
+        let [mariadb, mysql] = effect.map(effect_label);
         let _ = writeln!(text, "| `{sql}` | {mariadb} | {mysql} |");
     }
     text
@@ -56,7 +59,9 @@ fn ddl_statements_page_is_up_to_date() {
     let (before, rest) = page
         .split_once(BEGIN)
         .expect("the page should contain the marker for generated tables");
-    let (_, after) = rest.split_once(END).expect("its end");
+    let (_, after) = rest
+        .split_once(END)
+        .expect("the page should contain the end marker");
     let wanted = format!("{before}{BEGIN}{}\n{END}{after}", render_tables());
     if std::env::var_os("UPDATE").is_some() {
         return std::fs::write(PAGE, wanted).expect("written");

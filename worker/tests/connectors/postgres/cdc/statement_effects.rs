@@ -10,9 +10,9 @@ use super::{TIMEOUT, cdc_server, changes, establish_start, open_stream, table_pl
 use crate::postgres::support::{connector, new_job_id};
 use crate::support::ddl_statements_page::{StatementGroup, assert_section_up_to_date};
 
-const COLUMNS: &str = "**columns**";
-const ROWS: &str = "**rows**";
-const IGNORED: &str = "passed over";
+const COLUMNS: &str = "**column change**";
+const RELOAD: &str = "**reload**";
+const IGNORED: &str = "ignored";
 
 const STATEMENTS: &[StatementGroup] = &[
     (
@@ -21,18 +21,18 @@ const STATEMENTS: &[StatementGroup] = &[
             ("INSERT INTO t VALUES (4, 40)", "applied"),
             ("UPDATE t SET id = id + 10", "applied"),
             ("DELETE FROM t WHERE id = 1", "applied"),
-            ("TRUNCATE t", "emptied"),
+            ("TRUNCATE t", "truncated"),
             ("ALTER TABLE t ADD n int DEFAULT 7", COLUMNS),
             (
                 "BEGIN; INSERT INTO t VALUES (4, 40); ALTER TABLE t ADD n int; UPDATE t SET n = 1; COMMIT",
                 COLUMNS,
             ),
-            ("ALTER TABLE t ADD n float DEFAULT random()", ROWS),
-            ("ALTER TABLE t DROP v", ROWS),
-            ("ALTER TABLE t DROP v, ADD v int", ROWS),
-            ("ALTER TABLE t RENAME v TO n", ROWS),
-            ("ALTER TABLE t ALTER v TYPE bigint", ROWS),
-            ("ALTER TABLE t ALTER v TYPE int USING v * 100", ROWS),
+            ("ALTER TABLE t ADD n float DEFAULT random()", RELOAD),
+            ("ALTER TABLE t DROP v", RELOAD),
+            ("ALTER TABLE t DROP v, ADD v int", RELOAD),
+            ("ALTER TABLE t RENAME v TO n", RELOAD),
+            ("ALTER TABLE t ALTER v TYPE bigint", RELOAD),
+            ("ALTER TABLE t ALTER v TYPE int USING v * 100", RELOAD),
             (
                 "ALTER TABLE t ALTER v SET DEFAULT 5, ALTER v SET NOT NULL",
                 IGNORED,
@@ -45,16 +45,16 @@ const STATEMENTS: &[StatementGroup] = &[
             ("COMMENT ON TABLE t IS 'x'", IGNORED),
             ("VACUUM FULL t", IGNORED),
             ("CLUSTER t USING t_pkey", IGNORED),
-            ("ALTER TABLE t RENAME TO u", ROWS),
+            ("ALTER TABLE t RENAME TO u", RELOAD),
             (
                 "ALTER TABLE t RENAME TO u; ALTER TABLE u RENAME TO t",
                 IGNORED,
             ),
-            ("CREATE SCHEMA s; ALTER TABLE t SET SCHEMA s", ROWS),
-            ("DROP TABLE t", ROWS),
+            ("CREATE SCHEMA s; ALTER TABLE t SET SCHEMA s", RELOAD),
+            ("DROP TABLE t", RELOAD),
             (
                 "DROP TABLE t; CREATE TABLE t (id int PRIMARY KEY, v int)",
-                ROWS,
+                RELOAD,
             ),
         ],
     ),
@@ -79,12 +79,12 @@ const STATEMENTS: &[StatementGroup] = &[
             ),
             (
                 "INSERT INTO c VALUES (21); ALTER TABLE t ATTACH PARTITION c FOR VALUES FROM (20) TO (30)",
-                ROWS,
+                RELOAD,
             ),
-            ("ALTER TABLE t DETACH PARTITION a", ROWS),
-            ("DROP TABLE a", ROWS),
-            ("TRUNCATE a", ROWS),
-            ("TRUNCATE t", "emptied"),
+            ("ALTER TABLE t DETACH PARTITION a", RELOAD),
+            ("DROP TABLE a", RELOAD),
+            ("TRUNCATE a", RELOAD),
+            ("TRUNCATE t", "truncated"),
         ],
     ),
 ];
@@ -94,14 +94,14 @@ async fn observed_effect(
     stream: &mut dyn ChangeStream,
     end: common::cdc::LogOrder,
 ) -> &'static str {
-    let mut told = IGNORED;
+    let mut effect = IGNORED;
     loop {
         match stream.next().await.expect("an event") {
             ChangeEvent::Drift(drift) if drift.effect == DdlEffect::Columns => return COLUMNS,
-            ChangeEvent::Drift(_) => return ROWS,
+            ChangeEvent::Drift(_) => return RELOAD,
             ChangeEvent::Rows(batch) => {
-                told = if changes(&batch).iter().all(|(_, rows)| rows.is_empty()) {
-                    "emptied"
+                effect = if changes(&batch).iter().all(|(_, rows)| rows.is_empty()) {
+                    "truncated"
                 } else {
                     "applied"
                 }
@@ -109,7 +109,7 @@ async fn observed_effect(
             ChangeEvent::Commit { position, .. } | ChangeEvent::Idle { position }
                 if position.order >= end =>
             {
-                return told;
+                return effect;
             }
             _ => {}
         }
@@ -138,9 +138,17 @@ async fn each_statement_has_its_documented_effect() {
             let from = establish_start(&source, &job, &plans).await;
             server.sql(&name, sql);
             let mut stream = open_stream(&source, &job, &plans, &from).await;
-            let end = source.log_end().await.expect("an end").order;
-            let told = timeout(TIMEOUT, observed_effect(stream.as_mut(), end)).await;
-            assert_eq!(told.expect("the log's end"), *expected, "{sql}");
+            let end = source
+                .log_end()
+                .await
+                .expect("the end position is known")
+                .order;
+            let effect = timeout(TIMEOUT, observed_effect(stream.as_mut(), end)).await;
+            assert_eq!(
+                effect.expect("the stream reaches the end position"),
+                *expected,
+                "{sql}"
+            );
             drop(stream);
             source.release(&job).await.expect("released");
         }
@@ -149,5 +157,5 @@ async fn each_statement_has_its_documented_effect() {
 
 #[test]
 fn ddl_statements_page_is_up_to_date() {
-    assert_section_up_to_date("connectors/postgres/statements.rs", STATEMENTS);
+    assert_section_up_to_date("connectors/postgres/cdc/statement_effects.rs", STATEMENTS);
 }

@@ -12,9 +12,9 @@ use super::fixture::initial_copy;
 use crate::sqlite::support::*;
 use crate::support::ddl_statements_page::{StatementGroup, assert_section_up_to_date};
 
-const COLUMNS: &str = "**columns**";
-const ROWS: &str = "**rows**";
-const IGNORED: &str = "passed over";
+const COLUMNS: &str = "**column change**";
+const RELOAD: &str = "**reload**";
+const IGNORED: &str = "ignored";
 
 const STATEMENTS: &[StatementGroup] = &[
     (
@@ -25,15 +25,18 @@ const STATEMENTS: &[StatementGroup] = &[
             ("UPDATE t SET id = id + 10", "applied"),
             ("DELETE FROM t", "applied"),
             ("ALTER TABLE t ADD COLUMN n INT DEFAULT 7", COLUMNS),
-            ("ALTER TABLE t DROP COLUMN v", ROWS),
-            ("ALTER TABLE t RENAME COLUMN v TO n", ROWS),
-            ("ALTER TABLE t RENAME TO u", ROWS),
-            ("ALTER TABLE t RENAME TO u; ALTER TABLE u RENAME TO T", ROWS),
+            ("ALTER TABLE t DROP COLUMN v", RELOAD),
+            ("ALTER TABLE t RENAME COLUMN v TO n", RELOAD),
+            ("ALTER TABLE t RENAME TO u", RELOAD),
+            (
+                "ALTER TABLE t RENAME TO u; ALTER TABLE u RENAME TO T",
+                RELOAD,
+            ),
             (
                 "CREATE TABLE u (id INTEGER PRIMARY KEY, v INT); INSERT INTO u SELECT id, v * 2 FROM t; DROP TABLE t; ALTER TABLE u RENAME TO t",
-                ROWS,
+                RELOAD,
             ),
-            ("DROP TABLE t", ROWS),
+            ("DROP TABLE t", RELOAD),
             ("CREATE UNIQUE INDEX i ON t (v)", IGNORED),
             ("CREATE VIEW w AS SELECT * FROM t", IGNORED),
             ("ANALYZE; REINDEX; VACUUM", IGNORED),
@@ -41,22 +44,22 @@ const STATEMENTS: &[StatementGroup] = &[
     ),
     (
         "CREATE TABLE t (v INT); INSERT INTO t VALUES (1), (2)",
-        &[("VACUUM", ROWS)],
+        &[("VACUUM", RELOAD)],
     ),
 ];
 
 /// Reads the stream up to `end` and returns the label of the observed effect.
 async fn observed_effect(stream: &mut dyn ChangeStream, end: LogOrder) -> &'static str {
-    let mut told = IGNORED;
+    let mut effect = IGNORED;
     loop {
         match stream.next().await.expect("an event") {
             ChangeEvent::Drift(drift) if drift.effect == DdlEffect::Columns => return COLUMNS,
-            ChangeEvent::Drift(_) => return ROWS,
-            ChangeEvent::Rows(_) => told = "applied",
+            ChangeEvent::Drift(_) => return RELOAD,
+            ChangeEvent::Rows(_) => effect = "applied",
             ChangeEvent::Commit { position, .. } | ChangeEvent::Idle { position }
                 if position.order >= end =>
             {
-                return told;
+                return effect;
             }
             _ => {}
         }
@@ -72,19 +75,28 @@ async fn each_statement_has_its_documented_effect() {
             let pair = initial_copy(&from, &to, async |_| ()).await;
             let position = pair.catch_up(1, false).await.expect("replayed");
             run_script(&from, sql).await;
-            let end = pair.source().log_end().await.expect("an end").order;
+            let end = pair
+                .source()
+                .log_end()
+                .await
+                .expect("the end position is known")
+                .order;
             let mut stream = pair.stream(&position).await;
-            let told = timeout(
+            let effect = timeout(
                 Duration::from_secs(120),
                 observed_effect(stream.as_mut(), end),
             )
             .await;
-            assert_eq!(told.expect("the log's end"), *expected, "{sql}");
+            assert_eq!(
+                effect.expect("the stream reaches the end position"),
+                *expected,
+                "{sql}"
+            );
         }
     }
 }
 
 #[test]
 fn ddl_statements_page_is_up_to_date() {
-    assert_section_up_to_date("connectors/sqlite/statements.rs", STATEMENTS);
+    assert_section_up_to_date("connectors/sqlite/cdc/statement_effects.rs", STATEMENTS);
 }
