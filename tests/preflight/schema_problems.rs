@@ -394,12 +394,7 @@ async fn rejected_table_is_planned_again() {
         .await;
     let clone = || lab.clone(&source, &target, &["--target-mode", "recreate"]);
     let refused = clone().run().await;
-    assert!(
-        refused
-            .stderr
-            .contains("or change the definition on the source"),
-        "{refused}"
-    );
+    assert!(refused.stderr.contains("or change the source"), "{refused}");
     source.exec(&["ALTER TABLE t DROP odd"]).await;
     clone().ok().await;
 }

@@ -307,7 +307,7 @@ async fn replayed_backup_is_consistent_or_fails_on_a_cascade() {
         .await;
     assert_eq!(failed.code, 1, "{failed}");
     assert!(
-        failed.stderr.contains("a row of table member was deleted"),
+        failed.stderr.contains("a row of member was deleted"),
         "{failed}"
     );
     backup("c").args(&["--cancel"]).run().await;
