@@ -43,7 +43,10 @@ async fn check_active_side_reported() {
         .args(&["--timeout", "10ms"])
         .run()
         .await;
-    assert!(early.stderr.contains("not CutOver"), "{early}");
+    assert!(
+        early.stderr.contains("has not reached phase CutOver"),
+        "{early}"
+    );
     let lead = ["cutover", "-j", "shop", "--yes"];
     cluster.sterna(&lead).ok().await;
     cluster.sterna(&wait).args(&["--timeout", "5m"]).ok().await;

@@ -306,7 +306,7 @@ async fn source_constraint_violations_are_reported() {
                 "{said}"
             );
             assert_eq!(
-                said.contains("1 rows violate the constraint CHECK"),
+                said.contains("1 row violates the constraint CHECK"),
                 id < 0,
                 "{said}"
             );

@@ -64,7 +64,7 @@ async fn values_too_long_for_an_index_are_reported_before_the_copy() {
         source.exec(&[insert]).await;
         for verb in ["check", "plan"] {
             let said = said(verb).await;
-            let told = "1 rows may be too long for the index on (url) of page";
+            let told = "1 row may be too long for the index on (url) of page";
             assert!(said.contains(told), "{said}");
             assert!(
                 !said.contains("too long for the index on (title)"),
