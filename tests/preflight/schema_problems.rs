@@ -296,7 +296,11 @@ async fn source_constraint_violations_are_reported() {
         };
         let sound = "INSERT INTO c VALUES (1, 1), (2, NULL)";
         source.exec(&[key, positive, sound]).await;
-        assert!(!said("plan").await.contains("rows violate"));
+        let clean = said("plan").await;
+        assert!(
+            !clean.contains("rows violate") && !clean.contains("row violates"),
+            "{clean}"
+        );
         let broken = format!("INSERT INTO c VALUES (3, 9), ({id}, 9)");
         source.exec(&[unseen, &broken]).await;
         for command in ["check", "plan"] {
