@@ -17,7 +17,7 @@ async fn demo_survives_killed_processes_and_verifies() {
     let finished = running.finish(secs(180)).await;
     finished.expect_ok();
     let said = format!("{}{}", finished.stdout, finished.stderr).to_lowercase();
-    for word in ["kill -9 w", "leader", "redone", "source = target"] {
+    for word in ["kill -9 w", "leader", "retried", "source = target"] {
         assert!(
             said.contains(word),
             "the demo output lacks {word:?}: {finished}"
