@@ -386,4 +386,16 @@ mod tests {
             assert_eq!(name.ends_with("_total"), counter, "{name}");
         }
     }
+
+    #[test]
+    fn every_metric_is_documented_with_its_type() {
+        let page = include_str!("../../docs/reference/metrics.md");
+        let metrics = Metric::ALL
+            .iter()
+            .map(|metric| (metric.as_str(), metric.kind()));
+        for (name, kind) in metrics.chain([(TICK_HISTOGRAM.0, MetricType::Histogram)]) {
+            let row = format!("| `{name}` | {} |", kind.as_str());
+            assert!(page.contains(&row), "docs/reference/metrics.md lacks {row}");
+        }
+    }
 }

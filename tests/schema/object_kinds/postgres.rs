@@ -259,7 +259,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
         "CREATE TABLE k_setting (a int); INSERT INTO k_setting VALUES (1); ALTER EXTENSION plpgsql ADD TABLE k_setting; \
          UPDATE pg_extension SET extconfig = ARRAY['k_setting'::regclass::oid], extcondition = ARRAY['WHERE a > 0'] \
          WHERE extname = 'plpgsql'",
-        "k_setting of plpgsql",
+        "k_setting (extension plpgsql)",
         NO_TARGET,
     ),
     (

@@ -181,4 +181,19 @@ mod tests {
         assert_eq!(parse_resident_bytes(status), Some(2 << 20));
         assert_eq!(parse_resident_bytes(""), None);
     }
+
+    #[test]
+    fn every_metric_is_documented_with_its_type() {
+        let page = include_str!("../../../docs/reference/metrics.md");
+        let metrics = WorkerMetrics::new();
+        metrics.add_rows(RowStage::Read, 1, 1);
+        metrics.unit_ended("partition", None);
+        let text = metrics.text();
+        for line in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
+            let (name, kind) = line.split_once(' ').expect("a type follows the name");
+            let suffix = if kind == "counter" { "_total" } else { "" };
+            let row = format!("| `{name}{suffix}` | {kind} |");
+            assert!(page.contains(&row), "docs/reference/metrics.md lacks {row}");
+        }
+    }
 }

@@ -346,13 +346,13 @@ mod tests {
         let throttle = read_throttle(&root).expect("the settings are valid");
         assert_eq!(throttle.max_rate.rows, Some(50_000));
         assert_eq!(throttle.max_load.source["x"], MetricValue(1_500));
-        let told = throttle_to_tree(&throttle);
-        assert_eq!(read_throttle(&told), Ok(throttle.clone()));
-        let lines = flatten_tree(&told);
+        let tree = throttle_to_tree(&throttle);
+        assert_eq!(read_throttle(&tree), Ok(throttle.clone()));
+        let lines = flatten_tree(&tree);
         assert_eq!(lines["throttle.max_rate.rows"], "50k/s");
         assert_eq!(lines["throttle.max_load.source.Threads_running"], "60");
         assert!(lines["windows"].contains("days = \"mon-fri\""), "{lines:?}");
-        let mut less = told;
+        let mut less = tree;
         let path = ["throttle", "max_rate"].map(str::to_owned);
         assert!(remove_key(&mut less, &path) && !remove_key(&mut less, &path));
         let less = read_throttle(&less).expect("the settings are valid");
@@ -368,7 +368,7 @@ mod tests {
 
     #[test]
     fn errors_name_the_key_path() {
-        let said = |path: &str, value: &str| -> String {
+        let first_error = |path: &str, value: &str| -> String {
             let mut root = empty();
             set(&mut root, path, text(value));
             let problems = read_throttle(&root).expect_err("the value is invalid");
@@ -391,8 +391,8 @@ mod tests {
             ("throttle.governor", "no", "true or false"),
             ("windows", "mon", "a list of tables"),
         ] {
-            let told = said(path, value);
-            assert!(told.contains(part), "{path}: {told}");
+            let message = first_error(path, value);
+            assert!(message.contains(part), "{path}: {message}");
         }
     }
 }
