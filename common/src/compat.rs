@@ -434,7 +434,7 @@ pub mod throttle {
 pub mod transform {
     pub use crate::spec::transform_rules::HASH_CHARS;
     pub use crate::transform::NotNullRemedy as Freed;
-    pub use crate::transform::expression::{Expression, unknown_column_message as no_column};
+    pub use crate::transform::expression::unknown_column_message as no_column;
 
     pub mod uuid {
         pub use crate::transform::uuid_format::UuidFormat as Spelling;

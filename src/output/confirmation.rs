@@ -78,7 +78,8 @@ fn dropped_tables_prompt(status: &JobStatus) -> Option<String> {
     (!goes.is_empty()).then(|| {
         format!(
             "These tables were dropped or renamed on the source. Completing the job will drop \
-             them in {}:\n{}Their rows will be lost. Continue? Type yes:",
+             them in {}:\n\
+             {}Their rows will be lost. Continue? Type yes:",
             status.target,
             goes.concat()
         )
@@ -135,8 +136,10 @@ mod tests {
             &spec,
             &[table("a", 12_345, false), table("long", 100_000, true)],
         );
-        let expected = "These tables will be truncated in sqlite:/b:\n  a     12 345 rows\n  long  more \
-             than 100 000 rows\nTheir rows will be lost. Continue? Type yes:";
+        let expected = "These tables will be truncated in sqlite:/b:\n  \
+             a     12 345 rows\n  \
+             long  more than 100 000 rows\n\
+             Their rows will be lost. Continue? Type yes:";
         assert_eq!(asked, expected);
         assert!(is_yes("Yes\n") && !is_yes("\n") && !is_yes("no\n"));
     }

@@ -100,8 +100,13 @@ pub fn render_json(failure: &Failure, exit: u8) -> serde_json::Value {
 /// Renders the Markdown page of an error code, for `sterna explain` and the manual.
 pub fn render_code_page(code: Code) -> String {
     format!(
-        "# {code}: {title}\n\n| | |\n|---|---|\n| name | `{code:?}` |\n| exit status | {exit} \
-         |\n| effect on the data | {effect} |\n| what to do | {fix} |\n",
+        "# {code}: {title}\n\n\
+         | | |\n\
+         |---|---|\n\
+         | name | `{code:?}` |\n\
+         | exit status | {exit} |\n\
+         | effect on the data | {effect} |\n\
+         | what to do | {fix} |\n",
         title = code.title(),
         exit = code.exit(),
         effect = code.effect(),

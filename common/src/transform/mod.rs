@@ -19,7 +19,8 @@ use std::collections::BTreeMap;
 use cel::Value;
 
 use self::column_rule::ValueRule;
-use self::expression::{Expression, computed_column};
+pub use self::expression::Expression;
+use self::expression::computed_column;
 use self::value_check::{ValueCheck, ValueFit};
 pub use self::value_errors::NotNullRemedy;
 use crate::base::error_code::{Code, Failure};

@@ -4,7 +4,7 @@
 //! `SEEDS=n` runs n seeds (`just sim` runs 10,000), `SEED=n` replays one, and `TRACE=1` prints its
 //! events.
 //!
-//! **Production code**: `BranchState::apply`, `BranchState::check`, `plan`, `schedule`, `decide`,
+//! **Production code**: `State::apply`, `State::check`, `plan`, `schedule`, `decide`,
 //! `intake`, `directives`, `reconcile`, the failure detector, the retry policy, partition ranges
 //! and all limits.
 //!

@@ -48,7 +48,7 @@ fn config(dir: &Path) -> RaftConfig {
         join: Vec::new(),
         bootstrap_expect: 1,
         snapshot_every: SNAPSHOT_EVERY,
-        backend: IoHooks::default(),
+        ground: IoHooks::default(),
     }
 }
 

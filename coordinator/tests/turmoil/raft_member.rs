@@ -127,7 +127,7 @@ pub async fn run(world: Arc<SharedState>, name: String) -> turmoil::Result {
         join: world.initial_members.iter().map(address).collect(),
         bootstrap_expect: world.initial_members.len(),
         snapshot_every: SNAPSHOT_EVERY,
-        backend: world.raft_environment(&name),
+        ground: world.raft_environment(&name),
     };
     let consensus = match Box::pin(Consensus::start(config)).await {
         Ok(consensus) => consensus,

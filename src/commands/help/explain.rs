@@ -81,13 +81,18 @@ fn loss_code_json(one: Loss) -> serde_json::Value {
 
 fn loss_page(one: Loss) -> String {
     format!(
-        "# {one}: {values}\n\nSome targets cannot store values of this kind. If `sterna plan` \
-         shows that a column may\ncontain one, each value is checked before it is \
-         written.\n\n| | |\n|---|---|\n| not accepted | such a value stops the job with error \
-         ST4002, which names the table, column and value; an inherently lossy cast is refused \
-         (exit status 8) before anything is changed |\n| accepted | {accepted} |\n| how to \
-         accept it | `--accept {one}:TABLE.COLUMN`, or `accept = [\"{one}:TABLE.COLUMN\"]` in \
-         the job file; both names may be patterns |\n",
+        "# {one}: {values}\n\n\
+         Some targets cannot store values of this kind. If `sterna plan` shows that a column \
+         may\n\
+         contain one, each value is checked before it is written.\n\n\
+         | | |\n\
+         |---|---|\n\
+         | not accepted | such a value stops the job with error ST4002, which names the \
+         table, column and value; an inherently lossy cast is refused (exit status 8) before \
+         anything is changed |\n\
+         | accepted | {accepted} |\n\
+         | how to accept it | `--accept {one}:TABLE.COLUMN`, or `accept = \
+         [\"{one}:TABLE.COLUMN\"]` in the job file; both names may be patterns |\n",
         values = one.title(),
         accepted = one.accepted(),
     )

@@ -47,9 +47,9 @@ fn describe_forced_completion(status: &JobStatus) -> String {
     let tried = { status.cutover.as_ref() }.and_then(|cutover| cutover.tried_again.as_ref());
     let why = tried.map_or(String::new(), |why| format!(" ({})", why.what));
     format!(
-        "the job is already being completed{why}\nif a side has been unreachable for about \
-         ten minutes, its write block is left in place and may still block applications; all \
-         other cleanup is retried"
+        "the job is already being completed{why}\n\
+         if a side has been unreachable for about ten minutes, its write block is left in \
+         place and may still block applications; all other cleanup is retried"
     )
 }
 
@@ -65,9 +65,9 @@ fn describe_cleanup(status: &JobStatus, lift: bool) -> String {
         )
     };
     format!(
-        "the {authority} remains the active side, and failback will no longer be possible\nto \
-         be removed: any replication slot or capture triggers on the {authority}, and \
-         Sterna's metadata tables on both sides\nto be removed: the write block on the \
-         {authority}, {gate}"
+        "the {authority} remains the active side, and failback will no longer be possible\n\
+         to be removed: any replication slot or capture triggers on the {authority}, and \
+         Sterna's metadata tables on both sides\n\
+         to be removed: the write block on the {authority}, {gate}"
     )
 }

@@ -48,8 +48,9 @@ pub async fn run(
             let telling = |cutover: &CutoverStatus| {
                 if let Some(failure) = &cutover.tried_again {
                     let line = format!(
-                        "retrying: {failure}\nif that server is permanently lost, run the \
-                         same command again after ten minutes to finish the abort without it"
+                        "retrying: {failure}\n\
+                         if that server is permanently lost, run the same command again after \
+                         ten minutes to finish the abort without it"
                     );
                     output::print_note(told, &line);
                     told = true;

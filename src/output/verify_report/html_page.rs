@@ -9,13 +9,16 @@ use crate::output::html::{self, HtmlCell};
 use crate::output::{self, note_merging, plural};
 
 /// Legend of the classes of difference, for readers who did not run the verification themselves.
-const LEGEND: &str = "<h2>Legend</h2>\n<dl>\n<dt>missing</dt><dd>the row exists only on the \
-     source</dd>\n<dt>extra</dt><dd>the row exists only on the \
-     target</dd>\n<dt>different</dt><dd>the key exists on both sides, but column values \
-     differ</dd>\n<dt>representation</dt><dd>the values are equal but stored in different \
-     formats, such as JSON with a different key order; not counted as different</dd>\n<dt>in \
-     flight</dt><dd>the row kept changing during the comparison, so the result is \
-     inconclusive</dd>\n</dl>\n";
+const LEGEND: &str = "<h2>Legend</h2>\n\
+     <dl>\n\
+     <dt>missing</dt><dd>the row exists only on the source</dd>\n\
+     <dt>extra</dt><dd>the row exists only on the target</dd>\n\
+     <dt>different</dt><dd>the key exists on both sides, but column values differ</dd>\n\
+     <dt>representation</dt><dd>the values are equal but stored in different formats, such as \
+     JSON with a different key order; not counted as different</dd>\n\
+     <dt>in flight</dt><dd>the row kept changing during the comparison, so the result is \
+     inconclusive</dd>\n\
+     </dl>\n";
 
 /// Renders the verification report as a complete HTML document.
 pub fn render_html(proof: &VerifyReport<'_>) -> String {

@@ -63,7 +63,7 @@ in advance and reports what it omits.
 | foreign key that references no key (allowed in SQLite) or repeats a column | omitted |
 | index with more than 16 columns (MariaDB: 32) | truncated; omitted if unique |
 | more than 64 indexes | the last non-unique indexes are omitted |
-| MyISAM AUTO_INCREMENT column that is not first in its key | gets its own index and one counter for the whole table |
+| MyISAM auto-increment column that is not first in its key | gets its own index and one counter for the whole table |
 
 | On the source | In MySQL only |
 |---|---|
@@ -93,8 +93,9 @@ in advance and reports what it omits.
 pub fn render_types_page() -> String {
     let mut page = INTRODUCTION.to_owned();
     page.push_str(
-        "## Loss codes\n\n| Code | Affected values | If the loss is accepted, such a value \
-         |\n|---|---|---|\n",
+        "## Loss codes\n\n\
+         | Code | Affected values | If the loss is accepted, such a value |\n\
+         |---|---|---|\n",
     );
     for loss in Loss::ALL {
         let (title, accepted) = (loss.title(), loss.accepted());

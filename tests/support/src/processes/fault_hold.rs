@@ -6,6 +6,12 @@ use tempfile::TempPath;
 /// A barrier on which processes wait at a fault point. Dropping it releases them.
 pub struct FaultHold(TempPath);
 
+impl Default for FaultHold {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl FaultHold {
     pub fn new() -> FaultHold {
         let file = tempfile::Builder::new().prefix("sterna-hold-").tempfile();

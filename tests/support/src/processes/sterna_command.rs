@@ -297,6 +297,12 @@ pub fn read_lossy(path: &Path) -> String {
 /// its path is printed.
 pub struct TestDir(Option<tempfile::TempDir>);
 
+impl Default for TestDir {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl TestDir {
     pub fn new() -> TestDir {
         let dir = tempfile::Builder::new().prefix("sterna-test-").tempdir();

@@ -82,6 +82,12 @@ pub struct ReportHistory {
     sent: VecDeque<(u64, BootInstant)>,
 }
 
+impl Default for ReportHistory {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl ReportHistory {
     pub fn new() -> ReportHistory {
         ReportHistory {
@@ -135,6 +141,12 @@ impl ReportHistory {
 /// The validity period of this worker's leases, shared by all work units.
 #[derive(Debug)]
 pub struct LeaseValidity(watch::Sender<Option<LeaseWindow>>);
+
+impl Default for LeaseValidity {
+    fn default() -> Self {
+        Self::new()
+    }
+}
 
 impl LeaseValidity {
     pub fn new() -> LeaseValidity {

@@ -176,7 +176,6 @@ pub fn write_decimal(out: &mut Vec<u8>, raw: &[u8], precision: u8, scale: u8, pa
 
 #[cfg(test)]
 #[allow(clippy::excessive_precision)] // The literals match the server's output.
-
 mod tests {
     use super::*;
 
