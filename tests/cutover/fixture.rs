@@ -28,7 +28,7 @@ impl CutoverFixture {
         CutoverFixture::start_with(dir, (source, target), hooks, env, &[]).await
     }
 
-    /// Starts the job like `CutoverFixture::follow`, with additional command-line options.
+    /// Starts the job like `CutoverFixture::start`, with additional command-line options.
     pub async fn start_with(
         dir: TestDir,
         (source, target): (&str, &str),

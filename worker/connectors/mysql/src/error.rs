@@ -21,7 +21,7 @@ pub const UNSUPPORTED_PREPARED_STATEMENT: u16 = 1295;
 pub const NO_SUCH_THREAD: u16 = 1094;
 pub const NO_SUCH_VARIABLE: u16 = 1193;
 /// Server error: a character set conversion failed. It also occurs when listing sessions or
-/// transactions; see `MysqlSession::rows_within`.
+/// transactions; see `MysqlSession::query_with_timeout`.
 pub const CANNOT_CONVERT_STRING: u16 = 3854;
 /// Server error: the user lacks a table-level privilege.
 pub const TABLE_DENIED: u16 = 1142;

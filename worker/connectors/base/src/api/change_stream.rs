@@ -303,7 +303,7 @@ pub struct TableSwap {
     pub left: Arc<[TableSchema]>,
 }
 
-/// A request for rows by key. See `DecodedValues::fetch`.
+/// A request for rows by key.
 #[derive(Clone, Debug)]
 pub struct FetchRequest {
     pub table: TablePlan,

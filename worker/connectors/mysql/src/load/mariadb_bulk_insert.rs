@@ -169,7 +169,7 @@ impl MysqlTableLoader {
         }))
     }
 
-    /// Loads a batch with bulk execution. Falls back to [`MysqlTableLoader::run`] for very large
+    /// Loads a batch with bulk execution. Falls back to [`MysqlTableLoader::load_batch`] for very large
     /// rows and for values that strict mode would reject.
     pub async fn load_bulk(
         &self,

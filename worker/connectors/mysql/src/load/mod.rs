@@ -201,7 +201,7 @@ impl MysqlTableLoader {
     }
 
     /// Loads a small batch with `INSERT` if possible, and otherwise falls back to
-    /// [`MysqlTableLoader::run`].
+    /// [`MysqlTableLoader::load_batch`].
     pub async fn load_small_batch(
         &self,
         session: &mut MysqlSession,

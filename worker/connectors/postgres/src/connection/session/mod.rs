@@ -324,7 +324,7 @@ impl PgSession {
         self.conn.is_some() && !self.busy
     }
 
-    /// Returns the connection and marks it busy until [`PgSession::answered`] is called or a COPY
+    /// Returns the connection and marks it busy until [`PgSession::finish_statement`] is called or a COPY
     /// ends.
     fn begin_statement(&mut self) -> Result<&mut PgConnection, PgError> {
         if self.busy {
