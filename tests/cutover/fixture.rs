@@ -48,7 +48,7 @@ impl CutoverFixture {
         }
         let clone = clone.args(&["--state-dir", &state, "--progress", "plain"]);
         let mut running = clone.spawn();
-        running.wait_output("meanwhile, elsewhere", secs(60)).await;
+        running.wait_output("to control this job", secs(60)).await;
         let said = running.err();
         let (_, after) = said
             .split_once("sterna -C ")
