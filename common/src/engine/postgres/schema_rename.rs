@@ -306,7 +306,7 @@ fn body_mentions_schema(statement: &str, moves: &SchemaRenames) -> bool {
         })
 }
 
-/// Renames the default schema, which native DDL mentions only in the `set_search_path` of
+/// Renames the default schema, which native DDL mentions only in the `search_path` of
 /// functions.
 pub fn rename_default_schema(object: &mut SchemaObject, moves: &SchemaRenames) -> RenameOutcome {
     if moves.is_empty() {

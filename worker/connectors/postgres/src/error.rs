@@ -62,7 +62,7 @@ impl PgError {
         self.sqlstate.is_empty() || self.error.failure.code == Code::Unreachable
     }
 
-    /// Returns whether a function failed on an unqualified name that `set_search_path` does not
+    /// Returns whether a function failed on an unqualified name that `search_path` does not
     /// resolve.
     pub fn is_search_path_error(&self) -> bool {
         let remedies = self.error.failure.remedies();
@@ -222,7 +222,7 @@ impl ServerErrorFields<'_> {
     }
 
     /// Returns the remedy for a function that cannot resolve an unqualified name. Since PostgreSQL
-    /// 17, `set_search_path` is limited to `pg_catalog` while an index or materialized view is
+    /// 17, `search_path` is limited to `pg_catalog` while an index or materialized view is
     /// built.
     fn search_path_remedy(&self) -> Option<String> {
         const UNDEFINED: [&str; 3] = [UNDEFINED_TABLE, UNDEFINED_OBJECT, "42883"];

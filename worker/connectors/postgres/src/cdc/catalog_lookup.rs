@@ -123,7 +123,7 @@ impl StreamCatalog {
     }
 }
 
-/// Opens a source session with the `set_search_path` of inspection, so that names are formatted the
+/// Opens a source session with the `search_path` of inspection, so that names are formatted the
 /// same way.
 pub async fn open_catalog_session(host: &PgEndpoint) -> Result<PgSession> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;

@@ -17,7 +17,7 @@ pub enum PgPurpose {
     Ddl,
 }
 
-/// Statement that restores the user's `set_search_path` if an index calls an SQL function. The
+/// Statement that restores the user's `search_path` if an index calls an SQL function. The
 /// planner parses that function's body even to read the table, and the body may use unqualified
 /// names. The statement is slow in a new session, so driver sessions run it only if
 /// [`HAS_SQL_FUNCTIONS`] is true.

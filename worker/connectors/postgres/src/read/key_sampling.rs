@@ -124,7 +124,7 @@ fn sample_query(
 /// Returns the columns by which to split the table: the primary key, or else a non-partial,
 /// non-deferrable unique index on NOT NULL columns. The key is truncated before the first column
 /// without built-in comparison operators, because extension operators (citext) depend on
-/// `set_search_path`.
+/// `search_path`.
 async fn find_split_key(
     session: &mut PgSession,
     host: &PgEndpoint,

@@ -2,7 +2,7 @@
 //!
 //! A virtual table that stores rows (full-text search, R-tree) is read, written and verified
 //! through its module like an ordinary table. An external-content index is rebuilt from its content
-//! table. A table that only computes its rows needs just its `CREATE_PREFIX` statement. The module
+//! table. A table that only computes its rows needs just its `CREATE` statement. The module
 //! creates its own shadow tables.
 
 use std::collections::BTreeSet;

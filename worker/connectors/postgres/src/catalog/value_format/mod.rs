@@ -15,7 +15,7 @@ use super::types::MONEY_DIGITS;
 use crate::connection::copy_format::column_codec::{TypeCategory, bit_width, type_category};
 use crate::connection::copy_format::text_copy::{escape, needs_escape, unescape};
 
-/// Number of fractional digits with which `parse_money` is printed under `lc_monetary = 'C'`, the
+/// Number of fractional digits with which `money` is printed under `lc_monetary = 'C'`, the
 /// setting of every session.
 const PRINTED_MONEY_DIGITS: usize = 2;
 /// Prefix of a `bytea` value in the text COPY format.
@@ -231,7 +231,7 @@ pub fn decode_bytea(text: &[u8], out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// Formats a number as `parse_money` in the C locale: `-1234.50` becomes `-$1,234.50`. So does
+/// Formats a number as `money` in the C locale: `-1234.50` becomes `-$1,234.50`. So does
 /// `-123450` from a database whose currency has no fractional digits.
 fn format_money(number: &str) -> String {
     let (sign, unsigned) = match number.strip_prefix('-') {

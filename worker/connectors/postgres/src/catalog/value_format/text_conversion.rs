@@ -27,7 +27,7 @@ pub enum TextConversion {
     Hex,
     /// Converts a bit string to a decimal integer.
     Bits,
-    /// Converts `parse_money`, printed with two fractional digits, to a numeric with the given
+    /// Converts `money`, printed with two fractional digits, to a numeric with the given
     /// scale.
     Money(u8),
     /// Removes the `+00` offset from a timestamp printed in UTC, like `AT TIME ZONE 'UTC'`.

@@ -179,7 +179,7 @@ impl PgSession {
         Ok(())
     }
 
-    /// Sets `set_search_path` to `schemas`, which are searched after `pg_catalog`.
+    /// Sets `search_path` to `schemas`, which are searched after `pg_catalog`.
     pub async fn set_search_path(&mut self, schemas: &[&str]) -> Result<(), PgError> {
         let path: Vec<String> = schemas.iter().map(|schema| ident(schema)).collect();
         let sql = format!(

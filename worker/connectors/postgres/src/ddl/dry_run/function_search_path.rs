@@ -1,6 +1,6 @@
-//! Detects functions that fail under a restricted `set_search_path`.
+//! Detects functions that fail under a restricted `search_path`.
 //!
-//! Since PostgreSQL 17, `set_search_path` is limited to `pg_catalog` while an index or materialized
+//! Since PostgreSQL 17, `search_path` is limited to `pg_catalog` while an index or materialized
 //! view is built, so a function that uses unqualified names fails on the first row. The DDL dry run
 //! has no rows, so this module calls such functions directly.
 
@@ -45,7 +45,7 @@ impl FunctionUse {
     }
 }
 
-/// Calls the newly created functions (`made`) under the restricted `set_search_path`, and returns
+/// Calls the newly created functions (`made`) under the restricted `search_path`, and returns
 /// the planned objects whose function fails. Must run in a transaction that will be rolled back.
 pub async fn find_search_path_failures(
     at: &mut DdlSession,

@@ -122,7 +122,7 @@ pub mod old {
     use super::{read_le, write_hms, write_unix_date, write_unix_time, write_ymd};
     use crate::cdc::decode::value::numeric::{digit_count, write_padded};
 
-    /// Storage size of a legacy `TIME_BYTES`, indexed by fractional precision. Only MariaDB has
+    /// Storage size of a legacy `TIME`, indexed by fractional precision. Only MariaDB has
     /// fractional seconds in the legacy formats.
     pub const TIME_BYTES: [usize; 7] = [3, 4, 4, 5, 5, 5, 6];
     pub const DATETIME_BYTES: [usize; 7] = [8, 6, 6, 7, 7, 7, 8];
