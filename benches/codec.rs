@@ -54,13 +54,13 @@ fn copy(criterion: &mut Criterion) {
         group.bench_function(format!("encode, {name}"), |b| {
             b.iter(|| {
                 let mut encoder = TextCopyEncoder::new("t", &fields, &batch);
-                let mut piece = Vec::new();
+                let mut chunk = Vec::new();
                 loop {
-                    piece.clear();
+                    chunk.clear();
                     encoder
-                        .fill(&mut piece, CHUNK_BYTES)
+                        .fill(&mut chunk, CHUNK_BYTES)
                         .expect("the cells can be encoded");
-                    if black_box(&piece).is_empty() {
+                    if black_box(&chunk).is_empty() {
                         break;
                     }
                 }
@@ -77,8 +77,8 @@ fn load_data(criterion: &mut Criterion) {
     group.throughput(Throughput::Elements(lines.len() as u64));
     group.bench_function("encode", |b| {
         b.iter(|| {
-            let pieces = infile_encoder::stream(Arc::clone(&batch)).collect::<Vec<_>>();
-            black_box(futures::executor::block_on(pieces)).len()
+            let chunks = infile_encoder::stream(Arc::clone(&batch)).collect::<Vec<_>>();
+            black_box(futures::executor::block_on(chunks)).len()
         });
     });
     group.finish();

@@ -127,11 +127,11 @@ impl CoordinatorProcess {
     fn tick_p99_ms(&self) -> f64 {
         let metrics = self.metrics();
         let total = metrics.get("sterna_leader_tick_seconds_count").copied();
-        let wanted = total.unwrap_or(0.0) * 0.99;
+        let rank = total.unwrap_or(0.0) * 0.99;
         let bounds = metrics.iter().filter_map(|(name, count)| {
             let bound = name.strip_prefix("sterna_leader_tick_seconds_bucket{le=\"")?;
             let bound = bound.trim_end_matches("\"}").parse::<f64>().ok()?;
-            (*count >= wanted).then_some(bound)
+            (*count >= rank).then_some(bound)
         });
         bounds.fold(f64::INFINITY, f64::min) * 1e3
     }
@@ -292,10 +292,10 @@ async fn wait_for_status(addresses: &[String], done: impl Fn(&JobStatus) -> bool
     let request = v1::GetJobRequest {
         job: "bench".to_owned(),
     };
-    let mut turn = 0;
+    let mut attempt = 0;
     loop {
-        let address = &addresses[turn % addresses.len()];
-        turn += 1;
+        let address = &addresses[attempt % addresses.len()];
+        attempt += 1;
         if let Ok(client) = AdminClient::connect(format!("http://{address}")).await
             && let Ok(reply) = client
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)

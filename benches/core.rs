@@ -60,7 +60,7 @@ fn rows(criterion: &mut Criterion) {
         ("canonical", CellForm::Canonical),
     ] {
         let types = [&number, &number, &text, &text];
-        let columns = types.map(|of| DigestColumn::new(of, form));
+        let columns = types.map(|canonical| DigestColumn::new(canonical, form));
         group.bench_function(format!("digest, {name}"), |b| {
             b.iter(|| {
                 let (mut hasher, mut digest) = (RowHasher::default(), Digest::default());

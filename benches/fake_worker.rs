@@ -34,8 +34,8 @@ pub fn catalog(partitions: u32) -> &'static Catalog {
 
 /// Runs worker `n` forever, reconnecting whenever the leader changes.
 pub async fn run_worker(n: u32, addresses: Vec<String>, partitions: u32) {
-    for turn in 0usize.. {
-        let address = &addresses[(turn + n as usize) % addresses.len()];
+    for attempt in 0usize.. {
+        let address = &addresses[(attempt + n as usize) % addresses.len()];
         run_session(n, address, partitions).await;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -23,12 +23,12 @@ use common::state::{Applied, Command, Entry, State, WorkerHello};
 /// Returns true if the binary was started by `cargo bench` to measure. `cargo test` and `--list`
 /// also start benchmark binaries.
 pub fn is_bench_run() -> bool {
-    let has = |wanted: &str| std::env::args().any(|arg| arg == wanted);
-    let wanted = has("--bench") && !has("--list");
-    if !wanted {
+    let has = |flag: &str| std::env::args().any(|arg| arg == flag);
+    let flag = has("--bench") && !has("--list");
+    if !flag {
         eprintln!("skipped: run `cargo bench` to measure");
     }
-    wanted
+    flag
 }
 
 /// Size of a partition, in bytes.

@@ -118,8 +118,8 @@ fn simulate_copy(partitions: u32, workers: u32, rates: &ThroughputLimits) -> (f6
             .filter_map(|stream| advance_stream(&mut state, stream))
             .collect();
     }
-    let most = waited.into_iter().max_by(|a, b| a.1.total_cmp(&b.1));
-    (now, most.map_or("nothing", |(limit, _)| limit))
+    let bottleneck = waited.into_iter().max_by(|a, b| a.1.total_cmp(&b.1));
+    (now, bottleneck.map_or("nothing", |(limit, _)| limit))
 }
 
 /// Returns the rate of a stream in MB/s and its bottleneck. A committing stream has rate 1, since
@@ -133,13 +133,13 @@ fn stream_rate(
     if stream.committing {
         return (1.0, "two-phase commit");
     }
-    let together: f64 = moving.values().sum();
-    let beside = moving.get(&stream.worker).copied().unwrap_or(1.0);
+    let total: f64 = moving.values().sum();
+    let on_worker = moving.get(&stream.worker).copied().unwrap_or(1.0);
     let bounds = [
         (rates.stream, "one stream's speed"),
-        (rates.worker / beside, "the workers"),
-        (rates.source / together, "the source"),
-        (rates.target / together, "the target"),
+        (rates.worker / on_worker, "the workers"),
+        (rates.source / total, "the source"),
+        (rates.target / total, "the target"),
     ];
     let least = bounds.into_iter().min_by(|a, b| a.0.total_cmp(&b.0));
     least.expect("four bounds")

@@ -71,16 +71,16 @@ impl ClusterClient {
     /// response.
     pub async fn call<T: DeserializeOwned>(
         &self,
-        ask: impl AsyncFn(AdminStub) -> std::result::Result<Response<v1::JsonReply>, Status>,
+        request: impl AsyncFn(AdminStub) -> std::result::Result<Response<v1::JsonReply>, Status>,
     ) -> Result<T> {
-        let reply = self.try_each(&ask).await?.into_inner();
+        let reply = self.try_each(&request).await?.into_inner();
         proto::from_json("response", &reply.json)
             .map_err(|error| Failure::new(Code::Internal, error.to_string()))
     }
 
     async fn try_each<R>(
         &self,
-        ask: &impl AsyncFn(AdminStub) -> std::result::Result<Response<R>, Status>,
+        request: &impl AsyncFn(AdminStub) -> std::result::Result<Response<R>, Status>,
     ) -> Result<Response<R>> {
         let started = Instant::now();
         loop {
@@ -88,7 +88,7 @@ impl ClusterClient {
                 Failure::new(Code::NoCoordinator, "no coordinator address was specified");
             for (address, admin) in &self.peers {
                 let deadline = Instant::now() + REQUEST_DEADLINE;
-                let status = match timeout_at(deadline, ask(admin.clone())).await {
+                let status = match timeout_at(deadline, request(admin.clone())).await {
                     Ok(Ok(response)) => return Ok(response),
                     Ok(Err(status)) => status,
                     Err(_) => Status::deadline_exceeded("the request timed out"),
@@ -103,11 +103,11 @@ impl ClusterClient {
                     RequestError::Retryable(_) => {}
                 }
             }
-            let patience = match last.code {
+            let wait_max = match last.code {
                 Code::NoLeader => NO_LEADER_DEADLINE,
                 _ => UNREACHABLE_DEADLINE,
             };
-            if started.elapsed() >= patience {
+            if started.elapsed() >= wait_max {
                 return Err(last);
             }
             sleep(RETRY_DELAY).await;

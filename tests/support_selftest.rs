@@ -94,7 +94,7 @@ async fn oracle_compares_foreign_keys_floats_and_decimals() {
 /// reliable.
 #[tokio::test(flavor = "multi_thread")]
 async fn server_checksums_detect_every_difference() {
-    let made = [
+    let setup = [
         "CREATE TABLE t (id INT, a VARCHAR(20), b DOUBLE PRECISION)",
         "INSERT INTO t VALUES (1, 'a,1', 0.3), (2, '', NULL), (3, NULL, -1.5), (4, 'NULL', 1), \
          (5, 'twice', 1), (5, 'twice', 1), (6, 'twice', 1)",
@@ -117,10 +117,10 @@ async fn server_checksums_detect_every_difference() {
             continue;
         };
         let left = lab.database(kind, "left").await;
-        left.exec(&made).await;
+        left.exec(&setup).await;
         for change in changes {
             let right = lab.database(kind, "right").await;
-            right.exec(&[&made[..], change].concat()).await;
+            right.exec(&[&setup[..], change].concat()).await;
             let (a, b) = (
                 tables(&left, CompareMode::Exact).await,
                 tables(&right, CompareMode::Exact).await,

@@ -60,10 +60,10 @@ struct WorkerProcess {
 impl WorkerProcess {
     /// Returns the worker's current share of the rate limit, or 0 if the share has expired.
     fn effective_share(&self, now: u64) -> u32 {
-        let proven = self
+        let is_valid = self
             .acked_report_at
             .is_some_and(|sent| now < sent + SHARE_VALIDITY_MS);
-        let held = self.pace.filter(|_| self.alive && proven);
+        let held = self.pace.filter(|_| self.alive && is_valid);
         held.map_or(0, |(_, pace)| pace.share)
     }
 }
@@ -101,9 +101,9 @@ fn set_rate_limit(spec: &mut JobSpec) {
 }
 
 impl ThrottleWorld {
-    fn new(seed: u64, asked: fn(&mut JobSpec)) -> ThrottleWorld {
+    fn new(seed: u64, configure: fn(&mut JobSpec)) -> ThrottleWorld {
         let mut model = ClusterModel::new(true);
-        model.configure = asked;
+        model.configure = configure;
         let first = model.add_worker("w0", 1);
         model.submit("limited").expect("the job is valid");
         for _ in 0..20 {
@@ -147,8 +147,8 @@ impl ThrottleWorld {
     fn send(&mut self, process: usize, message: Message) {
         let slow = self.rng.below(20) == 0;
         let delay = 1 + self.rng.below(if slow { 900 } else { 40 });
-        let way = usize::from(matches!(message, Message::Orders { .. }));
-        let last = &mut self.processes[process].last_arrival[way];
+        let direction = usize::from(matches!(message, Message::Orders { .. }));
+        let last = &mut self.processes[process].last_arrival[direction];
         *last = (self.now + delay).max(*last);
         self.sent += 1;
         self.in_flight
@@ -192,28 +192,24 @@ impl ThrottleWorld {
                 continue;
             }
             match message {
-                Message::Report {
-                    term,
-                    sent,
-                    report: obeyed,
-                } if term == self.term => {
+                Message::Report { term, sent, report } if term == self.term => {
                     if self.model.state.worker(process.id).is_none() {
                         process.id = self.model.add_worker(&format!("w{at}"), 2);
                     }
                     self.last_reports.insert(process.id, (self.now, sent));
                     let now = Millis(self.now);
-                    self.model.view.throttles.hear(now, process.id, obeyed);
+                    self.model.view.throttles.hear(now, process.id, report);
                 }
                 Message::Orders {
                     term,
-                    acked_report_at: heard,
+                    acked_report_at,
                     orders,
                 } => {
                     if process.leader_term != term {
                         continue;
                     }
                     process.pace = orders.paces.first().map(|pace| (term, *pace));
-                    process.acked_report_at = process.acked_report_at.max(heard);
+                    process.acked_report_at = process.acked_report_at.max(acked_report_at);
                 }
                 Message::Report { .. } => {}
             }
@@ -229,31 +225,24 @@ impl ThrottleWorld {
                 share: self.processes[at].effective_share(self.now),
                 full: true,
             });
-            let obeyed = ThrottleReport {
+            let report = ThrottleReport {
                 held: held.into_iter().collect(),
                 ..ThrottleReport::default()
             };
             let (term, sent) = (self.term, self.now);
             self.processes[at].leader_term = term;
-            self.send(
-                at,
-                Message::Report {
-                    term,
-                    sent,
-                    report: obeyed,
-                },
-            );
+            self.send(at, Message::Report { term, sent, report });
         }
     }
 
     fn tick_leader(&mut self) {
         self.model.view.now = Millis(self.now);
         let silent = |id: &WorkerId| {
-            let heard = self
+            let reported_at = self
                 .last_reports
                 .get(id)
                 .map_or(self.leaderless_until, |(at, _)| *at);
-            self.now > heard.max(2_000) + 5_000
+            self.now > reported_at.max(2_000) + 5_000
         };
         let lost: Vec<WorkerId> = { self.model.state.workers() }
             .map(|(id, _)| id)
@@ -274,15 +263,15 @@ impl ThrottleWorld {
             if self.model.state.worker(id).is_none() {
                 continue;
             }
-            let orders = self.model.view.throttles.orders(&self.model.state, id);
-            let heard = self.last_reports.get(&id).map(|(_, sent)| *sent);
+            let directives = self.model.view.throttles.orders(&self.model.state, id);
+            let reported_at = self.last_reports.get(&id).map(|(_, sent)| *sent);
             let term = self.term;
             self.send(
                 at,
                 Message::Orders {
                     term,
-                    acked_report_at: heard,
-                    orders,
+                    acked_report_at: reported_at,
+                    orders: directives,
                 },
             );
         }
@@ -341,11 +330,11 @@ fn new_leader_does_not_mistake_workers_for_external_load() {
     let workers = [world.processes[0].id, other];
     let (state, mut throttles) = (&world.model.state, ClusterThrottle::default());
     let mut open = Vec::new();
-    for turn in 1..=40 {
-        let now = Millis(10_000 + turn * 250);
+    for tick in 1..=40 {
+        let now = Millis(10_000 + tick * 250);
         for (process, worker) in (1..).zip(workers) {
             let probe = LatencyProbe {
-                no: turn,
+                no: tick,
                 read_us: 200,
                 others: 300,
             };
@@ -356,13 +345,13 @@ fn new_leader_does_not_mistake_workers_for_external_load() {
                 timed: Some("db".to_owned()),
                 also: None,
             };
-            let obeyed = ThrottleReport {
+            let report = ThrottleReport {
                 seen: vec![seen],
-                servers: BTreeMap::from([("db".to_owned(), 5_000 + turn * 75)]),
+                servers: BTreeMap::from([("db".to_owned(), 5_000 + tick * 75)]),
                 process,
                 ..ThrottleReport::default()
             };
-            throttles.hear(now, worker, obeyed);
+            throttles.hear(now, worker, report);
         }
         throttles.decide(state, 2, now);
         open.push(throttles.gate(state, JOB).open);
@@ -382,7 +371,7 @@ fn new_leader_resumes_the_recorded_throttle_state() {
         spec.throttle.replicas = vec![Replica::At(Endpoint::new(REPLICA))];
     });
     let worker = world.processes[0].id;
-    let said = |http: PollResult, lag_ms: u64| {
+    let report = |http: PollResult, lag_ms: u64| {
         let replica = REPLICA.to_owned();
         let lag = (
             ThrottleCheck::Lag { replica },
@@ -402,7 +391,7 @@ fn new_leader_resumes_the_recorded_throttle_state() {
     };
     let mut last = ClusterThrottle::default();
     for now in (10..=20).map(|second| Millis(second * 1_000)) {
-        last.hear(now, worker, said(PollResult::No("503".to_owned()), 5_000));
+        last.hear(now, worker, report(PollResult::No("503".to_owned()), 5_000));
         last.decide(&world.model.state, 1, now);
         world.model.view.now = now;
     }
@@ -414,10 +403,10 @@ fn new_leader_resumes_the_recorded_throttle_state() {
     let (state, view) = (&world.model.state, &world.model.view);
     assert!(view.throttles.gate(state, JOB).follow < 1_000);
     let status = job_status(state, JOB, state.job(JOB).expect("submitted"), Some(view));
-    let told = status.limited_by.unwrap_or_default();
+    let limit = status.limited_by.unwrap_or_default();
     assert!(
-        told.starts_with("paused by") && !told.contains("CDC"),
-        "{told}"
+        limit.starts_with("paused by") && !limit.contains("CDC"),
+        "{limit}"
     );
 
     let (state, mut next) = (&world.model.state, ClusterThrottle::default());
@@ -426,7 +415,7 @@ fn new_leader_resumes_the_recorded_throttle_state() {
     let reasons = next.reasons(state, JOB);
     let since: Vec<u64> = reasons.iter().map(|reason| reason.since_ms.0).collect();
     assert_eq!(since, [10_000, 10_000], "{reasons:?}");
-    next.hear(Millis(22_500), worker, said(PollResult::Yes, 0));
+    next.hear(Millis(22_500), worker, report(PollResult::Yes, 0));
     next.decide(state, 2, Millis(22_500));
     let open = next.gate(state, JOB).open;
     assert!((1..200).contains(&open), "{open}");

@@ -100,11 +100,8 @@ fn use_single_partition(spec: &mut JobSpec) {
 }
 
 /// Configures a verify or repair job, which must terminate just like a copy job.
-fn with_spec(model: ClusterModel, asked: fn(&mut JobSpec)) -> ClusterModel {
-    ClusterModel {
-        configure: asked,
-        ..model
-    }
+fn with_spec(model: ClusterModel, configure: fn(&mut JobSpec)) -> ClusterModel {
+    ClusterModel { configure, ..model }
 }
 
 fn configure_repair(spec: &mut JobSpec) {
@@ -122,11 +119,11 @@ fn configure_repair(spec: &mut JobSpec) {
     });
 }
 
-fn with_cdc(model: ClusterModel, asked: fn(&mut JobSpec)) -> ClusterModel {
+fn with_cdc(model: ClusterModel, configure: fn(&mut JobSpec)) -> ClusterModel {
     let log = Some(CdcAvailability::Usable);
     ClusterModel {
         log,
-        configure: asked,
+        configure,
         ..model
     }
 }
@@ -159,7 +156,7 @@ fn apply_event(model: &mut ClusterModel, what: ClusterEvent) {
         }
         ClusterEvent::Pass(ms) => return model.view.now = model.view.now.plus(ms),
         ClusterEvent::Stale(n, back) => return assert_stale_acks_ignored(model, n, back),
-        said => command_for_event(model, said),
+        other => command_for_event(model, other),
     };
     // The invariants are checked whether the command is accepted or rejected.
     if let Some(command) = command {
@@ -468,13 +465,13 @@ fn slow_partition_is_split_before_it_starts() {
     let mut model = single_partition_model();
     // At this rate, two of the three 67 MiB buckets fit into thirty seconds.
     model.view.paces.insert(JOB, 5 << 20);
-    let said: Vec<String> = model
+    let commands: Vec<String> = model
         .tick()
         .iter()
         .map(cluster_model::format_command)
         .collect();
     assert_eq!(
-        said,
+        commands,
         [
             "CutPartition { job: JobId(1), partition: PartitionNo(0), kept: 2 }",
             "assign p0 to w1"

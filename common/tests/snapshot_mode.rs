@@ -94,12 +94,15 @@ impl SnapshotWorld {
 
     fn units(&self) -> Vec<(WorkerId, Lease, WorkOrder)> {
         let state = &self.model.state;
-        let of = |worker| {
+        let units_of = |worker| {
             worker_directives(state, worker)
                 .into_iter()
-                .map(move |one| (worker, one.lease, one.order))
+                .map(move |directive| (worker, directive.lease, directive.order))
         };
-        state.workers().flat_map(|(worker, _)| of(worker)).collect()
+        state
+            .workers()
+            .flat_map(|(worker, _)| units_of(worker))
+            .collect()
     }
 
     fn act(&mut self, action: Action) {
@@ -180,7 +183,7 @@ impl SnapshotWorld {
         {
             assert_eq!(self.target.insert(no, found), None, "{no} is copied twice");
         }
-        self.prepared.retain(|(of, _), _| *of != no);
+        self.prepared.retain(|(partition, _), _| *partition != no);
     }
 
     fn run_directive(
@@ -231,13 +234,13 @@ impl SnapshotWorld {
                 .for_each(|unit| self.resolve(unit.partition, unit.decided));
         }
         let now = self.history.len() - 1;
-        let mark_now = Some(WriteCounters(now.to_string()));
+        let counters = Some(WriteCounters(now.to_string()));
         TaskResult::Snapshot(match task.snapshot() {
             None | Some(SnapshotTask::Hold(_)) => return self.model.task_result(task, true),
             Some(SnapshotTask::Take(_)) => self.open_snapshot(worker, now),
-            Some(SnapshotTask::Import(asked)) => match asked.exports.first() {
+            Some(SnapshotTask::Import(request)) => match request.exports.first() {
                 Some(point) => self.open_snapshot(worker, point.parse().expect("a point")),
-                None if asked.mark == mark_now => self.open_snapshot(worker, now),
+                None if request.mark == counters => self.open_snapshot(worker, now),
                 None => SnapshotResult::NotImported,
             },
             Some(SnapshotTask::Count { .. }) => {
@@ -263,7 +266,7 @@ impl SnapshotWorld {
             }
             Some(SnapshotTask::Probe { mark, watch_ms, .. }) => {
                 SnapshotResult::Probed(match watch_ms {
-                    _ if *mark == mark_now => SourceActivity::Unchanged,
+                    _ if *mark == counters => SourceActivity::Unchanged,
                     Some(_) if now.is_multiple_of(2) => SourceActivity::Idle,
                     _ => SourceActivity::Unknown,
                 })
@@ -281,12 +284,12 @@ impl SnapshotWorld {
     }
 
     fn run_until(&mut self, is_reached: impl Fn(&Job) -> bool) {
-        for turn in 0..500 {
+        for step in 0..500 {
             if is_reached(self.job()) {
                 return;
             }
             self.act(Action::Resume);
-            self.act(Action::Work(turn));
+            self.act(Action::Work(step));
         }
         panic!("the job is stuck: {:?}", self.job());
     }
@@ -341,7 +344,7 @@ fn a_paused_job_releases_its_snapshot() {
     let mut world = SnapshotWorld::new(true, true);
     world.run_until(|job| job.committed() == 1);
     world.act(Action::Pause);
-    (0..10).for_each(|turn| world.act(Action::Work(turn)));
+    (0..10).for_each(|step| world.act(Action::Work(step)));
     assert_eq!(
         (world.job().phase, world.units()),
         (Phase::Copying, Vec::new())

@@ -66,28 +66,33 @@ impl ReloadCluster {
 
     fn reload(&mut self, table: &str) {
         let tables = vec![table.to_owned()];
-        let asked = Command::Reload { job: JOB, tables };
-        self.model.apply(asked).expect("the CDC job has a plan");
+        let command = Command::Reload { job: JOB, tables };
+        self.model.apply(command).expect("the CDC job has a plan");
     }
 
     /// Runs the leader and the worker until only continuous CDC tasks remain.
-    fn run_until_idle(&mut self, said: ResultOverride<'_>) {
+    fn run_until_idle(&mut self, overrides: ResultOverride<'_>) {
         for _ in 0..500 {
-            let turned = !self.model.tick().is_empty();
-            let wanted = worker_directives(&self.model.state, self.worker);
+            let ticked = !self.model.tick().is_empty();
+            let directives = worker_directives(&self.model.state, self.worker);
             let mut worked = false;
-            for directive in wanted {
-                worked |= self.run_directive(directive.lease, directive.order, said);
+            for directive in directives {
+                worked |= self.run_directive(directive.lease, directive.order, overrides);
             }
             self.model.view.now = self.model.view.now.plus(100);
-            if !turned && !worked {
+            if !ticked && !worked {
                 return;
             }
         }
         panic!("no rest: {:#?}", self.model.state.events_after(0).last());
     }
 
-    fn run_directive(&mut self, lease: Lease, order: WorkOrder, said: ResultOverride<'_>) -> bool {
+    fn run_directive(
+        &mut self,
+        lease: Lease,
+        order: WorkOrder,
+        overrides: ResultOverride<'_>,
+    ) -> bool {
         let command = match order {
             WorkOrder::Prepare { spec, .. }
                 if lease.job == JOB && self.altered_table == Some(spec.table) && !spec.left_out =>
@@ -108,7 +113,7 @@ impl ReloadCluster {
                 lease,
                 committed: lease.epoch,
             },
-            WorkOrder::Run { task } => match said(lease.job, &task) {
+            WorkOrder::Run { task } => match overrides(lease.job, &task) {
                 Some(Ok(result)) => Command::RecordTask { lease, result },
                 Some(Err(failure)) => Command::RecordFailed {
                     lease,
@@ -147,15 +152,15 @@ impl ReloadCluster {
 
     /// Ends the job's running CDC task with a checkpoint modified by `change`.
     fn finish_cdc_task(&mut self, change: impl Fn(&mut Checkpoint)) {
-        let TaskResult::Followed(mut mark) = self.follow_result() else {
+        let TaskResult::Followed(mut checkpoint) = self.follow_result() else {
             panic!("a CDC task must end with a checkpoint");
         };
-        change(&mut mark);
+        change(&mut checkpoint);
         let job = self.model.state.job(JOB).expect("the job exists");
         let open = { job.leased_tasks() }.find(|(_, task)| task.kind.is_endless());
         let (no, task) = open.expect("the CDC job has a plan");
         let lease = self.model.task_lease(no.0, task.epoch.0);
-        let result = TaskResult::Followed(mark);
+        let result = TaskResult::Followed(checkpoint);
         self.model
             .apply(Command::RecordTask { lease, result })
             .expect("the lease is current");
@@ -163,12 +168,12 @@ impl ReloadCluster {
 
     /// Makes the CDC task report that `users` was altered and is suspended.
     fn suspend_users_table(&mut self, why: &str) {
-        self.finish_cdc_task(|mark| {
-            let aside = TableSuspension {
+        self.finish_cdc_task(|checkpoint| {
+            let suspension = TableSuspension {
                 why: why.to_owned(),
                 gone: false,
             };
-            mark.apart.aside.insert(TableNo(1), aside);
+            checkpoint.apart.aside.insert(TableNo(1), suspension);
         });
     }
 
@@ -196,11 +201,11 @@ impl ReloadCluster {
         assert_eq!((self.phase(JOB), self.reload_count()), (phase, 1));
     }
 
-    fn complete(&mut self, said: ResultOverride<'_>) {
+    fn complete(&mut self, overrides: ResultOverride<'_>) {
         self.model
             .apply(cluster_model::complete_command())
             .expect("the CDC job has a plan");
-        self.run_until_idle(said);
+        self.run_until_idle(overrides);
     }
 }
 
@@ -269,8 +274,8 @@ fn table_altered_before_its_copy_is_reloaded_alone() {
 fn new_table_is_added_to_the_job() {
     let mut cluster = ReloadCluster::following(DriftMode::Apply);
     cluster.has_new_table = true;
-    cluster.finish_cdc_task(|mark| {
-        mark.apart.newcomers.insert("newer".to_owned());
+    cluster.finish_cdc_task(|checkpoint| {
+        checkpoint.apart.newcomers.insert("newer".to_owned());
     });
     cluster.run_until_idle(NO_OVERRIDE);
     let job = cluster.model.state.job(JOB).expect("the job exists");
@@ -364,13 +369,13 @@ fn table_dropped_before_its_reload_is_left_unchanged() {
 #[test]
 fn job_completes_after_all_source_tables_are_dropped() {
     let mut cluster = ReloadCluster::following(DriftMode::Apply);
-    cluster.finish_cdc_task(|mark| {
+    cluster.finish_cdc_task(|checkpoint| {
         for table in [TableNo(0), TableNo(1)] {
-            let aside = TableSuspension {
+            let suspension = TableSuspension {
                 why: "DROP TABLE".to_owned(),
                 gone: true,
             };
-            mark.apart.aside.insert(table, aside);
+            checkpoint.apart.aside.insert(table, suspension);
         }
     });
     cluster.run_until_idle(NO_OVERRIDE);
@@ -389,13 +394,13 @@ fn new_foreign_key_is_created_after_all_indexes() {
         .target
         .foreign_keys
         .push(cluster_model::foreign_key_to_orders());
-    let mark = Checkpoint {
+    let checkpoint = Checkpoint {
         position: cluster_model::position(1),
         altered: [(TableNo(1), table)].into(),
         ..Checkpoint::default()
     };
     let is_last = |task: &TaskKind| task.is_follow(CdcStopPoint::Now);
-    let followed = || Ok(TaskResult::Followed(Box::new(mark.clone())));
+    let followed = || Ok(TaskResult::Followed(Box::new(checkpoint.clone())));
     cluster.complete(&|_, task| is_last(task).then(followed));
     assert_eq!(cluster.phase(JOB), Phase::Completed);
     let job = cluster.model.state.job(JOB).expect("the job exists");
@@ -441,8 +446,8 @@ fn dropped_source_table_is_dropped_on_the_target_if_configured() {
     assert_eq!(job.dropped, users);
     let kinds: Vec<&str> = job.tasks().map(|(_, task)| task.kind.name()).collect();
     let last = |name: &str| kinds.iter().rposition(|kind| *kind == name);
-    let proven = last("compare").max(last("verify"));
-    assert!(last("drop") > proven, "{kinds:?}");
+    let verified = last("compare").max(last("verify"));
+    assert!(last("drop") > verified, "{kinds:?}");
 }
 
 /// Makes every schema check of the verification report a source table that the target lacks.
@@ -463,14 +468,14 @@ const EXTRA_SOURCE_TABLE: ResultOverride<'static> = &|_, task| {
 
 #[test]
 fn job_fails_if_new_tables_keep_appearing_during_completion() {
-    for (drift, looks) in [(DriftMode::Stop, 1), (DriftMode::Apply, 3)] {
+    for (drift, expected) in [(DriftMode::Stop, 1), (DriftMode::Apply, 3)] {
         let mut cluster = ReloadCluster::following(drift);
         cluster.complete(EXTRA_SOURCE_TABLE);
         let job = cluster.model.state.job(JOB).expect("the job exists");
         let code = job.failure.as_ref().map(|failure| failure.code);
         assert_eq!((job.phase, code), (Phase::Failed, Some(Code::SchemaDrift)));
-        let is_look = |kind: &TaskKind| matches!(kind, TaskKind::Catalogue { .. });
-        let looked = job.tasks().filter(|(_, task)| is_look(&task.kind));
-        assert_eq!(looked.count(), looks, "{drift:?}");
+        let is_check = |kind: &TaskKind| matches!(kind, TaskKind::Catalogue { .. });
+        let checks = job.tasks().filter(|(_, task)| is_check(&task.kind));
+        assert_eq!(checks.count(), expected, "{drift:?}");
     }
 }

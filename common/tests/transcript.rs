@@ -156,11 +156,11 @@ fn run_to_end(model: &mut ClusterModel, mut change: impl FnMut(&TaskKind, &mut T
                 continue;
             };
             let (loaded, committed) = (ClusterModel::load_result(no), lease.epoch);
-            let said = match stage {
+            let command = match stage {
                 PartitionStage::Leased { .. } => Command::RecordPrepared { lease, loaded },
                 _ => Command::RecordCommitted { lease, committed },
             };
-            model.apply(said).expect("taken");
+            model.apply(command).expect("taken");
         }
     }
 }
@@ -235,8 +235,8 @@ fn run_command(slot: &mut Option<ClusterModel>, command: &str) -> Vec<String> {
         }
         ["turn"] => model.tick().iter().map(format_command).collect(),
         ["turns"] => {
-            let turns = std::iter::from_fn(|| Some(model.tick()).filter(|turn| !turn.is_empty()));
-            turns
+            let ticks = std::iter::from_fn(|| Some(model.tick()).filter(|tick| !tick.is_empty()));
+            ticks
                 .flatten()
                 .map(|command| format_command(&command))
                 .collect()
@@ -324,8 +324,8 @@ fn parse_command(model: &ClusterModel, words: &[&str]) -> Command {
                 compared.counts.extra = u64::from(*word == "differs");
                 compared.written_since = *word == "busy";
             }
-            if let (TaskResult::Followed(mark), "back") = (&mut result, *word) {
-                mark.position = cluster_model::position(0);
+            if let (TaskResult::Followed(checkpoint), "back") = (&mut result, *word) {
+                checkpoint.position = cluster_model::position(0);
             }
             if let (TaskResult::Examined(found), "differs") = (&mut result, *word) {
                 found.at_source.rows = 3;
@@ -384,7 +384,7 @@ fn format_outcome(answer: Result<common::state::Applied, common::state::Rejected
 }
 
 fn format_directives(state: &State, worker: WorkerId) -> Vec<String> {
-    let wanted = worker_directives(state, worker)
+    let lines = worker_directives(state, worker)
         .into_iter()
         .map(|directive| match directive.order {
             WorkOrder::Prepare { spec, decided } => {
@@ -399,7 +399,7 @@ fn format_directives(state: &State, worker: WorkerId) -> Vec<String> {
             WorkOrder::Commit => format!("{} commit", directive.lease),
             WorkOrder::Run { task } => format!("{} run {}", directive.lease, task.name()),
         });
-    wanted.collect()
+    lines.collect()
 }
 
 fn format_state(state: &State) -> Vec<String> {

@@ -199,8 +199,8 @@ async fn serve_grpc(
     close: CancellationToken,
 ) {
     let owners = owner_only.then(local_user_auth::AuthorizedClients::default);
-    let asked = owners.clone();
-    let guard = move |request: tonic::Request<()>| match &asked {
+    let authorized = owners.clone();
+    let guard = move |request: tonic::Request<()>| match &authorized {
         Some(owners) => owners.check(request),
         None => Ok(request),
     };

@@ -128,9 +128,9 @@ impl fmt::Debug for StateCollector {
 
 impl Collector for StateCollector {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
-        let figures = self.0.consensus.figures();
+        let stats = self.0.consensus.figures();
         for metric in Metric::ALL {
-            let samples = self.samples(*metric, &figures);
+            let samples = self.samples(*metric, &stats);
             if samples.is_empty() {
                 continue;
             }
@@ -152,8 +152,8 @@ impl Collector for StateCollector {
 
 impl StateCollector {
     fn samples(&self, metric: Metric, raft: &RaftStats) -> Samples {
-        let tally = &self.0.counters;
-        let one = |value: f64| vec![(Labels::new(), value)];
+        let counters = &self.0.counters;
+        let single = |value: f64| vec![(Labels::new(), value)];
         let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed) as f64;
         match metric {
             Metric::BuildInfo => {
@@ -178,21 +178,21 @@ impl StateCollector {
             | Metric::CdcHeadroomSeconds => self.cdc_samples(metric),
             Metric::Throttled | Metric::ThrottledSeconds => self.throttle_samples(metric),
             Metric::Workers => self.worker_samples(),
-            Metric::LeaseExpirations => one(count(&tally.lease_expirations)),
-            Metric::CommandsApplied => one(count(&tally.commands_applied)),
-            Metric::CommandsRejected => one(count(&tally.commands_rejected)),
-            Metric::StorageFull => one(f64::from(u8::from(tally.is_storage_full()))),
-            Metric::RaftIsLeader => one(f64::from(u8::from(raft.is_leader))),
-            Metric::RaftTerm => one(raft.term as f64),
-            Metric::RaftCommitIndex => one(raft.commit_index as f64),
-            Metric::RaftAppliedIndex => one(raft.applied_index as f64),
-            Metric::RaftLogEntries => one(raft.log_entries as f64),
-            Metric::RaftLogBytes => one(raft.log_bytes as f64),
-            Metric::RaftSnapshotBytes => one(raft.snapshot_bytes as f64),
-            Metric::RaftLeaderChanges => one(raft.leader_changes as f64),
-            Metric::RaftFsyncs => one(raft.fsync_count as f64),
-            Metric::RaftFsyncSeconds => one(raft.fsync_seconds_sum),
-            Metric::RaftFsyncSecondsMax => one(raft.fsync_seconds_max),
+            Metric::LeaseExpirations => single(count(&counters.lease_expirations)),
+            Metric::CommandsApplied => single(count(&counters.commands_applied)),
+            Metric::CommandsRejected => single(count(&counters.commands_rejected)),
+            Metric::StorageFull => single(f64::from(u8::from(counters.is_storage_full()))),
+            Metric::RaftIsLeader => single(f64::from(u8::from(raft.is_leader))),
+            Metric::RaftTerm => single(raft.term as f64),
+            Metric::RaftCommitIndex => single(raft.commit_index as f64),
+            Metric::RaftAppliedIndex => single(raft.applied_index as f64),
+            Metric::RaftLogEntries => single(raft.log_entries as f64),
+            Metric::RaftLogBytes => single(raft.log_bytes as f64),
+            Metric::RaftSnapshotBytes => single(raft.snapshot_bytes as f64),
+            Metric::RaftLeaderChanges => single(raft.leader_changes as f64),
+            Metric::RaftFsyncs => single(raft.fsync_count as f64),
+            Metric::RaftFsyncSeconds => single(raft.fsync_seconds_sum),
+            Metric::RaftFsyncSecondsMax => single(raft.fsync_seconds_max),
         }
     }
 
@@ -312,13 +312,13 @@ fn job_samples(metric: Metric, state: &State) -> Samples {
 
 fn job_cdc_samples(metric: Metric, name: &str, follow: &FollowStatus) -> Samples {
     let job = || ("job", name.to_owned());
-    let one = |value: Option<f64>| value.map(|value| (vec![job()], value));
+    let single = |value: Option<f64>| value.map(|value| (vec![job()], value));
     let seconds = |ms: Option<u64>| ms.map(|ms| ms as f64 / 1_000.0);
     let sample = match metric {
-        Metric::CdcLagSeconds => one(seconds(follow.lag_ms)),
-        Metric::CdcLagBytes => one(follow.lag_bytes.map(|bytes| bytes as f64)),
-        Metric::CdcHeadroomBytes => one(follow.headroom_bytes.map(|bytes| bytes as f64)),
-        Metric::CdcHeadroomSeconds => one(seconds(follow.headroom_ms)),
+        Metric::CdcLagSeconds => single(seconds(follow.lag_ms)),
+        Metric::CdcLagBytes => single(follow.lag_bytes.map(|bytes| bytes as f64)),
+        Metric::CdcHeadroomBytes => single(follow.headroom_bytes.map(|bytes| bytes as f64)),
+        Metric::CdcHeadroomSeconds => single(seconds(follow.headroom_ms)),
         // Row counts are unknown until the CDC task has reported.
         _ if follow.lag_ms.is_none() => None,
         _ => {

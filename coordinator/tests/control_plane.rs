@@ -101,7 +101,9 @@ async fn partitions_of_a_lost_worker_are_reassigned_with_a_higher_epoch() {
     };
     let mut first = FakeWorker::start(address.clone(), stuck);
     submit(&mut admin, &spec("shop"), &uid(1)).await;
-    let copying = first.directives.wait_for(|wanted| wanted.len() == 4);
+    let copying = first
+        .directives
+        .wait_for(|directives| directives.len() == 4);
     let held = tokio::time::timeout(DEADLINE, copying).await;
     drop(held.expect("in time").expect("attached"));
     wait_status(&mut admin, "shop", |s| s.phase == Phase::Copying).await;
@@ -182,10 +184,10 @@ async fn invalid_requests_return_specific_errors() {
     let failure = proto::failure_from_status(&refused).expect("a failure");
     assert_eq!(failure.code, Code::JobExists);
 
-    let nobody = v1::GetJobRequest {
+    let unknown = v1::GetJobRequest {
         job: "nobody".to_owned(),
     };
-    let refused = admin.get_job(nobody).await.expect_err("no such job");
+    let refused = admin.get_job(unknown).await.expect_err("no such job");
     let failure = proto::failure_from_status(&refused).expect("a failure");
     assert_eq!(failure.code, Code::NoSuchJob);
 

@@ -91,16 +91,16 @@ impl InProcessCluster {
 async fn leader_shutdown_loses_no_copied_partition() {
     let mut cluster = InProcessCluster::start().await;
     let leader = cluster.leader().await;
-    let mut anyone = connect_admin(cluster.follower(leader)).await;
-    submit(&mut anyone, &spec("shop"), &uid(1)).await;
-    let manner = FakeWorkerConfig {
+    let mut admin = connect_admin(cluster.follower(leader)).await;
+    submit(&mut admin, &spec("shop"), &uid(1)).await;
+    let config = FakeWorkerConfig {
         buckets: 400,
         ..FakeWorkerConfig::new("w1")
     };
-    let _worker = FakeWorker::start_with_failover(cluster.addresses.clone(), manner);
-    wait_status(&mut anyone, "shop", |s| s.partitions.committed > 20).await;
+    let _worker = FakeWorker::start_with_failover(cluster.addresses.clone(), config);
+    wait_status(&mut admin, "shop", |s| s.partitions.committed > 20).await;
 
-    let peers = anyone.list_peers(v1::Empty {}).await.expect("peers");
+    let peers = admin.list_peers(v1::Empty {}).await.expect("peers");
     let peers: PeersStatus = proto::from_json("peers", &peers.into_inner().json).expect("peers");
     assert_eq!(peers.peers.len(), 3);
     assert_eq!(
@@ -108,21 +108,21 @@ async fn leader_shutdown_loses_no_copied_partition() {
         1
     );
 
-    let gone = cluster.members[leader]
+    let old_leader = cluster.members[leader]
         .take()
         .expect("the coordinator is running");
     let stopping = Instant::now();
-    gone.shutdown().await;
+    old_leader.shutdown().await;
     let next = cluster.leader().await;
     println!("shutdown and failover took {:?}", stopping.elapsed());
     assert_ne!(next, leader);
-    let mut anyone = connect_admin(cluster.follower(next)).await;
-    let done = wait_status(&mut anyone, "shop", |s| s.phase.is_ended()).await;
+    let mut admin = connect_admin(cluster.follower(next)).await;
+    let done = wait_status(&mut admin, "shop", |s| s.phase.is_ended()).await;
     assert_eq!(done.phase, Phase::Completed, "{done:#?}");
     assert_eq!(done.partitions.redone, 0);
     assert_eq!(done.partitions.committed, done.partitions.total);
 
-    let lines = events(&mut anyone, "").await;
+    let lines = events(&mut admin, "").await;
     let joined = lines.iter().filter(|line| line["event"] == "worker_joined");
     assert_eq!(
         joined.count(),
@@ -141,27 +141,24 @@ async fn leadership_can_be_transferred_and_quorum_loss_is_reported() {
         .find(|(n, _)| *n != leader)
         .expect("a follower")
         .0;
-    let mut anyone = connect_admin(cluster.follower(leader)).await;
+    let mut admin = connect_admin(cluster.follower(leader)).await;
     let request = v1::PeerRequest {
         name: format!("c{}", target + 1),
     };
     // Retry, because the transfer can fail on a busy machine.
     let deadline = Instant::now() + DEADLINE;
     while cluster.leader().await != target {
-        let asked = anyone.transfer_leader(request.clone()).await;
+        let response = admin.transfer_leader(request.clone()).await;
         assert!(
             Instant::now() < deadline,
-            "leadership was not transferred: {asked:?}"
+            "leadership was not transferred: {response:?}"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let stranger = v1::PeerRequest {
+    let unknown = v1::PeerRequest {
         name: "c9".to_owned(),
     };
-    let refused = anyone
-        .remove_peer(stranger)
-        .await
-        .expect_err("no such peer");
+    let refused = admin.remove_peer(unknown).await.expect_err("no such peer");
     assert_eq!(refused.code(), tonic::Code::NotFound);
 
     let last = (target + 1) % 3;

@@ -216,14 +216,14 @@ pub(crate) fn encode_directive(directive: Directive, resource: &str) -> v1::Dire
 impl v1::Directives {
     /// Converts directives to their protobuf form. `resource_of` returns the target URL of a job.
     pub fn pack(directives: Directives, resource_of: impl Fn(JobId) -> String) -> v1::Directives {
-        let wanted = directives.wanted.into_iter().map(|wanted| {
-            let resource = resource_of(wanted.lease.job);
-            encode_directive(wanted, &resource)
+        let assigned = directives.wanted.into_iter().map(|assigned| {
+            let resource = resource_of(assigned.lease.job);
+            encode_directive(assigned, &resource)
         });
         v1::Directives {
             term: directives.term,
             worker: directives.worker.0,
-            wanted: wanted.collect(),
+            wanted: assigned.collect(),
             self_stop_ms: directives.self_stop_ms,
             heard: directives.heard,
             keep_ms: directives.keep_ms,
@@ -259,11 +259,11 @@ impl TryFrom<v1::Directive> for Directive {
 impl TryFrom<v1::Directives> for Directives {
     type Error = ConvertError;
     fn try_from(directives: v1::Directives) -> Result<Directives> {
-        let wanted = directives.wanted.into_iter().map(Directive::try_from);
+        let assigned = directives.wanted.into_iter().map(Directive::try_from);
         Ok(Directives {
             term: directives.term,
             worker: WorkerId(directives.worker),
-            wanted: wanted.collect::<Result<_>>()?,
+            wanted: assigned.collect::<Result<_>>()?,
             self_stop_ms: directives.self_stop_ms,
             heard: directives.heard,
             keep_ms: directives.keep_ms,
@@ -364,7 +364,7 @@ impl TryFrom<v1::Progress> for UnitProgress {
             bytes: progress.bytes,
             busy,
             follow,
-            waits_for: Some(progress.waits_for).filter(|who| !who.is_empty()),
+            waits_for: Some(progress.waits_for).filter(|blocker| !blocker.is_empty()),
         })
     }
 }
@@ -431,9 +431,9 @@ impl TryFrom<v1::Report> for WorkerReport {
 }
 
 impl v1::Directives {
-    pub fn with_orders(mut self, orders: &ThrottleDirectives) -> v1::Directives {
-        if *orders != ThrottleDirectives::default() {
-            self.throttle = to_json(orders);
+    pub fn with_orders(mut self, throttle: &ThrottleDirectives) -> v1::Directives {
+        if *throttle != ThrottleDirectives::default() {
+            self.throttle = to_json(throttle);
         }
         self
     }
@@ -450,8 +450,8 @@ impl v1::Directives {
 }
 
 impl v1::Report {
-    pub fn with_obeyed(mut self, obeyed: &ThrottleReport) -> v1::Report {
-        self.throttle = to_json(obeyed);
+    pub fn with_obeyed(mut self, throttle: &ThrottleReport) -> v1::Report {
+        self.throttle = to_json(throttle);
         self
     }
 

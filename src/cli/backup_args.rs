@@ -241,18 +241,18 @@ mod tests {
             Ok(Command::Restore(args)) => args.clone.job,
             other => panic!("{other:?}"),
         };
-        let ends = |source: &Option<String>, target: &Option<String>| {
+        let urls = |source: &Option<String>, target: &Option<String>| {
             (
                 source.clone().unwrap_or_default(),
                 target.clone().unwrap_or_default(),
             )
         };
         let both = ("file:a".to_owned(), "sqlite:b".to_owned());
-        assert_eq!(ends(&job.source, &job.target), both);
+        assert_eq!(urls(&job.source, &job.target), both);
         let job = match parsed("sterna backup create sqlite:b file:a") {
             Ok(Command::Backup(BackupCommand::Create(args))) => args.clone.job,
             other => panic!("{other:?}"),
         };
-        assert_eq!(ends(&job.target, &job.source), both);
+        assert_eq!(urls(&job.target, &job.source), both);
     }
 }

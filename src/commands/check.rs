@@ -21,16 +21,16 @@ pub async fn run(args: CheckArgs, global: &GlobalArgs, mut signals: Signals) -> 
         html::check_writable(path)?;
     }
     let (spec, secrets) = job_builder::build_spec(&args.job)?;
-    let asking = Box::pin(preflight::run(&spec, &secrets));
+    let checking = Box::pin(preflight::run(&spec, &secrets));
     let mut checks = tokio::select! {
-        checks = asking => checks,
+        checks = checking => checks,
         stop = signals.wait_for_stop() => return Ok(stop.exit_code()),
     };
-    let wanted = |name: &str| {
+    let is_selected = |name: &str| {
         let included = include.is_empty() || include.iter().any(|glob| glob.is_match(name));
         included && !skip.iter().any(|glob| glob.is_match(name))
     };
-    checks.retain(|check| wanted(&check.name));
+    checks.retain(|check| is_selected(&check.name));
     let exit = match preflight::worst_grade(&checks) {
         Some(CheckOutcome::Failed) => Code::CheckFailed.exit(),
         _ => 0,
@@ -92,9 +92,9 @@ fn render_text(checks: &[Check]) -> String {
         .max()
         .unwrap_or(0);
     for check in checks {
-        let (of, said, name) = (check.end.word(), grade_label(check.grade), &check.name);
+        let (side, grade, name) = (check.end.word(), grade_label(check.grade), &check.name);
         text.push_str(&format!(
-            "{said:<8} {of:<7} {name:<width$}  {}\n",
+            "{grade:<8} {side:<7} {name:<width$}  {}\n",
             check.found
         ));
         if !check.means.is_empty() {
@@ -148,12 +148,12 @@ fn render_html(checks: &[Check], source: &str, target: &str) -> String {
     let rows: Vec<Vec<HtmlCell>> = checks.iter().map(row).collect();
     let headers = ["check", "side", "result", "found", "impact", "fix"];
     let table = html::render_table("checks", &headers, &rows);
-    let ends = format!(
+    let urls = format!(
         "<p>{} → {}</p>\n",
         html::escape(source),
         html::escape(target)
     );
-    html::render_page("sterna check", &format!("{ends}{counts}{table}"))
+    html::render_page("sterna check", &format!("{urls}{counts}{table}"))
 }
 
 #[cfg(test)]

@@ -24,8 +24,8 @@ pub async fn run(
     global: &GlobalArgs,
     signals: Signals,
 ) -> Result<u8> {
-    let asked = job_builder::build_spec_from_position(&args.job, from)?;
-    run_spec(args, asked, global, signals).await
+    let job = job_builder::build_spec_from_position(&args.job, from)?;
+    run_spec(args, job, global, signals).await
 }
 
 /// Runs or cancels a job that was already built from the arguments, and prints the result.
@@ -39,7 +39,7 @@ pub async fn run_spec(
         let what = "--complete applies only to a CDC job: add --follow";
         return Err(Failure::new(Code::Usage, what));
     }
-    let ask = RunOptions {
+    let options = RunOptions {
         spec: &spec,
         secrets: secrets.clone(),
         workers: args.job.workers,
@@ -51,7 +51,7 @@ pub async fn run_spec(
         reload: &args.reload,
     };
     if args.cancel {
-        let ended = embedded::cancel_job(ask, global, signals).await?;
+        let ended = embedded::cancel_job(options, global, signals).await?;
         output::print_line(if ended {
             "cancelled: committed rows remain on the target, and the job's resources on the \
              source were released"
@@ -60,22 +60,22 @@ pub async fn run_spec(
         })?;
         return Ok(0);
     }
-    match embedded::run_job(ask, global, signals).await? {
+    match embedded::run_job(options, global, signals).await? {
         RunOutcome::Stopped(stop, held) => {
-            let kept = "committed rows are kept";
-            Ok(embedded::report_stopped(stop, kept, held, global))
+            let message = "committed rows are kept";
+            Ok(embedded::report_stopped(stop, message, held, global))
         }
         RunOutcome::Done(ended) => {
-            let made = if is_archive(&spec.target.url) {
+            let backup = if is_archive(&spec.target.url) {
                 find_job_backup(&spec.target, &secrets, &ended.status.uid).await
             } else {
                 None
             };
-            let since = match &made {
-                Some(made) => incremental::incremental_report(&spec, &secrets, made).await,
+            let since = match &backup {
+                Some(backup) => incremental::incremental_report(&spec, &secrets, backup).await,
                 None => None,
             };
-            let exit = report_result(&ended.status, &spec, (made.as_deref(), since), global)?;
+            let exit = report_result(&ended.status, &spec, (backup.as_deref(), since), global)?;
             ended.mark_reported();
             Ok(exit)
         }
@@ -87,23 +87,23 @@ pub async fn run_spec(
 fn report_result(
     status: &JobStatus,
     spec: &JobSpec,
-    (made, since): (Option<&str>, Option<IncrementalReport>),
+    (backup_name, since): (Option<&str>, Option<IncrementalReport>),
     global: &GlobalArgs,
 ) -> Result<u8> {
     embedded::require_completed(status).map_err(|mut failure| {
         failure.set_remedies(failure.remedies(), RunMode::Embedded);
-        if let Some(kept) = cdc_status::retained_resources_hint(status, spec) {
+        if let Some(hint) = cdc_status::retained_resources_hint(status, spec) {
             if failure.fixes.is_empty() {
                 failure.set_remedies(vec![failure.code.remedy()], RunMode::Embedded);
             }
-            failure.fixes.push(kept);
+            failure.fixes.push(hint);
         }
         failure
     })?;
     // Never exit with 0 if the requested verification is missing. The exception is a table that is
     // still being written to on the source, which the report mentions.
-    let unproven = |table: &&TableStatus| !table.verified && !table.written_since && !table.gone;
-    let tables = status.tables.iter().filter(unproven);
+    let unverified = |table: &&TableStatus| !table.verified && !table.written_since && !table.gone;
+    let tables = status.tables.iter().filter(unverified);
     if spec.verify == VerifyMode::Full && tables.clone().next().is_some() {
         let names: Vec<&str> = tables.map(|table| table.name.as_str()).collect();
         let names = names.join(", ");
@@ -115,7 +115,7 @@ fn report_result(
     match global.output {
         OutputFormat::Json => {
             let mut report = migration_report::render_json(status, spec.verify);
-            if let Some(backup) = made {
+            if let Some(backup) = backup_name {
                 report["report"]["backup"] = backup.into();
             }
             if let Some(since) = since {
@@ -124,7 +124,7 @@ fn report_result(
             output::print_json(&report)?;
         }
         OutputFormat::Table => {
-            let backup = made.map(|backup| format!("\nbackup    {backup}"));
+            let backup = backup_name.map(|backup| format!("\nbackup    {backup}"));
             let report = match since {
                 Some(since) => since.text,
                 None => migration_report::render_text(status, spec.verify),

@@ -27,7 +27,7 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, signals: Signals) -> Res
     }
     let spec = repair_spec(plan, &args);
     let secrets = resolve_passwords(&spec)?;
-    let ask = RunOptions {
+    let options = RunOptions {
         spec: &spec,
         secrets,
         workers: args.workers,
@@ -38,10 +38,10 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, signals: Signals) -> Res
         yes: true,
         reload: &[],
     };
-    match embedded::run_job(ask, global, signals).await? {
+    match embedded::run_job(options, global, signals).await? {
         RunOutcome::Stopped(stop, held) => {
-            let kept = "repairs made so far are kept";
-            Ok(embedded::report_stopped(stop, kept, held, global))
+            let message = "repairs made so far are kept";
+            Ok(embedded::report_stopped(stop, message, held, global))
         }
         RunOutcome::Done(ended) => {
             embedded::require_completed(&ended.status)?;
@@ -118,23 +118,24 @@ fn report_result(status: &JobStatus, args: &RepairArgs, global: &GlobalArgs) -> 
 
 fn tables_json(status: &JobStatus, verify: &VerifyStatus) -> Vec<serde_json::Value> {
     let pairs = status.tables.iter().zip(&verify.tables);
-    let told = pairs.filter(|(_, found)| found.ranges > 0);
-    told.map(|(table, found)| {
-        serde_json::json!({
-            "table": table.name,
-            "inserted": found.inserted,
-            "updated": found.updated,
-            "deleted": found.deleted,
-            "left": found.counts.differing(),
+    let repaired = pairs.filter(|(_, found)| found.ranges > 0);
+    repaired
+        .map(|(table, found)| {
+            serde_json::json!({
+                "table": table.name,
+                "inserted": found.inserted,
+                "updated": found.updated,
+                "deleted": found.deleted,
+                "left": found.counts.differing(),
+            })
         })
-    })
-    .collect()
+        .collect()
 }
 
 fn render_text(status: &JobStatus, verify: &VerifyStatus, dry_run: bool) -> String {
     let pairs = status.tables.iter().zip(&verify.tables);
-    let told = pairs.filter(|(_, found)| found.ranges > 0);
-    let rows = told.map(|(table, found)| {
+    let repaired = pairs.filter(|(_, found)| found.ranges > 0);
+    let rows = repaired.map(|(table, found)| {
         let left = found.counts.differing();
         let mut row = vec![table.name.clone()];
         row.extend([found.inserted, found.updated, found.deleted, left].map(output::format_count));

@@ -72,10 +72,10 @@ async fn print_slots(source: &str, global: &GlobalArgs) -> Result<()> {
     let found = replication_slots::list(&endpoint, &secrets).await;
     let found = found.map_err(|error| error.failure)?;
     if global.output == OutputFormat::Json {
-        let line = |kept: &connector_base::CdcResource| {
+        let line = |slot: &connector_base::CdcResource| {
             serde_json::json!({
-                "name": kept.name, "job_uid": kept.job.0, "in_use": kept.in_use,
-                "log_bytes": kept.bytes,
+                "name": slot.name, "job_uid": slot.job.0, "in_use": slot.in_use,
+                "log_bytes": slot.bytes,
             })
         };
         let slots: Vec<_> = found.iter().map(line).collect();
@@ -90,12 +90,12 @@ async fn print_slots(source: &str, global: &GlobalArgs) -> Result<()> {
         );
         return Ok(());
     }
-    let rows = found.iter().map(|kept| {
-        let used = if kept.in_use { "yes" } else { "-" };
+    let rows = found.iter().map(|slot| {
+        let used = if slot.in_use { "yes" } else { "-" };
         vec![
-            kept.name.clone(),
+            slot.name.clone(),
             used.to_owned(),
-            output::format_bytes(kept.bytes),
+            output::format_bytes(slot.bytes),
         ]
     });
     output::print_line(&output::render_table(

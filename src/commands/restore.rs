@@ -12,15 +12,15 @@ use crate::signals::Signals;
 pub async fn run(mut args: RestoreArgs, global: &GlobalArgs, signals: Signals) -> Result<u8> {
     require_archive_url(args.clone.job.source.as_deref())?;
     // As in restic, "latest" selects the newest backup.
-    let asked = args.backup.as_deref().filter(|name| *name != "latest");
+    let requested = args.backup.as_deref().filter(|name| *name != "latest");
     let until = restore_point(&args)?;
-    if asked.is_some() || until.is_some() {
+    if requested.is_some() || until.is_some() {
         let Some(url) = &mut args.clone.job.source else {
             let what = "--backup, --to-time and --to-position require an archive URL and cannot be \
                  used with a job file";
             return Err(Failure::new(Code::Usage, what));
         };
-        if let Some(name) = asked {
+        if let Some(name) = requested {
             validate_backup_name(name)?;
             *url = backup_url(url, name);
         }
@@ -63,8 +63,8 @@ fn local_time_zone() -> String {
 
 /// Returns the URL of the backup `name` within the archive at `url`.
 fn backup_url(url: &str, name: &str) -> String {
-    let (place, options) = url.split_at(url.find('?').unwrap_or(url.len()));
-    format!("{}/{name}{options}", place.trim_end_matches('/'))
+    let (location, options) = url.split_at(url.find('?').unwrap_or(url.len()));
+    format!("{}/{name}{options}", location.trim_end_matches('/'))
 }
 
 #[cfg(test)]

@@ -61,16 +61,16 @@ fn parse_endpoint_with(
     role: &str,
     text: &str,
     variable: Option<String>,
-    around: &ClientDefaults,
+    defaults: &ClientDefaults,
 ) -> Result<ParsedEndpoint> {
     let usage = |what: String| Failure::new(Code::Usage, format!("the {role} URL {what}"));
     if is_archive(text) {
         let (url, typed) = parse_archive_url(text).map_err(usage)?;
-        let said = typed.or(variable).filter(|_| !url.starts_with("file:"));
+        let given = typed.or(variable).filter(|_| !url.starts_with("file:"));
         return Ok(endpoint_with_password(
             role,
             url,
-            said.map(SecretString::from),
+            given.map(SecretString::from),
         ));
     }
     let text = url_compat::normalize_url(text);
@@ -94,11 +94,11 @@ fn parse_endpoint_with(
             is_looked_up: false,
         });
     }
-    let whole = around.resolve_url(&text).map_err(usage)?;
-    let (url, typed) = parse_server_url(&whole.url).map_err(usage)?;
-    let said = typed.or(variable).or(whole.password);
-    let is_looked_up = said.is_none();
-    let password = said.or_else(|| around.password(&url));
+    let resolved = defaults.resolve_url(&text).map_err(usage)?;
+    let (url, typed) = parse_server_url(&resolved.url).map_err(usage)?;
+    let given = typed.or(variable).or(resolved.password);
+    let is_looked_up = given.is_none();
+    let password = given.or_else(|| defaults.password(&url));
     Ok(ParsedEndpoint {
         is_looked_up,
         ..endpoint_with_password(role, url, password.map(SecretString::from))
@@ -211,9 +211,9 @@ fn parse_archive_url(text: &str) -> std::result::Result<(String, Option<String>)
 fn parse_server_url(text: &str) -> std::result::Result<(String, Option<String>), String> {
     let hint = "percent-encode special characters in the user name and password (%40 for @, %3A for \
          :, %2F for /), or pass the password in the environment";
-    let place = text.split_once("://").map_or("", |(_, rest)| rest);
-    let place = place.split(['/', '?']).next().unwrap_or_default();
-    let (info, host) = place.rsplit_once('@').unwrap_or(("", place));
+    let authority = text.split_once("://").map_or("", |(_, rest)| rest);
+    let authority = authority.split(['/', '?']).next().unwrap_or_default();
+    let (info, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     // If the @ comes later in the URL, the comma may be part of an unescaped password.
     if host.contains(',') && (!info.is_empty() || !text.contains('@')) {
         let what = "lists several servers: specify only one, which must be the primary for CDC or \
@@ -279,10 +279,10 @@ pub fn redact(text: &str) -> String {
         let word = match (has_secret_option(word), word.split_once('?')) {
             // Keep the user name, which the command needs. Any other parameter could be part of the
             // password.
-            (true, Some((place, query))) => {
+            (true, Some((location, query))) => {
                 match query.split('&').find(|pair| pair.starts_with("user=")) {
-                    Some(user) => format!("{place}?{user}&…"),
-                    None => format!("{place}?…"),
+                    Some(user) => format!("{location}?{user}&…"),
+                    None => format!("{location}?…"),
                 }
             }
             _ => word.to_owned(),
@@ -333,8 +333,8 @@ mod tests {
     use super::*;
 
     fn url_and_password(text: &str, variable: Option<&str>) -> (String, Option<String>) {
-        let (variable, around) = (variable.map(str::to_owned), ClientDefaults::default());
-        let taken = parse_endpoint_with("source", text, variable, &around).expect("valid");
+        let (variable, defaults) = (variable.map(str::to_owned), ClientDefaults::default());
+        let taken = parse_endpoint_with("source", text, variable, &defaults).expect("valid");
         let password = taken.password.map(|p| p.expose_secret().to_owned());
         (taken.endpoint.url, password)
     }
@@ -377,8 +377,8 @@ mod tests {
             "postgres://u:hun/ter2@h/d?schema=s",
             "postgres://u:hunter2@h",
         ] {
-            let around = ClientDefaults::default();
-            let failure = parse_endpoint_with("source", text, None, &around);
+            let defaults = ClientDefaults::default();
+            let failure = parse_endpoint_with("source", text, None, &defaults);
             let failure = failure.err().expect(text);
             assert_eq!(failure.code, Code::Usage);
             assert!(!failure.to_string().contains("ter2"), "{failure}");
@@ -388,30 +388,30 @@ mod tests {
     #[test]
     fn url_must_identify_exactly_one_database() {
         let (url, _) = url_and_password("sqlite:copy.db", None);
-        let here = std::env::current_dir().expect("the working directory is readable");
-        let here = here.canonicalize().expect("the working directory exists");
-        assert_eq!(url, format!("sqlite:{}/copy.db", here.display()));
+        let cwd = std::env::current_dir().expect("the working directory is readable");
+        let cwd = cwd.canonicalize().expect("the working directory exists");
+        assert_eq!(url, format!("sqlite:{}/copy.db", cwd.display()));
         assert_eq!(
             url_and_password("sqlite:///tmp/x.db", None).0,
             "sqlite:/tmp/x.db"
         );
-        let around = ClientDefaults::default();
-        assert!(parse_endpoint_with("source", "sqlite:", None, &around).is_err());
-        let bare = parse_endpoint_with("source", "Cargo.toml", None, &around).err();
-        let said = bare
+        let defaults = ClientDefaults::default();
+        assert!(parse_endpoint_with("source", "sqlite:", None, &defaults).is_err());
+        let bare = parse_endpoint_with("source", "Cargo.toml", None, &defaults).err();
+        let message = bare
             .expect("a URL without a scheme is rejected")
             .to_string();
-        assert!(said.contains("use sqlite:Cargo.toml"), "{said}");
-        let many = parse_endpoint_with("source", "postgres://u@a:1,b:2/d", None, &around).err();
-        let said = many
+        assert!(message.contains("use sqlite:Cargo.toml"), "{message}");
+        let many = parse_endpoint_with("source", "postgres://u@a:1,b:2/d", None, &defaults).err();
+        let message = many
             .expect("a URL with several hosts is rejected")
             .to_string();
-        assert!(said.contains("several servers"), "{said}");
+        assert!(message.contains("several servers"), "{message}");
     }
 
     #[test]
     fn archive_urls_are_normalized() {
-        let here = std::env::current_dir().expect("the working directory is readable");
+        let cwd = std::env::current_dir().expect("the working directory is readable");
         assert_eq!(
             url_and_password("file:///srv/a%20b/", None).0,
             "file:///srv/a%20b"
@@ -421,7 +421,7 @@ mod tests {
             "file:///srv/a?age=/k"
         );
         let relative = url_and_password("file:backups", None).0;
-        assert_eq!(relative, format!("file://{}/backups", here.display()));
+        assert_eq!(relative, format!("file://{}/backups", cwd.display()));
         let (url, secret) =
             url_and_password("s3://KEY:se%2Fcret@bucket/shop/?region=eu-west-1", None);
         assert_eq!(url, "s3://KEY@bucket/shop?region=eu-west-1");
@@ -430,13 +430,13 @@ mod tests {
             url_and_password("s3://bucket", None),
             ("s3://bucket".to_owned(), None)
         );
-        let around = ClientDefaults::default();
+        let defaults = ClientDefaults::default();
         for text in [
             "file://elsewhere/srv",
             "s3:///shop",
             "s3://b/a?secret=hunter2",
         ] {
-            let failure = parse_endpoint_with("target", text, None, &around)
+            let failure = parse_endpoint_with("target", text, None, &defaults)
                 .err()
                 .expect(text);
             assert!(!failure.to_string().contains("hunter2"), "{failure}");

@@ -63,9 +63,9 @@ pub fn read_job_with_overrides(path: &Path, over: &[ConfigNode]) -> Result<JobSp
 fn decode_text(bytes: Vec<u8>) -> Option<String> {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks_exact(2);
-        let is_whole = units.remainder().is_empty();
+        let is_complete = units.remainder().is_empty();
         let units: Vec<u16> = units.map(|pair| unit([pair[0], pair[1]])).collect();
-        String::from_utf16(&units).ok().filter(|_| is_whole)
+        String::from_utf16(&units).ok().filter(|_| is_complete)
     };
     match bytes.as_slice() {
         [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
@@ -255,11 +255,11 @@ name = "a"
         let found = parse_tree(Path::new("a.toml"), INVALID_RULES)
             .and_then(|root| job_file::parse_job_file(&root));
         let problems = found.expect_err("many problems");
-        let said: Vec<String> = problems
+        let lines: Vec<String> = problems
             .iter()
             .map(|p| format!("{}: {} {}", p.line, p.path, p.message))
             .collect();
-        assert_eq!(said.join("\n"), EXPECTED_RULE_PROBLEMS);
+        assert_eq!(lines.join("\n"), EXPECTED_RULE_PROBLEMS);
     }
 
     const RULES_TOML: &str = r#"name = "shop"

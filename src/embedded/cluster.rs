@@ -40,8 +40,8 @@ impl EmbeddedCluster {
         slots: u32,
         secrets: Secrets,
     ) -> Result<EmbeddedCluster> {
-        let said = std::env::var_os(NO_GOVERNOR);
-        let no_governor = said.map_or(Ok(false), |said| parse_no_governor(&said))?;
+        let value = std::env::var_os(NO_GOVERNOR);
+        let no_governor = value.map_or(Ok(false), |value| parse_no_governor(&value))?;
         let config = CoordinatorConfig {
             name: "local".to_owned(),
             data_dir: data.to_owned(),
@@ -112,12 +112,12 @@ impl EmbeddedCluster {
 }
 
 /// Parses `STERNA_NO_GOVERNOR` as a Boolean, in the same way as `sterna worker` does.
-fn parse_no_governor(said: &OsStr) -> Result<bool> {
-    let read = BoolishValueParser::new().parse_ref(&Command::new("worker"), None, said);
+fn parse_no_governor(value: &OsStr) -> Result<bool> {
+    let read = BoolishValueParser::new().parse_ref(&Command::new("worker"), None, value);
     read.map_err(|_| {
         let what = format!(
             "{NO_GOVERNOR} is set to {}, which is not a Boolean value",
-            said.display()
+            value.display()
         );
         Failure::new(Code::Usage, what).fix(format!(
             "set {NO_GOVERNOR}=true to disable automatic throttling; set it to false or unset \
@@ -142,8 +142,12 @@ mod tests {
 
     #[test]
     fn misspelled_boolean_is_rejected() {
-        for (said, yes) in [("true", Some(true)), ("Off", Some(false)), ("ture", None)] {
-            assert_eq!(parse_no_governor(OsStr::new(said)).ok(), yes, "{said}");
+        for (value, expected) in [("true", Some(true)), ("Off", Some(false)), ("ture", None)] {
+            assert_eq!(
+                parse_no_governor(OsStr::new(value)).ok(),
+                expected,
+                "{value}"
+            );
         }
     }
 }

@@ -86,34 +86,35 @@ impl FinishedJob {
 
 /// Runs the job until it ends or a signal arrives.
 pub async fn run_job(
-    ask: RunOptions<'_>,
+    options: RunOptions<'_>,
     global: &GlobalArgs,
     mut signals: Signals,
 ) -> Result<RunOutcome> {
-    let mut dir = StateDir::open(ask.state_dir, ask.spec)?;
-    let mut progress = ProgressDisplay::new(ask.progress, global);
+    let mut dir = StateDir::open(options.state_dir, options.spec)?;
+    let mut progress = ProgressDisplay::new(options.progress, global);
     let embedded = EmbeddedCluster::start(
         &dir.coordinator_dir(),
-        ask.workers,
-        ask.slots,
-        ask.secrets.clone(),
+        options.workers,
+        options.slots,
+        options.secrets.clone(),
     )
     .await?;
     // Make suggested commands usable from another terminal while the job runs.
     command_hints::set_cluster_address(Some(embedded.addresses().join(",")));
     let driving = async {
         let earlier = dir.submitted().map(|submitted| submitted.uid.clone());
-        let end = start_and_watch(&embedded, &mut dir, &ask, &mut progress, &mut signals).await?;
-        let Some(lost) = end.unresumable_backup(ask.spec, earlier.as_deref()) else {
+        let end =
+            start_and_watch(&embedded, &mut dir, &options, &mut progress, &mut signals).await?;
+        let Some(lost) = end.unresumable_backup(options.spec, earlier.as_deref()) else {
             return Ok(end);
         };
         progress.finish();
-        progress = ProgressDisplay::new(ask.progress, global);
+        progress = ProgressDisplay::new(options.progress, global);
         progress.print_message(&format!(
             "the previous run's backup cannot be finished: {}",
             lost.what
         ));
-        start_and_watch(&embedded, &mut dir, &ask, &mut progress, &mut signals).await
+        start_and_watch(&embedded, &mut dir, &options, &mut progress, &mut signals).await
     };
     let end = tokio::select! {
         end = Box::pin(driving) => end,
@@ -129,7 +130,7 @@ pub async fn run_job(
         tracing::warn!("timed out waiting for the workers to stop");
     }
     Ok(match end? {
-        WatchOutcome::Stopped(stop, kept) => RunOutcome::Stopped(stop, kept),
+        WatchOutcome::Stopped(stop, hint) => RunOutcome::Stopped(stop, hint),
         WatchOutcome::Done(status) => RunOutcome::Done(Box::new(FinishedJob {
             status: *status,
             dir,
@@ -173,19 +174,19 @@ impl WatchOutcome {
 async fn start_and_watch(
     embedded: &EmbeddedCluster,
     dir: &mut StateDir,
-    ask: &RunOptions<'_>,
+    options: &RunOptions<'_>,
     progress: &mut ProgressDisplay,
     signals: &mut Signals,
 ) -> Result<WatchOutcome> {
-    let spec = ask.spec;
+    let spec = options.spec;
     let client = ClusterClient::new(&embedded.addresses())?;
     let mut stop = signals.clone();
     tokio::select! {
-        begun = resume::start_or_resume(&client, dir, ask, progress) => begun?,
+        begun = resume::start_or_resume(&client, dir, options, progress) => begun?,
         stop = stop.wait_for_stop() => return Ok(WatchOutcome::Stopped(stop, None)),
     }
-    if ask.complete {
-        if !ask.yes {
+    if options.complete {
+        if !options.yes {
             confirmation::confirm_completion(&client.job_status(&spec.name).await?).await?;
         }
         // The job may have ended in the meantime. In that case its result is reported instead.
@@ -202,10 +203,10 @@ async fn start_and_watch(
         let verbs = "status|set|pause|resume|cutover|complete";
         progress.print_message(&control_hint(embedded, verbs, spec));
     }
-    let told = control_hint(embedded, "status|set|pause|resume", spec);
-    let told = (spec.follow != FollowMode::Live).then_some(told);
+    let hint = control_hint(embedded, "status|set|pause|resume", spec);
+    let hint = (spec.follow != FollowMode::Live).then_some(hint);
     let stop = tokio::select! {
-        status = watch_job((embedded, &client), spec, told, progress) => {
+        status = watch_job((embedded, &client), spec, hint, progress) => {
             return Ok(WatchOutcome::Done(Box::new(status?)));
         }
         stop = signals.wait_for_stop() => stop,
@@ -219,8 +220,8 @@ async fn start_and_watch(
         let status = client.job_status(&spec.name).await.ok()?;
         cdc_status::retained_resources_hint(&status, spec)
     };
-    let kept = timeout(Duration::from_secs(3), pausing).await;
-    Ok(WatchOutcome::Stopped(stop, kept.ok().flatten()))
+    let retained = timeout(Duration::from_secs(3), pausing).await;
+    Ok(WatchOutcome::Stopped(stop, retained.ok().flatten()))
 }
 
 /// Aborts a running cutover or, after its commit point, waits for it to finish, so that exiting
@@ -250,16 +251,21 @@ async fn abort_or_finish_cutover(client: &ClusterClient, name: &str) {
 /// Cancels the job for this source and target, regardless of its options, and releases its
 /// resources on the source. Returns false if there is no such job.
 pub async fn cancel_job(
-    ask: RunOptions<'_>,
+    options: RunOptions<'_>,
     global: &GlobalArgs,
     mut signals: Signals,
 ) -> Result<bool> {
-    let dir = StateDir::open(ask.state_dir, ask.spec)?;
-    let embedded =
-        EmbeddedCluster::start(&dir.coordinator_dir(), ask.workers, ask.slots, ask.secrets).await?;
+    let dir = StateDir::open(options.state_dir, options.spec)?;
+    let embedded = EmbeddedCluster::start(
+        &dir.coordinator_dir(),
+        options.workers,
+        options.slots,
+        options.secrets,
+    )
+    .await?;
     let ending = async {
         let client = ClusterClient::new(&embedded.addresses())?;
-        let name = dir.submitted().map_or(&ask.spec.name, |s| &s.spec.name);
+        let name = dir.submitted().map_or(&options.spec.name, |s| &s.spec.name);
         match client.find_job(name).await? {
             Some(job) if !matches!(job.phase, Phase::Completed | Phase::Cancelled) => {
                 output::print_note(global.quiet, "cancelling the job …");
@@ -298,28 +304,28 @@ fn control_hint(embedded: &EmbeddedCluster, verbs: &str, spec: &JobSpec) -> Stri
 async fn watch_job(
     (embedded, client): (&EmbeddedCluster, &ClusterClient),
     spec: &JobSpec,
-    mut told: Option<String>,
+    mut hint: Option<String>,
     progress: &mut ProgressDisplay,
 ) -> Result<JobStatus> {
-    let (began, mut in_sync) = (Instant::now(), false);
+    let (started, mut in_sync) = (Instant::now(), false);
     loop {
-        let asked = Instant::now();
+        let polled_at = Instant::now();
         let mut status = client.job_status(&spec.name).await?;
         // The embedded workers are about to join, so do not tell the user to start one.
         status.limited_by.take_if(|why| why == NO_WORKER);
         progress.update(&status);
-        let long = status.phase == Phase::Copying && began.elapsed() >= CONTROL_HINT_DELAY;
-        if let Some(told) = told.take_if(|_| long) {
-            progress.print_message(&told);
+        let long = status.phase == Phase::Copying && started.elapsed() >= CONTROL_HINT_DELAY;
+        if let Some(hint) = hint.take_if(|_| long) {
+            progress.print_message(&hint);
         }
-        let there = status.follow.as_ref().filter(|follow| follow.in_sync);
-        let live = there.filter(|_| status.phase == Phase::Following);
+        let synced = status.follow.as_ref().filter(|follow| follow.in_sync);
+        let live = synced.filter(|_| status.phase == Phase::Following);
         if let (Some(follow), false) = (live, in_sync) {
             in_sync = true;
             progress.print_message(&cdc_status::in_sync_line(follow));
         }
-        let often = (began.elapsed() / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_STEADY);
-        let pause = often.max(asked.elapsed() * 5);
+        let interval = (started.elapsed() / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_STEADY);
+        let pause = interval.max(polled_at.elapsed() * 5);
         if status.phase.is_ended() {
             return Ok(status);
         }
@@ -334,19 +340,19 @@ async fn watch_job(
 /// resume. Returns the exit status.
 pub fn report_stopped(
     stop: StopSignal,
-    kept: &str,
-    held: Option<String>,
+    message: &str,
+    retained: Option<String>,
     global: &GlobalArgs,
 ) -> u8 {
     let typed = endpoint_url::command_line();
     let had_password = std::env::args().any(|word| endpoint_url::redact(&word) != word);
-    let mut failure = Failure::new(Code::Interrupted, kept).fix(format!("to resume: {typed}"));
+    let mut failure = Failure::new(Code::Interrupted, message).fix(format!("to resume: {typed}"));
     if had_password {
         let hint = "add the passwords to the URLs again, or set STERNA_SOURCE_PASSWORD and \
              STERNA_TARGET_PASSWORD";
         failure = failure.fix(hint);
     }
-    failure.fixes.extend(held);
+    failure.fixes.extend(retained);
     let color = crate::logging::use_color(global);
     error::report_failure(&failure, stop.exit_code(), global.output, color);
     stop.exit_code()

@@ -36,11 +36,11 @@ enum StartAction {
 /// Returns the options with which to resume a job. If `--target-mode` is omitted, the original
 /// value is kept.
 fn effective_spec(known: &JobSpec, spec: &JobSpec) -> JobSpec {
-    let mut wanted = spec.clone();
+    let mut effective = spec.clone();
     if spec.target_mode == TargetMode::default() {
-        wanted.target_mode = known.target_mode;
+        effective.target_mode = known.target_mode;
     }
-    wanted
+    effective
 }
 
 /// Chooses how to start, given the status of the previous job and the options (`known`) with which
@@ -111,10 +111,10 @@ fn unknown_options(before: &JobStatus) -> Failure {
 pub async fn start_or_resume(
     client: &ClusterClient,
     dir: &mut StateDir,
-    ask: &RunOptions<'_>,
+    options: &RunOptions<'_>,
     progress: &ProgressDisplay,
 ) -> Result<()> {
-    let spec = ask.spec;
+    let spec = options.spec;
     // Writing is safe now, because the embedded coordinator holds the directory's lock.
     dir.save(None)?;
     // The previous job for this source and target may have had a different name, from a job file.
@@ -124,8 +124,8 @@ pub async fn start_or_resume(
     let submitted = submitted.filter(|s| before.as_ref().is_some_and(|job| job.uid == s.uid));
     // The previous run was killed after the job completed but before it printed the report, so only
     // report.
-    let untold = { submitted.as_ref() }.is_some_and(|s| !s.reported && s.spec == *spec);
-    if untold && { before.as_ref() }.is_some_and(|job| job.phase == Phase::Completed) {
+    let unreported = { submitted.as_ref() }.is_some_and(|s| !s.reported && s.spec == *spec);
+    if unreported && { before.as_ref() }.is_some_and(|job| job.phase == Phase::Completed) {
         return Ok(());
     }
     let known = submitted.as_ref().map(|submitted| &submitted.spec);
@@ -138,23 +138,23 @@ pub async fn start_or_resume(
         StartAction::Refuse(failure) => return Err(failure.clone()),
         StartAction::Continue => {
             progress.print_message("resuming the job from the previous run");
-            return reload(client, ask).await;
+            return reload(client, options).await;
         }
         StartAction::Resume | StartAction::Amend => {
             progress.print_message("resuming the job from the previous run");
             let has_failed = { before.as_ref() }.is_some_and(|job| job.phase == Phase::Failed);
-            if ask.reload.is_empty() || !has_failed {
+            if options.reload.is_empty() || !has_failed {
                 resume(client, &spec.name).await?;
             }
-            return reload(client, ask).await;
+            return reload(client, options).await;
         }
-        StartAction::Replace | StartAction::Submit if !ask.reload.is_empty() => {
+        StartAction::Replace | StartAction::Submit if !options.reload.is_empty() => {
             let what = "--reload requires a job that can be resumed, but there is none for this \
                  source and target";
             return Err(Failure::new(Code::Usage, what));
         }
-        StartAction::Replace | StartAction::Submit if spec.is_destructive() && !ask.yes => {
-            confirmation::confirm_overwrite(spec, &ask.secrets).await?;
+        StartAction::Replace | StartAction::Submit if spec.is_destructive() && !options.yes => {
+            confirmation::confirm_overwrite(spec, &options.secrets).await?;
         }
         StartAction::Replace | StartAction::Submit => {}
     }
@@ -180,13 +180,13 @@ async fn amend(
     submitted: &SubmittedJob,
     spec: &JobSpec,
 ) -> Result<StartAction> {
-    let wanted = effective_spec(&submitted.spec, spec);
+    let amended = effective_spec(&submitted.spec, spec);
     let name = &submitted.spec.name;
-    let amending = async || client.amend(name, &wanted).await;
+    let amending = async || client.amend(name, &amended).await;
     match retry_while_stopping(amending).await {
         Ok(_) => {
             dir.save(Some(SubmittedJob {
-                spec: wanted,
+                spec: amended,
                 ..submitted.clone()
             }))?;
             Ok(StartAction::Amend)
@@ -208,11 +208,11 @@ async fn amend(
 
 /// Requests a reload of the `--reload` tables, if any. This also resumes a job that failed because
 /// of them.
-async fn reload(client: &ClusterClient, ask: &RunOptions<'_>) -> Result<()> {
-    if ask.reload.is_empty() {
+async fn reload(client: &ClusterClient, options: &RunOptions<'_>) -> Result<()> {
+    if options.reload.is_empty() {
         return Ok(());
     }
-    let reloading = async || client.reload(&ask.spec.name, ask.reload).await;
+    let reloading = async || client.reload(&options.spec.name, options.reload).await;
     retry_while_stopping(reloading).await.map(drop)
 }
 
@@ -222,10 +222,10 @@ async fn resume(client: &ClusterClient, name: &str) -> Result<()> {
 }
 
 /// Retries a request while the job rejects it because it is still stopping.
-async fn retry_while_stopping<T>(ask: impl AsyncFn() -> Result<T>) -> Result<T> {
+async fn retry_while_stopping<T>(request: impl AsyncFn() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + STOP_DEADLINE;
     loop {
-        match ask().await {
+        match request().await {
             Err(failure) if failure.code == Code::WrongState && Instant::now() < deadline => {
                 sleep(POLL_INTERVAL).await;
             }
@@ -372,8 +372,8 @@ mod tests {
         let half = status(Phase::Copying, Intent::Run, true);
         let refused = choose_start_action(Some(&half), None, &spec(TargetMode::Append));
         assert!(matches!(refused, StartAction::Refuse(f) if f.code == Code::WrongState));
-        let anew = choose_start_action(Some(&half), None, &spec(TargetMode::Recreate));
-        assert_eq!(anew, StartAction::Replace);
+        let recreated = choose_start_action(Some(&half), None, &spec(TargetMode::Recreate));
+        assert_eq!(recreated, StartAction::Replace);
     }
 
     /// Returns the action chosen when the original command is run again unchanged.
@@ -408,8 +408,8 @@ mod tests {
     fn inconsistent_copy_restarts_only_with_a_destructive_mode() {
         let mut spoiled = status(Phase::Failed, Intent::Run, true);
         spoiled.failure = Some(Failure::new(Code::SourceChanged, "moved"));
-        let anew = rerun_action(&spoiled, TargetMode::Recreate);
-        assert_eq!(anew, StartAction::Replace);
+        let recreated = rerun_action(&spoiled, TargetMode::Recreate);
+        assert_eq!(recreated, StartAction::Replace);
         let again = rerun_action(&spoiled, TargetMode::RequireEmpty);
         assert_eq!(again, StartAction::Resume);
     }

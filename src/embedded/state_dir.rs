@@ -222,10 +222,11 @@ fn resolve_default_dir(spec: &JobSpec) -> Result<PathBuf> {
     if own.join(METADATA_FILE).exists() {
         return Ok(own);
     }
-    let begun = find_matching(|identity, job| !job.reported && identity.matches_endpoints(spec));
+    let existing = find_matching(|identity, job| !job.reported && identity.matches_endpoints(spec));
     // Ignore jobs that were started with a custom state directory.
-    let begun = begun.and_then(|(_, begun)| default_path(&begun.source, &begun.target).ok());
-    Ok(begun
+    let existing =
+        existing.and_then(|(_, existing)| default_path(&existing.source, &existing.target).ok());
+    Ok(existing
         .filter(|path| path.join(METADATA_FILE).exists())
         .unwrap_or(own))
 }
@@ -297,9 +298,9 @@ mod tests {
             reported: false,
         };
         state.save(Some(submitted)).expect("written");
-        let apart = StateDir::open(Some(dir.path()), &verify).expect("new");
-        assert_eq!(apart.submitted(), None);
-        assert_ne!(apart.coordinator_dir(), state.coordinator_dir());
+        let separate = StateDir::open(Some(dir.path()), &verify).expect("new");
+        assert_eq!(separate.submitted(), None);
+        assert_ne!(separate.coordinator_dir(), state.coordinator_dir());
     }
 
     #[test]

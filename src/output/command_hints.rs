@@ -64,11 +64,11 @@ fn insert_address(text: &str, address: &str) -> String {
     let mut typed = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         typed.push_str(PROGRAM);
-        let asks = |verb: &&str| {
+        let is_match = |verb: &&str| {
             let rest = part.strip_prefix(*verb);
             rest.is_some_and(|rest| !rest.starts_with(|c: char| c.is_ascii_alphanumeric()))
         };
-        if CLUSTER_COMMANDS.iter().any(asks) {
+        if CLUSTER_COMMANDS.iter().any(is_match) {
             typed.push_str(&format!("-C {address} "));
         }
         typed.push_str(part);
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn address_is_added_only_to_cluster_commands() {
-        for (said, typed) in [
+        for (text, expected) in [
             (
                 "next: sterna status -j a   or   sterna wait -j a",
                 "next: sterna -C h:1 status -j a   or   sterna -C h:1 wait -j a",
@@ -93,7 +93,7 @@ mod tests {
             ),
             ("sterna verify -j a", "sterna -C h:1 verify -j a"),
         ] {
-            assert_eq!(insert_address(said, "h:1"), typed);
+            assert_eq!(insert_address(text, "h:1"), expected);
         }
         for other in [
             "sterna verify a b",

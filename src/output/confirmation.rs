@@ -20,12 +20,12 @@ pub async fn confirm_overwrite(spec: &JobSpec, secrets: &Secrets) -> Result<()> 
     if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
         return Ok(());
     }
-    let asking = Box::pin(preflight::find_overwritten_tables(spec, secrets));
-    let doomed = asking.await.map_err(|error| error.failure)?;
-    if doomed.is_empty() {
+    let lookup = Box::pin(preflight::find_overwritten_tables(spec, secrets));
+    let overwritten = lookup.await.map_err(|error| error.failure)?;
+    if overwritten.is_empty() {
         return Ok(());
     }
-    output::print_note(false, &overwrite_prompt(spec, &doomed));
+    output::print_note(false, &overwrite_prompt(spec, &overwritten));
     if is_yes(&read_answer().await) {
         return Ok(());
     }
@@ -34,13 +34,13 @@ pub async fn confirm_overwrite(spec: &JobSpec, secrets: &Secrets) -> Result<()> 
     Err(failure.fix("to overwrite the tables, answer yes or add --yes"))
 }
 
-fn overwrite_prompt(spec: &JobSpec, doomed: &[OverwrittenTable]) -> String {
-    let goes = match spec.target_mode {
+fn overwrite_prompt(spec: &JobSpec, tables: &[OverwrittenTable]) -> String {
+    let heading = match spec.target_mode {
         TargetMode::Truncate => "These tables will be truncated",
         _ => "These tables will be dropped and recreated",
     };
-    let mut text = format!("{goes} in {}:\n", spec.target.url);
-    let shown = &doomed[..doomed.len().min(TABLES_SHOWN_MAX)];
+    let mut text = format!("{heading} in {}:\n", spec.target.url);
+    let shown = &tables[..tables.len().min(TABLES_SHOWN_MAX)];
     let width = shown.iter().map(|table| table.name.chars().count()).max();
     let width = width.unwrap_or(0);
     for OverwrittenTable { name, rows, more } in shown {
@@ -52,8 +52,8 @@ fn overwrite_prompt(spec: &JobSpec, doomed: &[OverwrittenTable]) -> String {
         };
         text.push_str(&format!("  {name:<width$}  {rows}\n"));
     }
-    if doomed.len() > shown.len() {
-        let more = output::plural((doomed.len() - shown.len()) as u64, "more table");
+    if tables.len() > shown.len() {
+        let more = output::plural((tables.len() - shown.len()) as u64, "more table");
         text.push_str(&format!("  and {more}\n"));
     }
     text.push_str("Their rows will be lost. Continue? Type yes:");
@@ -66,22 +66,24 @@ pub async fn confirm_completion(status: &JobStatus) -> Result<()> {
     let Some(question) = dropped_tables_prompt(status) else {
         return Ok(());
     };
-    let said = ask_confirmation(&question).await;
+    let answer = ask_confirmation(&question).await;
     let fix = "to drop the tables, answer yes or add --yes; to keep them, run the job with \
          `--dropped keep`";
-    said.map_err(|failure| failure.fix(fix))
+    answer.map_err(|failure| failure.fix(fix))
 }
 
 fn dropped_tables_prompt(status: &JobStatus) -> Option<String> {
-    let goes = { status.tables.iter() }.filter(|table| table.goes);
-    let goes: Vec<String> = goes.map(|table| format!("  {}\n", table.target)).collect();
-    (!goes.is_empty()).then(|| {
+    let to_drop = { status.tables.iter() }.filter(|table| table.goes);
+    let to_drop: Vec<String> = to_drop
+        .map(|table| format!("  {}\n", table.target))
+        .collect();
+    (!to_drop.is_empty()).then(|| {
         format!(
             "These tables were dropped or renamed on the source. Completing the job will drop \
              them in {}:\n\
              {}Their rows will be lost. Continue? Type yes:",
             status.target,
-            goes.concat()
+            to_drop.concat()
         )
     })
 }
@@ -107,12 +109,12 @@ fn is_yes(answer: &str) -> bool {
 
 /// Reads one line from stdin. Returns an empty string at the end of input.
 async fn read_answer() -> String {
-    let (said, answer) = tokio::sync::oneshot::channel();
+    let (sender, answer) = tokio::sync::oneshot::channel();
     // Use a detached thread, so that a blocked read does not delay the runtime's shutdown.
     std::thread::spawn(move || {
         let mut line = String::new();
         let read = std::io::stdin().lock().read_line(&mut line);
-        let _ = said.send(read.map_or_else(|_| String::new(), |_| line));
+        let _ = sender.send(read.map_or_else(|_| String::new(), |_| line));
     });
     answer.await.unwrap_or_default()
 }
@@ -132,7 +134,7 @@ mod tests {
             rows,
             more,
         };
-        let asked = overwrite_prompt(
+        let prompt = overwrite_prompt(
             &spec,
             &[table("a", 12_345, false), table("long", 100_000, true)],
         );
@@ -140,7 +142,7 @@ mod tests {
              a     12 345 rows\n  \
              long  more than 100 000 rows\n\
              Their rows will be lost. Continue? Type yes:";
-        assert_eq!(asked, expected);
+        assert_eq!(prompt, expected);
         assert!(is_yes("Yes\n") && !is_yes("\n") && !is_yes("no\n"));
     }
 }

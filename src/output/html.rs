@@ -101,9 +101,9 @@ pub fn is_invisible(c: char) -> bool {
 
 /// Renders the summary counts at the top of a report. Each has a label, a value and a CSS class
 /// (`good`, `bad`, `warn` or empty).
-pub fn render_counts(of: &[(&str, String, &str)]) -> String {
+pub fn render_counts(counts: &[(&str, String, &str)]) -> String {
     let mut html = String::from("<dl class=\"counts\">\n");
-    for (label, number, class) in of {
+    for (label, number, class) in counts {
         let (label, number) = (escape(label), escape(number));
         let _ = writeln!(
             html,

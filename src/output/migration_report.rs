@@ -177,7 +177,7 @@ fn verification_label(table: &TableStatus) -> &'static str {
 
 /// Explains the verification labels that appear in this report.
 fn verification_legend(status: &JobStatus) -> Option<String> {
-    let said = [
+    let legend = [
         (
             VerificationBasis::Compared,
             "compared: the target matches a second read of the source",
@@ -197,11 +197,10 @@ fn verification_legend(status: &JobStatus) -> Option<String> {
              since",
         ),
     ];
-    let is_there =
-        |proof: VerificationBasis| status.tables.iter().any(|table| table.proof == proof);
-    let said = said.into_iter().filter(|(proof, _)| is_there(*proof));
-    let said: Vec<&str> = said.map(|(_, text)| text).collect();
-    (!said.is_empty()).then(|| said.join("; "))
+    let is_used = |basis: VerificationBasis| status.tables.iter().any(|table| table.proof == basis);
+    let legend = legend.into_iter().filter(|(basis, _)| is_used(*basis));
+    let legend: Vec<&str> = legend.map(|(_, text)| text).collect();
+    (!legend.is_empty()).then(|| legend.join("; "))
 }
 
 fn job_duration(status: &JobStatus) -> Duration {
@@ -240,8 +239,8 @@ fn full_verification_summary(status: &JobStatus, verify: VerifyMode) -> &'static
     }
 }
 
-fn describe_source_consistency(proof: CopyConsistency) -> &'static str {
-    match proof {
+fn describe_source_consistency(consistency: CopyConsistency) -> &'static str {
+    match consistency {
         CopyConsistency::Unmoved => "was not written to during the copy: the copy is consistent",
         CopyConsistency::Reread => "was read again and had not changed: the copy is consistent",
         CopyConsistency::Waived => {

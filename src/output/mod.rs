@@ -110,9 +110,9 @@ pub fn render_table(headers: &[&str], rows: Vec<Vec<String>>) -> String {
 
 /// Returns the output width: the value of `COLUMNS`, else the terminal's width, else 100.
 pub fn terminal_width() -> usize {
-    let said = std::env::var("COLUMNS").ok();
-    let said = said.and_then(|columns| columns.parse::<usize>().ok());
-    let found = said.or_else(|| Table::new().width().map(usize::from));
+    let configured = std::env::var("COLUMNS").ok();
+    let configured = configured.and_then(|columns| columns.parse::<usize>().ok());
+    let found = configured.or_else(|| Table::new().width().map(usize::from));
     found.filter(|columns| *columns > 0).unwrap_or(100)
 }
 

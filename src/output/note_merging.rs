@@ -10,17 +10,17 @@ const MERGE_THRESHOLD: usize = 3;
 
 pub fn merge_similar<'a>(notes: impl IntoIterator<Item = &'a str>) -> Vec<String> {
     let notes: Vec<&str> = notes.into_iter().collect();
-    let mut alike: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for note in notes.iter().copied().filter_map(Note::parse) {
-        alike.entry(note.statement).or_default().push(note.subject);
+        groups.entry(note.statement).or_default().push(note.subject);
     }
     let mut lines = Vec::new();
     for note in notes {
         let all = Note::parse(note)
-            .and_then(|note| Some((note.statement, alike.get_mut(note.statement)?)));
+            .and_then(|note| Some((note.statement, groups.get_mut(note.statement)?)));
         match all {
-            Some((says, all)) if all.len() >= MERGE_THRESHOLD => {
-                lines.push(merged_line(says, &std::mem::take(all)))
+            Some((statement, all)) if all.len() >= MERGE_THRESHOLD => {
+                lines.push(merged_line(statement, &std::mem::take(all)))
             }
             // This note is already included in a merged line.
             Some((_, all)) if all.is_empty() => {}
@@ -30,12 +30,12 @@ pub fn merge_similar<'a>(notes: impl IntoIterator<Item = &'a str>) -> Vec<String
     lines
 }
 
-fn merged_line(says: &str, all: &[&str]) -> String {
+fn merged_line(statement: &str, all: &[&str]) -> String {
     // A subject of several words may be a clause, which must stay in front of the statement.
     if all.iter().any(|subject| subject.contains(' ')) {
-        format!("{}: {says}", all.join("; "))
+        format!("{}: {statement}", all.join("; "))
     } else {
-        format!("{says}: {}", all.join(", "))
+        format!("{statement}: {}", all.join(", "))
     }
 }
 

@@ -39,13 +39,13 @@ impl AppSession {
 
     pub async fn execute(&mut self, sql: &str) -> StatementOutcome {
         let raw = sqlx::raw_sql(sqlx::AssertSqlSafe(sql.to_owned()));
-        let said = |yes: Option<bool>| match yes {
+        let outcome = |yes: Option<bool>| match yes {
             Some(true) => StatementOutcome::Yes,
             _ => StatementOutcome::Done,
         };
         match self {
             AppSession::Postgres(conn) => match raw.fetch_all(conn).await {
-                Ok(rows) => said(rows.first().and_then(|row| row.try_get(0).ok())),
+                Ok(rows) => outcome(rows.first().and_then(|row| row.try_get(0).ok())),
                 // SQLSTATE classes 22 (data exception) and 23 (integrity constraint violation).
                 Err(error) if matches!(database_error_code(&error).get(..2), Some("22" | "23")) => {
                     StatementOutcome::Refused
@@ -53,7 +53,7 @@ impl AppSession {
                 Err(error) => StatementOutcome::Failed(error.to_string()),
             },
             AppSession::Sqlite(conn) => match raw.fetch_all(conn).await {
-                Ok(rows) => said(rows.first().map(|row| matches!(row.try_get(0), Ok(1_i64)))),
+                Ok(rows) => outcome(rows.first().map(|row| matches!(row.try_get(0), Ok(1_i64)))),
                 // SQLITE_CONSTRAINT with any extended code.
                 Err(error)
                     if database_error_code(&error)
@@ -65,7 +65,7 @@ impl AppSession {
                 Err(error) => StatementOutcome::Failed(error.to_string()),
             },
             AppSession::Mysql(conn) => match conn.query_first::<mysql_async::Row, _>(sql).await {
-                Ok(row) => said(row.map(|row| matches!(row.get_opt(0), Some(Ok(1_i64))))),
+                Ok(row) => outcome(row.map(|row| matches!(row.get_opt(0), Some(Ok(1_i64))))),
                 // Constraint violation (23000), value out of range (1264), invalid ENUM value
                 // (1265) or MySQL CHECK violation (3819).
                 Err(mysql_async::Error::Server(error))

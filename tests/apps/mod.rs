@@ -74,12 +74,12 @@ pub async fn assert_steps(steps: &[AppStep], at: &Database, title: &str) {
 /// the application's own tables, such as booleans stored as integers.
 fn portable_steps(app: &App) -> Vec<AppStep> {
     let steps = app.steps.iter();
-    let same = |words: &SqlByDialect| words[0] == words[1] && words[1] == words[2];
-    let kept = steps.filter(|step| {
-        let (AppStep::Yes(words) | AppStep::Done(words) | AppStep::Refused(words)) = step;
-        same(words)
+    let same = |sql: &SqlByDialect| sql[0] == sql[1] && sql[1] == sql[2];
+    let portable = steps.filter(|step| {
+        let (AppStep::Yes(sql) | AppStep::Done(sql) | AppStep::Refused(sql)) = step;
+        same(sql)
     });
-    kept.copied().collect()
+    portable.copied().collect()
 }
 
 /// Creates a database and runs the schema migrations of all five applications in it.
@@ -112,28 +112,28 @@ async fn moves(from: Kind, targets: &[Kind]) {
     }
     for &to in targets {
         let title = format!("{from:?} to {to:?}");
-        let made = lab.database(to, "made").await;
-        lab.copy(&source, &made, cast_args(from, to)).await;
+        let created = lab.database(to, "made").await;
+        lab.copy(&source, &created, cast_args(from, to)).await;
         if to == from {
-            assert_all_apps_work(&made, &title).await;
-            let (kept, restored) = (
+            assert_all_apps_work(&created, &title).await;
+            let (archive, restored) = (
                 local_archive(&lab, from),
                 lab.database(to, "restored").await,
             );
-            lab.clone(&source, &kept, &[]).ok().await;
-            lab.copy(&kept, &restored, &[]).await;
+            lab.clone(&source, &archive, &[]).ok().await;
+            lab.copy(&archive, &restored, &[]).await;
             assert_all_apps_work(&restored, &format!("{title}, through an archive")).await;
             continue;
         }
-        let made_title = format!("{title}, tables made");
+        let created_title = format!("{title}, tables made");
         recorded_frameworks::assert_recorded_steps(
-            &made,
+            &created,
             &expected_differences(from, to),
-            &made_title,
+            &created_title,
         )
         .await;
         for app in APPS {
-            assert_steps(&portable_steps(app), &made, &made_title).await;
+            assert_steps(&portable_steps(app), &created, &created_title).await;
         }
         let own = create_app_database(&lab, to, "own").await;
         let args = [&["--target-mode", "truncate"], accept_args(from)].concat();

@@ -50,8 +50,8 @@ fn parse_recordings(kind: Kind) -> Vec<RecordingSection> {
 /// Runs the statements under `heading` in all three recordings.
 pub async fn run_section(heading: &str, at: &Database) {
     let parts = parse_recordings(at.kind).into_iter();
-    let wanted = parts.filter(|part| part.heading == heading);
-    let statements: Vec<&str> = wanted.flat_map(|part| part.statements).collect();
+    let selected = parts.filter(|part| part.heading == heading);
+    let statements: Vec<&str> = selected.flat_map(|part| part.statements).collect();
     at.exec(&statements).await;
 }
 
@@ -61,26 +61,26 @@ pub async fn assert_recorded_steps(at: &Database, differs: &[&str], title: &str)
     let mut session = AppSession::open(at).await;
     let mut wrong = Vec::new();
     for part in parse_recordings(at.kind) {
-        let Some((name, end)) = part.heading.split_once(": ") else {
+        let Some((name, recorded)) = part.heading.split_once(": ") else {
             continue;
         };
         let name = format!("{}: {name}", part.app);
         let [sql] = part.statements[..] else {
             panic!("{name} isn't one statement");
         };
-        let value = end.strip_prefix("answers ");
+        let value = recorded.strip_prefix("answers ");
         let sql = value.map_or(sql.to_owned(), |value| format!("SELECT ({sql}) = {value}"));
         let answer = session.execute(&sql).await;
-        let alike = match end {
+        let is_expected = match recorded {
             "done" => matches!(answer, StatementOutcome::Yes | StatementOutcome::Done),
             "refused" => answer == StatementOutcome::Refused,
             _ => answer == StatementOutcome::Yes,
         };
-        match (alike, differs.contains(&name.as_str())) {
+        match (is_expected, differs.contains(&name.as_str())) {
             (true, true) => wrong.push(format!(
                 "{name} is listed as an expected difference but had the recorded outcome"
             )),
-            (false, false) => wrong.push(format!("{name}: {end}, but {answer:?}: {sql}")),
+            (false, false) => wrong.push(format!("{name}: {recorded}, but {answer:?}: {sql}")),
             _ => {}
         }
     }

@@ -14,8 +14,8 @@ fn flip_bit(file: &Path) {
     std::fs::write(file, data).expect("writable");
 }
 
-fn data_file(scene: &BackupFixture, backup: &str) -> PathBuf {
-    table_data_files(scene, backup, "orders")
+fn data_file(fixture: &BackupFixture, backup: &str) -> PathBuf {
+    table_data_files(fixture, backup, "orders")
         .pop()
         .expect("a file")
 }
@@ -24,10 +24,10 @@ fn data_file(scene: &BackupFixture, backup: &str) -> PathBuf {
 async fn restore_checks_the_archive_before_it_drops_anything() {
     let kinds = [Kind::Sqlite, Kind::Mariadb, Kind::Postgres];
     let lab = TestEnv::new(&kinds).await.expect("available");
-    let scene = BackupFixture::new().await;
+    let fixture = BackupFixture::new().await;
     let archive = Database {
         kind: Kind::Sqlite,
-        url: scene.archive.clone(),
+        url: fixture.archive.clone(),
         name: String::new(),
     };
     let source = lab.database(Kind::Sqlite, "source").await;
@@ -36,7 +36,7 @@ async fn restore_checks_the_archive_before_it_drops_anything() {
         "INSERT INTO orders VALUES (1)",
     ];
     source.exec(&table).await;
-    let file = data_file(&scene, &scene.back_up_on(1, &source.url, &[]).await);
+    let file = data_file(&fixture, &fixture.back_up_on(1, &source.url, &[]).await);
     flip_bit(&file);
     for (kind, mode) in kinds.into_iter().zip(["recreate", "recreate", "truncate"]) {
         let live = lab.database(kind, "live").await;
@@ -67,40 +67,43 @@ async fn restore_checks_the_archive_before_it_drops_anything() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_backup_does_not_displace_a_good_one() {
-    let scene = BackupFixture::new().await;
+    let fixture = BackupFixture::new().await;
     let mut names = Vec::new();
     for day in 1..=4 {
-        names.push(scene.back_up_on(day, &scene.source, &[]).await);
+        names.push(fixture.back_up_on(day, &fixture.source, &[]).await);
     }
-    flip_bit(&data_file(&scene, &names[2]));
+    flip_bit(&data_file(&fixture, &names[2]));
     assert!(
-        scene
+        fixture
             .prune(&["--keep-last", "3", "--verify-all"])
             .await
             .is_empty()
     );
-    std::fs::remove_file(data_file(&scene, &names[3])).expect("removed");
-    assert_eq!(scene.prune(&["--keep-last", "1"]).await, names[..1]);
-    scene.back_up_on(5, &scene.source, &[]).await;
-    assert_eq!(scene.prune(&["--keep-last", "1"]).await, names[1..]);
+    std::fs::remove_file(data_file(&fixture, &names[3])).expect("removed");
+    assert_eq!(fixture.prune(&["--keep-last", "1"]).await, names[..1]);
+    fixture.back_up_on(5, &fixture.source, &[]).await;
+    assert_eq!(fixture.prune(&["--keep-last", "1"]).await, names[1..]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn oversized_files_are_rejected_without_being_read() {
-    let scene = BackupFixture::new().await;
-    let name = scene.back_up().await;
-    for path in [data_file(&scene, &name), scene.manifest_path(&name).into()] {
+    let fixture = BackupFixture::new().await;
+    let name = fixture.back_up().await;
+    for path in [
+        data_file(&fixture, &name),
+        fixture.manifest_path(&name).into(),
+    ] {
         // Sparse, and larger than any machine's memory.
         let file = std::fs::File::options().write(true).open(path);
         file.expect("writable").set_len(1 << 42).expect("extended");
-        let verified = scene
-            .sterna(&["verify", &scene.source, &scene.archive])
+        let verified = fixture
+            .sterna(&["verify", &fixture.source, &fixture.archive])
             .run()
             .await;
         assert_eq!(verified.code, 12, "{verified}");
     }
-    let listed = scene
-        .sterna(&["backup", "list", &scene.archive, "-o", "json"])
+    let listed = fixture
+        .sterna(&["backup", "list", &fixture.archive, "-o", "json"])
         .ok()
         .await;
     assert_eq!(listed.json()["backups"][0]["state"], "unreadable");
@@ -108,10 +111,10 @@ async fn oversized_files_are_rejected_without_being_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn check_fails_when_nothing_can_be_restored() {
-    let scene = BackupFixture::new().await;
-    std::fs::remove_file(scene.manifest_path(&scene.back_up().await)).expect("removed");
-    let checked = scene
-        .sterna(&["backup", "check", &scene.archive])
+    let fixture = BackupFixture::new().await;
+    std::fs::remove_file(fixture.manifest_path(&fixture.back_up().await)).expect("removed");
+    let checked = fixture
+        .sterna(&["backup", "check", &fixture.archive])
         .run()
         .await;
     assert_eq!(checked.code, 6, "{checked}");

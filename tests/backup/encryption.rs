@@ -11,19 +11,19 @@ const PUBLIC_KEY: &str = "age1dkf0yclp2n5znc2s9xl99ueugjgj8qwv7uvp73cjnc2p5jyssy
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_requires_the_secret_key() {
-    let scene = BackupFixture::new().await;
-    let sealed = format!("{}?age=env:KEY", scene.archive);
-    let create = || scene.sterna_json(&["backup", "create", &scene.source, &sealed]);
+    let fixture = BackupFixture::new().await;
+    let sealed = format!("{}?age=env:KEY", fixture.archive);
+    let create = || fixture.sterna_json(&["backup", "create", &fixture.source, &sealed]);
     let public = create().env("KEY", PUBLIC_KEY).run().await;
     assert!(
         public.code == 4 && public.to_string().contains("is a public key"),
         "{public}"
     );
-    let folder = scene.dir.path().join("archive");
+    let folder = fixture.dir.path().join("archive");
     assert!(!folder.exists());
-    let made = create().env("KEY", SECRET_KEY).ok().await.json();
+    let created = create().env("KEY", SECRET_KEY).ok().await.json();
     let backup = folder.join(
-        made["report"]["backup"]
+        created["report"]["backup"]
             .as_str()
             .expect("the report names the backup"),
     );
@@ -49,19 +49,19 @@ async fn restore_requires_the_secret_key() {
         }
     }
     assert!(sealed_files >= 3, "two tables and the schema");
-    let copy = format!("sqlite:{}", scene.dir.file("copy.db"));
-    let without = scene
-        .sterna_json(&["restore", &scene.archive, &copy])
+    let copy = format!("sqlite:{}", fixture.dir.file("copy.db"));
+    let without = fixture
+        .sterna_json(&["restore", &fixture.archive, &copy])
         .run()
         .await;
     assert!(
         without.code == 4 && without.to_string().contains("ST5004"),
         "{without}"
     );
-    scene
+    fixture
         .sterna_json(&["restore", &sealed, &copy])
         .env("KEY", SECRET_KEY)
         .ok()
         .await;
-    assert_equal(&scene.source, &copy).await;
+    assert_equal(&fixture.source, &copy).await;
 }

@@ -56,19 +56,19 @@ pub fn duckdb_python() -> Option<PathBuf> {
 fn install_duckdb() -> Option<PathBuf> {
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache"));
-    let place = cache.or(home)?.join("sterna/duckdb");
-    let python = place.join("bin/python");
-    let has_it = || {
-        let asked = Command::new(&python).args(["-c", "import duckdb"]).output();
-        asked.is_ok_and(|asked| asked.status.success())
+    let venv = cache.or(home)?.join("sterna/duckdb");
+    let python = venv.join("bin/python");
+    let is_installed = || {
+        let output = Command::new(&python).args(["-c", "import duckdb"]).output();
+        output.is_ok_and(|output| output.status.success())
     };
-    if !has_it() {
+    if !is_installed() {
         let script = "python3 -m venv \"$0\" && \"$0/bin/pip\" install -q --timeout 20 duckdb";
-        let made = Command::new("timeout")
+        let install = Command::new("timeout")
             .args(["120", "sh", "-c", script])
-            .arg(&place)
+            .arg(&venv)
             .output();
-        if !made.is_ok_and(|made| made.status.success()) || !has_it() {
+        if !install.is_ok_and(|install| install.status.success()) || !is_installed() {
             return None;
         }
     }
@@ -83,20 +83,20 @@ async fn duckdb_reads_an_archive() {
         );
         return;
     };
-    let scene = BackupFixture::new().await;
-    scene.back_up().await;
+    let fixture = BackupFixture::new().await;
+    fixture.back_up().await;
     let query =
-        manual_code_block("### Query a backup").replace("ARCHIVE", &scene.dir.file("archive"));
+        manual_code_block("### Query a backup").replace("ARCHIVE", &fixture.dir.file("archive"));
     let script = "import duckdb, sys; print(*duckdb.sql(sys.argv[1]).fetchall()[0])";
-    let asked = Command::new(python).args(["-c", script, &query]).output();
-    let asked = asked.expect("it runs");
-    let said = String::from_utf8_lossy(&asked.stdout).into_owned();
+    let output = Command::new(python).args(["-c", script, &query]).output();
+    let output = output.expect("it runs");
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(
-        asked.status.success(),
+        output.status.success(),
         "{}",
-        String::from_utf8_lossy(&asked.stderr)
+        String::from_utf8_lossy(&output.stderr)
     );
-    assert_eq!(said.trim(), "3000 1125375.00 2400 2026-12-18 17:00:00");
+    assert_eq!(stdout.trim(), "3000 1125375.00 2400 2026-12-18 17:00:00");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,8 +6,8 @@ use test_support::oracle::assert_equal;
 
 use super::BackupFixture;
 
-fn edit_manifest(scene: &BackupFixture, backup: &str, edit: impl FnOnce(&mut Manifest)) {
-    let path = scene.manifest_path(backup);
+fn edit_manifest(fixture: &BackupFixture, backup: &str, edit: impl FnOnce(&mut Manifest)) {
+    let path = fixture.manifest_path(backup);
     let text = std::fs::read(&path).expect("readable");
     let mut manifest = Manifest::parse(backup, &text).expect("valid");
     edit(&mut manifest);
@@ -16,43 +16,53 @@ fn edit_manifest(scene: &BackupFixture, backup: &str, edit: impl FnOnce(&mut Man
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_applies_per_source_and_selection() {
-    let scene = BackupFixture::new().await;
-    let other = scene.dir.file("other.db");
-    std::fs::copy(scene.dir.file("shop.db"), &other).expect("copied");
-    let complete = scene.back_up_on(1, &scene.source, &[]).await;
-    let expired = scene.back_up_on(2, &scene.source, &["-t", "items"]).await;
-    let partial = scene.back_up_on(3, &scene.source, &["-t", "items"]).await;
-    let foreign = scene.back_up_on(4, &format!("sqlite:{other}"), &[]).await;
+    let fixture = BackupFixture::new().await;
+    let other = fixture.dir.file("other.db");
+    std::fs::copy(fixture.dir.file("shop.db"), &other).expect("copied");
+    let complete = fixture.back_up_on(1, &fixture.source, &[]).await;
+    let expired = fixture
+        .back_up_on(2, &fixture.source, &["-t", "items"])
+        .await;
+    let partial = fixture
+        .back_up_on(3, &fixture.source, &["-t", "items"])
+        .await;
+    let foreign = fixture.back_up_on(4, &format!("sqlite:{other}"), &[]).await;
     let last = ["--keep-last", "1"];
-    assert_eq!(scene.prune(&last).await, [expired]);
+    assert_eq!(fixture.prune(&last).await, [expired]);
 
     // Backups that record no scope are displaced only by one that has all of their tables.
-    std::fs::remove_dir_all(scene.dir.file(&format!("archive/{foreign}"))).expect("removed");
+    std::fs::remove_dir_all(fixture.dir.file(&format!("archive/{foreign}"))).expect("removed");
     for backup in [&complete, &partial] {
-        edit_manifest(&scene, backup, |manifest| manifest.source.scope = None);
+        edit_manifest(&fixture, backup, |manifest| manifest.source.scope = None);
     }
-    assert!(scene.prune(&last).await.is_empty());
-    scene.back_up_on(5, &scene.source, &[]).await;
-    assert_eq!(scene.prune(&last).await, [complete, partial]);
+    assert!(fixture.prune(&last).await.is_empty());
+    fixture.back_up_on(5, &fixture.source, &[]).await;
+    assert_eq!(fixture.prune(&last).await, [complete, partial]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_takes_the_latest_backup_that_has_the_requested_tables() {
-    let scene = BackupFixture::new().await;
-    let url = |name: &str| format!("sqlite:{}", scene.dir.file(name));
-    let restore = |name: &str| scene.sterna_json(&["restore", &scene.archive, &url(name)]);
-    let complete = scene.back_up_on(1, &scene.source, &[]).await;
-    std::fs::copy(scene.dir.file("shop.db"), scene.dir.file("before.db")).expect("copied");
-    sqlite_exec(&scene.dir.file("shop.db"), "DELETE FROM items WHERE id > 1").await;
-    scene.back_up_on(2, &scene.source, &["-t", "items"]).await;
+    let fixture = BackupFixture::new().await;
+    let url = |name: &str| format!("sqlite:{}", fixture.dir.file(name));
+    let restore = |name: &str| fixture.sterna_json(&["restore", &fixture.archive, &url(name)]);
+    let complete = fixture.back_up_on(1, &fixture.source, &[]).await;
+    std::fs::copy(fixture.dir.file("shop.db"), fixture.dir.file("before.db")).expect("copied");
+    sqlite_exec(
+        &fixture.dir.file("shop.db"),
+        "DELETE FROM items WHERE id > 1",
+    )
+    .await;
+    fixture
+        .back_up_on(2, &fixture.source, &["-t", "items"])
+        .await;
 
     restore("all.db").ok().await;
     assert_equal(&url("before.db"), &url("all.db")).await;
     restore("items.db").args(&["-t", "items"]).ok().await;
-    sqlite_exec(&scene.dir.file("shop.db"), "DROP TABLE orders").await;
-    assert_equal(&scene.source, &url("items.db")).await;
+    sqlite_exec(&fixture.dir.file("shop.db"), "DROP TABLE orders").await;
+    assert_equal(&fixture.source, &url("items.db")).await;
 
-    edit_manifest(&scene, &complete, |manifest| {
+    edit_manifest(&fixture, &complete, |manifest| {
         manifest.until = "2020-01-01".parse().ok()
     });
     let stale = restore("stale.db").run().await;
@@ -64,9 +74,9 @@ async fn restore_takes_the_latest_backup_that_has_the_requested_tables() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keep_within_warns_that_m_means_minutes() {
-    let scene = BackupFixture::new().await;
-    let older = scene.back_up_on(1, &scene.source, &[]).await;
-    scene.back_up_on(2, &scene.source, &[]).await;
+    let fixture = BackupFixture::new().await;
+    let older = fixture.back_up_on(1, &fixture.source, &[]).await;
+    fixture.back_up_on(2, &fixture.source, &[]).await;
     for (within, warns) in [
         ("6m", true),
         ("1y6m", true),
@@ -76,14 +86,19 @@ async fn keep_within_warns_that_m_means_minutes() {
         let prune = [
             "backup",
             "prune",
-            &scene.archive,
+            &fixture.archive,
             "-n",
             "--keep-within",
             within,
         ];
-        let pruned = scene.sterna(&prune).ok().await;
+        let pruned = fixture.sterna(&prune).ok().await;
         assert_eq!(pruned.stderr.contains("minutes"), warns, "{pruned}");
     }
-    assert!(scene.prune(&["--keep-within", "6months"]).await.is_empty());
-    assert_eq!(scene.prune(&["--keep-within", "6m"]).await, [older]);
+    assert!(
+        fixture
+            .prune(&["--keep-within", "6months"])
+            .await
+            .is_empty()
+    );
+    assert_eq!(fixture.prune(&["--keep-within", "6m"]).await, [older]);
 }

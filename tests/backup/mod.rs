@@ -61,11 +61,11 @@ impl BackupFixture {
     /// Makes a backup of `source` and renames it to `day` of January 2020, which fixes the order of names.
     async fn back_up_on(&self, day: u32, source: &str, options: &[&str]) -> String {
         let create = self.sterna_json(&["backup", "create", source, &self.archive]);
-        let made = create.args(options).ok().await.json();
-        let made = made["report"]["backup"].as_str().expect("a name");
+        let created = create.args(options).ok().await.json();
+        let created = created["report"]["backup"].as_str().expect("a name");
         let name = format!("2020-01-{day:02}T000000Z-00000001");
         let archive = self.dir.path().join("archive");
-        std::fs::rename(archive.join(made), archive.join(&name)).expect("renamed");
+        std::fs::rename(archive.join(created), archive.join(&name)).expect("renamed");
         name
     }
 
@@ -86,11 +86,13 @@ impl BackupFixture {
 
     /// Creates a backup and returns its name.
     async fn back_up(&self) -> String {
-        let made = self
+        let created = self
             .sterna_json(&["backup", "create", &self.source, &self.archive])
             .ok()
             .await;
-        let name = made.json()["report"]["backup"].as_str().map(str::to_owned);
+        let name = created.json()["report"]["backup"]
+            .as_str()
+            .map(str::to_owned);
         name.expect("the report names the backup")
     }
 }

@@ -30,8 +30,9 @@ async fn check_backup_after_ddl(kind: Kind, point: &str, statement: &str) {
     source.exec(&[statement]).await;
     hold.release();
     let lost = first.finish(secs(150)).await;
-    let is_told = lost.stderr.contains("begins a new backup") && !lost.stderr.contains("reload");
-    assert!(lost.code == 1 && is_told, "{lost}");
+    let is_reported =
+        lost.stderr.contains("begins a new backup") && !lost.stderr.contains("reload");
+    assert!(lost.code == 1 && is_reported, "{lost}");
     backup().ok().await;
     lab.copy(&archive, &target, &[]).await;
     row_diff::assert_same(&source, &target, &[]).await;
@@ -53,40 +54,43 @@ async fn rerun_creates_a_new_backup_after_ddl() {
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_restarts_if_its_partial_files_were_removed() {
     for point in ["worker-before-begin", "verify-midway"] {
-        let (scene, hold) = (BackupFixture::new().await, FaultHold::new());
-        let first = scene.sterna_json(&["backup", "create", &scene.source, &scene.archive]);
+        let (fixture, hold) = (BackupFixture::new().await, FaultHold::new());
+        let first = fixture.sterna_json(&["backup", "create", &fixture.source, &fixture.archive]);
         let first = first.env("STERNA_LOG", "warn");
         let mut first = first.env("STERNA_FAULT", &hold.at_each(point)).spawn();
         first.wait_output("fault point stalls", secs(60)).await;
         first.kill().await;
-        for begun in std::fs::read_dir(scene.dir.file("archive")).expect("the archive exists") {
-            std::fs::remove_dir_all(begun.expect("listed").path()).expect("removed");
+        for partial in std::fs::read_dir(fixture.dir.file("archive")).expect("the archive exists") {
+            std::fs::remove_dir_all(partial.expect("listed").path()).expect("removed");
         }
-        scene.back_up().await;
-        let same = ["verify", &scene.source, &scene.archive];
-        scene.sterna(&same).ok().await;
+        fixture.back_up().await;
+        let same = ["verify", &fixture.source, &fixture.archive];
+        fixture.sterna(&same).ok().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_restarts_if_its_backup_was_removed() {
-    let (scene, hold) = (BackupFixture::new().await, FaultHold::new());
-    let old = scene.back_up().await;
-    let target = format!("sqlite:{}", scene.dir.file("copy.db"));
-    let words = ["restore", &scene.archive, &target];
-    let restore = || scene.sterna_json(&words);
+    let (fixture, hold) = (BackupFixture::new().await, FaultHold::new());
+    let old = fixture.back_up().await;
+    let target = format!("sqlite:{}", fixture.dir.file("copy.db"));
+    let words = ["restore", &fixture.archive, &target];
+    let restore = || fixture.sterna_json(&words);
     let (first, held) = (restore().env("STERNA_LOG", "warn"), "worker-before-begin");
     let mut first = first.env("STERNA_FAULT", &hold.at_each(held)).spawn();
     first.wait_output("fault point stalls", secs(60)).await;
     first.kill().await;
-    scene.back_up().await;
-    std::fs::remove_dir_all(scene.dir.file(&format!("archive/{old}"))).expect("removed");
+    fixture.back_up().await;
+    std::fs::remove_dir_all(fixture.dir.file(&format!("archive/{old}"))).expect("removed");
     let lost = restore().run().await;
-    let is_told = lost.stderr.contains("ST5003")
+    let is_reported = lost.stderr.contains("ST5003")
         && lost
             .stderr
             .contains("restarts from a backup that still exists");
-    assert!(is_told, "{lost}");
+    assert!(is_reported, "{lost}");
     restore().args(&["--target-mode", "recreate"]).ok().await;
-    scene.sterna(&["verify", &scene.source, &target]).ok().await;
+    fixture
+        .sterna(&["verify", &fixture.source, &target])
+        .ok()
+        .await;
 }

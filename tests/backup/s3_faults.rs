@@ -10,30 +10,30 @@ use super::BackupFixture;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn s3_backup_and_restore_survive_network_faults() {
-    let mut scene = BackupFixture::new().await;
-    let Some(server) = S3::start(&scene.dir.path().join("s3")) else {
+    let mut fixture = BackupFixture::new().await;
+    let Some(server) = S3::start(&fixture.dir.path().join("s3")) else {
         return;
     };
-    let line = Proxy::to(server.port).await;
-    scene.archive = S3::url(line.port, "shop");
+    let proxy = Proxy::to(server.port).await;
+    fixture.archive = S3::url(proxy.port, "shop");
     let busy = b"HTTP/1.1 503 Slow Down\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
-    line.arm_fault(b".parquet", ProxyFault::LoseAnswer);
-    line.arm_fault(b".parquet", ProxyFault::Answer(busy));
+    proxy.arm_fault(b".parquet", ProxyFault::LoseAnswer);
+    proxy.arm_fault(b".parquet", ProxyFault::Answer(busy));
     // Matches the last bytes of a Parquet file.
-    line.arm_fault(b"PAR1", ProxyFault::LoseRequest);
+    proxy.arm_fault(b"PAR1", ProxyFault::LoseRequest);
     // Matches the manifest.
-    line.arm_fault(b"\"kind\": \"full\"", ProxyFault::LoseAnswer);
-    line.delay(Duration::from_millis(5));
-    scene.back_up().await;
-    assert_eq!(line.triggered(), 4);
-    line.arm_fault(b".parquet", ProxyFault::LoseAnswer);
-    let copy = format!("sqlite:{}", scene.dir.file("copy.db"));
-    scene
-        .sterna_json(&["restore", &scene.archive, &copy])
+    proxy.arm_fault(b"\"kind\": \"full\"", ProxyFault::LoseAnswer);
+    proxy.delay(Duration::from_millis(5));
+    fixture.back_up().await;
+    assert_eq!(proxy.triggered(), 4);
+    proxy.arm_fault(b".parquet", ProxyFault::LoseAnswer);
+    let copy = format!("sqlite:{}", fixture.dir.file("copy.db"));
+    fixture
+        .sterna_json(&["restore", &fixture.archive, &copy])
         .ok()
         .await;
-    assert_eq!(line.triggered(), 5);
-    assert_equal(&scene.source, &copy).await;
-    let check = ["backup", "check", &scene.archive, "--read-data", "100%"];
-    scene.sterna(&check).ok().await;
+    assert_eq!(proxy.triggered(), 5);
+    assert_equal(&fixture.source, &copy).await;
+    let check = ["backup", "check", &fixture.archive, "--read-data", "100%"];
+    fixture.sterna(&check).ok().await;
 }

@@ -12,22 +12,22 @@ const ROWS: &str =
 const RULES: &str = "[[table]]\nname = 'people'\nrename = 'adults'\nfilter = 'n > 1'\n\
     [[table.column]]\nname = 'n'\ncast = 'bigint'\n[[table.column]]\nname = 'twice'\nrename = 'doubled'\n";
 
-fn archive_endpoint(lab: &TestEnv, of: &Database, name: &str) -> Database {
+fn archive_endpoint(lab: &TestEnv, source: &Database, name: &str) -> Database {
     Database {
         url: format!("file://{}", lab.dir.file(name)),
-        ..of.clone()
+        ..source.clone()
     }
 }
 
 fn clone_with_rules(lab: &TestEnv, rules: &str, from: &Database, to: &Database) -> Sterna {
     let file = lab.dir.file("job.toml");
-    let ends = format!(
+    let urls = format!(
         "[source]\nurl = '{}'\n[target]\nurl = '{}'",
         from.url, to.url
     );
     std::fs::write(
         &file,
-        format!("version = 1\nname = 'ruled'\n{ends}\n{rules}"),
+        format!("version = 1\nname = 'ruled'\n{urls}\n{rules}"),
     )
     .expect("writable");
     Sterna::new(
@@ -58,8 +58,9 @@ async fn check_matches_direct_copy(kind: Kind) {
         clone_with_rules(&lab, rules, archive, &restored).ok().await;
         assert_same(&copy, &restored, &[]).await;
         restored.exec(&["UPDATE adults SET n = 100000"]).await;
-        let made = "SELECT count(*) = 1 AND min(doubled) = 200000 AND min(low) = 'b@x' FROM adults";
-        assert_eq!(restored.query_bool(made).await, Ok(true));
+        let query =
+            "SELECT count(*) = 1 AND min(doubled) = 200000 AND min(low) = 'b@x' FROM adults";
+        assert_eq!(restored.query_bool(query).await, Ok(true));
     }
 
     let never = archive_endpoint(&lab, &live, "never");
@@ -104,8 +105,8 @@ async fn prefix_key_survives_a_column_rename() {
         clone_with_rules(&lab, rules, source, &copy).ok().await;
         copy.exec(&["INSERT IGNORE INTO t VALUES ('abce'), ('abd')"])
             .await;
-        let kept = "SELECT group_concat(word ORDER BY word) = 'abcd,abd' FROM t";
-        assert_eq!(copy.query_bool(kept).await, Ok(true));
+        let query = "SELECT group_concat(word ORDER BY word) = 'abcd,abd' FROM t";
+        assert_eq!(copy.query_bool(query).await, Ok(true));
     }
 }
 
@@ -136,15 +137,15 @@ async fn mixed_storage_classes_are_converted_when_accepted() {
     live.exec(&["CREATE TABLE t (k INTEGER PRIMARY KEY DESC, n INT); INSERT INTO t VALUES (1, 1), ('7th', '2nd')",
         "CREATE TABLE u (n INT); INSERT INTO u VALUES (1), ('3rd')"])
         .await;
-    let kept = archive_endpoint(&lab, &live, "kept");
-    lab.clone(&live, &kept, &[]).ok().await;
+    let archive = archive_endpoint(&lab, &live, "kept");
+    lab.clone(&live, &archive, &[]).ok().await;
     let accepted = [
         "storage-class:t.k",
         "storage-class:t.n",
         "storage-class:u.n",
     ];
     let accepted = accepted.map(|loss| ["--accept", loss]).concat();
-    for source in [&live, &kept] {
+    for source in [&live, &archive] {
         for kind in [Kind::Sqlite, Kind::Postgres] {
             let copy = lab.database(kind, "strays_copy").await;
             let clone = lab.clone(source, &copy, &["--cast", "int=bigint"]);
@@ -177,11 +178,11 @@ async fn cross_engine_copy_rejects_column_generated_from_masked_one() {
         if is_chained {
             live.exec(&[again]).await;
         }
-        let kept = archive_endpoint(&lab, &live, &format!("{from:?}"));
-        lab.clone(&live, &kept, &[]).ok().await;
+        let archive = archive_endpoint(&lab, &live, &format!("{from:?}"));
+        lab.clone(&live, &archive, &[]).ok().await;
         let copy = lab.database(to, "masked_copy").await;
         let mut rules = format!("[[table]]\nname = 'post'\n{}", column("text", redact));
-        for source in [&live, &kept] {
+        for source in [&live, &archive] {
             let found = clone_with_rules(&lab, &rules, source, &copy).run().await;
             assert_refused(&found, "post.low: is generated from the masked column text");
             assert_eq!(found.stderr.contains("post.up:"), is_chained, "{found}");

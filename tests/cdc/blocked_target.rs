@@ -21,59 +21,59 @@ fn lag_exceeds(status: &Value, ms: u64) -> bool {
 /// Locks the fence, which every commit needs, and checks that the status names the blocking
 /// session.
 async fn check_blocker_reported(engine: Engine) {
-    let Some(mut living) = CdcSetup::new(engine, engine).start_caught_up().await else {
+    let Some(mut fixture) = CdcSetup::new(engine, engine).start_caught_up().await else {
         return;
     };
-    let mut holder = HeldSession::connect(&living.target).await;
-    let fence = metadata_table(&living.target, "fence");
+    let mut holder = HeldSession::connect(&fixture.target).await;
+    let fence = metadata_table(&fixture.target, "fence");
     let lock = format!("SELECT n FROM {fence} FOR UPDATE");
     for statement in ["BEGIN", lock.as_str()] {
         holder.run(statement).await.expect("the lock is granted");
     }
     let named = |status: &Value| {
-        let who = status["waits_for"].as_str().unwrap_or_default();
-        who.contains("session ")
+        let blocker = status["waits_for"].as_str().unwrap_or_default();
+        blocker.contains("session ")
     };
-    let told = |status: &Value| named(status) && lag_exceeds(status, 3_000);
-    let status = living
-        .until("the blocking session in the status", told)
+    let is_reported = |status: &Value| named(status) && lag_exceeds(status, 3_000);
+    let status = fixture
+        .until("the blocking session in the status", is_reported)
         .await;
     assert_eq!(status["follow"]["in_sync"], false, "{status:#}");
     holder.run("ROLLBACK").await.expect("the lock is released");
     holder.close().await;
-    living.drain_and_compare().await;
-    living
+    fixture.drain_and_compare().await;
+    fixture
         .until("the end of the lock wait", |status| !named(status))
         .await;
-    living.complete().await;
+    fixture.complete().await;
 }
 
 /// A managed server is read-only while it is out of space or failing over.
 #[tokio::test(flavor = "multi_thread")]
 async fn cdc_waits_for_a_temporarily_read_only_target() {
     let engine = Engine::PostgresPrepared;
-    let living = CdcSetup::new(engine, engine).start_caught_up().await;
-    let mut living = living.expect("PostgreSQL is always available");
-    let database = living.target.name.clone();
-    let alter = |how: &str| format!("ALTER DATABASE \"{database}\" {how}");
-    let ends = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = \
+    let fixture = CdcSetup::new(engine, engine).start_caught_up().await;
+    let mut fixture = fixture.expect("PostgreSQL is always available");
+    let database = fixture.target.name.clone();
+    let alter = |clause: &str| format!("ALTER DATABASE \"{database}\" {clause}");
+    let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = \
                 'sterna' AND datname = current_database()";
     let read_only = alter("SET default_transaction_read_only = on");
-    living.target.exec(&[read_only.as_str(), ends]).await;
+    fixture.target.exec(&[read_only.as_str(), terminate]).await;
     let refused = |status: &Value| {
         let why = status["limited_by"].as_str().unwrap_or_default();
         why.contains("read-only") && lag_exceeds(status, 1_000)
     };
-    living
+    fixture
         .until("the read-only error in the status", refused)
         .await;
-    let mend = alter("RESET default_transaction_read_only");
-    living
+    let fix = alter("RESET default_transaction_read_only");
+    fixture
         .target
-        .exec(&["SET default_transaction_read_only = off", &mend])
+        .exec(&["SET default_transaction_read_only = off", &fix])
         .await;
-    living.drain_and_compare().await;
-    living.complete().await;
+    fixture.drain_and_compare().await;
+    fixture.complete().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,10 +13,10 @@ use crate::faults::fixture::server_pool::Engine;
 /// Exit status after SIGINT.
 const EXIT_INTERRUPTED: i32 = 130;
 
-fn command(living: &CdcFixture, verb: &str, state: &str) -> Sterna {
-    let dir = &living.cluster.dir;
-    let ends = [living.source.url.as_str(), living.target.url.as_str()];
-    Sterna::new(dir.path(), &[verb, ends[0], ends[1]]).args(&[
+fn command(fixture: &CdcFixture, verb: &str, state: &str) -> Sterna {
+    let dir = &fixture.cluster.dir;
+    let urls = [fixture.source.url.as_str(), fixture.target.url.as_str()];
+    Sterna::new(dir.path(), &[verb, urls[0], urls[1]]).args(&[
         "--state-dir",
         &dir.file(state),
         "--progress",
@@ -25,12 +25,12 @@ fn command(living: &CdcFixture, verb: &str, state: &str) -> Sterna {
 }
 
 async fn check_interrupt_and_resume(engine: Engine) {
-    let Some(living) = CdcSetup::new(engine, engine).build().await else {
+    let Some(fixture) = CdcSetup::new(engine, engine).build().await else {
         return;
     };
-    let workload = Workload::start(&living.source, WorkloadOptions::new(4)).await;
+    let workload = Workload::start(&fixture.source, WorkloadOptions::new(4)).await;
     let live = |name| {
-        command(&living, "clone", "live")
+        command(&fixture, "clone", "live")
             .args(&["--follow", "--partition-size", "128KiB"])
             .named(name)
     };
@@ -38,7 +38,7 @@ async fn check_interrupt_and_resume(engine: Engine) {
     first
         .wait_output("in sync", super::fixture::WAIT_TIMEOUT)
         .await;
-    let auditor = Auditor::start(&living.target);
+    let auditor = Auditor::start(&fixture.target);
     workload.wait_commits(60).await;
     first.signal("INT");
     let stopped = first.finish(short_wait()).await;
@@ -55,10 +55,10 @@ async fn check_interrupt_and_resume(engine: Engine) {
     let ended = live("third").args(&["--complete", "-o", "json"]).ok().await;
     let report: Value = ended.json();
     assert_eq!(report["verified"], true, "{report:#}");
-    wait_replicated(&living.target, &acknowledged, short_wait()).await;
+    wait_replicated(&fixture.target, &acknowledged, short_wait()).await;
     auditor.assert_clean(5).await;
-    row_diff::assert_same(&living.source, &living.target, &[]).await;
-    living.discard().await;
+    row_diff::assert_same(&fixture.source, &fixture.target, &[]).await;
+    fixture.discard().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -79,24 +79,24 @@ async fn resumes_after_interruption_on_sqlite() {
 /// A point-in-time copy is brought up to date later by applying the changes since its position.
 #[tokio::test(flavor = "multi_thread")]
 async fn follow_starts_from_a_given_position() {
-    let set = CdcSetup::new(Engine::Mariadb, Engine::Mariadb);
-    let living = set.build().await.expect("MariaDB is always available");
-    let workload = Workload::start(&living.source, WorkloadOptions::new(5)).await;
+    let setup = CdcSetup::new(Engine::Mariadb, Engine::Mariadb);
+    let fixture = setup.build().await.expect("MariaDB is always available");
+    let workload = Workload::start(&fixture.source, WorkloadOptions::new(5)).await;
     workload.wait_commits(40).await;
-    let copy = command(&living, "clone", "copy").args(&["-o", "json"]);
+    let copy = command(&fixture, "clone", "copy").args(&["-o", "json"]);
     let copied = copy.ok().await.json();
     let position = copied["report"]["position"]
         .as_str()
         .expect("a position")
         .to_owned();
-    assert_consistent(&living.target).await;
+    assert_consistent(&fixture.target).await;
     workload.wait_commits(80).await;
     let (acknowledged, _) = workload.stop().await;
-    let rest = command(&living, "follow", "rest");
+    let rest = command(&fixture, "follow", "rest");
     rest.args(&["--from", &position, "--follow", "--complete"])
         .ok()
         .await;
-    wait_replicated(&living.target, &acknowledged, short_wait()).await;
-    row_diff::assert_same(&living.source, &living.target, &[]).await;
-    living.discard().await;
+    wait_replicated(&fixture.target, &acknowledged, short_wait()).await;
+    row_diff::assert_same(&fixture.source, &fixture.target, &[]).await;
+    fixture.discard().await;
 }

@@ -12,20 +12,20 @@ fn cdc_transaction_count() -> u64 {
 }
 
 async fn check_replication(from: Engine, to: Engine) {
-    let Some(mut living) = CdcSetup::new(from, to).start_caught_up().await else {
+    let Some(mut fixture) = CdcSetup::new(from, to).start_caught_up().await else {
         return;
     };
-    living.run_workload(cdc_transaction_count()).await;
-    run_large_transaction(&living).await;
-    living.run_workload(50).await;
-    let (seen, tally) = living.drain_and_compare().await;
+    fixture.run_workload(cdc_transaction_count()).await;
+    run_large_transaction(&fixture).await;
+    fixture.run_workload(50).await;
+    let (seen, tally) = fixture.drain_and_compare().await;
     println!("{} to {}: {seen}; {:?}", from.name(), to.name(), tally.done);
-    living.complete().await;
+    fixture.complete().await;
 }
 
 /// Runs a transaction that is larger than one apply batch.
-async fn run_large_transaction(living: &CdcFixture) {
-    living.workload().run_big_transaction().await;
+async fn run_large_transaction(fixture: &CdcFixture) {
+    fixture.workload().run_big_transaction().await;
 }
 
 pairs! {

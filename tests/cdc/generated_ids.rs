@@ -27,25 +27,25 @@ async fn next_generated_id(database: &Database) -> Vec<String> {
 }
 
 async fn check_ids_continue(from: Engine, to: Engine) {
-    let living = CdcSetup::new(from, to)
+    let fixture = CdcSetup::new(from, to)
         .setup_sql(bill_table)
         .start_idle()
         .await;
-    let Some(living) = living else { return };
+    let Some(fixture) = fixture else { return };
     let insert = "INSERT INTO bill (n) VALUES (1), (2), (3), (4), (5), (6), (7)";
     let delete = "DELETE FROM bill WHERE n > 4";
-    living.source.exec(&[insert, delete]).await;
-    living.cluster.sterna(&["complete", "-j", JOB]).ok().await;
-    living
+    fixture.source.exec(&[insert, delete]).await;
+    fixture.cluster.sterna(&["complete", "-j", JOB]).ok().await;
+    fixture
         .cluster
         .wait_completed(JOB, WAIT_TIMEOUT)
         .await
         .expect_ok();
     assert_eq!(
-        next_generated_id(&living.target).await,
-        next_generated_id(&living.source).await
+        next_generated_id(&fixture.target).await,
+        next_generated_id(&fixture.source).await
     );
-    living.discard().await;
+    fixture.discard().await;
 }
 
 pairs! {

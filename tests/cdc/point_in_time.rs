@@ -15,13 +15,13 @@ use crate::faults::fixture::server_pool::Engine;
 
 /// Builds the clone command. For SQLite, point-in-time mode must be requested, because it creates
 /// triggers in the source.
-fn command(living: &CdcFixture, state: &str) -> Sterna {
-    let dir = &living.cluster.dir;
-    let (source, target) = (&living.source.url, &living.target.url);
-    let sterna = match living.from {
+fn command(fixture: &CdcFixture, state: &str) -> Sterna {
+    let dir = &fixture.cluster.dir;
+    let (source, target) = (&fixture.source.url, &fixture.target.url);
+    let sterna = match fixture.from {
         Engine::Sqlite => {
             let more = "[follow]\nmode = \"point-in-time\"";
-            let file = living.cluster.job_file(state, source, target, more);
+            let file = fixture.cluster.job_file(state, source, target, more);
             Sterna::new(dir.path(), &["clone", "-f", &file])
         }
         _ => Sterna::new(dir.path(), &["clone", source, target]),
@@ -33,14 +33,14 @@ fn command(living: &CdcFixture, state: &str) -> Sterna {
 
 /// Checks a copy that starts and ends while the workload runs.
 async fn check_copy_under_writes(from: Engine, to: Engine) {
-    let Some(living) = CdcSetup::new(from, to).build().await else {
+    let Some(fixture) = CdcSetup::new(from, to).build().await else {
         return;
     };
-    let (source, target) = (living.source.clone(), living.target.clone());
+    let (source, target) = (fixture.source.clone(), fixture.target.clone());
     let workload = Workload::start(&source, WorkloadOptions::new(2)).await;
     workload.wait_commits(40).await;
     let before = workload.acknowledged();
-    let finished = command(&living, "moment").ok().await;
+    let finished = command(&fixture, "moment").ok().await;
     let (after, _) = workload.stop().await;
     let seen = assert_consistent(&target).await;
     assert_between(&seen, &before, &after);
@@ -55,27 +55,30 @@ async fn check_copy_under_writes(from: Engine, to: Engine) {
         to.name(),
         seen = seen.last.len()
     );
-    living.discard().await;
+    fixture.discard().await;
 }
 
 /// Asserts that each session's last transaction on the target lies between its last commits before
 /// and after the copy.
 fn assert_between(seen: &AuditSample, before: &[u64], after: &[u64]) {
     for (session, (before, after)) in (0..).zip(before.iter().zip(after)) {
-        let there = seen.last.get(&session).copied().unwrap_or_default();
-        let there = u64::try_from(there).expect("from 1");
-        let whole = before <= &there && &there <= after;
-        assert!(whole, "session {session}: {there} of {before} to {after}");
+        let applied = seen.last.get(&session).copied().unwrap_or_default();
+        let applied = u64::try_from(applied).expect("from 1");
+        let in_range = before <= &applied && &applied <= after;
+        assert!(
+            in_range,
+            "session {session}: {applied} of {before} to {after}"
+        );
     }
 }
 
 /// Checks that a backup taken while the workload runs restores to a consistent state.
 async fn check_backup_under_writes(from: Engine, to: Engine) {
-    let Some(living) = CdcSetup::new(from, to).build().await else {
+    let Some(fixture) = CdcSetup::new(from, to).build().await else {
         return;
     };
-    let (source, target) = (living.source.clone(), living.target.clone());
-    let dir = &living.cluster.dir;
+    let (source, target) = (fixture.source.clone(), fixture.target.clone());
+    let dir = &fixture.cluster.dir;
     let archive = format!("file://{}", dir.file("archive"));
     let copy = |verb: &[&str], state: &str| {
         let state = dir.file(state);
@@ -87,26 +90,26 @@ async fn check_backup_under_writes(from: Engine, to: Engine) {
     let workload = Workload::start(&source, WorkloadOptions::new(4)).await;
     workload.wait_commits(40).await;
     let before = workload.acknowledged();
-    let made = copy(&["backup", "create", &source.url, &archive], "there")
+    let backup = copy(&["backup", "create", &source.url, &archive], "there")
         .ok()
         .await;
     let (after, _) = workload.stop().await;
-    let report = made.json();
+    let report = backup.json();
     assert!(report["report"]["position"].is_string(), "{report:#}");
     copy(&["restore", &archive, &target.url], "back").ok().await;
     assert_between(&assert_consistent(&target).await, &before, &after);
-    living.discard().await;
+    fixture.discard().await;
 }
 
 /// Checks that the target has the source's final state if the workload stops during the copy.
 async fn check_source_becoming_idle(from: Engine, to: Engine) {
-    let Some(living) = CdcSetup::new(from, to).build().await else {
+    let Some(fixture) = CdcSetup::new(from, to).build().await else {
         return;
     };
-    let (source, target) = (living.source.clone(), living.target.clone());
+    let (source, target) = (fixture.source.clone(), fixture.target.clone());
     let workload = Workload::start(&source, WorkloadOptions::new(3)).await;
     workload.wait_commits(20).await;
-    let clone = command(&living, "asleep").env("STERNA_LOG", "warn");
+    let clone = command(&fixture, "asleep").env("STERNA_LOG", "warn");
     let hold = FaultHold::new();
     let clone = clone.env("STERNA_FAULT", &(hold.at("worker-before-prepare") + "@3"));
     let clone = clone.named("asleep").spawn();
@@ -122,7 +125,7 @@ async fn check_source_becoming_idle(from: Engine, to: Engine) {
     clone.finish(Duration::from_secs(240)).await.expect_ok();
     assert_consistent(&target).await;
     row_diff::assert_same(&source, &target, &[]).await;
-    living.discard().await;
+    fixture.discard().await;
 }
 
 pairs! {

@@ -78,9 +78,9 @@ async fn all_unsupported_tables_are_reported_at_once() {
         source.exec(tables).await;
         let follow = || lab.follow(&source, &target, &["--complete"]);
         let refused = follow().run().await;
-        let way = { refused.stderr.lines() }
+        let remedy = { refused.stderr.lines() }
             .find_map(|line| line.split_once("exclude them from the job: "));
-        let (_, options) = way.unwrap_or_else(|| panic!("{refused}"));
+        let (_, options) = remedy.unwrap_or_else(|| panic!("{refused}"));
         let options: Vec<&str> = options.split(' ').collect();
         assert_eq!(options.len(), 6, "{refused}");
         follow().args(&options).ok().await;
@@ -113,13 +113,13 @@ async fn table_that_cannot_be_reloaded_can_be_excluded() {
 #[tokio::test(flavor = "multi_thread")]
 async fn adding_or_dropping_a_cascading_key_causes_a_reload() {
     let job = StoppedJob::new(Kind::Mariadb, &[]).await;
-    let comes = [
+    let add_key = [
         "ALTER TABLE t ADD CONSTRAINT k FOREIGN KEY (v) REFERENCES other (id) ON DELETE CASCADE",
         "INSERT INTO other VALUES (2), (3)",
         "INSERT INTO t VALUES (2, 2), (3, 3)",
         "DELETE FROM other WHERE id = 1",
     ];
-    job.source.exec(&comes).await;
+    job.source.exec(&add_key).await;
     let (source, target) = (&job.source, &job.target);
     // Omit --complete, because CDC must continue afterwards.
     let stopped = job.lab.follow(source, target, &[]).run().await;
@@ -132,12 +132,12 @@ async fn adding_or_dropping_a_cascading_key_causes_a_reload() {
     job.lab
         .follow_until_synced(source, target, &["--reload", "t"])
         .await;
-    let goes = [
+    let drop_key = [
         "DELETE FROM other WHERE id = 2",
         "ALTER TABLE t DROP FOREIGN KEY k",
         "DELETE FROM other WHERE id = 3",
     ];
-    source.exec(&goes).await;
+    source.exec(&drop_key).await;
     job.assert_completes_equal(&APPLY_DRIFT_ARGS).await;
 }
 
@@ -151,9 +151,9 @@ async fn resumed_job_reports_a_pending_completion() {
         .follow(&job.source, &job.target, &APPLY_DRIFT_ARGS)
         .ok()
         .await;
-    let said = |words| ended.stderr.contains(words);
-    assert!(said("as requested by a previous run"), "{ended}");
-    assert!(!said("no worker"), "{ended}");
+    let reports = |words| ended.stderr.contains(words);
+    assert!(reports("as requested by a previous run"), "{ended}");
+    assert!(!reports("no worker"), "{ended}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -214,10 +214,10 @@ async fn new_keyless_table_requires_a_replica_identity() {
 async fn failed_reload_is_retried_on_resume() {
     let job = StoppedJob::new(Kind::Postgres, &[]).await;
     job.source.exec(&["CREATE TABLE w (v int)"]).await;
-    let mend = "ALTER TABLE public.w REPLICA IDENTITY FULL";
+    let fix = "ALTER TABLE public.w REPLICA IDENTITY FULL";
     job.assert_stops(&[], &["--reload 'w'"]).await;
-    job.assert_stops(&["--reload", "w"], &[mend]).await;
-    job.source.exec(&[mend]).await;
+    job.assert_stops(&["--reload", "w"], &[fix]).await;
+    job.source.exec(&[fix]).await;
     job.assert_completes_equal(&[]).await;
 }
 
@@ -433,8 +433,8 @@ async fn reload_does_not_drop_target_only_objects() {
     job.source.exec(&[rewritten]).await;
     job.assert_stops(&APPLY_DRIFT_ARGS, &["other objects depend"])
         .await;
-    let kept = "SELECT (was).v = 1 FROM own.history";
-    assert_eq!(job.target.query_bool(kept).await, Ok(true));
+    let query = "SELECT (was).v = 1 FROM own.history";
+    assert_eq!(job.target.query_bool(query).await, Ok(true));
     job.target.exec(&["DROP SCHEMA own CASCADE"]).await;
     job.assert_completes_equal(&APPLY_DRIFT_ARGS).await;
 }

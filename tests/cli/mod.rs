@@ -16,10 +16,10 @@ async fn demo_survives_killed_processes_and_verifies() {
     let running = Sterna::new(dir.path(), &["demo", "--rows", "150000"]).spawn();
     let finished = running.finish(secs(180)).await;
     finished.expect_ok();
-    let said = format!("{}{}", finished.stdout, finished.stderr).to_lowercase();
+    let output = format!("{}{}", finished.stdout, finished.stderr).to_lowercase();
     for word in ["kill -9 w", "leader", "retried", "source = target"] {
         assert!(
-            said.contains(word),
+            output.contains(word),
             "the demo output lacks {word:?}: {finished}"
         );
     }
@@ -113,8 +113,8 @@ async fn help_is_written_to_stdout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn verify_refuses_bad_input_before_it_reads() {
     let dir = TestDir::new();
-    let ends = ["sqlite:no-such.db", "sqlite:nor-this.db"];
-    for (words, said) in [
+    let urls = ["sqlite:no-such.db", "sqlite:nor-this.db"];
+    for (options, expected) in [
         (vec!["--sample", "0%"], "between 0.1% and 100%"),
         (vec!["--sample", "half"], "between 0.1% and 100%"),
         (vec!["--rate", "fast"], "rows per second"),
@@ -128,27 +128,27 @@ async fn verify_refuses_bad_input_before_it_reads() {
         (vec!["--plan", "no/such/folder/plan.json"], "plan.json"),
         (vec!["--html", "."], "is not a regular file"),
     ] {
-        let mut line = vec!["verify", ends[0], ends[1]];
-        line.extend(&words);
+        let mut line = vec!["verify", urls[0], urls[1]];
+        line.extend(&options);
         let refused = Sterna::new(dir.path(), &line).run().await;
-        assert_eq!(refused.code, 2, "{words:?}: {refused}");
-        assert!(refused.stderr.contains(said), "{words:?}: {refused}");
+        assert_eq!(refused.code, 2, "{options:?}: {refused}");
+        assert!(refused.stderr.contains(expected), "{options:?}: {refused}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn check_verify_and_repair_have_usage_help() {
     let dir = TestDir::new();
-    for (command, said) in [
+    for (command, expected) in [
         ("check", "sterna check mysql://"),
         ("verify", "10 if there are differences"),
         ("repair", "--dry-run"),
     ] {
         let help = Sterna::new(dir.path(), &["help", command]).ok().await;
-        assert!(help.stdout.contains(said), "{help}");
+        assert!(help.stdout.contains(expected), "{help}");
     }
     // Nothing listens on port 1.
-    let nobody = ["-C", "127.0.0.1:1", "verify", "-j", "shop"];
-    let refused = Sterna::new(dir.path(), &nobody).run().await;
+    let args = ["-C", "127.0.0.1:1", "verify", "-j", "shop"];
+    let refused = Sterna::new(dir.path(), &args).run().await;
     assert_eq!(refused.code, 5, "{refused}");
 }

@@ -54,12 +54,12 @@ async fn rerun_reloads_the_table_that_stopped_the_job() {
     let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "src").await;
     let target = lab.database(Kind::Mariadb, "tgt").await;
-    let made = [
+    let setup = [
         "CREATE TABLE item (id INT PRIMARY KEY, n INT)",
         "INSERT INTO item VALUES (1, 1)",
         "CREATE TABLE other (id INT PRIMARY KEY)",
     ];
-    source.exec(&made).await;
+    source.exec(&setup).await;
     let again = ["--complete", "--reload", "item"];
     let nothing = lab.follow(&source, &target, &again).run().await;
     assert_eq!(nothing.code, 2, "there is no job to resume: {nothing}");
@@ -84,13 +84,13 @@ async fn an_unchanged_file_changes_nothing() {
     let sql = |path: String, text: &'static str| async move {
         test_support::data::dataset::sqlite_exec(&path, text).await;
     };
-    let made = "CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1)";
-    sql(source.clone(), made).await;
+    let setup = "CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1)";
+    sql(source.clone(), setup).await;
     let cluster = Box::pin(Cluster::start(1, 1)).await;
-    let ends = [format!("sqlite:{source}"), format!("sqlite:{target}")];
+    let urls = [format!("sqlite:{source}"), format!("sqlite:{target}")];
     let file = |more: &str| {
         let more = format!("mode = \"recreate\"\n{more}");
-        cluster.job_file("small", &ends[0], &ends[1], &more)
+        cluster.job_file("small", &urls[0], &urls[1], &more)
     };
     let apply = |file: String, args: &'static [&'static str]| {
         let wait = ["apply", "-f", &file, "--wait-for", "Completed"];
@@ -101,11 +101,14 @@ async fn an_unchanged_file_changes_nothing() {
     let again = apply(file(""), &[]).await;
     assert!(again.stdout.contains("unchanged"), "{again}");
     // Changing only tuning settings does not restart the copy.
-    let how = apply(file("[parallel]\nmax_source_connections = 2"), &[]).await;
-    assert!(how.stdout.contains("parallel"), "{how}");
+    let updated = apply(file("[parallel]\nmax_source_connections = 2"), &[]).await;
+    assert!(updated.stdout.contains("parallel"), "{updated}");
     sql(target.clone(), "INSERT INTO t VALUES (3)").await;
-    let asked = apply(file(""), &["--again"]).await;
-    assert!(asked.stdout.contains("submitted again"), "{asked}");
+    let resubmitted = apply(file(""), &["--again"]).await;
+    assert!(
+        resubmitted.stdout.contains("submitted again"),
+        "{resubmitted}"
+    );
     // This insert succeeds only because `--again` removed the added rows.
     sql(target, "INSERT INTO t VALUES (2), (3)").await;
 }
@@ -115,14 +118,14 @@ async fn an_unchanged_file_changes_nothing() {
 async fn job_completes_when_stderr_is_closed() {
     let dir = TestDir::new();
     let source = dir.file("a.db");
-    let made = "CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1)";
-    test_support::data::dataset::sqlite_exec(&source, made).await;
+    let setup = "CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1)";
+    test_support::data::dataset::sqlite_exec(&source, setup).await;
     let (reader, unread) = std::io::pipe().expect("a pipe");
     drop(reader);
-    let ends = [source, dir.file("b.db")].map(|file| format!("sqlite:{file}"));
+    let urls = [source, dir.file("b.db")].map(|file| format!("sqlite:{file}"));
     let mut clone = tokio::process::Command::new(env!("CARGO_BIN_EXE_sterna"));
     clone.args(["clone", "-vv", "--state-dir", &dir.file("state")]);
-    clone.args(ends).stdout(Stdio::null()).stderr(unread);
+    clone.args(urls).stdout(Stdio::null()).stderr(unread);
     let ended = tokio::time::timeout(short_wait(), clone.kill_on_drop(true).status()).await;
     assert!(ended.expect("it ends").expect("the process runs").success());
 }
@@ -132,10 +135,10 @@ async fn job_completes_when_stderr_is_closed() {
 async fn deleting_target_rows_requires_confirmation() {
     let dir = TestDir::new();
     let (source, target) = (dir.file("a.db"), dir.file("b.db"));
-    let made = "CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1)";
-    test_support::data::dataset::sqlite_exec(&source, made).await;
-    let there = "CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (7), (8)";
-    test_support::data::dataset::sqlite_exec(&target, there).await;
+    let source_sql = "CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1)";
+    test_support::data::dataset::sqlite_exec(&source, source_sql).await;
+    let target_sql = "CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (7), (8)";
+    test_support::data::dataset::sqlite_exec(&target, target_sql).await;
     let typed = |answer: &str, more: &str| {
         let (bin, state) = (env!("CARGO_BIN_EXE_sterna"), dir.file("state"));
         let command = format!(
@@ -150,16 +153,16 @@ async fn deleting_target_rows_requires_confirmation() {
             .env("COMMAND", command)
             .stdin(Stdio::null());
         let output = shell.output().expect("sh runs");
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        (output.status.code(), said)
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        (output.status.code(), stdout)
     };
-    let (code, said) = typed("no", "");
-    assert!(said.contains("t  2 rows"), "{said}");
-    assert_eq!(code, Some(8), "{said}");
-    let (code, said) = typed("yes", "");
-    assert_eq!(code, Some(0), "{said}");
-    let (code, said) = typed("no", "--yes");
-    assert!(code == Some(0) && !said.contains("Continue?"), "{said}");
+    let (code, stdout) = typed("no", "");
+    assert!(stdout.contains("t  2 rows"), "{stdout}");
+    assert_eq!(code, Some(8), "{stdout}");
+    let (code, stdout) = typed("yes", "");
+    assert_eq!(code, Some(0), "{stdout}");
+    let (code, stdout) = typed("no", "--yes");
+    assert!(code == Some(0) && !stdout.contains("Continue?"), "{stdout}");
 }
 
 /// The error says that the plan is outdated, and its remedy works.
@@ -183,9 +186,9 @@ async fn table_altered_before_the_copy_is_reported() {
     source.exec(&[alter]).await;
     hold.release();
     let stopped = first.finish(short_wait()).await;
-    let named = "item was altered after the job was planned";
-    assert!(stopped.stderr.contains(named), "{stopped}");
-    let anew = ["--complete", "--target-mode", "recreate", "--yes"];
-    lab.follow(&source, &target, &anew).ok().await;
+    let expected = "item was altered after the job was planned";
+    assert!(stopped.stderr.contains(expected), "{stopped}");
+    let recreate = ["--complete", "--target-mode", "recreate", "--yes"];
+    lab.follow(&source, &target, &recreate).ok().await;
     row_diff::assert_same(&source, &target, &[]).await;
 }

@@ -274,10 +274,10 @@ async fn sigterm_of_the_leader_hands_over() {
         .expect("the process runs");
     let started = Instant::now();
     process.signal("TERM");
-    let gone = old.as_str();
+    let old_name = old.as_str();
     let this = &cluster;
     until("a new leader", secs(20), || async move {
-        this.current_leader().await.filter(|name| name != gone)
+        this.current_leader().await.filter(|name| name != old_name)
     })
     .await;
     println!("hand-over took {:?}", started.elapsed());

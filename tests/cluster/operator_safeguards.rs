@@ -23,18 +23,18 @@ async fn removing_a_peer_never_breaks_the_quorum() {
     process.expect("the process runs").kill().await;
     let unreachable = |peers: &[Value]| peers.iter().any(|peer| peer["state"] == "unreachable");
     cluster.wait_peers("the loss", unreachable).await;
-    for slip in [&healthy, &leader] {
-        let remove = ["operator", "raft", "remove-peer", slip];
+    for live_peer in [&healthy, &leader] {
+        let remove = ["operator", "raft", "remove-peer", live_peer];
         let refused = cluster.sterna(&remove).run().await;
         assert_ne!(refused.code, 0, "{refused}");
         assert!(refused.stderr.contains(&dead_name), "{refused}");
     }
     let lost = cluster.coordinators.iter().position(|c| c.name == leader);
     let leading = cluster.coordinators[lost.expect("ours")].process.as_ref();
-    let said = leading.expect("the process runs").err();
-    let told = { said.lines() }
+    let stderr = leading.expect("the process runs").err();
+    let warnings = { stderr.lines() }
         .filter(|line| line.contains("coordinator is unreachable") && line.contains(&dead_name));
-    assert!(told.count() <= 1, "{said}");
+    assert!(warnings.count() <= 1, "{stderr}");
     let remove = ["operator", "raft", "remove-peer", &dead_name];
     cluster.sterna(&remove).ok().await;
     cluster
@@ -47,9 +47,9 @@ async fn data_directory_of_another_coordinator_is_identified() {
     let mut cluster = Cluster::start(1, 0).await;
     let process = cluster.coordinators[0].process.take();
     process.expect("the process runs").kill().await;
-    let own = cluster.coordinators[0].name.clone();
+    let name = cluster.coordinators[0].name.clone();
     let listen = format!("127.0.0.1:{}", free_port());
-    let folder = cluster.dir.file(&own);
+    let folder = cluster.dir.file(&name);
     let args = [
         "coordinator",
         "--name",
@@ -61,18 +61,18 @@ async fn data_directory_of_another_coordinator_is_identified() {
     ];
     let refused = Sterna::new(cluster.dir.path(), &args).run().await;
     assert_eq!(refused.code, 7, "{refused}");
-    let said = format!("--name {own}");
-    assert!(refused.stderr.contains(&said), "{refused}");
+    let expected = format!("--name {name}");
+    assert!(refused.stderr.contains(&expected), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_logs_the_unreachable_coordinator_address() {
     let dir = TestDir::new();
-    let nobody = format!("127.0.0.1:{}", free_port());
-    let args = ["worker", "--name", "lonely", "--join", &nobody];
+    let address = format!("127.0.0.1:{}", free_port());
+    let args = ["worker", "--name", "lonely", "--join", &address];
     let worker = Sterna::new(dir.path(), &args).spawn();
-    let says = || async { worker.err().contains(&nobody).then_some(()) };
-    until("the address in the worker's log", secs(30), says).await;
+    let is_logged = || async { worker.err().contains(&address).then_some(()) };
+    until("the address in the worker's log", secs(30), is_logged).await;
 }
 
 /// The name must still be shown after the worker is lost.
@@ -87,18 +87,18 @@ async fn events_show_worker_names() {
     let (from, to) = (format!("sqlite:{source}"), format!("sqlite:{target}"));
     cluster.apply("small", &from, &to, "").await.expect_ok();
     cluster.wait_completed("small", secs(60)).await.expect_ok();
-    let named = |said: &str| said.contains("worker=blue") && !said.contains("worker=w");
+    let named = |output: &str| output.contains("worker=blue") && !output.contains("worker=w");
     let events = ["events", "-j", "small"];
-    let said = cluster.sterna(&events).ok().await;
-    assert!(named(&said.stdout), "{said}");
+    let output = cluster.sterna(&events).ok().await;
+    assert!(named(&output.stdout), "{output}");
     cluster.worker("blue").kill().await;
     let lost = || async {
         let events = cluster.sterna(&["events"]).ok().await;
         events.stdout.contains("worker_lost").then_some(())
     };
     until("the worker to be lost", secs(60), lost).await;
-    let said = cluster.sterna(&events).ok().await;
-    assert!(named(&said.stdout), "{said}");
+    let output = cluster.sterna(&events).ok().await;
+    assert!(named(&output.stdout), "{output}");
 }
 
 /// A job reads files with the permissions of the user who runs it, so other local users must not
@@ -119,8 +119,8 @@ async fn embedded_coordinator_rejects_other_local_users() {
     let clone = Sterna::new(dir.path(), &args).args(&["--state-dir", &dir.file("state")]);
     let mut clone = clone.spawn();
     clone.wait_output("in sync", secs(60)).await;
-    let said = clone.err();
-    let address = said
+    let progress = clone.err();
+    let address = progress
         .split("sterna -C ")
         .nth(1)
         .and_then(|rest| rest.split(' ').next());
@@ -135,9 +135,9 @@ async fn embedded_coordinator_rejects_other_local_users() {
     let mut other = tokio::process::Command::new(binary);
     other.args(["-C", &address, "jobs"]).current_dir("/");
     let refused = other.uid(65_534).gid(65_534).output().await.expect("run");
-    let words = String::from_utf8_lossy(&refused.stderr);
-    assert_eq!(refused.status.code(), Some(4), "{words}");
-    assert!(words.contains("user who started it"), "{words}");
+    let stderr = String::from_utf8_lossy(&refused.stderr);
+    assert_eq!(refused.status.code(), Some(4), "{stderr}");
+    assert!(stderr.contains("user who started it"), "{stderr}");
     let own = Sterna::new(dir.path(), &["-C", &address, "jobs"])
         .ok()
         .await;
@@ -196,15 +196,15 @@ async fn slot_needed_by_a_job_cannot_be_dropped() {
     let dir = TestDir::new();
     let (from, to) = (server.url("shop"), format!("sqlite:{}", dir.file("b.db")));
     let sterna = |args: &[&str]| {
-        let home = dir.file("home");
-        Sterna::new(dir.path(), args).env("XDG_STATE_HOME", &home)
+        let state_home = dir.file("home");
+        Sterna::new(dir.path(), args).env("XDG_STATE_HOME", &state_home)
     };
     let clone = || sterna(&["clone", &from, &to]).env("STERNA_LOG", "warn");
     let refused = async |why: &str| {
         let drop = ["operator", "slot", "drop", &from, &slots()];
         let refused = sterna(&drop).run().await;
-        let said = refused.code == 7 && refused.stderr.contains(why);
-        assert!(said, "{refused}");
+        let is_refused = refused.code == 7 && refused.stderr.contains(why);
+        assert!(is_refused, "{refused}");
     };
     let stalls = |hold: &FaultHold| clone().env("STERNA_FAULT", &hold.at("worker-before-commit"));
     let hold = FaultHold::new();
@@ -215,10 +215,10 @@ async fn slot_needed_by_a_job_cannot_be_dropped() {
     refused("is in use by a running job").await;
     hold.release();
     copy.finish(short_wait()).await.expect_ok();
-    let own = ["--state-dir", &dir.file("state")];
+    let state_args = ["--state-dir", &dir.file("state")];
     let hold = FaultHold::new();
     let again = stalls(&hold).args(&["--target-mode", "recreate"]);
-    let mut copy = again.args(&own).spawn();
+    let mut copy = again.args(&state_args).spawn();
     copy.wait_output("fault point stalls", short_wait()).await;
     copy.signal("INT");
     // After this message the job starts no more work, so it cannot complete.
@@ -226,6 +226,6 @@ async fn slot_needed_by_a_job_cannot_be_dropped() {
     hold.release();
     copy.finish(short_wait()).await;
     refused("/state --cancel").await;
-    clone().args(&["--cancel"]).args(&own).ok().await;
+    clone().args(&["--cancel"]).args(&state_args).ok().await;
     assert_eq!(slots(), "");
 }

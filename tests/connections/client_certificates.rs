@@ -26,13 +26,13 @@ chmod a+rx . && chmod a+r *
 
 async fn lab_with_certificates() -> TestEnv {
     let lab = TestEnv::new(&[]).await.expect("available");
-    let mut make = Command::new("sh");
-    let made = make
+    let mut shell = Command::new("sh");
+    let output = shell
         .args(["-c", CREATE_CERTIFICATES])
         .current_dir(lab.dir.path())
         .output();
-    let made = made.expect("sh runs");
-    assert!(made.status.success(), "{made:?}");
+    let output = output.expect("sh runs");
+    assert!(output.status.success(), "{output:?}");
     lab
 }
 
@@ -133,8 +133,8 @@ async fn postgres_authenticates_by_client_certificate() {
         server.sql("shop", "INSERT INTO visit VALUES (2)");
     };
     check_as_source_and_target(&lab, &shop, ["sslcert", "sslkey"], change).await;
-    let said = plan(&lab, &shop).env("PGSSLCERT", &lab.dir.file("own.crt"));
-    said.env("PGSSLKEY", &lab.dir.file("own.key")).ok().await;
+    let command = plan(&lab, &shop).env("PGSSLCERT", &lab.dir.file("own.crt"));
+    command.env("PGSSLKEY", &lab.dir.file("own.key")).ok().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -148,13 +148,13 @@ async fn mariadb_requires_a_client_certificate() {
     let options = files.map(|(option, file)| format!("--ssl-{option}={}", lab.dir.file(file)));
     let server = MariadbServer::start(&options.each_ref().map(String::as_str)).await;
     let url = server.create("shop").await;
-    let made = [
+    let setup = [
         "CREATE TABLE visit (id int PRIMARY KEY)",
         "INSERT INTO visit VALUES (1)",
         "CREATE USER known REQUIRE SUBJECT '/CN=known'",
         "GRANT ALL ON *.* TO known",
     ];
-    server.exec("shop", &made).await;
+    server.exec("shop", &setup).await;
     let shop = Database {
         kind: Kind::Mariadb,
         url: url.replace("root@", "known@"),
@@ -164,8 +164,8 @@ async fn mariadb_requires_a_client_certificate() {
     check_as_source_and_target(&lab, &shop, ["ssl-cert", "ssl-key"], change).await;
     let home = lab.dir.path().display().to_string();
     let with_file = |key: &str| {
-        let said = format!("[client]\nssl-cert={home}/own.crt\nssl_key={home}/{key}\n");
-        std::fs::write(lab.dir.file(".my.cnf"), said).expect("ours");
+        let config = format!("[client]\nssl-cert={home}/own.crt\nssl_key={home}/{key}\n");
+        std::fs::write(lab.dir.file(".my.cnf"), config).expect("ours");
     };
     with_file("own.key");
     plan(&lab, &shop).env("HOME", &home).ok().await;

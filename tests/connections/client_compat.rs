@@ -44,6 +44,6 @@ async fn urls_and_settings_of_other_clients_are_accepted() {
     let refused = Sterna::new(lab.dir.path(), &["plan", &by_address, &target.url]);
     let refused = refused.run().await;
     assert!(refused.stderr.contains("?socket="), "{refused}");
-    let came = target.query_bool("SELECT count(*) = 1 FROM t").await;
-    assert_eq!(came, Ok(true));
+    let copied = target.query_bool("SELECT count(*) = 1 FROM t").await;
+    assert_eq!(copied, Ok(true));
 }

@@ -210,11 +210,11 @@ fn assert_no_terminal_codes(finished: &CommandOutput) {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_source_table_fails_the_job_even_if_changes_are_allowed() {
     let dir = TestDir::new();
-    let made = "PRAGMA journal_mode = wal; CREATE TABLE item (id integer PRIMARY KEY); \
+    let setup = "PRAGMA journal_mode = wal; CREATE TABLE item (id integer PRIMARY KEY); \
                 INSERT INTO item VALUES (1)";
-    dataset::sqlite_exec(&dir.file("shop.db"), made).await;
-    let ends = ["shop.db", "copy.db"].map(|name| format!("sqlite:{}", dir.file(name)));
-    let copy = clone(&dir, &ends[0], &ends[1]).args(&["--allow-changing-source"]);
+    dataset::sqlite_exec(&dir.file("shop.db"), setup).await;
+    let urls = ["shop.db", "copy.db"].map(|name| format!("sqlite:{}", dir.file(name)));
+    let copy = clone(&dir, &urls[0], &urls[1]).args(&["--allow-changing-source"]);
     let (copy, hold) = (copy.env("STERNA_LOG", "warn"), FaultHold::new());
     let mut copy = copy
         .env("STERNA_FAULT", &hold.at("worker-before-commit"))

@@ -15,14 +15,14 @@ const PEAK_MAX: u64 = 256 << 20;
 const NOISE: &str =
     "(SELECT string_agg(sha512(int4send(i)), '' ORDER BY i) FROM generate_series(1, 1 << 20) i)";
 
-/// Copies each URL in `places` to the next on a cluster with one worker. Returns the worker's peak
+/// Copies each URL in `urls` to the next on a cluster with one worker. Returns the worker's peak
 /// memory in bytes.
-async fn peak_of_jobs(places: &[&str], more: &str) -> u64 {
+async fn peak_of_jobs(urls: &[&str], more: &str) -> u64 {
     let cluster = Box::pin(Cluster::start(1, 1)).await;
     cluster.wait_workers(1).await;
-    for (no, ends) in places.windows(2).enumerate() {
+    for (no, pair) in urls.windows(2).enumerate() {
         let name = format!("memory-{no}");
-        let applied = cluster.apply(&name, ends[0], ends[1], more).await;
+        let applied = cluster.apply(&name, pair[0], pair[1], more).await;
         applied.expect_ok();
         let finished = cluster.wait_completed(&name, secs(900)).await;
         assert_eq!(
@@ -90,8 +90,8 @@ async fn large_rows_go_through_an_archive_in_256_mib() {
         .await;
     let peak = peak_of_jobs(&[&source.url, &archive.url, &target.url], FILES).await;
     assert!(peak < PEAK_MAX, "{} MiB", peak >> 20);
-    let whole = "SELECT count(*) = 96 AND sum(length(v)) = 96 * 1048576 FROM film";
-    assert_eq!(target.query_bool(whole).await, Ok(true));
+    let intact = "SELECT count(*) = 96 AND sum(length(v)) = 96 * 1048576 FROM film";
+    assert_eq!(target.query_bool(intact).await, Ok(true));
 }
 
 /// Covers incompressible bytes, and text that would normally be dictionary-encoded.
@@ -141,9 +141,9 @@ async fn a_bytea_of_64_mib_goes_through_an_archive_in_256_mib() {
         .await;
     let peak = peak_of_jobs(&[&source.url, &archive.url, &target.url], "").await;
     assert!(peak < PEAK_MAX, "{} MiB", peak >> 20);
-    let whole =
+    let intact =
         format!("SELECT array_agg(v ORDER BY id) = ARRAY['', {NOISE}, NULL]::bytea[] FROM huge");
-    assert_eq!(target.query_bool(&whole).await, Ok(true));
+    assert_eq!(target.query_bool(&intact).await, Ok(true));
 }
 
 /// A keyless table is read in a snapshot, and a rate limit makes the server send its rows in small
@@ -164,8 +164,8 @@ async fn a_bytea_of_64_mib_is_read_in_portions_of_a_snapshot_in_256_mib() {
     assert!(peak < PEAK_MAX, "{} MiB", peak >> 20);
     let target = lab.database(Kind::Postgres, "tgt").await;
     lab.copy(&archive, &target, &["--verify", "none"]).await;
-    let whole = format!("SELECT v = {NOISE} AND note = E'a\\tb' FROM huge WHERE id = 2");
-    assert_eq!(target.query_bool(&whole).await, Ok(true));
+    let intact = format!("SELECT v = {NOISE} AND note = E'a\\tb' FROM huge WHERE id = 2");
+    assert_eq!(target.query_bool(&intact).await, Ok(true));
 }
 
 /// glibc would retain freed blocks of this size in each thread's arena.
@@ -209,8 +209,8 @@ async fn large_rows_of_several_tables_share_the_memory_budget() {
     let peak = peak_of_jobs(&[&source.url, &archive.url, &target.url], "").await;
     assert!(peak < PEAK_MAX, "{} MiB", peak >> 20);
     for table in tables {
-        let whole = format!("SELECT v = repeat('{table}', 40 << 20) FROM {table}");
-        assert_eq!(target.query_bool(&whole).await, Ok(true));
+        let intact = format!("SELECT v = repeat('{table}', 40 << 20) FROM {table}");
+        assert_eq!(target.query_bool(&intact).await, Ok(true));
     }
 }
 
@@ -231,12 +231,12 @@ async fn a_compressed_transaction_is_not_unpacked_whole() {
     let state = lab.dir.file("state");
     let encrypted = format!("{}?ssl-mode=required", source.url);
     let args = ["clone", &encrypted, &target.url, "--follow", "-x", "film"];
-    let follows = Sterna::new(lab.dir.path(), &args);
-    let mut follows = follows
+    let running = Sterna::new(lab.dir.path(), &args);
+    let mut running = running
         .args(&["--progress", "plain", "--state-dir", &state])
         .spawn();
-    follows.wait_output("in sync", short_wait()).await;
-    let before = follows.peak_memory();
+    running.wait_output("in sync", short_wait()).await;
+    let before = running.peak_memory();
     source
         .exec(&[
             "SET SESSION binlog_transaction_compression = ON",
@@ -245,14 +245,14 @@ async fn a_compressed_transaction_is_not_unpacked_whole() {
             "INSERT INTO t VALUES (1)",
         ])
         .await;
-    let came = "SELECT count(*) = 1 FROM t";
+    let query = "SELECT count(*) = 1 FROM t";
     until(
         "the row written after the large transaction",
         secs(60),
-        || async { (target.query_bool(came).await == Ok(true)).then_some(()) },
+        || async { (target.query_bool(query).await == Ok(true)).then_some(()) },
     )
     .await;
     source.exec(&["DROP TABLE film"]).await;
-    let grown = follows.peak_memory().saturating_sub(before);
+    let grown = running.peak_memory().saturating_sub(before);
     assert!(grown < 50 << 20, "{} MiB more", grown >> 20);
 }

@@ -41,14 +41,14 @@ async fn incompatibilities_are_reported_early_and_the_rest_is_migrated() {
     old.create("shop");
     new.create("shop");
     old.sql("shop", SHOP);
-    let (dir, ends) = (TestDir::new(), [old.url("shop"), new.url("shop")]);
+    let (dir, urls) = (TestDir::new(), [old.url("shop"), new.url("shop")]);
     use_superuser(dir.path(), "--grants creates roles");
     let run = async |verb: &str, more: &[&str]| -> CommandOutput {
-        let command = Sterna::new(dir.path(), &[verb, &ends[0], &ends[1]]);
+        let command = Sterna::new(dir.path(), &[verb, &urls[0], &urls[1]]);
         let command = command.env("XDG_STATE_HOME", &dir.file(verb));
         command.args(more).run().await
     };
-    let left_out = ["-x", "function json_exists(jsonb)"];
+    let exclude = ["-x", "function json_exists(jsonb)"];
     for verb in ["check", "plan", "clone"] {
         let refused = run(verb, &["--grants"]).await;
         assert_eq!(refused.code, 8, "{refused}");
@@ -61,22 +61,22 @@ async fn incompatibilities_are_reported_early_and_the_rest_is_migrated() {
             !refused.to_string().contains("picky(text), used by"),
             "{refused}"
         );
-        for word in named.into_iter().chain(["ALTER FUNCTION", left_out[1]]) {
+        for word in named.into_iter().chain(["ALTER FUNCTION", exclude[1]]) {
             assert!(refused.to_string().contains(word), "{word}: {refused}");
         }
     }
-    let made = "SELECT count(*) FROM pg_class WHERE relnamespace = 'public'::regnamespace";
-    assert_eq!(new.sql("shop", made), "0");
+    let count_sql = "SELECT count(*) FROM pg_class WHERE relnamespace = 'public'::regnamespace";
+    assert_eq!(new.sql("shop", count_sql), "0");
     for name in ["plain", "late", "visits"] {
         let path = format!("ALTER FUNCTION {name} SET search_path = public");
         old.sql("shop", &path);
     }
-    let with_roles = [&left_out[..], &["--grants"]].concat();
+    let with_roles = [&exclude[..], &["--grants"]].concat();
     run("clone", &with_roles).await.expect_ok();
-    run("verify", &left_out).await.expect_ok();
+    run("verify", &exclude).await.expect_ok();
     let checked = new.try_sql("shop", r#"INSERT INTO "system_user" VALUES (1, 'a')"#);
     assert!(checked.is_err_and(|said| said.contains("violates check constraint")));
     let other = r#"CREATE OR REPLACE VIEW few AS SELECT id FROM "system_user" WHERE id < 6"#;
     new.sql("shop", other);
-    assert_eq!(run("verify", &left_out).await.code, 10);
+    assert_eq!(run("verify", &exclude).await.code, 10);
 }

@@ -77,15 +77,15 @@ async fn kill_9_at_any_moment_loses_nothing() {
     let dir = TestDir::new();
     let source = dataset::narrow_table(&server, "big", ROWS).await;
     let target = server.create("copy").await;
-    let (mut killed, mut told) = (0, false);
+    let (mut killed, mut completed) = (0, false);
     for round in 1..=10 {
         let mut running = slow_clone(&dir, &source, &target, 400)
             .args(&SMALL_PARTITIONS)
             .spawn();
         // Each round kills at a different time. The step that it interrupts is deliberately left to
         // chance.
-        let moment = Duration::from_millis(90 * round);
-        if tokio::time::timeout(moment, until_exited(&mut running))
+        let delay = Duration::from_millis(90 * round);
+        if tokio::time::timeout(delay, until_exited(&mut running))
             .await
             .is_ok()
         {
@@ -93,14 +93,14 @@ async fn kill_9_at_any_moment_loses_nothing() {
             // job.
             let finished = running.finish(secs(10)).await;
             assert_eq!(finished.code, 0, "{finished}");
-            told = true;
+            completed = true;
             break;
         }
         running.kill().await;
         killed += 1;
     }
     assert!(killed > 0, "every run ended before it could be killed");
-    if !told {
+    if !completed {
         clone(&dir, &source, &target)
             .args(&SMALL_PARTITIONS)
             .ok()
@@ -125,11 +125,11 @@ async fn a_sqlite_copy_survives_kill_9() {
     let source = dataset::numbers_sqlite(&dir.file("a.db"), 40_000).await;
     let target = format!("sqlite:{}", dir.file("b.db"));
     let small = ["--partition-size", "64KiB"];
-    let mut told = false;
+    let mut completed = false;
     for round in 1..=5 {
         let mut running = slow_clone(&dir, &source, &target, 100).args(&small).spawn();
-        let moment = Duration::from_millis(150 * round);
-        if tokio::time::timeout(moment, until_exited(&mut running))
+        let delay = Duration::from_millis(150 * round);
+        if tokio::time::timeout(delay, until_exited(&mut running))
             .await
             .is_ok()
         {
@@ -137,12 +137,12 @@ async fn a_sqlite_copy_survives_kill_9() {
             // job.
             let finished = running.finish(secs(10)).await;
             assert_eq!(finished.code, 0, "{finished}");
-            told = true;
+            completed = true;
             break;
         }
         running.kill().await;
     }
-    if !told {
+    if !completed {
         clone(&dir, &source, &target).args(&small).ok().await;
     }
     oracle::assert_equal(&source, &target).await;

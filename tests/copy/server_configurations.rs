@@ -227,18 +227,18 @@ async fn tls_only_postgres_behind_a_pooler() {
 
 /// Starts a single-node Galera cluster. Returns `None` if Galera is not installed.
 async fn start_galera(extra: &[&str]) -> Option<MariadbServer> {
-    let places = [
+    let dirs = [
         "/usr/lib/galera",
         "/usr/lib64/galera-4",
         "/usr/lib64/galera",
     ];
-    let libraries = places.map(|place| format!("{place}/libgalera_smm.so"));
+    let libraries = dirs.map(|dir| format!("{dir}/libgalera_smm.so"));
     let Some(library) = libraries.iter().find(|path| Path::new(path).exists()) else {
         report_skip("galera-4 is not installed, so Galera was not tested");
         return None;
     };
     let port = free_port();
-    let own = [
+    let options = [
         format!("--wsrep-provider={library}"),
         format!("--wsrep-node-address=127.0.0.1:{port}"),
         format!(
@@ -250,7 +250,12 @@ async fn start_galera(extra: &[&str]) -> Option<MariadbServer> {
         "--wsrep-cluster-address=gcomm://",
         "--innodb-autoinc-lock-mode=2",
     ];
-    all.extend(own.iter().map(String::as_str).chain(extra.iter().copied()));
+    all.extend(
+        options
+            .iter()
+            .map(String::as_str)
+            .chain(extra.iter().copied()),
+    );
     Some(MariadbServer::start(&all).await)
 }
 

@@ -9,9 +9,9 @@ use crate::cutover::fixture::CutoverFixture;
 /// Returns the same database with a URL for `user`, without a password.
 fn as_user(user: &str, database: &Database) -> Database {
     let (scheme, rest) = database.url.split_once("://").expect("a server");
-    let (_, place) = rest.split_once('@').expect("a user");
+    let (_, address) = rest.split_once('@').expect("a user");
     Database {
-        url: format!("{scheme}://{user}@{place}"),
+        url: format!("{scheme}://{user}@{address}"),
         ..database.clone()
     }
 }
@@ -90,14 +90,14 @@ async fn one_application_is_cut_over_by_its_own_user() {
     let source = lab.database(Kind::Postgres, "moving").await;
     let target = lab.database(Kind::Postgres, "moving_copy").await;
     source.exec(&["CREATE ROLE mover LOGIN REPLICATION"]).await;
-    for end in [&source, &target] {
-        let grant = format!("GRANT CREATE ON DATABASE {} TO mover", end.name);
-        end.exec(&[OTHER_APPLICATION, &grant]).await;
+    for side in [&source, &target] {
+        let grant = format!("GRANT CREATE ON DATABASE {} TO mover", side.name);
+        side.exec(&[OTHER_APPLICATION, &grant]).await;
     }
-    let own = "SET ROLE mover; CREATE SCHEMA app; CREATE TABLE app.t (id serial PRIMARY KEY); INSERT INTO app.t DEFAULT VALUES";
-    source.exec(&[own]).await;
+    let setup = "SET ROLE mover; CREATE SCHEMA app; CREATE TABLE app.t (id serial PRIMARY KEY); INSERT INTO app.t DEFAULT VALUES";
+    source.exec(&[setup]).await;
     let (from, to) = (as_user("mover", &source), as_user("mover", &target));
-    let scene = CutoverFixture::start_with(
+    let fixture = CutoverFixture::start_with(
         TestDir::new(),
         (&from.url, &to.url),
         "",
@@ -105,11 +105,11 @@ async fn one_application_is_cut_over_by_its_own_user() {
         &["-t", "app.*"],
     )
     .await;
-    scene.switch("cutover").await;
+    fixture.switch("cutover").await;
     target.exec(&["INSERT INTO app.t DEFAULT VALUES"]).await;
-    scene.switch("reverse").await;
+    fixture.switch("reverse").await;
     source.exec(&["INSERT INTO app.t DEFAULT VALUES"]).await;
-    scene.complete().await;
+    fixture.complete().await;
     assert_eq!(
         source.query_bool("SELECT sum(id) = 6 FROM app.t").await,
         Ok(true)
@@ -123,11 +123,11 @@ async fn shared_sequences_are_never_moved_back() {
     let target = lab.database(Kind::Postgres, "counted_copy").await;
     let tables = "CREATE TABLE mine (id serial PRIMARY KEY); CREATE TABLE theirs (id serial PRIMARY KEY); CREATE \
                   SEQUENCE ahead; CREATE SEQUENCE behind; CREATE SEQUENCE down INCREMENT -1";
-    let here = "INSERT INTO mine DEFAULT VALUES; SELECT setval('behind', 7)";
-    let there = "SELECT setval('mine_id_seq', 50), setval('theirs_id_seq', 50), setval('ahead', 50), setval('down', -50)";
-    source.exec(&[tables, here]).await;
-    target.exec(&[tables, there]).await;
-    let stand = async |mine: u32| {
+    let source_sql = "INSERT INTO mine DEFAULT VALUES; SELECT setval('behind', 7)";
+    let target_sql = "SELECT setval('mine_id_seq', 50), setval('theirs_id_seq', 50), setval('ahead', 50), setval('down', -50)";
+    source.exec(&[tables, source_sql]).await;
+    target.exec(&[tables, target_sql]).await;
+    let assert_values = async |mine: u32| {
         let all = format!(
             "SELECT array_agg(last_value ORDER BY sequencename) = '{{50,7,-50,{mine},50}}' FROM pg_sequences"
         );
@@ -139,14 +139,14 @@ async fn shared_sequences_are_never_moved_back() {
         .run()
         .await;
     assert_eq!(appended.code, 11, "{appended}");
-    stand(50).await;
+    assert_values(50).await;
     lab.copy(
         &source,
         &target,
         &["-t", "mine", "--target-mode", "truncate"],
     )
     .await;
-    stand(1).await;
+    assert_values(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -158,9 +158,9 @@ async fn mariadb_sequence_shared_with_other_tables_is_not_recreated() {
     source
         .exec(&[sequence, "CREATE TABLE mine (id int PRIMARY KEY)"])
         .await;
-    let theirs = "CREATE TABLE theirs (id int DEFAULT NEXTVAL(ticket))";
+    let other_table = "CREATE TABLE theirs (id int DEFAULT NEXTVAL(ticket))";
     target
-        .exec(&[sequence, theirs, "DO SETVAL(ticket, 50)"])
+        .exec(&[sequence, other_table, "DO SETVAL(ticket, 50)"])
         .await;
     lab.copy(&source, &target, &["--target-mode", "recreate"])
         .await;

@@ -33,11 +33,11 @@ async fn a_database_without_tables_is_copied() {
     target.exec(&both).await;
     let verify = || Sterna::new(lab.dir.path(), &["verify", &source.url, &target.url]);
     for (name, code) in [("equal", 0), ("lacking", 10)] {
-        let said = verify()
+        let output = verify()
             .args(&["--state-dir", &lab.dir.file(name)])
             .run()
             .await;
-        assert_eq!(said.code, code, "{said}");
+        assert_eq!(output.code, code, "{output}");
         target.exec(&["DROP VIEW IF EXISTS now_utc"]).await;
     }
 }
@@ -85,10 +85,10 @@ async fn cross_database_view_reads_the_target_database() {
         .query_bool("SELECT COUNT(*) = 3 AND MAX(id) = 13 FROM bills")
         .await;
     assert_eq!(all, Ok(true));
-    let theirs = target
+    let joined = target
         .query_bool("SELECT COUNT(*) = 2 AND MAX(id) = 13 AND MIN(n) = 101 FROM pairs")
         .await;
-    assert_eq!(theirs, Ok(true));
+    assert_eq!(joined, Ok(true));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,23 +137,23 @@ async fn orphan_rows_are_copied_and_reported() {
         "{plan}"
     );
     let copied = lab.clone(&source, &target, &[]).ok().await;
-    let (_, mend) = copied
+    let (_, validate) = copied
         .stdout
         .split_once("After fixing the rows, run: ")
         .expect("a note");
-    let mend = mend.lines().next().expect("a statement");
+    let validate = validate.lines().next().expect("a statement");
     let mut conn = target.pg().await;
     let new = sqlx::query("INSERT INTO bill VALUES (5, 9)")
         .execute(&mut conn)
         .await;
     assert!(new.is_err(), "the foreign key is not enforced");
-    let early = sqlx::query(sqlx::AssertSqlSafe(mend.to_owned()));
+    let early = sqlx::query(sqlx::AssertSqlSafe(validate.to_owned()));
     assert!(
         early.execute(&mut conn).await.is_err(),
         "validation must fail while orphan rows exist"
     );
     target
-        .exec(&["DELETE FROM bill WHERE id IN (2, 3)", mend])
+        .exec(&["DELETE FROM bill WHERE id IN (2, 3)", validate])
         .await;
 }
 
@@ -165,14 +165,14 @@ async fn a_key_with_a_generated_column_is_copied() {
     };
     let source = lab.database(Kind::Mysql9, "src").await;
     let target = lab.database(Kind::Mysql9, "tgt").await;
-    let place = format!("of_{}", source.name);
-    let made = format!("CREATE TABLESPACE {place} ADD DATAFILE '{place}.ibd'");
+    let tablespace = format!("of_{}", source.name);
+    let create = format!("CREATE TABLESPACE {tablespace} ADD DATAFILE '{tablespace}.ibd'");
     let table = format!(
         "CREATE TABLE item (id INT, code INT AS (id + 100) STORED, name VARCHAR(9), PRIMARY KEY (id, code)) \
-         TABLESPACE {place}"
+         TABLESPACE {tablespace}"
     );
     let rows = "INSERT INTO item (id, name) VALUES (1, 'a'), (2, 'b')";
-    source.exec(&[made.as_str(), &table, rows]).await;
+    source.exec(&[create.as_str(), &table, rows]).await;
     let copied = lab.copy(&source, &target, &[]).await;
     assert!(copied.stdout.contains("a custom TABLESPACE"), "{copied}");
     let verified = Sterna::new(lab.dir.path(), &["verify", &source.url, &target.url]);
@@ -203,10 +203,10 @@ async fn abandoned_replication_slot_is_reported() {
     let first = Sterna::new(lab.dir.path(), &args);
     let mut first = first.args(&["plain", "--state-dir", &state]).spawn();
     first.wait_output("in sync", short_wait()).await;
-    let said = first.err();
-    let told = said.split("sterna -C ").nth(1).expect("an address");
-    let address = told.split(' ').next().expect("a word");
-    let job = told
+    let stderr = first.err();
+    let hint = stderr.split("sterna -C ").nth(1).expect("an address");
+    let address = hint.split(' ').next().expect("a word");
+    let job = hint
         .split("-j ")
         .nth(1)
         .and_then(|rest| rest.split_whitespace().next());

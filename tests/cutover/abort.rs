@@ -15,9 +15,9 @@ use crate::faults::fixture::server_pool::Engine;
 /// The worker's last fault point before the commit point.
 const LAST_FAULT_POINT: &str = "cutover-settled";
 
-async fn until_step(scene: &CutoverFixture, step: &str) {
-    let is_there = |status: &Value| status["cutover"]["step"] == step;
-    scene.until(step, is_there).await;
+async fn until_step(fixture: &CutoverFixture, step: &str) {
+    let reached = |status: &Value| status["cutover"]["step"] == step;
+    fixture.until(step, reached).await;
 }
 
 async fn check_abort_without_target() {
@@ -28,9 +28,10 @@ async fn check_abort_without_target() {
     let hook = format!("{{ exec = [\"sh\", \"-c\", \"echo $STERNA_HOOK >> {calls}\"] }}");
     let hooks = format!("hold = {hook}\nrelease = {hook}\n");
     let held = [("STERNA_FAULT", hold.at(LAST_FAULT_POINT))];
-    let scene = CutoverFixture::start(dir, &pair.source.url, &pair.target.url, &hooks, &held).await;
-    scene.run(&["cutover", "--yes"]).await.expect_ok();
-    until_step(&scene, "settling").await;
+    let fixture =
+        CutoverFixture::start(dir, &pair.source.url, &pair.target.url, &hooks, &held).await;
+    fixture.run(&["cutover", "--yes"]).await.expect_ok();
+    until_step(&fixture, "settling").await;
     pair.target_server().kill();
     let meanwhile = async {
         until("clients to be released", secs(60), || async {
@@ -42,12 +43,12 @@ async fn check_abort_without_target() {
         last
     };
     let abort = ["cutover", "abort"];
-    let (aborted, last) = tokio::join!(scene.run(&abort), Box::pin(meanwhile));
+    let (aborted, last) = tokio::join!(fixture.run(&abort), Box::pin(meanwhile));
     aborted.expect_ok();
     hold.release();
     pair.run_writes(&pair.source, last).await;
     pair.until_equal().await;
-    let dir = scene.complete().await;
+    let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
 }
@@ -67,28 +68,28 @@ async fn check_abort_with_triggers() {
     let (closing, hold) = (FaultHold::new(), FaultHold::new());
     let points = [closing.at("cutover-closed"), hold.at(LAST_FAULT_POINT)];
     let held = [("STERNA_FAULT", points.join(","))];
-    let scene =
+    let fixture =
         CutoverFixture::start(dir, &source.url, &target.url, "reverse = false\n", &held).await;
-    scene.run(&["cutover", "--yes"]).await.expect_ok();
-    until_step(&scene, "closing").await;
+    fixture.run(&["cutover", "--yes"]).await.expect_ok();
+    until_step(&fixture, "closing").await;
     // The trigger must not exist while changes are still being applied.
-    let made = "SELECT CAST(count(*) AS char) FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND \
+    let count_sql = "SELECT CAST(count(*) AS char) FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND \
                 trigger_name = 'more'";
-    assert_eq!(query_strings(target, made).await, ["0"]);
+    assert_eq!(query_strings(target, count_sql).await, ["0"]);
     closing.release();
-    until_step(&scene, "settling").await;
-    scene.run(&["cutover", "abort"]).await.expect_ok();
+    until_step(&fixture, "settling").await;
+    fixture.run(&["cutover", "abort"]).await.expect_ok();
     hold.release();
     pair.run_writes(source, INITIAL_LAST_ID).await;
     pair.until_equal().await;
-    scene.switch("cutover").await;
+    fixture.switch("cutover").await;
     let mut session = HeldSession::connect(target).await;
     let written = session.run("INSERT INTO word VALUES ('last', 1)").await;
     written.expect("the target is the active side");
     session.close().await;
     let last = "SELECT CAST(n AS char) FROM word WHERE word = 'last'";
     assert_eq!(query_strings(target, last).await, ["11"]);
-    let dir = scene.complete().await;
+    let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
 }
@@ -106,21 +107,21 @@ async fn check_late_table(engine: Engine) {
     let (source, target) = (&pair.source, &pair.target);
     let hold = FaultHold::new();
     let held = [("STERNA_FAULT", hold.at("cutover-sealed"))];
-    let scene =
+    let fixture =
         CutoverFixture::start(dir, &source.url, &target.url, "reverse = false\n", &held).await;
     let meanwhile = async {
-        until_step(&scene, "sealing").await;
+        until_step(&fixture, "sealing").await;
         let table = "CREATE TABLE late (id int PRIMARY KEY)";
         source.exec(&[table, "INSERT INTO late VALUES (1)"]).await;
         hold.release();
     };
-    let (undone, ()) = tokio::join!(scene.run(&["cutover", "--yes", "--wait"]), meanwhile);
-    let is_named = undone
+    let (aborted, ()) = tokio::join!(fixture.run(&["cutover", "--yes", "--wait"]), meanwhile);
+    let is_named = aborted
         .stderr
         .contains("table late now exists on the source");
-    assert!(undone.code == EXIT_ABORTED && is_named, "{undone}");
-    scene.run(&["reload", "-t", "late"]).await.expect_ok();
-    let dir = scene.complete().await;
+    assert!(aborted.code == EXIT_ABORTED && is_named, "{aborted}");
+    fixture.run(&["reload", "-t", "late"]).await.expect_ok();
+    let dir = fixture.complete().await;
     let copied = query_strings(target, "SELECT CAST(id AS text) FROM late").await;
     assert_eq!(copied, ["1"]);
     pair.tear_down().await;

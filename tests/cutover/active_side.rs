@@ -28,7 +28,7 @@ async fn check_active_side_reported() {
     cluster
         .wait_status("shop", "a sync", secs(60), in_sync)
         .await;
-    let of = async |side: &str| {
+    let metric = async |side: &str| {
         let metrics = http_get(&cluster.coordinators[0].http, "/metrics").await;
         let (_, metrics) = metrics.expect("metrics");
         let name = format!("sterna_job_authority{{job=\"shop\",side=\"{side}\"}} ");
@@ -36,7 +36,7 @@ async fn check_active_side_reported() {
         let value = values.next()?;
         Some(value.trim_end_matches(".0").to_owned())
     };
-    assert_eq!(of("source").await.as_deref(), Some("1"));
+    assert_eq!(metric("source").await.as_deref(), Some("1"));
     let wait = ["wait", "-j", "shop", "--for", "CutOver"];
     let early = cluster
         .sterna(&wait)
@@ -47,15 +47,15 @@ async fn check_active_side_reported() {
         early.stderr.contains("has not reached phase CutOver"),
         "{early}"
     );
-    let lead = ["cutover", "-j", "shop", "--yes"];
-    cluster.sterna(&lead).ok().await;
+    let cutover = ["cutover", "-j", "shop", "--yes"];
+    cluster.sterna(&cutover).ok().await;
     cluster.sterna(&wait).args(&["--timeout", "5m"]).ok().await;
     // `wait` must return only after traffic has been switched.
     let status = cluster.status("shop").await;
     let found = (&status["authority"], &status["cutover"]["step"]);
     assert_eq!(found, (&"target".into(), &"done".into()), "{status:#}");
-    assert_eq!(of("source").await.as_deref(), Some("0"));
-    assert_eq!(of("target").await.as_deref(), Some("1"));
+    assert_eq!(metric("source").await.as_deref(), Some("0"));
+    assert_eq!(metric("target").await.as_deref(), Some("1"));
     let end = ["complete", "-j", "shop", "--lift", "--yes"];
     cluster.sterna(&end).ok().await;
     cluster.wait_completed("shop", secs(60)).await.expect_ok();
@@ -66,11 +66,11 @@ async fn check_coordinator_unreachable() {
     let address = format!("127.0.0.1:{}", free_port());
     let dir = tempfile::tempdir().expect("a directory");
     let args = ["-C", &address, "cutover", "status", "-j", "shop"];
-    let asked = Sterna::new(dir.path(), &args).run().await;
-    assert_eq!(asked.code, EXIT_SIDE_UNKNOWN, "{asked}");
+    let output = Sterna::new(dir.path(), &args).run().await;
+    assert_eq!(output.code, EXIT_SIDE_UNKNOWN, "{output}");
     // The error gives the exact command to run once a coordinator is reachable.
     let again = format!("sterna -C {address} cutover status -j shop");
-    assert!(asked.stderr.contains(&again), "{asked}");
+    assert!(output.stderr.contains(&again), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -25,14 +25,14 @@ fn setup_statements(engine: Engine) -> Vec<String> {
         }
         _ => "int AUTO_INCREMENT PRIMARY KEY",
     };
-    let (moment, flag) = match engine {
+    let (timestamp, flag) = match engine {
         Engine::PostgresPrepared | Engine::PostgresHeld => ("timestamp(0)", "boolean"),
         Engine::Sqlite => ("datetime", "boolean"),
         _ => ("datetime", "tinyint(1)"),
     };
     let bill = format!(
         "CREATE TABLE bill (id int NOT NULL PRIMARY KEY, customer int NOT NULL, price decimal(10,2), at \
-         {moment}, paid {flag}, spent time, FOREIGN KEY (customer) REFERENCES customer (id) ON DELETE \
+         {timestamp}, paid {flag}, spent time, FOREIGN KEY (customer) REFERENCES customer (id) ON DELETE \
          CASCADE)"
     );
     vec![
@@ -121,8 +121,8 @@ impl DatabasePair {
                 .expect("the active side accepts writes");
         }
         session.close().await;
-        let gone = format!("SELECT COUNT(*) FROM bill WHERE customer = {newest}");
-        assert_eq!(query_u64(side, &gone).await, 0, "{gone}");
+        let orphans = format!("SELECT COUNT(*) FROM bill WHERE customer = {newest}");
+        assert_eq!(query_u64(side, &orphans).await, 0, "{orphans}");
         newest
     }
 
@@ -132,8 +132,8 @@ impl DatabasePair {
             // Sterna creates and drops its own tables while the job exists.
             let found = row_diff::differences(&self.source, &self.target, &["sterna*"]);
             let found = Box::pin(found).await;
-            let ours = |line: &String| line.starts_with("sterna");
-            found.iter().all(ours).then_some(())
+            let is_internal = |line: &String| line.starts_with("sterna");
+            found.iter().all(is_internal).then_some(())
         })
         .await;
     }
@@ -141,8 +141,8 @@ impl DatabasePair {
     /// Asserts that Sterna left nothing in either database and releases the servers.
     pub async fn tear_down(self) {
         let databases = [&self.source, &self.target];
-        let ends = self.servers.into_iter().zip(self.engines);
-        for ((server, engine), database) in ends.zip(databases) {
+        let servers = self.servers.into_iter().zip(self.engines);
+        for ((server, engine), database) in servers.zip(databases) {
             endpoints::assert_no_leftovers(server.as_ref(), database).await;
             endpoints::release_server(engine, server, database).await;
         }
@@ -163,29 +163,29 @@ async fn assert_writes_blocked(side: &Database) {
         "UPDATE customer SET name = 'late'",
         "DELETE FROM bill",
     ] {
-        let told = session
+        let error = session
             .run(sql)
             .await
             .expect_err("the inactive side rejects writes");
-        assert!(told.contains("Sterna moves this database"), "{told}");
+        assert!(error.contains("Sterna moves this database"), "{error}");
     }
     session.close().await;
 }
 
 /// Asserts that an external write to the target causes a warning in a dry run and aborts a cutover.
-async fn assert_external_write_aborts(scene: &CutoverFixture, target: &Database) {
+async fn assert_external_write_aborts(fixture: &CutoverFixture, target: &Database) {
     let row = "INSERT INTO word VALUES ('stranger', 0)";
     target.exec(&[row]).await;
-    let looked = scene.run(&["cutover", "--dry-run"]).await;
-    let mut lines = looked.stdout.lines();
-    let told = lines.find(|line| line.contains("others-wrote"));
-    let told = told.is_some_and(|line| line.starts_with("WARN") && line.contains("word"));
-    assert!(told, "{looked}");
-    let refused = scene.run(&["cutover", "--yes", "--wait"]).await;
+    let dry_run = fixture.run(&["cutover", "--dry-run"]).await;
+    let mut lines = dry_run.stdout.lines();
+    let warning = lines.find(|line| line.contains("others-wrote"));
+    let warning = warning.is_some_and(|line| line.starts_with("WARN") && line.contains("word"));
+    assert!(warning, "{dry_run}");
+    let refused = fixture.run(&["cutover", "--yes", "--wait"]).await;
     assert_eq!(refused.code, EXIT_ABORTED, "{refused}");
     assert!(refused.stderr.contains("word"), "{refused}");
-    let gone = "DELETE FROM word WHERE word = 'stranger'";
-    target.exec(&[gone]).await;
+    let delete = "DELETE FROM word WHERE word = 'stranger'";
+    target.exec(&[delete]).await;
 }
 
 pub async fn has_index(side: &Database, name: &str) -> bool {
@@ -205,22 +205,22 @@ async fn check_round_trip(from: Engine, to: Engine) {
         return;
     };
     let (source, target) = (&pair.source, &pair.target);
-    let scene = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
     let mut last = pair.run_writes(source, INITIAL_LAST_ID).await;
     if from == Engine::PostgresPrepared {
         pair.until_equal().await;
-        assert_external_write_aborts(&scene, target).await;
+        assert_external_write_aborts(&fixture, target).await;
     }
     source.exec(&["CREATE INDEX late ON bill (price)"]).await;
-    let there = ("cutover", target, source);
-    for (verb, new, old) in [there, ("reverse", source, target), there] {
-        scene.switch(verb).await;
+    let forward = ("cutover", target, source);
+    for (verb, new, old) in [forward, ("reverse", source, target), forward] {
+        fixture.switch(verb).await;
         assert!(has_index(new, "late").await, "after {verb}");
         assert_writes_blocked(old).await;
         last = pair.run_writes(new, last).await;
         pair.until_equal().await;
     }
-    let dir = scene.complete().await;
+    let dir = fixture.complete().await;
     row_diff::assert_same(source, target, &[]).await;
     pair.run_writes(target, last).await;
     let lifted = "INSERT INTO word VALUES ('lifted', 0)";
@@ -268,33 +268,33 @@ async fn check_aborted_cutovers() {
         .expect("available");
     let (source, target) = (&pair.source, &pair.target);
     let script = dir.file("hold");
-    let hold_ends_with = |status: u8| {
+    let set_hold_exit = |status: u8| {
         std::fs::write(&script, format!("exit {status}\n")).expect("written");
     };
     let hooks = format!(
         "hold = {{ exec = [\"sh\", {script:?}], timeout = \"120s\" }}\nrelease = {{ exec = [\"true\"] }}\n"
     );
-    hold_ends_with(1);
-    let scene = CutoverFixture::start(dir, &source.url, &target.url, &hooks, &[]).await;
-    let refused = scene.run(&["cutover", "--yes", "--wait"]).await;
+    set_hold_exit(1);
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, &hooks, &[]).await;
+    let refused = fixture.run(&["cutover", "--yes", "--wait"]).await;
     assert_eq!(refused.code, EXIT_ABORTED, "{refused}");
     assert!(refused.stderr.contains("hold"), "{refused}");
     let last = pair.run_writes(source, INITIAL_LAST_ID).await;
     pair.until_equal().await;
     // Exit status 75 means "try again", so the hook is called repeatedly.
-    hold_ends_with(75);
-    scene.run(&["cutover", "--yes"]).await.expect_ok();
-    let held = scene.until("clients to be held", |status| {
+    set_hold_exit(75);
+    fixture.run(&["cutover", "--yes"]).await.expect_ok();
+    let held = fixture.until("clients to be held", |status| {
         status["cutover"]["step"] == "holding"
     });
     held.await;
-    scene.run(&["cutover", "abort"]).await.expect_ok();
-    let status = scene.run(&["status", "-o", "json"]).await.json();
+    fixture.run(&["cutover", "abort"]).await.expect_ok();
+    let status = fixture.run(&["status", "-o", "json"]).await.json();
     assert_eq!(status["authority"], "source", "{status:#}");
     assert_eq!(status["phase"], "Following", "{status:#}");
     pair.run_writes(source, last).await;
     pair.until_equal().await;
-    let dir = scene.complete().await;
+    let dir = fixture.complete().await;
     row_diff::assert_same(source, target, &[]).await;
     pair.tear_down().await;
     drop(dir);
@@ -312,24 +312,24 @@ async fn check_unrepresentable_value() {
     let engines = [Engine::Mariadb, Engine::PostgresPrepared];
     let pair = DatabasePair::new(engines, &dir).await.expect("available");
     let (source, target) = (&pair.source, &pair.target);
-    let scene = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
-    scene.switch("cutover").await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    fixture.switch("cutover").await;
     let infinity = "UPDATE bill SET at = 'infinity' WHERE id = 2";
     target.exec(&[infinity]).await;
     for _ in 0..2 {
-        let status = scene.until("reverse replication to stop", |status| {
+        let status = fixture.until("reverse replication to stop", |status| {
             !status["cutover"]["reverse"]["closed_since_ms"].is_null()
         });
         let status = status.await;
         let why = status["cutover"]["reverse"]["failure"].to_string();
         assert!(why.contains("bill") && why.contains("infinity"), "{why}");
-        let refused = scene.run(&["reverse", "--yes"]).await;
+        let refused = fixture.run(&["reverse", "--yes"]).await;
         assert!(refused.stderr.contains("with a new job"), "{refused}");
         // `resume` must not make failback available again.
-        scene.run(&["resume"]).await.expect_ok();
+        fixture.run(&["resume"]).await.expect_ok();
     }
     pair.run_writes(target, INITIAL_LAST_ID).await;
-    let dir = scene.complete().await;
+    let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
 }

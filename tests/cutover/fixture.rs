@@ -49,20 +49,20 @@ impl CutoverFixture {
         let clone = clone.args(&["--state-dir", &state, "--progress", "plain"]);
         let mut running = clone.spawn();
         running.wait_output("to control this job", secs(60)).await;
-        let said = running.err();
-        let (_, after) = said
+        let stderr = running.err();
+        let (_, after) = stderr
             .split_once("sterna -C ")
             .expect("the output contains the coordinator address");
         let address = after.split(' ').next().expect("an address").to_owned();
-        let scene = CutoverFixture {
+        let fixture = CutoverFixture {
             dir,
             process: running,
             address,
         };
         let in_sync =
             |status: &Value| status["follow"]["in_sync"] == true && status["phase"] == "Following";
-        scene.until("the job to be in sync", in_sync).await;
-        scene
+        fixture.until("the job to be in sync", in_sync).await;
+        fixture
     }
 
     /// Returns the path of `name` in the fixture's directory.
@@ -71,9 +71,9 @@ impl CutoverFixture {
     }
 
     /// Runs a `sterna` command against the job.
-    pub async fn run(&self, words: &[&str]) -> CommandOutput {
-        let asked = Sterna::new(self.dir.path(), &["-C", &self.address]);
-        asked.args(words).args(&["-j", "shop"]).run().await
+    pub async fn run(&self, args: &[&str]) -> CommandOutput {
+        let command = Sterna::new(self.dir.path(), &["-C", &self.address]);
+        command.args(args).args(&["-j", "shop"]).run().await
     }
 
     /// Waits until the job status satisfies `condition`, and returns that status.

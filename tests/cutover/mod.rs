@@ -76,15 +76,15 @@ impl PgbenchClients {
     fn stop(self) -> (String, Vec<TransactionTiming>) {
         let pid = self.pgbench.id().to_string();
         // SIGALRM fires pgbench's own timer, so that it exits cleanly.
-        let told = Command::new("kill").args(["-ALRM", &pid]).status();
-        assert!(told.expect("kill runs").success());
+        let status = Command::new("kill").args(["-ALRM", &pid]).status();
+        assert!(status.expect("kill runs").success());
         let ended = self.pgbench.wait_with_output().expect("it ends");
-        let said = String::from_utf8_lossy(&ended.stdout).into_owned()
+        let output = String::from_utf8_lossy(&ended.stdout).into_owned()
             + &String::from_utf8_lossy(&ended.stderr);
-        assert!(ended.status.success(), "{said}");
+        assert!(ended.status.success(), "{output}");
         let times = std::fs::read_to_string(format!("{}.{pid}", self.log)).expect("its log");
         (
-            said,
+            output,
             times.lines().filter_map(TransactionTiming::parse).collect(),
         )
     }
@@ -125,20 +125,20 @@ fn switch_count() -> (usize, bool) {
     }
 }
 
-/// Returns the longest transaction latency of each round. `began` holds the start times of the
+/// Returns the longest transaction latency of each round. `starts_ms` holds the start times of the
 /// rounds, in milliseconds since the Unix epoch.
-fn longest_latencies_ms(began: &[u64], transactions: &[TransactionTiming]) -> Vec<u64> {
+fn longest_latencies_ms(starts_ms: &[u64], transactions: &[TransactionTiming]) -> Vec<u64> {
     let longest = |(at, from): (usize, &u64)| {
-        let next = began.get(at + 1).copied().unwrap_or(u64::MAX);
-        let of_round = transactions
+        let next = starts_ms.get(at + 1).copied().unwrap_or(u64::MAX);
+        let in_round = transactions
             .iter()
-            .filter(|one| (*from..next).contains(&one.ended_at_ms));
-        of_round
-            .map(|one| one.latency_ms)
+            .filter(|timing| (*from..next).contains(&timing.ended_at_ms));
+        in_round
+            .map(|timing| timing.latency_ms)
             .max()
             .expect("some transactions")
     };
-    began.iter().enumerate().map(longest).collect()
+    starts_ms.iter().enumerate().map(longest).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,23 +151,26 @@ async fn cutover_and_failback_under_pgbench() {
     );
     let hooks = format!("hold = {hook}\nswitch = {hook}\nrelease = {hook}\n");
     let urls = (source.url("shop"), target.url("shop"));
-    let scene = CutoverFixture::start(TestDir::new(), &urls.0, &urls.1, &hooks, &settings).await;
-    let looked = scene.run(&["cutover", "--dry-run"]).await;
-    looked.expect_ok();
-    println!("{}", looked.stdout);
-    let clients = PgbenchClients::start(pooler.port, scene.file("clients"));
+    let fixture = CutoverFixture::start(TestDir::new(), &urls.0, &urls.1, &hooks, &settings).await;
+    let dry_run = fixture.run(&["cutover", "--dry-run"]).await;
+    dry_run.expect_ok();
+    println!("{}", dry_run.stdout);
+    let clients = PgbenchClients::start(pooler.port, fixture.file("clients"));
     let (rounds, is_measured) = switch_count();
-    let mut began = Vec::new();
+    let mut starts_ms = Vec::new();
     for verb in ["cutover", "reverse"].into_iter().cycle().take(rounds) {
-        began.push(now_ms());
-        scene.switch(verb).await;
-        let authority = if verb == "cutover" { &target } else { &source };
-        assert_eq!(authority.sql("shop", BALANCES), "t", "after {verb}");
+        starts_ms.push(now_ms());
+        fixture.switch(verb).await;
+        let active = if verb == "cutover" { &target } else { &source };
+        assert_eq!(active.sql("shop", BALANCES), "t", "after {verb}");
     }
-    let (said, transactions) = clients.stop();
-    let mut pauses = longest_latencies_ms(&began, &transactions);
-    println!("{said}\nlongest transaction of each round: {pauses:?} ms");
-    assert!(said.contains("number of failed transactions: 0"), "{said}");
+    let (output, transactions) = clients.stop();
+    let mut pauses = longest_latencies_ms(&starts_ms, &transactions);
+    println!("{output}\nlongest transaction of each round: {pauses:?} ms");
+    assert!(
+        output.contains("number of failed transactions: 0"),
+        "{output}"
+    );
     pauses.sort_unstable();
     // A pause lasts a few hundred milliseconds on an idle machine. Clients that are never released
     // wait for a minute.
@@ -189,10 +192,10 @@ async fn cutover_and_failback_under_pgbench() {
     }
     let refused = source.try_sql("shop", "INSERT INTO pgbench_branches VALUES (9, 9)");
     assert!(
-        refused.is_err_and(|said| said.contains("Sterna")),
+        refused.is_err_and(|output| output.contains("Sterna")),
         "the inactive side must reject writes"
     );
-    scene.complete().await;
+    fixture.complete().await;
     // Close PgBouncer's sessions before looking for leftovers.
     drop(pooler);
     for server in [&source, &target] {

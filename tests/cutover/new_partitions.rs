@@ -32,10 +32,10 @@ async fn reverse_with_new_children() {
     let hooks = format!(
         "hold = {{ exec = {psql:?}, timeout = '120s' }}\nrelease = {{ exec = ['true'] }}\n"
     );
-    let scene = CutoverFixture::start(dir, &source.url, &target.url, &hooks, &[]).await;
-    scene.switch("cutover").await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, &hooks, &[]).await;
+    fixture.switch("cutover").await;
     let refused_for = async |table: &str| {
-        let refused = scene.run(&["reverse", "--yes", "--wait"]).await;
+        let refused = fixture.run(&["reverse", "--yes", "--wait"]).await;
         assert_eq!(refused.code, EXIT_ABORTED, "{refused}");
         assert!(refused.stderr.contains(table), "{refused}");
     };
@@ -56,8 +56,8 @@ async fn reverse_with_new_children() {
         .exec(&["ALTER TABLE orders DETACH PARTITION orders_2"])
         .await;
 
-    scene.switch("reverse").await;
-    let dir = scene.complete().await;
+    fixture.switch("reverse").await;
+    let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
 }

@@ -40,10 +40,10 @@ impl WritingClient {
             PgConnection::connect(&pooler.url()).await.ok()
         });
         let mut conn = conn.await;
-        let (written, is_over) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
-        let (count, ends) = (Arc::clone(&written), Arc::clone(&is_over));
+        let (written, should_stop) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
+        let (count, stop) = (Arc::clone(&written), Arc::clone(&should_stop));
         let task = tokio::spawn(async move {
-            while !ends.load(SeqCst) {
+            while !stop.load(SeqCst) {
                 let row = sqlx::raw_sql("INSERT INTO t VALUES (1)");
                 row.execute(&mut conn).await.expect("no error is seen");
                 count.fetch_add(1, SeqCst);
@@ -51,19 +51,19 @@ impl WritingClient {
         });
         WritingClient {
             written,
-            should_stop: is_over,
+            should_stop,
             task,
         }
     }
 
     /// Asserts that the client writes again, before the hook's timeout would release it anyway.
     async fn assert_writing(&self, what: &str) {
-        let (before, began) = (self.written.load(SeqCst), Instant::now());
+        let (before, started) = (self.written.load(SeqCst), Instant::now());
         until(what, secs(60), || async {
             (self.written.load(SeqCst) > before + 1).then_some(())
         })
         .await;
-        assert!(began.elapsed() < secs(50), "{what}");
+        assert!(started.elapsed() < secs(50), "{what}");
     }
 
     async fn stop(self) {
@@ -137,11 +137,11 @@ fn start_greeter(name: &'static str) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("it").port();
     std::thread::spawn(move || {
-        let mut kept = Vec::new();
+        let mut streams = Vec::new();
         for mut stream in listener.incoming().flatten() {
             // A health check may close its connection immediately.
             if stream.write_all(name.as_bytes()).is_ok() {
-                kept.push(stream);
+                streams.push(stream);
             }
         }
     });
@@ -193,9 +193,9 @@ async fn haproxy_switches_new_connections_and_closes_old_ones() {
     };
     assert!(!hook("hold", "source"), "it can't hold anybody");
     assert!(hook("switch", "target") && hook("switch", "target"));
-    let mut kept = first.1;
+    let mut old_stream = first.1;
     assert_eq!(
-        kept.read(&mut [0; 9]).unwrap_or(0),
+        old_stream.read(&mut [0; 9]).unwrap_or(0),
         0,
         "the old connection must be closed"
     );

@@ -22,13 +22,13 @@ fn hold_hook() -> String {
 
 /// Asserts that one refusal lists both obstacles: the tables are unverified, and another session is
 /// writing to the target.
-async fn assert_all_obstacles_listed(scene: &CutoverFixture, pair: &DatabasePair) {
-    let mut stranger = HeldSession::connect(&pair.target).await;
+async fn assert_all_obstacles_listed(fixture: &CutoverFixture, pair: &DatabasePair) {
+    let mut writer = HeldSession::connect(&pair.target).await;
     for sql in ["BEGIN", "INSERT INTO t1 VALUES (1, 1)"] {
-        stranger.run(sql).await.expect("writes are not blocked yet");
+        writer.run(sql).await.expect("writes are not blocked yet");
     }
-    let refused = scene.run(&["cutover", "--yes"]).await;
-    stranger.close().await;
+    let refused = fixture.run(&["cutover", "--yes"]).await;
+    writer.close().await;
     assert_eq!(refused.code, EXIT_ABORTED, "{refused}");
     for named in ["have not been verified", "other-writers"] {
         assert!(refused.stderr.contains(named), "{named}: {refused}");
@@ -49,38 +49,38 @@ async fn check_unlogged_changes() {
         (&*source.url, &*target.url),
         ["--drift", "apply", "--large-objects"],
     );
-    let scene = CutoverFixture::start_with(dir, urls, &hold_hook(), &[], &options).await;
-    assert_all_obstacles_listed(&scene, &pair).await;
-    let came = [
+    let fixture = CutoverFixture::start_with(dir, urls, &hold_hook(), &[], &options).await;
+    assert_all_obstacles_listed(&fixture, &pair).await;
+    let changes = [
         "DROP TABLE t0",
         "ALTER TABLE t1 ADD CONSTRAINT one_each UNIQUE (n)",
         "ALTER TABLE t2 ADD CONSTRAINT of_t1 FOREIGN KEY (n) REFERENCES t1 (n)",
         "CREATE VIEW recent AS SELECT * FROM bill",
         "SELECT setval('t7_id_seq', 70)",
     ];
-    source.exec(&came).await;
+    source.exec(&changes).await;
     let is_known = |status: &serde_json::Value| status["notes"].to_string().contains("t0");
-    scene
+    fixture
         .until("the dropped table to be reported", is_known)
         .await;
     let last = pair.run_writes(source, INITIAL_LAST_ID).await;
     // Verification reports the missing constraints, but they do not block a cutover.
-    let compared = scene.run(&["verify"]).await;
+    let compared = fixture.run(&["verify"]).await;
     assert!(
         compared.stdout.contains("schema: 2 differences"),
         "{compared}"
     );
-    let looked = scene.run(&["cutover", "--dry-run"]).await;
-    looked.expect_ok();
-    let told = looked
+    let dry_run = fixture.run(&["cutover", "--dry-run"]).await;
+    dry_run.expect_ok();
+    let warning = dry_run
         .stdout
         .lines()
         .find(|line| line.contains("definitions"));
-    let told = told.is_some_and(|line| {
+    let warning = warning.is_some_and(|line| {
         line.starts_with("WARN") && !line.contains("recent") && line.contains("of_t3")
     });
-    assert!(told, "{looked}");
-    scene.switch("cutover").await;
+    assert!(warning, "{dry_run}");
+    fixture.switch("cutover").await;
     let keys = "SELECT conname::text FROM pg_constraint WHERE conname IN ('one_each', 'of_t1') AND convalidated";
     assert_eq!(query_strings(target, keys).await.len(), 2);
     let view = "SELECT viewname::text FROM pg_views WHERE schemaname = 'public'";
@@ -89,18 +89,18 @@ async fn check_unlogged_changes() {
         query_strings(target, "SELECT nextval('t7_id_seq')::text").await,
         ["71"]
     );
-    let status = scene.run(&["status"]).await;
+    let status = fixture.run(&["status"]).await;
     assert!(!status.stdout.contains("view recent"), "{status}");
     let last = pair.run_writes(target, last).await;
     // Failback relies on the same verification run.
-    scene.switch("reverse").await;
+    fixture.switch("reverse").await;
     pair.run_writes(source, last).await;
     let blobs =
         "SELECT oid || encode(lo_get(oid), 'escape') FROM pg_largeobject_metadata ORDER BY oid";
     for side in [source, target] {
         assert_eq!(query_strings(side, blobs).await, ["9001last", "9002last"]);
     }
-    let dir = scene.complete().await;
+    let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
 }

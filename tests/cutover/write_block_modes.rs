@@ -15,21 +15,21 @@ async fn check_read_only_block() {
     let pair = DatabasePair::new(engines, &dir).await.expect("available");
     let (source, target) = (&pair.source, &pair.target);
     let stop = "stop = \"read-only\"\n";
-    let scene = CutoverFixture::start(dir, &source.url, &target.url, stop, &[]).await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, stop, &[]).await;
     let last = pair.run_writes(source, INITIAL_LAST_ID).await;
-    scene.switch("cutover").await;
+    fixture.switch("cutover").await;
     let mut session = HeldSession::connect(source).await;
     let refused = session.run("INSERT INTO word VALUES ('late', 0)").await;
-    let told = refused.expect_err("the inactive side rejects writes");
-    assert!(told.contains("read-only transaction"), "{told}");
+    let error = refused.expect_err("the inactive side rejects writes");
+    assert!(error.contains("read-only transaction"), "{error}");
     session.close().await;
     // Reverse replication can still write to the read-only source.
     let last = pair.run_writes(target, last).await;
     pair.until_equal().await;
-    scene.switch("reverse").await;
+    fixture.switch("reverse").await;
     pair.run_writes(source, last).await;
     pair.until_equal().await;
-    let dir = scene.complete().await;
+    let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
 }
@@ -40,14 +40,14 @@ async fn read_only_mode_blocks_writes_until_failback() {
 }
 
 /// Starts a cutover and, when prompted, confirms that writers were stopped manually.
-async fn confirm_manual_stop(scene: &CutoverFixture) {
-    scene.run(&["cutover", "--yes"]).await.expect_ok();
-    let asks = scene.until("the prompt to stop writers", |status| {
+async fn confirm_manual_stop(fixture: &CutoverFixture) {
+    fixture.run(&["cutover", "--yes"]).await.expect_ok();
+    let prompted = fixture.until("the prompt to stop writers", |status| {
         let what = status["cutover"]["by_hand"].as_str().unwrap_or_default();
         what.contains("sterna cutover stopped -j shop")
     });
-    asks.await;
-    scene.run(&["cutover", "stopped"]).await.expect_ok();
+    prompted.await;
+    fixture.run(&["cutover", "stopped"]).await.expect_ok();
 }
 
 async fn check_manual_block() {
@@ -58,22 +58,22 @@ async fn check_manual_block() {
     let (source, target) = (&pair.source, &pair.target);
     let (hold, stop) = (FaultHold::new(), "stop = \"by-hand\"\n");
     let held = [("STERNA_FAULT", hold.at("cutover-settled"))];
-    let scene = CutoverFixture::start(dir, &source.url, &target.url, stop, &held).await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, stop, &held).await;
     let last = pair.run_writes(source, INITIAL_LAST_ID).await;
-    let refused = scene.run(&["cutover", "stopped"]).await;
+    let refused = fixture.run(&["cutover", "stopped"]).await;
     assert_ne!(
         refused.code, 0,
         "no cutover is waiting for confirmation: {refused}"
     );
-    confirm_manual_stop(&scene).await;
+    confirm_manual_stop(&fixture).await;
     let settles = |status: &serde_json::Value| status["cutover"]["step"] == "settling";
-    scene.until("the settling step", settles).await;
+    fixture.until("the settling step", settles).await;
     // Simulate a writer that the operator forgot to stop.
     let late = "INSERT INTO word VALUES ('late', 0)";
     source.exec(&[late]).await;
     hold.release();
     let undone = |status: &serde_json::Value| status["cutover"]["step"] == "undone";
-    let status = scene
+    let status = fixture
         .until("the late write to abort the cutover", undone)
         .await;
     let why = status["cutover"]["failure"].to_string();
@@ -83,15 +83,15 @@ async fn check_manual_block() {
     );
     let last = pair.run_writes(source, last).await;
     pair.until_equal().await;
-    confirm_manual_stop(&scene).await;
-    let waited = scene
+    confirm_manual_stop(&fixture).await;
+    let waited = fixture
         .run(&["wait", "--for", "CutOver", "--timeout", "5m"])
         .await;
     waited.expect_ok();
     let last = pair.run_writes(target, last).await;
     pair.until_equal().await;
-    scene.switch("reverse").await;
-    let status = scene.run(&["cutover", "status"]).await;
+    fixture.switch("reverse").await;
+    let status = fixture.run(&["cutover", "status"]).await;
     assert!(
         status
             .stdout
@@ -99,7 +99,7 @@ async fn check_manual_block() {
         "{status}"
     );
     pair.run_writes(source, last).await;
-    let dir = scene.complete().await;
+    let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
 }
@@ -116,44 +116,44 @@ async fn check_hook_block() {
         .expect("available");
     let (source, target) = (&pair.source, &pair.target);
     let (script, calls) = (dir.file("stop"), dir.file("calls"));
-    let refuses = |status: u8| {
+    let set_hook_exit = |status: u8| {
         let text = format!(
             "echo $STERNA_HOOK $STERNA_AUTHORITY >> {calls}\n[ $STERNA_HOOK = open ] || exit {status}\n"
         );
         std::fs::write(&script, text).expect("written");
     };
-    refuses(1);
+    set_hook_exit(1);
     let stop = format!("stop = {{ exec = [\"sh\", {script:?}] }}\n");
-    let scene = CutoverFixture::start(dir, &source.url, &target.url, &stop, &[]).await;
-    let refused = scene.run(&["cutover", "--yes", "--wait"]).await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, &stop, &[]).await;
+    let refused = fixture.run(&["cutover", "--yes", "--wait"]).await;
     assert_eq!(refused.code, EXIT_ABORTED, "{refused}");
     let last = pair.run_writes(source, INITIAL_LAST_ID).await;
-    refuses(0);
-    scene.switch("cutover").await;
+    set_hook_exit(0);
+    fixture.switch("cutover").await;
     let last = pair.run_writes(target, last).await;
     pair.until_equal().await;
     // Exit status 75 means "try again", so the hook is called repeatedly.
-    refuses(75);
-    scene.run(&["reverse", "--yes"]).await.expect_ok();
+    set_hook_exit(75);
+    fixture.run(&["reverse", "--yes"]).await.expect_ok();
     // `complete` lists what it would remove and keep before it fails because of the running
     // failback.
-    let early = scene.run(&["complete", "--yes"]).await;
+    let early = fixture.run(&["complete", "--yes"]).await;
     let at = |text: &str| early.stderr.find(text).unwrap_or_else(|| panic!("{early}"));
     assert!(
         at("removed: the write block on the target") < at("error["),
         "{early}"
     );
-    refuses(0);
-    scene.switch("reverse").await;
+    set_hook_exit(0);
+    fixture.switch("reverse").await;
     pair.run_writes(source, last).await;
     let called = std::fs::read_to_string(&calls).expect("the hook was called");
     let mut called: Vec<&str> = called.lines().collect();
     called.dedup();
     // The first pair of calls belongs to the aborted cutover, the second to the cutover and
     // failback.
-    let wanted = ["close", "open", "close", "open"].map(|word| format!("{word} source"));
-    assert_eq!(called, wanted);
-    let dir = scene.complete().await;
+    let expected = ["close", "open", "close", "open"].map(|word| format!("{word} source"));
+    assert_eq!(called, expected);
+    let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
 }

@@ -34,46 +34,46 @@ fn extra_tables(engine: Engine, count: u64) -> Vec<String> {
 }
 
 async fn measure_switch(
-    scene: &CutoverFixture,
+    fixture: &CutoverFixture,
     verb: &str,
     applications: [&Application; 2],
     is_first: bool,
 ) {
-    let began = Instant::now();
+    let started = Instant::now();
     let [old, new] = applications;
-    scene.run(&[verb, "--yes"]).await.expect_ok();
+    fixture.run(&[verb, "--yes"]).await.expect_ok();
     let guarded = |status: &Value| {
         let step = status["cutover"]["step"].as_str().unwrap_or_default();
         !["checking", "defining", "arming"].contains(&step)
     };
-    scene
+    fixture
         .until("write blocks to be installed on both sides", guarded)
         .await;
-    let does = if is_first {
+    let mode = if is_first {
         WriteMode::Tries
     } else {
         WriteMode::Writes
     };
-    new.set_mode(does).await;
+    new.set_mode(mode).await;
     let is_over = |status: &Value| {
         let step = &status["cutover"]["step"];
         step == "done" || step == "undone"
     };
-    let status = scene.until("the cutover attempt to end", is_over).await;
+    let status = fixture.until("the cutover attempt to end", is_over).await;
     assert_eq!(status["cutover"]["step"], "done", "{status:#}");
     new.set_mode(WriteMode::Writes).await;
     new.until_write_result(true).await;
     let last = old
-        .written_since(began, false)
+        .written_since(started, false)
         .last()
-        .map(|one| one.end_requested_at);
-    let first = new.written_since(began, true)[0].accepted_at;
-    let stood = first - last.expect("the old side accepted a write");
+        .map(|write| write.end_requested_at);
+    let first = new.written_since(started, true)[0].accepted_at;
+    let downtime = first - last.expect("the old side accepted a write");
     println!(
-        "{verb}: write downtime {stood:?}, {}",
+        "{verb}: write downtime {downtime:?}, {}",
         status["cutover"]["took"]
     );
-    assert!(stood < MAX_DOWNTIME, "{verb}: {stood:?}");
+    assert!(downtime < MAX_DOWNTIME, "{verb}: {downtime:?}");
 }
 
 async fn measure_downtime(engine: Engine) {
@@ -83,24 +83,24 @@ async fn measure_downtime(engine: Engine) {
     };
     let count: u64 = count.parse().expect("a number of tables");
     let dir = TestDir::new();
-    let lend = || Box::pin(endpoints::acquire_server(engine));
-    let (Some(one), Some(two)) = tokio::join!(lend(), lend()) else {
+    let acquire = || Box::pin(endpoints::acquire_server(engine));
+    let (Some(one), Some(two)) = tokio::join!(acquire(), acquire()) else {
         return;
     };
     let source = endpoints::create_database(engine, one.as_ref(), &dir, "source", None).await;
     let target = endpoints::create_database(engine, two.as_ref(), &dir, "target", None).await;
     source.exec(&application_tables(engine)).await;
     source.exec(&extra_tables(engine, count)).await;
-    let scene = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
     // Verify beforehand, because this many tables cannot be verified while writes are blocked.
-    scene.run(&["verify"]).await.expect_ok();
+    fixture.run(&["verify"]).await.expect_ok();
     let at_source = Application::start('s', &source);
     let at_target = Application::start('t', &target);
     at_source.set_mode(WriteMode::Writes).await;
     at_source.until_write_result(true).await;
-    measure_switch(&scene, "cutover", [&at_source, &at_target], true).await;
+    measure_switch(&fixture, "cutover", [&at_source, &at_target], true).await;
     at_source.until_write_result(false).await;
-    measure_switch(&scene, "reverse", [&at_target, &at_source], false).await;
+    measure_switch(&fixture, "reverse", [&at_target, &at_source], false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

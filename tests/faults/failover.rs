@@ -84,9 +84,9 @@ impl FailoverBench {
             .apply(&name, &self.source, &target, CHUNKS)
             .await
             .expect_ok();
-        let under_way = "some partitions to be committed";
+        let what = "some partitions to be committed";
         let enough = |status: &Value| status["partitions"]["committed"].as_u64() >= Some(12);
-        let reached = self.cluster.wait_status(&name, under_way, secs(60), enough);
+        let reached = self.cluster.wait_status(&name, what, secs(60), enough);
         let status = reached.await;
         assert_eq!(
             status["phase"], "Copying",
@@ -198,7 +198,7 @@ async fn reassignment_time(bench: &FailoverBench, job: &BenchJob, killed: u64) -
     assert!(!held.is_empty(), "w2 held nothing when it was killed");
     let mut conn = bench.server.connect("").await;
     let conn = tokio::sync::Mutex::new(&mut conn);
-    let begun = until(
+    let reassigned = until(
         "the partitions of w2 to start on other workers",
         secs(60),
         || async {
@@ -212,7 +212,7 @@ async fn reassignment_time(bench: &FailoverBench, job: &BenchJob, killed: u64) -
         },
     )
     .await;
-    Duration::from_millis(begun - killed)
+    Duration::from_millis(reassigned - killed)
 }
 
 /// Returns the job's events, or `None` if no coordinator answered.
@@ -238,10 +238,10 @@ pub async fn worker_id(cluster: &Cluster, name: &str, before: u64) -> Value {
 }
 
 /// Returns the partitions, with their epochs, that were assigned to `worker` and uncommitted at
-/// `moment`.
-pub fn partitions_held_by(events: &[Value], worker: &Value, moment: u64) -> BTreeMap<u64, u64> {
+/// `at_ms`.
+pub fn partitions_held_by(events: &[Value], worker: &Value, at_ms: u64) -> BTreeMap<u64, u64> {
     let mut held = BTreeMap::new();
-    for event in events.iter().filter(|event| event_time_ms(event) < moment) {
+    for event in events.iter().filter(|event| event_time_ms(event) < at_ms) {
         let Some(partition) = event["partition"].as_u64() else {
             continue;
         };

@@ -115,9 +115,9 @@ impl LargeCopy {
 async fn assert_little_redone(run: &LargeCopy, status: &Value, more: u64) {
     let events = cluster_events(&run.cluster).await;
     let lost = { events.iter() }.filter(|event| event["event"] == "worker_lost");
-    let most = more + lost.count() as u64 * u64::from(run.cluster.slots);
+    let limit = more + lost.count() as u64 * u64::from(run.cluster.slots);
     let redone = status["partitions"]["redone"].as_u64().expect("a count");
-    assert!(redone <= most, "at most {most}: {status}");
+    assert!(redone <= limit, "at most {limit}: {status}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -173,13 +173,13 @@ async fn copy_survives_a_killed_worker() {
     assert!(!held.is_empty(), "w2 held nothing when it was killed");
     for partition in held.into_keys() {
         // The worker's last report may have acknowledged the commit.
-        let goes_on = |event: &&Value| {
+        let is_resumed = |event: &&Value| {
             let is_new = event["event"] == "assigned" || event["event"] == "committed";
             is_new && event["partition"] == partition && event_time_ms(event) >= killed
         };
         let next = events
             .iter()
-            .find(goes_on)
+            .find(is_resumed)
             .expect("every partition is committed");
         let took = Duration::from_millis(event_time_ms(next) - killed);
         assert!(took < FAILOVER_MAX, "partition {partition}: {took:?}");
@@ -200,8 +200,8 @@ async fn workers_die_between_the_phases_of_a_commit() {
     // The remaining workers continue until they reach their own fault points.
     for (name, fault) in faults {
         until(&format!("{name} at {fault}"), secs(120), || {
-            let gone = !run.cluster.worker(name).is_running();
-            async move { gone.then_some(()) }
+            let exited = !run.cluster.worker(name).is_running();
+            async move { exited.then_some(()) }
         })
         .await;
     }

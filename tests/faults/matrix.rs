@@ -132,7 +132,7 @@ impl MatrixSettings {
 }
 
 fn matches_env_filter(variable: &str, name: &str) -> bool {
-    std::env::var(variable).map_or(true, |wanted| name.contains(&wanted))
+    std::env::var(variable).map_or(true, |filter| name.contains(&filter))
 }
 
 /// Returns every applicable cell that matches the filters, shuffled by `seed`.
@@ -219,28 +219,28 @@ fn default_cells(seed: u64) -> Vec<MatrixCell> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn matrix() {
-    let asked = MatrixSettings::from_env();
-    let deadline = asked
+    let settings = MatrixSettings::from_env();
+    let deadline = settings
         .minutes
         .map(|n| Instant::now() + Duration::from_secs(60 * n));
     let is_over = || deadline.is_some_and(|end| Instant::now() >= end);
-    let mut tally = MatrixSummary::default();
+    let mut summary = MatrixSummary::default();
     let mut running = JoinSet::new();
     for round in 0.. {
-        let cells = match (asked.all, asked.each) {
-            (true, _) => all_cells(asked.seed + round),
-            (_, true) => one_cell_per_fault(asked.seed),
-            _ => default_cells(asked.seed),
+        let cells = match (settings.all, settings.each) {
+            (true, _) => all_cells(settings.seed + round),
+            (_, true) => one_cell_per_fault(settings.seed),
+            _ => default_cells(settings.seed),
         };
         assert!(!cells.is_empty(), "no cell matches the filters");
         println!(
             "round {round}: {} cells, seed {}",
             cells.len(),
-            asked.seed + round
+            settings.seed + round
         );
         for cell in cells {
-            while running.len() >= asked.concurrency {
-                record_next_outcome(&mut running, &mut tally).await;
+            while running.len() >= settings.concurrency {
+                record_next_outcome(&mut running, &mut summary).await;
             }
             if is_over() {
                 break;
@@ -250,19 +250,19 @@ async fn matrix() {
                 (cell, cell.run().await, started.elapsed())
             });
         }
-        if deadline.is_none() || is_over() || !asked.all {
+        if deadline.is_none() || is_over() || !settings.all {
             break;
         }
     }
     while !running.is_empty() {
-        record_next_outcome(&mut running, &mut tally).await;
+        record_next_outcome(&mut running, &mut summary).await;
     }
-    println!("{tally}");
+    println!("{summary}");
     if let Ok(path) = std::env::var("STERNA_CRASH_REPORT") {
-        std::fs::write(&path, format!("{:#}\n", tally.json()))
+        std::fs::write(&path, format!("{:#}\n", summary.json()))
             .expect("the report's file is writable");
     }
-    let violations = tally.violations();
+    let violations = summary.violations();
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 

@@ -21,16 +21,16 @@ use self::fixture::{Engine, FaultFixture};
 /// Runs a job without faults, as the baseline for the matrix.
 async fn run_baseline(engine: Engine) {
     let started = std::time::Instant::now();
-    let scene = FaultFixture::builder(engine)
+    let fixture = FaultFixture::builder(engine)
         .coordinators(1)
         .with_default_lease();
-    let Some(scene) = scene.start().await else {
+    let Some(fixture) = fixture.start().await else {
         return;
     };
-    let began = started.elapsed();
-    let report = scene.finish().await;
+    let startup = started.elapsed();
+    let report = fixture.finish().await;
     println!(
-        "{}: start {began:?}, all {:?}, {report:?}",
+        "{}: start {startup:?}, all {:?}, {report:?}",
         engine.name(),
         started.elapsed()
     );
@@ -64,17 +64,17 @@ async fn baseline_on_sqlite() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_pauses_at_the_fault_point() {
-    let scene = FaultFixture::builder(Engine::Sqlite).hold(Phase::Load, 0);
-    let mut scene = scene
+    let fixture = FaultFixture::builder(Engine::Sqlite).hold(Phase::Load, 0);
+    let mut fixture = fixture
         .hold_until_released(FaultHold::at)
         .coordinators(1)
         .start()
         .await
         .expect("SQLite is always available");
-    let worker = scene.until_paused().await;
+    let worker = fixture.until_paused().await;
     assert!(["w1", "w2"].contains(&worker.as_str()), "{worker}");
-    scene.record_fault_time();
-    scene.release_hold();
-    let report = scene.finish().await;
+    fixture.record_fault_time();
+    fixture.release_hold();
+    let report = fixture.finish().await;
     assert!(report.recovery.is_some());
 }

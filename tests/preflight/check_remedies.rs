@@ -66,13 +66,13 @@ async fn objects_of_other_definers_are_created_without_super() {
         .await;
     let target = root.replace("//root@", "//master@");
     let dir = TestDir::new();
-    for (exit, said) in [
+    for (exit, expected) in [
         (4, "the user lacks these privileges: CREATE VIEW"),
         (8, "the server will refuse to create function twice"),
     ] {
         let refused = clone(&dir, &source, &target).run().await;
         assert_eq!(refused.code, exit, "{refused}");
-        assert!(refused.stderr.contains(said), "{refused}");
+        assert!(refused.stderr.contains(expected), "{refused}");
         let checked = ["check", &source, &target, "--include-check", "objects"];
         let checked = Sterna::new(dir.path(), &checked).args(&["-o", "json"]);
         let checked = checked.run().await.json();

@@ -48,10 +48,10 @@ async fn check(source: &str, target: &str, name: &str) -> Value {
 }
 
 /// Returns the grade and error code of the cutover check `name`.
-async fn cutover_check(url: &str, place: CutoverRole, name: &str) -> (CheckOutcome, Option<Code>) {
+async fn cutover_check(url: &str, role: CutoverRole, name: &str) -> (CheckOutcome, Option<Code>) {
     let spec = JobSpec::new("shop", Endpoint::new(url), Endpoint::new(url));
     let side = connector::open(&spec.source, &Secrets::default()).expect("a valid URL");
-    let work = WriteBlockRequest {
+    let request = WriteBlockRequest {
         job: JobUid("0".repeat(32)),
         name: "shop".to_owned(),
         end: CheckScope::Source,
@@ -67,7 +67,7 @@ async fn cutover_check(url: &str, place: CutoverRole, name: &str) -> (CheckOutco
     let checks = side
         .guardable()
         .expect("a server")
-        .findings(&work, place)
+        .findings(&request, role)
         .await;
     let check = checks.iter().find(|check| check.name == name).expect(name);
     (check.grade, check.code)
@@ -221,10 +221,10 @@ async fn hidden_postgres_load_and_lag_are_unknown() {
     let endpoint = Endpoint::new(&source);
     let connector = connector::open(&endpoint, &Secrets::default()).expect("a valid URL");
     for expected in [Some(Code::NotVisible), None] {
-        let mut gauge = connector.gauge().await.expect("connected");
+        let mut probe = connector.gauge().await.expect("connected");
         for answer in [
-            gauge.level("active_sessions").await,
-            gauge.lag(Some("walreceiver")).await,
+            probe.level("active_sessions").await,
+            probe.lag(Some("walreceiver")).await,
         ] {
             assert_eq!(answer.err().map(|error| error.failure.code), expected);
         }
@@ -284,7 +284,7 @@ async fn postgres_checks_notice_hidden_writers_and_rows() {
         server.url("shop").replace("postgres@", "reader@"),
         TestDir::new(),
     );
-    for (place, name, grade, code) in [
+    for (role, name, grade, code) in [
         (
             CutoverRole::New,
             "other-writers",
@@ -305,7 +305,7 @@ async fn postgres_checks_notice_hidden_writers_and_rows() {
         ),
     ] {
         assert_eq!(
-            cutover_check(&url, place, name).await,
+            cutover_check(&url, role, name).await,
             (grade, Some(code)),
             "{name}"
         );

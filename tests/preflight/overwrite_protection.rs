@@ -41,9 +41,9 @@ async fn active_side_is_protected(kind: Kind) {
     ];
     unrelated.exec(&[ITEM, extra[0]]).await;
     let reverse = format!("reverse = {}", kind == Kind::Sqlite);
-    let scene =
+    let fixture =
         CutoverFixture::start(TestDir::new(), &source.url, &target.url, &reverse, &[]).await;
-    scene.switch("cutover").await;
+    fixture.switch("cutover").await;
     target
         .exec(&["INSERT INTO item VALUES (2)", extra[0], extra[1]])
         .await;
@@ -59,7 +59,7 @@ async fn active_side_is_protected(kind: Kind) {
     .await;
 
     // After completion, only the source's active write block remains.
-    scene.complete_with(&[]).await;
+    fixture.complete_with(&[]).await;
     target.exec(&["INSERT INTO item VALUES (3)"]).await;
     assert_refused(&lab, &source, &target, "recreate").await;
     lab.clone(

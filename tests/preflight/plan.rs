@@ -232,11 +232,11 @@ async fn keyless_tables_are_copied_and_their_split_is_reported() {
         assert_eq!(table(&report, name)["cut"]["kind"], kind, "{name}");
         assert_eq!(table(&report, name)["rows_copied"], rows, "{name}");
     }
-    let said = plan(&lab, &from, &to).args(&["--target-mode", "recreate"]);
-    let said = said.ok().await.stdout;
+    let output = plan(&lab, &from, &to).args(&["--target-mode", "recreate"]);
+    let output = output.ok().await.stdout;
     assert!(
-        said.contains("not split: no usable key, read in one snapshot"),
-        "{said}"
+        output.contains("not split: no usable key, read in one snapshot"),
+        "{output}"
     );
 }
 

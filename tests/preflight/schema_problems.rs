@@ -26,20 +26,20 @@ async fn assert_rejected_early(
     target: &Database,
     words: &[&str],
 ) {
-    let asked = |command| Sterna::new(lab.dir.path(), &[command, &source.url, &target.url]);
+    let sterna = |command| Sterna::new(lab.dir.path(), &[command, &source.url, &target.url]);
     for command in [
-        asked("check"),
-        asked("plan"),
+        sterna("check"),
+        sterna("plan"),
         lab.clone(source, target, &[]),
     ] {
-        let said = command.run().await;
-        assert_eq!(said.code, 8, "{said}");
+        let output = command.run().await;
+        assert_eq!(output.code, 8, "{output}");
         for word in words {
-            assert!(said.to_string().contains(word), "{word}: {said}");
+            assert!(output.to_string().contains(word), "{word}: {output}");
         }
     }
-    let there = row_diff::tables(target, CompareMode::Meaning).await;
-    assert!(there.iter().all(|table| table.name != "t"));
+    let tables = row_diff::tables(target, CompareMode::Meaning).await;
+    assert!(tables.iter().all(|table| table.name != "t"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -133,8 +133,8 @@ async fn objects_with_unmigrated_dependencies_are_reported() {
         assert!(ended.stdout.contains(note), "{note}: {ended}");
     }
     assert!(!ended.stdout.contains("plain"), "{ended}");
-    let made = "SELECT (SELECT count(*) FROM one) = (SELECT count(*) FROM plain)";
-    assert_eq!(target.query_bool(made).await, Ok(true));
+    let query = "SELECT (SELECT count(*) FROM one) = (SELECT count(*) FROM plain)";
+    assert_eq!(target.query_bool(query).await, Ok(true));
 }
 
 /// A table depends on the operator, and the cast lets JDBC clients write strings to an enum column.
@@ -175,8 +175,8 @@ async fn invalid_source_view_is_reported() {
     let ended = lab.copy(&source, &target, &[]).await;
     assert!(ended.stdout.contains("view stale is invalid"), "{ended}");
     assert!(!ended.stdout.contains("view whole"), "{ended}");
-    let made = "SELECT count(*) = (SELECT count(*) FROM t) FROM whole";
-    assert_eq!(target.query_bool(made).await, Ok(true));
+    let query = "SELECT count(*) = (SELECT count(*) FROM t) FROM whole";
+    assert_eq!(target.query_bool(query).await, Ok(true));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -240,7 +240,7 @@ async fn libraries_migrate_with_their_routines() {
 #[tokio::test(flavor = "multi_thread")]
 async fn loss_to_null_can_be_accepted_after_the_job_stopped() {
     const ACCEPT: [&str; 2] = ["--accept", "zero-date:post.at"];
-    for (way, more) in [
+    for (options, more) in [
         (&[][..], &[][..]),
         (&["--no-replay"], &["--target-mode", "recreate"]),
     ] {
@@ -257,7 +257,7 @@ async fn loss_to_null_can_be_accepted_after_the_job_stopped() {
         let state = lab.dir.file("state");
         let clone = || {
             let clone = Sterna::new(lab.dir.path(), &["clone", &source.url, &target.url]);
-            clone.args(&["--state-dir", &state]).args(way)
+            clone.args(&["--state-dir", &state]).args(options)
         };
         let advice = [&ACCEPT[..], more].concat();
         let stopped = clone().run().await;
@@ -278,7 +278,7 @@ async fn loss_to_null_can_be_accepted_after_the_job_stopped() {
 async fn source_constraint_violations_are_reported() {
     let key = "CREATE TABLE c (id int PRIMARY KEY, t int, CONSTRAINT c_t FOREIGN KEY (t) REFERENCES t (id))";
     let positive = "ALTER TABLE c ADD CHECK (id > 0)";
-    for (from, unseen, id) in [
+    for (from, disable_checks, id) in [
         (
             Kind::Mariadb,
             "SET foreign_key_checks = 0, check_constraint_checks = 0",
@@ -290,29 +290,29 @@ async fn source_constraint_violations_are_reported() {
         let Some((lab, source, target)) = create_databases(from, Kind::Postgres).await else {
             continue;
         };
-        let said = async |command| {
-            let asked = Sterna::new(lab.dir.path(), &[command, &source.url, &target.url]);
-            asked.args(&["-o", "json"]).run().await.stdout
+        let output = async |command| {
+            let sterna = Sterna::new(lab.dir.path(), &[command, &source.url, &target.url]);
+            sterna.args(&["-o", "json"]).run().await.stdout
         };
-        let sound = "INSERT INTO c VALUES (1, 1), (2, NULL)";
-        source.exec(&[key, positive, sound]).await;
-        let clean = said("plan").await;
+        let valid = "INSERT INTO c VALUES (1, 1), (2, NULL)";
+        source.exec(&[key, positive, valid]).await;
+        let clean = output("plan").await;
         assert!(
             !clean.contains("rows violate") && !clean.contains("row violates"),
             "{clean}"
         );
         let broken = format!("INSERT INTO c VALUES (3, 9), ({id}, 9)");
-        source.exec(&[unseen, &broken]).await;
+        source.exec(&[disable_checks, &broken]).await;
         for command in ["check", "plan"] {
-            let said = said(command).await;
+            let output = output(command).await;
             assert!(
-                said.contains("2 rows violate foreign key c_t of table c"),
-                "{said}"
+                output.contains("2 rows violate foreign key c_t of table c"),
+                "{output}"
             );
             assert_eq!(
-                said.contains("1 row violates the constraint CHECK"),
+                output.contains("1 row violates the constraint CHECK"),
                 id < 0,
-                "{said}"
+                "{output}"
             );
         }
     }
@@ -370,13 +370,14 @@ async fn objects_are_excluded_by_kind_and_name() {
         "-x",
         "*_one",
     ];
-    let said = lab.clone(&source, &target, &args).ok().await.to_string();
-    assert!(said.contains("view old_one is excluded"), "{said}");
+    let output = lab.clone(&source, &target, &args).ok().await.to_string();
+    assert!(output.contains("view old_one is excluded"), "{output}");
     assert_eq!(
-        said.matches("has no effect: no source table matches it")
+        output
+            .matches("has no effect: no source table matches it")
             .count(),
         1,
-        "{said}"
+        "{output}"
     );
     let views =
         "SELECT string_agg(relname, ' ') FROM pg_class WHERE relname ~ '^(old|new)_(one|two)'";
@@ -410,8 +411,8 @@ async fn unsupported_tables_are_reported_before_any_is_created() {
         .expect("available");
     let source = lab.database(Kind::Postgres, "unfit").await;
     let target = lab.database(Kind::Mariadb, "unfit_copy").await;
-    let wide = |name: &str, count, of: &str| {
-        let columns: String = (0..count).map(|no| format!(", c{no} {of}")).collect();
+    let wide = |name: &str, count, sql_type: &str| {
+        let columns: String = (0..count).map(|no| format!(", c{no} {sql_type}")).collect();
         format!("CREATE TABLE {name} (id int PRIMARY KEY{columns})")
     };
     let tables = [
@@ -436,8 +437,8 @@ async fn unsupported_tables_are_reported_before_any_is_created() {
         "SELECT count(*) = 0 FROM information_schema.tables WHERE table_schema = DATABASE()";
     assert_eq!(target.query_bool(empty).await, Ok(true));
     lab.copy(&source, &target, &["-t", "address"]).await;
-    let whole = "SELECT c0 = repeat('😀', 50) AND c44 = c0 FROM address";
-    assert_eq!(target.query_bool(whole).await, Ok(true));
+    let intact = "SELECT c0 = repeat('😀', 50) AND c44 = c0 FROM address";
+    assert_eq!(target.query_bool(intact).await, Ok(true));
 }
 
 /// This happens when a database is copied to another database on the same server.
@@ -447,13 +448,13 @@ async fn missing_definer_privileges_are_reported_with_a_grant() {
         .await
         .expect("available");
     use_superuser(lab.dir.path(), "reads the grants of another account");
-    let made = [
+    let setup = [
         "CREATE OR REPLACE USER definer_of_views",
         &format!("GRANT ALL ON `{}`.* TO definer_of_views", source.name),
         "CREATE DEFINER = definer_of_views VIEW one AS SELECT id FROM t",
         "CREATE DEFINER = definer_of_views VIEW two AS SELECT id FROM one",
     ];
-    source.exec(&made).await;
+    source.exec(&setup).await;
     let check = || {
         Sterna::new(
             lab.dir.path(),
@@ -503,7 +504,7 @@ async fn sqlite_cdc_supports_application_collations_and_functions() {
     let (lab, source, target) = create_databases(Kind::Sqlite, Kind::Postgres)
         .await
         .expect("available");
-    let made = [
+    let setup = [
         "PRAGMA journal_mode = WAL",
         "CREATE TABLE names (id integer PRIMARY KEY, v text COLLATE NOCASE UNIQUE)",
         "INSERT INTO names VALUES (1, 'a')",
@@ -511,7 +512,7 @@ async fn sqlite_cdc_supports_application_collations_and_functions() {
         "PRAGMA writable_schema = ON",
         "UPDATE sqlite_master SET sql = replace(sql, 'NOCASE', 'LOCALIZED')",
     ];
-    source.exec(&made).await;
+    source.exec(&setup).await;
     lab.follow_until_synced(&source, &target, &[]).await;
     source.exec(&["INSERT INTO made VALUES (2, 'a')"]).await;
     lab.follow(&source, &target, &["--complete"]).ok().await;

@@ -34,28 +34,28 @@ impl KnownBugFilter {
         known: &[(String, RunScript)],
         from: Kind,
         to: Kind,
-        way: RunMode,
+        mode: RunMode,
     ) -> KnownBugFilter {
-        let met = |known: &&KnownBug| {
+        let applies = |known: &&KnownBug| {
             let is = |list: &[String], kind| {
                 list.is_empty() || list.iter().any(|n| n == engine_name(kind))
             };
             is(&known.from, from)
                 && is(&known.to, to)
-                && (known.way.is_empty() || known.way.contains(&way))
+                && (known.way.is_empty() || known.way.contains(&mode))
         };
         let all = known
             .iter()
             .filter_map(|(_, script)| script.known_bug.as_ref());
-        KnownBugFilter(all.filter(met).cloned().collect())
+        KnownBugFilter(all.filter(applies).cloned().collect())
     }
 
-    pub fn allows(&self, when: ScriptStage, said: &[LabeledSql]) -> bool {
+    pub fn allows(&self, when: ScriptStage, block: &[LabeledSql]) -> bool {
         let now = |known: &&KnownBug| known.when.is_empty() || known.when.contains(&when);
         let mut words = self.0.iter().filter(now).flat_map(|known| &known.without);
         let meets = |word: &String| {
             let met = |(what, sql): &LabeledSql| what == word || sql.contains(word.as_str());
-            said.iter().any(met)
+            block.iter().any(met)
         };
         !words.any(meets)
     }

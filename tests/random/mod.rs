@@ -48,10 +48,10 @@ const SEEDS_PER_CYCLE: u64 = 48;
 
 /// Returns the seed at the given index of an ordering in which a few consecutive entries cover all
 /// engines and job modes.
-fn seed_at(place: u64) -> u64 {
-    let (round, place) = (place / SEEDS_PER_CYCLE, place % SEEDS_PER_CYCLE);
-    let (pair, way) = (place / 3, place % 3);
-    1 + round * SEEDS_PER_CYCLE + way * 16 + (pair + way * 5) % 16
+fn seed_at(index: u64) -> u64 {
+    let (round, index) = (index / SEEDS_PER_CYCLE, index % SEEDS_PER_CYCLE);
+    let (pair, mode) = (index / 3, index % 3);
+    1 + round * SEEDS_PER_CYCLE + mode * 16 + (pair + mode * 5) % 16
 }
 
 /// Returns the server pool that all randomized runs share. The servers stop when the process exits.
@@ -101,9 +101,9 @@ fn run_name(script: &RunScript) -> String {
 async fn run_one(script: RunScript, name: String) -> Option<RunOutcome> {
     // Use the temporary directory, which may be in memory, because every step of a job waits for
     // the Raft log to be flushed.
-    let played = tempfile::Builder::new().prefix("sterna-storm-").tempdir();
-    let played = played.expect("writable");
-    let dir = played.path().join(&name);
+    let scratch = tempfile::Builder::new().prefix("sterna-storm-").tempdir();
+    let scratch = scratch.expect("writable");
+    let dir = scratch.path().join(&name);
     let (at, called) = (dir.clone(), name.clone());
     let ran = tokio::task::spawn_blocking(move || {
         let run = Box::pin(run::run_script(&script, server_pool(), &at, &called));
@@ -113,8 +113,8 @@ async fn run_one(script: RunScript, name: String) -> Option<RunOutcome> {
         Ok(verdict) => verdict?,
         Err(error) => RunOutcome::Wrong("judge".to_owned(), error.to_string()),
     };
-    if let RunOutcome::Wrong(what, told) = &verdict {
-        std::fs::write(dir.join("verdict"), format!("{what}\n{told}")).expect("writable");
+    if let RunOutcome::Wrong(what, details) = &verdict {
+        std::fs::write(dir.join("verdict"), format!("{what}\n{details}")).expect("writable");
     }
     if matches!(verdict, RunOutcome::Wrong(..)) || std::env::var_os("KEEP_ALL").is_some() {
         save_run_dir(&dir, &saved_runs_dir().join(&name)).await;
@@ -238,7 +238,7 @@ async fn reproduce(script: RunScript) {
     );
 }
 
-async fn shrink_script(script: RunScript, wrong: &RunOutcome, name: &str) -> RunScript {
+async fn shrink_script(script: RunScript, failure: &RunOutcome, name: &str) -> RunScript {
     let mut reducer = shrink::ScriptShrinker::new(script);
     loop {
         let next = reducer.next_candidates(concurrency());
@@ -247,13 +247,13 @@ async fn shrink_script(script: RunScript, wrong: &RunOutcome, name: &str) -> Run
         }
         let mut same = None;
         let named = |(i, script): (usize, &RunScript)| (format!("{name}try{i}"), script.clone());
-        let ended = |name: &str, _: &RunScript, came: Option<RunOutcome>| {
+        let ended = |name: &str, _: &RunScript, outcome: Option<RunOutcome>| {
             let _ = std::fs::remove_dir_all(saved_runs_dir().join(name));
             let (_, i) = name
                 .rsplit_once("try")
                 .expect("the name has the expected form");
             let i: usize = i.parse().expect("the name has the expected form");
-            if came.is_some_and(|came| shrink::is_same_failure(wrong, &came)) {
+            if outcome.is_some_and(|outcome| shrink::is_same_failure(failure, &outcome)) {
                 same = Some(same.map_or(i, |first: usize| first.min(i)));
             }
         };
@@ -267,19 +267,20 @@ fn seed_order_covers_all_engines_and_job_modes() {
     let all: BTreeSet<u64> = (0..2 * SEEDS_PER_CYCLE).map(seed_at).collect();
     assert!(all.into_iter().eq(1..=2 * SEEDS_PER_CYCLE));
     for first in 0..SEEDS_PER_CYCLE {
-        let near = (first..first + 12).map(|place| generate::generate_script(seed_at(place), &[]));
-        let near: Vec<RunScript> = near.collect();
-        let ways: BTreeSet<_> = near.iter().map(|script| script.mode).collect();
-        let froms: BTreeSet<_> = near
+        let scripts =
+            (first..first + 12).map(|index| generate::generate_script(seed_at(index), &[]));
+        let scripts: Vec<RunScript> = scripts.collect();
+        let modes: BTreeSet<_> = scripts.iter().map(|script| script.mode).collect();
+        let froms: BTreeSet<_> = scripts
             .iter()
             .map(|script| script::engine_name(script.from))
             .collect();
-        let tos: BTreeSet<_> = near
+        let tos: BTreeSet<_> = scripts
             .iter()
             .map(|script| script::engine_name(script.to))
             .collect();
         assert_eq!(
-            (ways.len(), froms.len(), tos.len()),
+            (modes.len(), froms.len(), tos.len()),
             (3, 4, 4),
             "from {first} on"
         );

@@ -20,10 +20,10 @@ static STAGE_DURATIONS: Mutex<BTreeMap<&str, Duration>> = Mutex::new(BTreeMap::n
 
 /// Awaits `work` and adds its duration to the total for the named stage.
 pub async fn timed<T>(part: &'static str, work: impl Future<Output = T>) -> T {
-    let began = Instant::now();
+    let started = Instant::now();
     let done = work.await;
     let mut spent = STAGE_DURATIONS.lock().expect("the mutex is not poisoned");
-    *spent.entry(part).or_default() += began.elapsed();
+    *spent.entry(part).or_default() += started.elapsed();
     done
 }
 
@@ -35,8 +35,8 @@ impl RunSummary {
             Some(RunOutcome::Unsure) => "unsure".to_owned(),
             Some(RunOutcome::Equal(stops)) if stops.is_empty() => "equal".to_owned(),
             Some(RunOutcome::Equal(stops)) => stops.join(", "),
-            Some(RunOutcome::Wrong(what, told)) => {
-                let first: String = told.lines().take(3).collect::<Vec<_>>().join(" / ");
+            Some(RunOutcome::Wrong(what, details)) => {
+                let first: String = details.lines().take(3).collect::<Vec<_>>().join(" / ");
                 let first: String = first.chars().take(300).collect();
                 let line = format!("SEED={seed} {pair}: {what}: {first}");
                 println!("{line}");
@@ -44,8 +44,8 @@ impl RunSummary {
                 format!("WRONG {what}")
             }
         };
-        let of_pair = self.counts.entry(pair).or_default();
-        *of_pair.entry(what).or_default() += 1;
+        let counts = self.counts.entry(pair).or_default();
+        *counts.entry(what).or_default() += 1;
     }
 
     pub fn count(&self) -> u64 {

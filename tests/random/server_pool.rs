@@ -63,7 +63,7 @@ impl RunServerPool {
         }
         {
             let mut idle = self.0.lock().expect("the mutex is not poisoned");
-            if let Some(at) = idle.iter().position(|(of, _)| *of == (kind, is_stock)) {
+            if let Some(at) = idle.iter().position(|(key, _)| *key == (kind, is_stock)) {
                 return Some(idle.swap_remove(at).1);
             }
         }
@@ -210,11 +210,11 @@ async fn remove_mysql(database: &Database) -> bool {
         let end = format!("XA ROLLBACK X'{first}', X'{second}', {format}");
         let _ = conn.query_drop(end).await;
     }
-    let mut gone = conn.query_drop("SET lock_wait_timeout = 5").await.is_ok();
+    let mut dropped = conn.query_drop("SET lock_wait_timeout = 5").await.is_ok();
     for name in [database.name.as_str(), "sterna"] {
         let drop = format!("DROP DATABASE IF EXISTS `{name}`");
-        gone &= conn.query_drop(drop).await.is_ok();
+        dropped &= conn.query_drop(drop).await.is_ok();
     }
     let _ = conn.disconnect().await;
-    gone
+    dropped
 }

@@ -28,11 +28,11 @@ impl ScriptShrinker {
     fn removals(&self) -> Vec<Removal> {
         let steps = &self.script.steps;
         if self.chunk_size > 0 {
-            let pieces = (0..steps.len()).step_by(self.chunk_size);
-            let piece = |from: usize| -> Removal {
+            let starts = (0..steps.len()).step_by(self.chunk_size);
+            let chunk = |from: usize| -> Removal {
                 (from..(from + self.chunk_size).min(steps.len())).collect()
             };
-            return pieces.map(piece).collect();
+            return starts.map(chunk).collect();
         }
         let created = { steps.iter() }.filter_map(|step| step.sql.strip_prefix("CREATE TABLE "));
         let names: BTreeSet<&str> = created.filter_map(|rest| rest.split(" (").next()).collect();
@@ -44,16 +44,16 @@ impl ScriptShrinker {
         names.into_iter().map(naming).collect()
     }
 
-    /// Returns up to `most` shorter scripts to try, or none when shrinking is finished.
-    pub fn next_candidates(&mut self, most: usize) -> Vec<RunScript> {
+    /// Returns up to `limit` shorter scripts to try, or none when shrinking is finished.
+    pub fn next_candidates(&mut self, limit: usize) -> Vec<RunScript> {
         loop {
-            let cuts = self.removals();
-            if let Some(next) = cuts
+            let removals = self.removals();
+            if let Some(next) = removals
                 .get(self.next_removal..)
                 .filter(|rest| !rest.is_empty())
             {
-                let next = next.iter().take(most);
-                return next.map(|cut| self.without(cut)).collect();
+                let next = next.iter().take(limit);
+                return next.map(|removal| self.without(removal)).collect();
             }
             self.next_removal = 0;
             self.chunk_size = match self.chunk_size {

@@ -27,10 +27,10 @@ async fn assert_defaults(from: Kind, targets: &[Kind], cases: &[DefaultCase]) {
             let is_named = report.stdout.contains(&format!("t.c{no}: the default"));
             assert_eq!(is_named, holds.is_empty(), "{column} to {to:?}: {report}");
             let holds = if is_named { "IS NULL" } else { holds };
-            let said = target
+            let result = target
                 .query_bool(&format!("SELECT c{no} {holds} FROM t"))
                 .await;
-            assert_eq!(said, Ok(true), "{column} to {to:?}");
+            assert_eq!(result, Ok(true), "{column} to {to:?}");
         }
     }
 }

@@ -92,30 +92,34 @@ async fn assert_same_objects(a: &Database, b: &Database) {
     if !a.kind.is_mysql() {
         return oracle::assert_equal(&a.url, &b.url).await;
     }
-    let mut looks = Vec::new();
+    let mut snapshots = Vec::new();
     for database in [a, b] {
         let mut conn = connect_mysql(&database.url).await;
-        let look: Vec<(String, String, String)> = conn.query(LIST_OBJECTS).await.expect("a list");
+        let objects: Vec<(String, String, String)> =
+            conn.query(LIST_OBJECTS).await.expect("a list");
         let rows: Vec<Row> = conn.query("SELECT * FROM vu").await.unwrap_or_default();
         let _ = conn.disconnect().await;
-        assert!(!look.is_empty(), "{} is empty", database.name);
-        looks.push((look, rows.into_iter().map(Row::unwrap).collect::<Vec<_>>()));
+        assert!(!objects.is_empty(), "{} is empty", database.name);
+        snapshots.push((
+            objects,
+            rows.into_iter().map(Row::unwrap).collect::<Vec<_>>(),
+        ));
     }
-    assert_eq!(looks[0], looks[1]);
+    assert_eq!(snapshots[0], snapshots[1]);
 }
 
 /// Checks that each conflicting object stops the job without changes, then checks the target modes.
 async fn check_conflicts(lab: &TestEnv, kind: Kind, objects: &[(&str, &str, &str, &str)]) {
     let source = lab.database(kind, "src").await;
     source.exec(&[TABLE, ROW]).await;
-    for (_, _, here, _) in objects {
-        source.exec(&[here]).await;
+    for (_, _, source_sql, _) in objects {
+        source.exec(&[source_sql]).await;
     }
-    for (no, (object, name, _, there)) in objects.iter().enumerate() {
+    for (no, (object, name, _, target_sql)) in objects.iter().enumerate() {
         let target = lab.database(kind, &format!("tgt{no}")).await;
         let twin = lab.database(kind, &format!("twin{no}")).await;
         for database in [&target, &twin] {
-            database.exec(&[OTHER, there]).await;
+            database.exec(&[OTHER, target_sql]).await;
         }
         let finished = clone(&source, &target, "append", "").await;
         assert_eq!(finished.code, 8, "{object}: {finished}");
@@ -136,8 +140,8 @@ async fn check_conflicts(lab: &TestEnv, kind: Kind, objects: &[(&str, &str, &str
     target.exec(&["DROP TRIGGER tr"]).await;
     clone(&source, &target, "truncate", "").await.expect_ok();
     assert_same_objects(&source, &target).await;
-    for (_, _, _, there) in &objects[..1] {
-        target.exec(&["DROP VIEW vu", there]).await;
+    for (_, _, _, target_sql) in &objects[..1] {
+        target.exec(&["DROP VIEW vu", target_sql]).await;
     }
     clone(&source, &target, "recreate", "").await.expect_ok();
     assert_same_objects(&source, &target).await;
@@ -178,12 +182,12 @@ async fn check_table_view_swap(kind: Kind) {
     let child = "CREATE TABLE child (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES t (id))";
     source.exec(&[TABLE, ROW, child, MYSQL[0].2]).await;
     clone(&source, &target, "recreate", "").await.expect_ok();
-    let since = [
+    let changes = [
         "DROP VIEW vu",
         "ALTER TABLE t RENAME TO vu",
         "CREATE VIEW t AS SELECT id FROM vu",
     ];
-    source.exec(&since).await;
+    source.exec(&changes).await;
     let before = schema_dumps::dump(&target).await;
     let args = [
         "check",
@@ -193,14 +197,14 @@ async fn check_table_view_swap(kind: Kind) {
         "recreate",
     ];
     let checked = Sterna::new(lab.dir.path(), &args).run().await;
-    let said = "t is a table at the target and a view at the source";
+    let expected = "t is a table at the target and a view at the source";
     assert!(
-        checked.code != 0 && checked.stdout.contains(said),
+        checked.code != 0 && checked.stdout.contains(expected),
         "{checked}"
     );
     let refused = clone(&source, &target, "recreate", "").await;
     assert!(
-        refused.code == 8 && refused.stderr.contains(said),
+        refused.code == 8 && refused.stderr.contains(expected),
         "{refused}"
     );
     assert_eq!(schema_dumps::dump(&target).await, before);
@@ -279,7 +283,7 @@ async fn postgres_keeps_objects_with_outside_dependents() {
         Sterna::new(lab.dir.path(), &args).args(&["-t", tables])
     };
     let state = lab.dir.file("state");
-    let anew = |tables: &str| run("clone", "recreate", tables).args(&["--state-dir", &state]);
+    let recreate = |tables: &str| run("clone", "recreate", tables).args(&["--state-dir", &state]);
     let mine = "CREATE VIEW mine AS TABLE ids";
     target.exec(&[mine]).await;
     let before = schema_dumps::dump(&target).await;
@@ -288,15 +292,15 @@ async fn postgres_keeps_objects_with_outside_dependents() {
         let is_named = checked.stdout.contains("dependents") && checked.stdout.contains("part");
         assert!(checked.code != 0 && is_named, "{checked}");
     }
-    let refused = anew("item").run().await;
-    for said in ["part_item_fkey", "view both_of", "-t '{item,part}'"] {
-        assert!(refused.stderr.contains(said), "{said}: {refused}");
+    let refused = recreate("item").run().await;
+    for expected in ["part_item_fkey", "view both_of", "-t '{item,part}'"] {
+        assert!(refused.stderr.contains(expected), "{expected}: {refused}");
     }
-    let refused = anew("{item,part}").run().await;
+    let refused = recreate("{item,part}").run().await;
     let removal = "DROP VIEW IF EXISTS public.mine CASCADE";
     assert!(refused.stderr.contains(removal), "{refused}");
     assert_eq!(schema_dumps::dump(&target).await, before);
     target.exec(&[removal]).await;
-    anew("{item,part}").ok().await;
+    recreate("{item,part}").ok().await;
     assert_same_in_postgres(&source, &target).await;
 }

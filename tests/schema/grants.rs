@@ -50,11 +50,11 @@ async fn mariadb_users_are_migrated() {
 
 #[tokio::test]
 async fn postgres_roles_are_migrated() {
-    let (one, two) = (PgServer::start(&[]), PgServer::start(&[]));
-    for server in [&one, &two] {
+    let (source, target) = (PgServer::start(&[]), PgServer::start(&[]));
+    for server in [&source, &target] {
         server.create("shop");
     }
-    one.sql(
+    source.sql(
         "shop",
         "CREATE ROLE readers; CREATE ROLE app LOGIN PASSWORD 's3cret' IN ROLE readers; ALTER ROLE app SET \
          search_path = public, sales; CREATE TABLE t (id serial PRIMARY KEY, v int); CREATE TABLE secret \
@@ -67,7 +67,7 @@ async fn postgres_roles_are_migrated() {
          TO app",
     );
     let dir = tempfile::tempdir().expect("a directory");
-    let urls = [one.url("shop"), two.url("shop")];
+    let urls = [source.url("shop"), target.url("shop")];
     let args = [
         "clone",
         &urls[0],
@@ -86,10 +86,10 @@ async fn postgres_roles_are_migrated() {
         .await;
     assert_eq!(copied.code, 0, "{copied}");
     let hash = "SELECT rolpassword, rolcanlogin FROM pg_authid WHERE rolname = 'app'";
-    assert_eq!(one.sql("shop", hash), two.sql("shop", hash));
+    assert_eq!(source.sql("shop", hash), target.sql("shop", hash));
     let mut app = PgConnection::connect(&urls[1].replace("postgres@", "app@")).await;
     let app = app.as_mut().expect("the application can authenticate");
-    for (sql, may) in [
+    for (sql, allowed) in [
         ("INSERT INTO t (v) SELECT count(*) FROM t", true),
         ("SELECT * FROM secret", false),
         ("DELETE FROM t", false),
@@ -98,12 +98,12 @@ async fn postgres_roles_are_migrated() {
         ("DELETE FROM bill", false),
     ] {
         let done = sqlx::raw_sql(sql).execute(&mut *app).await;
-        assert_eq!(done.is_ok(), may, "{sql}: {done:?}");
+        assert_eq!(done.is_ok(), allowed, "{sql}: {done:?}");
     }
     // The state directory must not contain password hashes.
-    let kept = std::process::Command::new("grep")
+    let grep = std::process::Command::new("grep")
         .args(["-rq", "SCRAM-SHA", &state])
         .status();
     // grep exits with 1 for no match and with 2 for an error.
-    assert_eq!(kept.expect("grep runs").code(), Some(1));
+    assert_eq!(grep.expect("grep runs").code(), Some(1));
 }

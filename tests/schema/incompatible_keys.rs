@@ -14,23 +14,23 @@ fn many_columns() -> (String, String) {
 /// Asserts that the plan contains `notes`, then copies and verifies. Returns the target.
 async fn copy_with_notes(lab: &TestEnv, source: &Database, to: Kind, notes: &[&str]) -> Database {
     let target = lab.database(to, "keyed_copy").await;
-    let asked = |verb| Sterna::new(lab.dir.path(), &[verb, &source.url, &target.url]);
-    let plan = asked("plan").args(&["-o", "json"]).ok().await;
+    let sterna = |verb| Sterna::new(lab.dir.path(), &[verb, &source.url, &target.url]);
+    let plan = sterna("plan").args(&["-o", "json"]).ok().await;
     for note in notes {
         assert!(plan.stdout.contains(note), "{note}: {plan}");
     }
     lab.copy(source, &target, &[]).await;
-    let verify = asked("verify").env("XDG_STATE_HOME", &lab.dir.file("verified"));
+    let verify = sterna("verify").env("XDG_STATE_HOME", &lab.dir.file("verified"));
     verify.ok().await;
     target
 }
 
 async fn assert_foreign_key_violation(database: &Database, statement: &str) {
-    let said = database.query_bool(statement).await;
-    let is_refused = said
+    let result = database.query_bool(statement).await;
+    let is_refused = result
         .as_ref()
         .is_err_and(|why| why.contains("foreign key constraint"));
-    assert!(is_refused, "{statement}: {said:?}");
+    assert!(is_refused, "{statement}: {result:?}");
 }
 
 /// PostgreSQL itself reports this only when it builds the index.
@@ -55,20 +55,20 @@ async fn values_too_long_for_an_index_are_reported_before_the_copy() {
                 "INSERT INTO page VALUES (1, 'short', NULL)",
             ])
             .await;
-        let said = async |verb| {
-            let asked = Sterna::new(lab.dir.path(), &[verb, &source.url, &target.url]);
-            asked.args(&["-o", "json"]).run().await.stdout
+        let output = async |verb| {
+            let command = Sterna::new(lab.dir.path(), &[verb, &source.url, &target.url]);
+            command.args(&["-o", "json"]).run().await.stdout
         };
-        assert!(!said("plan").await.contains("may be too long"));
+        assert!(!output("plan").await.contains("may be too long"));
         let insert = format!("INSERT INTO page VALUES (2, {long}, 'short')");
         source.exec(&[insert]).await;
         for verb in ["check", "plan"] {
-            let said = said(verb).await;
-            let told = "1 row may be too long for the index on (url) of page";
-            assert!(said.contains(told), "{said}");
+            let output = output(verb).await;
+            let expected = "1 row may be too long for the index on (url) of page";
+            assert!(output.contains(expected), "{output}");
             assert!(
-                !said.contains("too long for the index on (title)"),
-                "{said}"
+                !output.contains("too long for the index on (title)"),
+                "{output}"
             );
         }
         let state = lab.dir.file("long-state");
@@ -102,15 +102,15 @@ async fn overlong_primary_key_is_reported_with_a_remedy() {
             "CREATE TABLE site (id INTEGER PRIMARY KEY)",
         ])
         .await;
-    let asked = |verb| Sterna::new(lab.dir.path(), &[verb, &source.url, &target.url]);
-    let check = asked("check").run().await;
+    let sterna = |verb| Sterna::new(lab.dir.path(), &[verb, &source.url, &target.url]);
+    let check = sterna("check").run().await;
     assert!(
         check
             .stdout
             .contains("too long for the primary key of page"),
         "{check}"
     );
-    let clone = || asked("clone").args(&["--state-dir", &lab.dir.file("state")]);
+    let clone = || sterna("clone").args(&["--state-dir", &lab.dir.file("state")]);
     let stopped = clone().run().await;
     assert!(
         stopped.stderr.contains("exclude the table with -x"),

@@ -21,9 +21,9 @@ const VOTES: [&str; 2] = [
     "INSERT INTO votes (id) VALUES (1)",
 ];
 
-async fn assert_query_true(database: &Database, question: &str) {
-    let said = database.query_bool(question).await;
-    assert_eq!(said, Ok(true), "{:?}: {question}", database.kind);
+async fn assert_query_true(database: &Database, query: &str) {
+    let result = database.query_bool(query).await;
+    assert_eq!(result, Ok(true), "{:?}: {query}", database.kind);
 }
 
 fn verify(lab: &TestEnv, source: &Database, target: &Database) -> Sterna {
@@ -37,8 +37,8 @@ async fn assert_characters_intact(target: &Database) {
     let both = "SELECT count(*) = 2 FROM votes WHERE vote = '👎 no' AND moods = 'plain,😡 cross' AND wide = '🐦' \
         AND icon = '📁é?' AND story = 'é 😀' AND old = 'é?'";
     assert_query_true(target, both).await;
-    let made = "SELECT shown = '📁é?é😀' AND older = 'é?é' FROM votes WHERE id = 1";
-    assert_query_true(target, made).await;
+    let generated = "SELECT shown = '📁é?é😀' AND older = 'é?é' FROM votes WHERE id = 1";
+    assert_query_true(target, generated).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -68,10 +68,10 @@ async fn backup_keeps_emoji_and_verify_detects_their_loss() {
         "INSERT INTO alike VALUES (2, 2)",
     ];
     source.exec(&lax).await;
-    let kept = local_archive(&lab, Kind::Mariadb);
-    lab.clone(&source, &kept, &[]).ok().await;
+    let archive = local_archive(&lab, Kind::Mariadb);
+    lab.clone(&source, &archive, &[]).ok().await;
     let target = lab.database(Kind::Mariadb, "garbled_copy").await;
-    lab.copy(&kept, &target, &[]).await;
+    lab.copy(&archive, &target, &[]).await;
     assert_characters_intact(&target).await;
     assert_query_true(
         &target,

@@ -99,12 +99,12 @@ const PIECES: &[&str] = &[
     " ",
 ];
 
-fn hostile_text(random: &mut Random, pieces: u64, bytes_max: usize) -> String {
+fn hostile_text(random: &mut Random, fragments_max: u64, bytes_max: usize) -> String {
     let mut text = String::new();
-    for _ in 0..=random.below(pieces) {
-        let piece = PIECES[random.below(PIECES.len() as u64) as usize];
-        if text.len() + piece.len() <= bytes_max {
-            text.push_str(piece);
+    for _ in 0..=random.below(fragments_max) {
+        let fragment = PIECES[random.below(PIECES.len() as u64) as usize];
+        if text.len() + fragment.len() <= bytes_max {
+            text.push_str(fragment);
         }
     }
     text

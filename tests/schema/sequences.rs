@@ -75,15 +75,15 @@ async fn cutover_and_reverse() {
         "INSERT INTO account VALUES (2147483647, 555, 3), (2000000000, 556, 3)",
     ];
     source.exec(&schema).await;
-    let scene = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
     let insert = "INSERT INTO account DEFAULT VALUES RETURNING account::text";
     assert_eq!(query_strings(source, insert).await, ["(2,11,2)"]);
-    scene.switch("cutover").await;
+    fixture.switch("cutover").await;
     assert_eq!(query_strings(target, insert).await, ["(3,21,3)"]);
     assert_eq!(query_strings(target, insert).await, ["(4,31,1)"]);
-    scene.switch("reverse").await;
+    fixture.switch("reverse").await;
     assert_eq!(query_strings(source, insert).await, ["(5,41,2)"]);
-    let dir = scene.complete().await;
+    let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
 }

@@ -10,9 +10,9 @@ const ENGINE_FOLDERS: [&str; 2] = ["common/src/engine/", "worker/connectors/"];
 fn engine_specific_code_stays_in_engine_folders() {
     let mut found = Vec::new();
     for (path, text) in rust_sources() {
-        let is_code = ["src/", "common/src/", "coordinator/src/", "worker/"];
+        let code_dirs = ["src/", "common/src/", "coordinator/src/", "worker/"];
         let is_test = path.contains("/tests") || path.ends_with("tests.rs");
-        if !is_code.iter().any(|place| path.starts_with(place))
+        if !code_dirs.iter().any(|prefix| path.starts_with(prefix))
             || is_test
             || may_name_engines(&path)
         {
@@ -20,8 +20,10 @@ fn engine_specific_code_stays_in_engine_folders() {
         }
         let code = text.split("mod tests {").next();
         let code = code.unwrap_or_default();
-        for ((number, line), whole) in code_lines(code).zip(code.lines()) {
-            if let Some(why) = find_engine_reference(&line).or_else(|| find_engine_keyword(whole)) {
+        for ((number, line), raw_line) in code_lines(code).zip(code.lines()) {
+            if let Some(why) =
+                find_engine_reference(&line).or_else(|| find_engine_keyword(raw_line))
+            {
                 found.push(format!("{path}:{number}: {why}: ask `common::engine`"));
             }
         }
@@ -54,7 +56,7 @@ fn find_engine_reference(line: &str) -> Option<&'static str> {
     if after.any(is_variant) {
         return Some("names an engine");
     }
-    let looks = [
+    let patterns = [
         "== \"",
         "contains(\"",
         "starts_with(\"",
@@ -63,7 +65,7 @@ fn find_engine_reference(line: &str) -> Option<&'static str> {
     ];
     let natives = ["native_type", "native_ddl", "native_options"];
     let is_native = natives.iter().any(|native| line.contains(native));
-    let compares = is_native && looks.iter().any(|look| line.contains(look));
+    let compares = is_native && patterns.iter().any(|pattern| line.contains(pattern));
     compares.then_some("compares native type names or DDL")
 }
 
@@ -81,8 +83,8 @@ fn find_engine_keyword(line: &str) -> Option<&'static str> {
         "SPATIAL",
     ];
     let code = line.split("//").next().unwrap_or_default();
-    let says = words.iter().any(|word| code.contains(word));
-    says.then_some("uses an engine-specific keyword")
+    let found = words.iter().any(|word| code.contains(word));
+    found.then_some("uses an engine-specific keyword")
 }
 
 #[test]

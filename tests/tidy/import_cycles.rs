@@ -27,8 +27,9 @@ fn modules_have_no_import_cycles() {
     assert_no_findings(&found);
 }
 
-fn is_submodule(part: &str, whole: &str) -> bool {
-    part.strip_prefix(whole)
+fn is_submodule(module: &str, parent: &str) -> bool {
+    module
+        .strip_prefix(parent)
         .is_some_and(|rest| rest.starts_with("::"))
 }
 
@@ -96,11 +97,12 @@ fn import_graph(files: &ModuleSources) -> ImportGraph {
     for (name, code) in files {
         let statements = || code.split_inclusive(';').map(str::trim_start);
         let is_handed_on = |statement: &&str| statement.starts_with("pub use ");
-        let is_own = |one: &&str| !is_handed_on(one) && !is_mod_declaration(one);
+        let is_own = |text: &&str| !is_handed_on(text) && !is_mod_declaration(text);
         let own: Vec<&str> = statements().filter(is_own).collect();
         let own = own.join("\n");
-        used.extend(places(name, &own).into_iter().map(|place| (name, place)));
-        for statement in statements().filter(|one| is_handed_on(one) || one.starts_with("use ")) {
+        used.extend(places(name, &own).into_iter().map(|item| (name, item)));
+        for statement in statements().filter(|text| is_handed_on(text) || text.starts_with("use "))
+        {
             for (module, word) in places(name, statement) {
                 if is_handed_on(&statement) && contains_word(&own, &word) {
                     used.push((name, (module.clone(), word.clone())));
@@ -136,14 +138,14 @@ fn extract_paths(code: &str) -> Vec<String> {
         .collect();
     for statement in code.split(';') {
         let import = statement.rsplit_once("use ").map(|(_, import)| import);
-        let Some((place, inner)) = import.and_then(|import| import.split_once('{')) else {
+        let Some((prefix, inner)) = import.and_then(|import| import.split_once('{')) else {
             continue;
         };
         let names = inner
             .split(',')
             .map(|name| name.trim_matches(|c: char| !is_path(c)))
             .filter(|name| !name.is_empty());
-        found.extend(names.map(|name| format!("{place}{name}")));
+        found.extend(names.map(|name| format!("{prefix}{name}")));
     }
     found
 }
@@ -152,7 +154,7 @@ fn extract_paths(code: &str) -> Vec<String> {
 /// path denotes the module itself.
 fn resolve_path(from: &str, path: &str, files: &ModuleSources) -> Option<(String, String)> {
     let mut parts = path.split("::").peekable();
-    let mut place: Vec<&str> = match *parts.peek()? {
+    let mut segments: Vec<&str> = match *parts.peek()? {
         "crate" => Vec::from_iter(files.contains_key("crate").then_some("crate")),
         "super" | "self" => from.split("::").collect(),
         part if files.contains_key(&format!("{from}::{part}")) => from.split("::").collect(),
@@ -160,14 +162,14 @@ fn resolve_path(from: &str, path: &str, files: &ModuleSources) -> Option<(String
     };
     parts.next_if(|first| ["crate", "self"].contains(first));
     while parts.next_if_eq(&"super").is_some() {
-        place.pop();
+        segments.pop();
     }
-    place.extend(parts);
+    segments.extend(parts);
     let mut word = "";
-    while !files.contains_key(&place.join("::")) {
-        word = place.pop()?;
+    while !files.contains_key(&segments.join("::")) {
+        word = segments.pop()?;
     }
-    Some((place.join("::"), word.to_owned()))
+    Some((segments.join("::"), word.to_owned()))
 }
 
 /// Describes the modules that remain after repeatedly removing those without imports or without
@@ -185,11 +187,11 @@ fn cyclic_modules(mut imports: ImportGraph) -> Vec<String> {
             break;
         }
     }
-    let told = imports.into_iter().map(|(name, others)| {
+    let findings = imports.into_iter().map(|(name, others)| {
         let others: Vec<String> = others.into_iter().collect();
         format!("{name} is in an import cycle with {}", others.join(", "))
     });
-    told.collect()
+    findings.collect()
 }
 
 #[test]
@@ -212,16 +214,16 @@ fn import_scanner_resolves_paths_and_finds_cycles() {
 
 #[test]
 fn cycles_are_detected_through_submodules_and_reexports() {
-    let count = |whole: &str, part: &str, other: &str| {
-        let files = [("a", whole), ("a::b", part), ("c", other)];
+    let count = |parent: &str, child: &str, other: &str| {
+        let files = [("a", parent), ("a::b", child), ("c", other)];
         let files = files.map(|(name, text)| (name.to_owned(), production_code(text)));
         find_cycles(&import_graph(&ModuleSources::from(files))).len()
     };
-    let (hands_on, uses) = ("pub use self::b::B;", "pub use self::b::B;\nstruct A(B);");
+    let (reexport, uses) = ("pub use self::b::B;", "pub use self::b::B;\nstruct A(B);");
     assert_eq!(count(uses, "use super::A;", ""), 0);
     assert_eq!(count(uses, "use crate::c::C;", "use crate::a::A;"), 3);
-    assert_eq!(count(hands_on, "use crate::c::C;", "use crate::a::A;"), 0);
-    assert_eq!(count(hands_on, "use crate::c::C;", "use crate::a::B;"), 2);
+    assert_eq!(count(reexport, "use crate::c::C;", "use crate::a::A;"), 0);
+    assert_eq!(count(reexport, "use crate::c::C;", "use crate::a::B;"), 2);
     assert_eq!(
         count(
             "pub use self::b::B;\nuse crate::c::C;",

@@ -204,7 +204,7 @@ fn layers_use_no_forbidden_identifiers() {
     let mut found = Vec::new();
     for (path, text) in rust_sources() {
         for layer in LAYER_RULES {
-            let covers = |places: &[&str]| places.iter().any(|place| path.starts_with(place));
+            let covers = |prefixes: &[&str]| prefixes.iter().any(|prefix| path.starts_with(prefix));
             if !covers(layer.within) || covers(layer.except) {
                 continue;
             }
@@ -343,16 +343,16 @@ fn guarantees_refer_to_existing_tests() {
     let mut found = Vec::new();
     for name in text.split('`').skip(1).step_by(2) {
         let (file, function) = name.split_once("::").unwrap_or((name, ""));
-        let ends = [".rs", ".txt", ".mutation"];
-        if !file.contains('/') || !ends.iter().any(|end| file.ends_with(end)) {
+        let extensions = [".rs", ".txt", ".mutation"];
+        if !file.contains('/') || !extensions.iter().any(|end| file.ends_with(end)) {
             continue;
         }
         let (start, end) = file.split_once('*').unwrap_or((file, file));
-        let wanted = format!("fn {function}");
-        let there = { all.iter() }
+        let signature = format!("fn {function}");
+        let exists = { all.iter() }
             .filter(|(path, _)| path.starts_with(start) && path.ends_with(end))
-            .any(|(_, text)| function.is_empty() || contains_word(text, &wanted));
-        if !there {
+            .any(|(_, text)| function.is_empty() || contains_word(text, &signature));
+        if !exists {
             found.push(format!(
                 "docs/guarantees.md names {name}, which isn't there"
             ));
@@ -401,7 +401,7 @@ fn every_mutation_refers_to_existing_code_and_tests() {
 
 #[test]
 fn no_file_contains_developer_machine_paths() {
-    let places = [
+    let patterns = [
         concat!("/wo", "rk/"),
         concat!("../sha", "red"),
         concat!(".libr", "ary/"),
@@ -410,8 +410,8 @@ fn no_file_contains_developer_machine_paths() {
     let mut found = Vec::new();
     for (path, text) in text_files() {
         for (number, line) in text.lines().enumerate() {
-            if let Some(place) = places.iter().find(|place| line.contains(**place)) {
-                found.push(format!("{path}:{}: {place}", number + 1));
+            if let Some(pattern) = patterns.iter().find(|pattern| line.contains(**pattern)) {
+                found.push(format!("{path}:{}: {pattern}", number + 1));
             }
         }
     }
@@ -444,8 +444,8 @@ fn contains_word(line: &str, word: &str) -> bool {
         let before = line[..at].chars().next_back();
         let after = line[at + word.len()..].chars().next();
         let inside = word.starts_with(part) && before.is_some_and(part);
-        let goes_on = word.ends_with(part) && after.is_some_and(part);
-        !inside && !goes_on
+        let continues = word.ends_with(part) && after.is_some_and(part);
+        !inside && !continues
     })
 }
 

@@ -330,9 +330,9 @@ async fn an_accepted_cast_is_carried_out() {
         args.extend(["--accept", "type-cast:*", "--accept", "number-range:*"]);
         let finished = lab.copy(&source, &target, &args).await;
         assert!(finished.to_string().contains("m.day"), "{finished}");
-        let says = "SELECT count(*) = 1 FROM m WHERE v BETWEEN 0.09999 AND 0.10001 AND n = 3 AND big = \
+        let query = "SELECT count(*) = 1 FROM m WHERE v BETWEEN 0.09999 AND 0.10001 AND n = 3 AND big = \
                     9007199254740992 AND at = '2024-01-02 03:04:05' AND day = '2024-01-02'";
-        assert_eq!(target.query_bool(says).await, Ok(true), "{to:?}");
+        assert_eq!(target.query_bool(query).await, Ok(true), "{to:?}");
     }
 }
 
@@ -353,8 +353,8 @@ async fn renames_can_swap_or_reuse_table_names() {
         let rules = format!(
             "[[table]]\nname = \"item\"\nrename = \"{old}\"\n[[table]]\nname = \"item_new\"\nrename = \"item\"\n"
         );
-        let ends = (format!("sqlite:{source}"), format!("sqlite:{target}"));
-        let file = write_job_file(&dir, &ends.0, &ends.1, &rules);
+        let urls = (format!("sqlite:{source}"), format!("sqlite:{target}"));
+        let file = write_job_file(&dir, &urls.0, &urls.1, &rules);
         clone(&dir, &file, old).ok().await;
         let all = format!("SELECT a FROM {old} UNION ALL SELECT b FROM item");
         assert_eq!(sqlite_rows(&target, &all).await, ["old", "new"]);
@@ -375,7 +375,7 @@ async fn restored_sqlite_backup_equals_a_direct_copy() {
     let archive = format!("file://{}", dir.file("archive"));
     let backup = write_job_file(&dir, &file, &archive, "");
     clone(&dir, &backup, "backup").ok().await;
-    let ways: [(&str, &str, &[&str]); 3] = [
+    let cases: [(&str, &str, &[&str]); 3] = [
         ("rule", TRIM, &[]),
         ("cast", "", &["--cast", "int=bigint"]),
         (
@@ -384,21 +384,21 @@ async fn restored_sqlite_backup_equals_a_direct_copy() {
             &["--target-mode", "append", "--verify", "none"],
         ),
     ];
-    for (way, rules, options) in ways {
-        let mut made = Vec::new();
+    for (case, rules, options) in cases {
+        let mut results = Vec::new();
         for (no, source) in [&file, &archive].into_iter().enumerate() {
-            let name = format!("{way}-{no}");
+            let name = format!("{case}-{no}");
             let target = dir.file(&format!("{name}.db"));
-            if way == "append" {
+            if case == "append" {
                 dataset::sqlite_exec(&target, LOG).await;
             }
             let job = write_job_file(&dir, source, &format!("sqlite:{target}"), rules);
             clone(&dir, &job, &name).args(options).ok().await;
             let all = "SELECT sql FROM sqlite_schema UNION ALL \
                        SELECT quote(what) || quote(n) || quote(day) FROM log ORDER BY 1";
-            made.push(sqlite_rows(&target, all).await);
+            results.push(sqlite_rows(&target, all).await);
         }
-        assert_eq!(made[0], made[1], "{way}");
+        assert_eq!(results[0], results[1], "{case}");
     }
 }
 
@@ -443,7 +443,7 @@ async fn keys_and_indexes_survive_renames() {
         }
         for row in refused {
             let insert = format!("INSERT INTO {row}");
-            let said = if to == Kind::Sqlite {
+            let result = if to == Kind::Sqlite {
                 let mut conn = sqlx::SqliteConnection::connect(&target.url)
                     .await
                     .expect("opened");
@@ -455,7 +455,7 @@ async fn keys_and_indexes_survive_renames() {
                 target.query_bool(&insert).await
             };
             assert!(
-                said.is_err_and(|why| why.contains("constraint")),
+                result.is_err_and(|why| why.contains("constraint")),
                 "{from:?} to {to:?}: {row}"
             );
         }

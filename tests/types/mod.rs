@@ -109,21 +109,21 @@ async fn round_trip(from: Kind, to: Kind, before: &[&str], columns: &[&[TypeColu
     lab.copy(&source, &target, &[]).await;
     assertions::assert_verifies_equal(&lab, &source, &target, &[]).await;
     row_diff::assert_same(&source, &target, &[]).await;
-    let (kept, restored) = (
+    let (archive, restored) = (
         local_archive(&lab, from),
         lab.database(to, "restored").await,
     );
-    lab.clone(&source, &kept, &[]).ok().await;
-    lab.copy(&kept, &restored, &[]).await;
+    lab.clone(&source, &archive, &[]).ok().await;
+    lab.copy(&archive, &restored, &[]).await;
     row_diff::assert_same(&source, &restored, &[]).await;
     let back = lab.database(from, "back").await;
     lab.copy(&target, &back, &[]).await;
-    let view = if from.same_engine(to) {
+    let mode = if from.same_engine(to) {
         CompareMode::Exact
     } else {
         CompareMode::Meaning
     };
-    let found = row_diff::compare(&source, &back, &[], view).await;
+    let found = row_diff::compare(&source, &back, &[], mode).await;
     assert!(
         found.is_empty(),
         "{from:?}, {to:?} and back:\n{}",

@@ -26,8 +26,8 @@ impl Random {
         low + (wide % ((high - low) as u128 + 1)) as i128
     }
 
-    fn pick<T: Copy>(&mut self, of: &[T]) -> T {
-        of[self.below(of.len() as u64) as usize]
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len() as u64) as usize]
     }
 
     fn digits(&mut self, n: u64) -> String {
@@ -142,7 +142,7 @@ impl ValueGenerator {
                     .collect();
                 format!("b'{bits}'")
             }
-            ValueGenerator::One(of) => random.pick(of).to_owned(),
+            ValueGenerator::One(choices) => random.pick(choices).to_owned(),
         }
     }
 }
@@ -202,10 +202,10 @@ fn float32(random: &mut Random) -> String {
     }
 }
 
-fn random_text(random: &mut Random, of: &[&str], max: u64) -> String {
+fn random_text(random: &mut Random, words: &[&str], max: u64) -> String {
     let mut text = String::new();
     for _ in 0..random.below(max + 1) {
-        let word = random.pick(of);
+        let word = random.pick(words);
         if (text.chars().count() + word.chars().count()) as u64 <= max {
             text.push_str(word);
         }

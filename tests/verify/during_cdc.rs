@@ -7,9 +7,9 @@ use test_support::processes::sterna_command::CommandOutput;
 use crate::cdc::fixture::{CdcFixture, CdcSetup, JOB, WAIT_TIMEOUT};
 use crate::faults::fixture::server_pool::Engine;
 
-async fn verify(living: &CdcFixture) -> CommandOutput {
+async fn verify(fixture: &CdcFixture) -> CommandOutput {
     let command = ["verify", "-j", JOB, "-o", "json", "--progress", "none"];
-    let running = living.cluster.sterna(&command).spawn();
+    let running = fixture.cluster.sterna(&command).spawn();
     running.finish(WAIT_TIMEOUT).await
 }
 
@@ -22,13 +22,13 @@ fn confirmed_differences(report: &Json) -> Vec<Json> {
 }
 
 async fn compared_while_it_lives(from: Engine, to: Engine) {
-    let Some(mut living) = CdcSetup::new(from, to).start_caught_up().await else {
+    let Some(mut fixture) = CdcSetup::new(from, to).start_caught_up().await else {
         return;
     };
     for round in 1..=2 {
-        let before: u64 = living.workload().acknowledged().iter().sum();
-        let finished = verify(&living).await;
-        let after: u64 = living.workload().acknowledged().iter().sum();
+        let before: u64 = fixture.workload().acknowledged().iter().sum();
+        let finished = verify(&fixture).await;
+        let after: u64 = fixture.workload().acknowledged().iter().sum();
         assert!(
             [0, 11].contains(&finished.code),
             "round {round}: {finished}"
@@ -44,18 +44,18 @@ async fn compared_while_it_lives(from: Engine, to: Engine) {
     }
     // The workload never inserts or changes a row with this key.
     let row = "INSERT INTO bulk (id, k, u) VALUES (-77, 1, 'quiet')";
-    living.source.exec(&[row]).await;
-    living.run_workload(40).await;
+    fixture.source.exec(&[row]).await;
+    fixture.run_workload(40).await;
     test_support::wait::until("the row to arrive", WAIT_TIMEOUT, || async {
-        let rows = count_marker_rows(&living).await;
+        let rows = count_marker_rows(&fixture).await;
         (rows == 1).then_some(())
     })
     .await;
-    living
+    fixture
         .target
         .exec(&["UPDATE bulk SET k = 2 WHERE id = -77"])
         .await;
-    let finished = verify(&living).await;
+    let finished = verify(&fixture).await;
     assert_eq!(finished.code, 10, "{finished}");
     let report = finished.json();
     let found = confirmed_differences(&report);
@@ -69,25 +69,25 @@ async fn compared_while_it_lives(from: Engine, to: Engine) {
         (&"1".into(), &"2".into())
     );
     // Revert the damage directly on the target.
-    living
+    fixture
         .target
         .exec(&["UPDATE bulk SET k = 1 WHERE id = -77"])
         .await;
-    living.drain_and_compare().await;
-    let finished = verify(&living).await;
+    fixture.drain_and_compare().await;
+    let finished = verify(&fixture).await;
     assert_eq!(finished.code, 0, "at rest: {finished}");
-    living.complete().await;
+    fixture.complete().await;
 }
 
-async fn count_marker_rows(living: &CdcFixture) -> i64 {
+async fn count_marker_rows(fixture: &CdcFixture) -> i64 {
     use test_support::workload::connection::DbSession;
-    let mut link = DbSession::open(&living.target)
+    let mut conn = DbSession::open(&fixture.target)
         .await
         .expect("the target answers");
-    let count = link
+    let count = conn
         .query_ints("SELECT count(*) FROM bulk WHERE id = -77")
         .await;
-    link.close().await;
+    conn.close().await;
     count.expect("a number")[0][0]
 }
 

@@ -47,8 +47,8 @@ async fn memory_is_bounded_when_all_rows_differ() {
     assert_eq!(counts["different"], ROWS_PER_SIDE, "{counts}");
     assert_eq!(counts["missing"], 0, "{counts}");
     assert_eq!(counts["extra"], 0, "{counts}");
-    let told = report["differences"].as_array().expect("a list").len() as u64;
-    assert_eq!(report["differences_untold"], ROWS_PER_SIDE - told);
+    let reported = report["differences"].as_array().expect("a list").len() as u64;
+    assert_eq!(report["differences_untold"], ROWS_PER_SIDE - reported);
     assert!(peak < PEAK_MAX, "{} MiB", peak >> 20);
 }
 
@@ -91,9 +91,9 @@ async fn memory_is_bounded_for_64_mib_rows() {
     let (finished, peak) = peak_of_verify(&source, &target).await;
     assert_eq!(finished.code, 10, "{}", finished.stderr);
     let report = finished.json();
-    let told = report["differences"].as_array().expect("a list");
-    assert_eq!(told.len(), 1, "{report:#}");
-    assert_eq!(told[0]["key"][0]["value"], "3");
-    assert_eq!(told[0]["columns"][0]["column"], "value");
+    let reported = report["differences"].as_array().expect("a list");
+    assert_eq!(reported.len(), 1, "{report:#}");
+    assert_eq!(reported[0]["key"][0]["value"], "3");
+    assert_eq!(reported[0]["columns"][0]["column"], "value");
     assert!(peak < PEAK_MAX, "{} MiB", peak >> 20);
 }

@@ -151,62 +151,62 @@ fn assert_done_once(events: &[Json]) -> BTreeMap<u64, usize> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn verification_survives_a_killed_worker() {
-    let mut scene = Box::pin(DamagedCopy::start(3)).await;
-    let undisturbed = scene.verify(&[]).run().await;
-    scene
+    let mut fixture = Box::pin(DamagedCopy::start(3)).await;
+    let undisturbed = fixture.verify(&[]).run().await;
+    fixture
         .assert_same_result(&undisturbed, "shop-verify-1", &undisturbed.json())
         .await;
     let undisturbed = undisturbed.json();
-    let (running, name) = scene.start_slow_verify(2).await;
-    scene.cluster.worker("w1").kill().await;
+    let (running, name) = fixture.start_slow_verify(2).await;
+    fixture.cluster.worker("w1").kill().await;
     let finished = running.finish(JOB_TIMEOUT).await;
-    scene
+    fixture
         .assert_same_result(&finished, &name, &undisturbed)
         .await;
-    let events = scene.cluster.events(&name).await;
-    let given = assert_done_once(&events);
-    let again = given.values().filter(|times| **times > 1).count();
-    println!("{again} of {} ranges were given again", given.len());
+    let events = fixture.cluster.events(&name).await;
+    let assignments = assert_done_once(&events);
+    let again = assignments.values().filter(|times| **times > 1).count();
+    println!("{again} of {} ranges were given again", assignments.len());
     assert!(again > 0, "the killed worker had no range in progress");
-    scene.tear_down().await;
+    fixture.tear_down().await;
 }
 
 /// One worker exits at a fault point while reading a range, and the others continue.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_dies_in_the_middle_of_a_range() {
-    let mut scene = Box::pin(DamagedCopy::start(1)).await;
-    let undisturbed = scene.verify(&[]).run().await.json();
+    let mut fixture = Box::pin(DamagedCopy::start(1)).await;
+    let undisturbed = fixture.verify(&[]).run().await.json();
     let fault = [("STERNA_FAULT", "verify-midway=exit@7")];
-    scene.cluster.start_worker("doomed", &fault);
-    scene.cluster.wait_workers(3).await;
-    let running = scene.verify(&["--rate", RATE]).spawn();
-    let doomed = scene.cluster.workers.pop().expect("just started");
-    let died = doomed.finish(JOB_TIMEOUT).await;
+    fixture.cluster.start_worker("doomed", &fault);
+    fixture.cluster.wait_workers(3).await;
+    let running = fixture.verify(&["--rate", RATE]).spawn();
+    let victim = fixture.cluster.workers.pop().expect("just started");
+    let died = victim.finish(JOB_TIMEOUT).await;
     assert!(
         died.stderr.contains("verify-midway") || died.stdout.contains("verify-midway"),
         "{died}"
     );
     let finished = running.finish(JOB_TIMEOUT).await;
-    scene
+    fixture
         .assert_same_result(&finished, "shop-verify-2", &undisturbed)
         .await;
-    let events = scene.cluster.events("shop-verify-2").await;
+    let events = fixture.cluster.events("shop-verify-2").await;
     assert!(assert_done_once(&events).values().any(|times| *times > 1));
-    scene.tear_down().await;
+    fixture.tear_down().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn verification_survives_a_killed_leader() {
-    let mut scene = Box::pin(DamagedCopy::start(3)).await;
-    let undisturbed = scene.verify(&[]).run().await.json();
-    let (running, name) = scene.start_slow_verify(2).await;
-    let (old, took) = scene.cluster.kill_leader().await;
+    let mut fixture = Box::pin(DamagedCopy::start(3)).await;
+    let undisturbed = fixture.verify(&[]).run().await.json();
+    let (running, name) = fixture.start_slow_verify(2).await;
+    let (old, took) = fixture.cluster.kill_leader().await;
     println!("{old} was killed; another leads after {took:?}");
     let finished = running.finish(JOB_TIMEOUT).await;
-    scene
+    fixture
         .assert_same_result(&finished, &name, &undisturbed)
         .await;
-    scene.tear_down().await;
+    fixture.tear_down().await;
 }
 
 /// Without a cluster, running the same command again reads only the unfinished ranges.

@@ -137,30 +137,33 @@ impl ExpectedDifference {
         self
     }
 
-    pub fn matches(&self, one: &Json) -> bool {
+    pub fn matches(&self, entry: &Json) -> bool {
         let text = |value: &Json| value.as_str().map(str::to_owned);
-        let table = one["table"].as_str().unwrap_or_default();
+        let table = entry["table"].as_str().unwrap_or_default();
         let (_, table) = table.rsplit_once('.').unwrap_or(("", table));
-        if table != self.table || one["class"] != self.class || one["copies"] != self.copies {
+        if table != self.table || entry["class"] != self.class || entry["copies"] != self.copies {
             return false;
         }
-        let key = one["key"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let mut keys = self.key.iter().zip(key);
-        if key.len() != self.key.len()
-            || !keys.all(|(value, told)| value.matches(text(&told["value"]).as_deref()))
-        {
-            return false;
-        }
-        let told = one["columns"]
+        let key = entry["key"]
             .as_array()
             .map(Vec::as_slice)
             .unwrap_or_default();
-        let mut columns = self.columns.iter().zip(told);
-        told.len() == self.columns.len()
-            && columns.all(|((name, source, target), told)| {
-                told["column"] == *name
-                    && source.matches(text(&told["source"]).as_deref())
-                    && target.matches(text(&told["target"]).as_deref())
+        let mut keys = self.key.iter().zip(key);
+        if key.len() != self.key.len()
+            || !keys.all(|(value, reported)| value.matches(text(&reported["value"]).as_deref()))
+        {
+            return false;
+        }
+        let reported = entry["columns"]
+            .as_array()
+            .map(Vec::as_slice)
+            .unwrap_or_default();
+        let mut columns = self.columns.iter().zip(reported);
+        reported.len() == self.columns.len()
+            && columns.all(|((name, source, target), reported)| {
+                reported["column"] == *name
+                    && source.matches(text(&reported["source"]).as_deref())
+                    && target.matches(text(&reported["target"]).as_deref())
             })
     }
 }
@@ -168,39 +171,40 @@ impl ExpectedDifference {
 /// Returns the mismatches between a report and the expected differences. The list is empty if they
 /// agree.
 pub fn report_mismatches(report: &Json, expected: &[ExpectedDifference]) -> Vec<String> {
-    let mut told: Vec<&Json> = report["differences"]
+    let mut reported: Vec<&Json> = report["differences"]
         .as_array()
         .expect("a list")
         .iter()
         .collect();
     // Differences only in representation may or may not be reported.
-    told.retain(|one| one["class"] != "representation");
-    let mut wrongs = Vec::new();
+    reported.retain(|entry| entry["class"] != "representation");
+    let mut mismatches = Vec::new();
     for found in expected {
-        match told.iter().position(|one| found.matches(one)) {
-            Some(at) => drop(told.swap_remove(at)),
-            None => wrongs.push(format!("not told: {found:?}")),
+        match reported.iter().position(|entry| found.matches(entry)) {
+            Some(at) => drop(reported.swap_remove(at)),
+            None => mismatches.push(format!("not told: {found:?}")),
         }
     }
-    wrongs.extend(
-        told.iter()
-            .map(|one| format!("reported but not expected: {one}")),
+    mismatches.extend(
+        reported
+            .iter()
+            .map(|entry| format!("reported but not expected: {entry}")),
     );
     for class in ["missing", "extra", "different", "in_flight"] {
-        let of_class = expected.iter().filter(|found| found.class == class);
-        let rows: u64 = of_class.map(|found| found.copies).sum();
+        let in_class = expected.iter().filter(|found| found.class == class);
+        let rows: u64 = in_class.map(|found| found.copies).sum();
         if report["counts"][class] != rows {
             let counted = &report["counts"][class];
-            wrongs.push(format!("{class}: {counted} are counted, {rows} planted"));
+            mismatches.push(format!("{class}: {counted} are counted, {rows} planted"));
         }
     }
     if report["schema_differences"]
         .as_array()
         .is_none_or(|list| !list.is_empty())
     {
-        wrongs.push(format!("schema: {}", report["schema_differences"]));
+        mismatches.push(format!("schema: {}", report["schema_differences"]));
     }
-    wrongs
+    mismatches
 }
 
 #[test]

@@ -204,13 +204,13 @@ const CROSS_ENGINE_CHANGES: &[SchemaMutation] = &[
 
 fn schema_differences(report: &Json) -> Vec<String> {
     let found = report["schema_differences"].as_array().expect("a list");
-    let word = |one: &Json, of: &str| one[of].as_str().unwrap_or_default().to_owned();
-    let told = found
+    let field = |entry: &Json, key: &str| entry[key].as_str().unwrap_or_default().to_owned();
+    let reported = found
         .iter()
-        .map(|one| format!("{} {}", word(one, "kind"), word(one, "name")));
-    let mut told: Vec<String> = told.collect();
-    told.sort();
-    told
+        .map(|entry| format!("{} {}", field(entry, "kind"), field(entry, "name")));
+    let mut reported: Vec<String> = reported.collect();
+    reported.sort();
+    reported
 }
 
 async fn assert_each_reported(
@@ -237,12 +237,12 @@ async fn assert_each_reported(
     assertions::assert_verifies_equal(lab, source, target, &[]).await;
 }
 
-async fn check_schema_changes(from: Kind, to: Kind, make: &[&str], changes: &[SchemaMutation]) {
+async fn check_schema_changes(from: Kind, to: Kind, setup: &[&str], changes: &[SchemaMutation]) {
     let Some(lab) = TestEnv::new(&[from, to]).await else {
         return;
     };
     let source = lab.database(from, "schema_src").await;
-    source.exec(make).await;
+    source.exec(setup).await;
     let target = lab.database(to, "schema_tgt").await;
     lab.copy(&source, &target, &["--accept", "storage-class:*"])
         .await;

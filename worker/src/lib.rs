@@ -156,11 +156,11 @@ pub async fn start(config: WorkerConfig) -> Result<WorkerHandle, StartError> {
 async fn start_with(config: WorkerConfig, run: RunUnit) -> Result<WorkerHandle, StartError> {
     validate_config(&config)?;
     fault_injection::enable_from_environment().map_err(|reason| StartError::BadFault { reason })?;
-    let (leader, leader_seen) = watch::channel(None);
-    let (wish, wish_seen) = watch::channel(RequestedState::Run);
-    let (figures, mut figures_seen) = watch::channel(WorkerStats::default());
+    let (leader, leader_rx) = watch::channel(None);
+    let (requested, requested_rx) = watch::channel(RequestedState::Run);
+    let (stats, mut stats_rx) = watch::channel(WorkerStats::default());
     let shared = Arc::new(WorkerServices {
-        contexts: JobContextCache::new(leader_seen),
+        contexts: JobContextCache::new(leader_rx),
         secrets: config.secrets,
         metrics: WorkerMetrics::new(),
         lease_validity: LeaseValidity::new(),
@@ -181,17 +181,17 @@ async fn start_with(config: WorkerConfig, run: RunUnit) -> Result<WorkerHandle, 
         runner: UnitRunner::new(Arc::clone(&shared), run),
         shared: Arc::clone(&shared),
         leader,
-        requested: wish_seen,
-        stats: figures,
+        requested: requested_rx,
+        stats,
         drain_timeout: Duration::from_millis(config.drain_ms),
     });
     let session = tokio::spawn(session.run());
     // An error means that the worker has already stopped, which `finished` reports.
-    let _ = figures_seen.wait_for(|figures| figures.started).await;
+    let _ = stats_rx.wait_for(|stats| stats.started).await;
     Ok(WorkerHandle {
         name: config.name,
-        requested: wish,
-        stats: figures_seen,
+        requested,
+        stats: stats_rx,
         shared,
         session: Mutex::new(Some(session)),
     })
@@ -274,10 +274,10 @@ impl WorkerHandle {
         }
     }
 
-    fn request_state(&self, wish: RequestedState) {
-        self.requested.send_if_modified(|now| {
-            let grows = wish > *now;
-            *now = wish.max(*now);
+    fn request_state(&self, state: RequestedState) {
+        self.requested.send_if_modified(|current| {
+            let grows = state > *current;
+            *current = state.max(*current);
             grows
         });
     }

@@ -23,8 +23,8 @@ pub async fn drop(source: &Endpoint, secrets: &Secrets, name: &str) -> Result<()
         error.failure = failure;
         error
     };
-    let kept = source.followable()?.kept().await?;
-    let Some(found) = kept.iter().find(|kept| kept.name == name) else {
+    let retained = source.followable()?.kept().await?;
+    let Some(found) = retained.iter().find(|retained| retained.name == name) else {
         let what = format!("the source has no Sterna replication slot named {name}");
         return Err(refused(what, "sterna operator slot list URL"));
     };

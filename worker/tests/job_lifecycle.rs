@@ -104,24 +104,24 @@ impl WorkerFixture {
 
     /// Creates a fixture whose job has been inspected and planned, and whose target tables exist.
     async fn ready() -> WorkerFixture {
-        let mut rig = WorkerFixture::new().await;
-        let said = rig.run_task(TaskKind::Inspect { slots: 2 }).await;
-        let WorkUnitOutcome::Task(TaskResult::Inspected(catalog)) = said else {
-            panic!("inspection said {said:?}");
+        let mut fixture = WorkerFixture::new().await;
+        let outcome = fixture.run_task(TaskKind::Inspect { slots: 2 }).await;
+        let WorkUnitOutcome::Task(TaskResult::Inspected(catalog)) = outcome else {
+            panic!("inspection said {outcome:?}");
         };
         assert_eq!(catalog.tables.len(), 2);
-        let plan = build_plan(*catalog, &rig.context.spec, 7, 2).expect("a plan");
+        let plan = build_plan(*catalog, &fixture.context.spec, 7, 2).expect("a plan");
         let mut partitions = vec![0; plan.tables.len()];
         for (table, _, _) in plan.partitions() {
             partitions[table.0 as usize] += 1;
         }
-        (rig.context.plan, rig.context.partitions) = (Some(plan), partitions);
-        rig.leader.set_context(rig.context.clone());
+        (fixture.context.plan, fixture.context.partitions) = (Some(plan), partitions);
+        fixture.leader.set_context(fixture.context.clone());
         assert_eq!(
-            rig.run_task(TaskKind::Create).await,
+            fixture.run_task(TaskKind::Create).await,
             WorkUnitOutcome::Task(TaskResult::Done)
         );
-        rig
+        fixture
     }
 
     fn directive(&self, unit: WorkUnit, epoch: u32, order: WorkOrder) -> Directive {
@@ -144,9 +144,9 @@ impl WorkerFixture {
         let directive = self.directive(unit, 1, WorkOrder::Run { task: kind });
         let lease = directive.lease;
         self.leader.set_directives(vec![directive]);
-        let said = self.leader.wait_for_ack(lease).await;
+        let outcome = self.leader.wait_for_ack(lease).await;
         self.leader.set_directives(Vec::new());
-        said
+        outcome
     }
 
     fn partition_specs(&self) -> Vec<PartitionSpec> {
@@ -236,24 +236,24 @@ impl WorkerFixture {
 
 #[tokio::test]
 async fn database_is_copied_indexed_and_verified() {
-    let mut rig = WorkerFixture::ready().await;
+    let mut fixture = WorkerFixture::ready().await;
     let mut digests = [Digest::default(); 2];
-    let specs = rig.partition_specs();
+    let specs = fixture.partition_specs();
     assert!(
         specs.len() > 2,
         "the large table should be split, but there are {} partitions",
         specs.len()
     );
     for spec in &specs {
-        let before = rig.count("users").await + rig.count("notes").await;
-        let loaded = rig.prepare_partition(spec, 1).await;
-        let prepared = rig.count("users").await + rig.count("notes").await;
+        let before = fixture.count("users").await + fixture.count("notes").await;
+        let loaded = fixture.prepare_partition(spec, 1).await;
+        let prepared = fixture.count("users").await + fixture.count("notes").await;
         assert_eq!(prepared, before, "rows must be invisible before the commit");
-        rig.commit_partition(&rig.leader, spec, 1).await;
+        fixture.commit_partition(&fixture.leader, spec, 1).await;
         digests[spec.table.0 as usize] += loaded.digest;
     }
     assert_eq!(
-        (rig.count("users").await, rig.count("notes").await),
+        (fixture.count("users").await, fixture.count("notes").await),
         (ROWS, 4)
     );
     let (done, tables) = (
@@ -261,7 +261,7 @@ async fn database_is_copied_indexed_and_verified() {
         [TableNo(0), TableNo(1)],
     );
     for (table, expected) in tables.into_iter().zip(digests) {
-        assert_eq!(rig.run_task(TaskKind::Index { table }).await, done);
+        assert_eq!(fixture.run_task(TaskKind::Index { table }).await, done);
         for at_source in [false, true] {
             let verify = TaskKind::Verify {
                 table,
@@ -271,24 +271,30 @@ async fn database_is_copied_indexed_and_verified() {
                 spec: None,
                 cut: None,
             };
-            let said = rig.run_task(verify).await;
-            assert_eq!(said, WorkUnitOutcome::Task(TaskResult::Digested(expected)));
+            let outcome = fixture.run_task(verify).await;
+            assert_eq!(
+                outcome,
+                WorkUnitOutcome::Task(TaskResult::Digested(expected))
+            );
         }
     }
     let unknown = WorkUnitOutcome::Task(TaskResult::Settled(WriteDetectionResult::Unknown));
-    assert_eq!(rig.run_task(TaskKind::Settle { mark: None }).await, unknown);
+    assert_eq!(
+        fixture.run_task(TaskKind::Settle { mark: None }).await,
+        unknown
+    );
     let resolve = TaskKind::Resolve {
         units: Vec::new(),
         drop_bookkeeping: true,
         completes: true,
         partitions: 0,
     };
-    let said = rig.run_task(resolve).await;
+    let outcome = fixture.run_task(resolve).await;
     assert!(
-        matches!(said, WorkUnitOutcome::Task(TaskResult::Resolved { .. })),
-        "{said:?}"
+        matches!(outcome, WorkUnitOutcome::Task(TaskResult::Resolved { .. })),
+        "{outcome:?}"
     );
-    rig.worker.stop().await;
+    fixture.worker.stop().await;
 }
 
 #[tokio::test]
@@ -318,27 +324,31 @@ async fn leader_change_after_prepare_does_not_repeat_the_copy() {
 
 #[tokio::test]
 async fn stopping_rolls_back_and_another_worker_copies_again() {
-    let rig = WorkerFixture::ready().await;
-    let spec = rig.partition_specs().remove(0);
-    let loaded = rig.prepare_partition(&spec, 1).await;
-    let lease = rig.prepare_directive(&spec, 1).lease;
+    let fixture = WorkerFixture::ready().await;
+    let spec = fixture.partition_specs().remove(0);
+    let loaded = fixture.prepare_partition(&spec, 1).await;
+    let lease = fixture.prepare_directive(&spec, 1).lease;
     let released = async {
         let released = |report: &common::protocol::messages::WorkerReport| {
-            let said = report.acks.iter().find(|ack| ack.lease == lease);
-            said.is_some_and(|ack| ack.outcome == WorkUnitOutcome::Released)
+            let found = report.acks.iter().find(|ack| ack.lease == lease);
+            found.is_some_and(|ack| ack.outcome == WorkUnitOutcome::Released)
         };
-        rig.leader
+        fixture
+            .leader
             .wait_for_report("the lease to be released", released)
             .await;
-        rig.leader.set_directives(Vec::new());
+        fixture.leader.set_directives(Vec::new());
     };
-    futures::future::join(rig.worker.stop(), released).await;
-    assert_eq!(rig.count("users").await + rig.count("notes").await, 0);
-    let second = start_worker("bob", &rig.leader).await;
-    assert_eq!(rig.prepare_partition(&spec, 2).await, loaded);
-    rig.commit_partition(&rig.leader, &spec, 2).await;
+    futures::future::join(fixture.worker.stop(), released).await;
     assert_eq!(
-        rig.count("users").await + rig.count("notes").await,
+        fixture.count("users").await + fixture.count("notes").await,
+        0
+    );
+    let second = start_worker("bob", &fixture.leader).await;
+    assert_eq!(fixture.prepare_partition(&spec, 2).await, loaded);
+    fixture.commit_partition(&fixture.leader, &spec, 2).await;
+    assert_eq!(
+        fixture.count("users").await + fixture.count("notes").await,
         loaded.digest.rows
     );
     second.stop().await;

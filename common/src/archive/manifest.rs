@@ -205,10 +205,10 @@ impl Manifest {
                 "is larger than {METADATA_BYTES_MAX} bytes"
             )));
         }
-        if let Some(given_up) = parse_abandoned_marker(text) {
+        if let Some(marker) = parse_abandoned_marker(text) {
             let what = format!(
                 "backup {name} was never completed and was marked as abandoned on {}",
-                given_up.given_up
+                marker.given_up
             );
             return Err(Failure::new(Code::NoSuchBackup, what));
         }
@@ -223,15 +223,15 @@ impl Manifest {
             );
             return Err(Failure::new(Code::ArchiveNewer, what));
         }
-        let whole = std::str::from_utf8(text).map_err(|error| damaged(error.to_string()))?;
-        let sealed = whole
+        let content = std::str::from_utf8(text).map_err(|error| damaged(error.to_string()))?;
+        let parts = content
             .rfind(CHECKSUM_LINE_PREFIX)
-            .map(|at| whole.split_at(at));
-        let Some((body, seal)) = sealed else {
+            .map(|at| content.split_at(at));
+        let Some((body, checksum)) = parts else {
             return Err(damaged("has no checksum".to_owned()));
         };
-        let seal = seal[CHECKSUM_LINE_PREFIX.len()..].split('"').next();
-        if seal != Some(sha256(body.as_bytes()).as_str()) {
+        let checksum = checksum[CHECKSUM_LINE_PREFIX.len()..].split('"').next();
+        if checksum != Some(sha256(body.as_bytes()).as_str()) {
             return Err(damaged(
                 "is corrupt or was modified: its checksum does not match".to_owned(),
             ));
@@ -328,8 +328,12 @@ impl Manifest {
     /// Returns the reason why this backup is not the direct successor of `parent`, or `None` if it
     /// is.
     pub fn misfit(&self, parent: &Manifest) -> Option<&'static str> {
-        let names = |of: &Manifest| -> Vec<String> {
-            of.tables.iter().map(|table| table.name.clone()).collect()
+        let names = |manifest: &Manifest| -> Vec<String> {
+            manifest
+                .tables
+                .iter()
+                .map(|table| table.name.clone())
+                .collect()
         };
         let wrong = [
             (

@@ -45,12 +45,12 @@ pub fn select_retained(
 ) -> BTreeMap<String, Vec<String>> {
     let mut newest_first: Vec<&RetentionCandidate> = candidates.iter().collect();
     newest_first.sort_by(|a, b| (b.at, &b.name).cmp(&(a.at, &a.name)));
-    let mut kept: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    let mut stays = |name: &str, why: &str| {
-        let reasons = kept.entry(name.to_owned()).or_default();
+    let mut retained: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut retain = |name: &str, why: &str| {
+        let reasons = retained.entry(name.to_owned()).or_default();
         reasons.push(why.to_owned());
     };
-    for (word, count, period) in retention_rules(keep) {
+    for (rule, count, period) in retention_rules(keep) {
         let (mut left, mut last) = (count, None);
         for (at, candidate) in newest_first.iter().enumerate() {
             let period = period(candidate.at, at);
@@ -58,39 +58,39 @@ pub fn select_retained(
                 break;
             }
             if last != Some(period) {
-                stays(&candidate.name, word);
+                retain(&candidate.name, rule);
                 (last, left) = (Some(period), left - 1);
             } else if at + 1 == newest_first.len() {
-                stays(&candidate.name, &format!("oldest {word}"));
+                retain(&candidate.name, &format!("oldest {rule}"));
             }
         }
     }
     if let (Some(newest), 1..) = (newest_first.first(), keep.within_ms) {
         let young = |one: &&&RetentionCandidate| newest.at.since(one.at) <= keep.within_ms;
         for candidate in newest_first.iter().filter(young) {
-            stays(&candidate.name, "within");
+            retain(&candidate.name, "within");
         }
     }
-    keep_chains(candidates, &mut kept);
-    kept
+    keep_chains(candidates, &mut retained);
+    retained
 }
 
 /// Maps a backup's time and index (0 is the newest) to the number of its retention period.
 type PeriodFn = fn(Millis, usize) -> u64;
 
-/// Adds a backup and all its ancestors to `kept`.
+/// Adds a backup and all its ancestors to `retained`.
 pub fn retain_with_ancestors(
     candidates: &[RetentionCandidate],
-    kept: &mut BTreeMap<String, Vec<String>>,
+    retained: &mut BTreeMap<String, Vec<String>>,
     (name, why): (&str, String),
 ) {
-    kept.entry(name.to_owned()).or_default().push(why);
-    keep_chains(candidates, kept);
+    retained.entry(name.to_owned()).or_default().push(why);
+    keep_chains(candidates, retained);
 }
 
 fn retention_rules(keep: &RetentionPolicy) -> [(&'static str, u32, PeriodFn); 6] {
     [
-        ("last", keep.last, |_, place| place as u64),
+        ("last", keep.last, |_, index| index as u64),
         ("hourly", keep.hourly, |at, _| at.0 / 3_600_000),
         ("daily", keep.daily, |at, _| unix_day(at)),
         // Weeks begin on Monday; the first day of Unix time was a Thursday.
@@ -109,17 +109,17 @@ fn unix_day(at: Millis) -> u64 {
     at.0 / 86_400_000
 }
 
-/// Adds the ancestors of every backup in `kept`, since an incremental backup cannot be restored
+/// Adds the ancestors of every backup in `retained`, since an incremental backup cannot be restored
 /// without them.
-fn keep_chains(candidates: &[RetentionCandidate], kept: &mut BTreeMap<String, Vec<String>>) {
+fn keep_chains(candidates: &[RetentionCandidate], retained: &mut BTreeMap<String, Vec<String>>) {
     let parents: BTreeMap<&str, &str> = { candidates.iter() }
-        .filter_map(|one| Some((one.name.as_str(), one.parent.as_deref()?)))
+        .filter_map(|backup| Some((backup.name.as_str(), backup.parent.as_deref()?)))
         .collect();
-    for name in kept.keys().cloned().collect::<Vec<_>>() {
+    for name in retained.keys().cloned().collect::<Vec<_>>() {
         let (mut at, mut seen) = (name.as_str(), BTreeSet::new());
         while let Some(parent) = parents.get(at).filter(|_| seen.insert(at)) {
             let why = format!("required by incremental backup {name}");
-            let reasons = kept.entry((*parent).to_owned()).or_default();
+            let reasons = retained.entry((*parent).to_owned()).or_default();
             if reasons.is_empty() {
                 reasons.push(why);
             }
@@ -133,10 +133,10 @@ mod tests {
     use super::*;
 
     fn candidate(at: &str, parent: Option<&str>) -> RetentionCandidate {
-        let moment: ArchiveTimestamp = at.parse().expect("a time");
+        let timestamp: ArchiveTimestamp = at.parse().expect("a time");
         RetentionCandidate {
             name: at.to_owned(),
-            at: moment.0,
+            at: timestamp.0,
             parent: parent.map(str::to_owned),
         }
     }
@@ -168,8 +168,8 @@ mod tests {
             monthly: 2,
             ..RetentionPolicy::default()
         };
-        let wanted = ["2026-11-30 02:00", "2026-12-16 02:00"];
-        assert_eq!(retained_names(&times, &monthly), wanted);
+        let expected = ["2026-11-30 02:00", "2026-12-16 02:00"];
+        assert_eq!(retained_names(&times, &monthly), expected);
         let last = RetentionPolicy {
             last: 3,
             ..RetentionPolicy::default()

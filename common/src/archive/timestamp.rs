@@ -40,8 +40,8 @@ impl fmt::Display for ArchiveTimestamp {
 }
 
 impl From<ArchiveTimestamp> for String {
-    fn from(moment: ArchiveTimestamp) -> String {
-        moment.to_string()
+    fn from(timestamp: ArchiveTimestamp) -> String {
+        timestamp.to_string()
     }
 }
 
@@ -60,9 +60,10 @@ impl FromStr for ArchiveTimestamp {
     fn from_str(text: &str) -> Result<ArchiveTimestamp, String> {
         let bare = text.strip_suffix('Z').unwrap_or(text).replacen(' ', "T", 1);
         let formats = ["%Y-%m-%d", "%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:%S%.f"];
-        let read = { formats.iter() }.find_map(|one| DateTime::strptime(one, bare.as_str()).ok());
-        let moment = read.and_then(ArchiveTimestamp::from_utc);
-        moment.ok_or_else(|| {
+        let read =
+            { formats.iter() }.find_map(|pattern| DateTime::strptime(pattern, bare.as_str()).ok());
+        let timestamp = read.and_then(ArchiveTimestamp::from_utc);
+        timestamp.ok_or_else(|| {
             format!("{text:?} is not a valid timestamp: use UTC, in the form 2026-12-18T17:00:00Z")
         })
     }
@@ -77,13 +78,13 @@ mod tests {
         let at = ArchiveTimestamp(Millis(1_797_613_200_007));
         assert_eq!(at.to_string(), "2026-12-18T17:00:00.007Z");
         assert_eq!(at.to_string().parse(), Ok(at));
-        let whole = ArchiveTimestamp(Millis(1_797_613_200_000));
+        let whole_second = ArchiveTimestamp(Millis(1_797_613_200_000));
         for text in [
             "2026-12-18T17:00:00Z",
             "2026-12-18 17:00",
             "2026-12-18T17:00",
         ] {
-            assert_eq!(text.parse(), Ok(whole), "{text}");
+            assert_eq!(text.parse(), Ok(whole_second), "{text}");
         }
         assert_eq!(
             "1970-01-02".parse(),

@@ -16,25 +16,28 @@ pub fn partitions_to_detach(
     spec: &JobSpec,
     target: Engine,
     tables: &[TablePlan],
-    apart: &UnreplicatedTables,
+    unreplicated: &UnreplicatedTables,
 ) -> Vec<TableNo> {
-    let is_gone = |at: &usize| {
-        apart
+    let is_dropped = |at: &usize| {
+        unreplicated
             .aside
             .get(&TableNo(*at as u32))
-            .is_some_and(|aside| aside.gone)
+            .is_some_and(|suspended| suspended.gone)
     };
-    let mut gone: Vec<usize> = (0..tables.len()).filter(is_gone).collect();
-    if gone.is_empty() || spec.shares_tables() || spec.reverse.is_some() || spec.target.is_archive()
+    let mut dropped: Vec<usize> = (0..tables.len()).filter(is_dropped).collect();
+    if dropped.is_empty()
+        || spec.shares_tables()
+        || spec.reverse.is_some()
+        || spec.target.is_archive()
     {
         return Vec::new();
     }
-    let family = TableHierarchy::new(target, tables.iter().map(|table| &table.target));
+    let hierarchy = TableHierarchy::new(target, tables.iter().map(|table| &table.target));
     // An excluded partition is still attached on the source, and a hierarchy that was dropped
     // entirely is kept intact.
-    gone.retain(|at| {
-        let is_left = family.above(*at).any(|parent| !is_gone(&parent));
-        is_left && !spec.excludes(&tables[*at].source.full_name())
+    dropped.retain(|at| {
+        let has_parent = hierarchy.above(*at).any(|parent| !is_dropped(&parent));
+        has_parent && !spec.excludes(&tables[*at].source.full_name())
     });
-    gone.into_iter().map(|at| TableNo(at as u32)).collect()
+    dropped.into_iter().map(|at| TableNo(at as u32)).collect()
 }

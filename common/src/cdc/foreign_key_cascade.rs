@@ -104,8 +104,8 @@ pub fn unsupported_cascade_reason(
     key: &ForeignKey,
 ) -> Option<&'static str> {
     let parent = find_table_index(tables.iter(), &key.references_table).map(|at| &tables[at]);
-    let mut ends = vec![(child, &key.columns)];
-    ends.extend(parent.map(|parent| (parent, &key.references_columns)));
+    let mut sides = vec![(child, &key.columns)];
+    sides.extend(parent.map(|parent| (parent, &key.references_columns)));
     let is_changed = |(table, names): &(&TableSchema, &Vec<String>)| {
         spec.rule_of(table)
             .is_some_and(|rule| rule_affects_columns(rule, names))
@@ -125,9 +125,9 @@ pub fn unsupported_cascade_reason(
         Some("the target table may also contain rows from other sources")
     } else if [&key.on_delete, &key.on_update].contains(&&"SET DEFAULT".to_owned()) {
         Some("SET DEFAULT is not emulated on the target")
-    } else if ends.iter().any(is_changed) {
+    } else if sides.iter().any(is_changed) {
         Some("the job's rules filter rows, or change or use the values of the foreign key")
-    } else if !ends.iter().all(is_plain) {
+    } else if !sides.iter().all(is_plain) {
         Some(
             "a foreign key column is generated, or its type is not boolean, integer, text, \
              binary, UUID or date",
@@ -138,8 +138,8 @@ pub fn unsupported_cascade_reason(
 }
 
 fn rule_affects_columns(rule: &TableRule, names: &[String]) -> bool {
-    let is_changed = |one: &ColumnRule| {
-        contains_column(&one.column, names) && (one.drop || one.changes_values())
+    let is_changed = |column: &ColumnRule| {
+        contains_column(&column.column, names) && (column.drop || column.changes_values())
     };
     rule.filter.is_some() || !rule.computed.is_empty() || rule.columns.iter().any(is_changed)
 }
@@ -173,7 +173,7 @@ fn find_table_index<'a>(
 
 /// Returns the indexes of the named source columns in the rows written to the target.
 fn column_indexes(table: &TablePlan, names: &[String]) -> Option<Vec<usize>> {
-    let place = |name: &String| {
+    let index_of = |name: &String| {
         let mut columns = table.source.columns.iter();
         let name = &columns
             .find(|column| column.name.eq_ignore_ascii_case(name))?
@@ -185,13 +185,13 @@ fn column_indexes(table: &TablePlan, names: &[String]) -> Option<Vec<usize>> {
             .copied_columns()
             .position(|column| column.name == name)
     };
-    names.iter().map(place).collect()
+    names.iter().map(index_of).collect()
 }
 
 /// Returns the cells of `row` at the given column indexes.
-pub fn project_row(row: &OwnedRow, places: &[usize]) -> OwnedRow {
-    let cell = |place: &usize| row.get(*place).cloned().flatten();
-    places.iter().map(cell).collect()
+pub fn project_row(row: &OwnedRow, indexes: &[usize]) -> OwnedRow {
+    let cell = |index: &usize| row.get(*index).cloned().flatten();
+    indexes.iter().map(cell).collect()
 }
 
 impl Cascade {
@@ -221,7 +221,7 @@ impl Cascade {
         new: Option<&OwnedRow>,
     ) -> Option<(CascadeEffect, OwnedRow)> {
         let values = self.values(old)?;
-        let fate = match new.map(|new| project_row(new, &self.referenced)) {
+        let effect = match new.map(|new| project_row(new, &self.referenced)) {
             None => self.orphaned()?,
             Some(now) if now == values => return None,
             Some(now) => match parse_action(&self.key.on_update)? {
@@ -229,7 +229,7 @@ impl Cascade {
                 ReferentialAction::SetNull => self.set_null_effect(),
             },
         };
-        Some((fate, values))
+        Some((effect, values))
     }
 }
 
@@ -304,7 +304,8 @@ impl Cascades {
         let (mut found, mut next) = (Vec::new(), vec![key.clone()]);
         while let Some(above) = next.pop() {
             for (_, own) in self.to(above.child) {
-                let holds = |column: &usize| own.referenced.iter().position(|one| one == column);
+                let holds =
+                    |column: &usize| own.referenced.iter().position(|other| other == column);
                 let is_passed_on =
                     parse_action(&own.key.on_update) == Some(ReferentialAction::Cascade);
                 let parts: Option<Vec<usize>> = above.columns.iter().map(holds).collect();
@@ -335,8 +336,8 @@ impl Cascades {
         due: &mut PendingCascades,
     ) {
         for (number, key) in self.to(table) {
-            if let Some((fate, values)) = key.after(old, new) {
-                due.entry((number, fate)).or_default().insert(values);
+            if let Some((effect, values)) = key.after(old, new) {
+                due.entry((number, effect)).or_default().insert(values);
             }
         }
     }

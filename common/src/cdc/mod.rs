@@ -158,13 +158,13 @@ impl UnreplicatedTables {
 
     /// Returns whether every selected table that still exists on the source is being replicated.
     pub fn is_all_followed(&self) -> bool {
-        self.newcomers.is_empty() && self.aside.values().all(|aside| aside.gone)
+        self.newcomers.is_empty() && self.aside.values().all(|table| table.gone)
     }
 
     /// Adds the suspended and new tables of `other`.
     pub fn merge(&mut self, other: &UnreplicatedTables) {
-        for (no, aside) in &other.aside {
-            self.aside.entry(*no).or_insert_with(|| aside.clone());
+        for (no, table) in &other.aside {
+            self.aside.entry(*no).or_insert_with(|| table.clone());
         }
         self.recall_gone(other);
         self.newcomers.extend(other.newcomers.iter().cloned());
@@ -172,8 +172,8 @@ impl UnreplicatedTables {
 
     /// Marks as dropped each suspended table that `other` records as dropped.
     pub fn recall_gone(&mut self, other: &UnreplicatedTables) {
-        for (no, aside) in &mut self.aside {
-            aside.gone |= other.aside.get(no).is_some_and(|known| known.gone);
+        for (no, table) in &mut self.aside {
+            table.gone |= other.aside.get(no).is_some_and(|known| known.gone);
         }
     }
 }
@@ -239,8 +239,10 @@ impl LogState {
     /// Returns a warning if the source is about to purge log data that the job needs.
     pub fn warning(&self) -> Option<String> {
         let least = self.behind_bytes / 3;
-        let bytes = self.headroom_bytes.filter(|room| *room < least);
-        let time = self.headroom_ms.filter(|room| *room < HEADROOM_MS_MIN);
+        let bytes = self.headroom_bytes.filter(|headroom| *headroom < least);
+        let time = self
+            .headroom_ms
+            .filter(|headroom| *headroom < HEADROOM_MS_MIN);
         if bytes.is_none() && time.is_none() {
             return None;
         }

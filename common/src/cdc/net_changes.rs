@@ -179,8 +179,9 @@ impl NetChangeBuilder {
         let (from, to) = (self.key_of(old), self.key_of(new));
         let known = self.entry_by_key.get(&pack_key(&from)).copied();
         if from != to && self.strict {
-            let whole = known.is_some_and(|at| matches!(self.entries[at].state, KeyState::Row(_)));
-            return self.is_empty() || (whole && self.last_patched.is_none());
+            let is_full =
+                known.is_some_and(|at| matches!(self.entries[at].state, KeyState::Row(_)));
+            return self.is_empty() || (is_full && self.last_patched.is_none());
         }
         match self.last_patched {
             None => true,
@@ -246,17 +247,17 @@ impl NetChangeBuilder {
     }
 
     fn key_of(&self, row: &OwnedRow) -> Vec<Vec<u8>> {
-        let cell = |place: &usize| row.get(*place).cloned().flatten().unwrap_or_default();
+        let cell = |index: &usize| row.get(*index).cloned().flatten().unwrap_or_default();
         self.key_columns
             .iter()
-            .map(|place| cell(place).into_vec())
+            .map(|index| cell(index).into_vec())
             .collect()
     }
 
     fn entry(&mut self, key: Vec<Vec<u8>>) -> (usize, bool) {
         let next = self.entries.len();
-        let place = *self.entry_by_key.entry(pack_key(&key)).or_insert(next);
-        if place == next {
+        let index = *self.entry_by_key.entry(pack_key(&key)).or_insert(next);
+        if index == next {
             self.entries.push(KeyEntry {
                 key,
                 existed_before: false,
@@ -265,11 +266,11 @@ impl NetChangeBuilder {
                 state: KeyState::Deleted,
             });
         }
-        (place, place == next)
+        (index, index == next)
     }
 
-    fn inconsistency(&self, place: usize, what: &'static str) -> InconsistentChange {
-        let key = self.entries[place].key.iter();
+    fn inconsistency(&self, index: usize, what: &'static str) -> InconsistentChange {
+        let key = self.entries[index].key.iter();
         let key: Vec<_> = key.map(|cell| String::from_utf8_lossy(cell)).collect();
         InconsistentChange {
             what,
@@ -278,24 +279,24 @@ impl NetChangeBuilder {
     }
 
     fn insert(&mut self, new: OwnedRow) -> Result<(), InconsistentChange> {
-        let (place, first) = self.entry(self.key_of(&new));
-        let there = !first && !matches!(self.entries[place].state, KeyState::Deleted);
-        if self.strict && there {
-            return Err(self.inconsistency(place, "a second insert"));
+        let (index, first) = self.entry(self.key_of(&new));
+        let exists = !first && !matches!(self.entries[index].state, KeyState::Deleted);
+        if self.strict && exists {
+            return Err(self.inconsistency(index, "a second insert"));
         }
-        self.entries[place].state = KeyState::Row(new);
+        self.entries[index].state = KeyState::Row(new);
         Ok(())
     }
 
     fn delete(&mut self, old: &OwnedRow) -> Result<(), InconsistentChange> {
-        let (place, first) = self.entry(self.key_of(old));
+        let (index, first) = self.entry(self.key_of(old));
         if first {
-            self.entries[place].existed_before = !self.truncate;
-        } else if self.strict && matches!(self.entries[place].state, KeyState::Deleted) {
-            return Err(self.inconsistency(place, "a second delete"));
+            self.entries[index].existed_before = !self.truncate;
+        } else if self.strict && matches!(self.entries[index].state, KeyState::Deleted) {
+            return Err(self.inconsistency(index, "a second delete"));
         }
-        self.entries[place].state = KeyState::Deleted;
-        self.entries[place].was_deleted = true;
+        self.entries[index].state = KeyState::Deleted;
+        self.entries[index].was_deleted = true;
         Ok(())
     }
 
@@ -314,14 +315,14 @@ impl NetChangeBuilder {
             self.delete(old)?;
             return self.insert(new);
         }
-        let (place, first) = self.entry(to);
+        let (index, first) = self.entry(to);
         if first {
-            self.entries[place].existed_before = !self.truncate;
-        } else if self.strict && matches!(self.entries[place].state, KeyState::Deleted) {
-            return Err(self.inconsistency(place, "an update after the delete"));
+            self.entries[index].existed_before = !self.truncate;
+        } else if self.strict && matches!(self.entries[index].state, KeyState::Deleted) {
+            return Err(self.inconsistency(index, "an update after the delete"));
         }
-        let now = std::mem::replace(&mut self.entries[place].state, KeyState::Deleted);
-        self.entries[place].state = match now {
+        let now = std::mem::replace(&mut self.entries[index].state, KeyState::Deleted);
+        self.entries[index].state = match now {
             _ if unchanged.is_empty() => KeyState::Row(new),
             KeyState::Row(mut before) => {
                 fill_unchanged(&mut new, &mut before, unchanged);
@@ -333,8 +334,8 @@ impl NetChangeBuilder {
                 KeyState::Patched(cells)
             }
         };
-        if self.in_order && matches!(self.entries[place].state, KeyState::Patched(_)) {
-            self.last_patched = Some(place);
+        if self.in_order && matches!(self.entries[index].state, KeyState::Patched(_)) {
+            self.last_patched = Some(index);
         }
         Ok(())
     }
@@ -347,8 +348,8 @@ impl NetChangeBuilder {
         mut new: OwnedRow,
         unchanged: &[u32],
     ) -> Result<(), InconsistentChange> {
-        let (place, _) = self.entry(from.clone());
-        let mut cells = match &mut self.entries[place].state {
+        let (index, _) = self.entry(from.clone());
+        let mut cells = match &mut self.entries[index].state {
             KeyState::Row(before) => {
                 fill_unchanged(&mut new, before, unchanged);
                 self.delete(old)?;
@@ -364,8 +365,8 @@ impl NetChangeBuilder {
             return Ok(());
         }
         self.delete(old)?;
-        let (place, first) = self.entry(to);
-        let entry = &mut self.entries[place];
+        let (index, first) = self.entry(to);
+        let entry = &mut self.entries[index];
         entry.was_deleted |= !first;
         entry.key_changed = true;
         entry.state = KeyState::Patched(cells);
@@ -391,11 +392,11 @@ impl NetChangeBuilder {
         self.entry_by_key.clear();
         self.bytes = 0;
         for entry in std::mem::take(&mut self.entries) {
-            let goes = match entry.state {
+            let needs_delete = match entry.state {
                 KeyState::Patched(_) => entry.was_deleted,
                 _ => entry.existed_before || !self.strict,
             };
-            if goes && !net.truncate {
+            if needs_delete && !net.truncate {
                 for cell in &entry.key {
                     net.deletes.push(cell);
                 }
@@ -432,13 +433,17 @@ fn pack_key(key: &[Vec<u8>]) -> Box<[u8]> {
     packed.into()
 }
 
-fn build_patch(key: Vec<Vec<u8>>, cells: BTreeMap<u32, Option<Box<[u8]>>>, came: bool) -> RowPatch {
+fn build_patch(
+    key: Vec<Vec<u8>>,
+    cells: BTreeMap<u32, Option<Box<[u8]>>>,
+    key_changed: bool,
+) -> RowPatch {
     let cells = cells.into_iter();
     let cells = cells.map(|(column, cell)| (column, cell.map(Vec::from)));
     RowPatch {
         key,
         cells: cells.collect(),
-        came,
+        came: key_changed,
     }
 }
 
@@ -492,13 +497,13 @@ pub fn iter_changes(
             ChangeOp::Update => (Some(row()), Some(row())),
             ChangeOp::Truncate => (None, None),
         };
-        let mut kept = Vec::new();
+        let mut omitted = Vec::new();
         if let Some((_, no)) = new {
             while let Some((_, column)) = unchanged.next_if(|(row, _)| *row <= no) {
-                kept.push(*column);
+                omitted.push(*column);
             }
         }
-        (*op, old.map(|row| row.0), new.map(|row| row.0), kept)
+        (*op, old.map(|row| row.0), new.map(|row| row.0), omitted)
     })
 }
 
@@ -590,8 +595,8 @@ mod tests {
             rows.clear();
         }
         for key in net.deletes.cells() {
-            let gone = rows.remove(&key.expect("a key")[0]);
-            assert!(gone.is_some() || !net.strict, "a deleted row must exist");
+            let removed = rows.remove(&key.expect("a key")[0]);
+            assert!(removed.is_some() || !net.strict, "a deleted row must exist");
         }
         let cells: Vec<u8> = net.inserts.cells().map(|c| c.expect("a cell")[0]).collect();
         for new in cells.chunks(3) {
@@ -655,14 +660,14 @@ mod tests {
 
     fn replay() -> impl Strategy<Value = Replay> {
         let acts = prop::collection::vec(any_operation(), 1..90);
-        let moments = prop::collection::vec(0..60usize, 12);
-        (acts, moments, 0..60usize, 0..20usize, 1..20usize).prop_map(
-            |(acts, moments, kept, end, cut)| Replay {
+        let copy_times = prop::collection::vec(0..60usize, 12);
+        (acts, copy_times, 0..60usize, 0..20usize, 1..20usize).prop_map(
+            |(acts, copy_times, snapshot_at, end, flush_every)| Replay {
                 acts,
-                copy_times: moments,
-                snapshot_at: kept,
+                copy_times,
+                snapshot_at,
                 end,
-                flush_every: cut,
+                flush_every,
             },
         )
     }
@@ -675,37 +680,37 @@ mod tests {
                 log.extend(execute(&mut source, *act));
                 states.resize(log.len() + 1, source.clone());
             }
-            let kept = self.snapshot_at.min(log.len());
-            let end = (kept + self.end).min(log.len());
+            let snapshot_at = self.snapshot_at.min(log.len());
+            let end = (snapshot_at + self.end).min(log.len());
             let mut target = ModelTable::new();
-            for (key, moment) in (0u8..).zip(&self.copy_times) {
-                let row = states[*moment.min(&kept)].get(&key);
+            for (key, time) in (0u8..).zip(&self.copy_times) {
+                let row = states[*time.min(&snapshot_at)].get(&key);
                 target.extend(row.map(|row| (key, *row)));
             }
-            let hand_on = |target: &mut ModelTable, set: &NetChanges| {
+            let flush = |target: &mut ModelTable, set: &NetChanges| {
                 for key in apply(target, set) {
-                    let came =
+                    let key_changed =
                         { set.patches.iter() }.any(|patch| patch.came && patch.key[0][0] == key);
-                    let row = reads(&states, kept).and_then(|rows| rows.get(&key));
-                    target.extend(row.filter(|_| came).map(|row| (key, *row)));
+                    let row = reads(&states, snapshot_at).and_then(|rows| rows.get(&key));
+                    target.extend(row.filter(|_| key_changed).map(|row| (key, *row)));
                 }
             };
             let mut net = NetChangeBuilder::new(TableNo(0), 3, vec![0], false);
             for (at, logged) in log.into_iter().enumerate() {
-                if at == kept {
-                    hand_on(&mut target, &net.take());
+                if at == snapshot_at {
+                    flush(&mut target, &net.take());
                     net = NetChangeBuilder::new(TableNo(0), 3, vec![0], true);
                 }
-                add_or_flush(&mut net, logged, |set| hand_on(&mut target, &set));
+                add_or_flush(&mut net, logged, |set| flush(&mut target, &set));
                 if at % self.flush_every == 0 || at + 1 == end {
-                    hand_on(&mut target, &net.take());
+                    flush(&mut target, &net.take());
                 }
                 if at + 1 >= end {
-                    hand_on(&mut target, &net.take());
+                    flush(&mut target, &net.take());
                     prop_assert_eq!(&target, &states[at + 1]);
                 }
             }
-            hand_on(&mut target, &net.take());
+            flush(&mut target, &net.take());
             prop_assert_eq!(target, source);
             Ok(())
         }
@@ -716,7 +721,7 @@ mod tests {
     fn reading_omitted_values_outside_the_snapshot_is_detected() {
         let planted: [(&str, StateSelector); 3] = [
             ("from the latest state", |states, _| states.last()),
-            ("from an earlier state", |states, kept| states.get(kept / 2)),
+            ("from an earlier state", |states, at| states.get(at / 2)),
             ("not at all", |_, _| None),
         ];
         for (bug, reads) in planted {
@@ -824,8 +829,8 @@ mod tests {
         assert_eq!(twice.expect_err("there already").what, "a second insert");
         net.add(ChangeOp::Delete, Some(row(1, 1, 1)), None, &[])
             .expect("the row exists");
-        let gone = net.add(ChangeOp::Delete, Some(row(1, 1, 1)), None, &[]);
-        assert_eq!(gone.expect_err("gone already").what, "a second delete");
+        let repeated = net.add(ChangeOp::Delete, Some(row(1, 1, 1)), None, &[]);
+        assert_eq!(repeated.expect_err("gone already").what, "a second delete");
     }
 
     #[test]

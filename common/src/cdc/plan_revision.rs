@@ -32,18 +32,20 @@ pub fn former_objects(plan: &Plan) -> &[SchemaObject] {
 pub fn revised_objects(plan: &Plan, now: Vec<SchemaObject>) -> Option<Vec<SchemaObject>> {
     // Iterate in reverse, so that the earliest object of a name wins.
     let first: BTreeMap<_, _> = { former_objects(plan).iter().rev() }
-        .map(|one| ((one.kind.as_str(), one.name.as_str()), one))
+        .map(|left| ((left.kind.as_str(), left.name.as_str()), left))
         .collect();
     let mut revised = Vec::new();
     for mut object in now {
         let first = first.get(&(object.kind.as_str(), object.name.as_str()));
         let first = first.map(|first| (*first).clone());
-        let is_kept = first.as_ref().is_some_and(|first| is_same(first, &object));
-        object.optional |= !is_kept || first.as_ref().is_some_and(|first| first.optional);
+        let is_unchanged = first.as_ref().is_some_and(|first| is_same(first, &object));
+        object.optional |= !is_unchanged || first.as_ref().is_some_and(|first| first.optional);
         // The tables already exist, so a new object is created after the data.
         object.stage = { first.as_ref() }.map_or(ObjectStage::AfterData, |first| first.stage);
-        let made = first.filter(|first| !is_kept && first.stage == ObjectStage::BeforeTables);
-        let change = made.and_then(|made| plan.target.engine.dialect().change(&made, &object));
+        let created =
+            first.filter(|first| !is_unchanged && first.stage == ObjectStage::BeforeTables);
+        let change =
+            created.and_then(|created| plan.target.engine.dialect().change(&created, &object));
         // No target object has this pseudo kind, so its statements always run.
         let change = change.map(|statements| SchemaObject {
             kind: alteration_kind(&object.kind),
@@ -55,9 +57,9 @@ pub fn revised_objects(plan: &Plan, now: Vec<SchemaObject>) -> Option<Vec<Schema
         revised.extend([object].into_iter().chain(change));
     }
     let mut pairs = revised.iter().zip(&plan.objects);
-    let is_as_it_was =
-        revised.len() == plan.objects.len() && pairs.all(|(one, two)| is_same(one, two));
-    (!is_as_it_was).then_some(revised)
+    let all_same =
+        revised.len() == plan.objects.len() && pairs.all(|(left, right)| is_same(left, right));
+    (!all_same).then_some(revised)
 }
 
 fn alteration_kind(kind: &str) -> String {
@@ -66,9 +68,9 @@ fn alteration_kind(kind: &str) -> String {
 
 /// Returns whether two objects have the same definition. Sequence values are ignored, because they
 /// are read again when they are set.
-fn is_same(one: &SchemaObject, two: &SchemaObject) -> bool {
-    (&one.kind, &one.name) == (&two.kind, &two.name)
-        && (one.is_value() || one.statements == two.statements)
+fn is_same(left: &SchemaObject, right: &SchemaObject) -> bool {
+    (&left.kind, &left.name) == (&right.kind, &right.name)
+        && (left.is_value() || left.statements == right.statements)
 }
 
 /// Replaces the plan's objects with a revised list and records the former ones.
@@ -88,12 +90,14 @@ pub fn apply_revision(plan: &mut Plan, objects: Vec<SchemaObject>) {
 
 /// Returns whether a schema difference concerns an object that the job will still create or update
 /// on the target.
-pub fn is_fixed_by_revision(one: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
+pub fn is_fixed_by_revision(difference: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
     let mut tables = plan.tables.iter();
-    let is_of_table = one.kind == "table" || tables.any(|of| of.source.full_name() == one.object);
-    let kinds = [one.kind.clone(), alteration_kind(&one.kind)];
+    let is_of_table = difference.kind == "table"
+        || tables.any(|table| table.source.full_name() == difference.object);
+    let kinds = [difference.kind.clone(), alteration_kind(&difference.kind)];
     let mut objects = plan.objects.iter();
-    let planned = objects.rfind(|known| known.name == one.name && kinds.contains(&known.kind));
+    let planned =
+        objects.rfind(|known| known.name == difference.name && kinds.contains(&known.kind));
     let is_late = planned.is_none_or(|planned| planned.stage == ObjectStage::AfterData);
-    revises_objects(plan, spec) && !is_of_table && one.expected.is_some() && is_late
+    revises_objects(plan, spec) && !is_of_table && difference.expected.is_some() && is_late
 }

@@ -49,8 +49,8 @@ impl ClusterView {
             loading.insert(lease, since);
             if now.since(since) >= THROUGHPUT_WARMUP_MS {
                 let pace = progress.bytes.saturating_mul(1_000) / now.since(since);
-                let kept = self.paces.entry(lease.job).or_insert(pace);
-                *kept = (*kept / 4)
+                let average = self.paces.entry(lease.job).or_insert(pace);
+                *average = (*average / 4)
                     .saturating_mul(3)
                     .saturating_add(pace / 4)
                     .max(1);

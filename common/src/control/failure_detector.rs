@@ -42,8 +42,8 @@ impl FailureDetector {
 
     /// Records that the worker's connection closed unexpectedly.
     pub fn disconnected(&mut self, worker: WorkerId, now: Millis) {
-        if let Some(sign) = self.heartbeats.get_mut(&worker) {
-            sign.disconnected_at.get_or_insert(now);
+        if let Some(heartbeat) = self.heartbeats.get_mut(&worker) {
+            heartbeat.disconnected_at.get_or_insert(now);
         }
     }
 
@@ -54,15 +54,15 @@ impl FailureDetector {
     /// Returns the worker's health. After a leader change, a worker that has not reported yet gets
     /// a full lease period from now.
     pub fn health(&mut self, worker: WorkerId, now: Millis, limits: &Limits) -> WorkerHealth {
-        let sign = self.heartbeats.entry(worker).or_insert(Heartbeat {
+        let heartbeat = self.heartbeats.entry(worker).or_insert(Heartbeat {
             at: now,
             disconnected_at: None,
         });
-        let silent_ms = now.since(sign.at);
-        let gone_ms = sign.disconnected_at.map(|at| now.since(at));
-        if silent_ms >= limits.lease_ms || gone_ms.is_some_and(|ms| ms >= limits.reconnect_ms) {
+        let silent_ms = now.since(heartbeat.at);
+        let offline_ms = heartbeat.disconnected_at.map(|at| now.since(at));
+        if silent_ms >= limits.lease_ms || offline_ms.is_some_and(|ms| ms >= limits.reconnect_ms) {
             WorkerHealth::Lost
-        } else if silent_ms * 2 >= limits.lease_ms || gone_ms.is_some() {
+        } else if silent_ms * 2 >= limits.lease_ms || offline_ms.is_some() {
             WorkerHealth::Suspect
         } else {
             WorkerHealth::Live

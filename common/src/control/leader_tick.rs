@@ -19,16 +19,16 @@ const LOOKAHEAD_STEPS_MAX: usize = 4;
 /// Batch size above which an entry justifies its disk sync without any look-ahead.
 const COMMANDS_MAX: usize = 64;
 
-/// Returns the commands from worker reports (`heard`), all commands that are due, and their
+/// Returns the commands from worker reports (`received`), all commands that are due, and their
 /// follow-ups. `seed` is fresh entropy.
 pub fn build_proposal(
     state: &State,
     view: &ClusterView,
     limits: &Limits,
     seed: u64,
-    heard: Vec<Command>,
+    received: Vec<Command>,
 ) -> Vec<Command> {
-    let mut commands = heard;
+    let mut commands = received;
     commands.extend(due_commands(state, view, limits, seed));
     if commands.is_empty()
         || commands.len() > COMMANDS_MAX

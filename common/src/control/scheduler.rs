@@ -31,10 +31,10 @@ pub fn schedule(state: &State, view: &ClusterView, limits: &Limits) -> Vec<Comma
         if full || commands.len() >= COMMANDS_PER_ENTRY_MAX {
             break;
         }
-        let gate = view.throttles.gate(state, id);
-        let mut room = JobCapacity::remaining(job, gate);
-        assign_tasks(id, job, view, &mut room, &mut free, &mut commands);
-        assign_partitions(id, job, view, limits, room, &mut free, &mut commands);
+        let admission = view.throttles.gate(state, id);
+        let mut capacity = JobCapacity::remaining(job, admission);
+        assign_tasks(id, job, view, &mut capacity, &mut free, &mut commands);
+        assign_partitions(id, job, view, limits, capacity, &mut free, &mut commands);
     }
     commands
 }
@@ -62,7 +62,7 @@ fn assign_tasks(
     id: JobId,
     job: &Job,
     view: &ClusterView,
-    room: &mut JobCapacity,
+    capacity: &mut JobCapacity,
     free: &mut FreeSlots,
     commands: &mut Vec<Command>,
 ) {
@@ -73,7 +73,7 @@ fn assign_tasks(
     if job.intent != Intent::Run && !ending {
         return;
     }
-    let turn = WriterPolicy::for_job(job);
+    let policy = WriterPolicy::for_job(job);
     for (no, task) in job.waiting_tasks() {
         if commands.len() >= COMMANDS_PER_ENTRY_MAX {
             return;
@@ -82,14 +82,14 @@ fn assign_tasks(
             continue;
         };
         let needs = task.kind.connections();
-        let allowed = turn.allows(no, task) && room.admits(&task.kind);
-        if not_before > view.now || !allowed || !room.has_connections(needs) {
+        let allowed = policy.allows(no, task) && capacity.admits(&task.kind);
+        if not_before > view.now || !allowed || !capacity.has_connections(needs) {
             continue;
         }
         let endless = task.kind.is_endless();
-        let is_pinned = task.kind.reads_snapshot() && room.holders.is_some();
+        let is_pinned = task.kind.reads_snapshot() && capacity.holders.is_some();
         let worker = if is_pinned {
-            room.take_reader(free)
+            capacity.take_reader(free)
         } else {
             free.take(endless)
         };
@@ -101,8 +101,8 @@ fn assign_tasks(
                 return;
             }
         };
-        room.take_connections(needs);
-        room.take_stream(&task.kind);
+        capacity.take_connections(needs);
+        capacity.take_stream(&task.kind);
         commands.push(Command::AssignTask {
             job: id,
             task: no,
@@ -125,22 +125,22 @@ struct JobCapacity {
 }
 
 impl JobCapacity {
-    fn remaining(job: &Job, gate: SchedulingLimits) -> JobCapacity {
+    fn remaining(job: &Job, admission: SchedulingLimits) -> JobCapacity {
         let parallel = job.spec.parallel;
         let partitions = job.in_flight();
-        let mut room = JobCapacity {
+        let mut capacity = JobCapacity {
             source: parallel.max_source_connections.unwrap_or(u32::MAX),
             target: parallel.max_target_connections.unwrap_or(u32::MAX),
-            streams: gate.streams.saturating_sub(partitions),
-            admission: gate,
+            streams: admission.streams.saturating_sub(partitions),
+            admission,
             holders: job.snapshot_capacity(),
         };
-        room.take_connections((partitions, partitions));
+        capacity.take_connections((partitions, partitions));
         for (_, task) in job.leased_tasks() {
-            room.take_connections(task.kind.connections());
-            room.take_stream(&task.kind);
+            capacity.take_connections(task.kind.connections());
+            capacity.take_stream(&task.kind);
         }
-        room
+        capacity
     }
 
     /// Takes a slot of a worker that can read the job's source.
@@ -229,10 +229,10 @@ fn assign_partitions(
     let Some(plan) = job.plan.as_ref().filter(|_| job.snapshot_allows_copying()) else {
         return;
     };
-    let room = limits.partitions_in_flight_max.min(plan.target.writers_max);
-    let room = room.saturating_sub(job.in_flight());
-    let room = room.min(connections.source).min(connections.target);
-    let mut room = room
+    let budget = limits.partitions_in_flight_max.min(plan.target.writers_max);
+    let budget = budget.saturating_sub(job.in_flight());
+    let budget = budget.min(connections.source).min(connections.target);
+    let mut budget = budget
         .min(connections.streams)
         .min(connections.snapshot_reads());
     let mut waiting = job.index.waiting.len() as u32;
@@ -244,13 +244,13 @@ fn assign_partitions(
     // extents are known.
     let mut cut_off = VecDeque::new();
     let mut next = PartitionNo(job.partitions().len() as u32);
-    while room > 0 && commands.len() < COMMANDS_PER_ENTRY_MAX {
+    while budget > 0 && commands.len() < COMMANDS_PER_ENTRY_MAX {
         let found = match due.next() {
             Some((_, _, no)) => Some((*no, job.splittable_extent(*no))),
             None => cut_off.pop_front(),
         };
         let Some((no, extent)) = found else { return };
-        let slots = free.total.min(room);
+        let slots = free.total.min(budget);
         let Some(worker) = connections.take_reader(free) else {
             return;
         };
@@ -273,7 +273,7 @@ fn assign_partitions(
             worker,
         });
         waiting -= 1;
-        room -= 1;
+        budget -= 1;
     }
 }
 
@@ -382,16 +382,16 @@ impl FreeSlots {
             let load = self.by_worker.get(&worker.0);
             is_eligible(worker.0) && load.is_some_and(|load| load.can_accept(endless))
         };
-        let place = *self.order.iter().rev().find(fits)?;
-        self.order.remove(&place);
-        let std::cmp::Reverse(worker) = place.1;
+        let entry = *self.order.iter().rev().find(fits)?;
+        self.order.remove(&entry);
+        let std::cmp::Reverse(worker) = entry.1;
         let load = self.by_worker.get_mut(&worker)?;
         if endless {
             load.continuous += 1
         } else {
             load.units += 1
         }
-        self.total -= place.0 - load.free();
+        self.total -= entry.0 - load.free();
         if load.free() > 0 {
             self.order.insert((load.free(), std::cmp::Reverse(worker)));
         }

@@ -41,12 +41,12 @@ fn make_plan(state: &State, id: JobId, job: &Job, seed: u64) -> Option<Command> 
     let others = { job.spec.reload.as_ref() }
         .and_then(|reload| state.job(reload.of)?.plan.as_deref())
         .map_or(&[][..], |plan| &plan.tables);
-    let made = if job.spec.purpose.is_migration() {
+    let planned = if job.spec.purpose.is_migration() {
         plan::build_plan_among(catalog, &job.spec, seed, state.slots(), others)
     } else {
         crate::verify::planner::plan_verification(catalog, &job.spec, seed, state.slots())
     };
-    Some(match made {
+    Some(match planned {
         Ok(plan) => Command::AdoptPlan { job: id, plan },
         Err(failure) => Command::RefusePlan { job: id, failure },
     })

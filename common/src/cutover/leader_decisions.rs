@@ -35,9 +35,9 @@ fn decide_attempt(
         })
     };
     let step = cutover.step;
-    let stood_ms = cutover.stopped_at.map_or(0, |at| view.now.since(at));
-    if step.stops_writes() && stood_ms > job.spec.cutover.max_write_stop_ms {
-        return abort(downtime_exceeded_in_step(job, cutover, stood_ms));
+    let downtime_ms = cutover.stopped_at.map_or(0, |at| view.now.since(at));
+    if step.stops_writes() && downtime_ms > job.spec.cutover.max_write_stop_ms {
+        return abort(downtime_exceeded_in_step(job, cutover, downtime_ms));
     }
     if step == CutoverStep::Checking && !cutover.dry_run {
         let lag = check_lag(state, view, (id, job));
@@ -82,8 +82,8 @@ fn decide_attempt(
     }
 }
 
-fn downtime_exceeded_in_step(job: &Job, cutover: &CutoverAttempt, stood_ms: u64) -> Failure {
-    let mut failure = crate::state::downtime_exceeded(stood_ms);
+fn downtime_exceeded_in_step(job: &Job, cutover: &CutoverAttempt, downtime_ms: u64) -> Failure {
+    let mut failure = crate::state::downtime_exceeded(downtime_ms);
     let last = job
         .tasks()
         .filter_map(|(_, task)| task.last_failure.as_ref());
@@ -101,8 +101,8 @@ fn downtime_exceeded_in_step(job: &Job, cutover: &CutoverAttempt, stood_ms: u64)
 /// for at least `CUTOVER_STEADY_MS`.
 pub fn is_caught_up(state: &State, view: &ClusterView, id: JobId) -> bool {
     let Some((max_ms, follow)) = { state.job(id) }.and_then(|job| {
-        let (stream, of) = state.stream_of(id)?;
-        let follow = follow_status(stream, of, Some(view))?;
+        let (stream, stream_job) = state.stream_of(id)?;
+        let follow = follow_status(stream, stream_job, Some(view))?;
         Some((job.spec.cutover.max_lag_ms, follow))
     }) else {
         return false;
@@ -116,7 +116,7 @@ pub fn is_caught_up(state: &State, view: &ClusterView, id: JobId) -> bool {
 pub fn check_lag(state: &State, view: &ClusterView, (id, job): (JobId, &Job)) -> Check {
     let max_ms = job.spec.cutover.max_lag_ms;
     let stream = state.stream_of(id);
-    let follow = stream.and_then(|(id, of)| follow_status(id, of, Some(view)));
+    let follow = stream.and_then(|(id, stream_job)| follow_status(id, stream_job, Some(view)));
     let lag_ms = follow.and_then(|follow| follow.lag_ms);
     let found = match lag_ms {
         Some(ms) => format!("replication lag is {ms} ms; the limit is {max_ms} ms (max_lag)"),

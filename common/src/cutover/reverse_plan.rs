@@ -47,24 +47,24 @@ fn is_same_engine(plan: &Plan) -> bool {
 /// Returns a failed check that lists the rules and casts that cannot be inverted, or `None` if
 /// there are none.
 pub fn check_irreversible(plan: &Plan) -> Option<Check> {
-    let one_way: Vec<String> = plan.tables.iter().flat_map(irreversible_changes).collect();
-    let found = abbreviate_list(&one_way)?;
-    let means = "data that the job omits or changes cannot be replicated back to the source";
+    let changes: Vec<String> = plan.tables.iter().flat_map(irreversible_changes).collect();
+    let found = abbreviate_list(&changes)?;
+    let impact = "data that the job omits or changes cannot be replicated back to the source";
     Some(
         Check::failed("way-back", CheckScope::Both, Code::CutoverRefused, found)
-            .means(means)
+            .means(impact)
             .fix(DISABLE_REVERSE_REMEDY),
     )
 }
 
-/// Removes the reverse replication checks unless reverse replication is requested (`asked`).
+/// Removes the reverse replication checks unless reverse replication is requested (`requested`).
 /// Otherwise adds the remedy of disabling it to each one that failed.
-pub fn filter_reverse_checks(found: &mut Vec<Check>, asked: bool) {
-    let is_of_it = |check: &Check| check.name.starts_with("way-back-");
-    found.retain(|check| asked || !is_of_it(check));
+pub fn filter_reverse_checks(found: &mut Vec<Check>, requested: bool) {
+    let is_reverse = |check: &Check| check.name.starts_with("way-back-");
+    found.retain(|check| requested || !is_reverse(check));
     for check in found {
-        let is_said = check.fixes.iter().any(|fix| fix == DISABLE_REVERSE_REMEDY);
-        if is_of_it(check) && check.grade == CheckOutcome::Failed && !is_said {
+        let has_remedy = check.fixes.iter().any(|fix| fix == DISABLE_REVERSE_REMEDY);
+        if is_reverse(check) && check.grade == CheckOutcome::Failed && !has_remedy {
             check.fixes.push(DISABLE_REVERSE_REMEDY.to_owned());
         }
     }
@@ -86,7 +86,7 @@ fn irreversible_changes(table: &TablePlan) -> Vec<String> {
             }
         }
         let computed = rule.computed.iter();
-        found.extend(computed.map(|made| format!("{name}.{} is a computed column", made.column)));
+        found.extend(computed.map(|added| format!("{name}.{} is a computed column", added.column)));
     }
     let lossy = { table.columns.iter() }.filter(|column| column.verdict == Fidelity::Lossy);
     found.extend(lossy.map(|column| {
@@ -110,15 +110,15 @@ fn abbreviate_list(all: &[String]) -> Option<String> {
 }
 
 /// Builds the specification of the job that replicates to the inactive side, for the tables
-/// selected by `is_kept`.
+/// selected by `is_included`.
 pub fn replication_job_spec(
     spec: &JobSpec,
     plan: &Plan,
-    is_kept: impl Fn(TableNo) -> bool,
+    is_included: impl Fn(TableNo) -> bool,
     reverse: ReverseReplication,
 ) -> JobSpec {
     let tables = (0u32..).map(TableNo).zip(&plan.tables);
-    let tables = tables.filter(|(no, _)| is_kept(*no));
+    let tables = tables.filter(|(no, _)| is_included(*no));
     let tables: Vec<&TablePlan> = tables.map(|(_, table)| table).collect();
     let to_source = reverse.feeds == Side::Source;
     let name = if to_source { "reverse" } else { "forward" };
@@ -184,13 +184,13 @@ fn invert_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
 /// Returns the target table under the name that the server stores. A server configured to fold
 /// names stores them in lower case; an engine that is always case-insensitive preserves their case.
 fn stored_target_table(table: &TablePlan, plan: &Plan) -> TableSchema {
-    let mut there = table.target.clone();
+    let mut stored = table.target.clone();
     let names = &plan.target.engine.facts().names;
     if plan.target.folds_names && !names.folds_tables {
-        there.name = names.folded(&there.name);
-        there.schema = there.schema.map(|schema| names.folded(&schema));
+        stored.name = names.folded(&stored.name);
+        stored.schema = stored.schema.map(|schema| names.folded(&schema));
     }
-    there
+    stored
 }
 
 /// Pairs the source name of each copied column with its target column.
@@ -207,10 +207,10 @@ pub(super) fn column_pairs(table: &TablePlan) -> impl Iterator<Item = (&str, &Co
 /// Returns the rule that maps a target table back to its source table, or `None` if no rule is
 /// needed.
 fn inverse_rule(table: &TablePlan, plan: &Plan) -> Option<TableRule> {
-    let there = stored_target_table(table, plan);
+    let stored = stored_target_table(table, plan);
     let mut columns = Vec::new();
-    for (place, (name, target)) in column_pairs(table).enumerate() {
-        let verdict = table.columns.get(place);
+    for (index, (name, target)) in column_pairs(table).enumerate() {
+        let verdict = table.columns.get(index);
         let drop = verdict.is_some_and(|verdict| verdict.generated);
         let rename = (name != target.name && !drop).then(|| name.to_owned());
         if drop || rename.is_some() {
@@ -223,11 +223,11 @@ fn inverse_rule(table: &TablePlan, plan: &Plan) -> Option<TableRule> {
             });
         }
     }
-    let rename = (there.name != table.source.name).then(|| table.source.name.clone());
+    let rename = (stored.name != table.source.name).then(|| table.source.name.clone());
     // Between databases of the same engine, values are checked only in tables that have a rule.
     let is_changed = is_same_engine(plan) && table.form == CellForm::Canonical;
     (is_changed || rename.is_some() || !columns.is_empty()).then(|| TableRule {
-        table: there.full_name(),
+        table: stored.full_name(),
         rename,
         columns,
         ..TableRule::default()
@@ -241,10 +241,10 @@ fn columns_with_accepted_loss(table: &TablePlan, plan: &Plan) -> Vec<(String, St
         stored_target_table(table, plan).full_name(),
         table.change_key(),
     );
-    let places = column_pairs(table)
+    let columns = column_pairs(table)
         .zip(table.rows().copied_columns())
         .zip(&table.columns);
-    let changed = places.filter(|((_, row), verdict)| {
+    let changed = columns.filter(|((_, row), verdict)| {
         let mut losses = verdict.losses.iter();
         losses.any(|possible| possible.accepted) && !key.contains(&row.name)
     });
@@ -256,26 +256,27 @@ fn columns_with_accepted_loss(table: &TablePlan, plan: &Plan) -> Vec<(String, St
 /// Returns the columns that are generated on the source but ordinary on the target, where they hold
 /// whatever applications wrote.
 fn source_generated_columns(table: &TablePlan) -> Vec<(String, String)> {
-    let made = column_pairs(table).zip(&table.columns);
-    let made = made.filter(|(_, verdict)| verdict.generated);
-    made.map(|((name, _), _)| (table.source.full_name(), name.to_owned()))
+    let columns = column_pairs(table).zip(&table.columns);
+    let columns = columns.filter(|(_, verdict)| verdict.generated);
+    columns
+        .map(|((name, _), _)| (table.source.full_name(), name.to_owned()))
         .collect()
 }
 
 /// Converts a replication job's specification into one for a standalone verification, which skips
 /// the columns that are known to differ.
 pub fn verification_spec(mut stream: JobSpec) -> JobSpec {
-    let unlike = stream.reverse.take().map(|reverse| reverse.unlike);
-    for (table, column) in unlike.unwrap_or_default() {
+    let excluded = stream.reverse.take().map(|reverse| reverse.unlike);
+    for (table, column) in excluded.unwrap_or_default() {
         let known = { stream.rules.iter() }.position(|rule| rule.table == table);
-        let place = known.unwrap_or_else(|| {
+        let index = known.unwrap_or_else(|| {
             stream.rules.push(TableRule {
                 table,
                 ..TableRule::default()
             });
             stream.rules.len() - 1
         });
-        let columns = &mut stream.rules[place].columns;
+        let columns = &mut stream.rules[index].columns;
         columns.retain(|rule| rule.column != column);
         columns.push(ColumnRule {
             column,
@@ -299,7 +300,7 @@ pub fn predict_reverse_check(spec: &JobSpec, plan: &Plan) -> Check {
         unlike: Vec::new(),
     };
     let stream = replication_job_spec(spec, plan, |_| true, reverse);
-    let made = plan.tables.iter().map(|table| InspectedTable {
+    let inspected = plan.tables.iter().map(|table| InspectedTable {
         schema: expected_target_table(table, plan),
         key: KeySample::default(),
     });
@@ -307,7 +308,7 @@ pub fn predict_reverse_check(spec: &JobSpec, plan: &Plan) -> Check {
     let catalog = Catalog {
         source: plan.target.clone(),
         target: plan.source.clone(),
-        tables: made.collect(),
+        tables: inspected.collect(),
         objects: Vec::new(),
         mark: None,
         log: Some(CdcAvailability::Usable),
@@ -323,25 +324,29 @@ pub fn predict_reverse_check(spec: &JobSpec, plan: &Plan) -> Check {
 
 /// Returns the target table as the target's catalog will describe it once it is created.
 fn expected_target_table(table: &TablePlan, plan: &Plan) -> TableSchema {
-    let mut made = stored_target_table(table, plan);
+    let mut expected = stored_target_table(table, plan);
     let EndpointFacts { engine, .. } = plan.target;
-    for column in made.columns.iter_mut().filter(|_| !is_same_engine(plan)) {
+    for column in expected
+        .columns
+        .iter_mut()
+        .filter(|_| !is_same_engine(plan))
+    {
         if let Some(canonical) = type_name_parser::parse_canonical_type(engine, &column.native_type)
         {
             column.canonical = canonical;
         }
     }
-    made
+    expected
 }
 
 /// Builds the `way-back` check from the reverse replication plan. It lists the target values that
 /// the source could not store.
 pub fn check_reverse_plan(planned: Result<Plan, Failure>) -> Check {
-    let (name, end) = ("way-back", CheckScope::Both);
+    let (name, scope) = ("way-back", CheckScope::Both);
     let plan = match planned {
         Ok(plan) => plan,
         Err(failure) => {
-            return Check::failed(name, end, failure.code, failure.what)
+            return Check::failed(name, scope, failure.code, failure.what)
                 .means("writes to the target could not be replicated back to the source")
                 .fix(DISABLE_REVERSE_REMEDY);
         }
@@ -368,7 +373,7 @@ pub fn check_reverse_plan(planned: Result<Plan, Failure>) -> Check {
     if kinds.is_empty() {
         return Check::passed(
             name,
-            end,
+            scope,
             "the source can store every value that the target accepts",
         );
     }
@@ -376,12 +381,12 @@ pub fn check_reverse_plan(planned: Result<Plan, Failure>) -> Check {
         "the target accepts values that the source columns cannot store: {}",
         kinds.join(", ")
     );
-    let means = "writing such a value to the target stops reverse replication with an error; \
+    let impact = "writing such a value to the target stops reverse replication with an error; \
          applications keep running";
     if is_usual {
-        Check::warning(name, end, Code::NotRepresentable, found).means(means)
+        Check::warning(name, scope, Code::NotRepresentable, found).means(impact)
     } else {
-        Check::passed(name, end, found).means(means)
+        Check::passed(name, scope, found).means(impact)
     }
 }
 
@@ -392,19 +397,19 @@ struct MappedColumn<'a> {
 }
 
 /// Returns the qualified names, on the original target, of the columns that match the predicate.
-fn matching_columns(plan: &Plan, is_one: impl Fn(&MappedColumn<'_>) -> bool) -> Vec<String> {
+fn matching_columns(plan: &Plan, predicate: impl Fn(&MappedColumn<'_>) -> bool) -> Vec<String> {
     let mut names = Vec::new();
     for table in &plan.tables {
-        let ends = { table.rows().copied_columns() }.zip(table.target.copied_columns());
-        for ((row, target), verdict) in ends.zip(&table.columns) {
-            let led = MappedColumn {
+        let pairs = { table.rows().copied_columns() }.zip(table.target.copied_columns());
+        for ((row, target), verdict) in pairs.zip(&table.columns) {
+            let mapped = MappedColumn {
                 row,
                 target,
                 verdict,
             };
-            if is_one(&led) {
-                let behind = { table.rule.as_ref() }.and_then(|rule| rule.behind(&row.name));
-                let name = behind.map_or(&row.name, |rule| &rule.column);
+            if predicate(&mapped) {
+                let origin = { table.rule.as_ref() }.and_then(|rule| rule.behind(&row.name));
+                let name = origin.map_or(&row.name, |rule| &rule.column);
                 names.push(format!("{}.{name}", table.source.full_name()));
             }
         }
@@ -461,8 +466,9 @@ pub(super) mod tests {
 
     /// Plans a table `customer` with an auto-increment key, a name column and the columns in `more`.
     fn plan_with_columns(spec: &JobSpec, more: Vec<Column>) -> Plan {
-        let ends = [&spec.source, &spec.target].map(|end| end.engine().expect("a database"));
-        let facts = ends.map(|engine| EndpointFacts {
+        let engines =
+            [&spec.source, &spec.target].map(|endpoint| endpoint.engine().expect("a database"));
+        let facts = engines.map(|engine| EndpointFacts {
             engine,
             version: engine.facts().flavours[0].version.to_owned(),
             durable_prepare: true,

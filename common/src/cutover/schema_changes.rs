@@ -25,12 +25,12 @@ pub fn check_schema_changes(changed: &[SchemaDifference], plan: &Plan, spec: &Jo
         let check = check.means("data would be missing on the target after the cutover");
         return failure.fixes.into_iter().fold(check, Check::fix);
     }
-    let is_made = |one: &SchemaDifference| is_applied_at_cutover(one, plan, spec);
-    let (made, others): (Vec<_>, Vec<_>) = changed.iter().cloned().partition(is_made);
-    if others.is_empty() && !made.is_empty() {
+    let is_applied = |change: &SchemaDifference| is_applied_at_cutover(change, plan, spec);
+    let (applied, others): (Vec<_>, Vec<_>) = changed.iter().cloned().partition(is_applied);
+    if others.is_empty() && !applied.is_empty() {
         let found = format!(
             "{}: will be applied to the target before writes are blocked",
-            schema_drift::summarize_differences(&made)
+            schema_drift::summarize_differences(&applied)
         );
         return Check::passed(CHECK_NAME, CheckScope::Both, found);
     }
@@ -38,22 +38,23 @@ pub fn check_schema_changes(changed: &[SchemaDifference], plan: &Plan, spec: &Jo
 }
 
 /// Returns whether the job's first cutover applies this schema change to the target automatically.
-pub fn is_applied_at_cutover(one: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
+pub fn is_applied_at_cutover(change: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
     let keys = &plan.target.engine.facts().keys;
-    let can = one.kind == "index" || (one.kind == "foreign_key" && !keys.in_definition);
-    let is_carried = spec.drift == DriftMode::Apply
+    let can = change.kind == "index" || (change.kind == "foreign_key" && !keys.in_definition);
+    let is_replicated = spec.drift == DriftMode::Apply
         && spec.makes_tables()
-        && (one.kind == "index" || (one.kind == "default" && !keys.in_definition));
-    let is_key = (is_carried || (can && one.found.is_none())) && manages_target_keys(plan, spec);
-    is_key || plan_revision::is_fixed_by_revision(one, plan, spec)
+        && (change.kind == "index" || (change.kind == "default" && !keys.in_definition));
+    let is_key =
+        (is_replicated || (can && change.found.is_none())) && manages_target_keys(plan, spec);
+    is_key || plan_revision::is_fixed_by_revision(change, plan, spec)
 }
 
 /// Returns whether the job creates the source's keys on the target. It does not if another tool
 /// copied the rows, or if the tables were created by an application on a different engine.
 pub fn manages_target_keys(plan: &Plan, spec: &JobSpec) -> bool {
     let fills = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
-    let are_theirs = fills && plan.source.engine != plan.target.engine;
-    plan.surveyed && !spec.has_rows() && !are_theirs
+    let user_managed = fills && plan.source.engine != plan.target.engine;
+    plan.surveyed && !spec.has_rows() && !user_managed
 }
 
 /// Replaces the differences of each table dropped on the source by the removal of its foreign keys.

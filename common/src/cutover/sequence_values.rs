@@ -12,26 +12,26 @@ use crate::schema::{ColumnDefault, TableSchema};
 pub fn map_sequence_values(
     plan: &Plan,
     to: Side,
-    numbers: Vec<SequenceValue>,
+    sequences: Vec<SequenceValue>,
 ) -> Vec<SequenceValue> {
-    let alike = plan.source.engine == plan.target.engine;
-    let (mut carried, mut known) = (Vec::new(), BTreeMap::new());
-    for number in numbers {
-        let table = number.table.and_then(|no| plan.tables.get(no.0 as usize));
-        let Some((no, table)) = number.table.zip(table) else {
+    let same_engine = plan.source.engine == plan.target.engine;
+    let (mut mapped, mut known) = (Vec::new(), BTreeMap::new());
+    for sequence in sequences {
+        let table = sequence.table.and_then(|no| plan.tables.get(no.0 as usize));
+        let Some((no, table)) = sequence.table.zip(table) else {
             // A standalone sequence has the same name on the other side, if it exists there.
-            carried.push(number);
+            mapped.push(sequence);
             continue;
         };
-        let name = column_name_on_side(table, to, &number.name);
-        if alike {
-            carried.push(SequenceValue { name, ..number });
+        let name = column_name_on_side(table, to, &sequence.name);
+        if same_engine {
+            mapped.push(SequenceValue { name, ..sequence });
         } else {
-            known.insert((no, name), number.next);
+            known.insert((no, name), sequence.next);
         }
     }
-    if alike {
-        return carried;
+    if same_engine {
+        return mapped;
     }
     // Engines differ in which columns auto-increment. Some derive the next value from existing rows
     // and have no counter to query.
@@ -47,14 +47,14 @@ pub fn map_sequence_values(
             if !column.auto_increment && !may_count {
                 continue;
             }
-            carried.push(SequenceValue {
+            mapped.push(SequenceValue {
                 table: Some(no),
                 name: column.name.clone(),
                 next: next.unwrap_or(1),
             });
         }
     }
-    carried
+    mapped
 }
 
 fn table_on_side(table: &TablePlan, side: Side) -> &TableSchema {
@@ -88,12 +88,12 @@ mod tests {
             name: name.to_owned(),
             next,
         };
-        let there = map_sequence_values(
+        let forward = map_sequence_values(
             &plan,
             Side::Target,
             vec![number("id", 7), number("name", 90)],
         );
-        assert_eq!(there, [number("no", 7)]);
+        assert_eq!(forward, [number("no", 7)]);
         let back = map_sequence_values(&plan, Side::Source, vec![number("no", 9)]);
         assert_eq!(back, [number("id", 9)]);
         // Without a known value, the existing rows determine the next one.

@@ -21,7 +21,7 @@ pub trait Dialect: Sync {
     fn catalogue(&self) -> TypeEntries;
 
     /// Returns the canonical type for a parsed type name, or `None` if the type is unknown.
-    fn read(&self, spelled: &ParsedTypeName) -> Option<CanonicalType>;
+    fn read(&self, parsed: &ParsedTypeName) -> Option<CanonicalType>;
 
     /// Chooses the canonical and native type for a column from another engine, or `None` if no type
     /// fits. `table` is the source table, and `referring` are the tables with a foreign key to it.
@@ -38,7 +38,7 @@ pub trait Dialect: Sync {
         &self,
         sources: &[&TableSchema],
         tables: &mut [TableSchema],
-        ends: &MappingContext<'_>,
+        context: &MappingContext<'_>,
         mapping: &mut MappingDiagnostics,
     );
 
@@ -102,8 +102,8 @@ pub trait Dialect: Sync {
 
     /// Splits `varchar(20) COLLATE x` into type and collation, if the engine stores them
     /// separately.
-    fn split_collation(&self, spelled: &str) -> (String, Option<String>) {
-        (spelled.trim().to_owned(), None)
+    fn split_collation(&self, type_name: &str) -> (String, Option<String>) {
+        (type_name.trim().to_owned(), None)
     }
 
     /// Returns the column type for strings of up to `chars` characters, with a character set and

@@ -16,20 +16,20 @@ impl IdentifierRules {
     }
 
     /// Returns whether two names are equal under the engine's case folding.
-    pub fn alike(&self, one: &str, two: &str) -> bool {
+    pub fn alike(&self, left: &str, right: &str) -> bool {
         match self.fold {
-            CaseFolding::Exact => one == two,
-            CaseFolding::Ascii => one.eq_ignore_ascii_case(two),
+            CaseFolding::Exact => left == right,
+            CaseFolding::Ascii => left.eq_ignore_ascii_case(right),
             // Fast path: this may be called for every pair among tens of thousands of tables.
-            CaseFolding::Unicode if one.is_ascii() && two.is_ascii() => {
-                one.eq_ignore_ascii_case(two)
+            CaseFolding::Unicode if left.is_ascii() && right.is_ascii() => {
+                left.eq_ignore_ascii_case(right)
             }
             CaseFolding::Unicode => {
                 // Compare lazily first, since most names differ early and this needs no allocation.
                 // Sigma has a special form at the end of a word.
                 let sigma = |c: char| if c == 'ς' { 'σ' } else { c };
                 let letters = |name| str::chars(name).flat_map(char::to_lowercase).map(sigma);
-                letters(one).eq(letters(two)) && one.to_lowercase() == two.to_lowercase()
+                letters(left).eq(letters(right)) && left.to_lowercase() == right.to_lowercase()
             }
         }
     }
@@ -61,8 +61,8 @@ impl IdentifierRules {
 
     fn allows_length(&self, chars: usize, bytes: usize) -> bool {
         match self.longest {
-            IdentifierLimit::Chars(most) => chars <= most,
-            IdentifierLimit::Bytes(most) => bytes <= most,
+            IdentifierLimit::Chars(max) => chars <= max,
+            IdentifierLimit::Bytes(max) => bytes <= max,
             IdentifierLimit::Any => true,
         }
     }
@@ -136,7 +136,7 @@ mod tests {
     fn name_comparison_matches_case_folding() {
         for engine in Engine::ALL {
             let names = &engine.facts().names;
-            for (one, two) in [
+            for (left, right) in [
                 ("A", "a"),
                 ("Ä", "ä"),
                 ("ΌΣΟΣ", "όσος"),
@@ -145,8 +145,12 @@ mod tests {
                 ("a", "a"),
                 ("a", "b"),
             ] {
-                let is_one = names.folded(one) == names.folded(two);
-                assert_eq!(names.alike(one, two), is_one, "{engine:?}: {one} {two}");
+                let is_equal = names.folded(left) == names.folded(right);
+                assert_eq!(
+                    names.alike(left, right),
+                    is_equal,
+                    "{engine:?}: {left} {right}"
+                );
             }
         }
     }

@@ -5,8 +5,8 @@ use crate::schema::{CanonicalType, Engine};
 use crate::sql::lexer::Syntax;
 
 /// Returns the canonical type for a type name of `engine`, or `None` if it is unknown.
-pub fn parse_canonical_type(engine: Engine, spelled: &str) -> Option<CanonicalType> {
-    engine.dialect().read(&ParsedTypeName::of(spelled)?)
+pub fn parse_canonical_type(engine: Engine, type_name: &str) -> Option<CanonicalType> {
+    engine.dialect().read(&ParsedTypeName::of(type_name)?)
 }
 
 /// A parsed type name such as `decimal(10, 2) unsigned`: the base name, its arguments and any
@@ -20,14 +20,14 @@ pub struct ParsedTypeName {
 }
 
 impl ParsedTypeName {
-    pub fn of(spelled: &str) -> Option<ParsedTypeName> {
+    pub fn of(type_name: &str) -> Option<ParsedTypeName> {
         let words = |text: &str| {
             let lower = text.to_ascii_lowercase();
             lower.split_whitespace().collect::<Vec<_>>().join(" ")
         };
-        let Some((head, rest)) = spelled.split_once('(') else {
+        let Some((head, rest)) = type_name.split_once('(') else {
             return Some(ParsedTypeName {
-                head: words(spelled),
+                head: words(type_name),
                 numbers: Vec::new(),
                 texts: Vec::new(),
                 tail: String::new(),
@@ -112,7 +112,7 @@ mod tests {
         let enumeration = CanonicalType::Enum {
             values: vec!["a".into(), "it's".into()],
         };
-        for (engine, spelled, expected) in [
+        for (engine, type_name, expected) in [
             (Engine::Mysql, "INT(10) UNSIGNED", Some(int(32, true))),
             (Engine::Mysql, "decimal ( 10, 2 )", Some(decimal(10, 2))),
             (Engine::Mysql, "enum('a','it''s')", Some(enumeration)),
@@ -127,7 +127,11 @@ mod tests {
             (Engine::Postgres, "int4[]", None),
             (Engine::Sqlite, "INTEGER", Some(int(64, false))),
         ] {
-            assert_eq!(parse_canonical_type(engine, spelled), expected, "{spelled}");
+            assert_eq!(
+                parse_canonical_type(engine, type_name),
+                expected,
+                "{type_name}"
+            );
         }
         let mysql = Engine::Mysql.dialect();
         let split = mysql.split_collation("varchar(9) COLLATE utf8mb4_general_ci");

@@ -102,14 +102,14 @@ pub fn normalize_url(text: &str) -> String {
         None if jdbc && own == "postgresql" => format!("/{}", rest.trim_start_matches('/')),
         None => return text.to_owned(),
     };
-    let (place, query) = body.split_once('?').unwrap_or((&body, ""));
+    let (location, query) = body.split_once('?').unwrap_or((&body, ""));
     let query = if jdbc {
         engine.dialect().jdbc_query(own, query)
     } else {
         query.to_owned()
     };
-    let (place, socket) = strip_go_network(place);
-    let mut url = UrlParts::parse(&place);
+    let (location, socket) = strip_go_network(location);
+    let mut url = UrlParts::parse(&location);
     url.options.extend(socket);
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (typed, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -129,8 +129,8 @@ pub fn normalize_url(text: &str) -> String {
         }
     }
     for modes in TLS_MODES {
-        let is_said = |mode: &&str| url.options.iter().any(|option| option == *mode);
-        if let Some(strictest) = modes.iter().position(is_said) {
+        let is_set = |mode: &&str| url.options.iter().any(|option| option == *mode);
+        if let Some(strictest) = modes.iter().position(is_set) {
             let laxer = &modes[strictest + 1..];
             url.options
                 .retain(|option| !laxer.contains(&option.as_str()));
@@ -141,9 +141,9 @@ pub fn normalize_url(text: &str) -> String {
 
 /// Removes the network syntax of Go's MySQL driver, as in `u:p@tcp(h:3306)/d` or
 /// `u@unix(/run/s)/d`. Returns the plain location and any `socket` option.
-fn strip_go_network(place: &str) -> (String, Option<String>) {
+fn strip_go_network(location: &str) -> (String, Option<String>) {
     let within = |network: &str| {
-        let (info, rest) = place.rsplit_once(network)?;
+        let (info, rest) = location.rsplit_once(network)?;
         let (address, after) = rest.split_once(')')?;
         Some((info, address, after))
     };
@@ -152,7 +152,7 @@ fn strip_go_network(place: &str) -> (String, Option<String>) {
         (None, Some((info, path, after))) => {
             (format!("{info}@{after}"), Some(format!("socket={path}")))
         }
-        (None, None) => (place.to_owned(), None),
+        (None, None) => (location.to_owned(), None),
     }
 }
 
@@ -233,10 +233,10 @@ struct UrlParts {
 }
 
 impl UrlParts {
-    fn parse(place: &str) -> UrlParts {
-        let (authority, path) = match place.split_once('/') {
+    fn parse(location: &str) -> UrlParts {
+        let (authority, path) = match location.split_once('/') {
             Some((authority, path)) => (authority, Some(path.to_owned())),
-            None => (place, None),
+            None => (location, None),
         };
         let (info, host) = authority.rsplit_once('@').unwrap_or(("", authority));
         UrlParts {
@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn urls_of_other_tools_are_normalized() {
-        for (theirs, expected) in [
+        for (url, expected) in [
             (
                 "postgresql+psycopg2://u:p%40s@h:5433/d?connect_timeout=5",
                 "postgresql://u:p%40s@h:5433/d",
@@ -341,13 +341,13 @@ mod tests {
             ("sqlite+pysqlite:///a.db", "sqlite:a.db"),
             ("sqlite+pysqlite:////tmp/a.db", "sqlite:/tmp/a.db"),
         ] {
-            assert_eq!(normalize_url(theirs), expected, "{theirs}");
+            assert_eq!(normalize_url(url), expected, "{url}");
         }
     }
 
     #[test]
     fn tls_options_keep_their_meaning() {
-        for (theirs, expected) in [
+        for (url, expected) in [
             (
                 "jdbc:postgresql:d?user=u&ssl=true",
                 "postgresql://u@/d?sslmode=verify-full",
@@ -381,7 +381,7 @@ mod tests {
                 "postgres://u@h/d?sslmode=require",
             ),
         ] {
-            assert_eq!(normalize_url(theirs), expected, "{theirs}");
+            assert_eq!(normalize_url(url), expected, "{url}");
         }
     }
 

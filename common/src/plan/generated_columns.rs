@@ -7,13 +7,13 @@ use crate::transform::table_schema::TransformedTables;
 
 /// Returns each table's generated columns that become ordinary columns because the engines differ.
 pub fn materialized_columns(catalog: &Catalog) -> Vec<Vec<String>> {
-    let alike = catalog.source.engine == catalog.target.engine;
-    let of = |table: &InspectedTable| {
+    let same_engine = catalog.source.engine == catalog.target.engine;
+    let names = |table: &InspectedTable| {
         let columns = table.schema.columns.iter();
-        let made = columns.filter(|column| !alike && column.generated.is_some());
-        made.map(|column| column.name.clone()).collect()
+        let generated = columns.filter(|column| !same_engine && column.generated.is_some());
+        generated.map(|column| column.name.clone()).collect()
     };
-    catalog.tables.iter().map(of).collect()
+    catalog.tables.iter().map(names).collect()
 }
 
 /// The generation expression, if any, of each column of each table after rules are applied.
@@ -39,9 +39,9 @@ pub fn take_generation_expressions(
 impl GenerationExpressions {
     /// Restores the generation expressions in the table definitions that the archive stores.
     pub fn again(self, mapped: &mut MappedTables) {
-        for ((table, _), made) in mapped.tables.iter_mut().zip(self.0) {
-            for (column, made) in table.columns.iter_mut().zip(made) {
-                column.generated = made;
+        for ((table, _), expression) in mapped.tables.iter_mut().zip(self.0) {
+            for (column, expression) in table.columns.iter_mut().zip(expression) {
+                column.generated = expression;
             }
         }
     }

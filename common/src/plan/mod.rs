@@ -111,7 +111,7 @@ impl TablePlan {
     /// with the way to compare it.
     pub fn held(&self) -> Vec<(usize, StoredAs)> {
         let pairs = self.rows().copied_columns().zip(self.written());
-        let held = |((row, target), verdict): ((&Column, &Column), &ColumnVerdict)| {
+        let stored = |((row, target), verdict): ((&Column, &Column), &ColumnVerdict)| {
             let (row, target) = (&row.canonical, &target.canonical);
             let mut losses = verdict.losses.iter();
             let is_cast = losses.any(|possible| possible.loss == Loss::TypeCast);
@@ -123,8 +123,9 @@ impl TablePlan {
                 _ => None,
             }
         };
-        let held = pairs.zip(&self.columns).map(held).enumerate();
-        held.filter_map(|(place, held)| held.map(|held| (place, held)))
+        let stored = pairs.zip(&self.columns).map(stored).enumerate();
+        stored
+            .filter_map(|(index, stored)| stored.map(|stored| (index, stored)))
             .collect()
     }
 
@@ -174,7 +175,7 @@ impl Plan {
     /// Returns a copy without key bounds, for sending to workers. A large table can have a million
     /// bounds.
     pub fn without_bounds(&self) -> Plan {
-        let whole = |table: &TablePlan| TablePlan {
+        let unsplit = |table: &TablePlan| TablePlan {
             source: table.source.clone(),
             split: TableSplit::Whole,
             shaped: table.shaped.clone(),
@@ -187,7 +188,7 @@ impl Plan {
         Plan {
             source: self.source.clone(),
             target: self.target.clone(),
-            tables: self.tables.iter().map(whole).collect(),
+            tables: self.tables.iter().map(unsplit).collect(),
             objects: self.objects.clone(),
             former: self.former.clone(),
             notes: self.notes.clone(),
@@ -275,12 +276,12 @@ fn supports_binary_copy(
     target: &TableSchema,
     engine: Engine,
 ) -> bool {
-    let is_made = matches!(mode, TargetMode::RequireEmpty | TargetMode::Recreate);
+    let is_created = matches!(mode, TargetMode::RequireEmpty | TargetMode::Recreate);
     let mut pairs = source.copied_columns().zip(target.copied_columns());
-    is_made
+    is_created
         && source.copied_columns().next().is_some()
-        && pairs.all(|(one, other)| {
-            one.native_type == other.native_type && engine.dialect().is_binary(one)
+        && pairs.all(|(left, right)| {
+            left.native_type == right.native_type && engine.dialect().is_binary(left)
         })
 }
 
@@ -318,10 +319,10 @@ pub fn build_plan_among(
     let sources: Vec<&TableSchema> = { catalog.tables.iter() }
         .map(|table| &table.schema)
         .collect();
-    let there = catalog.there.as_ref();
-    let there = there.map_or(&[][..], |there| &there.tables);
+    let existing = catalog.there.as_ref();
+    let existing = existing.map_or(&[][..], |existing| &existing.tables);
     let spec = &with_planned_rules(spec, others, &sources);
-    let spec = &naming::add_case_renames(spec, &sources, there, (from, to));
+    let spec = &naming::add_case_renames(spec, &sources, existing, (from, to));
     let (shaping, mapped) = transform_and_map(&mut catalog, spec, others)?;
     notes.extend(shaping.notes);
     notes.extend(mapped.notes);
@@ -385,17 +386,17 @@ fn transform_and_map(
 ) -> Result<(table_schema::TransformedTables, MappedTables), Failure> {
     // The first pass keeps generated columns, to detect one that would leak a masked value.
     let mut shaping = apply_rules(catalog, spec, others)?;
-    let mut made = None;
+    let mut generated = None;
     if catalog.target.archive.is_some() {
-        made = Some(generated_columns::take_generation_expressions(
+        generated = Some(generated_columns::take_generation_expressions(
             catalog, shaping,
         ));
         shaping = apply_rules(catalog, spec, others)?;
     }
     let schemas: Vec<&TableSchema> = shaping.tables.iter().map(|table| &table.schema).collect();
     let mut mapped = map_among(catalog, &schemas, others, spec)?;
-    if let Some(made) = made {
-        made.again(&mut mapped);
+    if let Some(generated) = generated {
+        generated.again(&mut mapped);
     }
     Ok((shaping, mapped))
 }
@@ -424,7 +425,9 @@ fn apply_rules(
         return table_schema::transform_tables(catalog, spec);
     }
     let others = others.iter();
-    let others: Vec<_> = others.map(|of| (&of.source, of.rule.as_ref())).collect();
+    let others: Vec<_> = others
+        .map(|table| (&table.source, table.rule.as_ref()))
+        .collect();
     table_schema::transform_tables_among(catalog, &with_applicable_rules(spec, catalog), &others)
 }
 
@@ -463,13 +466,13 @@ fn map_among(
     others: &[TablePlan],
     spec: &JobSpec,
 ) -> Result<MappedTables, Failure> {
-    let (all, places) = merge_tables(schemas, others);
+    let (all, indexes) = merge_tables(schemas, others);
     let nothing = ExistingObjects::default();
-    let there = catalog.there.as_deref().unwrap_or(&nothing);
-    let ends = (&catalog.source, &catalog.target);
-    let mut mapped = mapping::map_tables_onto_existing(&all, ends, there, spec)?;
-    let mut by_place: Vec<Option<_>> = mapped.tables.drain(..).map(Some).collect();
-    let own = places.iter().filter_map(|place| by_place[*place].take());
+    let existing = catalog.there.as_deref().unwrap_or(&nothing);
+    let sides = (&catalog.source, &catalog.target);
+    let mut mapped = mapping::map_tables_onto_existing(&all, sides, existing, spec)?;
+    let mut by_index: Vec<Option<_>> = mapped.tables.drain(..).map(Some).collect();
+    let own = indexes.iter().filter_map(|index| by_index[*index].take());
     mapped.tables = own.collect();
     Ok(mapped)
 }
@@ -707,18 +710,18 @@ mod tests {
             }],
             ..TableRule::default()
         }];
-        let mut made = build_plan(catalog, &spec, 0, 1).expect("a plan");
+        let mut plan = build_plan(catalog, &spec, 0, 1).expect("a plan");
         spec.rules.clear();
         spec.accept = vec![LossAcceptance {
             loss: Loss::ZeroDate,
             column: "Orders.placedAt".to_owned(),
         }];
-        made.accept_anew(&spec);
+        plan.accept_anew(&spec);
         let accepted = PossibleLoss {
             loss: Loss::ZeroDate,
             accepted: true,
         };
-        let losses = &made.tables[0].columns[0].losses;
+        let losses = &plan.tables[0].columns[0].losses;
         assert!(losses.contains(&accepted), "{losses:?}");
     }
 }

@@ -89,8 +89,8 @@ impl Check {
         }
     }
 
-    pub fn means(mut self, means: impl Into<String>) -> Check {
-        self.means = means.into();
+    pub fn means(mut self, impact: impl Into<String>) -> Check {
+        self.means = impact.into();
         self
     }
 

@@ -19,12 +19,12 @@ pub fn without_dropped_tables<'a>(
     let Some(reload) = reload.filter(|reload| !reload.gone.is_empty()) else {
         return Cow::Borrowed(others);
     };
-    let is_here = |name: &str| tables.iter().any(|table| table.schema.full_name() == name);
-    let is_there = |other: &&TablePlan| {
+    let is_inspected = |name: &str| tables.iter().any(|table| table.schema.full_name() == name);
+    let exists = |other: &&TablePlan| {
         let name = other.source.full_name();
-        !reload.gone.contains(&name) || is_here(&name)
+        !reload.gone.contains(&name) || is_inspected(&name)
     };
-    Cow::Owned(others.iter().filter(is_there).cloned().collect())
+    Cow::Owned(others.iter().filter(exists).cloned().collect())
 }
 
 /// Returns the job with the rules that its tables were planned with, including renames added to
@@ -35,14 +35,14 @@ pub fn with_planned_rules(
     tables: &[&TableSchema],
 ) -> JobSpec {
     let mut spec = spec.clone();
-    let is_there: BTreeSet<String> = tables.iter().map(|table| table.full_name()).collect();
-    let mut places = index_rules(&spec.rules);
+    let names: BTreeSet<String> = tables.iter().map(|table| table.full_name()).collect();
+    let mut indexes = index_rules(&spec.rules);
     let rules = planned.iter().filter_map(|table| table.rule.as_ref());
-    for rule in rules.filter(|rule| is_there.contains(&rule.table)) {
-        match places.get(&rule.table) {
+    for rule in rules.filter(|rule| names.contains(&rule.table)) {
+        match indexes.get(&rule.table) {
             Some(at) => spec.rules[*at].clone_from(rule),
             None => {
-                places.insert(rule.table.clone(), spec.rules.len());
+                indexes.insert(rule.table.clone(), spec.rules.len());
                 spec.rules.push(rule.clone());
             }
         }
@@ -59,16 +59,16 @@ pub fn merge_tables<'a>(
     let mut all: Vec<&TableSchema> = others.iter().map(TablePlan::rows).collect();
     // Iterate in reverse, so that the first table of a name wins.
     let by_name: BTreeMap<String, usize> = { all.iter().enumerate().rev() }
-        .map(|(place, other)| (other.full_name(), place))
+        .map(|(index, other)| (other.full_name(), index))
         .collect();
-    let mut places = Vec::with_capacity(tables.len());
+    let mut indexes = Vec::with_capacity(tables.len());
     for table in tables {
         let known = by_name.get(&table.full_name()).copied();
         match known {
-            Some(place) => all[place] = table,
+            Some(index) => all[index] = table,
             None => all.push(table),
         }
-        places.push(known.unwrap_or(all.len() - 1));
+        indexes.push(known.unwrap_or(all.len() - 1));
     }
-    (all, places)
+    (all, indexes)
 }

@@ -178,7 +178,7 @@ pub struct Directives {
 
 /// Returns the work units that `worker` should be running.
 pub fn worker_directives(state: &State, worker: WorkerId) -> Vec<Directive> {
-    let mut wanted = Vec::new();
+    let mut directives = Vec::new();
     for (job_id, job) in state.active_jobs() {
         for (no, epoch) in job.partitions_of_worker(worker) {
             let partition = job.partition(no).expect("indexed partitions exist");
@@ -204,7 +204,7 @@ pub fn worker_directives(state: &State, worker: WorkerId) -> Vec<Directive> {
                 PartitionStage::Committing { .. } => WorkOrder::Commit,
                 PartitionStage::Waiting | PartitionStage::Committed { .. } => continue,
             };
-            wanted.push(Directive {
+            directives.push(Directive {
                 lease,
                 uid: job.uid.clone(),
                 revision: job.revision,
@@ -235,7 +235,7 @@ pub fn worker_directives(state: &State, worker: WorkerId) -> Vec<Directive> {
                 }
                 _ => {}
             }
-            wanted.push(Directive {
+            directives.push(Directive {
                 lease,
                 uid: job.uid.clone(),
                 revision: job.revision,
@@ -243,7 +243,7 @@ pub fn worker_directives(state: &State, worker: WorkerId) -> Vec<Directive> {
             });
         }
     }
-    wanted
+    directives
 }
 
 /// Returns a cheap summary of a worker's directives: each lease, and whether it is to be committed.
@@ -285,10 +285,10 @@ pub struct Reconciliation {
     pub stop: Vec<Lease>,
 }
 
-/// Computes which work units to start, commit and stop so that `running` matches `wanted`.
-pub fn reconcile(running: &BTreeMap<Lease, ()>, wanted: &[Directive]) -> Reconciliation {
+/// Computes which work units to start, commit and stop so that `running` matches `directives`.
+pub fn reconcile(running: &BTreeMap<Lease, ()>, directives: &[Directive]) -> Reconciliation {
     let mut steps = Reconciliation::default();
-    for directive in wanted {
+    for directive in directives {
         match (&directive.order, running.contains_key(&directive.lease)) {
             (WorkOrder::Commit, true) => steps.commit.push(directive.lease),
             (_, true) => {}
@@ -296,7 +296,7 @@ pub fn reconcile(running: &BTreeMap<Lease, ()>, wanted: &[Directive]) -> Reconci
         }
     }
     for lease in running.keys() {
-        if !wanted.iter().any(|directive| directive.lease == *lease) {
+        if !directives.iter().any(|directive| directive.lease == *lease) {
             steps.stop.push(*lease);
         }
     }

@@ -123,8 +123,8 @@ impl RowBatch {
     #[inline]
     pub fn is_full(&self) -> bool {
         let cells = self.lengths.len().max(self.bare_rows);
-        let most = limits::BATCH_BYTES - self.capacity_reduction;
-        self.data.len() >= most || cells >= most / 8
+        let max = limits::BATCH_BYTES - self.capacity_reduction;
+        self.data.len() >= max || cells >= max / 8
     }
 
     /// Iterates over all cells in row-major order. `None` is NULL.
@@ -461,7 +461,7 @@ mod tests {
     #[test]
     fn numbers_are_compared_as_the_target_holds_them() {
         let (double, numeric) = (CanonicalType::Float64, CanonicalType::Numeric);
-        for (canonical, held, one, same, other) in [
+        for (canonical, stored, value, same, other) in [
             (
                 &double,
                 StoredAs::Single,
@@ -478,10 +478,10 @@ mod tests {
             ),
             (&numeric, StoredAs::Double, "1200", "1.2e3", "1.2"),
         ] {
-            let column = DigestColumn::new(canonical, CellForm::Canonical).held(held);
-            let [one, same, other] =
-                [one, same, other].map(|cell| column.canonical(cell.as_bytes()));
-            assert!(one == same && one != other);
+            let column = DigestColumn::new(canonical, CellForm::Canonical).held(stored);
+            let [value, same, other] =
+                [value, same, other].map(|cell| column.canonical(cell.as_bytes()));
+            assert!(value == same && value != other);
         }
     }
 

@@ -144,10 +144,10 @@ pub fn canonical_inet(cell: &[u8]) -> Cow<'_, [u8]> {
     let Some((address, prefix)) = parts() else {
         return Cow::Borrowed(cell);
     };
-    let whole = if address.is_ipv4() { 32 } else { 128 };
+    let bits = if address.is_ipv4() { 32 } else { 128 };
     match prefix {
-        Some(prefix) if prefix > whole => Cow::Borrowed(cell),
-        Some(prefix) if prefix < whole => Cow::Owned(format!("{address}/{prefix}").into_bytes()),
+        Some(prefix) if prefix > bits => Cow::Borrowed(cell),
+        Some(prefix) if prefix < bits => Cow::Owned(format!("{address}/{prefix}").into_bytes()),
         _ => Cow::Owned(address.to_string().into_bytes()),
     }
 }

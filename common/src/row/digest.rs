@@ -113,12 +113,12 @@ impl RowHasher {
     /// third of the time on narrow rows.
     #[inline(always)]
     pub(crate) fn cell_from_prefix(&mut self, tag: u8, bytes: &[u8], length: usize) {
-        let room =
+        let slot =
             self.buffer[self.used..].first_chunk_mut::<{ CELL_HEADER_BYTES + SHORT_CELL_BYTES }>();
-        match (room, bytes.first_chunk::<SHORT_CELL_BYTES>()) {
-            (Some(room), Some(short)) if length <= SHORT_CELL_BYTES => {
-                room[..CELL_HEADER_BYTES].copy_from_slice(&cell_header(tag, length));
-                room[CELL_HEADER_BYTES..].copy_from_slice(short);
+        match (slot, bytes.first_chunk::<SHORT_CELL_BYTES>()) {
+            (Some(slot), Some(short)) if length <= SHORT_CELL_BYTES => {
+                slot[..CELL_HEADER_BYTES].copy_from_slice(&cell_header(tag, length));
+                slot[CELL_HEADER_BYTES..].copy_from_slice(short);
                 self.used += CELL_HEADER_BYTES + length;
             }
             _ => self.cell(tag, &bytes[..length]),
@@ -128,8 +128,8 @@ impl RowHasher {
     #[inline(always)]
     fn write(&mut self, bytes: &[u8]) {
         match self.buffer[self.used..].get_mut(..bytes.len()) {
-            Some(room) => {
-                room.copy_from_slice(bytes);
+            Some(slot) => {
+                slot.copy_from_slice(bytes);
                 self.used += bytes.len();
             }
             None => self.stream(bytes),
@@ -238,26 +238,26 @@ mod tests {
         let bytes: Vec<u8> = (0..3 * BUFFER_BYTES).map(|at| (at % 251) as u8).collect();
         let mut hasher = RowHasher::default();
         for first in (0..70).chain(BUFFER_BYTES - 130..BUFFER_BYTES + 10) {
-            let mut whole = Vec::new();
+            let mut encoded = Vec::new();
             for length in [first, 0, SHORT_CELL_BYTES, 5, SHORT_CELL_BYTES + 1, first] {
                 hasher.cell_from_prefix(7, &bytes[first..], length);
                 hasher.null();
-                whole.push(7);
-                whole.extend_from_slice(&(length as u64).to_le_bytes());
-                whole.extend_from_slice(&bytes[first..first + length]);
-                whole.push(0);
+                encoded.push(7);
+                encoded.extend_from_slice(&(length as u64).to_le_bytes());
+                encoded.extend_from_slice(&bytes[first..first + length]);
+                encoded.push(0);
             }
-            assert_eq!(hasher.finish(), xxh3_128(&whole), "{first}");
+            assert_eq!(hasher.finish(), xxh3_128(&encoded), "{first}");
         }
     }
 
     #[test]
     fn long_cells_hash_the_same_whole_or_in_pieces() {
         let long = vec![7u8; BUFFER_BYTES * 2];
-        let mut whole = vec![1u8];
-        whole.extend_from_slice(&(long.len() as u64).to_le_bytes());
-        whole.extend_from_slice(&long);
-        assert_eq!(row(&[Some(&long)]), xxh3_128(&whole));
+        let mut encoded = vec![1u8];
+        encoded.extend_from_slice(&(long.len() as u64).to_le_bytes());
+        encoded.extend_from_slice(&long);
+        assert_eq!(row(&[Some(&long)]), xxh3_128(&encoded));
         let mut hasher = RowHasher::default();
         hasher.cell(1, &long);
         hasher.finish();

@@ -63,9 +63,9 @@ impl JsonCanonicalizer<'_> {
     /// Skips white space and consumes `byte` if it comes next.
     fn eat(&mut self, byte: u8) -> bool {
         self.skip_whitespace();
-        let there = self.peek() == Some(byte);
-        self.at += usize::from(there);
-        there
+        let found = self.peek() == Some(byte);
+        self.at += usize::from(found);
+        found
     }
 
     fn value(&mut self, depth: usize) -> Option<()> {
@@ -209,7 +209,7 @@ impl JsonCanonicalizer<'_> {
             }
         }
         match char::from_u32(code) {
-            Some(mark @ ('"' | '\\')) => self.out.extend_from_slice(&[b'\\', mark as u8]),
+            Some(symbol @ ('"' | '\\')) => self.out.extend_from_slice(&[b'\\', symbol as u8]),
             Some(character) if code >= 0x20 => {
                 let mut buffer = [0; 4];
                 let text = character.encode_utf8(&mut buffer);
@@ -245,8 +245,8 @@ impl JsonCanonicalizer<'_> {
         let start = self.at;
         let negative = self.peek() == Some(b'-');
         self.at += usize::from(negative);
-        let whole = self.digits().to_vec();
-        if whole.is_empty() || (whole.len() > 1 && whole[0] == b'0') {
+        let integer = self.digits().to_vec();
+        if integer.is_empty() || (integer.len() > 1 && integer[0] == b'0') {
             return None;
         }
         let mut fraction = Vec::new();
@@ -263,7 +263,7 @@ impl JsonCanonicalizer<'_> {
             exponent = self.exponent()?;
         }
         match exponent {
-            Some(exponent) => write_number(negative, whole, &fraction, exponent, &mut self.out),
+            Some(exponent) => write_number(negative, integer, &fraction, exponent, &mut self.out),
             None => self.out.extend_from_slice(&self.text[start..self.at]),
         }
         Some(())
@@ -295,12 +295,12 @@ impl JsonCanonicalizer<'_> {
 /// Any zero is written as `0`.
 fn write_number(
     negative: bool,
-    whole: Vec<u8>,
+    integer: Vec<u8>,
     fraction: &[u8],
     exponent: i128,
     out: &mut Vec<u8>,
 ) {
-    let mut digits = whole;
+    let mut digits = integer;
     digits.extend_from_slice(fraction);
     let mut exponent = exponent - fraction.len() as i128;
     while digits.last() == Some(&b'0') {

@@ -377,22 +377,22 @@ impl TableSchema {
     /// there is no such key.
     pub fn change_key(&self) -> Vec<String> {
         // A generated column is not copied, because the target computes it.
-        let travels = |name: &String| {
+        let is_copied = |name: &String| {
             let column = self.column(name);
             column.is_none_or(|column| column.generated.is_none())
         };
-        if !self.primary_key.is_empty() && self.primary_key.iter().all(travels) {
+        if !self.primary_key.is_empty() && self.primary_key.iter().all(is_copied) {
             return self.primary_key.clone();
         }
-        let whole = |index: &&Index| {
-            let column_is_whole = |column: &IndexColumn| {
+        let is_usable = |index: &&Index| {
+            let is_key_part = |column: &IndexColumn| {
                 let known = self.column(&column.name);
                 column.prefix.is_none()
                     && known.is_some_and(|c| !c.nullable && c.generated.is_none())
             };
-            index.names_rows() && index.columns.iter().all(column_is_whole)
+            index.names_rows() && index.columns.iter().all(is_key_part)
         };
-        let unique = self.indexes.iter().find(whole);
+        let unique = self.indexes.iter().find(is_usable);
         let columns = unique.into_iter().flat_map(|index| &index.columns);
         columns.map(|column| column.name.clone()).collect()
     }

@@ -14,7 +14,7 @@ pub fn resolve_table_dependencies<'a>(
     let tables: BTreeSet<String> = tables.map(TableSchema::full_name).collect();
     let views = objects
         .iter()
-        .filter(|one| one.owner_kind().ends_with("view") && !one.is_state());
+        .filter(|item| item.owner_kind().ends_with("view") && !item.is_state());
     let views: BTreeMap<String, Vec<String>> = views
         .map(|view| (view.name.clone(), view.needs.clone()))
         .collect();
@@ -37,13 +37,15 @@ pub fn objects_for_tables(
     chosen: &BTreeSet<String>,
     notes: &mut Vec<String>,
 ) -> Vec<SchemaObject> {
-    let mut kept = Vec::new();
+    let mut selected = Vec::new();
     for object in objects {
-        let (own, others): (Vec<_>, Vec<_>) =
-            object.needs.iter().partition(|one| chosen.contains(*one));
+        let (own, others): (Vec<_>, Vec<_>) = object
+            .needs
+            .iter()
+            .partition(|table| chosen.contains(*table));
         let (kind, name) = (&object.kind, &object.name);
         match (own.first(), others.first()) {
-            (_, None) => kept.push(object.clone()),
+            (_, None) => selected.push(object.clone()),
             (None, Some(_)) if object.is_state() => {}
             (None, Some(_)) => notes.push(format!(
                 "{kind} {name} is omitted: it depends on a table that is not copied"
@@ -53,12 +55,12 @@ pub fn objects_for_tables(
                     "{kind} {name} depends on {other}, which is not copied: it is created \
                      only if that table exists on the target"
                 ));
-                kept.push(SchemaObject {
+                selected.push(SchemaObject {
                     optional: true,
                     ..object.clone()
                 });
             }
         }
     }
-    kept
+    selected
 }

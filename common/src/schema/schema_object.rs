@@ -41,10 +41,10 @@ impl SchemaObject {
     /// Returns the object's kind, or for contents, the kind of the object that they belong to.
     pub fn owner_kind(&self) -> &str {
         let kind = self.kind.as_str();
-        let of = kind
+        let owner = kind
             .strip_prefix("value of ")
             .or(kind.strip_prefix("rows of "));
-        of.or(kind.strip_suffix(" value")).unwrap_or(kind)
+        owner.or(kind.strip_suffix(" value")).unwrap_or(kind)
     }
 
     /// Returns the kind and name for display, such as `view totals`.

@@ -13,8 +13,8 @@ pub fn partition_parent_names<'a>(
 ) -> BTreeMap<String, String> {
     let tables: Vec<&TableSchema> = tables.into_iter().collect();
     let parents = engine.dialect().parents(&tables);
-    let named = |(part, whole): (&&TableSchema, Option<usize>)| {
-        Some((part.full_name(), tables[whole?].full_name()))
+    let named = |(part, parent): (&&TableSchema, Option<usize>)| {
+        Some((part.full_name(), tables[parent?].full_name()))
     };
     tables.iter().zip(parents).filter_map(named).collect()
 }
@@ -26,10 +26,13 @@ pub fn direct_parent_names<'a>(
     tables: impl IntoIterator<Item = &'a TableSchema>,
 ) -> BTreeMap<String, BTreeSet<String>> {
     let tables: Vec<&TableSchema> = tables.into_iter().collect();
-    let family = TableHierarchy::new(engine, tables.iter().copied());
+    let hierarchy = TableHierarchy::new(engine, tables.iter().copied());
     let named = |(at, table): (usize, &&TableSchema)| {
-        let above: BTreeSet<String> = family.above(at).map(|at| tables[at].full_name()).collect();
-        (!above.is_empty()).then(|| (table.full_name(), above))
+        let parents: BTreeSet<String> = hierarchy
+            .above(at)
+            .map(|at| tables[at].full_name())
+            .collect();
+        (!parents.is_empty()).then(|| (table.full_name(), parents))
     };
     tables.iter().enumerate().filter_map(named).collect()
 }
@@ -49,15 +52,19 @@ impl TableHierarchy {
     ) -> TableHierarchy {
         let tables: Vec<&TableSchema> = tables.into_iter().collect();
         let parents = engine.dialect().parents(&tables);
-        let kin: Vec<_> = { tables.iter() }
+        let inheritance: Vec<_> = { tables.iter() }
             .map(|table| engine.dialect().kin(table))
             .collect();
-        let places: BTreeMap<&str, usize> = { kin.iter().enumerate() }
-            .filter_map(|(at, kin)| Some((kin.as_ref()?.name, at)))
+        let indexes: BTreeMap<&str, usize> = { inheritance.iter().enumerate() }
+            .filter_map(|(at, inheritance)| Some((inheritance.as_ref()?.name, at)))
             .collect();
-        let inherited = kin.iter().map(|kin| {
-            let names = kin.iter().flat_map(|kin| &kin.parents);
-            names.filter_map(|name| places.get(name).copied()).collect()
+        let inherited = inheritance.iter().map(|inheritance| {
+            let names = inheritance
+                .iter()
+                .flat_map(|inheritance| &inheritance.parents);
+            names
+                .filter_map(|name| indexes.get(name).copied())
+                .collect()
         });
         TableHierarchy {
             partition_parents: parents,
@@ -80,8 +87,8 @@ impl TableHierarchy {
     /// Returns all tables from which `table` inherits, directly or indirectly.
     pub fn ancestors(&self, table: usize) -> BTreeSet<usize> {
         let (mut found, mut next) = (BTreeSet::new(), vec![table]);
-        while let Some(heir) = next.pop() {
-            let parents = self.inheritance_parents.get(heir).into_iter().flatten();
+        while let Some(child) = next.pop() {
+            let parents = self.inheritance_parents.get(child).into_iter().flatten();
             next.extend(parents.filter(|parent| found.insert(**parent)));
         }
         found

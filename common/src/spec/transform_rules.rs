@@ -62,9 +62,9 @@ impl TableRule {
     /// Returns the column rule whose output column is called `name`.
     pub fn behind(&self, name: &str) -> Option<&ColumnRule> {
         let renamed = |rule: &&ColumnRule| rule.rename.as_deref() == Some(name);
-        let kept = |rule: &&ColumnRule| rule.column == name && rule.rename.is_none();
+        let unrenamed = |rule: &&ColumnRule| rule.column == name && rule.rename.is_none();
         let found = self.columns.iter().find(renamed);
-        found.or_else(|| self.columns.iter().find(kept))
+        found.or_else(|| self.columns.iter().find(unrenamed))
     }
 
     /// Returns the computed column called `name`, if any.
@@ -77,8 +77,8 @@ impl TableRule {
 
 /// Maps each table name to the index of its first rule.
 pub(crate) fn index_rules(rules: &[TableRule]) -> BTreeMap<String, usize> {
-    let places = rules.iter().enumerate().rev();
-    places.map(|(at, rule)| (rule.table.clone(), at)).collect()
+    let indexed = rules.iter().enumerate().rev();
+    indexed.map(|(at, rule)| (rule.table.clone(), at)).collect()
 }
 
 impl ColumnRule {

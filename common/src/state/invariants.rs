@@ -123,16 +123,21 @@ fn check_counts(id: JobId, job: &Job, found: &mut Vec<Violation>) {
             total.digest += loaded.digest;
         }
     }
-    for (table, (counted, kept)) in totals.iter().zip(&job.totals).enumerate() {
+    for (table, (counted, stored)) in totals.iter().zip(&job.totals).enumerate() {
         let same = (
             counted.partitions,
             counted.committed,
             counted.bytes,
             counted.digest,
-        ) == (kept.partitions, kept.committed, kept.bytes, kept.digest);
+        ) == (
+            stored.partitions,
+            stored.committed,
+            stored.bytes,
+            stored.digest,
+        );
         if !same {
             let what = format!(
-                "{id}/table{table}: the stored totals are {kept:?}, but the partitions add up \
+                "{id}/table{table}: the stored totals are {stored:?}, but the partitions add up \
                  to {counted:?}"
             );
             found.push(violation("ledger_matches", what));

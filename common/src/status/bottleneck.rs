@@ -65,10 +65,10 @@ pub fn describe_bottleneck(
         (busy.decision_ms, "commit decisions"),
     ];
     let (ms, name) = all.into_iter().max_by_key(|(ms, _)| *ms)?;
-    let most = job.spec.parallel.partitions_max();
-    let most = most.filter(|most| job.in_flight() >= *most);
-    let capped = most.map_or_else(String::new, |most| {
-        format!("; parallelism is set to at most {most}")
+    let max = job.spec.parallel.partitions_max();
+    let max = max.filter(|max| job.in_flight() >= *max);
+    let capped = max.map_or_else(String::new, |max| {
+        format!("; parallelism is set to at most {max}")
     });
     let share = ms * 100 / total;
     Some(format!("{name} ({share} % of worker time{capped})"))

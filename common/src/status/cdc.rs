@@ -84,12 +84,15 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
     };
     let (read_per_second, applied_per_second) =
         seen.map(CdcProgressHistory::rates).unwrap_or_default();
-    let recorded = job.followed.as_ref().map(|mark| mark.position.to_string());
-    let said = progress.map(|p| p.position.clone());
+    let recorded = job
+        .followed
+        .as_ref()
+        .map(|checkpoint| checkpoint.position.to_string());
+    let reported = progress.map(|p| p.position.clone());
     // A task that failed and is being reassigned reports nothing for a while, but the lag keeps
     // growing.
     let waits = job.intent == Intent::Run && unfinished_cdc_task(job).is_some();
-    let unsaid = || view.filter(|_| waits)?.lag_since(id);
+    let estimated_lag = || view.filter(|_| waits)?.lag_since(id);
     let stage = cdc_stage(job);
     // The replay after the initial copy may have no changes left to read while the target still
     // lacks its keys.
@@ -98,9 +101,13 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
     Some(FollowStatus {
         mode,
         stage,
-        secured_position: job.secured.as_ref().map(|p0| p0.position.to_string()),
-        position: said.filter(|said| !said.is_empty()).or(recorded),
-        lag_ms: progress.and_then(FollowProgress::lag).or_else(unsaid),
+        secured_position: job.secured.as_ref().map(|start| start.position.to_string()),
+        position: reported
+            .filter(|reported| !reported.is_empty())
+            .or(recorded),
+        lag_ms: progress
+            .and_then(FollowProgress::lag)
+            .or_else(estimated_lag),
         lag_bytes: progress.map(|p| p.log.behind_bytes),
         headroom_bytes: progress.and_then(|p| p.log.headroom_bytes),
         headroom_ms: progress.and_then(|p| p.log.headroom_ms),
@@ -137,11 +144,11 @@ fn running_cdc_lease(id: JobId, job: &Job) -> Option<Lease> {
 /// Returns the progress that a worker last reported for the CDC task with this lease.
 pub fn reported_cdc_progress(view: &ClusterView, lease: Lease) -> Option<&FollowProgress> {
     let of_workers = view.workers.values().flat_map(|worker| &worker.progress);
-    let said: Option<&UnitProgress> = of_workers
-        .filter(|(said, _)| **said == lease)
+    let reported: Option<&UnitProgress> = of_workers
+        .filter(|(reported, _)| **reported == lease)
         .map(|(_, progress)| progress)
         .find(|progress| progress.follow.is_some());
-    said?.follow.as_deref()
+    reported?.follow.as_deref()
 }
 
 fn cdc_stage(job: &Job) -> FollowStage {
@@ -175,22 +182,22 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
                 .to_owned(),
         );
     }
-    let (goes, excluded) = (job.to_drop(), job.excluded());
+    let (to_drop, excluded) = (job.to_drop(), job.excluded());
     let detached = detached_partitions::partitions_to_detach(
         &job.spec,
         plan.target.engine,
         &plan.tables,
         &job.apart,
     );
-    for (no, aside) in &job.apart.aside {
+    for (no, entry) in &job.apart.aside {
         let Some(table) = plan.tables.get(no.0 as usize) else {
             continue;
         };
-        if aside.gone && job.is_replaced(*no) {
+        if entry.gone && job.is_replaced(*no) {
             continue;
         }
         let table = table.source.full_name();
-        let state = match (aside.gone, failed(&table)) {
+        let state = match (entry.gone, failed(&table)) {
             (true, _) if excluded.contains_key(no) => {
                 let keys = foreign_key_advice(plan, &plan.table(*no).target);
                 format!(
@@ -201,7 +208,7 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
             (true, _) if job.dropped.contains(no) => {
                 "no longer exists on the source and was dropped on the target".to_owned()
             }
-            (true, _) if goes.contains(no) => {
+            (true, _) if to_drop.contains(no) => {
                 "no longer exists on the source and will be dropped on the target when the \
                  job completes"
                     .to_owned()
@@ -221,7 +228,7 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
             ),
             (false, None) => "is being reloaded; its replication resumes afterwards".to_owned(),
         };
-        notes.push(format!("{table} {state} ({})", aside.why));
+        notes.push(format!("{table} {state} ({})", entry.why));
     }
     add_failed_reload_notes(job, plan, &mut notes);
     let new_tables = job.apart.newcomers.iter();
@@ -232,9 +239,12 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
 /// Adds a note for each failed reload of a table that is neither suspended nor new.
 fn add_failed_reload_notes(job: &Job, plan: &Plan, notes: &mut Vec<String>) {
     let numbered = (0u32..).map(TableNo).zip(&plan.tables);
-    let aside = numbered.filter(|(no, _)| job.apart.aside.contains_key(no));
-    let aside: Vec<String> = aside.map(|(_, table)| table.source.full_name()).collect();
-    let has_note = |table: &String| aside.contains(table) || job.apart.newcomers.contains(table);
+    let suspended = numbered.filter(|(no, _)| job.apart.aside.contains_key(no));
+    let suspended: Vec<String> = suspended
+        .map(|(_, table)| table.source.full_name())
+        .collect();
+    let has_note =
+        |table: &String| suspended.contains(table) || job.apart.newcomers.contains(table);
     for (table, failure) in { job.not_reloaded.iter() }.filter(|(table, _)| !has_note(table)) {
         let why = &failure.what;
         notes.push(format!(
@@ -249,13 +259,13 @@ fn new_table_note(job: &Job, table: &str) -> String {
         Some(failure) => format!("could not be copied: {}", failure.what),
         None => "is not copied".to_owned(),
     };
-    let way = if job.spec.shares_tables() {
+    let remedy = if job.spec.shares_tables() {
         "copy it with a separate job".to_owned()
     } else {
         let command = job.retry_reload_action(table).render(RunMode::Cluster);
         format!("to copy it, use `--drift apply`, or run `{command}` while CDC is running")
     };
-    format!("{table} was created on the source after the job was planned and {state}; {way}")
+    format!("{table} was created on the source after the job was planned and {state}; {remedy}")
 }
 
 /// Returns advice to drop the foreign keys that reference `parent`, a table that is no longer

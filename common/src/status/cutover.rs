@@ -152,11 +152,11 @@ fn reverse_status(
     if job.phase != Phase::CutOver {
         return None;
     }
-    let (stream, of) = state.stream_of(id)?;
+    let (stream, reverse) = state.stream_of(id)?;
     // A failed job enters the Failed phase only after its open transactions are resolved.
-    let fails = of.ending == Some(Ending::Failed);
-    let closed = fails || matches!(of.phase, Phase::Failed | Phase::Cancelled);
-    let mut failure = of.failure.clone();
+    let fails = reverse.ending == Some(Ending::Failed);
+    let closed = fails || matches!(reverse.phase, Phase::Failed | Phase::Cancelled);
+    let mut failure = reverse.failure.clone();
     if let Some(failure) = failure.as_mut().filter(|_| job.authority == Side::Target) {
         failure.what.push_str(&format!(
             " (in reverse replication, the source is {} and the target is {})",
@@ -164,11 +164,11 @@ fn reverse_status(
         ));
     }
     Some(ReverseStatus {
-        job: of.spec.name.clone(),
-        phase: of.phase,
+        job: reverse.spec.name.clone(),
+        phase: reverse.phase,
         feeds: job.authority.other(),
-        lag_ms: follow_status(stream, of, view).and_then(|follow| follow.lag_ms),
-        closed_since_ms: closed.then(|| of.ended_at.unwrap_or(state.now())),
+        lag_ms: follow_status(stream, reverse, view).and_then(|follow| follow.lag_ms),
+        closed_since_ms: closed.then(|| reverse.ended_at.unwrap_or(state.now())),
         failure,
     })
 }

@@ -469,8 +469,9 @@ fn table_statuses(job: &Job) -> Vec<TableStatus> {
     let pairs = (0u32..)
         .map(TableNo)
         .zip(plan.tables.iter().zip(&job.totals));
-    let goes = job.to_drop();
-    let gone = |no: TableNo| { job.apart.aside.get(&no) }.is_some_and(|aside| aside.gone);
+    let to_drop = job.to_drop();
+    let is_dropped =
+        |no: TableNo| { job.apart.aside.get(&no) }.is_some_and(|suspension| suspension.gone);
     let status = pairs.map(|(no, (table, totals))| TableStatus {
         name: table.source.full_name(),
         target: table.target.full_name(),
@@ -487,8 +488,8 @@ fn table_statuses(job: &Job) -> Vec<TableStatus> {
         verified: totals.verified,
         written_since: totals.written_since,
         proof: table_verification::verification_basis(job, no, totals),
-        gone: gone(no),
-        goes: goes.contains(&no),
+        gone: is_dropped(no),
+        goes: to_drop.contains(&no),
         digest: totals.digest.to_string(),
         uncompared_columns: table_verification::uncompared_columns(table),
     });

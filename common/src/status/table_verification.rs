@@ -50,9 +50,9 @@ pub(super) fn verification_basis(
 
 /// Returns the columns for which verification checks only whether values are NULL.
 pub(super) fn uncompared_columns(table: &TablePlan) -> Vec<String> {
-    let held = table.held().into_iter();
-    let skipped = held.filter(|(_, held)| matches!(held, StoredAs::Otherwise));
-    let columns = skipped.filter_map(|(place, _)| table.written().nth(place));
+    let stored = table.held().into_iter();
+    let skipped = stored.filter(|(_, stored)| matches!(stored, StoredAs::Otherwise));
+    let columns = skipped.filter_map(|(index, _)| table.written().nth(index));
     columns.map(|column| column.name.clone()).collect()
 }
 

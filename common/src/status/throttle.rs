@@ -39,7 +39,7 @@ pub fn throttle_status(
     if job.phase.is_ended() {
         return None;
     }
-    let (reasons, gate) = match view {
+    let (reasons, limits) = match view {
         Some(view) => (
             view.throttles.reasons(state, id),
             view.throttles.gate(state, id),
@@ -58,8 +58,8 @@ pub fn throttle_status(
     let now = view.map_or(state.now(), |view| view.now);
     Some(ThrottleStatus {
         reasons,
-        speed_percent: gate.open.div_ceil(10),
-        follow_percent: gate.follow / 10,
+        speed_percent: limits.open.div_ceil(10),
+        follow_percent: limits.follow / 10,
         ahead: forecast_limits(&job.spec.throttle, now),
         settings: flatten_tree(&throttle_to_tree(&job.spec.throttle)),
     })
@@ -77,15 +77,15 @@ pub fn describe_throttling(
     if job.intent != Intent::Run || state.slots() == 0 {
         return None;
     }
-    let told: Vec<String> = { throttle.reasons.iter() }
+    let reasons: Vec<String> = { throttle.reasons.iter() }
         .map(|reason| reason.told(now))
         .collect();
-    let told = told.join("; ");
+    let reasons = reasons.join("; ");
     let pauses = throttle.reasons.iter().any(|reason| reason.pauses);
     let mut text = match (pauses, throttle.speed_percent) {
-        (true, _) => format!("paused by {told}"),
-        (false, 100) => told,
-        (false, percent) => format!("{told} (throttled to {percent} % of full speed)"),
+        (true, _) => format!("paused by {reasons}"),
+        (false, 100) => reasons,
+        (false, percent) => format!("{reasons} (throttled to {percent} % of full speed)"),
     };
     if throttle.follow_percent < 100 && job.is_followed() {
         text.push_str("; CDC is also throttled, so replication lag will grow");

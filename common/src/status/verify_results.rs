@@ -48,7 +48,7 @@ pub(super) fn verify_status(job: &Job) -> Option<VerifyStatus> {
         })
     });
     let all = total_counts(job);
-    let told: u64 = { job.differing.values().flat_map(|found| &found.listed) }
+    let listed: u64 = { job.differing.values().flat_map(|found| &found.listed) }
         .map(|row| row.copies.max(1))
         .sum();
     let sampled = matches!(&job.spec.purpose, JobPurpose::Verify(o) if o.sample_permille.is_some());
@@ -56,7 +56,7 @@ pub(super) fn verify_status(job: &Job) -> Option<VerifyStatus> {
         tables: job.verdicts.clone(),
         schema: plan.map_or_else(Vec::new, |plan| plan.schema_differences.clone()),
         differing: differing.collect(),
-        untold: (all.differing() + all.in_flight + all.representation).saturating_sub(told),
+        untold: (all.differing() + all.in_flight + all.representation).saturating_sub(listed),
         sampled,
         dry_run: matches!(&job.spec.purpose, JobPurpose::Repair(options) if options.dry_run),
         selected_columns: match &job.spec.purpose {

@@ -55,8 +55,8 @@ pub fn estimate_remaining_ms(
         if until.is_some_and(|until| until <= now) {
             continue;
         }
-        let by_rows = span.rate.rows.map(|most| most as f64);
-        let by_bytes = span.rate.bytes.map(|most| most as f64 / row_bytes.max(1.0));
+        let by_rows = span.rate.rows.map(|max| max as f64);
+        let by_bytes = span.rate.bytes.map(|max| max as f64 / row_bytes.max(1.0));
         let limits = by_rows.into_iter().chain(by_bytes);
         let rate = if span.paused {
             0.0

@@ -89,7 +89,7 @@ impl RateLimit {
     /// Returns `share` millionths of this rate limit.
     pub fn part(self, share: u32) -> RateLimit {
         let part =
-            |whole: u64| (u128::from(whole) * u128::from(share) / u128::from(FULL_SHARE)) as u64;
+            |total: u64| (u128::from(total) * u128::from(share) / u128::from(FULL_SHARE)) as u64;
         RateLimit {
             rows: self.rows.map(part),
             bytes: self.bytes.map(part),
@@ -140,10 +140,10 @@ impl LoadLimits {
 
     /// Returns the side, name and limit of every metric.
     pub fn all(&self) -> impl Iterator<Item = (MonitoredSide, &str, MetricValue)> {
-        let of = |end: MonitoredSide| {
-            { self.of(end).iter() }.map(move |(name, most)| (end, name.as_str(), *most))
+        let limits = |side: MonitoredSide| {
+            { self.of(side).iter() }.map(move |(name, max)| (side, name.as_str(), *max))
         };
-        MonitoredSide::ALL.into_iter().flat_map(of)
+        MonitoredSide::ALL.into_iter().flat_map(limits)
     }
 }
 
@@ -288,18 +288,18 @@ mod tests {
     #[test]
     fn limits_stay_with_their_server_when_sides_swap() {
         let mut throttle = ThrottleSettings::default();
-        let most = "60".parse::<MetricValue>().expect("a number");
+        let max = "60".parse::<MetricValue>().expect("a number");
         throttle
             .max_load
             .source
-            .insert("Threads_running".to_owned(), most);
+            .insert("Threads_running".to_owned(), max);
         throttle.replicas.push(Replica::Listed {
             end: MonitoredSide::Source,
             name: "r1".to_owned(),
         });
         throttle.exchange();
-        let ends: Vec<MonitoredSide> = throttle.max_load.all().map(|(end, ..)| end).collect();
-        assert_eq!(ends, [MonitoredSide::Target]);
+        let sides: Vec<MonitoredSide> = throttle.max_load.all().map(|(side, ..)| side).collect();
+        assert_eq!(sides, [MonitoredSide::Target]);
         assert_eq!(throttle.replicas[0].to_string(), "target:r1");
     }
 }

@@ -14,13 +14,13 @@ use crate::base::byte_size::parse_bytes;
 pub struct MetricValue(pub u64);
 
 impl MetricValue {
-    /// Returns the ratio of this value to the limit `most`, in thousandths.
-    pub fn of(self, most: MetricValue) -> u64 {
-        match (self.0, most.0) {
+    /// Returns the ratio of this value to the limit `limit`, in thousandths.
+    pub fn of(self, limit: MetricValue) -> u64 {
+        match (self.0, limit.0) {
             (0, _) => 0,
             // Any positive value exceeds a limit of zero; count it as twice the limit.
             (_, 0) => 2_000,
-            (now, most) => (u128::from(now) * 1_000 / u128::from(most)).min(1_000_000) as u64,
+            (now, limit) => (u128::from(now) * 1_000 / u128::from(limit)).min(1_000_000) as u64,
         }
     }
 }
@@ -55,25 +55,25 @@ impl From<MetricValue> for String {
 
 impl fmt::Display for MetricValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (whole, rest) = (self.0 / 1_000, self.0 % 1_000);
+        let (integer, rest) = (self.0 / 1_000, self.0 % 1_000);
         let rest = format!("{rest:03}");
         match rest.trim_end_matches('0') {
-            "" => write!(f, "{whole}"),
-            rest => write!(f, "{whole}.{rest}"),
+            "" => write!(f, "{integer}"),
+            rest => write!(f, "{integer}.{rest}"),
         }
     }
 }
 
 /// Parses a decimal number into thousandths, truncating further digits.
 fn parse_thousandths(text: &str) -> Option<u64> {
-    let (whole, rest) = text.split_once('.').unwrap_or((text, "0"));
+    let (integer, rest) = text.split_once('.').unwrap_or((text, "0"));
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    if !digits(whole) || !digits(rest) {
+    if !digits(integer) || !digits(rest) {
         return None;
     }
     let rest: String = rest.chars().chain("000".chars()).take(3).collect();
-    let whole: u64 = whole.parse().ok()?;
-    whole.checked_mul(1_000)?.checked_add(rest.parse().ok()?)
+    let integer: u64 = integer.parse().ok()?;
+    integer.checked_mul(1_000)?.checked_add(rest.parse().ok()?)
 }
 
 /// Parses scientific notation such as `1.5e-05` into thousandths. Servers print very small and very

@@ -271,8 +271,8 @@ impl TimeWindow {
         if self.from < self.to {
             return self.days.contains(day) && (self.from..self.to).contains(&clock);
         }
-        let begun_today = self.days.contains(day) && clock >= self.from;
-        begun_today || (self.days.contains(day + 6) && clock < self.to)
+        let started_today = self.days.contains(day) && clock >= self.from;
+        started_today || (self.days.contains(day + 6) && clock < self.to)
     }
 }
 

@@ -38,9 +38,9 @@ impl ThrottleSettings {
             ("max_load", &self.max_load),
             ("critical_load", &self.critical_load),
         ] {
-            for (end, name, _) in loads.all() {
-                if is_file_database(&endpoint_for(spec, end).url) {
-                    let path = format!("throttle.{kind}.{end}.{name}");
+            for (side, name, _) in loads.all() {
+                if is_file_database(&endpoint_for(spec, side).url) {
+                    let path = format!("throttle.{kind}.{side}.{name}");
                     add(
                         path,
                         "load limits are not supported for a file-based database, which has \
@@ -49,14 +49,14 @@ impl ThrottleSettings {
                 }
             }
         }
-        for (end, name, critical) in self.critical_load.all() {
+        for (side, name, critical) in self.critical_load.all() {
             if self
                 .max_load
-                .of(end)
+                .of(side)
                 .get(name)
-                .is_some_and(|most| *most > critical)
+                .is_some_and(|max| *max > critical)
             {
-                let path = format!("throttle.critical_load.{end}.{name}");
+                let path = format!("throttle.critical_load.{side}.{name}");
                 add(
                     path,
                     "is below max_load: the job would pause before it slows down",

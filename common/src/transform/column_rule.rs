@@ -127,10 +127,10 @@ impl ValueRule {
 
 fn trim_dynamic_cell(cell: &[u8], trim: Trim) -> Cow<'_, [u8]> {
     let text = trim_cell(&cell[1..], trim);
-    let mut kept = Vec::with_capacity(text.len() + 1);
-    kept.push(b't');
-    kept.extend_from_slice(text);
-    Cow::Owned(kept)
+    let mut trimmed = Vec::with_capacity(text.len() + 1);
+    trimmed.push(b't');
+    trimmed.extend_from_slice(text);
+    Cow::Owned(trimmed)
 }
 
 /// Trims Unicode white space. A cell that is not valid UTF-8 is returned unchanged.

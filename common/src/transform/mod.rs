@@ -108,13 +108,14 @@ impl Transform {
             };
             outputs.push(compile_column(table, no, row, target, salts)?);
         }
-        let kept = |(no, output): (usize, &OutputColumn)| {
+        let is_unchanged = |(no, output): (usize, &OutputColumn)| {
             let as_read = matches!(output.from, OutputOrigin::Source(place, None) if place == no);
             as_read && output.uuid.is_none()
         };
-        let only_looks =
-            filter.is_none() && outputs.len() == columns && outputs.iter().enumerate().all(kept);
-        if only_looks && outputs.iter().all(|output| output.value_checks.is_empty()) {
+        let checks_only = filter.is_none()
+            && outputs.len() == columns
+            && outputs.iter().enumerate().all(is_unchanged);
+        if checks_only && outputs.iter().all(|output| output.value_checks.is_empty()) {
             return Ok(None);
         }
         Ok(Some(Transform {
@@ -123,7 +124,7 @@ impl Transform {
             filter,
             key: key_columns(table, &outputs),
             outputs,
-            checks_only: only_looks,
+            checks_only,
             null_remedy: NotNullRemedy::Anew,
             filtered_rows: 0,
         }))
@@ -199,13 +200,13 @@ impl Transform {
         Ok(Some(out.cells().map(|cell| cell.map(Box::from)).collect()))
     }
 
-    /// Transforms only the output columns at `places`, for a row of which just the key is known.
+    /// Transforms only the output columns at `indexes`, for a row of which just the key is known.
     /// All other cells are NULL.
-    pub fn key(&self, row: &OwnedRow, places: &[usize]) -> Result<OwnedRow, Failure> {
+    pub fn key(&self, row: &OwnedRow, indexes: &[usize]) -> Result<OwnedRow, Failure> {
         let row: Vec<Option<&[u8]>> = row.iter().map(Option::as_deref).collect();
         let mut out = RowBatch::new(self.outputs.len());
-        for (place, output) in self.outputs.iter().enumerate() {
-            if places.contains(&place) {
+        for (index, output) in self.outputs.iter().enumerate() {
+            if indexes.contains(&index) {
                 self.write_cell(output, &row, &mut out)?
             } else {
                 out.push_null()
@@ -214,10 +215,10 @@ impl Transform {
         Ok(out.cells().map(|cell| cell.map(Box::from)).collect())
     }
 
-    /// Returns the output index of the source column at `place`, or `None` if it is dropped.
-    pub fn place_of(&self, place: u32) -> Option<u32> {
-        let of = |output: &OutputColumn| matches!(output.from, OutputOrigin::Source(at, _) if at == place as usize);
-        self.outputs.iter().position(of).map(|at| at as u32)
+    /// Returns the output index of the source column at `index`, or `None` if it is dropped.
+    pub fn place_of(&self, index: u32) -> Option<u32> {
+        let is_match = |output: &OutputColumn| matches!(output.from, OutputOrigin::Source(at, _) if at == index as usize);
+        self.outputs.iter().position(is_match).map(|at| at as u32)
     }
 
     fn all_fit(&self, batch: &RowBatch) -> bool {
@@ -258,8 +259,8 @@ impl Transform {
         out: &mut RowBatch,
     ) -> Result<(), Failure> {
         let cell = match &output.from {
-            OutputOrigin::Source(place, change) => {
-                match (row.get(*place).copied().flatten(), change) {
+            OutputOrigin::Source(index, change) => {
+                match (row.get(*index).copied().flatten(), change) {
                     (None, _) => None,
                     (Some(cell), None) => Some(Cow::Borrowed(cell)),
                     (Some(cell), Some(change)) => change.of(cell),
@@ -359,20 +360,20 @@ fn compile_column(
         Failure::new(Code::RuleInvalid, what)
     };
     let losses = table.columns.get(no).map(|verdict| &verdict.losses);
-    let guards = losses.into_iter().flatten();
-    let guards = guards.filter_map(|loss| ValueCheck::new(loss.loss, loss.accepted, row, target));
-    let mut guards: Vec<ValueCheck> = guards.collect();
+    let checks = losses.into_iter().flatten();
+    let checks = checks.filter_map(|loss| ValueCheck::new(loss.loss, loss.accepted, row, target));
+    let mut checks: Vec<ValueCheck> = checks.collect();
     // Repair invalid text first, since that can change its length.
-    guards.sort_by_key(|guard| guard.loss != Loss::InvalidText);
+    checks.sort_by_key(|check| check.loss != Loss::InvalidText);
     let required = !target.nullable;
     let in_key = table.target.primary_key.contains(&target.name);
     if let Some(computed) = rule.and_then(|rule| rule.computed(&row.name)) {
         let expression = Expression::compile(&computed.expression, &table.source)
             .map_err(|what| invalid(&row.name, what))?;
-        let masked = |place| {
-            let column = table.source.copied_columns().nth(place);
-            let of = |column: &Column| rule?.of(&column.name)?.mask.as_ref();
-            column.and_then(of).is_some()
+        let masked = |index| {
+            let column = table.source.copied_columns().nth(index);
+            let mask_of = |column: &Column| rule?.of(&column.name)?.mask.as_ref();
+            column.and_then(mask_of).is_some()
         };
         let hidden = expression.uses().any(masked);
         return Ok(OutputColumn {
@@ -380,7 +381,7 @@ fn compile_column(
             name: row.name.clone(),
             from: OutputOrigin::Computed(expression, row.canonical.clone()),
             uuid: uuid_format::UuidFormat::new(row, target),
-            value_checks: guards,
+            value_checks: checks,
             required,
             in_key,
         });
@@ -388,7 +389,7 @@ fn compile_column(
     let column = rule.and_then(|rule| rule.behind(&row.name));
     let name = column.map_or(&row.name, |rule| &rule.column);
     let mut columns = table.source.copied_columns().enumerate();
-    let Some((place, source)) = columns.find(|(_, column)| column.name == *name) else {
+    let Some((index, source)) = columns.find(|(_, column)| column.name == *name) else {
         return Err(invalid(name, "the source has no such column".to_owned()));
     };
     let change = match column {
@@ -401,9 +402,9 @@ fn compile_column(
     Ok(OutputColumn {
         name: name.clone(),
         hidden: change.as_ref().is_some_and(ValueRule::hides),
-        from: OutputOrigin::Source(place, change),
+        from: OutputOrigin::Source(index, change),
         uuid: uuid_format::UuidFormat::new(row, target),
-        value_checks: guards,
+        value_checks: checks,
         required,
         in_key,
     })
@@ -417,9 +418,9 @@ fn key_columns(table: &TablePlan, outputs: &[OutputColumn]) -> Vec<KeyColumn> {
     columns
         .filter(|(_, column)| table.source.primary_key.contains(&column.name))
         .filter(|(_, column)| shown(&column.name))
-        .map(|(place, column)| KeyColumn {
+        .map(|(index, column)| KeyColumn {
             name: column.name.clone(),
-            index: place,
+            index,
         })
         .collect()
 }

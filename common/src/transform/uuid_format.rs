@@ -23,9 +23,9 @@ impl UuidFormat {
     pub fn new(row: &Column, target: &Column) -> Option<UuidFormat> {
         match (&row.canonical, &target.canonical) {
             (CanonicalType::Uuid, CanonicalType::Text { max_chars }) => {
-                let room =
-                    max_chars.filter(|room| (COMPACT_CHARS..HYPHENATED_CHARS).contains(room));
-                room.map(|_| UuidFormat::Bare)
+                let length =
+                    max_chars.filter(|length| (COMPACT_CHARS..HYPHENATED_CHARS).contains(length));
+                length.map(|_| UuidFormat::Bare)
             }
             (CanonicalType::Text { .. }, CanonicalType::Uuid) => Some(UuidFormat::Whole),
             _ => None,
@@ -42,13 +42,13 @@ impl UuidFormat {
 
     /// Reformats a UUID. Any other value is returned unchanged and left to the value checks.
     pub fn of<'a>(self, cell: Cow<'a, [u8]>) -> Cow<'a, [u8]> {
-        let Some(whole) = canonical_uuid(&cell).map(Cow::into_owned) else {
+        let Some(hyphenated) = canonical_uuid(&cell).map(Cow::into_owned) else {
             return cell;
         };
         match self {
-            UuidFormat::Whole => Cow::Owned(whole),
+            UuidFormat::Whole => Cow::Owned(hyphenated),
             UuidFormat::Bare => {
-                let digits = whole.into_iter().filter(|byte| *byte != b'-');
+                let digits = hyphenated.into_iter().filter(|byte| *byte != b'-');
                 Cow::Owned(digits.collect())
             }
         }

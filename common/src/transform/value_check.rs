@@ -72,8 +72,8 @@ impl ValueCheck {
             Loss::DateRange => null_if(is_date_out_of_range(cell)),
             Loss::NotANumber => null_if(is_not_a_number(cell)),
             Loss::NulInText if cell.contains(&0) => {
-                let kept = cell.iter().copied().filter(|byte| *byte != 0).collect();
-                ValueFit::Becomes(Some(Cow::Owned(kept)))
+                let stripped = cell.iter().copied().filter(|byte| *byte != 0).collect();
+                ValueFit::Becomes(Some(Cow::Owned(stripped)))
             }
             Loss::NegativeZero if is_negative_zero(cell) => {
                 ValueFit::Becomes(Some(Cow::Borrowed(b"0")))
@@ -176,32 +176,32 @@ fn check_number<'a>(cell: &'a [u8], row: &CanonicalType, target: &CanonicalType)
         // A float may be written with its shortest digits or with those of the equal double. For a
         // double source, the same digits can denote a different number.
         CanonicalType::Float32 => {
-            let spelled = check_float_round_trip(cell, |number| {
+            let fit = check_float_round_trip(cell, |number| {
                 let single = std::str::from_utf8(number).ok()?.parse::<f32>().ok()?;
                 single.is_finite().then(|| single.to_string())
             });
-            match (row, spelled) {
+            match (row, fit) {
                 (CanonicalType::Float64, _) => check_single_precision(cell),
                 (CanonicalType::Float32, ValueFit::Becomes(_)) => check_single_precision(cell),
-                (_, spelled) => spelled,
+                (_, fit) => fit,
             }
         }
         _ => ValueFit::Fits,
     }
 }
 
-/// Checks that a time has at most `most` fractional digits, and truncates it otherwise.
-fn check_time_precision(cell: &[u8], most: u8) -> ValueFit<'_> {
+/// Checks that a time has at most `digits_max` fractional digits, and truncates it otherwise.
+fn check_time_precision(cell: &[u8], digits_max: u8) -> ValueFit<'_> {
     let Some(point) = cell.iter().position(|byte| *byte == b'.') else {
         return ValueFit::Fits;
     };
     let digits = cell[point + 1..].iter().take_while(|b| b.is_ascii_digit());
     let end = point + 1 + digits.count();
-    let kept = end.min(point + 1 + usize::from(most));
-    if cell[kept..end].iter().all(|digit| *digit == b'0') {
+    let cutoff = end.min(point + 1 + usize::from(digits_max));
+    if cell[cutoff..end].iter().all(|digit| *digit == b'0') {
         return ValueFit::Fits;
     }
-    let before = if most == 0 { point } else { kept };
+    let before = if digits_max == 0 { point } else { cutoff };
     ValueFit::Becomes(Some(Cow::Owned([&cell[..before], &cell[end..]].concat())))
 }
 
@@ -333,14 +333,14 @@ fn check_float_round_trip(cell: &[u8], nearest: impl Fn(&[u8]) -> Option<String>
 fn check_length<'a>(cell: &'a [u8], target: &CanonicalType) -> ValueFit<'a> {
     let end = match target {
         CanonicalType::Text {
-            max_chars: Some(most),
-        } if cell.len() > *most as usize => {
+            max_chars: Some(max),
+        } if cell.len() > *max as usize => {
             let starts = (0..cell.len()).filter(|at| cell[*at] & 0xC0 != 0x80);
-            { starts }.nth(*most as usize)
+            { starts }.nth(*max as usize)
         }
-        CanonicalType::Bytes {
-            max_len: Some(most),
-        } => Some(*most as usize).filter(|most| cell.len() > *most),
+        CanonicalType::Bytes { max_len: Some(max) } => {
+            Some(*max as usize).filter(|max| cell.len() > *max)
+        }
         _ => None,
     };
     match end {

@@ -81,15 +81,15 @@ impl RowChecksummer {
     pub fn new(
         rows: &TableSchema,
         form: CellForm,
-        words: CellEncoding,
+        encoding: CellEncoding,
         key: &[String],
     ) -> RowChecksummer {
         let columns: Vec<_> = rows.copied_columns().collect();
-        let place = |name: &String| columns.iter().position(|column| column.name == *name);
+        let index_of = |name: &String| columns.iter().position(|column| column.name == *name);
         let is_json = |at: &usize| columns[*at].canonical == CanonicalType::Json;
         // JSON key order is irrelevant in both cell forms.
         let form_of = |json: bool| if json { CellForm::Canonical } else { form };
-        let worded: Vec<usize> = match form {
+        let json_columns: Vec<usize> = match form {
             CellForm::Native => (0..columns.len()).filter(is_json).collect(),
             // Across engines, the representation of JSON is expected to differ.
             CellForm::Canonical => Vec::new(),
@@ -99,7 +99,7 @@ impl RowChecksummer {
             // unrelated rows.
             key: key
                 .iter()
-                .map(place)
+                .map(index_of)
                 .collect::<Option<_>>()
                 .unwrap_or_default(),
             columns: { columns.iter() }
@@ -108,12 +108,12 @@ impl RowChecksummer {
                     ChecksumColumn {
                         digest: DigestColumn::new(&column.canonical, form_of(json)),
                         // Only JSON needs to be decoded.
-                        encoding: if json { words } else { CellEncoding::Plain },
+                        encoding: if json { encoding } else { CellEncoding::Plain },
                     }
                 })
                 .collect(),
-            encoding: words,
-            json_columns: worded,
+            encoding,
+            json_columns,
             row: Vec::new(),
             key_buffer: Vec::new(),
             raw: Vec::new(),
@@ -121,12 +121,12 @@ impl RowChecksummer {
     }
 
     /// Adjusts the hasher for the columns that the target stores inexactly; see `TablePlan::held`.
-    pub fn holding(mut self, held: &[(usize, StoredAs)]) -> RowChecksummer {
-        for (place, held) in held {
-            if let Some(column) = self.columns.get_mut(*place) {
-                column.digest = column.digest.clone().held(*held);
+    pub fn holding(mut self, stored: &[(usize, StoredAs)]) -> RowChecksummer {
+        for (index, stored) in stored {
+            if let Some(column) = self.columns.get_mut(*index) {
+                column.digest = column.digest.clone().held(*stored);
             }
-            self.json_columns.retain(|at| at != place);
+            self.json_columns.retain(|at| at != index);
         }
         self
     }
@@ -164,8 +164,8 @@ impl RowChecksummer {
         let row = xxh3_128(&self.row);
         let key = match self.key.as_slice() {
             [] => row,
-            places => {
-                for at in places {
+            indexes => {
+                for at in indexes {
                     let canonical = cells[*at].map(|cell| self.columns[*at].canonical(cell));
                     encode_cell(&mut self.key_buffer, canonical.as_deref());
                 }
@@ -174,10 +174,10 @@ impl RowChecksummer {
         };
         let raw = match self.json_columns.as_slice() {
             [] => row,
-            places => {
+            indexes => {
                 self.raw.clear();
                 self.raw.extend_from_slice(&row.to_le_bytes());
-                for at in places {
+                for at in indexes {
                     encode_cell(&mut self.raw, cells[*at]);
                 }
                 xxh3_128(&self.raw)
@@ -189,12 +189,12 @@ impl RowChecksummer {
     /// Hashes a large row incrementally, with the same result as for a buffered row.
     fn hash_long_row(&self, cells: &[Option<&[u8]>]) -> RowHashes {
         let all: Vec<usize> = (0..self.columns.len()).collect();
-        let hash = |places: &[usize], canonical: bool, first: Option<u128>| {
+        let hash = |indexes: &[usize], canonical: bool, first: Option<u128>| {
             let mut hasher = Box::new(Xxh3::new());
             if let Some(first) = first {
                 hasher.update(&first.to_le_bytes());
             }
-            for at in places {
+            for at in indexes {
                 match cells[*at] {
                     None => hasher.update(&[0]),
                     Some(cell) => {
@@ -214,11 +214,11 @@ impl RowChecksummer {
         let row = hash(&all, true, None);
         let key = match self.key.as_slice() {
             [] => row,
-            places => hash(places, true, None),
+            indexes => hash(indexes, true, None),
         };
         let raw = match self.json_columns.as_slice() {
             [] => row,
-            places => hash(places, false, Some(row)),
+            indexes => hash(indexes, false, Some(row)),
         };
         RowHashes { key, row, raw }
     }
@@ -273,8 +273,8 @@ impl RangeChecksums {
     }
 
     pub fn add(&mut self, row: RowHashes) {
-        let place = self.place(row.key);
-        let bucket = &mut self.0[place];
+        let index = self.place(row.key);
+        let bucket = &mut self.0[index];
         bucket.rows += 1;
         bucket.sum = bucket.sum.wrapping_add(row.row);
         bucket.raw = bucket.raw.wrapping_add(row.raw);
@@ -293,9 +293,9 @@ impl RangeChecksums {
     /// Returns the index of each bucket that differs, with its total row count on both sides.
     pub fn differing(&self, other: &RangeChecksums) -> Vec<(usize, u64)> {
         let pairs = self.0.iter().zip(&other.0).enumerate();
-        let differ = pairs.filter(|(_, (one, two))| one != two);
+        let differ = pairs.filter(|(_, (left, right))| left != right);
         differ
-            .map(|(place, (one, two))| (place, one.rows + two.rows))
+            .map(|(index, (left, right))| (index, left.rows + right.rows))
             .collect()
     }
 }
@@ -308,16 +308,16 @@ mod tests {
     #[test]
     fn checksums_ignore_row_order() {
         let rows = [["1", "a"], ["2", "b"], ["3", "c"]];
-        let fold = |order: &[usize]| {
+        let checksum = |order: &[usize]| {
             let mut buckets = RangeChecksums::new(16);
             let rows: Vec<_> = order.iter().map(|at| rows[*at].map(Some)).collect();
             checksummer(true).each(&batch(&rows), |row, _| buckets.add(row));
             buckets
         };
-        assert_eq!(fold(&[0, 1, 2]), fold(&[2, 0, 1]));
-        assert_eq!(fold(&[0, 1, 2]).digest().rows, 3);
-        assert_eq!(fold(&[0, 1]).differing(&fold(&[0, 1, 2])).len(), 1);
-        assert_ne!(fold(&[0, 1, 1]), fold(&[0, 0, 1]));
+        assert_eq!(checksum(&[0, 1, 2]), checksum(&[2, 0, 1]));
+        assert_eq!(checksum(&[0, 1, 2]).digest().rows, 3);
+        assert_eq!(checksum(&[0, 1]).differing(&checksum(&[0, 1, 2])).len(), 1);
+        assert_ne!(checksum(&[0, 1, 1]), checksum(&[0, 0, 1]));
     }
 
     #[test]

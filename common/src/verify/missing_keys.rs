@@ -18,28 +18,29 @@ pub fn should_verify_keys(plan: &Plan, spec: &JobSpec) -> bool {
 }
 
 /// Returns the primary, unique and foreign keys of plan `now` that the target's `tables` lack. Keys
-/// in `told` are skipped, because they were added to the source after planning.
+/// in `reported` are skipped, because they were added to the source after planning.
 pub fn find_missing_keys(
     now: &Plan,
-    alike: bool,
+    same_flavor: bool,
     tables: Vec<TableSchema>,
-    told: &[SchemaDifference],
+    reported: &[SchemaDifference],
 ) -> Vec<SchemaDifference> {
     let objects = Vec::new();
-    let there = ExistingObjects { tables, objects };
-    let is_unique = |one: &SchemaDifference| {
-        let own = { now.tables.iter() }.filter(|table| table.source.full_name() == one.object);
+    let existing = ExistingObjects { tables, objects };
+    let is_unique = |diff: &SchemaDifference| {
+        let own = { now.tables.iter() }.filter(|table| table.source.full_name() == diff.object);
         let mut indexes = own.flat_map(|table| &table.target.indexes);
-        indexes.any(|index| index.unique && index.name == one.name)
+        indexes.any(|index| index.unique && index.name == diff.name)
     };
-    let is_key = |one: &SchemaDifference| match one.kind.as_str() {
+    let is_key = |diff: &SchemaDifference| match diff.kind.as_str() {
         "primary_key" | "foreign_key" => true,
-        "index" => is_unique(one),
+        "index" => is_unique(diff),
         _ => false,
     };
-    let mut found = schema_diff::diff_schemas(&now.target, alike, &now.tables, &[], &there);
-    found.retain(|one| {
-        one.found.is_none() && is_key(one) && !told.iter().any(|other| other.is_about(one))
+    let mut found =
+        schema_diff::diff_schemas(&now.target, same_flavor, &now.tables, &[], &existing);
+    found.retain(|diff| {
+        diff.found.is_none() && is_key(diff) && !reported.iter().any(|other| other.is_about(diff))
     });
     found
 }
@@ -50,25 +51,25 @@ pub fn missing_keys_failure(
     spec: &JobSpec,
     followed: bool,
 ) -> Failure {
-    let said = |one: &SchemaDifference| {
-        let key = match one.kind.as_str() {
+    let describe = |diff: &SchemaDifference| {
+        let key = match diff.kind.as_str() {
             "primary_key" => "the primary key".to_owned(),
-            "foreign_key" => format!("the foreign key {}", one.name),
-            _ => format!("the unique key {}", one.name),
+            "foreign_key" => format!("the foreign key {}", diff.name),
+            _ => format!("the unique key {}", diff.name),
         };
-        let over = one.expected.as_deref().unwrap_or_default();
-        format!("{} of {}: {over}", key.trim_end(), one.object)
+        let over = diff.expected.as_deref().unwrap_or_default();
+        format!("{} of {}: {over}", key.trim_end(), diff.object)
     };
     let what = format!(
         "the target is missing {}",
-        schema_drift::join_abbreviated(missing.iter().map(said))
+        schema_drift::join_abbreviated(missing.iter().map(describe))
     );
     let create = "create the missing objects on the target (`sterna plan --ddl --target-mode recreate` \
                   prints the statements without running them)";
     let mut failure = Failure::new(Code::SchemaDiffers, what)
         .remedy(Remedy::on_target(create).then(Action::Resume));
     if followed {
-        let tables: BTreeSet<&str> = missing.iter().map(|one| one.object.as_str()).collect();
+        let tables: BTreeSet<&str> = missing.iter().map(|diff| diff.object.as_str()).collect();
         failure = failure.remedy(spec.reload_remedy(&Vec::from_iter(tables).join(",")));
     }
     failure

@@ -24,14 +24,18 @@ pub fn plan_verification(
     seed: u64,
     slots: u32,
 ) -> Result<Plan, Failure> {
-    let there = catalog.there.take().map(|there| *there).unwrap_or_default();
+    let existing = catalog
+        .there
+        .take()
+        .map(|existing| *existing)
+        .unwrap_or_default();
     let archive = catalog.target.archive.take();
     let sources: Vec<&TableSchema> = { catalog.tables.iter() }
         .map(|table| &table.schema)
         .collect();
     let engines = (catalog.source.engine, catalog.target.engine);
     let spec = &spec.reading(&catalog.source);
-    let spec = &naming::add_case_renames(spec, &sources, &there.tables, engines);
+    let spec = &naming::add_case_renames(spec, &sources, &existing.tables, engines);
     let mut plan = plan::build_plan(catalog, &equivalent_migration(spec), seed, slots)?;
     // An archive is planned like a database, so that it is compared as stored rather than as it
     // would be written.
@@ -39,10 +43,15 @@ pub fn plan_verification(
     for table in &mut plan.tables {
         table.binary &= plan.target.archive.is_none();
     }
-    let ends = ComparedEndpoints::from_plan(&plan);
-    let alike = ends.same_flavor;
-    plan.schema_differences =
-        schema_diff::diff_schemas(&plan.target, alike, &plan.tables, &plan.objects, &there);
+    let sides = ComparedEndpoints::from_plan(&plan);
+    let same_flavor = sides.same_flavor;
+    plan.schema_differences = schema_diff::diff_schemas(
+        &plan.target,
+        same_flavor,
+        &plan.tables,
+        &plan.objects,
+        &existing,
+    );
     ignore_expected_missing_objects(&mut plan, spec);
     // The other notes describe what a copy omits, which is irrelevant here.
     plan.notes
@@ -55,17 +64,17 @@ pub fn plan_verification(
         plan.schema_differences
             .retain(|difference| difference.kind == "table" && difference.found.is_none());
     }
-    let surplus = extra_child_tables(&plan, spec, &there);
+    let surplus = extra_child_tables(&plan, spec, &existing);
     plan.schema_differences.extend(surplus);
-    let wanted = ColumnFilter::new(&options);
-    wanted.check(&options, &plan.tables)?;
+    let filter = ColumnFilter::new(&options);
+    filter.check(&options, &plan.tables)?;
     let mut tables = Vec::new();
     for table in std::mem::take(&mut plan.tables) {
         let name = table.source.full_name();
-        let Some(found) = find_target_table(&there, &table.target, ends.target_engine) else {
+        let Some(found) = find_target_table(&existing, &table.target, sides.target_engine) else {
             continue;
         };
-        match adapt_to_target_table(table, found, &wanted, ends) {
+        match adapt_to_target_table(table, found, &filter, sides) {
             Ok(table) => tables.push(table),
             // A table that cannot be compared must not be reported as equal.
             Err(why) => plan.schema_differences.push(SchemaDifference {
@@ -89,8 +98,8 @@ fn ignore_expected_missing_objects(plan: &mut Plan, spec: &JobSpec) {
         // A CDC job creates these objects only on completion, because they would act on replicated
         // changes.
         if object.optional || (follows && object.stage == ObjectStage::AfterData) {
-            plan.schema_differences.retain(|one| {
-                one.found.is_some() || one.kind != object.kind || one.object != object.name
+            plan.schema_differences.retain(|diff| {
+                diff.found.is_some() || diff.kind != object.kind || diff.object != object.name
             });
         }
     }
@@ -101,24 +110,27 @@ fn ignore_expected_missing_objects(plan: &mut Plan, spec: &JobSpec) {
 fn extra_child_tables(
     plan: &Plan,
     spec: &JobSpec,
-    there: &ExistingObjects,
+    existing: &ExistingObjects,
 ) -> Vec<SchemaDifference> {
     let engine = plan.target.engine;
     let planned: BTreeMap<String, &TablePlan> = { plan.tables.iter() }
         .map(|table| (table.target.full_name(), table))
         .collect();
-    let above = table_hierarchy::direct_parent_names(engine, &there.tables);
+    let parents = table_hierarchy::direct_parent_names(engine, &existing.tables);
     let surplus = |part: &TableSchema| {
         let name = part.full_name();
-        let whole = above.get(&name)?.iter().find_map(|one| planned.get(one))?;
+        let parent = parents
+            .get(&name)?
+            .iter()
+            .find_map(|candidate| planned.get(candidate))?;
         let at_source = TableSchema {
             name: part.name.clone(),
-            schema: whole.source.schema.clone(),
+            schema: parent.source.schema.clone(),
             ..TableSchema::default()
         };
         // A table's pattern selects its table partitions, but not its inheritance children.
         let (kind, found) = match part.member {
-            Some(_) if whole.target.member.is_some() => ("partition", "a partition"),
+            Some(_) if parent.target.member.is_some() => ("partition", "a partition"),
             None if plan.source.engine == engine && spec.chooses(&at_source.full_name()) => {
                 ("inheritance", "a child table")
             }
@@ -126,14 +138,14 @@ fn extra_child_tables(
         };
         let is_left_out = spec.excludes(&name) || spec.excludes(&at_source.full_name());
         (!planned.contains_key(&name) && !is_left_out).then(|| SchemaDifference {
-            object: whole.source.full_name(),
+            object: parent.source.full_name(),
             kind: kind.to_owned(),
             name,
             expected: None,
             found: Some(found.to_owned()),
         })
     };
-    there.tables.iter().filter_map(surplus).collect()
+    existing.tables.iter().filter_map(surplus).collect()
 }
 
 /// Returns the migration job whose result is being verified. It accepts every loss, because the row
@@ -181,8 +193,8 @@ impl ComparedEndpoints {
 
 /// Returns whether a table's partitions are also valid key ranges on the target.
 pub(crate) fn ranges_apply_to_target(plan: &Plan, table: &TablePlan) -> bool {
-    let there: Vec<Column> = table.target.copied_columns().cloned().collect();
-    is_aligned(table, &there, ComparedEndpoints::from_plan(plan))
+    let columns: Vec<Column> = table.target.copied_columns().cloned().collect();
+    is_aligned(table, &columns, ComparedEndpoints::from_plan(plan))
 }
 
 /// The patterns that select the columns to compare.
@@ -228,11 +240,11 @@ impl ColumnFilter<'_> {
 }
 
 fn find_target_table<'a>(
-    there: &'a ExistingObjects,
+    existing: &'a ExistingObjects,
     table: &TableSchema,
     engine: Engine,
 ) -> Option<&'a TableSchema> {
-    let tables = || there.tables.iter().filter(|t| t.schema == table.schema);
+    let tables = || existing.tables.iter().filter(|t| t.schema == table.schema);
     let exact = tables().find(|found| found.name == table.name);
     let names = &engine.facts().names;
     let folded = |found: &&TableSchema| names.alike(&found.name, &table.name);
@@ -252,36 +264,36 @@ fn find_column<'a>(table: &'a TableSchema, name: &str, engine: Engine) -> Option
 fn adapt_to_target_table(
     mut table: TablePlan,
     found: &TableSchema,
-    wanted: &ColumnFilter,
-    ends: ComparedEndpoints,
+    filter: &ColumnFilter,
+    sides: ComparedEndpoints,
 ) -> Result<TablePlan, String> {
     let expected: Vec<Column> = table.target.copied_columns().cloned().collect();
-    let pairs = paired_columns(&table, &expected, found, wanted, ends)?;
+    let pairs = paired_columns(&table, &expected, found, filter, sides)?;
     if pairs.iter().any(Option::is_none) {
         without_unpaired(&mut table, &pairs)?;
     }
     let had_columns = !pairs.is_empty();
-    let there: Vec<Column> = pairs.into_iter().flatten().collect();
-    if there.is_empty() && had_columns {
+    let columns: Vec<Column> = pairs.into_iter().flatten().collect();
+    if columns.is_empty() && had_columns {
         return Err("none of its columns exists on the target".to_owned());
     }
     let planned = |column: &Column| {
-        let of = expected
+        let matching = expected
             .iter()
             .find(|planned| planned.name.eq_ignore_ascii_case(&column.name));
-        of.is_some_and(|planned| {
+        matching.is_some_and(|planned| {
             planned.native_type == column.native_type && planned.charset == column.charset
         })
     };
-    if !there.iter().all(planned) {
+    if !columns.iter().all(planned) {
         table.form = CellForm::Canonical;
     }
-    use_rowid_alias(&mut table, ends.source_engine);
-    if !is_aligned(&table, &there, ends) {
+    use_rowid_alias(&mut table, sides.source_engine);
+    if !is_aligned(&table, &columns, sides) {
         table.split = TableSplit::Whole;
     }
     table.target = TableSchema {
-        columns: there,
+        columns,
         ..found.clone()
     };
     Ok(table)
@@ -293,18 +305,18 @@ fn paired_columns(
     table: &TablePlan,
     expected: &[Column],
     found: &TableSchema,
-    wanted: &ColumnFilter,
-    ends: ComparedEndpoints,
+    filter: &ColumnFilter,
+    sides: ComparedEndpoints,
 ) -> Result<Vec<Option<Column>>, String> {
     let key = table.change_key();
-    let dialect = ends.target_engine.dialect();
+    let dialect = sides.target_engine.dialect();
     let mut pairs = Vec::new();
     for (column_of_rows, planned) in table.rows().copied_columns().zip(expected) {
         let name = &column_of_rows.name;
         let is_key = key.contains(name);
-        let at_target = find_column(found, &planned.name, ends.target_engine);
-        let there = at_target.filter(|c| c.generated.is_none());
-        if is_key && there.is_none() {
+        let at_target = find_column(found, &planned.name, sides.target_engine);
+        let existing = at_target.filter(|c| c.generated.is_none());
+        if is_key && existing.is_none() {
             return Err(format!(
                 "its key column {} is missing on the target",
                 planned.name
@@ -312,14 +324,14 @@ fn paired_columns(
         }
         // Hidden rowids are ignored, because rows without a key are compared as a multiset.
         let compared =
-            is_key || (wanted.selects(&table.source, name) && !dialect.is_hidden(planned));
-        if compared && at_target.is_some() && there.is_none() {
+            is_key || (filter.selects(&table.source, name) && !dialect.is_hidden(planned));
+        if compared && at_target.is_some() && existing.is_none() {
             return Err(format!(
                 "its column {} is generated on the target",
                 planned.name
             ));
         }
-        pairs.push(there.filter(|_| compared).cloned());
+        pairs.push(existing.filter(|_| compared).cloned());
     }
     Ok(pairs)
 }
@@ -328,7 +340,7 @@ fn paired_columns(
 /// columns.
 fn without_unpaired(table: &mut TablePlan, pairs: &[Option<Column>]) -> Result<(), String> {
     let columns = table.rows().copied_columns().zip(pairs);
-    let gone: Vec<String> = columns
+    let unpaired: Vec<String> = columns
         .filter(|(_, pair)| pair.is_none())
         .map(|(column, _)| column.name.clone())
         .collect();
@@ -336,15 +348,15 @@ fn without_unpaired(table: &mut TablePlan, pairs: &[Option<Column>]) -> Result<(
         return Err(format!(
             "a table with a rule needs all its columns, but these are missing or not \
              selected: {}",
-            gone.join(", ")
+            unpaired.join(", ")
         ));
     }
     table
         .source
         .columns
-        .retain(|column| !gone.contains(&column.name));
-    let mut kept = pairs.iter().map(Option::is_some);
-    table.columns.retain(|_| kept.next().unwrap_or(true));
+        .retain(|column| !unpaired.contains(&column.name));
+    let mut paired = pairs.iter().map(Option::is_some);
+    table.columns.retain(|_| paired.next().unwrap_or(true));
     Ok(())
 }
 
@@ -365,14 +377,14 @@ pub(crate) fn use_rowid_alias(table: &mut TablePlan, engine: Engine) {
 
 /// Returns whether a key range selects the same rows on both sides, which is required to compare a
 /// table in parts.
-fn is_aligned(table: &TablePlan, there: &[Column], ends: ComparedEndpoints) -> bool {
+fn is_aligned(table: &TablePlan, existing: &[Column], sides: ComparedEndpoints) -> bool {
     let TableSplit::Bucketed { columns, .. } = &table.split else {
         return false;
     };
-    if ends.archived {
+    if sides.archived {
         return false;
     }
-    let place = |name: &String| {
+    let index = |name: &String| {
         let renamed = table.rule.as_ref().and_then(|rule| rule.of(name));
         let name = match renamed {
             Some(change) if change.drop || changes_values(change) => return None,
@@ -386,9 +398,9 @@ fn is_aligned(table: &TablePlan, there: &[Column], ends: ComparedEndpoints) -> b
     };
     columns.iter().all(|name| {
         let source = table.source.column(name);
-        let target = place(name).and_then(|place| there.get(place));
+        let target = index(name).and_then(|index| existing.get(index));
         match (source, target) {
-            (Some(source), Some(target)) => have_same_order(source, target, ends),
+            (Some(source), Some(target)) => have_same_order(source, target, sides),
             _ => false,
         }
     })
@@ -398,14 +410,14 @@ fn changes_values(change: &ColumnRule) -> bool {
     change.mask.is_some() || change.trim.is_some() || !change.null_if.is_empty()
 }
 
-fn have_same_order(source: &Column, target: &Column, ends: ComparedEndpoints) -> bool {
+fn have_same_order(source: &Column, target: &Column, sides: ComparedEndpoints) -> bool {
     let int = |column: &Column| matches!(column.canonical, CanonicalType::Int { .. });
     if int(source) && int(target) {
         return true;
     }
-    let same = ends.same_flavor
+    let same = sides.same_flavor
         && source.native_type == target.native_type
         && source.charset == target.charset
         && source.collation == target.collation;
-    same && ends.target_engine.dialect().orders_alike(source)
+    same && sides.target_engine.dialect().orders_alike(source)
 }

@@ -101,25 +101,25 @@ fn compare_key(
     if source == target {
         return;
     }
-    let rows = |hashes: &[RowHashes], of: fn(&RowHashes) -> u128| {
+    let rows = |hashes: &[RowHashes], hash_of: fn(&RowHashes) -> u128| {
         let mut rows = RowMultiset::new();
         for row in hashes {
-            *rows.entry(of(row)).or_default() += 1;
+            *rows.entry(hash_of(row)).or_default() += 1;
         }
         rows
     };
     let (left, right) = (rows(source, |row| row.row), rows(target, |row| row.row));
     let differ = classify_key(key, &left, &right);
     if differ.is_empty() {
-        let (one, two) = (rows(source, |row| row.raw), rows(target, |row| row.raw));
-        let worded = one
+        let (left_raw, right_raw) = (rows(source, |row| row.raw), rows(target, |row| row.raw));
+        let differing = left_raw
             .iter()
-            .filter(|(row, n)| two.get(row) != Some(n))
+            .filter(|(row, n)| right_raw.get(row) != Some(n))
             .count();
         found.push(RowMismatch {
             class: DifferenceKind::Representation,
             key,
-            copies: worded as u64,
+            copies: differing as u64,
             state: 0,
         });
     }
@@ -234,8 +234,8 @@ fn format_dynamic_cell(cell: &[u8]) -> String {
 
 /// Builds the report entry for a mismatch from the row on each side that has it.
 pub fn describe_mismatch(
-    suspect: RowMismatch,
-    folder: &RowChecksummer,
+    mismatch: RowMismatch,
+    checksummer: &RowChecksummer,
     rows: &TableSchema,
     source: Option<&RowPreview>,
     target: Option<&RowPreview>,
@@ -246,22 +246,22 @@ pub fn describe_mismatch(
     };
     let text = |cell: Option<CellPreview>| cell.map(|cell| cell.text);
     let either = source.or(target);
-    let places: Vec<usize> = match folder.key_places() {
+    let indexes: Vec<usize> = match checksummer.key_places() {
         [] => (0..names.len()).collect(),
-        places => places.to_vec(),
+        indexes => indexes.to_vec(),
     };
-    let key = places
+    let key = indexes
         .iter()
         .map(|at| (names[*at].to_owned(), text(cell(either, *at))));
     let differ = |at: &usize| {
-        let (one, two) = (cell(source, *at), cell(target, *at));
+        let (left, right) = (cell(source, *at), cell(target, *at));
         let identity = |cell: &Option<CellPreview>| {
-            cell.as_ref().map(|cell| match suspect.class {
+            cell.as_ref().map(|cell| match mismatch.class {
                 DifferenceKind::Representation => cell.raw,
                 _ => cell.canonical,
             })
         };
-        identity(&one) != identity(&two)
+        identity(&left) != identity(&right)
     };
     let both = source.is_some() && target.is_some();
     let columns = (0..names.len()).filter(|at| both && differ(at));
@@ -271,11 +271,11 @@ pub fn describe_mismatch(
         target: text(cell(target, at)),
     });
     RowDifference {
-        class: suspect.class,
-        key_hash: format!("{:032x}", suspect.key),
+        class: mismatch.class,
+        key_hash: format!("{:032x}", mismatch.key),
         key: key.collect(),
         columns: columns.collect(),
-        copies: suspect.copies,
+        copies: mismatch.copies,
     }
 }
 
@@ -320,15 +320,19 @@ pub mod tests {
         found
     }
 
-    fn classes(keyed: bool, one: &[[&str; 2]], two: &[[&str; 2]]) -> Vec<(DifferenceKind, u64)> {
+    fn classes(
+        keyed: bool,
+        source: &[[&str; 2]],
+        target: &[[&str; 2]],
+    ) -> Vec<(DifferenceKind, u64)> {
         let some = |rows: &[[&str; 2]]| -> Vec<[Option<&'static str>; 2]> {
             let own = |text: &str| Some(&*text.to_owned().leak());
             rows.iter().map(|row| [own(row[0]), own(row[1])]).collect()
         };
-        let (mut one, mut two) = (hashes(keyed, &some(one)), hashes(keyed, &some(two)));
-        let suspects = pair_rows(&mut one, &mut two);
-        let mut found: Vec<_> = { suspects.iter() }
-            .map(|suspect| (suspect.class, suspect.copies))
+        let (mut source, mut target) = (hashes(keyed, &some(source)), hashes(keyed, &some(target)));
+        let mismatches = pair_rows(&mut source, &mut target);
+        let mut found: Vec<_> = { mismatches.iter() }
+            .map(|mismatch| (mismatch.class, mismatch.copies))
             .collect();
         found.sort();
         found
@@ -336,15 +340,15 @@ pub mod tests {
 
     #[test]
     fn every_class_is_found() {
-        let one = [["1", "a"], ["2", "b"], ["3", "c"]];
-        let two = [["1", "a"], ["2", "x"], ["4", "d"]];
+        let source = [["1", "a"], ["2", "b"], ["3", "c"]];
+        let target = [["1", "a"], ["2", "x"], ["4", "d"]];
         let all = [
             (DifferenceKind::Missing, 1),
             (DifferenceKind::Extra, 1),
             (DifferenceKind::Different, 1),
         ];
-        assert_eq!(classes(true, &one, &two), all);
-        assert_eq!(classes(true, &one, &one), []);
+        assert_eq!(classes(true, &source, &target), all);
+        assert_eq!(classes(true, &source, &source), []);
         let copies = [["1", "a"], ["1", "a"], ["1", "a"], ["2", "b"]];
         let fewer = [["1", "a"], ["2", "b"], ["2", "b"]];
         assert_eq!(
@@ -355,23 +359,23 @@ pub mod tests {
 
     #[test]
     fn a_difference_names_the_column_and_both_values() {
-        let (rows, folder) = (table(), checksummer(true));
-        let shown = |cells: [Option<&[u8]>; 2]| RowPreview::of(&folder, &rows, &cells);
-        let (one, two) = (
+        let (rows, hasher) = (table(), checksummer(true));
+        let shown = |cells: [Option<&[u8]>; 2]| RowPreview::of(&hasher, &rows, &cells);
+        let (source, target) = (
             shown([Some(b"7"), Some(b"old")]),
             shown([Some(b"7"), Some(b"\x00\x01")]),
         );
-        let suspect = RowMismatch {
+        let mismatch = RowMismatch {
             class: DifferenceKind::Different,
             key: 7,
             copies: 1,
             state: 0,
         };
-        let told = describe_mismatch(suspect, &folder, &rows, Some(&one), Some(&two));
-        assert_eq!(told.key, [("k".to_owned(), Some("7".to_owned()))]);
-        assert_eq!(told.columns.len(), 1);
-        assert_eq!(told.columns[0].source.as_deref(), Some("old"));
-        assert_eq!(told.columns[0].target.as_deref(), Some("0x0001"));
+        let difference = describe_mismatch(mismatch, &hasher, &rows, Some(&source), Some(&target));
+        assert_eq!(difference.key, [("k".to_owned(), Some("7".to_owned()))]);
+        assert_eq!(difference.columns.len(), 1);
+        assert_eq!(difference.columns[0].source.as_deref(), Some("old"));
+        assert_eq!(difference.columns[0].target.as_deref(), Some("0x0001"));
     }
 
     proptest! {

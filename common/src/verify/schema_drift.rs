@@ -34,11 +34,12 @@ pub fn source_schema_changes(
     let tables: Vec<&TablePlan> = tables
         .map(|(no, table)| altered.get(&no).unwrap_or(table))
         .collect();
-    let there = ExistingObjects {
+    let existing = ExistingObjects {
         tables: tables.iter().map(|table| table.target.clone()).collect(),
         objects: plan_revision::former_objects(before).to_vec(),
     };
-    let mut found = schema_diff::diff_schemas(&now.target, true, &now.tables, &now.objects, &there);
+    let mut found =
+        schema_diff::diff_schemas(&now.target, true, &now.tables, &now.objects, &existing);
     let present: BTreeSet<String> = { now.tables.iter() }
         .map(|table| table.source.full_name())
         .collect();
@@ -48,7 +49,7 @@ pub fn source_schema_changes(
             found.push(dropped_on_source("table", &name, &table.target.name));
         }
     }
-    for object in there.objects.iter().filter(|one| !one.is_value()) {
+    for object in existing.objects.iter().filter(|item| !item.is_value()) {
         let same = |other: &crate::schema::SchemaObject| {
             other.kind == object.kind && other.name == object.name
         };
@@ -76,25 +77,30 @@ pub fn replan(catalog: Catalog, spec: &JobSpec) -> Result<Plan, Failure> {
     plan::build_plan(catalog, &equivalent_migration(spec), 0, 1)
 }
 
-/// Returns the source changes in `changed` that the target, whose objects are `there`, does not
+/// Returns the source changes in `changed` that the target, whose objects are `existing`, does not
 /// reflect.
 pub fn unapplied_changes(
     changed: Vec<SchemaDifference>,
     now: &Plan,
-    alike: bool,
-    there: &ExistingObjects,
+    same_flavor: bool,
+    existing: &ExistingObjects,
 ) -> Vec<SchemaDifference> {
-    let lacks = schema_diff::diff_schemas(&now.target, alike, &now.tables, &now.objects, there);
-    let is_there = |one: &SchemaDifference| match one.kind.as_str() {
-        "table" => there.tables.iter().any(|table| table.name == one.name),
-        kind => {
-            { there.objects.iter() }.any(|object| object.kind == kind && object.name == one.name)
-        }
+    let lacks = schema_diff::diff_schemas(
+        &now.target,
+        same_flavor,
+        &now.tables,
+        &now.objects,
+        existing,
+    );
+    let exists = |diff: &SchemaDifference| match diff.kind.as_str() {
+        "table" => existing.tables.iter().any(|table| table.name == diff.name),
+        kind => { existing.objects.iter() }
+            .any(|object| object.kind == kind && object.name == diff.name),
     };
-    let is_one = |one: &SchemaDifference| {
-        lacks.iter().any(|other| other.is_about(one)) || (one.expected.is_none() && is_there(one))
+    let is_unapplied = |diff: &SchemaDifference| {
+        lacks.iter().any(|other| other.is_about(diff)) || (diff.expected.is_none() && exists(diff))
     };
-    changed.into_iter().filter(is_one).collect()
+    changed.into_iter().filter(is_unapplied).collect()
 }
 
 /// Compares the indexes, defaults, keys, checks, comments and options of `altered` tables with the
@@ -103,8 +109,8 @@ pub fn unapplied_changes(
 pub fn altered_table_differences(
     altered: &BTreeMap<TableNo, TablePlan>,
     now: &Plan,
-    alike: bool,
-    there: &ExistingObjects,
+    same_flavor: bool,
+    existing: &ExistingObjects,
 ) -> Vec<SchemaDifference> {
     if altered.is_empty() {
         return Vec::new();
@@ -113,7 +119,7 @@ pub fn altered_table_differences(
         .map(|table| table.source.full_name())
         .collect();
     // Compare all tables, because a leftover foreign key may reference an unaltered one.
-    let mut found = schema_diff::diff_schemas(&now.target, alike, &now.tables, &[], there);
+    let mut found = schema_diff::diff_schemas(&now.target, same_flavor, &now.tables, &[], existing);
     let kinds = [
         "foreign_key",
         "index",
@@ -124,41 +130,41 @@ pub fn altered_table_differences(
         "partition",
         "inheritance",
     ];
-    let kinds = if alike { &kinds[..] } else { &kinds[..1] };
-    found.retain(|one| kinds.contains(&one.kind.as_str()) && names.contains(&one.object));
+    let kinds = if same_flavor { &kinds[..] } else { &kinds[..1] };
+    found.retain(|diff| kinds.contains(&diff.kind.as_str()) && names.contains(&diff.object));
     found
 }
 
 /// Describes a schema difference in one line.
-fn describe_difference(one: &SchemaDifference) -> String {
+fn describe_difference(diff: &SchemaDifference) -> String {
     let SchemaDifference {
         object, kind, name, ..
-    } = one;
+    } = diff;
     let what = if object == name || name.is_empty() || kind == "table" {
         format!("{kind} {object}")
     } else {
         format!("{kind} {name} of {object}")
     };
-    match (&one.expected, &one.found) {
+    match (&diff.expected, &diff.found) {
         (Some(_), None) => format!("{what} now exists on the source but is missing on the target"),
         (None, _) => format!("{what} was dropped on the source but still exists on the target"),
-        (Some(now), Some(there)) => {
-            let [now, there] = [now, there].map(|lines| lines.replace('\n', "; "));
-            format!("{what} is now \"{now}\" on the source but \"{there}\" on the target")
+        (Some(source), Some(target)) => {
+            let [source, target] = [source, target].map(|lines| lines.replace('\n', "; "));
+            format!("{what} is now \"{source}\" on the source but \"{target}\" on the target")
         }
     }
 }
 
 /// Builds the report note for a schema change that was not migrated.
-pub fn drift_note(one: &SchemaDifference) -> String {
-    let wanted = match &one.expected {
-        Some(definition) if one.found.is_none() => format!(" ({})", definition.replace('\n', " ")),
+pub fn drift_note(diff: &SchemaDifference) -> String {
+    let detail = match &diff.expected {
+        Some(definition) if diff.found.is_none() => format!(" ({})", definition.replace('\n', " ")),
         _ => String::new(),
     };
     format!(
-        "{}{wanted}: not migrated, because it changed after the job was planned; apply the \
+        "{}{detail}: not migrated, because it changed after the job was planned; apply the \
          change to the target manually, then check with `sterna verify`",
-        describe_difference(one)
+        describe_difference(diff)
     )
 }
 
@@ -182,18 +188,22 @@ pub fn changes_affecting_data(
     plan: &Plan,
     spec: &JobSpec,
 ) -> Vec<SchemaDifference> {
-    let is_planned = |name: &str| plan.tables.iter().any(|one| one.source.full_name() == name);
-    let is_lost = |one: &&SchemaDifference| {
+    let is_planned = |name: &str| {
+        plan.tables
+            .iter()
+            .any(|item| item.source.full_name() == name)
+    };
+    let is_lost = |item: &&SchemaDifference| {
         let of_rows = matches!(
-            one.kind.as_str(),
+            item.kind.as_str(),
             "table" | "partition" | "inheritance" | "column" | "generated"
         );
         // A shadow table left by an online schema change tool is only reported.
-        let is_new = one.kind == "table" && one.found.is_none();
-        let is_left = is_new && is_shadow_table(&one.object, is_planned);
+        let is_new = item.kind == "table" && item.found.is_none();
+        let is_left = is_new && is_shadow_table(&item.object, is_planned);
         // With `--allow-changing-source`, altered and dropped objects are tolerated, but objects
         // that the target lacks are not.
-        let is_missing = one.expected.is_some() && one.found.is_none();
+        let is_missing = item.expected.is_some() && item.found.is_none();
         of_rows && !is_left && (!spec.allow_changing_source || is_missing)
     };
     changed.iter().filter(is_lost).cloned().collect()
@@ -213,15 +223,15 @@ pub fn drift_failure(
         Code::SourceChanged
     };
     let failure = Failure::new(code, summarize_differences(lost));
-    let is_gone = |one: &&SchemaDifference| one.kind == "table" && one.expected.is_none();
+    let is_dropped = |diff: &&SchemaDifference| diff.kind == "table" && diff.expected.is_none();
     let names_of = |lost: Vec<&SchemaDifference>| {
-        let names: BTreeSet<&str> = lost.iter().map(|one| one.object.as_str()).collect();
+        let names: BTreeSet<&str> = lost.iter().map(|diff| diff.object.as_str()).collect();
         Vec::from_iter(names).join(",")
     };
-    let (gone, copied): (Vec<_>, Vec<_>) = lost.iter().partition(is_gone);
+    let (dropped, copied): (Vec<_>, Vec<_>) = lost.iter().partition(is_dropped);
     // Dropping the table on the target would not help, because CDC would then stop at the DROP in
     // the log.
-    if followed && !spec.shares_tables() && !gone.is_empty() {
+    if followed && !spec.shares_tables() && !dropped.is_empty() {
         let reload = spec.reload_remedy(&names_of(lost.iter().collect()));
         return failure.remedy(reload.effect(RELOAD_DROPPED_HINT));
     }
@@ -229,7 +239,7 @@ pub fn drift_failure(
     if !copied.is_empty() {
         fixes.push(recopy_and_verify_remedy(&names_of(copied), spec, followed));
     }
-    if let Some(table) = gone.first() {
+    if let Some(table) = dropped.first() {
         let name = quoted_target_name(table, tables, spec);
         // Without CDC, a job cannot resume after its source has changed.
         let drop = format!("DROP TABLE {name} on the target");
@@ -269,9 +279,9 @@ pub fn recopy_remedy(tables: &str, spec: &JobSpec, followed: bool) -> String {
         tables = format!("{{{tables}}}");
     }
     let tables = shell_quoted(&tables);
-    let ends = url_arguments(spec);
+    let urls = url_arguments(spec);
     format!(
-        "sterna clone {ends} -t {tables} --target-mode recreate: copies only these tables again"
+        "sterna clone {urls} -t {tables} --target-mode recreate: copies only these tables again"
     )
 }
 
@@ -282,8 +292,8 @@ fn recopy_and_verify_remedy(tables: &str, spec: &JobSpec, followed: bool) -> Rem
         return spec.reload_remedy(tables);
     }
     let again = recopy_remedy(tables, spec, followed);
-    let ends = url_arguments(spec);
-    let step = format!("{again}; then verify all tables with sterna verify {ends}");
+    let urls = url_arguments(spec);
+    let step = format!("{again}; then verify all tables with sterna verify {urls}");
     Remedy::new(StepKind::RecreateTables, step)
 }
 
@@ -321,10 +331,10 @@ pub fn row_differences_failure(table: &str, compared: &CompareResult, spec: &Job
     if !keys.is_empty() {
         what.push_str(&format!("; for example: {}", keys.join("; ")));
     }
-    let ends = url_arguments(spec);
+    let urls = url_arguments(spec);
     let selection = shell_quoted(&glob_pattern::escape(table));
     let repair = format!(
-        "or run sterna verify {ends} -t {selection} --plan repair.json, apply that plan with `sterna repair`"
+        "or run sterna verify {urls} -t {selection} --plan repair.json, apply that plan with `sterna repair`"
     );
     Failure::new(Code::Differences, what)
         .remedy(spec.reload_remedy(table))
@@ -356,10 +366,10 @@ mod tests {
             found: None,
         });
         let failure = drift_failure(&lost, &[], &spec, false);
-        let ends = "'postgres://u@h/d?schema=s&sslmode=require' sqlite:/x.db";
+        let urls = "'postgres://u@h/d?schema=s&sslmode=require' sqlite:/x.db";
         let command = format!(
-            "sterna clone {ends} -t '{{a,b}}' --target-mode recreate: copies only these \
-             tables again; then verify all tables with sterna verify {ends}"
+            "sterna clone {urls} -t '{{a,b}}' --target-mode recreate: copies only these \
+             tables again; then verify all tables with sterna verify {urls}"
         );
         assert_eq!(failure.fixes, [command]);
     }

@@ -34,7 +34,7 @@ pub struct ModelDatabase {
 
 impl ModelDatabase {
     pub fn accepts_writes(&self) -> bool {
-        !self.unreachable && !self.write_block.is_some_and(|gate| gate.closed)
+        !self.unreachable && !self.write_block.is_some_and(|block| block.closed)
     }
 }
 
@@ -43,30 +43,34 @@ impl CutoverWorld {
         &mut self,
         uid: &JobUid,
         (from, to): (Side, Side),
-        turn: u64,
-        p0: &StartPosition,
+        token: u64,
+        start: &StartPosition,
     ) -> Result<Checkpoint, (ErrorClass, Failure)> {
         let bug = self.bug;
         let source = self.database(from).log.clone();
         let target = self.database(to);
         let fence = target.fences.entry(uid.clone()).or_default();
-        if *fence > turn && bug != InjectedBug::NoSeal {
+        if *fence > token && bug != InjectedBug::NoSeal {
             let failure = Failure::new(Code::Internal, "fenced");
             return Err((ErrorClass::Fenced, failure));
         }
-        *fence = turn.max(*fence);
-        let mark = target
+        *fence = token.max(*fence);
+        let checkpoint = target
             .checkpoints
             .entry(uid.clone())
-            .or_insert(p0.position.order.1);
+            .or_insert(start.position.order.1);
         let mut twice = None;
-        for row in source.iter().skip(*mark as usize).filter(|row| **row > 0) {
+        for row in source
+            .iter()
+            .skip(*checkpoint as usize)
+            .filter(|row| **row > 0)
+        {
             twice = twice.or((!target.rows.insert(*row)).then_some(*row));
             target.log.push(*row);
         }
-        *mark = source.len() as u64;
-        let mark = Checkpoint {
-            position: position(*mark),
+        *checkpoint = source.len() as u64;
+        let checkpoint = Checkpoint {
+            position: position(*checkpoint),
             ..Checkpoint::default()
         };
         if let Some(row) = twice {
@@ -74,34 +78,34 @@ impl CutoverWorld {
                 "exactly_once: row {row} was applied to the {to} twice"
             ));
         }
-        Ok(mark)
+        Ok(checkpoint)
     }
 
     pub fn drain(
         &mut self,
         uid: &JobUid,
         (from, to): (Side, Side),
-        turn: u64,
+        token: u64,
         drain: &DrainTask,
     ) -> Option<TaskOutcome> {
         let end = self.database(from).log.len() as u64;
         let target = self.database(to);
-        let mark = *target
+        let checkpoint = *target
             .checkpoints
             .get(uid)
             .unwrap_or(&drain.from.position.order.1);
         if drain.look {
-            return Some(self.check_late_writes(from, mark));
+            return Some(self.check_late_writes(from, checkpoint));
         }
-        if mark < end {
+        if checkpoint < end {
             return None;
         }
         if drain.seal {
             let fence = target.fences.entry(uid.clone()).or_default();
-            *fence = turn.max(*fence);
+            *fence = token.max(*fence);
         }
         Some(Ok(TaskResult::Followed(Box::new(Checkpoint {
-            position: position(mark),
+            position: position(checkpoint),
             ..Checkpoint::default()
         }))))
     }
@@ -110,48 +114,48 @@ impl CutoverWorld {
         &mut self,
         new: Side,
         act: &CutoverOperation,
-        turn: u64,
-        asleep: bool,
+        token: u64,
+        stale: bool,
     ) -> TaskOutcome {
         match act {
             CutoverOperation::Look => return Ok(TaskResult::Checked(Vec::new())),
             CutoverOperation::Hook { .. } | CutoverOperation::TakeBack => {}
             CutoverOperation::Arm => {
-                self.install_write_block(new, turn, true, asleep)?;
-                self.install_write_block(new.other(), turn, false, asleep)?;
+                self.install_write_block(new, token, true, stale)?;
+                self.install_write_block(new.other(), token, false, stale)?;
             }
-            CutoverOperation::Close => self.block_writes(new.other(), turn, asleep)?,
+            CutoverOperation::Close => self.block_writes(new.other(), token, stale)?,
             CutoverOperation::Open { side } => {
-                self.set_write_block(*side, turn, Some(false), true)?;
-                self.unblock_by_hook(*side, asleep)?;
+                self.set_write_block(*side, token, Some(false), true)?;
+                self.unblock_by_hook(*side, stale)?;
             }
-            CutoverOperation::Disarm { side } => self.set_write_block(*side, turn, None, true)?,
+            CutoverOperation::Disarm { side } => self.set_write_block(*side, token, None, true)?,
             CutoverOperation::Lift { side } => {
-                self.set_write_block(*side, turn, None, true)?;
-                self.unblock_by_hook(*side, asleep)?;
+                self.set_write_block(*side, token, None, true)?;
+                self.unblock_by_hook(*side, stale)?;
             }
             CutoverOperation::Settle => {
                 let log = self.database(new).log.len() as u64;
-                let place = match self.bug {
+                let offset = match self.bug {
                     InjectedBug::OldPlace => log / 2,
                     _ => log,
                 };
-                return Ok(TaskResult::Placed(position(place)));
+                return Ok(TaskResult::Placed(position(offset)));
             }
         }
         Ok(TaskResult::Done)
     }
 
     /// Fails if rows were written to a write-blocked side after its change log was drained.
-    fn check_late_writes(&mut self, from: Side, mark: u64) -> TaskOutcome {
+    fn check_late_writes(&mut self, from: Side, checkpoint: u64) -> TaskOutcome {
         let bug = self.bug;
-        let mut late = self.database(from).log.iter().skip(mark as usize);
+        let mut late = self.database(from).log.iter().skip(checkpoint as usize);
         if bug != InjectedBug::NoLook && late.any(|row| *row > 0) {
             let failure = Failure::new(Code::CutoverAborted, "a write bypassed the write block");
             return Err((ErrorClass::Permanent, failure));
         }
         Ok(TaskResult::Followed(Box::new(Checkpoint {
-            position: position(mark),
+            position: position(checkpoint),
             ..Checkpoint::default()
         })))
     }
@@ -167,15 +171,15 @@ impl CutoverWorld {
     fn install_write_block(
         &mut self,
         side: Side,
-        turn: u64,
+        token: u64,
         closed: bool,
-        asleep: bool,
+        stale: bool,
     ) -> Result<(), (ErrorClass, Failure)> {
         match (self.write_block_method(side), closed) {
             (WriteBlockMethod::Triggers, _) => {
-                self.set_write_block(side, turn, Some(closed), asleep)
+                self.set_write_block(side, token, Some(closed), stale)
             }
-            (_, true) => self.block_writes(side, turn, asleep),
+            (_, true) => self.block_writes(side, token, stale),
             (_, false) => Ok(()),
         }
     }
@@ -183,14 +187,14 @@ impl CutoverWorld {
     fn block_writes(
         &mut self,
         side: Side,
-        turn: u64,
-        asleep: bool,
+        token: u64,
+        stale: bool,
     ) -> Result<(), (ErrorClass, Failure)> {
         match self.write_block_method(side) {
-            WriteBlockMethod::Triggers => self.set_write_block(side, turn, Some(true), true),
-            WriteBlockMethod::ReadOnly => self.set_write_block(side, turn, Some(true), asleep),
+            WriteBlockMethod::Triggers => self.set_write_block(side, token, Some(true), true),
+            WriteBlockMethod::ReadOnly => self.set_write_block(side, token, Some(true), stale),
             WriteBlockMethod::ByHand => Ok(()),
-            WriteBlockMethod::Hook(_) => self.run_write_block_hook(side, true, asleep),
+            WriteBlockMethod::Hook(_) => self.run_write_block_hook(side, true, stale),
         }
     }
 
@@ -239,8 +243,8 @@ impl CutoverWorld {
                 closed: true,
                 fencing_token: 0,
             });
-            let said = self.model.apply(Command::StoppedByHand { job: JOB });
-            said.expect("the cutover is waiting for a manual write block");
+            let result = self.model.apply(Command::StoppedByHand { job: JOB });
+            result.expect("the cutover is waiting for a manual write block");
         } else if leads && !waits && !stopped {
             self.source.write_block = None;
         }
@@ -277,7 +281,7 @@ impl CutoverWorld {
     fn set_write_block(
         &mut self,
         side: Side,
-        turn: u64,
+        token: u64,
         closed: Option<bool>,
         moves: bool,
     ) -> Result<(), (ErrorClass, Failure)> {
@@ -288,19 +292,19 @@ impl CutoverWorld {
             return Ok(());
         }
         let bug = self.bug;
-        let gate = &mut self.database(side).write_block;
+        let block = &mut self.database(side).write_block;
         let failed = |class, what: &str| Err((class, Failure::new(Code::Internal, what)));
-        match (gate.as_ref(), closed) {
-            (Some(there), _) if there.fencing_token > turn && bug != InjectedBug::NoTurn => {
+        match (block.as_ref(), closed) {
+            (Some(existing), _) if existing.fencing_token > token && bug != InjectedBug::NoTurn => {
                 return failed(ErrorClass::Fenced, "the fencing token is stale");
             }
             (None, Some(true)) if moves => return failed(ErrorClass::Permanent, "no write block"),
             (None, _) if moves => return Ok(()),
             _ => {}
         }
-        *gate = closed.map(|closed| ModelWriteBlock {
+        *block = closed.map(|closed| ModelWriteBlock {
             closed,
-            fencing_token: turn,
+            fencing_token: token,
         });
         Ok(())
     }

@@ -160,9 +160,9 @@ fn cutover_is_refused_at_high_lag_and_waits_at_moderate_lag() {
 
 #[test]
 fn write_blocking_triggers_are_counted_before_clients_are_held() {
-    let told =
+    let held =
         |hold_first| CutoverWorld::new(1, InjectedBug::None).close_task_held_flag(hold_first);
-    assert_eq!((told(true), told(false)), (Some(true), Some(false)));
+    assert_eq!((held(true), held(false)), (Some(true), Some(false)));
 }
 
 #[test]

@@ -25,7 +25,7 @@ impl CutoverWorld {
     fn cut_over_and_back(&mut self) {
         for _ in 0..2 {
             let to = self.active_side().other();
-            let asked = Command::CutOver {
+            let command = Command::CutOver {
                 job: JOB,
                 to,
                 dry_run: false,
@@ -34,7 +34,7 @@ impl CutoverWorld {
                 job: JOB,
                 intent: common::state::Intent::Run,
             });
-            if let Err(refused) = self.model.apply(asked) {
+            if let Err(refused) = self.model.apply(command) {
                 self.violations.push(format!("liveness: {refused}"));
             }
             self.run_until("cutover", |world| !world.is_cutting_over());

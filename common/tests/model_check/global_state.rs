@@ -250,17 +250,17 @@ impl GlobalState {
             Action::Tick => next.tick_leader(control, &LeaderInput::Tick),
             Action::Hear(p) => {
                 let process = &self.processes[p as usize];
-                let words = self.received_acks(control, server, process);
-                next.tick_leader(control, &LeaderInput::Hear(process.id(), words));
+                let acks = self.received_acks(control, server, process);
+                next.tick_leader(control, &LeaderInput::Hear(process.id(), acks));
             }
             Action::HearOld => {
-                let (life, words) = next.delayed_report.take()?;
-                next.tick_leader(control, &LeaderInput::Hear(life, words));
+                let (worker, acks) = next.delayed_report.take()?;
+                next.tick_leader(control, &LeaderInput::Hear(worker, acks));
             }
             Action::Lose(p) | Action::LoseAlive(p) => {
-                let life = self.processes[p as usize].id();
-                control.worker_of(self.replicated, life)?;
-                next.tick_leader(control, &LeaderInput::Lose(life));
+                let worker = self.processes[p as usize].id();
+                control.worker_of(self.replicated, worker)?;
+                next.tick_leader(control, &LeaderInput::Lose(worker));
             }
             Action::Resume
                 if control.summary(self.replicated).phase == common::state::Phase::Failed =>
@@ -285,13 +285,13 @@ impl GlobalState {
             }
             Action::Step(p, u, delivery) => next.step(server, p, u, delivery),
             Action::FailToLoad(p, u, permanent) => {
-                let says = if permanent {
+                let outcome = if permanent {
                     UnitOutcome::Permanent
                 } else {
                     UnitOutcome::Transient
                 };
-                next.with_unit(server, p, u, Delivery::Fair, |unit, around| {
-                    Some(unit.fail_to_load(around, says))
+                next.with_unit(server, p, u, Delivery::Fair, |unit, context| {
+                    Some(unit.fail_to_load(context, outcome))
                 })?;
             }
             Action::GiveUp(p, u) => {
@@ -369,19 +369,22 @@ impl GlobalState {
         (term, state): (u8, u32),
     ) -> Option<()> {
         let process = &mut self.processes[p as usize];
-        let wanted = control.directives(state, process.id())?;
+        let directives = control.directives(state, process.id())?;
         if term < process.term {
             return None;
         }
         process.term = term;
-        process.apply_directives(&wanted, !scenario.server.has_bug(InjectedBug::LeaseTwice));
+        process.apply_directives(
+            &directives,
+            !scenario.server.has_bug(InjectedBug::LeaseTwice),
+        );
         Some(())
     }
 
     fn step(&mut self, server: ServerConfig, p: u8, u: u8, delivery: Delivery) {
         // A step without effect leaves the state unchanged.
-        self.with_unit(server, p, u, delivery, |unit, around| {
-            Some(unit.step(around))
+        self.with_unit(server, p, u, delivery, |unit, context| {
+            Some(unit.step(context))
         });
     }
 
@@ -395,13 +398,13 @@ impl GlobalState {
     ) -> Option<()> {
         let free = self.free_session();
         let process = &mut self.processes[p as usize];
-        let mut around = StepContext {
+        let mut context = StepContext {
             target: &mut self.target,
             server,
             delivery,
             free_session: free,
         };
-        let step = act(&mut process.units[u as usize], &mut around)?;
+        let step = act(&mut process.units[u as usize], &mut context)?;
         process.record_step(u as usize, step);
         Some(())
     }

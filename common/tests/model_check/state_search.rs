@@ -240,43 +240,43 @@ impl StateGraph<'_> {
             states,
             self.fair_edges.iter().map(|(from, to)| (*to, *from)),
         );
-        let mut there = vec![true; states];
+        let mut remaining = vec![true; states];
         for (out, into) in [(&forward, &backward), (&backward, &forward)] {
             let degree = |id: usize| {
                 let (from, until) = (into.0[id] as usize, into.0[id + 1] as usize);
                 { into.1[from..until].iter() }
-                    .filter(|other| there[**other as usize])
+                    .filter(|other| remaining[**other as usize])
                     .count()
             };
             let mut degrees: Vec<usize> = (0..states).map(degree).collect();
-            let bare = |id: &usize| there[*id] && degrees[*id] == 0;
+            let bare = |id: &usize| remaining[*id] && degrees[*id] == 0;
             let mut queue: Vec<usize> = (0..states).filter(bare).collect();
             while let Some(id) = queue.pop() {
-                there[id] = false;
+                remaining[id] = false;
                 for other in &out.1[out.0[id] as usize..out.0[id + 1] as usize] {
                     let other = *other as usize;
                     degrees[other] -= 1;
-                    if there[other] && degrees[other] == 0 {
+                    if remaining[other] && degrees[other] == 0 {
                         queue.push(other);
                     }
                 }
             }
         }
-        there.iter().filter(|there| **there).count()
+        remaining.iter().filter(|remaining| **remaining).count()
     }
 
     /// Replays a shortest path to a state and describes each step.
     fn trace(&mut self, id: u32) -> Vec<String> {
-        let mut way = Vec::new();
+        let mut path = Vec::new();
         let mut at = id;
         while at != 0 {
             let (parent, action) = self.parents[at as usize];
-            way.push(action);
+            path.push(action);
             at = parent;
         }
         let mut world = GlobalState::new(self.scenario);
         let mut lines = Vec::new();
-        for action in way.into_iter().rev() {
+        for action in path.into_iter().rev() {
             let after = world.successor(self.scenario, &mut self.control, action);
             let after = after.expect("the transition was taken during the search");
             lines.push(crate::trace_format::describe_action(
@@ -311,11 +311,11 @@ fn adjacency_lists(
         starts[at + 1] += starts[at];
     }
     let mut next = starts.clone();
-    let mut ends = vec![0; *starts.last().unwrap_or(&0) as usize];
+    let mut targets = vec![0; *starts.last().unwrap_or(&0) as usize];
     for (from, to) in edges {
         let at = &mut next[from as usize];
-        ends[*at as usize] = to;
+        targets[*at as usize] = to;
         *at += 1;
     }
-    (starts, ends)
+    (starts, targets)
 }

@@ -162,7 +162,7 @@ impl ModelTarget {
         }
         self.disconnected |= 1 << session;
         let holds = self.branches.iter().any(|b| b.session == session);
-        if !holds && !self.pending.iter().any(|(of, _)| *of == session) {
+        if !holds && !self.pending.iter().any(|(owner, _)| *owner == session) {
             self.end_session(session);
         }
     }
@@ -171,7 +171,7 @@ impl ModelTarget {
     pub fn end_session(&mut self, session: SessionId) {
         self.alive &= !(1 << session);
         self.disconnected &= !(1 << session);
-        self.pending.retain(|(of, _)| *of != session);
+        self.pending.retain(|(owner, _)| *owner != session);
         self.branches.retain(|b| b.prepared || b.session != session);
         for branch in &mut self.branches {
             if branch.session == session {
@@ -197,7 +197,7 @@ impl ModelTarget {
 
     /// Executes the pending statement of a disconnected client. Returns false if there is none.
     pub fn execute_pending(&mut self, server: ServerConfig, session: SessionId) -> bool {
-        let Some(at) = self.pending.iter().position(|(of, _)| *of == session) else {
+        let Some(at) = self.pending.iter().position(|(owner, _)| *owner == session) else {
             return false;
         };
         let (_, stmt) = self.pending.remove(at);
@@ -259,8 +259,8 @@ impl ModelTarget {
             Stmt::Start {
                 no,
                 epoch,
-                complete: whole,
-            } => self.start(session, no, epoch, whole),
+                complete,
+            } => self.start(session, no, epoch, complete),
             Stmt::Seal { no, epoch } => self.seal(server, session, no, epoch),
             Stmt::Prepare { no, epoch } => self.prepare(server, session, no, epoch),
             Stmt::Commit { no, epoch } => self.end_transaction(server, session, no, epoch, true),
@@ -295,7 +295,7 @@ impl ModelTarget {
         Ok(())
     }
 
-    fn start(&mut self, session: SessionId, no: u8, epoch: u8, whole: bool) -> TargetResult {
+    fn start(&mut self, session: SessionId, no: u8, epoch: u8, complete: bool) -> TargetResult {
         if self.has_branch(no, epoch) {
             return Err(TargetError::Statement);
         }
@@ -304,8 +304,8 @@ impl ModelTarget {
             epoch,
             prepared: false,
             session,
-            complete: whole,
-            failed: !whole,
+            complete,
+            failed: !complete,
             locks_fence: false,
             sealed: false,
         });
@@ -336,7 +336,7 @@ impl ModelTarget {
         let has_ledger = self.ledger[no as usize] != 0;
         let rival = { self.branches.iter() }.any(|b| b.no == no && b.epoch != epoch && b.sealed);
         let (locked, fence) = (self.is_fence_locked(no, epoch), self.fence[no as usize]);
-        let books = self.has_metadata;
+        let has_metadata = self.has_metadata;
         let branch = self.active_branch(session, no, epoch)?;
         if branch.failed && server.dialect == TargetDialect::Postgres {
             // PostgreSQL reports "current transaction is aborted", which a worker with `NoPoison`
@@ -347,7 +347,7 @@ impl ModelTarget {
                 Err(TargetError::Statement)
             };
         }
-        if !books {
+        if !has_metadata {
             return Err(TargetError::Fenced);
         }
         if !server.has_bug(InjectedBug::NoFence) {

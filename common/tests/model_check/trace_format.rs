@@ -15,30 +15,26 @@ pub fn describe_action(
         Action::Tick => describe_proposal("the leader", before, &LeaderInput::Tick, control),
         Action::Hear(p) => {
             let process = &before.processes[p as usize];
-            let words = process.acks();
-            let told = words
-                .iter()
-                .map(describe_ack)
-                .collect::<Vec<_>>()
-                .join(", ");
-            let who = format!("the leader receives a report from w{p} ({told}) and");
+            let acks = process.acks();
+            let summary = acks.iter().map(describe_ack).collect::<Vec<_>>().join(", ");
+            let actor = format!("the leader receives a report from w{p} ({summary}) and");
             describe_proposal(
-                &who,
+                &actor,
                 before,
-                &LeaderInput::Hear(process.id(), words),
+                &LeaderInput::Hear(process.id(), acks),
                 control,
             )
         }
         Action::HearOld => "the leader receives a delayed report".to_owned(),
         Action::Lose(p) | Action::LoseAlive(p) => {
-            let life = before.processes[p as usize].id();
+            let worker = before.processes[p as usize].id();
             let alive = if before.processes[p as usize].up {
                 "the live"
             } else {
                 "the dead"
             };
-            let who = format!("{alive} w{p} did not report for a lease period: the leader");
-            describe_proposal(&who, before, &LeaderInput::Lose(life), control)
+            let actor = format!("{alive} w{p} did not report for a lease period: the leader");
+            describe_proposal(&actor, before, &LeaderInput::Lose(worker), control)
         }
         Action::Take(p) => format!("w{p} receives its directives"),
         Action::TakeOld(p) => format!("w{p} receives delayed directives"),
@@ -57,14 +53,14 @@ pub fn describe_action(
 }
 
 fn describe_proposal(
-    who: &str,
+    actor: &str,
     before: &GlobalState,
     cause: &LeaderInput,
     control: &ControlPlane,
 ) -> String {
     let commands = control.commands(before.replicated, cause);
     let commands: Vec<String> = commands.iter().map(describe_command).collect();
-    format!("{who} logs {}", commands.join(", "))
+    format!("{actor} logs {}", commands.join(", "))
 }
 
 fn describe_command(command: &common::state::Command) -> String {

@@ -153,25 +153,25 @@ impl WorkUnit {
         no: u8,
         epoch: u8,
         resolve: [PartitionResolution; PARTITIONS],
-        drop_books: bool,
+        drop_metadata: bool,
     ) -> WorkUnit {
         let mut unit = WorkUnit::copying(no, epoch, 0);
         unit.is_task = true;
         unit.pc = ProgramCounter::Settle(0);
         unit.resolve = resolve;
-        unit.drop_metadata = drop_books;
+        unit.drop_metadata = drop_metadata;
         unit
     }
 
-    pub fn step(&mut self, around: &mut StepContext<'_>) -> StepResult {
-        let went = match self.pc {
-            ProgramCounter::Await => return self.await_decision(around),
-            ProgramCounter::Finish => return self.finish(around),
+    pub fn step(&mut self, context: &mut StepContext<'_>) -> StepResult {
+        let result = match self.pc {
+            ProgramCounter::Await => return self.await_decision(context),
+            ProgramCounter::Finish => return self.finish(context),
             ProgramCounter::Undo | ProgramCounter::UndoOutside => {
-                return self.rollback_step(around);
+                return self.rollback_step(context);
             }
             ProgramCounter::Settle(_) | ProgramCounter::Sweep | ProgramCounter::DropBooks => {
-                return self.resolve_step(around);
+                return self.resolve_step(context);
             }
             ProgramCounter::Load if self.stop_requested => {
                 return self.begin_rollback(UnitOutcome::Released);
@@ -179,71 +179,71 @@ impl WorkUnit {
             ProgramCounter::Begin
             | ProgramCounter::End
             | ProgramCounter::Raise
-            | ProgramCounter::Reread => self.begin(around),
-            ProgramCounter::Load => self.load(around, true),
+            | ProgramCounter::Reread => self.begin(context),
+            ProgramCounter::Load => self.load(context, true),
             ProgramCounter::Seal | ProgramCounter::Prepare | ProgramCounter::Check => {
-                self.prepare(around)
+                self.prepare(context)
             }
         };
-        match went {
+        match result {
             Ok(step) => step,
             Err(TargetError::Fenced) => self.begin_rollback(UnitOutcome::Fenced),
             Err(_) => self.begin_rollback(UnitOutcome::Transient),
         }
     }
 
-    fn begin(&mut self, around: &mut StepContext<'_>) -> Result<StepResult, TargetError> {
+    fn begin(&mut self, context: &mut StepContext<'_>) -> Result<StepResult, TargetError> {
         let (no, epoch) = (self.no, self.epoch);
         match self.pc {
             ProgramCounter::Begin => {
-                self.session = around.target.connect(around.free_session);
-                around.read(self.session)?;
-                if !around.target.has_metadata {
+                self.session = context.target.connect(context.free_session);
+                context.read(self.session)?;
+                if !context.target.has_metadata {
                     return Err(TargetError::Fenced);
                 }
-                self.kill_holder(around)?;
+                self.kill_holder(context)?;
                 self.pc = ProgramCounter::End;
             }
-            ProgramCounter::End => match around.target.oldest_prepared(no) {
-                Some(older) if !around.server.has_bug(InjectedBug::NoRecovery) => {
-                    around.check_session(self.session)?;
+            ProgramCounter::End => match context.target.oldest_prepared(no) {
+                Some(older) if !context.server.has_bug(InjectedBug::NoRecovery) => {
+                    context.check_session(self.session)?;
                     if older > epoch {
                         return Err(TargetError::Fenced);
                     }
                     let commit = older == self.decided
-                        && !around.server.has_bug(InjectedBug::DecisionIgnored);
-                    match around.send(self.session, end_statement(no, older, commit)) {
+                        && !context.server.has_bug(InjectedBug::DecisionIgnored);
+                    match context.send(self.session, end_statement(no, older, commit)) {
                         Err(TargetError::Connection) => return Err(TargetError::Connection),
                         // The transaction's owner is still connected. Retry.
-                        Err(_) => self.kill_holder(around)?,
+                        Err(_) => self.kill_holder(context)?,
                         Ok(()) => {}
                     }
                 }
                 _ => {
-                    around.read(self.session)?;
+                    context.read(self.session)?;
                     self.pc = ProgramCounter::Raise;
                 }
             },
             ProgramCounter::Raise => {
                 let owner = self.session;
-                match around.send(owner, Stmt::Raise { no, epoch, owner }) {
+                match context.send(owner, Stmt::Raise { no, epoch, owner }) {
                     Ok(()) => {
                         self.fence_session = owner;
                         self.pc = ProgramCounter::Reread;
                     }
                     // A transaction of an older epoch is about to prepare. Retry.
                     Err(TargetError::LockTimeout) => {
-                        self.kill_holder(around)?;
+                        self.kill_holder(context)?;
                         self.pc = ProgramCounter::End;
                     }
                     Err(other) => return Err(other),
                 }
             }
             _ => {
-                around.read(self.session)?;
-                let found = around.target.ledger[no as usize];
-                if found != 0 && !around.server.has_bug(InjectedBug::LedgerNotReread) {
-                    around.target.disconnect(self.session);
+                context.read(self.session)?;
+                let found = context.target.ledger[no as usize];
+                if found != 0 && !context.server.has_bug(InjectedBug::LedgerNotReread) {
+                    context.target.disconnect(self.session);
                     return Ok(StepResult::Ended(UnitOutcome::Committed(found)));
                 }
                 self.pc = ProgramCounter::Load;
@@ -252,31 +252,31 @@ impl WorkUnit {
         Ok(StepResult::Goes)
     }
 
-    fn kill_holder(&mut self, around: &mut StepContext<'_>) -> TargetResult {
-        let holder = around.target.fence[self.no as usize];
+    fn kill_holder(&mut self, context: &mut StepContext<'_>) -> TargetResult {
+        let holder = context.target.fence[self.no as usize];
         if holder.epoch > self.epoch {
             return Err(TargetError::Fenced);
         }
-        around
+        context
             .target
-            .kill(around.server, self.session, holder.session);
+            .kill(context.server, self.session, holder.session);
         Ok(())
     }
 
-    /// Starts the transaction and loads the whole partition. `fine` is false if a statement fails.
+    /// Starts the transaction and loads the whole partition. `succeeds` is false if a statement fails.
     pub fn load(
         &mut self,
-        around: &mut StepContext<'_>,
-        fine: bool,
+        context: &mut StepContext<'_>,
+        succeeds: bool,
     ) -> Result<StepResult, TargetError> {
         let (no, epoch) = (self.no, self.epoch);
-        let whole = fine;
-        around.send(
+        let complete = succeeds;
+        context.send(
             self.session,
             Stmt::Start {
                 no,
                 epoch,
-                complete: whole,
+                complete,
             },
         )?;
         self.pc = ProgramCounter::Seal;
@@ -284,41 +284,45 @@ impl WorkUnit {
     }
 
     /// Simulates a load in which a statement fails.
-    pub fn fail_to_load(&mut self, around: &mut StepContext<'_>, says: UnitOutcome) -> StepResult {
-        match self.load(around, false) {
-            Ok(_) if around.server.has_bug(InjectedBug::NoPoison) => StepResult::Goes,
-            _ => self.begin_rollback(says),
+    pub fn fail_to_load(
+        &mut self,
+        context: &mut StepContext<'_>,
+        outcome: UnitOutcome,
+    ) -> StepResult {
+        match self.load(context, false) {
+            Ok(_) if context.server.has_bug(InjectedBug::NoPoison) => StepResult::Goes,
+            _ => self.begin_rollback(outcome),
         }
     }
 
-    fn prepare(&mut self, around: &mut StepContext<'_>) -> Result<StepResult, TargetError> {
+    fn prepare(&mut self, context: &mut StepContext<'_>) -> Result<StepResult, TargetError> {
         let (no, epoch, session) = (self.no, self.epoch, self.session);
         match self.pc {
             ProgramCounter::Seal => {
-                around.check_session(session)?;
-                let whole = around.target.is_fully_loaded(no, epoch);
-                if !whole && !around.server.has_bug(InjectedBug::NoRowCheck) {
+                context.check_session(session)?;
+                let complete = context.target.is_fully_loaded(no, epoch);
+                if !complete && !context.server.has_bug(InjectedBug::NoRowCheck) {
                     return Err(TargetError::Statement);
                 }
-                around.send(session, Stmt::Seal { no, epoch })?;
-                if around.server.is_durable() {
+                context.send(session, Stmt::Seal { no, epoch })?;
+                if context.server.is_durable() {
                     self.pc = ProgramCounter::Prepare;
                 } else {
                     self.report_prepared();
                 }
             }
             ProgramCounter::Prepare => {
-                around.send(session, Stmt::Prepare { no, epoch })?;
-                if around.server.dialect == TargetDialect::Postgres {
+                context.send(session, Stmt::Prepare { no, epoch })?;
+                if context.server.dialect == TargetDialect::Postgres {
                     self.pc = ProgramCounter::Check
                 } else {
                     self.report_prepared()
                 }
             }
             _ => {
-                around.read(session)?;
-                if !around.target.is_prepared(no, epoch)
-                    && !around.server.has_bug(InjectedBug::NoTagCheck)
+                context.read(session)?;
+                if !context.target.is_prepared(no, epoch)
+                    && !context.server.has_bug(InjectedBug::NoTagCheck)
                 {
                     return Err(TargetError::Statement);
                 }
@@ -326,7 +330,7 @@ impl WorkUnit {
             }
         }
         if self.outcome == UnitOutcome::Prepared
-            && around.server.has_bug(InjectedBug::CommitUndecided)
+            && context.server.has_bug(InjectedBug::CommitUndecided)
         {
             self.commit = true;
         }
@@ -338,16 +342,16 @@ impl WorkUnit {
         self.pc = ProgramCounter::Await;
     }
 
-    fn await_decision(&mut self, around: &mut StepContext<'_>) -> StepResult {
+    fn await_decision(&mut self, context: &mut StepContext<'_>) -> StepResult {
         let (no, epoch) = (self.no, self.epoch);
         if self.commit {
-            return match around.send(self.session, end_statement(no, epoch, true)) {
-                Ok(()) => self.report_committed(around),
-                Err(TargetError::Nota) if around.server.has_bug(InjectedBug::NotaIsDone) => {
-                    self.report_committed(around)
+            return match context.send(self.session, end_statement(no, epoch, true)) {
+                Ok(()) => self.report_committed(context),
+                Err(TargetError::Nota) if context.server.has_bug(InjectedBug::NotaIsDone) => {
+                    self.report_committed(context)
                 }
                 Err(_) => {
-                    self.close_session(around);
+                    self.close_session(context);
                     self.pc = ProgramCounter::Finish;
                     StepResult::Goes
                 }
@@ -356,34 +360,34 @@ impl WorkUnit {
         if !self.stop_requested {
             return StepResult::Goes;
         }
-        if around.server.is_durable() && !around.server.has_bug(InjectedBug::RollBackDecided) {
-            self.close_session(around);
+        if context.server.is_durable() && !context.server.has_bug(InjectedBug::RollBackDecided) {
+            self.close_session(context);
             return StepResult::Left;
         }
         self.begin_rollback(UnitOutcome::Released)
     }
 
-    fn report_committed(&mut self, around: &mut StepContext<'_>) -> StepResult {
-        self.close_session(around);
+    fn report_committed(&mut self, context: &mut StepContext<'_>) -> StepResult {
+        self.close_session(context);
         StepResult::Ended(UnitOutcome::Committed(self.epoch))
     }
 
-    pub fn close_session(&mut self, around: &mut StepContext<'_>) {
-        around.target.disconnect(self.session);
+    pub fn close_session(&mut self, context: &mut StepContext<'_>) {
+        context.target.disconnect(self.session);
         self.session = 0;
     }
 
     /// Completes a commit whose outcome is unknown. Relies on the ledger and then on the list of
     /// prepared transactions, never on the error code.
-    fn finish(&mut self, around: &mut StepContext<'_>) -> StepResult {
-        match self.finish_once(around) {
+    fn finish(&mut self, context: &mut StepContext<'_>) -> StepResult {
+        match self.finish_once(context) {
             Ok(StepResult::Goes) => StepResult::Goes,
             Ok(step) => {
-                self.close_session(around);
+                self.close_session(context);
                 step
             }
             Err(refusal) => {
-                self.close_session(around);
+                self.close_session(context);
                 match refusal {
                     TargetError::Fenced => StepResult::Ended(UnitOutcome::Fenced),
                     TargetError::Connection if !self.stop_requested => StepResult::Goes,
@@ -393,34 +397,34 @@ impl WorkUnit {
         }
     }
 
-    fn finish_once(&mut self, around: &mut StepContext<'_>) -> Result<StepResult, TargetError> {
+    fn finish_once(&mut self, context: &mut StepContext<'_>) -> Result<StepResult, TargetError> {
         let (no, epoch) = (self.no, self.epoch);
         if self.session == 0 {
-            self.session = around.target.connect(around.free_session);
+            self.session = context.target.connect(context.free_session);
         }
-        around.check_session(self.session)?;
-        if !around.target.has_metadata {
+        context.check_session(self.session)?;
+        if !context.target.has_metadata {
             return Err(TargetError::Fenced);
         }
-        let found = around.target.ledger[no as usize];
+        let found = context.target.ledger[no as usize];
         if found == epoch {
             return Ok(StepResult::Ended(UnitOutcome::Committed(epoch)));
         }
         if found != 0 {
             return Err(TargetError::Fenced);
         }
-        let holder = around.target.fence[no as usize];
+        let holder = context.target.fence[no as usize];
         if holder.epoch == epoch {
-            around
+            context
                 .target
-                .kill(around.server, self.session, holder.session);
+                .kill(context.server, self.session, holder.session);
         }
-        if !around.target.is_prepared(no, epoch) {
-            around.read(self.session)?;
+        if !context.target.is_prepared(no, epoch) {
+            context.read(self.session)?;
             return Ok(StepResult::Ended(UnitOutcome::Transient));
         }
-        match around.send(self.session, end_statement(no, epoch, true)) {
-            Err(TargetError::Nota) if around.server.has_bug(InjectedBug::NotaIsDone) => {
+        match context.send(self.session, end_statement(no, epoch, true)) {
+            Err(TargetError::Nota) if context.server.has_bug(InjectedBug::NotaIsDone) => {
                 Ok(StepResult::Ended(UnitOutcome::Committed(epoch)))
             }
             Err(TargetError::Connection) => Err(TargetError::Connection),
@@ -436,7 +440,7 @@ impl WorkUnit {
     }
 
     /// Simulates a timeout. Returns `None` if the work unit is not in a step that waits.
-    pub fn time_out(&mut self, around: &mut StepContext<'_>) -> Option<StepResult> {
+    pub fn time_out(&mut self, context: &mut StepContext<'_>) -> Option<StepResult> {
         match self.pc {
             ProgramCounter::End | ProgramCounter::Raise => {
                 Some(self.begin_rollback(UnitOutcome::Transient))
@@ -445,11 +449,11 @@ impl WorkUnit {
             | ProgramCounter::Settle(_)
             | ProgramCounter::Sweep
             | ProgramCounter::DropBooks => {
-                self.close_session(around);
+                self.close_session(context);
                 Some(StepResult::Ended(UnitOutcome::Transient))
             }
             ProgramCounter::UndoOutside => {
-                self.close_session(around);
+                self.close_session(context);
                 Some(StepResult::Ended(self.outcome_after_rollback))
             }
             _ => None,
@@ -458,35 +462,35 @@ impl WorkUnit {
 
     /// Rolls back on the work unit's own session, or else from a new session. This is best effort,
     /// since the next owner resolves any leftovers.
-    fn rollback_step(&mut self, around: &mut StepContext<'_>) -> StepResult {
+    fn rollback_step(&mut self, context: &mut StepContext<'_>) -> StepResult {
         let (no, epoch) = (self.no, self.epoch);
         if self.pc == ProgramCounter::Undo {
-            let here = !around.target.has_branch(no, epoch)
-                || around
+            let rolled_back = !context.target.has_branch(no, epoch)
+                || context
                     .send(self.session, end_statement(no, epoch, false))
                     .is_ok();
-            self.close_session(around);
-            if here {
+            self.close_session(context);
+            if rolled_back {
                 return StepResult::Ended(self.outcome_after_rollback);
             }
             self.pc = ProgramCounter::UndoOutside;
             return StepResult::Goes;
         }
         if self.session == 0 {
-            self.session = around.target.connect(around.free_session);
+            self.session = context.target.connect(context.free_session);
         }
-        let holder = around.target.fence[no as usize];
-        let at_work = match self.fence_session {
+        let holder = context.target.fence[no as usize];
+        let owner = match self.fence_session {
             0 if holder.epoch == epoch => holder.session,
             claim => claim,
         };
-        around.target.kill(around.server, self.session, at_work);
-        if around.target.is_prepared(no, epoch)
-            && around.send(self.session, end_statement(no, epoch, false)) == Err(TargetError::Nota)
+        context.target.kill(context.server, self.session, owner);
+        if context.target.is_prepared(no, epoch)
+            && context.send(self.session, end_statement(no, epoch, false)) == Err(TargetError::Nota)
         {
             return StepResult::Goes;
         }
-        self.close_session(around);
+        self.close_session(context);
         StepResult::Ended(self.outcome_after_rollback)
     }
 }

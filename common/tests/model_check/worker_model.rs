@@ -42,22 +42,22 @@ impl WorkerProcess {
     }
 
     pub fn acks(&self) -> Vec<UnitAck> {
-        let word = |unit: &WorkUnit| UnitAck {
+        let ack = |unit: &WorkUnit| UnitAck {
             is_task: unit.is_task,
             no: unit.no,
             epoch: unit.epoch,
             outcome: unit.outcome,
         };
-        let said = self
+        let reporting = self
             .units
             .iter()
             .filter(|u| u.outcome != UnitOutcome::Nothing);
-        said.map(word).collect()
+        reporting.map(ack).collect()
     }
 
     /// Applies a set of directives in the same way as the production runner.
-    pub fn apply_directives(&mut self, wanted: &[Directive], remembers: bool) {
-        let commits: BTreeSet<Lease> = wanted
+    pub fn apply_directives(&mut self, directives: &[Directive], remembers: bool) {
+        let commits: BTreeSet<Lease> = directives
             .iter()
             .filter(|directive| directive.order == WorkOrder::Commit)
             .map(|directive| directive.lease)
@@ -67,7 +67,7 @@ impl WorkerProcess {
             !(left && commits.contains(&lease_of(unit)))
         });
         let known: BTreeMap<Lease, ()> = known.map(|unit| (lease_of(unit), ())).collect();
-        let steps = reconcile(&known, wanted);
+        let steps = reconcile(&known, directives);
         for directive in &steps.start {
             self.units.retain(|unit| lease_of(unit) != directive.lease);
             let mut unit = unit_from_directive(directive);
@@ -124,8 +124,8 @@ impl WorkerProcess {
             self.units.remove(at);
             return;
         }
-        let said = match step {
-            StepResult::Ended(said) => said,
+        let outcome = match step {
+            StepResult::Ended(outcome) => outcome,
             _ => unit.outcome,
         };
         // Reset the remaining fields, which are irrelevant for a finished work unit.
@@ -133,7 +133,7 @@ impl WorkerProcess {
         *unit = WorkUnit::copying(no, epoch, 0);
         unit.is_task = is_task;
         unit.running = false;
-        unit.outcome = said;
+        unit.outcome = outcome;
     }
 }
 

@@ -98,34 +98,34 @@ fn plan_faults(seed: u64, rng: &mut Rng) -> Vec<PlannedFault> {
     let mut planned: Vec<PlannedFault> = Vec::new();
     for at in 0..count {
         let mut fault = *rng.pick(Fault::ALL).expect("the list is not empty");
-        let mut moment = *rng.pick(&JobStage::ALL).expect("the list is not empty");
+        let mut stage = *rng.pick(&JobStage::ALL).expect("the list is not empty");
         let mut after_ms = match rng.below(4) {
             0 => 0,
             1 => rng.below(1_500),
             _ => rng.below(40),
         };
-        let mut lasts_ms = match rng.below(5) {
+        let mut duration_ms = match rng.below(5) {
             0 => rng.between(15_000, 45_000),
             _ => rng.between(200, 15_000),
         };
         if at == 0 {
             fault = Fault::ALL[cell / JobStage::ALL.len()];
-            moment = JobStage::ALL[cell % JobStage::ALL.len()];
-            if moment.is_short() {
+            stage = JobStage::ALL[cell % JobStage::ALL.len()];
+            if stage.is_short() {
                 after_ms = 0;
             }
         } else if rng.chance(300) {
-            moment = planned[0].stage;
+            stage = planned[0].stage;
             after_ms = planned[0].after_ms;
         }
         if fault == Fault::PauseWorker {
-            lasts_ms = lasts_ms.max(6_000 + rng.below(20_000));
+            duration_ms = duration_ms.max(6_000 + rng.below(20_000));
         }
         planned.push(PlannedFault {
             fault,
-            stage: moment,
+            stage,
             after_ms,
-            duration_ms: lasts_ms,
+            duration_ms,
             triggered: false,
         });
     }
@@ -270,11 +270,11 @@ impl Simulation {
     }
 
     fn verdict(&self, mut what: Vec<String>) -> Result<(), RunFailure> {
-        let asked = |line: &String| match self.only_checker {
+        let is_selected = |line: &String| match self.only_checker {
             Some(only) => line.split(':').next() == Some(only),
             None => true,
         };
-        what.retain(asked);
+        what.retain(is_selected);
         if what.is_empty() {
             Ok(())
         } else {

@@ -17,10 +17,10 @@ pub struct FaultCoverage {
 
 impl FaultCoverage {
     /// Records that `fault` started in the given job stages while `others` were active.
-    pub fn record(&mut self, fault: Fault, moments: &[JobStage], others: &[Fault]) {
+    pub fn record(&mut self, fault: Fault, stages: &[JobStage], others: &[Fault]) {
         self.seeds = 1;
         self.cells
-            .extend(moments.iter().map(|moment| ((fault, *moment), 1)));
+            .extend(stages.iter().map(|stage| ((fault, *stage), 1)));
         let different = others.iter().filter(|other| **other != fault);
         self.pairs
             .extend(different.map(|other| (fault.min(*other), fault.max(*other))));
@@ -37,10 +37,10 @@ impl FaultCoverage {
     pub fn uncovered(&self) -> Vec<String> {
         let cells = Fault::ALL
             .iter()
-            .flat_map(|fault| JobStage::ALL.map(|moment| (*fault, moment)));
+            .flat_map(|fault| JobStage::ALL.map(|stage| (*fault, stage)));
         cells
             .filter(|cell| !self.cells.contains_key(cell))
-            .map(|(fault, moment)| format!("{} while {moment:?}", fault.name()))
+            .map(|(fault, stage)| format!("{} while {stage:?}", fault.name()))
             .collect()
     }
 }
@@ -49,13 +49,13 @@ impl fmt::Display for FaultCoverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let head = format!("% of {} seeds that reached each cell", self.seeds);
         write!(f, "{head:40}")?;
-        for moment in JobStage::ALL {
-            write!(f, "{:>11}", format!("{moment:?}"))?;
+        for stage in JobStage::ALL {
+            write!(f, "{:>11}", format!("{stage:?}"))?;
         }
         for fault in Fault::ALL {
             write!(f, "\n{:40}", fault.name())?;
-            for moment in JobStage::ALL {
-                let count = self.cells.get(&(*fault, moment)).copied().unwrap_or(0);
+            for stage in JobStage::ALL {
+                let count = self.cells.get(&(*fault, stage)).copied().unwrap_or(0);
                 let share = count as f64 * 100.0 / self.seeds.max(1) as f64;
                 write!(f, "{share:>11.2}")?;
             }

@@ -149,8 +149,8 @@ impl BugSet {
         if !self.has(Bug::ForgetsLeases) {
             return commands;
         }
-        for (job, of) in state.active_jobs() {
-            for (task, held) in of.tasks() {
+        for (job, record) in state.active_jobs() {
+            for (task, held) in record.tasks() {
                 if let TaskStage::Leased { worker } = held.stage {
                     commands.push(Command::AssignTask { job, task, worker });
                 }

@@ -172,14 +172,14 @@ fn same_seed_reproduces_the_same_run() {
 fn every_injected_bug_is_detected() {
     let mut unnoticed = Vec::new();
     // `PLANT=KeepsLog` selects the cases whose bug names contain that text.
-    let wanted = std::env::var("PLANT").unwrap_or_default();
-    for plant in BUG_CASES {
-        let bugs = format!("{:?}", plant.bugs);
-        if !bugs.contains(&wanted) {
+    let filter = std::env::var("PLANT").unwrap_or_default();
+    for case in BUG_CASES {
+        let bugs = format!("{:?}", case.bugs);
+        if !bugs.contains(&filter) {
             continue;
         }
-        for (checker, known) in plant.detected_by {
-            let noticed = |seeds| run_seeds(seeds, BugSet::from_slice(plant.bugs), Some(checker)).1;
+        for (checker, known) in case.detected_by {
+            let noticed = |seeds| run_seeds(seeds, BugSet::from_slice(case.bugs), Some(checker)).1;
             // Search other seeds only if a model change has made the recorded seed pass.
             match noticed(*known..known + 1).or_else(|| noticed(0..SEEDS_PER_BUG)) {
                 Some((seed, wrong)) => {
@@ -201,12 +201,12 @@ fn every_injected_bug_is_detected() {
 /// Each of several redundant safeguards must prevent violations on its own.
 #[test]
 fn each_redundant_safeguard_is_sufficient_alone() {
-    let (few, most) = SEEDS_PER_LAYER;
-    let count = env_number("SEEDS").map_or(few, |seeds| (seeds / 5).min(most));
+    let (few, max) = SEEDS_PER_LAYER;
+    let count = env_number("SEEDS").map_or(few, |seeds| (seeds / 5).min(max));
     let mut noticed = Vec::new();
     for layer in REDUNDANT_SAFEGUARDS {
-        let asked = Some(layer.asked).filter(|asked| !asked.is_empty());
-        let (_, wrong) = run_seeds(0..count, BugSet::from_slice(layer.without), asked);
+        let checker = Some(layer.asked).filter(|checker| !checker.is_empty());
+        let (_, wrong) = run_seeds(0..count, BugSet::from_slice(layer.without), checker);
         let without = format!("{:?}", layer.without);
         println!("without {without:45} covered by {}", layer.covered_by);
         if let Some((seed, wrong)) = wrong {

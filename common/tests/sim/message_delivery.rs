@@ -38,8 +38,8 @@ impl Simulation {
             self.cluster.due_directives(node, self.now, ahead.as_ref())
         {
             let process = &self.processes[worker];
-            let here = process.coordinator == node && process.incarnation == incarnation;
-            if !here || self.links.directives_cut.contains(&worker) {
+            let is_connected = process.coordinator == node && process.incarnation == incarnation;
+            if !is_connected || self.links.directives_cut.contains(&worker) {
                 continue;
             }
             self.directives.push(((worker, incarnation), directives));

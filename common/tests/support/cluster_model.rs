@@ -80,27 +80,27 @@ impl ClusterModel {
 
     /// Returns a checkpoint at the end of the change log after the tables of a reload job were
     /// swapped in.
-    fn checkpoint_after_swap(&self, join: &TableSwapTask) -> Checkpoint {
+    fn checkpoint_after_swap(&self, swap: &TableSwapTask) -> Checkpoint {
         let plan = |job| self.state.job(job).and_then(|job| job.plan.clone());
         let known = plan(JOB).expect("the CDC job has a plan").tables.clone();
-        let copied = plan(join.job)
+        let copied = plan(swap.job)
             .expect("the reload job has a plan")
             .tables
             .clone();
-        let mut mark = self.checkpoint();
-        mark.apart.clone_from(&join.apart);
+        let mut checkpoint = self.checkpoint();
+        checkpoint.apart.clone_from(&swap.apart);
         let mut next = known.len() as u32;
         for table in copied {
             let name = &table.source.name;
             let at = known.iter().position(|known| known.source.name == *name);
             let no = TableNo(at.map_or(next, |at| at as u32));
             next += u32::from(at.is_none());
-            mark.apart.aside.remove(&no);
-            mark.apart.newcomers.remove(name);
-            mark.touched.insert(no);
-            mark.altered.insert(no, table);
+            checkpoint.apart.aside.remove(&no);
+            checkpoint.apart.newcomers.remove(name);
+            checkpoint.touched.insert(no);
+            checkpoint.altered.insert(no, table);
         }
-        mark
+        checkpoint
     }
 
     pub fn apply(&mut self, command: Command) -> Result<Applied, Rejected> {
@@ -243,9 +243,9 @@ impl ClusterModel {
                 TaskResult::SecuredAt(start_position(), Some(WriteCounters("2".to_owned())))
             }
             TaskKind::Follow { apart, .. } => {
-                let mut mark = self.checkpoint();
-                mark.apart.clone_from(apart);
-                TaskResult::Followed(Box::new(mark))
+                let mut progress = self.checkpoint();
+                progress.apart.clone_from(apart);
+                TaskResult::Followed(Box::new(progress))
             }
             TaskKind::Drain(_) => TaskResult::Followed(Box::new(self.checkpoint())),
             TaskKind::Cutover(step) => match step.act {
@@ -253,13 +253,13 @@ impl ClusterModel {
                 CutoverOperation::Settle => TaskResult::Placed(self.checkpoint().position),
                 _ => TaskResult::Done,
             },
-            TaskKind::Join(join) => {
-                TaskResult::Followed(Box::new(self.checkpoint_after_swap(join)))
+            TaskKind::Join(swap) => {
+                TaskResult::Followed(Box::new(self.checkpoint_after_swap(swap)))
             }
             TaskKind::Compare { .. } => TaskResult::Compared(CompareResult::default()),
-            TaskKind::Catalogue { mark } => {
-                let asked = mark.iter().flat_map(|_| [0, 1]);
-                let unmoved = asked.filter(|table| !self.changed_tables.contains(table));
+            TaskKind::Catalogue { mark: progress } => {
+                let checked = progress.iter().flat_map(|_| [0, 1]);
+                let unmoved = checked.filter(|table| !self.changed_tables.contains(table));
                 TaskResult::Surveyed(SchemaCheckResult {
                     unmoved: unmoved.map(TableNo).collect(),
                     ..SchemaCheckResult::default()

@@ -110,15 +110,15 @@ impl v1::admin_server::Admin for AdminService {
         if request.get_ref().follow {
             return self.stream_events(request.into_inner());
         }
-        let here = |message| async {
+        let local = |message| async {
             self.shared.confirm_leadership().await?;
             self.stream_events(message)
         };
-        let there = |channel, request| async move {
+        let forward = |channel, request| async move {
             let events = admin_client(channel).events(request).await?;
             Ok(events.map(|events| Box::pin(events) as EventStream))
         };
-        self.router.dispatch(request, here, there).await
+        self.router.dispatch(request, local, forward).await
     }
 
     async fn list_workers(&self, request: Request<v1::Empty>) -> Reply {

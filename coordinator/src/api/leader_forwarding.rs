@@ -35,14 +35,14 @@ impl LeaderRouter {
         }
     }
 
-    /// Handles `request` with `here` if this coordinator is the leader, and otherwise forwards it
-    /// with `there`. Retries after a leader change, which is safe because all requests are
+    /// Handles `request` with `local` if this coordinator is the leader, and otherwise forwards it
+    /// with `forward`. Retries after a leader change, which is safe because all requests are
     /// idempotent.
     pub async fn dispatch<Q, A, Here, There>(
         &self,
         request: Request<Q>,
-        here: impl Fn(Q) -> Here,
-        there: impl Fn(Channel, Request<Q>) -> There,
+        local: impl Fn(Q) -> Here,
+        forward: impl Fn(Channel, Request<Q>) -> There,
     ) -> Result<A, Status>
     where
         Q: Clone,
@@ -55,12 +55,12 @@ impl LeaderRouter {
         loop {
             let role = self.shared.role();
             let answer = if role.leading {
-                here(message.clone()).await
+                local(message.clone()).await
             } else if forwarded {
                 return Err(no_leader("this coordinator is not the leader"));
             } else {
                 match self.channel(&role) {
-                    Ok(channel) => there(channel, forwarded_request(message.clone())).await,
+                    Ok(channel) => forward(channel, forwarded_request(message.clone())).await,
                     Err(status) => Err(status),
                 }
             };

@@ -25,24 +25,24 @@ pub(crate) struct AuthorizedClients(Arc<Mutex<HashSet<SocketAddr>>>);
 
 impl AuthorizedClients {
     pub async fn authorize(&self, connection: &TcpStream) {
-        let Ok(theirs) = connection.peer_addr() else {
+        let Ok(peer) = connection.peer_addr() else {
             return;
         };
-        let may_ask = is_same_user_or_root(connection.local_addr().ok(), theirs).await;
+        let is_allowed = is_same_user_or_root(connection.local_addr().ok(), peer).await;
         let mut known = self.0.lock().expect("the lock is not poisoned");
-        if may_ask {
-            known.insert(theirs)
+        if is_allowed {
+            known.insert(peer)
         } else {
-            known.remove(&theirs)
+            known.remove(&peer)
         };
     }
 
     /// Accepts a request from an authorized client, and rejects any other with `PermissionDenied`.
     pub fn check(&self, request: Request<()>) -> Result<Request<()>, Status> {
-        let ends = request.extensions().get::<TcpConnectInfo>();
-        let theirs = ends.and_then(TcpConnectInfo::remote_addr);
+        let info = request.extensions().get::<TcpConnectInfo>();
+        let peer = info.and_then(TcpConnectInfo::remote_addr);
         let known = self.0.lock().expect("the lock is not poisoned");
-        if theirs.is_some_and(|theirs| known.contains(&theirs)) {
+        if peer.is_some_and(|peer| known.contains(&peer)) {
             Ok(request)
         } else {
             Err(permission_denied())
@@ -51,23 +51,23 @@ impl AuthorizedClients {
 }
 
 /// Returns true if the client socket belongs to this process's user or to root.
-async fn is_same_user_or_root(ours: Option<SocketAddr>, theirs: SocketAddr) -> bool {
-    let (Some(SocketAddr::V4(ours)), SocketAddr::V4(theirs)) = (ours, theirs) else {
+async fn is_same_user_or_root(local: Option<SocketAddr>, peer: SocketAddr) -> bool {
+    let (Some(SocketAddr::V4(local)), SocketAddr::V4(peer)) = (local, peer) else {
         return false;
     };
-    let (us, them) = match socket_owner::socket_uid(ours, theirs) {
-        Some(us) => (Some(us), socket_owner::socket_uid(theirs, ours)),
+    let (local_uid, peer_uid) = match socket_owner::socket_uid(local, peer) {
+        Some(local_uid) => (Some(local_uid), socket_owner::socket_uid(peer, local)),
         // sock_diag is unavailable, so fall back to /proc.
         None => match tokio::fs::read_to_string(PROC_NET_TCP).await {
             Ok(table) => (
-                uid_from_proc(&table, ours, theirs),
-                uid_from_proc(&table, theirs, ours),
+                uid_from_proc(&table, local, peer),
+                uid_from_proc(&table, peer, local),
             ),
             // A system without this file is assumed to be a single-user sandbox.
             Err(_) => return true,
         },
     };
-    us.is_some() && (them == us || them == Some(0))
+    local_uid.is_some() && (peer_uid == local_uid || peer_uid == Some(0))
 }
 
 fn permission_denied() -> Status {
@@ -84,8 +84,8 @@ fn uid_from_proc(table: &str, own: SocketAddrV4, other: SocketAddrV4) -> Option<
     let (own, other) = (format_proc_address(own), format_proc_address(other));
     table.lines().find_map(|line| {
         let mut cells = line.split_whitespace().skip(1);
-        let ends = (cells.next()?, cells.next()?, cells.next()?);
-        let found = ends == (own.as_str(), other.as_str(), ESTABLISHED);
+        let socket = (cells.next()?, cells.next()?, cells.next()?);
+        let found = socket == (own.as_str(), other.as_str(), ESTABLISHED);
         found.then(|| cells.nth(3)?.parse().ok())?
     })
 }
@@ -112,21 +112,21 @@ mod tests {
     #[test]
     fn socket_owners_are_found_while_connected() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-        let theirs = TcpStream::connect(listener.local_addr().expect("bound")).expect("connected");
-        let (ours, _) = listener.accept().expect("accepted");
-        let (at, from) = (v4(ours.local_addr()), v4(ours.peer_addr()));
+        let client = TcpStream::connect(listener.local_addr().expect("bound")).expect("connected");
+        let (server, _) = listener.accept().expect("accepted");
+        let (at, from) = (v4(server.local_addr()), v4(server.peer_addr()));
         let read =
             || std::fs::read_to_string(PROC_NET_TCP).expect("Linux provides the TCP socket table");
-        let us = uid_from_proc(&read(), at, from);
-        assert!(us.is_some());
-        assert_eq!(uid_from_proc(&read(), from, at), us);
+        let uid = uid_from_proc(&read(), at, from);
+        assert!(uid.is_some());
+        assert_eq!(uid_from_proc(&read(), from, at), uid);
         // Some kernels do not support sock_diag.
-        let asked = socket_owner::socket_uid(at, from);
-        assert!(asked.is_none() || asked == us);
-        assert_eq!(socket_owner::socket_uid(from, at), asked);
+        let netlink_uid = socket_owner::socket_uid(at, from);
+        assert!(netlink_uid.is_none() || netlink_uid == uid);
+        assert_eq!(socket_owner::socket_uid(from, at), netlink_uid);
         // If the connection does not exist, the kernel returns the listening socket.
         assert_eq!(socket_owner::socket_uid(at, at), None);
-        drop(theirs);
+        drop(client);
         assert_eq!(
             (
                 uid_from_proc(&read(), from, at),

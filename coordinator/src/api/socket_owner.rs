@@ -25,7 +25,7 @@ pub fn socket_uid(own: SocketAddrV4, other: SocketAddrV4) -> Option<u32> {
     const STATE_OFFSET: usize = 17;
     const UID_OFFSET: usize = 80;
 
-    let question = [
+    let request = [
         // struct nlmsghdr
         &LENGTH.to_ne_bytes()[..],
         &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
@@ -46,7 +46,7 @@ pub fn socket_uid(own: SocketAddrV4, other: SocketAddrV4) -> Option<u32> {
     ];
     let (family, protocol) = (AddressFamily::NETLINK, Some(netlink::SOCK_DIAG));
     let kernel = socket_with(family, SocketType::DGRAM, SocketFlags::CLOEXEC, protocol).ok()?;
-    send(&kernel, &question.concat(), SendFlags::empty()).ok()?;
+    send(&kernel, &request.concat(), SendFlags::empty()).ok()?;
     // The kernel responds synchronously, so this read need not block.
     let mut answer = [0; 512];
     let (length, _) = recv(&kernel, &mut answer[..], RecvFlags::DONTWAIT).ok()?;

@@ -67,7 +67,7 @@ impl v1::worker_server::Worker for WorkerService {
             term: role.term,
             no: self.next_session_no.fetch_add(1, Ordering::Relaxed),
         };
-        let (directives, wanted) = watch::channel(None);
+        let (directives, updates) = watch::channel(None);
         let attached = SessionEvent::Connected {
             session,
             directives,
@@ -76,15 +76,15 @@ impl v1::worker_server::Worker for WorkerService {
             Ok(Ok(())) => {}
             _ => return Err(not_leader_status(&role)),
         }
-        let ear = ReportReceiver {
+        let receiver = ReportReceiver {
             shared: self.shared.clone(),
             inbox: self.inbox.clone(),
             session,
         };
         self.shared
             .tasks
-            .spawn(ear.forward_reports(request.into_inner()));
-        let stream = stream_directives(wanted, self.shared.clone());
+            .spawn(receiver.forward_reports(request.into_inner()));
+        let stream = stream_directives(updates, self.shared.clone());
         Ok(Response::new(Box::pin(stream)))
     }
 
@@ -98,7 +98,7 @@ impl v1::worker_server::Worker for WorkerService {
         {
             return Ok(job_context_reply(&context));
         }
-        let here = |message: v1::FetchJobRequest| async move {
+        let local = |message: v1::FetchJobRequest| async move {
             if let Some(context) = find_job_context(&self.shared, &message) {
                 return Ok(job_context_reply(&context));
             }
@@ -107,14 +107,14 @@ impl v1::worker_server::Worker for WorkerService {
                 .map(|context| job_context_reply(&context))
                 .ok_or_else(|| no_such_job(&message.job_uid))
         };
-        let there = |channel, request| async move {
+        let forward = |channel, request| async move {
             let client = WorkerClient::new(channel);
             let mut client = client
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX);
             client.fetch_job(request).await
         };
-        self.router.dispatch(request, here, there).await
+        self.router.dispatch(request, local, forward).await
     }
 }
 
@@ -185,10 +185,10 @@ impl ReportReceiver {
                 message = reports.message() => message,
             };
             let read = |message: v1::Report| {
-                let obeyed = message.obeyed()?;
-                WorkerReport::try_from(message).map(|report| (Box::new(report), obeyed))
+                let throttle = message.obeyed()?;
+                WorkerReport::try_from(message).map(|report| (Box::new(report), throttle))
             };
-            let (report, obeyed) = match message.map(|message| message.map(read)) {
+            let (report, throttle) = match message.map(|message| message.map(read)) {
                 Ok(Some(Ok(read))) => read,
                 Ok(Some(Err(error))) => {
                     tracing::warn!(%error, "cannot decode a worker report");
@@ -196,14 +196,14 @@ impl ReportReceiver {
                 }
                 Ok(None) | Err(_) => break,
             };
-            let said = SessionEvent::Report {
+            let event = SessionEvent::Report {
                 session,
                 report,
-                throttle: obeyed,
+                throttle,
             };
             tokio::select! {
                 () = self.shared.stop.cancelled() => break,
-                sent = self.inbox.send(said) => if sent.is_err() { break },
+                sent = self.inbox.send(event) => if sent.is_err() { break },
             }
         }
         tokio::select! {
@@ -217,25 +217,25 @@ impl ReportReceiver {
 /// Returns the outbound half of a worker session: a stream of the latest directives, which ends
 /// when the leader loop drops the session.
 fn stream_directives(
-    wanted: watch::Receiver<Option<Arc<v1::Directives>>>,
+    updates: watch::Receiver<Option<Arc<v1::Directives>>>,
     shared: CoordinatorContext,
 ) -> impl Stream<Item = Result<v1::Directives, Status>> + Send {
-    stream::unfold(Some((wanted, shared)), |speaking| async move {
-        let (mut wanted, shared) = speaking?;
+    stream::unfold(Some((updates, shared)), |state| async move {
+        let (mut updates, shared) = state?;
         loop {
             let changed = tokio::select! {
                 () = shared.stop.cancelled() => {
                     return Some((Err(no_leader("this coordinator is shutting down")), None));
                 }
-                changed = wanted.changed() => changed,
+                changed = updates.changed() => changed,
             };
             if changed.is_err() {
                 return Some((Err(not_leader_status(&shared.role())), None));
             }
-            let newest = wanted.borrow_and_update().clone();
+            let newest = updates.borrow_and_update().clone();
             if let Some(newest) = newest {
                 let message = v1::Directives::clone(&newest);
-                return Some((Ok(message), Some((wanted, shared))));
+                return Some((Ok(message), Some((updates, shared))));
             }
         }
     })

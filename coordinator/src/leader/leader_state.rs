@@ -109,8 +109,8 @@ impl LeaderState {
     }
 
     /// Handles one session event. A session from another term is dropped, which closes its stream.
-    pub fn handle_event(&mut self, said: SessionEvent, now: Millis) {
-        match said {
+    pub fn handle_event(&mut self, event: SessionEvent, now: Millis) {
+        match event {
             SessionEvent::Connected {
                 session,
                 directives,
@@ -128,11 +128,11 @@ impl LeaderState {
             SessionEvent::Report {
                 session,
                 report,
-                throttle: obeyed,
+                throttle,
             } if self.sessions.contains_key(&session) => {
                 self.unread.insert(session, report);
                 self.throttle_reports
-                    .extend(obeyed.map(|obeyed| (session, obeyed)));
+                    .extend(throttle.map(|throttle| (session, throttle)));
             }
             SessionEvent::Disconnected { session } => self.close_session(session, now),
             SessionEvent::Connected { .. } | SessionEvent::Report { .. } => {}
@@ -142,14 +142,14 @@ impl LeaderState {
     fn close_session(&mut self, id: SessionId, now: Millis) {
         let unread = self.unread.remove(&id);
         self.throttle_reports.remove(&id);
-        let Some(gone) = self.sessions.remove(&id) else {
+        let Some(closed) = self.sessions.remove(&id) else {
             return;
         };
-        let Some(worker) = gone.worker else { return };
+        let Some(worker) = closed.worker else { return };
         if self.sessions.values().any(|s| s.worker == Some(worker)) {
             return; // The worker has already reconnected on another stream.
         }
-        if unread.map_or(gone.stopping, |last| is_clean_shutdown(&last)) {
+        if unread.map_or(closed.stopping, |last| is_clean_shutdown(&last)) {
             self.stopped_workers.push(worker);
         } else {
             self.detector.disconnected(worker, now);
@@ -203,8 +203,8 @@ impl LeaderState {
         limits: &Limits,
     ) -> bool {
         let mut others = self.sessions.iter().filter_map(|(other, session)| {
-            let theirs = session.hello.as_ref()?;
-            let rival = theirs.name == hello.name && theirs.incarnation != hello.incarnation;
+            let existing = session.hello.as_ref()?;
+            let rival = existing.name == hello.name && existing.incarnation != hello.incarnation;
             (*other != id && rival).then_some(session.worker?)
         });
         let detector = &mut self.detector;
@@ -231,8 +231,8 @@ impl LeaderState {
             session.stopping = is_clean_shutdown(report);
             session.acked_seq = report.seq;
         }
-        if let Some(obeyed) = self.throttle_reports.remove(&id) {
-            view.throttles.hear(now, worker, obeyed);
+        if let Some(throttle) = self.throttle_reports.remove(&id) {
+            view.throttles.hear(now, worker, throttle);
         }
         view.see(worker, report);
     }

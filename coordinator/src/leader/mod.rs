@@ -106,7 +106,7 @@ impl LeaderLoop {
         }
         let log = self.shared.consensus.with_state(State::now);
         self.shared.clock.start_term(log);
-        let mut desk = LeaderState::new(term);
+        let mut leader = LeaderState::new(term);
         let mut applied = self.shared.consensus.applied();
         let mut confirmed_at = Instant::now();
         let mut tick = interval(Duration::from_millis(TICK_MS));
@@ -116,7 +116,7 @@ impl LeaderLoop {
                 biased;
                 changed = self.role.changed() => if changed.is_err() { return },
                 said = self.inbox.recv() => match said {
-                    Some(said) => desk.handle_event(said, self.shared.clock.now()),
+                    Some(said) => leader.handle_event(said, self.shared.clock.now()),
                     None => return,
                 },
                 _ = applied.changed() => {}
@@ -126,11 +126,11 @@ impl LeaderLoop {
                 return;
             }
             applied.mark_unchanged();
-            match self.tick_until_idle(&mut desk).await {
+            match self.tick_until_idle(&mut leader).await {
                 TickOutcome::LeadershipLost => return,
                 TickOutcome::Applied => confirmed_at = Instant::now(),
                 TickOutcome::Refused => {
-                    self.send_directives(&mut desk).await;
+                    self.send_directives(&mut leader).await;
                     sleep(RETRY_DELAY).await;
                 }
                 TickOutcome::Idle if confirmed_at.elapsed() >= CONFIRM_INTERVAL => {
@@ -143,7 +143,7 @@ impl LeaderLoop {
                 }
                 TickOutcome::Idle => {}
             }
-            self.send_directives(&mut desk).await;
+            self.send_directives(&mut leader).await;
         }
     }
 
@@ -164,40 +164,43 @@ impl LeaderLoop {
     }
 
     /// Runs ticks until there is nothing left to propose or a proposal fails.
-    async fn tick_until_idle(&mut self, desk: &mut LeaderState) -> TickOutcome {
+    async fn tick_until_idle(&mut self, leader: &mut LeaderState) -> TickOutcome {
         let mut outcome = TickOutcome::Idle;
         loop {
             let now = self.shared.clock.now();
             for _ in 0..REPORTS_PER_TICK {
                 match self.inbox.try_recv() {
-                    Ok(said) => desk.handle_event(said, now),
+                    Ok(event) => leader.handle_event(event, now),
                     Err(_) => break,
                 }
             }
-            match self.tick(desk).await {
+            match self.tick(leader).await {
                 TickOutcome::Idle => return outcome,
                 TickOutcome::Applied => outcome = TickOutcome::Applied,
                 other => return other,
             }
             // Send directives now, so that workers need not wait until all work is assigned.
-            self.send_directives(desk).await;
+            self.send_directives(leader).await;
         }
     }
 
-    async fn tick(&mut self, desk: &mut LeaderState) -> TickOutcome {
+    async fn tick(&mut self, leader: &mut LeaderState) -> TickOutcome {
         let now = self.shared.clock.now();
         let shared = self.shared.clone();
         // Time only the computation, not the wait for the state lock.
         let derive = |state: &State| {
-            let began = Instant::now();
+            let started = Instant::now();
             let commands = shared.with_view_mut(|view| {
-                let heard = desk.process_reports(state, view, now, &shared.limits);
+                let received = leader.process_reports(state, view, now, &shared.limits);
                 let mut commands =
-                    build_proposal(state, view, &shared.limits, random_seed(), heard);
+                    build_proposal(state, view, &shared.limits, random_seed(), received);
                 commands.extend(view.throttles.notes(state, now));
                 commands
             });
-            shared.counters.ticks.observe(began.elapsed().as_secs_f64());
+            shared
+                .counters
+                .ticks
+                .observe(started.elapsed().as_secs_f64());
             commands
         };
         let commands = self.shared.consensus.with_state(derive);
@@ -302,18 +305,18 @@ impl LeaderLoop {
         answer.unwrap_or(Err(ProposeError::NotLeader(None)))
     }
 
-    async fn send_directives(&self, desk: &mut LeaderState) {
+    async fn send_directives(&self, leader: &mut LeaderState) {
         let limits = &self.shared.limits;
         let consensus = &self.shared.consensus;
         let now = self.shared.clock.now();
         let derive = |state: &State| {
             self.shared
-                .with_view_mut(|view| desk.pending_directives(state, view, now, limits))
+                .with_view_mut(|view| leader.pending_directives(state, view, now, limits))
         };
         let due = consensus.with_state(derive);
         // Directives that are not sent remain pending for the next tick.
         if !due.is_empty() && !fault_injection::inject(Fault::LeaderBeforeDirectives).await {
-            desk.send(due);
+            leader.send(due);
         }
     }
 }

@@ -49,7 +49,7 @@ impl Bootstrap {
             return self.verify_cluster_id().await;
         }
         let mut founding = false;
-        for look in 0u32.. {
+        for attempt in 0u32.. {
             if self.is_initialized() {
                 return;
             }
@@ -61,7 +61,7 @@ impl Bootstrap {
                     founding = true;
                     self.initialize_cluster(founders).await
                 }
-                PeerDiscovery::Incomplete(seen) if look % ATTEMPTS_PER_LOG_LINE == 0 => {
+                PeerDiscovery::Incomplete(seen) if attempt % ATTEMPTS_PER_LOG_LINE == 0 => {
                     let expected = self.expect;
                     tracing::info!(seen, expected, "waiting for the other coordinators");
                     Ok(())
@@ -83,17 +83,17 @@ impl Bootstrap {
         let me = self.network.local_peer();
         let others: BTreeSet<&String> = self.join.iter().filter(|a| **a != me.address).collect();
         while others.len() > 1 {
-            let asked = others.iter().map(|address| self.network.identify(address));
-            let replies = join_all(asked).await.into_iter().flatten();
+            let requests = others.iter().map(|address| self.network.identify(address));
+            let replies = join_all(requests).await.into_iter().flatten();
             let own = self.network.cluster_id();
-            let (ours, theirs): (Vec<_>, Vec<_>) = replies
+            let (matching, foreign): (Vec<_>, Vec<_>) = replies
                 .filter(|reply| !reply.cluster.is_empty())
                 .partition(|reply| reply.cluster == own);
-            if !ours.is_empty() {
+            if !matching.is_empty() {
                 return;
             }
-            if theirs.len() > others.len().div_ceil(2) {
-                let names: Vec<&str> = theirs.iter().map(|reply| reply.name.as_str()).collect();
+            if foreign.len() > others.len().div_ceil(2) {
+                let names: Vec<&str> = foreign.iter().map(|reply| reply.name.as_str()).collect();
                 self.fatal_error.set(&DiskError::Damaged(format!(
                     "the state directory belongs to cluster {own}, but coordinators {} belong \
                      to another cluster",
@@ -116,10 +116,10 @@ impl Bootstrap {
     async fn discover_peers(&self) -> PeerDiscovery {
         let me = self.network.local_peer();
         let others: BTreeSet<&String> = self.join.iter().filter(|a| **a != me.address).collect();
-        let asked = others
+        let requests = others
             .iter()
             .map(|address| async move { (address.as_str(), self.network.identify(address).await) });
-        let mut replies = BTreeMap::from_iter(join_all(asked).await);
+        let mut replies = BTreeMap::from_iter(join_all(requests).await);
         replies.retain(|_, reply| reply.as_ref().is_none_or(|reply| reply.name != me.name));
         if replies.values().flatten().any(|reply| reply.initialized) {
             return PeerDiscovery::ExistingCluster;

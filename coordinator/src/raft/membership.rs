@@ -78,7 +78,7 @@ impl Consensus {
             ));
         }
         members.sort_by(|(_, a), (_, b)| a.name.cmp(&b.name));
-        let asked = members.into_iter().map(|(id, peer)| {
+        let requests = members.into_iter().map(|(id, peer)| {
             let (metrics, voter) = (&metrics, voters.contains(&id));
             async move {
                 if id == self.inner.network.id() {
@@ -88,7 +88,7 @@ impl Consensus {
                 }
             }
         });
-        join_all(asked).await
+        join_all(requests).await
     }
 
     fn own_status(&self, peer: Peer, voter: bool, metrics: &Metrics) -> PeerStatus {
@@ -360,10 +360,10 @@ impl Consensus {
             .client(&peer.address)
             .map_err(|status| refused(status.message()))?;
         let message = self.inner.network.message(id, &());
-        let asked = with_deadline(TRANSFER_DEADLINE, client.take_lead(message)).await;
+        let response = with_deadline(TRANSFER_DEADLINE, client.take_lead(message)).await;
         let leads = |metrics: &Metrics| metrics.current_leader == Some(id);
         let wait = self.inner.raft.wait(Some(TRANSFER_DEADLINE));
-        match asked {
+        match response {
             Ok(_) if wait.metrics(leads, "leadership transfer").await.is_ok() => Ok(()),
             Ok(_) => Err(refused(format!(
                 "coordinator {peer} did not become the leader in time"

@@ -131,12 +131,16 @@ struct RaftStores {
 fn open_stores(config: &RaftConfig) -> Result<RaftStores, DiskError> {
     let io = |error| DiskError::from(redb::Error::Io(error));
     std::fs::create_dir_all(&config.data_dir).map_err(io)?;
-    let (poison, ground) = (FatalDiskError::default(), &config.ground);
-    let log = LogStore::open(&config.data_dir.join("log.redb"), poison.clone(), ground)?;
+    let (fatal_error, io_hooks) = (FatalDiskError::default(), &config.ground);
+    let log = LogStore::open(
+        &config.data_dir.join("log.redb"),
+        fatal_error.clone(),
+        io_hooks,
+    )?;
     let machine = StateMachine::open(
         &config.data_dir.join("snapshot.redb"),
-        poison.clone(),
-        ground,
+        fatal_error.clone(),
+        io_hooks,
     )?;
     let me = Peer {
         name: config.name.clone(),
@@ -144,12 +148,12 @@ fn open_stores(config: &RaftConfig) -> Result<RaftStores, DiskError> {
     };
     log_store::check_integrity(&log, machine.last_applied())?;
     log.keep_until_covered(machine.snapshot_index());
-    let links = PeerNetwork::new(me, log.clone(), ground.clone())?;
+    let network = PeerNetwork::new(me, log.clone(), io_hooks.clone())?;
     Ok(RaftStores {
         log,
         machine,
-        network: links,
-        fatal_error: poison,
+        network,
+        fatal_error,
     })
 }
 

@@ -54,14 +54,18 @@ struct PeerNetworkInner {
 impl PeerNetwork {
     /// Loads the cluster ID from the log store. Blocks the thread, so it is used only during
     /// startup.
-    pub(crate) fn new(me: Peer, log: LogStore, ground: IoHooks) -> Result<PeerNetwork, DiskError> {
+    pub(crate) fn new(
+        me: Peer,
+        log: LogStore,
+        io_hooks: IoHooks,
+    ) -> Result<PeerNetwork, DiskError> {
         let cluster: Option<String> = log.meta(CLUSTER_KEY)?;
         Ok(PeerNetwork {
             shared: Arc::new(PeerNetworkInner {
                 id: node_id_from_name(&me.name),
                 local_peer: me,
                 log,
-                io_hooks: ground,
+                io_hooks,
                 cluster: RwLock::new(cluster.unwrap_or_default()),
                 channels: Mutex::default(),
                 contacts: Mutex::default(),
@@ -88,12 +92,12 @@ impl PeerNetwork {
     /// Durably records the ID of the cluster to which this member belongs.
     pub(crate) async fn join_cluster(&self, cluster: &str) -> Result<(), DiskError> {
         self.shared.log.set_meta(CLUSTER_KEY, &cluster).await?;
-        let mut ours = self
+        let mut stored = self
             .shared
             .cluster
             .write()
             .unwrap_or_else(PoisonError::into_inner);
-        cluster.clone_into(&mut ours);
+        cluster.clone_into(&mut stored);
         Ok(())
     }
 
@@ -283,8 +287,8 @@ impl PeerConnection {
         let (cluster, target) = (self.network.cluster_id(), self.target);
         let vote_and_meta = encode(&(vote, snapshot.meta));
         let data = *snapshot.snapshot;
-        let pieces = data.len().div_ceil(SNAPSHOT_CHUNK_BYTES).max(1);
-        let chunks = (0..pieces).map(move |no| {
+        let count = data.len().div_ceil(SNAPSHOT_CHUNK_BYTES).max(1);
+        let chunks = (0..count).map(move |no| {
             let from = no * SNAPSHOT_CHUNK_BYTES;
             let until = data.len().min(from + SNAPSHOT_CHUNK_BYTES);
             SnapshotChunk {

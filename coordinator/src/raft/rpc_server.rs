@@ -96,18 +96,18 @@ impl VoteEligibility {
     /// older than the highest term in such a majority. Otherwise a partitioned, deposed leader
     /// could form a quorum with it (test scenario WipeUnderOldLeader). This requires `--join` to
     /// list all members.
-    async fn check_leader_term(&self, term: u64, links: &PeerNetwork) -> Result<(), Status> {
+    async fn check_leader_term(&self, term: u64, network: &PeerNetwork) -> Result<(), Status> {
         if self.may_vote() {
             return Ok(());
         }
         self.mark_rejoining().await.map_err(stopped_status)?;
         let mut floor = self.min_term.lock().await;
         if floor.is_none() {
-            let asked = self.peers.iter().map(|address| links.identify(address));
-            let cluster = links.cluster_id();
-            let ours = |reply: &IdentifyReply| reply.cluster == cluster && reply.term > 0;
-            let replies = join_all(asked).await.into_iter().flatten();
-            let terms: Vec<u64> = replies.filter(ours).map(|reply| reply.term).collect();
+            let requests = self.peers.iter().map(|address| network.identify(address));
+            let cluster = network.cluster_id();
+            let is_member = |reply: &IdentifyReply| reply.cluster == cluster && reply.term > 0;
+            let replies = join_all(requests).await.into_iter().flatten();
+            let terms: Vec<u64> = replies.filter(is_member).map(|reply| reply.term).collect();
             let (count, quorum) = (terms.len(), self.quorum);
             if count < quorum {
                 tracing::warn!(
@@ -168,14 +168,14 @@ impl RaftService {
                 "coordinator {name} received a request addressed to a different coordinator"
             )));
         }
-        let ours = self.network.cluster_id();
-        if cluster.is_empty() || (!ours.is_empty() && ours != cluster) {
+        let own_cluster = self.network.cluster_id();
+        if cluster.is_empty() || (!own_cluster.is_empty() && own_cluster != cluster) {
             return Err(Status::failed_precondition(format!(
-                "this coordinator belongs to cluster {ours:?}, but the request is for cluster \
+                "this coordinator belongs to cluster {own_cluster:?}, but the request is for cluster \
                  {cluster:?}"
             )));
         }
-        if ours.is_empty() {
+        if own_cluster.is_empty() {
             self.network
                 .join_cluster(cluster)
                 .await

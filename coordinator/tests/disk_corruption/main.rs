@@ -55,10 +55,10 @@ async fn run_cases(
 /// Asserts that each corrupted directory was refused or fully recovered. Prints the counts and
 /// returns the number refused.
 fn assert_outcomes(name: &str, outcomes: &[(String, StartOutcome)]) -> u64 {
-    let count = |wanted: &dyn Fn(&StartOutcome) -> bool| {
+    let count = |predicate: &dyn Fn(&StartOutcome) -> bool| {
         outcomes
             .iter()
-            .filter(|(_, outcome)| wanted(outcome))
+            .filter(|(_, outcome)| predicate(outcome))
             .count() as u64
     };
     let refused = count(&|outcome| matches!(outcome, StartOutcome::Refused(_)));
@@ -152,10 +152,10 @@ async fn truncation_and_zeroed_pages_are_detected_or_harmless() {
             let cut = |dir: &Path, number: u64| {
                 let (path, mut random) = (dir.join(file), rng(number));
                 let length = std::fs::metadata(&path).expect("a file").len();
-                let kept = if number == 0 { 0 } else { random() % length };
+                let new_length = if number == 0 { 0 } else { random() % length };
                 let opened = std::fs::File::options().write(true).open(&path);
-                opened.and_then(|f| f.set_len(kept)).expect("cut");
-                format!("{file} cut to {kept} of {length}")
+                opened.and_then(|f| f.set_len(new_length)).expect("cut");
+                format!("{file} cut to {new_length} of {length}")
             };
             let outcomes = run_cases(&original, 0..flip_count() / 4, cut).await;
             assert_outcomes(&format!("{} {file}, cut", original.kind), &outcomes);

@@ -147,10 +147,10 @@ pub async fn classify_start(original: &StateDirFixture, dir: &Path) -> StartOutc
             ));
         }
     };
-    let (role, began) = (consensus.role(), Instant::now());
+    let (role, since) = (consensus.role(), Instant::now());
     while !role.borrow().leading
         && consensus.check_running().is_ok()
-        && began.elapsed() < START_DEADLINE
+        && since.elapsed() < START_DEADLINE
     {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

@@ -202,72 +202,69 @@ impl FakeWorker {
     }
 
     /// Starts a worker that connects to whichever coordinator is the leader.
-    pub fn start_with_failover(addresses: Vec<String>, manner: FakeWorkerConfig) -> FakeWorker {
-        let (tell, wanted) = watch::channel(Vec::new());
+    pub fn start_with_failover(addresses: Vec<String>, config: FakeWorkerConfig) -> FakeWorker {
+        let (sender, directives) = watch::channel(Vec::new());
         let task = tokio::spawn(async move {
             loop {
                 for address in &addresses {
-                    run_session(address, &manner, &tell).await;
+                    run_session(address, &config, &sender).await;
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             }
         });
-        FakeWorker {
-            directives: wanted,
-            task,
-        }
+        FakeWorker { directives, task }
     }
 }
 
 async fn run_session(
     address: &str,
-    manner: &FakeWorkerConfig,
-    tell: &watch::Sender<Vec<Directive>>,
+    config: &FakeWorkerConfig,
+    sender: &watch::Sender<Vec<Directive>>,
 ) {
     let Ok(mut client) = WorkerClient::connect(format!("http://{address}")).await else {
         return;
     };
     let (reports, outgoing) = mpsc::channel(4);
-    reports.send(report(manner, &[])).await.expect("a queue");
+    reports.send(report(config, &[])).await.expect("a queue");
     let Ok(stream) = client.attend(ReceiverStream::new(outgoing)).await else {
         return;
     };
     let mut stream = stream.into_inner();
     let mut beat = tokio::time::interval(Duration::from_millis(100));
     // The worker keeps its leases across reconnects.
-    let mut wanted: Vec<Directive> = tell.borrow().clone();
+    let mut directives: Vec<Directive> = sender.borrow().clone();
     loop {
         tokio::select! {
             message = stream.message() => {
                 let Ok(Some(message)) = message else { return };
-                wanted = Directives::try_from(message).expect("complete").wanted;
-                tell.send_replace(wanted.clone());
+                directives = Directives::try_from(message).expect("complete").wanted;
+                sender.send_replace(directives.clone());
             }
             _ = beat.tick() => {}
         }
-        if reports.send(report(manner, &wanted)).await.is_err() {
+        if reports.send(report(config, &directives)).await.is_err() {
             return;
         }
     }
 }
 
-fn report(manner: &FakeWorkerConfig, wanted: &[Directive]) -> v1::Report {
+fn report(config: &FakeWorkerConfig, directives: &[Directive]) -> v1::Report {
     let hello = WorkerHello {
-        name: manner.name.clone(),
-        incarnation: manner.incarnation,
-        slots: manner.slots,
+        name: config.name.clone(),
+        incarnation: config.incarnation,
+        slots: config.slots,
         version: "test".to_owned(),
     };
-    let acks = wanted.iter().filter_map(|directive| {
+    let acks = directives.iter().filter_map(|directive| {
         Some(Ack {
             lease: directive.lease,
-            outcome: outcome(manner, directive)?,
+            outcome: outcome(config, directive)?,
         })
     });
     let report = WorkerReport {
         hello,
         draining: false,
-        running: wanted.iter().map(|directive| directive.lease).collect(),
+        running: directives.iter().map(|directive| directive.lease).collect(),
         acks: acks.collect(),
         progress: Vec::new(),
         memory_bytes: 1 << 20,

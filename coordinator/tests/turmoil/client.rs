@@ -65,13 +65,13 @@ async fn propose(world: &SharedState, history: &ClientHistory) {
     };
     let number = history.next.fetch_add(1, Ordering::Relaxed);
     let name = format!("w{number}");
-    let asked = turmoil::elapsed();
+    let proposed_at = turmoil::elapsed();
     let (commands, consensus) = (unique_entry(&name), member.consensus.clone());
-    let asking = member
+    let request = member
         .handle
         .spawn(async move { Box::pin(consensus.propose(commands, Millis(number))).await });
     drop(member);
-    let answered = tokio::time::timeout(Duration::from_secs(15), asking).await;
+    let answered = tokio::time::timeout(Duration::from_secs(15), request).await;
     let Ok(Ok(Ok(answers))) = answered else {
         history.unanswered.fetch_add(1, Ordering::Relaxed);
         return;
@@ -80,7 +80,7 @@ async fn propose(world: &SharedState, history: &ClientHistory) {
         Some(Ok(Applied::Worker(worker))) => lock(&history.acks).push(AckedProposal {
             name,
             worker: *worker,
-            proposed_at: asked,
+            proposed_at,
             acked_at: turmoil::elapsed(),
         }),
         other => world.record_violation(format!("the proposal of {name} returned {other:?}")),
@@ -94,7 +94,7 @@ async fn check_read(world: &SharedState, history: &ClientHistory, rng: &mut Rng)
         acks.iter().map(|ack| ack.name.clone()).collect()
     };
     let members = world.members();
-    let Some((who, member)) = rng.pick(&members).cloned() else {
+    let Some((node, member)) = rng.pick(&members).cloned() else {
         return;
     };
     drop(members);
@@ -116,7 +116,7 @@ async fn check_read(world: &SharedState, history: &ClientHistory, rng: &mut Rng)
     history.reads.fetch_add(1, Ordering::Relaxed);
     for name in before {
         if !seen.contains(&name) {
-            world.record_violation(format!("{who} confirmed a read that lacks {name}"));
+            world.record_violation(format!("{node} confirmed a read that lacks {name}"));
         }
     }
 }

@@ -232,8 +232,8 @@ fn wipe_under_old_leader(run: &mut RaftSimulation) {
     let old = run.leader();
     run.isolate(&old);
     let followers = run.others(&old);
-    let anew = |run: &mut RaftSimulation| matches!(run.world.current_leader(), Some((name, _)) if name != old);
-    run.advance_until(Duration::from_secs(6), anew);
+    let has_new_leader = |run: &mut RaftSimulation| matches!(run.world.current_leader(), Some((name, _)) if name != old);
+    run.advance_until(Duration::from_secs(6), has_new_leader);
     wait(run, 1_000, 2_000);
     let Some((new, _)) = run.world.current_leader().filter(|(name, _)| *name != old) else {
         return run.repair_network();
@@ -270,8 +270,8 @@ fn add_and_remove(run: &mut RaftSimulation) {
     let added = run.change_membership(Some(&new), None);
     require_changed(run, added, "add");
     wait(run, 500, 1_500);
-    let gone = run.follower();
-    let removed = run.change_membership(None, Some(&gone));
+    let follower = run.follower();
+    let removed = run.change_membership(None, Some(&follower));
     require_changed(run, removed, "remove");
     wait(run, 500, 1_500);
 }

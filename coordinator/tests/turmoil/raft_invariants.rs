@@ -87,23 +87,23 @@ fn apply_order(state: &State) -> Result<Vec<(String, WorkerId)>, String> {
 
 /// Checks that every acknowledged entry is in the state exactly once, with the acknowledged result
 /// and in a linearizable order. Returns the violations.
-pub fn check_acknowledged(who: &str, state: &State, acks: &[AckedProposal]) -> Vec<String> {
+pub fn check_acknowledged(node: &str, state: &State, acks: &[AckedProposal]) -> Vec<String> {
     let order = match apply_order(state) {
         Ok(order) => order,
-        Err(error) => return vec![format!("{who}: {error}")],
+        Err(error) => return vec![format!("{node}: {error}")],
     };
     let mut wrong = Vec::new();
-    let mut places = BTreeMap::new();
-    for (place, (name, worker)) in order.iter().enumerate() {
-        if places.insert(name, (place, *worker)).is_some() {
-            wrong.push(format!("{who}: {name} was applied twice"));
+    let mut positions = BTreeMap::new();
+    for (position, (name, worker)) in order.iter().enumerate() {
+        if positions.insert(name, (position, *worker)).is_some() {
+            wrong.push(format!("{node}: {name} was applied twice"));
         }
     }
     for ack in acks {
-        match places.get(&ack.name) {
-            None => wrong.push(format!("{who}: the acknowledged {} is lost", ack.name)),
+        match positions.get(&ack.name) {
+            None => wrong.push(format!("{node}: the acknowledged {} is lost", ack.name)),
             Some((_, worker)) if *worker != ack.worker => wrong.push(format!(
-                "{who}: {} was acknowledged as {:?}, but the state has {worker:?}",
+                "{node}: {} was acknowledged as {:?}, but the state has {worker:?}",
                 ack.name, ack.worker
             )),
             Some(_) => {}
@@ -111,14 +111,14 @@ pub fn check_acknowledged(who: &str, state: &State, acks: &[AckedProposal]) -> V
     }
     let mut by_answer: Vec<&AckedProposal> = acks.iter().collect();
     by_answer.sort_by_key(|ack| ack.acked_at);
-    let place = |ack: &AckedProposal| places.get(&ack.name).map(|(place, _)| *place);
+    let position = |ack: &AckedProposal| positions.get(&ack.name).map(|(position, _)| *position);
     for later in acks {
         let done = by_answer.partition_point(|ack| ack.acked_at < later.proposed_at);
-        let before = by_answer[..done].iter().max_by_key(|ack| place(ack));
-        if let Some(before) = before.filter(|before| place(before) > place(later)) {
+        let before = by_answer[..done].iter().max_by_key(|ack| position(ack));
+        if let Some(before) = before.filter(|before| position(before) > position(later)) {
             let (a, b) = (&before.name, &later.name);
             wrong.push(format!(
-                "{who}: {b} was proposed after {a} was acknowledged, but was applied earlier"
+                "{node}: {b} was proposed after {a} was acknowledged, but was applied earlier"
             ));
         }
     }

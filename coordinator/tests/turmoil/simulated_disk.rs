@@ -75,8 +75,8 @@ impl SimDisks {
 
     fn files_in(&self, dir: &Path) -> Vec<Arc<Mutex<SimFile>>> {
         let files = lock(&self.files);
-        let here = files.iter().filter(|(path, _)| path.starts_with(dir));
-        here.map(|(_, file)| file.clone()).collect()
+        let matching = files.iter().filter(|(path, _)| path.starts_with(dir));
+        matching.map(|(_, file)| file.clone()).collect()
     }
 
     /// Simulates a crash of the process that has the files in `dir` open.
@@ -88,8 +88,8 @@ impl SimDisks {
                     (0, _) => {}
                     (1, FileOp::Write(offset, data)) => {
                         let sectors = rng.below(data.len().div_ceil(SECTOR_BYTES) as u64 + 1);
-                        let kept = data.len().min(sectors as usize * SECTOR_BYTES);
-                        FileOp::Write(offset, data[..kept].to_vec()).apply_to(&mut file.durable);
+                        let written = data.len().min(sectors as usize * SECTOR_BYTES);
+                        FileOp::Write(offset, data[..written].to_vec()).apply_to(&mut file.durable);
                     }
                     (_, op) => op.apply_to(&mut file.durable),
                 }

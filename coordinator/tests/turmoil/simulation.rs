@@ -127,25 +127,25 @@ impl RaftSimulation {
     pub fn advance_until(
         &mut self,
         deadline: Duration,
-        mut look: impl FnMut(&mut RaftSimulation) -> bool,
+        mut is_done: impl FnMut(&mut RaftSimulation) -> bool,
     ) -> bool {
         let until = self.now() + deadline;
         while self.now() < until {
-            if look(self) {
+            if is_done(self) {
                 return true;
             }
             self.advance(Duration::from_millis(20));
         }
-        look(self)
+        is_done(self)
     }
 
     /// Crashes members that have failed or reached a crash point, and restarts members that are
     /// due.
     fn supervise(&mut self) {
-        let doomed = std::mem::take(&mut *lock(&self.world.pending_crashes));
+        let pending = std::mem::take(&mut *lock(&self.world.pending_crashes));
         let failed = self.world.members().into_iter();
         let failed = failed.filter(|(_, member)| member.consensus.check_running().is_err());
-        let ended: Vec<String> = doomed
+        let ended: Vec<String> = pending
             .into_iter()
             .chain(failed.map(|(name, _)| name))
             .collect();
@@ -170,9 +170,9 @@ impl RaftSimulation {
         }
         let dir = self.world.dir(name);
         self.world.disks.crash(&dir, &mut self.rng);
-        let gone = lock(&self.world.running).remove(name);
+        let crashed = lock(&self.world.running).remove(name);
         self.sim.crash(name);
-        drop(gone);
+        drop(crashed);
         self.checker.reset_member(name);
         lock(&self.world.armed_faults).retain(|(member, _, _)| member != name);
         self.down.insert(name.to_owned(), None);
@@ -287,7 +287,7 @@ impl RaftSimulation {
                 address: format!("{name}:{PORT}"),
             });
             let (remove, consensus) = (remove.map(str::to_owned), member.consensus.clone());
-            let mut asking = member.handle.spawn(async move {
+            let mut request = member.handle.spawn(async move {
                 match (peer, remove) {
                     (Some(peer), _) => Box::pin(consensus.add_peer(peer, false)).await,
                     (None, Some(name)) => match Box::pin(consensus.remove_peer(&name)).await {
@@ -305,7 +305,7 @@ impl RaftSimulation {
             drop(member);
             let mut answer = None;
             self.advance_until(Duration::from_secs(15), |_| {
-                answer = (&mut asking).now_or_never();
+                answer = (&mut request).now_or_never();
                 answer.is_some()
             });
             if matches!(answer, Some(Ok(Ok(())))) {
@@ -321,12 +321,12 @@ impl RaftSimulation {
     fn cluster_members(&mut self) -> Option<Vec<(String, RaftMember)>> {
         let (_, leader) = self.world.current_leader()?;
         let consensus = leader.consensus.clone();
-        let asking = leader.handle.spawn(async move { consensus.peers().await });
+        let request = leader.handle.spawn(async move { consensus.peers().await });
         drop(leader);
-        let mut asking = Box::pin(asking);
+        let mut request = Box::pin(request);
         let mut peers = None;
         self.advance_until(Duration::from_secs(3), |_| {
-            peers = (&mut asking).now_or_never();
+            peers = (&mut request).now_or_never();
             peers.is_some()
         });
         let peers = peers?.ok()?;
@@ -346,11 +346,11 @@ impl RaftSimulation {
             self.restart(&name);
         }
         let leader = self.leader();
-        let of = |member: &RaftMember| *member.consensus.applied().borrow();
-        let target = lock(&self.world.running).get(&leader).map_or(0, of);
+        let applied = |member: &RaftMember| *member.consensus.applied().borrow();
+        let target = lock(&self.world.running).get(&leader).map_or(0, applied);
         self.advance_until(RECOVERY_DEADLINE, |run| {
             let members = run.cluster_members().unwrap_or_default();
-            !members.is_empty() && members.iter().all(|(_, member)| of(member) >= target)
+            !members.is_empty() && members.iter().all(|(_, member)| applied(member) >= target)
         })
     }
 
@@ -366,8 +366,8 @@ impl RaftSimulation {
             self.restart(&name);
         }
         let acks = lock(&self.history.acks).len();
-        let goes_on = |run: &mut RaftSimulation| lock(&run.history.acks).len() > acks + 5;
-        if !self.advance_until(RECOVERY_DEADLINE, goes_on) {
+        let has_progress = |run: &mut RaftSimulation| lock(&run.history.acks).len() > acks + 5;
+        if !self.advance_until(RECOVERY_DEADLINE, has_progress) {
             self.world.record_violation(
                 "the cluster accepts no proposals after faults were cleared".to_owned(),
             );

@@ -168,9 +168,9 @@ impl BackupCheckResult {
             Ok(checked) => checked,
             Err(failure) => return failure.what.clone(),
         };
-        let of: BTreeSet<&str> = checked.damages.iter().map(damaged_part).collect();
-        let of: Vec<&str> = of.into_iter().collect();
-        format!("{}: {}", self.name, of.join(", "))
+        let parts: BTreeSet<&str> = checked.damages.iter().map(damaged_part).collect();
+        let parts: Vec<&str> = parts.into_iter().collect();
+        format!("{}: {}", self.name, parts.join(", "))
     }
 
     fn is_intact(&self) -> bool {
@@ -182,8 +182,8 @@ impl BackupCheckResult {
 /// Adds each backup's damage to the incremental backups that are based on it.
 fn propagate_damage(all: &mut [BackupCheckResult]) {
     let mut before: BTreeMap<String, std::result::Result<Vec<DamagedFile>, ()>> = BTreeMap::new();
-    for looked in all.iter_mut() {
-        let parent = looked.parent.clone().zip(looked.result.as_mut().ok());
+    for backup in all.iter_mut() {
+        let parent = backup.parent.clone().zip(backup.result.as_mut().ok());
         if let Some((parent, checked)) = parent {
             match before.get(&parent) {
                 Some(Ok(damages)) => {
@@ -197,8 +197,8 @@ fn propagate_damage(all: &mut [BackupCheckResult]) {
                     } else {
                         "is missing"
                     };
-                    let what = format!("{}: its parent backup {parent} {why}", looked.name);
-                    looked.result = Err(Failure::new(Code::ArchiveDamaged, what));
+                    let what = format!("{}: its parent backup {parent} {why}", backup.name);
+                    backup.result = Err(Failure::new(Code::ArchiveDamaged, what));
                 }
             }
         }
@@ -206,13 +206,13 @@ fn propagate_damage(all: &mut [BackupCheckResult]) {
             let is_own = !damage.path.split('/').next().is_some_and(is_backup_name);
             let mut damage = damage.clone();
             if is_own {
-                damage.path = format!("{}/{}", looked.name, damage.path);
+                damage.path = format!("{}/{}", backup.name, damage.path);
             }
             damage
         };
-        let found = looked.result.as_ref();
+        let found = backup.result.as_ref();
         let damages = found.map(|checked| checked.damages.iter().map(own).collect());
-        before.insert(looked.name.clone(), damages.map_err(drop));
+        before.insert(backup.name.clone(), damages.map_err(drop));
     }
 }
 
@@ -232,26 +232,26 @@ fn damaged_part(damage: &DamagedFile) -> &str {
 
 fn render_text(all: &[BackupCheckResult]) -> String {
     let mut lines = Vec::new();
-    for looked in all {
-        let name = &looked.name;
-        let checked = match &looked.result {
+    for backup in all {
+        let name = &backup.name;
+        let checked = match &backup.result {
             Ok(checked) => checked,
             Err(failure) => {
                 lines.push(format!("{name}  UNUSABLE  {}", failure.what));
                 continue;
             }
         };
-        let word = if looked.is_intact() { "ok" } else { "DAMAGED" };
+        let word = if backup.is_intact() { "ok" } else { "DAMAGED" };
         lines.push(format!(
             "{name}  {word}  {}, {}, {} of them read ({})",
-            output::plural(looked.tables.len() as u64, "table"),
+            output::plural(backup.tables.len() as u64, "table"),
             output::plural(checked.objects as u64, "object"),
             checked.read,
             output::format_bytes(checked.read_bytes)
         ));
         for damage in &checked.damages {
-            let of = damaged_part(damage);
-            lines.push(format!("  {of}: {}: {}", damage.path, damage.what));
+            let part = damaged_part(damage);
+            lines.push(format!("  {part}: {}: {}", damage.path, damage.what));
         }
         if checked.strays > 0 {
             lines.push(format!(
@@ -268,8 +268,8 @@ fn render_text(all: &[BackupCheckResult]) -> String {
     lines.join("\n")
 }
 
-fn result_to_json(looked: &BackupCheckResult) -> Value {
-    let mut line = match &looked.result {
+fn result_to_json(backup: &BackupCheckResult) -> Value {
+    let mut line = match &backup.result {
         Ok(checked) => json!({
             "objects": checked.objects, "objects_read": checked.read,
             "bytes_read": checked.read_bytes,
@@ -280,9 +280,9 @@ fn result_to_json(looked: &BackupCheckResult) -> Value {
         }),
         Err(failure) => json!({"error": failure}),
     };
-    line["backup"] = json!(looked.name);
-    line["ok"] = json!(looked.is_intact());
-    line["restorable"] = json!(looked.restorable_tables());
+    line["backup"] = json!(backup.name);
+    line["ok"] = json!(backup.is_intact());
+    line["restorable"] = json!(backup.restorable_tables());
     line
 }
 
@@ -298,27 +298,27 @@ fn damage_failure(all: &[BackupCheckResult], url: &str) -> Option<Failure> {
         return Some(Failure::new(Code::NoSuchBackup, what).fix(fix));
     }
     let damaged: Vec<&BackupCheckResult> =
-        all.iter().filter(|looked| !looked.is_intact()).collect();
+        all.iter().filter(|backup| !backup.is_intact()).collect();
     let first = damaged.first()?;
-    let code_of = |looked: &&BackupCheckResult| match &looked.result {
+    let code_of = |backup: &&BackupCheckResult| match &backup.result {
         Ok(_) => Code::ArchiveDamaged,
         Err(failure) => failure.code,
     };
     // Damage takes precedence over a backup that only needs a newer version of Sterna.
-    let is_damage = |looked: &&&BackupCheckResult| code_of(looked) == Code::ArchiveDamaged;
+    let is_damage = |backup: &&&BackupCheckResult| code_of(backup) == Code::ArchiveDamaged;
     let code = code_of(damaged.iter().find(is_damage).unwrap_or(first));
     let what: Vec<String> = damaged
         .iter()
-        .map(|looked| looked.damage_summary())
+        .map(|backup| backup.damage_summary())
         .collect();
     let mut failure = Failure::new(code, what.join("\n"));
     let url = crate::config::endpoint_url::quote(&crate::config::endpoint_url::redact(url));
-    if let Some(well) = all.iter().rev().find(|looked| looked.is_intact()) {
-        let way = format!(
+    if let Some(intact) = all.iter().rev().find(|backup| backup.is_intact()) {
+        let remedy = format!(
             "to restore the newest intact backup: sterna restore {url} TARGET --backup {}",
-            well.name
+            intact.name
         );
-        failure = failure.fix(way);
+        failure = failure.fix(remedy);
     }
     let usable = first.restorable_tables();
     if !usable.is_empty() {
@@ -332,11 +332,11 @@ fn damage_failure(all: &[BackupCheckResult], url: &str) -> Option<Failure> {
             })
             .collect();
         let (name, lost) = (&first.name, lost.concat());
-        let way = format!(
+        let remedy = format!(
             "to restore the intact tables of {name}: sterna restore {url} TARGET --backup \
                  {name}{lost}"
         );
-        failure = failure.fix(way);
+        failure = failure.fix(remedy);
     }
     Some(failure)
 }

@@ -25,13 +25,13 @@ pub async fn apply_chain_options(
     spec.chain = match &args.since {
         None if !args.keep_log => return Ok(()),
         None => Some(BackupChainRole::Begins),
-        Some(asked) => {
+        Some(base) => {
             // An incremental backup stores only changes from the source's change log, so it has no
             // table rows to verify.
             spec.verify = VerifyMode::None;
             spec.drift = DriftMode::Stop;
             Some(BackupChainRole::Since(
-                resolve_parent(asked, spec, secrets).await?,
+                resolve_parent(base, spec, secrets).await?,
             ))
         }
     };
@@ -41,18 +41,22 @@ pub async fn apply_chain_options(
     job_builder::validate_job(spec)
 }
 
-async fn resolve_parent(asked: &str, spec: &JobSpec, secrets: &Secrets) -> Result<IncrementalBase> {
+async fn resolve_parent(
+    requested: &str,
+    spec: &JobSpec,
+    secrets: &Secrets,
+) -> Result<IncrementalBase> {
     let found = async {
         let archive = StoreFolder::open(&spec.target, secrets)?;
-        let name = match asked {
+        let name = match requested {
             // The same keyword as in restic.
             "latest" => latest_selection::latest_in_series(&archive, &spec.backup_scope()).await?,
             name => name.to_owned(),
         };
         backup_catalog::load_chain(&archive, &name).await
     };
-    if asked != "latest" {
-        validate_backup_name(asked)?;
+    if requested != "latest" {
+        validate_backup_name(requested)?;
     }
     let chain = found.await.map_err(|error| match error.failure.code {
         Code::NoSuchBackup | Code::ArchiveDamaged => error.failure.fix(spec.full_backup()),

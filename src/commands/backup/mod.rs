@@ -30,7 +30,7 @@ use crate::signals::Signals;
 type CancellableCommand<'a> = Pin<Box<dyn Future<Output = Result<u8>> + 'a>>;
 
 pub async fn run(command: BackupCommand, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
-    let asked: CancellableCommand<'_> = match command {
+    let work: CancellableCommand<'_> = match command {
         // This runs a job, which handles signals itself in order to stop cleanly.
         BackupCommand::Create(args) => return create(*args, global, signals).await,
         BackupCommand::List(args) => Box::pin(list::list(args, global)),
@@ -39,7 +39,7 @@ pub async fn run(command: BackupCommand, global: &GlobalArgs, mut signals: Signa
         BackupCommand::Prune(args) => Box::pin(prune::run(args, global)),
     };
     tokio::select! {
-        asked = asked => asked,
+        work = work => work,
         stop = signals.wait_for_stop() => Ok(stop.exit_code()),
     }
 }

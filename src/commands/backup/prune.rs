@@ -82,16 +82,16 @@ pub async fn run(args: PruneArgs, global: &GlobalArgs) -> Result<u8> {
         now,
         args.unfinished_after,
     );
-    for (found, one) in found.iter().zip(&mut decided) {
-        if one.action == PruneAction::Retain && matches!(found.state, BackupState::Whole(_)) {
-            find_strays(&archive, one, now, args.unfinished_after).await?;
+    for (found, decision) in found.iter().zip(&mut decided) {
+        if decision.action == PruneAction::Retain && matches!(found.state, BackupState::Whole(_)) {
+            find_strays(&archive, decision, now, args.unfinished_after).await?;
         }
     }
     confirm_minutes(&args, &decided).await?;
     if !args.dry_run {
         // Process the newest backup first. Newly abandoned backups keep their marker.
-        for one in decided.iter_mut().rev() {
-            apply_decision(&archive, one, now).await?;
+        for decision in decided.iter_mut().rev() {
+            apply_decision(&archive, decision, now).await?;
         }
     }
     print_decisions(&decided, &archive, &args, global)?;
@@ -151,14 +151,14 @@ async fn find_resumable_jobs(
         return Ok(owners);
     }
     for name in &open {
-        let is_its = |uid: &str| is_backup_of_job(name, &JobUid(uid.to_owned()));
-        if let Some(known) = state_dir::find_unfinished(is_its) {
+        let is_owner = |uid: &str| is_backup_of_job(name, &JobUid(uid.to_owned()));
+        if let Some(known) = state_dir::find_unfinished(is_owner) {
             let (source, target) = (known.source, known.target);
-            let way = format!(
+            let remedy = format!(
                 "resume it with `sterna clone {source} {target}`, or add --cancel to \
                      abandon it"
             );
-            owners.insert((*name).to_owned(), way);
+            owners.insert((*name).to_owned(), remedy);
         }
     }
     let Some(cluster) = global.specified_cluster() else {
@@ -195,8 +195,8 @@ fn plan_prune(
         .filter(is_unreadable)
         .map(|found| &found.name)
         .max();
-    let patience = u64::try_from(unfinished_after.as_millis()).unwrap_or(u64::MAX);
-    let one = |found: &ListedBackup| {
+    let idle_ms_max = u64::try_from(unfinished_after.as_millis()).unwrap_or(u64::MAX);
+    let decide = |found: &ListedBackup| {
         let (action, why, bytes) = match &found.state {
             BackupState::Whole(summary) => {
                 let based = unreadable.filter(|other| *other > &found.name);
@@ -220,7 +220,7 @@ fn plan_prune(
             BackupState::Unfinished(rest) => {
                 let (action, why) = match owners.get(&found.name) {
                     Some(owner) => (PruneAction::Retain, format!("unfinished: {owner}")),
-                    None => classify_unfinished(&found.name, rest, now, patience),
+                    None => classify_unfinished(&found.name, rest, now, idle_ms_max),
                 };
                 (action, why, rest.bytes)
             }
@@ -234,7 +234,7 @@ fn plan_prune(
             strays: Vec::new(),
         }
     };
-    found.iter().map(one).collect()
+    found.iter().map(decide).collect()
 }
 
 /// Returns the action, its reason and the bytes freed for a backup that was abandoned earlier.
@@ -269,15 +269,15 @@ fn classify_unfinished(
     name: &str,
     rest: &IncompleteBackup,
     now: Millis,
-    patience_ms: u64,
+    idle_ms_max: u64,
 ) -> (PruneAction, String) {
     let written = rest
         .written
         .or_else(|| backup_start_time(name))
         .unwrap_or(now);
-    let still = Duration::from_millis(now.since(written));
-    let ago = output::format_duration(still);
-    if now.since(written) > patience_ms {
+    let idle = Duration::from_millis(now.since(written));
+    let ago = output::format_duration(idle);
+    if now.since(written) > idle_ms_max {
         (
             PruneAction::Abandon,
             format!("unfinished, last written to {ago} ago"),
@@ -294,11 +294,11 @@ fn classify_unfinished(
 /// files, which another process may still be writing or cleaning up.
 async fn find_strays(
     archive: &StoreFolder,
-    one: &mut PruneDecision,
+    decision: &mut PruneDecision,
     now: Millis,
     unfinished_after: Duration,
 ) -> Result<()> {
-    let folder = archive.within(&one.name);
+    let folder = archive.within(&decision.name);
     let found = async {
         match backup_catalog::find_manifest(&folder).await? {
             Some(manifest) => backup_catalog::list_orphan_files(&folder, &manifest).await,
@@ -312,21 +312,25 @@ async fn find_strays(
     }
     let bytes: u64 = strays.iter().map(|entry| entry.bytes).sum();
     let (count, size) = (strays.len(), output::format_bytes(bytes));
-    one.reason = format!(
+    decision.reason = format!(
         "{}; pruning {} ({size}) not in its manifest",
-        one.reason,
+        decision.reason,
         output::plural(count as u64, "stray file")
     );
-    one.strays = strays.into_iter().map(|entry| entry.path).collect();
+    decision.strays = strays.into_iter().map(|entry| entry.path).collect();
     Ok(())
 }
 
-async fn apply_decision(archive: &StoreFolder, one: &mut PruneDecision, now: Millis) -> Result<()> {
-    let name = &one.name;
+async fn apply_decision(
+    archive: &StoreFolder,
+    decision: &mut PruneDecision,
+    now: Millis,
+) -> Result<()> {
+    let name = &decision.name;
     let done = async {
-        match one.action {
-            PruneAction::Retain if one.strays.is_empty() => Ok(()),
-            PruneAction::Retain => archive.within(name).remove(one.strays.clone()).await,
+        match decision.action {
+            PruneAction::Retain if decision.strays.is_empty() => Ok(()),
+            PruneAction::Retain => archive.within(name).remove(decision.strays.clone()).await,
             PruneAction::Delete => backup_catalog::delete_backup(archive, name).await,
             PruneAction::DeleteLeftovers => {
                 backup_catalog::delete_abandoned_files(archive, name).await
@@ -336,8 +340,8 @@ async fn apply_decision(archive: &StoreFolder, one: &mut PruneDecision, now: Mil
                 if backup_catalog::abandon_backup(archive, name, now).await? {
                     backup_catalog::delete_abandoned_files(archive, name).await
                 } else {
-                    one.action = PruneAction::Retain;
-                    one.reason = "its job finished it during pruning".to_owned();
+                    decision.action = PruneAction::Retain;
+                    decision.reason = "its job finished it during pruning".to_owned();
                     Ok(())
                 }
             }
@@ -352,14 +356,14 @@ fn print_decisions(
     args: &PruneArgs,
     global: &GlobalArgs,
 ) -> Result<()> {
-    let goes = |one: &&PruneDecision| one.action != PruneAction::Retain;
-    let gone: Vec<&PruneDecision> = decided.iter().filter(goes).collect();
-    let bytes = gone.iter().map(|one| one.bytes).sum();
+    let is_removed = |decision: &&PruneDecision| decision.action != PruneAction::Retain;
+    let removed: Vec<&PruneDecision> = decided.iter().filter(is_removed).collect();
+    let bytes = removed.iter().map(|decision| decision.bytes).sum();
     if global.output == OutputFormat::Json {
-        let line = |one: &PruneDecision| {
+        let line = |decision: &PruneDecision| {
             json!({
-                "backup": one.name, "removed": one.action != PruneAction::Retain, "why": one.reason,
-                "bytes": one.bytes,
+                "backup": decision.name, "removed": decision.action != PruneAction::Retain, "why": decision.reason,
+                "bytes": decision.bytes,
             })
         };
         return output::print_json(&json!({
@@ -367,21 +371,21 @@ fn print_decisions(
             "backups": decided.iter().map(line).collect::<Vec<Value>>(), "bytes_removed": bytes,
         }));
     }
-    let word = |one: &PruneDecision| match (one.action, args.dry_run) {
+    let word = |decision: &PruneDecision| match (decision.action, args.dry_run) {
         (PruneAction::Retain, _) => "kept",
         (_, true) => "would be removed",
         (_, false) => "removed",
     };
-    let rows = decided.iter().map(|one| {
+    let rows = decided.iter().map(|decision| {
         vec![
-            one.name.clone(),
-            word(one).to_owned(),
-            output::format_bytes(one.bytes),
-            one.reason.clone(),
+            decision.name.clone(),
+            word(decision).to_owned(),
+            output::format_bytes(decision.bytes),
+            decision.reason.clone(),
         ]
     });
     let table = output::render_table(&["BACKUP", "", "#SIZE", "REASON"], rows.collect());
-    let (count, size) = (gone.len(), output::format_bytes(bytes));
+    let (count, size) = (removed.len(), output::format_bytes(bytes));
     let sum = if args.dry_run {
         format!("dry run: {count} would be removed, {size}; nothing was removed")
     } else {

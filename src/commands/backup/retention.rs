@@ -39,8 +39,8 @@ pub struct BackupInventory<'a> {
 
 impl<'a> BackupInventory<'a> {
     pub fn new(all: &'a [ListedBackup]) -> BackupInventory<'a> {
-        let finished = all.iter().filter_map(|one| match &one.state {
-            BackupState::Whole(summary) => Some((one.name.as_str(), &**summary)),
+        let finished = all.iter().filter_map(|backup| match &backup.state {
+            BackupState::Whole(summary) => Some((backup.name.as_str(), &**summary)),
             _ => None,
         });
         BackupInventory {
@@ -58,7 +58,10 @@ impl<'a> BackupInventory<'a> {
         keep: &RetentionPolicy,
         verify_all: bool,
     ) -> Result<()> {
-        let needs_tables = self.finished.values().any(|one| one.source.scope.is_none());
+        let needs_tables = self
+            .finished
+            .values()
+            .any(|summary| summary.source.scope.is_none());
         for name in self.finished.clone().into_keys() {
             let manifest = self.check(archive, name, IntegrityLevel::Sizes).await?;
             if needs_tables {
@@ -178,16 +181,16 @@ impl<'a> BackupInventory<'a> {
         let reasons = self.reasons(keep);
         let mut replacements: BTreeSet<&'a str> = BTreeSet::new();
         for (series, members) in self.series() {
-            let mut kept = self.candidates_for(&series);
-            kept.retain(|name| reasons.contains_key(*name) && self.is_intact(name));
+            let mut retained = self.candidates_for(&series);
+            retained.retain(|name| reasons.contains_key(*name) && self.is_intact(name));
             for removed in members
                 .into_iter()
                 .filter(|name| !reasons.contains_key(*name))
             {
-                replacements.extend(kept.iter().find(|name| **name > removed));
-                replacements.extend(kept.last());
+                replacements.extend(retained.iter().find(|name| **name > removed));
+                replacements.extend(retained.last());
                 if all {
-                    replacements.extend(&kept);
+                    replacements.extend(&retained);
                 }
             }
         }

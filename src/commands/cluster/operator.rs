@@ -41,21 +41,24 @@ async fn run_raft_command(
                 address,
                 learner,
             };
-            let ask = async |mut admin: AdminStub| admin.add_peer(request.clone()).await;
-            (client.call(ask).await?, done)
+            let send = async |mut admin: AdminStub| admin.add_peer(request.clone()).await;
+            (client.call(send).await?, done)
         }
         RaftCommand::RemovePeer { name } => {
             let done = format!("peer/{name} removed");
             let request = v1::PeerRequest { name };
-            let ask = async |mut admin: AdminStub| admin.remove_peer(request.clone()).await;
-            (client.call(ask).await?, done)
+            let send = async |mut admin: AdminStub| admin.remove_peer(request.clone()).await;
+            (client.call(send).await?, done)
         }
         RaftCommand::TransferLeader { to } => {
             let request = v1::PeerRequest {
                 name: to.unwrap_or_default(),
             };
-            let ask = async |mut admin: AdminStub| admin.transfer_leader(request.clone()).await;
-            (client.call(ask).await?, "leadership transferred".to_owned())
+            let send = async |mut admin: AdminStub| admin.transfer_leader(request.clone()).await;
+            (
+                client.call(send).await?,
+                "leadership transferred".to_owned(),
+            )
         }
     };
     match global.output {
@@ -92,22 +95,22 @@ async fn print_peers(client: &ClusterClient, global: &GlobalArgs) -> Result<()> 
 /// Describes how many more coordinators can fail before the quorum is lost.
 fn describe_failure_tolerance(peers: &[Value]) -> String {
     let voters = peers.iter().filter(|peer| peer["voter"] == true);
-    let away = |peer: &&Value| peer["state"] == "unreachable" || peer["state"] == "stopped";
-    let (lost, there): (Vec<_>, Vec<_>) = voters.partition(away);
-    let quorum = (lost.len() + there.len()) / 2 + 1;
-    let has_leader = there.iter().any(|peer| peer["state"] == "leader");
-    match there.len().checked_sub(quorum) {
+    let is_down = |peer: &&Value| peer["state"] == "unreachable" || peer["state"] == "stopped";
+    let (lost, reachable): (Vec<_>, Vec<_>) = voters.partition(is_down);
+    let quorum = (lost.len() + reachable.len()) / 2 + 1;
+    let has_leader = reachable.iter().any(|peer| peer["state"] == "leader");
+    match reachable.len().checked_sub(quorum) {
         None => "there is no quorum: jobs cannot make progress until a majority of coordinators \
              is reachable"
             .to_owned(),
         _ if !has_leader => {
             "no leader: failure tolerance is unknown until one is elected".to_owned()
         }
-        Some(spare) if lost.is_empty() => format!("failure tolerance: {spare}"),
-        Some(spare) => format!(
-            "failure tolerance: {spare} ({} of {} coordinators unreachable)",
+        Some(tolerance) if lost.is_empty() => format!("failure tolerance: {tolerance}"),
+        Some(tolerance) => format!(
+            "failure tolerance: {tolerance} ({} of {} coordinators unreachable)",
             lost.len(),
-            lost.len() + there.len()
+            lost.len() + reachable.len()
         ),
     }
 }

@@ -241,7 +241,7 @@ impl Demo {
 
 fn comparison_row(table: &DemoTableChecksum, after: &[DemoTableChecksum]) -> Vec<String> {
     let copy = after.iter().find(|copy| copy.table == table.table);
-    let proof = match copy {
+    let result = match copy {
         None => "missing on the target".to_owned(),
         Some(copy) if copy == table => format!("source = target ({:016x})", table.hash),
         Some(copy) => format!(
@@ -249,7 +249,11 @@ fn comparison_row(table: &DemoTableChecksum, after: &[DemoTableChecksum]) -> Vec
             output::plural(copy.rows, "row")
         ),
     };
-    vec![table.table.clone(), output::format_count(table.rows), proof]
+    vec![
+        table.table.clone(),
+        output::format_count(table.rows),
+        result,
+    ]
 }
 
 fn phase_line(status: &JobStatus) -> String {

@@ -21,19 +21,19 @@ pub fn run(code: Option<&str>, global: &GlobalArgs) -> Result<u8> {
         (None, OutputFormat::Json) => output::print_json(&json!({
             "api_version": common::status::API_VERSION,
             "errors": Code::ALL.iter().map(|code| error_code_json(*code)).collect::<Vec<_>>(),
-            "losses": Loss::ALL.iter().map(|one| loss_code_json(*one)).collect::<Vec<_>>(),
+            "losses": Loss::ALL.iter().map(|loss| loss_code_json(*loss)).collect::<Vec<_>>(),
         }))?,
         (Some(ExplainTopic::Error(code)), OutputFormat::Table) => {
             output::print_line(&render_error_page(code))?
         }
-        (Some(ExplainTopic::Loss(one)), OutputFormat::Table) => {
-            output::print_line(&loss_page(one))?
+        (Some(ExplainTopic::Loss(loss)), OutputFormat::Table) => {
+            output::print_line(&loss_page(loss))?
         }
         (Some(ExplainTopic::Error(code)), OutputFormat::Json) => {
             output::print_json(&error_code_json(code))?
         }
-        (Some(ExplainTopic::Loss(one)), OutputFormat::Json) => {
-            output::print_json(&loss_code_json(one))?
+        (Some(ExplainTopic::Loss(loss)), OutputFormat::Json) => {
+            output::print_json(&loss_code_json(loss))?
         }
     }
     Ok(0)
@@ -44,11 +44,11 @@ fn render_code_list() -> String {
         let exit = code.exit().to_string();
         vec![code.to_string(), exit, code.title().to_owned()]
     });
-    let losses = Loss::ALL.iter().map(|one| {
+    let losses = Loss::ALL.iter().map(|loss| {
         vec![
-            one.to_string(),
-            one.title().to_owned(),
-            one.accepted().to_owned(),
+            loss.to_string(),
+            loss.title().to_owned(),
+            loss.accepted().to_owned(),
         ]
     });
     format!(
@@ -69,19 +69,19 @@ fn error_code_json(code: Code) -> serde_json::Value {
     })
 }
 
-fn loss_code_json(one: Loss) -> serde_json::Value {
+fn loss_code_json(loss: Loss) -> serde_json::Value {
     json!({
         "api_version": common::status::API_VERSION,
-        "code": one.code(),
-        "values": one.title(),
-        "once_accepted": one.accepted(),
-        "accept": format!("{one}:TABLE.COLUMN"),
+        "code": loss.code(),
+        "values": loss.title(),
+        "once_accepted": loss.accepted(),
+        "accept": format!("{loss}:TABLE.COLUMN"),
     })
 }
 
-fn loss_page(one: Loss) -> String {
+fn loss_page(loss: Loss) -> String {
     format!(
-        "# {one}: {values}\n\n\
+        "# {loss}: {values}\n\n\
          Some targets cannot store values of this kind. If `sterna plan` shows that a column \
          may\n\
          contain one, each value is checked before it is written.\n\n\
@@ -91,10 +91,10 @@ fn loss_page(one: Loss) -> String {
          table, column and value; an inherently lossy cast is refused (exit status 8) before \
          anything is changed |\n\
          | accepted | {accepted} |\n\
-         | how to accept it | `--accept {one}:TABLE.COLUMN`, or `accept = \
-         [\"{one}:TABLE.COLUMN\"]` in the job file; both names may be patterns |\n",
-        values = one.title(),
-        accepted = one.accepted(),
+         | how to accept it | `--accept {loss}:TABLE.COLUMN`, or `accept = \
+         [\"{loss}:TABLE.COLUMN\"]` in the job file; both names may be patterns |\n",
+        values = loss.title(),
+        accepted = loss.accepted(),
     )
 }
 
@@ -107,11 +107,11 @@ fn find_topic(text: &str) -> Result<ExplainTopic> {
     if let Some(code) = Code::ALL.iter().find(|code| code.as_str() == upper) {
         return Ok(ExplainTopic::Error(*code));
     }
-    if let Some(one) = Loss::ALL.iter().find(|one| one.code() == lower) {
-        return Ok(ExplainTopic::Loss(*one));
+    if let Some(loss) = Loss::ALL.iter().find(|loss| loss.code() == lower) {
+        return Ok(ExplainTopic::Loss(*loss));
     }
     let errors: Vec<&str> = Code::ALL.iter().map(|code| code.as_str()).collect();
-    let losses: Vec<&str> = Loss::ALL.iter().map(|one| one.code()).collect();
+    let losses: Vec<&str> = Loss::ALL.iter().map(|loss| loss.code()).collect();
     let near = closest_match(&upper, &errors).or_else(|| closest_match(&lower, &losses));
     let failure = Failure::new(
         Code::Usage,

@@ -64,20 +64,20 @@ async fn find_existing_job(
         return Ok(None);
     };
     let known = client.spec_status(&spec.name).await?;
-    let ours = job.phase != Phase::Cancelled && is_same_migration(&known.spec, spec);
+    let is_same = job.phase != Phase::Cancelled && is_same_migration(&known.spec, spec);
     let is_active = !matches!(job.phase, Phase::Completed | Phase::Cancelled);
-    if is_active && !ours && known.spec.purpose.is_migration() {
+    if is_active && !is_same && known.spec.purpose.is_migration() {
         return Err(url_conflict(&known.spec, spec));
     }
-    Ok(ours.then_some((job, known)))
+    Ok(is_same.then_some((job, known)))
 }
 
 /// The error for a job file whose URLs differ from those of the active job with the same name.
-fn url_conflict(existing: &JobSpec, wanted: &JobSpec) -> Failure {
-    let mut what = format!("job {:?} exists with different URLs", wanted.name);
+fn url_conflict(existing: &JobSpec, requested: &JobSpec) -> Failure {
+    let mut what = format!("job {:?} exists with different URLs", requested.name);
     for (key, old, new) in [
-        ("source.url", &existing.source.url, &wanted.source.url),
-        ("target.url", &existing.target.url, &wanted.target.url),
+        ("source.url", &existing.source.url, &requested.source.url),
+        ("target.url", &existing.target.url, &requested.target.url),
     ] {
         if old != new {
             what.push_str(&format!(
@@ -106,21 +106,21 @@ async fn amend(client: &ClusterClient, known: &SpecStatus, spec: &JobSpec) -> Re
     if known.declared_throttle.as_ref() != Some(&spec.throttle) {
         return client.amend(&spec.name, spec).await;
     }
-    let wanted = JobSpec {
+    let amended = JobSpec {
         throttle: known.spec.throttle.clone(),
         ..spec.clone()
     };
     client
-        .amend_if(&spec.name, &wanted, Some(&known.spec))
+        .amend_if(&spec.name, &amended, Some(&known.spec))
         .await
 }
 
-async fn submit(client: &ClusterClient, spec: &JobSpec, said: &str) -> Result<ApplyOutcome> {
+async fn submit(client: &ClusterClient, spec: &JobSpec, message: &str) -> Result<ApplyOutcome> {
     let answer = client.submit(spec, &new_uid()).await?;
     let name = &spec.name;
     Ok(ApplyOutcome {
         response: json!(answer),
-        message: said.to_owned(),
+        message: message.to_owned(),
         hint: format!("next: sterna status -j {name}   or   sterna wait -j {name}"),
     })
 }
@@ -141,20 +141,20 @@ async fn reconcile_job(
         return submit(client, spec, "submitted again").await;
     }
     if job.phase == Phase::Completed && as_copied {
-        let said = match changed.as_slice() {
+        let message = match changed.as_slice() {
             [] => "unchanged: the job has already completed".to_owned(),
             _ => format!("has already completed: changing {names} has no effect"),
         };
         let next = format!("to run job {name} again: sterna apply --again -f FILE");
         return Ok(ApplyOutcome {
             response: json!(job),
-            message: said,
+            message,
             hint: next,
         });
     }
     if job.phase == Phase::Completed {
-        let said = format!("submitted again: {names} changed after the job completed");
-        return submit(client, spec, &said).await;
+        let message = format!("submitted again: {names} changed after the job completed");
+        return submit(client, spec, &message).await;
     }
     let state = match (job.phase, job.intent) {
         (phase, Intent::Pause) if phase != Phase::Failed => format!("paused ({phase})"),
@@ -174,14 +174,14 @@ async fn reconcile_job(
     let answer = amend(client, known, spec)
         .await
         .map_err(add_restart_remedies)?;
-    let mut said = format!("changed: {names}");
+    let mut message = format!("changed: {names}");
     if job.phase == Phase::Failed {
         client.set_intent(name, "run").await?;
-        said.push_str("; the job was resumed");
+        message.push_str("; the job was resumed");
     }
     Ok(ApplyOutcome {
         response: json!(answer),
-        message: said,
+        message,
         hint: format!("next: sterna status -j {name}   or   sterna wait -j {name}"),
     })
 }

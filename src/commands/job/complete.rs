@@ -56,7 +56,7 @@ fn describe_forced_completion(status: &JobStatus) -> String {
 fn describe_cleanup(status: &JobStatus, lift: bool) -> String {
     let authority = status.authority.unwrap_or_default();
     let other = authority.other();
-    let gate = if lift {
+    let write_block = if lift {
         format!("and on the {other}, which accepts writes again but no longer receives changes")
     } else {
         format!(
@@ -68,6 +68,6 @@ fn describe_cleanup(status: &JobStatus, lift: bool) -> String {
         "the {authority} remains the active side, and failback will no longer be possible\n\
          to be removed: any replication slot or capture triggers on the {authority}, and \
          Sterna's metadata tables on both sides\n\
-         to be removed: the write block on the {authority}, {gate}"
+         to be removed: the write block on the {authority}, {write_block}"
     )
 }

@@ -44,19 +44,19 @@ pub async fn run(
         }
         Some(CutoverAction::Abort) => {
             client.cut_over(job, "abort", "").await?;
-            let mut told = global.quiet;
-            let telling = |cutover: &CutoverStatus| {
+            let mut silenced = global.quiet;
+            let on_progress = |cutover: &CutoverStatus| {
                 if let Some(failure) = &cutover.tried_again {
                     let line = format!(
                         "retrying: {failure}\n\
                          if that server is permanently lost, run the same command again after \
                          ten minutes to finish the abort without it"
                     );
-                    output::print_note(told, &line);
-                    told = true;
+                    output::print_note(silenced, &line);
+                    silenced = true;
                 }
             };
-            let status = wait_for_cutover(job, client, telling).await?;
+            let status = wait_for_cutover(job, client, on_progress).await?;
             print_status(&status, global)
         }
     }
@@ -67,15 +67,15 @@ pub async fn run(
 pub async fn switch_to(
     job: &str,
     to: Side,
-    how: &SwitchArgs,
+    args: &SwitchArgs,
     client: &ClusterClient,
     global: &GlobalArgs,
     mut signals: Signals,
 ) -> Result<u8> {
-    if how.dry_run {
+    if args.dry_run {
         return report_dry_run(job, to, client, global).await;
     }
-    if !how.yes {
+    if !args.yes {
         let question = format!(
             "This blocks writes on the {} and switches applications to the {to}. Continue? \
              Type yes:",
@@ -86,7 +86,7 @@ pub async fn switch_to(
     if let Err(failure) = client.cut_over(job, "begin", &to.to_string()).await {
         return Err(with_all_blockers(failure, job, to, client).await);
     }
-    if !how.wait {
+    if !args.wait {
         let next = format!("next: sterna cutover status -j {job}");
         output::print_note(global.quiet, &next);
         return Ok(0);
@@ -140,11 +140,11 @@ fn has_blockers(cutover: &CutoverStatus) -> bool {
 
 /// Returns a callback that prints each finished step, new warning, manual action and retry once.
 fn progress_printer(quiet: bool) -> impl FnMut(&CutoverStatus) {
-    let (mut told, mut warned, mut again, mut by_hand) = (0, Vec::new(), None, None);
+    let (mut printed, mut warned, mut again, mut manual_step) = (0, Vec::new(), None, None);
     move |cutover: &CutoverStatus| {
-        if cutover.by_hand != by_hand {
-            by_hand.clone_from(&cutover.by_hand);
-            let line = { by_hand.iter() }.map(|what| format!("manual step {what}"));
+        if cutover.by_hand != manual_step {
+            manual_step.clone_from(&cutover.by_hand);
+            let line = { manual_step.iter() }.map(|what| format!("manual step {what}"));
             line.for_each(|line| output::print_note(quiet, &line));
         }
         let warnings = warning_lines(cutover);
@@ -152,7 +152,7 @@ fn progress_printer(quiet: bool) -> impl FnMut(&CutoverStatus) {
             output::print_note(quiet, line);
         }
         warned = warnings;
-        for step in cutover.took.iter().skip(told) {
+        for step in cutover.took.iter().skip(printed) {
             let line = format!(
                 "{:34} {}",
                 step.step.title(),
@@ -160,7 +160,7 @@ fn progress_printer(quiet: bool) -> impl FnMut(&CutoverStatus) {
             );
             output::print_note(quiet, &line);
         }
-        told = cutover.took.len();
+        printed = cutover.took.len();
         if let Some(failure) = &cutover.tried_again {
             let kind = Some((cutover.step, failure.code, failure.fixes.len()));
             if again != kind {
@@ -231,13 +231,13 @@ fn render_dry_run(status: &JobStatus, cutover: &CutoverStatus) -> String {
             CheckOutcome::Warning => "WARN",
             CheckOutcome::Failed => "FAIL",
         };
-        let means = match check.means.as_str() {
+        let impact = match check.means.as_str() {
             "" => String::new(),
-            means => format!(": {means}"),
+            impact => format!(": {impact}"),
         };
-        let end = check.end.word();
+        let side = check.end.word();
         lines.push(format!(
-            "{word}  {end:6}  {}  {}{means}",
+            "{word}  {side:6}  {}  {}{impact}",
             check.name, check.found
         ));
         lines.extend(
@@ -273,7 +273,7 @@ fn render_dry_run(status: &JobStatus, cutover: &CutoverStatus) -> String {
 async fn wait_for_cutover(
     job: &str,
     client: &ClusterClient,
-    mut tell: impl FnMut(&CutoverStatus),
+    mut on_progress: impl FnMut(&CutoverStatus),
 ) -> Result<JobStatus> {
     loop {
         let status = client
@@ -282,7 +282,7 @@ async fn wait_for_cutover(
             .map_err(|error| active_side_unknown(job, error))?;
         match &status.cutover {
             Some(cutover) => {
-                tell(cutover);
+                on_progress(cutover);
                 if cutover.step.is_over() {
                     return Ok(status);
                 }
@@ -384,10 +384,14 @@ fn render_status(status: &JobStatus) -> String {
             Some(Side::Target) => "reverse",
             _ => "cutover",
         };
-        let way_back = { status.cutover.as_ref() }.and_then(|cutover| cutover.reverse.as_ref());
-        let next = match way_back {
-            Some(way) if way.closed_since_ms.is_none() => format!("sterna {back} -j {job}   or   "),
-            Some(way) if way.failure.as_ref().is_some_and(Failure::names_a_value) => String::new(),
+        let reverse = { status.cutover.as_ref() }.and_then(|cutover| cutover.reverse.as_ref());
+        let next = match reverse {
+            Some(stream) if stream.closed_since_ms.is_none() => {
+                format!("sterna {back} -j {job}   or   ")
+            }
+            Some(stream) if stream.failure.as_ref().is_some_and(Failure::names_a_value) => {
+                String::new()
+            }
             Some(_) => format!("fix the error, then sterna resume -j {job}   or   "),
             None => String::new(),
         };

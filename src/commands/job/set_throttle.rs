@@ -28,9 +28,9 @@ pub async fn run(args: &SetArgs, client: &ClusterClient, global: &GlobalArgs) ->
     let mut attempt = 1;
     let (before, after) = loop {
         let known = client.spec(job).await?;
-        let wanted = apply_changes(&known, args)?;
-        if wanted != known {
-            match client.amend_if(job, &wanted, Some(&known)).await {
+        let amended = apply_changes(&known, args)?;
+        if amended != known {
+            match client.amend_if(job, &amended, Some(&known)).await {
                 Err(failure) if failure.code == Code::WrongState && attempt < ATTEMPTS => {
                     attempt += 1;
                     continue;
@@ -40,14 +40,14 @@ pub async fn run(args: &SetArgs, client: &ClusterClient, global: &GlobalArgs) ->
         }
         break (
             flatten_tree(&throttle_to_tree(&known.throttle)),
-            flatten_tree(&throttle_to_tree(&wanted.throttle)),
+            flatten_tree(&throttle_to_tree(&amended.throttle)),
         );
     };
     let keys = keys_to_show(args, &before, &after)?;
     match global.output {
         OutputFormat::Json => {
-            let told = |key: &String| (key.clone(), setting_json(key, &before, &after));
-            let settings: serde_json::Map<_, _> = keys.iter().map(told).collect();
+            let entry = |key: &String| (key.clone(), setting_json(key, &before, &after));
+            let settings: serde_json::Map<_, _> = keys.iter().map(entry).collect();
             output::print_json(&serde_json::json!({
                 "api_version": API_VERSION, "job": job, "settings": settings,
             }))?;
@@ -81,13 +81,13 @@ fn apply_changes(known: &JobSpec, args: &SetArgs) -> Result<JobSpec> {
     }
     let throttle = read_throttle(&root)
         .map_err(|problems| overrides::usage_failure(&problems).fix(OTHER_OPTIONS_HINT))?;
-    let wanted = JobSpec {
+    let amended = JobSpec {
         throttle: Box::new(throttle),
         ..known.clone()
     };
-    let problems = wanted.throttle.problems(&wanted);
+    let problems = amended.throttle.problems(&amended);
     if problems.is_empty() {
-        return Ok(wanted);
+        return Ok(amended);
     }
     let lines = { problems.iter() }.map(|problem| format!("{} {}", problem.path, problem.message));
     Err(Failure::new(
@@ -124,7 +124,7 @@ fn keys_to_show(
         return Ok(all.into_iter().cloned().collect());
     }
     let differs = |key: &&&String| before.get(**key) != after.get(**key);
-    let mut told: BTreeSet<String> = all
+    let mut shown: BTreeSet<String> = all
         .iter()
         .filter(differs)
         .map(|key| (*key).clone())
@@ -148,12 +148,12 @@ fn keys_to_show(
             .map(|key| (*key).clone())
             .collect();
         if below.is_empty() {
-            told.insert(known);
+            shown.insert(known);
         } else {
-            told.extend(below);
+            shown.extend(below);
         }
     }
-    Ok(told)
+    Ok(shown)
 }
 
 fn setting_json(key: &str, before: &FlatSettings, after: &FlatSettings) -> serde_json::Value {

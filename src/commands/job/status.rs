@@ -54,8 +54,8 @@ fn render_text(status: &JobStatus) -> String {
         lines.push(format!("limited by  {reason}"));
     }
     lines.extend(throttle_settings_line(status));
-    if let Some(who) = &status.waits_for {
-        lines.push(format!("waiting for {who}"));
+    if let Some(blocker) = &status.waits_for {
+        lines.push(format!("waiting for {blocker}"));
     }
     for loss in crate::output::migration_report::accepted_loss_lines(status) {
         lines.push(format!("accepted    {loss}"));

@@ -115,24 +115,24 @@ fn cutover_wait_result(status: &JobStatus) -> Option<Option<Result<()>>> {
     }
 }
 
-/// Returns the result of waiting for phase `wanted`, or `None` to keep waiting.
-fn wait_result(status: &JobStatus, wanted: Phase) -> Option<Result<()>> {
+/// Returns the result of waiting for phase `awaited`, or `None` to keep waiting.
+fn wait_result(status: &JobStatus, awaited: Phase) -> Option<Result<()>> {
     let phase = status.phase;
-    if wanted == Phase::CutOver
-        && phase >= wanted
+    if awaited == Phase::CutOver
+        && phase >= awaited
         && let Some(end) = cutover_wait_result(status)
     {
         return end;
     }
     let failed = |phase| matches!(phase, Phase::Failed | Phase::Cancelled);
-    if phase == wanted || (!failed(phase) && !failed(wanted) && phase > wanted) {
+    if phase == awaited || (!failed(phase) && !failed(awaited) && phase > awaited) {
         return Some(Ok(()));
     }
     match (phase, &status.failure) {
         (Phase::Failed, Some(failure)) => Some(Err(failure.clone())),
         _ if phase.is_ended() => {
             let what = format!(
-                "job {} ended as {phase} and will never reach phase {wanted}",
+                "job {} ended as {phase} and will never reach phase {awaited}",
                 status.job
             );
             Some(Err(Failure::new(Code::WrongState, what)))

@@ -14,10 +14,12 @@ use crate::output::error;
 
 pub fn render_json(outcome: &PlanReport, spec: &JobSpec) -> Value {
     let plan = outcome.plan.as_ref();
-    let facts = |of: fn(&common::plan::Plan) -> &EndpointFacts| plan.map(of);
+    let facts = |side: fn(&common::plan::Plan) -> &EndpointFacts| plan.map(side);
     let tables = plan.iter().flat_map(|plan| &plan.tables);
     let tables = (0u32..).zip(tables);
-    let tables: Vec<Value> = tables.map(|(no, one)| table_json(no, one, spec)).collect();
+    let tables: Vec<Value> = tables
+        .map(|(no, table)| table_json(no, table, spec))
+        .collect();
     let mut value = json!({
         "api_version": API_VERSION,
         "job": spec.name,
@@ -74,13 +76,13 @@ fn table_json(no: u32, table: &TablePlan, spec: &JobSpec) -> Value {
 }
 
 fn column_json(column: &ColumnVerdict, table: &str, source: &str) -> Value {
-    let losses = column.losses.iter().map(|one| {
+    let losses = column.losses.iter().map(|possible| {
         json!({
-            "code": one.loss.code(),
-            "values": one.loss.title(),
-            "accepted": one.accepted,
-            "once_accepted": one.loss.accepted(),
-            "accept": format!("{}:{table}.{source}", one.loss),
+            "code": possible.loss.code(),
+            "values": possible.loss.title(),
+            "accepted": possible.accepted,
+            "once_accepted": possible.loss.accepted(),
+            "accept": format!("{}:{table}.{source}", possible.loss),
         })
     });
     json!({

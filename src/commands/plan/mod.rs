@@ -20,9 +20,9 @@ use crate::signals::Signals;
 pub async fn run(args: PlanArgs, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
     let (spec, secrets) = job_builder::build_spec(&args.job)?;
     let slots = args.job.workers * args.job.slots;
-    let asking = Box::pin(plan_preview::preview(&spec, &secrets, slots));
+    let previewing = Box::pin(plan_preview::preview(&spec, &secrets, slots));
     let seen = tokio::select! {
-        seen = asking => seen.map_err(|error| error.failure)?,
+        seen = previewing => seen.map_err(|error| error.failure)?,
         stop = signals.wait_for_stop() => return Ok(stop.exit_code()),
     };
     let mut outcome = PlanReport::from_preview(seen, &spec, slots);

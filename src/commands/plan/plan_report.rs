@@ -62,9 +62,9 @@ impl PlanReport {
             tables.any(|table| table.source.full_name() == *name)
         };
         let unplanned = names.into_iter().filter(|name| !is_planned(name)).collect();
-        let way_back = planned.as_ref().filter(|_| problems.is_empty());
+        let valid_plan = planned.as_ref().filter(|_| problems.is_empty());
         PlanReport {
-            failback_check: way_back.and_then(|plan| check_failback(plan, spec)),
+            failback_check: valid_plan.and_then(|plan| check_failback(plan, spec)),
             unplanned,
             unused_accepts: find_unused_accepts(planned.as_ref(), spec),
             plan: planned,
@@ -110,10 +110,10 @@ impl PlanReport {
 /// Checks reverse replication for a CDC job that converts or transforms rows. Returns `None` if
 /// rows are copied unchanged.
 fn check_failback(plan: &Plan, spec: &JobSpec) -> Option<Check> {
-    let asked = plan.follow == FollowMode::Live && spec.cutover.reverse;
-    let ends = [&plan.source, &plan.target];
-    let archived = ends.iter().any(|end| end.archive.is_some());
-    (asked && !archived && reverse_plan::converts_rows(plan))
+    let requested = plan.follow == FollowMode::Live && spec.cutover.reverse;
+    let sides = [&plan.source, &plan.target];
+    let archived = sides.iter().any(|side| side.archive.is_some());
+    (requested && !archived && reverse_plan::converts_rows(plan))
         .then(|| reverse_plan::predict_reverse_check(spec, plan))
 }
 
@@ -180,12 +180,12 @@ fn plan_valid_tables(mut catalog: Catalog, spec: &JobSpec, slots: u32) -> Option
         spec
     };
     let alone = |table: &InspectedTable| {
-        let one = Catalog {
+        let single = Catalog {
             tables: vec![table.clone()],
             objects: Vec::new(),
             ..catalog.clone()
         };
-        build_plan(one, &ruled(std::slice::from_ref(table)), SEED, slots).is_ok()
+        build_plan(single, &ruled(std::slice::from_ref(table)), SEED, slots).is_ok()
     };
     let fit: Vec<InspectedTable> = tables.into_iter().filter(|table| alone(table)).collect();
     if fit.is_empty() {

@@ -148,17 +148,17 @@ fn append_columns(plan: &Plan, all: bool, page: &mut WrappedText) {
     if total == 0 {
         return;
     }
-    let of = |verdict: Fidelity| verdicts().filter(|one| one.verdict == verdict).count();
+    let get = |verdict: Fidelity| verdicts().filter(|item| item.verdict == verdict).count();
     let kinds = [
         Fidelity::Exact,
         Fidelity::Widened,
         Fidelity::Guarded,
         Fidelity::Lossy,
     ];
-    let counts = kinds.map(|verdict| (of(verdict), verdict_label(verdict)));
+    let counts = kinds.map(|verdict| (get(verdict), verdict_label(verdict)));
     let counts = counts.iter().filter(|(count, _)| *count > 0);
     let counts: Vec<String> = counts.map(|(n, word)| format!("{n} {word}")).collect();
-    let hidden = if !all && of(Fidelity::Exact) > 0 {
+    let hidden = if !all && get(Fidelity::Exact) > 0 {
         " (--all-columns also lists the exact columns)"
     } else {
         ""
@@ -166,12 +166,12 @@ fn append_columns(plan: &Plan, all: bool, page: &mut WrappedText) {
     page.heading(&format!("COLUMNS: {}{hidden}", counts.join(", ")));
     let lines = plan.tables.iter().flat_map(|table| {
         let columns = table.columns.iter().zip(source_column_names(table));
-        let shown = columns.filter(|(one, _)| all || one.verdict != Fidelity::Exact);
-        shown.map(|(one, source)| ColumnLine::new(table, one, &source))
+        let shown = columns.filter(|(item, _)| all || item.verdict != Fidelity::Exact);
+        shown.map(|(item, source)| ColumnLine::new(table, item, &source))
     });
     let lines: Vec<ColumnLine> = lines.collect();
-    let widest = |of: fn(&ColumnLine) -> &String| {
-        let widths = lines.iter().map(|line| of(line).chars().count());
+    let widest = |get: fn(&ColumnLine) -> &String| {
+        let widths = lines.iter().map(|line| get(line).chars().count());
         widths
             .filter(|width| *width <= COLUMN_WIDTH_MAX)
             .max()
@@ -193,8 +193,8 @@ fn append_columns(plan: &Plan, all: bool, page: &mut WrappedText) {
         }
     }
     let possible = |loss: &Loss| {
-        let mut all = verdicts().flat_map(|one| &one.losses);
-        all.any(|one| one.loss == *loss)
+        let mut all = verdicts().flat_map(|item| &item.losses);
+        all.any(|item| item.loss == *loss)
     };
     let mut legend = Loss::ALL.iter().filter(|loss| possible(loss)).peekable();
     if legend.peek().is_some() {
@@ -225,22 +225,22 @@ impl ColumnLine {
         } else {
             format!("{column} {to}")
         };
-        let losses = verdict.losses.iter().map(|one| {
-            if one.accepted {
-                format!("{} (accepted)", one.loss)
+        let losses = verdict.losses.iter().map(|possible| {
+            if possible.accepted {
+                format!("{} (accepted)", possible.loss)
             } else {
-                one.loss.to_string()
+                possible.loss.to_string()
             }
         });
         let losses: Vec<String> = losses.collect();
-        let kept = verdict_label(verdict.verdict);
+        let label = verdict_label(verdict.verdict);
         ColumnLine {
             name: format!("{}.{source}", table.source.full_name()),
             types: format!("{} -> {to}", verdict.from),
             verdict: if losses.is_empty() {
-                kept.to_owned()
+                label.to_owned()
             } else {
-                format!("{kept}: {}", losses.join(", "))
+                format!("{label}: {}", losses.join(", "))
             },
             reason: verdict.why.clone(),
         }

@@ -29,7 +29,7 @@ pub async fn run(args: VerifyArgs, global: &GlobalArgs, signals: Signals) -> Res
     let (spec, secrets) = job_builder::build_spec(&args.job)?;
     let spec = to_verify_spec(spec, verify_options(&args));
     validate_spec(&spec)?;
-    let ask = RunOptions {
+    let options = RunOptions {
         spec: &spec,
         secrets,
         workers: args.job.workers,
@@ -40,10 +40,10 @@ pub async fn run(args: VerifyArgs, global: &GlobalArgs, signals: Signals) -> Res
         yes: true,
         reload: &[],
     };
-    match embedded::run_job(ask, global, signals).await? {
+    match embedded::run_job(options, global, signals).await? {
         RunOutcome::Stopped(stop, held) => {
-            let kept = "comparison results so far are kept";
-            Ok(embedded::report_stopped(stop, kept, held, global))
+            let message = "comparison results so far are kept";
+            Ok(embedded::report_stopped(stop, message, held, global))
         }
         RunOutcome::Done(ended) => {
             embedded::require_completed(&ended.status)?;
@@ -138,22 +138,22 @@ fn report_result(
     args: &VerifyArgs,
     global: &GlobalArgs,
 ) -> Result<u8> {
-    let proof = VerifyReport::from_status(status, args.plan.as_deref())?;
+    let report = VerifyReport::from_status(status, args.plan.as_deref())?;
     if let Some(path) = &args.plan {
-        repair_plan::write(path, spec, proof.verify)?;
+        repair_plan::write(path, spec, report.verify)?;
     }
     if let Some(path) = &args.html {
-        html::write_atomically(path, &verify_report::render_html(&proof))?;
+        html::write_atomically(path, &verify_report::render_html(&report))?;
     }
     match global.output {
-        OutputFormat::Json => output::print_json(&verify_report::render_json(&proof))?,
-        OutputFormat::Table => output::print_line(&verify_report::render_text(&proof))?,
+        OutputFormat::Json => output::print_json(&verify_report::render_json(&report))?,
+        OutputFormat::Table => output::print_line(&verify_report::render_text(&report))?,
     }
-    if let Some(failure) = proof.failure() {
+    if let Some(failure) = report.failure() {
         // Print to stderr only, because the report on stdout already contains the result.
         error::print_to_stderr(&failure, crate::logging::use_color(global));
     }
-    Ok(proof.exit_code())
+    Ok(report.exit_code())
 }
 
 #[cfg(test)]
@@ -179,7 +179,7 @@ mod tests {
         let args = args(words).expect("valid");
         let (spec, _) = job_builder::build_spec(&args.job).expect("valid");
         let mut spec = to_verify_spec(spec, verify_options(&args));
-        let wanted = VerifyOptions {
+        let expected = VerifyOptions {
             columns: vec!["x.y".into()],
             sample_permille: Some(50),
             fast: true,
@@ -187,7 +187,7 @@ mod tests {
             following: None,
             rows_alone: false,
         };
-        assert_eq!(spec.purpose, JobPurpose::Verify(wanted));
+        assert_eq!(spec.purpose, JobPurpose::Verify(expected));
         assert_eq!(spec.include, ["x*"]);
         assert!(validate_spec(&spec).is_ok());
         spec.source.url = "postgres://u@h/a".into();

@@ -28,9 +28,9 @@ pub async fn run(args: &VerifyArgs, global: &GlobalArgs, mut signals: Signals) -
     let client = ClusterClient::new(&global.cluster())?;
     let mut progress = ProgressDisplay::new(args.progress, global);
     let name = args.of.as_deref().unwrap_or_default();
-    let mut begun = None;
+    let mut submitted = None;
     let end = tokio::select! {
-        end = submit_and_wait(&client, name, args, &mut progress, &mut begun) => Ok(end?),
+        end = submit_and_wait(&client, name, args, &mut progress, &mut submitted) => Ok(end?),
         stop = signals.wait_for_stop() => Err(stop),
     };
     progress.finish();
@@ -40,7 +40,7 @@ pub async fn run(args: &VerifyArgs, global: &GlobalArgs, mut signals: Signals) -
             report_result(&status, &spec, args, global)
         }
         Err(stop) => Ok(report_detached(
-            begun.as_deref().unwrap_or(name),
+            submitted.as_deref().unwrap_or(name),
             stop,
             global,
         )),
@@ -53,24 +53,24 @@ async fn submit_and_wait(
     name: &str,
     args: &VerifyArgs,
     progress: &mut ProgressDisplay,
-    begun: &mut Option<String>,
+    submitted: &mut Option<String>,
 ) -> Result<(JobStatus, JobSpec)> {
-    let (of, spec) = (client.job_status(name).await?, client.spec(name).await?);
+    let (job, spec) = (client.job_status(name).await?, client.spec(name).await?);
     let spec = match &spec.purpose {
         // The named job is itself a verification, so show its report again.
         JobPurpose::Verify(_) => spec,
         JobPurpose::Migrate | JobPurpose::Repair(_) => {
-            let led = of.phase == Phase::CutOver;
-            let (fed, spec) = if led {
-                Box::pin(reverse_replication_job(client, &of)).await?
+            let is_cut_over = job.phase == Phase::CutOver;
+            let (stream, spec) = if is_cut_over {
+                Box::pin(reverse_replication_job(client, &job)).await?
             } else {
-                (of.clone(), spec)
+                (job.clone(), spec)
             };
-            let wanted = derive_verify_spec(&fed, spec, args, led)?;
-            submit_or_attach(client, &of.job, wanted, progress).await?
+            let derived = derive_verify_spec(&stream, spec, args, is_cut_over)?;
+            submit_or_attach(client, &job.job, derived, progress).await?
         }
     };
-    *begun = Some(spec.name.clone());
+    *submitted = Some(spec.name.clone());
     let status = wait_for_end(client, &spec.name, args.timeout, progress).await?;
     Ok((status, spec))
 }
@@ -79,56 +79,56 @@ async fn submit_and_wait(
 /// for comparing the active side with the inactive side.
 async fn reverse_replication_job(
     client: &ClusterClient,
-    of: &JobStatus,
+    job: &JobStatus,
 ) -> Result<(JobStatus, JobSpec)> {
-    let cutover = of.cutover.as_ref();
+    let cutover = job.cutover.as_ref();
     let Some(stream) = cutover.and_then(|cutover| cutover.reverse.as_ref()) else {
         let what = format!(
             "job {} was cut over without reverse replication, so its source is no longer \
              updated and is expected to differ",
-            of.job
+            job.job
         );
         return Err(Failure::new(Code::WrongState, what).fix("sterna verify SOURCE TARGET"));
     };
-    let (fed, spec) = (
+    let (status, spec) = (
         client.job_status(&stream.job).await?,
         client.spec(&stream.job).await?,
     );
     let spec = JobSpec {
-        name: of.job.clone(),
+        name: job.job.clone(),
         ..reverse_plan::verification_spec(spec)
     };
-    Ok((fed, spec))
+    Ok((status, spec))
 }
 
-/// Builds the verification job for the tables of job `of`. Fails if that job is still copying or
+/// Builds the verification job for the tables of job `job`. Fails if that job is still copying or
 /// its replication is paused.
 fn derive_verify_spec(
-    of: &JobStatus,
+    job: &JobStatus,
     spec: JobSpec,
     args: &VerifyArgs,
-    led: bool,
+    is_cut_over: bool,
 ) -> Result<JobSpec> {
-    let following = of.phase == Phase::Following;
-    if !following && !of.phase.is_ended() {
+    let following = job.phase == Phase::Following;
+    if !following && !job.phase.is_ended() {
         let what = format!(
             "job {} is in phase {}: its target is not ready to be verified",
-            of.job, of.phase
+            job.job, job.phase
         );
-        let fix = format!("sterna wait -j {}", of.job);
+        let fix = format!("sterna wait -j {}", job.job);
         return Err(Failure::new(Code::WrongState, what).fix(fix));
     }
-    if following && of.intent == Intent::Pause {
+    if following && job.intent == Intent::Pause {
         let what = format!(
             "job {} is paused, so its target is not receiving the source's changes",
-            of.job
+            job.job
         );
-        let fix = format!("sterna resume -j {}", of.job);
+        let fix = format!("sterna resume -j {}", job.job);
         return Err(Failure::new(Code::WrongState, what).fix(fix));
     }
     let mut options = verify_options(args);
-    options.rows_alone = led;
-    options.following = following.then(|| JobUid(of.uid.clone()));
+    options.rows_alone = is_cut_over;
+    options.following = following.then(|| JobUid(job.uid.clone()));
     let mut spec = to_verify_spec(spec, options);
     job_builder::apply_options(&args.job, &mut spec);
     validate_spec(&spec)?;
@@ -138,19 +138,19 @@ fn derive_verify_spec(
 /// Submits the verification as `NAME-verify-N`, unless an identical one is already running.
 async fn submit_or_attach(
     client: &ClusterClient,
-    of: &str,
+    parent: &str,
     mut spec: JobSpec,
     progress: &ProgressDisplay,
 ) -> Result<JobSpec> {
     let jobs = client.jobs().await?.jobs;
     let names: Vec<&str> = jobs.iter().map(|job| job.job.as_str()).collect();
-    let last = last_number(of, &names);
+    let last = last_number(parent, &names);
     let running = |name: &str| jobs.iter().any(|j| j.job == name && !j.phase.is_ended());
-    let latest = verify_job_name(of, last);
+    let latest = verify_job_name(parent, last);
     if last > 0 && running(&latest) {
-        let there = client.spec(&latest).await?;
+        let existing = client.spec(&latest).await?;
         spec.name = latest;
-        if there == spec {
+        if existing == spec {
             progress.print_message(&format!(
                 "verification job {} is already running",
                 spec.name
@@ -160,7 +160,7 @@ async fn submit_or_attach(
     }
     let uid = new_uid();
     for number in (last + 1..).take(NAME_ATTEMPTS) {
-        spec.name = verify_job_name(of, number);
+        spec.name = verify_job_name(parent, number);
         match client.submit(&spec, &uid).await {
             Err(failure) if failure.code == Code::JobExists => {}
             Err(failure) => return Err(failure),
@@ -178,19 +178,19 @@ async fn submit_or_attach(
 }
 
 /// Returns a name such as `shop-verify-3`, shortening the job name to fit the length limit.
-fn verify_job_name(of: &str, number: u64) -> String {
+fn verify_job_name(parent: &str, number: u64) -> String {
     let tail = format!("-verify-{number}");
     // Names are ASCII.
-    let head: String = of.chars().take(NAME_MAX - tail.len()).collect();
+    let head: String = parent.chars().take(NAME_MAX - tail.len()).collect();
     format!("{head}{tail}")
 }
 
-/// Returns the highest N among the names of the form `NAME-verify-N` for job `of`, or 0 if there is
+/// Returns the highest N among the names of the form `NAME-verify-N` for job `parent`, or 0 if there is
 /// none.
-fn last_number(of: &str, names: &[&str]) -> u64 {
+fn last_number(parent: &str, names: &[&str]) -> u64 {
     let number = |name: &&str| {
         let number = name.rsplit_once("-verify-")?.1.parse::<u64>().ok()?;
-        (verify_job_name(of, number) == **name).then_some(number)
+        (verify_job_name(parent, number) == **name).then_some(number)
     };
     names.iter().filter_map(number).max().unwrap_or(0)
 }

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 pub type ClientOptions = BTreeMap<String, String>;
 
 /// Returns the password from the first `.pgpass` line that matches the host, port, database and
-/// user in `wanted`.
-pub fn find_pgpass_password(text: &str, wanted: [&str; 4]) -> Option<String> {
+/// user in `fields`.
+pub fn find_pgpass_password(text: &str, fields: [&str; 4]) -> Option<String> {
     let lines = text.lines().map(|line| line.trim_end_matches('\r'));
     let mut lines = lines.filter(|line| !line.starts_with('#'));
     let rest = lines.find_map(|line| {
-        wanted
+        fields
             .iter()
-            .try_fold(line, |rest, one| match_pgpass_field(rest, one))
+            .try_fold(line, |rest, field| match_pgpass_field(rest, field))
     })?;
     let mut password = String::new();
     let mut characters = rest.chars();
@@ -27,22 +27,22 @@ pub fn find_pgpass_password(text: &str, wanted: [&str; 4]) -> Option<String> {
     Some(password)
 }
 
-/// Returns the rest of a `.pgpass` line if its first field is `wanted` or `*`.
-fn match_pgpass_field<'a>(line: &'a str, wanted: &str) -> Option<&'a str> {
+/// Returns the rest of a `.pgpass` line if its first field is `expected` or `*`.
+fn match_pgpass_field<'a>(line: &'a str, expected: &str) -> Option<&'a str> {
     if let Some(rest) = line.strip_prefix("*:") {
         return Some(rest);
     }
-    let mut wanted = wanted.chars().peekable();
+    let mut expected = expected.chars().peekable();
     let mut characters = line.char_indices();
     while let Some((at, character)) = characters.next() {
-        if character == ':' && wanted.peek().is_none() {
+        if character == ':' && expected.peek().is_none() {
             return Some(&line[at + 1..]);
         }
         let character = match character {
             '\\' => characters.next()?.1,
             plain => plain,
         };
-        if wanted.next() != Some(character) {
+        if expected.next() != Some(character) {
             return None;
         }
     }
@@ -85,12 +85,12 @@ const CLIENT_GROUPS: [&str; 5] = [
 /// wins.
 pub fn parse_my_cnf(text: &str) -> ClientOptions {
     let mut settings = ClientOptions::new();
-    let mut is_ours = false;
+    let mut in_client_group = false;
     for line in text.lines().map(str::trim) {
         if let Some(group) = line.strip_prefix('[') {
             let group = group.split(']').next().unwrap_or_default().trim();
-            is_ours = CLIENT_GROUPS.contains(&group.to_ascii_lowercase().as_str());
-        } else if is_ours && !line.is_empty() && !line.starts_with(['#', ';', '!']) {
+            in_client_group = CLIENT_GROUPS.contains(&group.to_ascii_lowercase().as_str());
+        } else if in_client_group && !line.is_empty() && !line.starts_with(['#', ';', '!']) {
             let line = strip_comment(line);
             let (key, value) = line.split_once('=').unwrap_or((line, ""));
             let key = key.trim().to_ascii_lowercase().replace('_', "-");
@@ -143,8 +143,9 @@ pub fn mysql_tls_options(
     let prefers =
         bool_option(client, "ssl").unwrap_or(is_implied) && roots.is_none() && !url_names_ca;
     let mode = mode.or_else(|| prefers.then(|| "PREFERRED".to_owned()));
-    let said = [("ssl-mode", mode), ("ssl-ca", roots)].into_iter();
-    said.filter_map(|(option, value)| Some((option, value?)))
+    let options = [("ssl-mode", mode), ("ssl-ca", roots)].into_iter();
+    options
+        .filter_map(|(option, value)| Some((option, value?)))
         .collect()
 }
 
@@ -195,9 +196,9 @@ mod tests {
     fn first_matching_pgpass_line_wins() {
         let text =
             "# h:5432:d:u:no\nh:5433:*:u:other port\nh:*:d:u:a\\:b\\\\c:rest\r\n*:*:*:*:last\n";
-        let of = |host, user| find_pgpass_password(text, [host, "5432", "d", user]);
-        assert_eq!(of("h", "u").as_deref(), Some("a:b\\c"));
-        assert_eq!(of("h", "v").as_deref(), Some("last"));
+        let lookup = |host, user| find_pgpass_password(text, [host, "5432", "d", user]);
+        assert_eq!(lookup("h", "u").as_deref(), Some("a:b\\c"));
+        assert_eq!(lookup("h", "v").as_deref(), Some("last"));
         assert_eq!(
             find_pgpass_password("h:5432:d:u", ["h", "5432", "d", "u"]),
             None
@@ -223,8 +224,11 @@ mod tests {
     fn only_client_groups_are_read() {
         let text = "[mysqld]\nuser=mysql\n[client]\nuser = app # me\npassword=\"a#b\\\"c\"\n;x=1\n[mysqldump]\nuser=no";
         let client = parse_my_cnf(text);
-        let of = |key: &str| client.get(key).map(String::as_str);
-        assert_eq!((of("user"), of("password")), (Some("app"), Some("a#b\"c")));
+        let lookup = |key: &str| client.get(key).map(String::as_str);
+        assert_eq!(
+            (lookup("user"), lookup("password")),
+            (Some("app"), Some("a#b\"c"))
+        );
         assert_eq!(client.len(), 2);
     }
 }

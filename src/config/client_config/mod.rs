@@ -93,12 +93,12 @@ struct DefaultParams {
 
 impl ClientDefaults {
     pub fn from_env() -> ClientDefaults {
-        let there = |name: &&'static str| {
+        let read = |name: &&'static str| {
             let value = std::env::var(name).ok().filter(|value| !value.is_empty());
             Some((*name, value?))
         };
         ClientDefaults {
-            variables: VARIABLES.iter().filter_map(there).collect(),
+            variables: VARIABLES.iter().filter_map(read).collect(),
             mysql_files: MYSQL_FILES,
         }
     }
@@ -139,16 +139,16 @@ impl ClientDefaults {
     }
 
     fn postgres_defaults(&self, typed: &mut RawUrlParts) -> Result<DefaultParams, String> {
-        let is_placeless = typed.lacks_host();
+        let lacks_host = typed.lacks_host();
         let named = typed.take_option("service");
-        let service = named.or_else(|| self.variable("PGSERVICE").filter(|_| is_placeless));
+        let service = named.or_else(|| self.variable("PGSERVICE").filter(|_| lacks_host));
         let settings = match &service {
             Some(name) => self.find_service(name)?,
             None => ClientOptions::new(),
         };
         let find = |key: &str, variable: &str| {
-            let said = settings.get(key).cloned();
-            said.or_else(|| self.variable(variable))
+            let value = settings.get(key).cloned();
+            value.or_else(|| self.variable(variable))
         };
         let mut known = DefaultParams {
             user: find("user", "PGUSER"),
@@ -160,10 +160,10 @@ impl ClientDefaults {
         };
         known.port = find("port", "PGPORT");
         // A host in the URL overrides the environment, which may describe the job's other database.
-        if is_placeless || service.is_some() {
+        if lacks_host || service.is_some() {
             known.database = find("dbname", "PGDATABASE");
         }
-        if is_placeless {
+        if lacks_host {
             let (host, address) = match (settings.get("host"), settings.get("hostaddr")) {
                 (None, None) => (self.variable("PGHOST"), self.variable("PGHOSTADDR")),
                 (host, address) => (host.cloned(), address.cloned()),
@@ -178,7 +178,7 @@ impl ClientDefaults {
         } else if self.variable("PGHOSTADDR").is_some() {
             warn_once("PGHOSTADDR is ignored for a URL that names a host".to_owned());
         }
-        if known.host.is_none() && is_placeless {
+        if known.host.is_none() && lacks_host {
             let port = known.port.as_deref().unwrap_or("5432");
             let port = if typed.port.is_empty() {
                 port
@@ -205,8 +205,8 @@ impl ClientDefaults {
     fn mysql_defaults(&self, typed: &RawUrlParts) -> Result<DefaultParams, String> {
         let client = self.mysql_options();
         let find = |key: &str, variable: &str| {
-            let said = client.get(key).cloned();
-            said.or_else(|| self.variable(variable))
+            let configured = client.get(key).cloned();
+            configured.or_else(|| self.variable(variable))
         };
         let mut known = DefaultParams {
             user: client.get("user").cloned(),
@@ -237,11 +237,11 @@ impl ClientDefaults {
             if !is_socket && !typed.has_option("ssl-mode") && !file_parsers::is_tls_off(&client) {
                 unsupported_security::check_mysql(&client)?;
             }
-            let said =
+            let configured =
                 file_parsers::mysql_tls_options(&client, typed.has_option("ssl-ca")).into_iter();
             known
                 .options
-                .extend(said.filter(|(option, _)| !typed.has_option(option)));
+                .extend(configured.filter(|(option, _)| !typed.has_option(option)));
             let options = ["ssl-cert", "ssl-key"];
             let files = options.map(|key| {
                 client
@@ -266,10 +266,10 @@ impl ClientDefaults {
             None => PG_SERVICE_DIRS.map(str::to_owned).to_vec(),
         };
         let system = system.iter().map(Path::new);
-        let places = own
+        let paths = own
             .into_iter()
             .chain(system.map(|folder| folder.join("pg_service.conf")));
-        let mut texts = places.filter_map(|place| read_text(&place));
+        let mut texts = paths.filter_map(|path| read_text(&path));
         let found = texts.find_map(|text| file_parsers::parse_pg_service(&text, name));
         found.ok_or_else(|| {
             format!("refers to service {name:?}, which is not defined in any pg_service.conf")
@@ -299,9 +299,13 @@ impl ClientDefaults {
         if ["mysql", "mariadb"].contains(&url.scheme()) {
             let client = self.mysql_options();
             // Use the option file's password only for the user and host that the file names.
-            let is_of = |key: &str, said: &str| client.get(key).is_none_or(|of| of == said);
+            let is_match = |key: &str, actual: &str| {
+                client
+                    .get(key)
+                    .is_none_or(|configured| configured == actual)
+            };
             let own = client.get("password").cloned();
-            let own = own.filter(|_| is_of("user", &user) && is_of("host", host));
+            let own = own.filter(|_| is_match("user", &user) && is_match("host", host));
             let own = own.filter(|password| is_intact(password, "my.cnf"));
             return own.or_else(|| self.variable("MYSQL_PWD"));
         }
@@ -321,11 +325,11 @@ impl ClientDefaults {
         )?;
         // In `.pgpass`, "localhost" matches a socket in a default directory. The directory can also
         // appear as the URL's host: `postgres://%2Fvar%2Frun%2Fpostgresql/d`.
-        let place = option("host").unwrap_or_else(|| host.to_owned());
-        let host = if POSTGRES_SOCKETS.contains(&place.as_str()) {
+        let address = option("host").unwrap_or_else(|| host.to_owned());
+        let host = if POSTGRES_SOCKETS.contains(&address.as_str()) {
             "localhost"
         } else {
-            place.as_str()
+            address.as_str()
         };
         let port = url.port().unwrap_or(5432).to_string();
         let database = percent_decode(url.path().trim_start_matches('/')).ok()?;
@@ -334,13 +338,13 @@ impl ClientDefaults {
     }
 }
 
-/// Reads a client file, unless it has any of the permission bits in `rights`. Like the native
+/// Reads a client file, unless it has any of the permission bits in `forbidden_mode`. Like the native
 /// clients, skips such a file with a warning.
-fn read_if_secure(path: &Path, rights: u32, why: &str) -> Option<String> {
+fn read_if_secure(path: &Path, forbidden_mode: u32, why: &str) -> Option<String> {
     let found = std::fs::metadata(path)
         .ok()
         .filter(std::fs::Metadata::is_file)?;
-    if found.permissions().mode() & rights != 0 {
+    if found.permissions().mode() & forbidden_mode != 0 {
         warn_once(format!("{} is not used: {why}", path.display()));
         return None;
     }
@@ -414,18 +418,18 @@ fn read_option_file(file: &Path, depth: u32) -> String {
         return String::new();
     };
     // Each file starts outside any option group.
-    let (mut whole, mut group) = ("[]\n".to_owned(), "[]");
+    let (mut content, mut group) = ("[]\n".to_owned(), "[]");
     for line in text.lines().map(str::trim) {
         if line.starts_with('[') {
             group = line;
         }
         for file in included_files(line).into_iter().filter(|_| depth > 0) {
-            whole.push_str(&read_option_file(&file, depth - 1));
-            whole.push_str(&format!("{group}\n"));
+            content.push_str(&read_option_file(&file, depth - 1));
+            content.push_str(&format!("{group}\n"));
         }
-        whole.push_str(&format!("{line}\n"));
+        content.push_str(&format!("{line}\n"));
     }
-    whole
+    content
 }
 
 /// Returns the files that an `!include` or `!includedir` line refers to.
@@ -458,8 +462,8 @@ struct RawUrlParts {
 
 impl RawUrlParts {
     fn parse(rest: &str) -> RawUrlParts {
-        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (authority, database) = place.split_once('/').unwrap_or((place, ""));
+        let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (authority, database) = location.split_once('/').unwrap_or((location, ""));
         let (info, host) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (host, port) = match host.strip_prefix(':') {
             Some(port) => ("", port),
@@ -602,10 +606,11 @@ mod tests {
     #[test]
     fn service_supplies_missing_url_parts() {
         let home = tempfile::tempdir().expect("a folder");
-        let said = "[shop]\nhost=db1\nport=5433\nuser=app\ndbname=d\npassword=p\nsslmode=require\n";
-        write(home.path(), ".pg_service.conf", said, 0o644);
+        let service =
+            "[shop]\nhost=db1\nport=5433\nuser=app\ndbname=d\npassword=p\nsslmode=require\n";
+        write(home.path(), ".pg_service.conf", service, 0o644);
         let known = defaults_for(home.path(), &[("PGHOST", "other"), ("PGSERVICE", "shop")]);
-        for (typed, whole) in [
+        for (typed, expected) in [
             ("postgres://?service=shop", "app@db1:5433/d?sslmode=require"),
             ("postgres:///e", "app@db1:5433/e?sslmode=require"),
             (
@@ -614,7 +619,7 @@ mod tests {
             ),
         ] {
             let found = known.resolve_url(typed).expect(typed);
-            assert_eq!(found.url, format!("postgres://{whole}"), "{typed}");
+            assert_eq!(found.url, format!("postgres://{expected}"), "{typed}");
             assert_eq!(found.password.as_deref(), Some("p"), "{typed}");
         }
         assert!(known.resolve_url("postgres://?service=none").is_err());
@@ -635,7 +640,7 @@ mod tests {
             ("USER", "me"),
         ];
         let known = defaults_for(home.path(), &variables);
-        for (typed, whole) in [
+        for (typed, expected) in [
             ("postgres:///d", "postgres://u@localhost:1/d?host=/run/pg"),
             ("postgres://h/d", "postgres://u@h/d"),
             (
@@ -645,7 +650,7 @@ mod tests {
             ("mysql://h/d", "mysql://me@h/d"),
             ("mysql://a@/d?socket=/s", "mysql://a@localhost/d?socket=/s"),
         ] {
-            assert_eq!(known.resolve_url(typed).expect(typed).url, whole);
+            assert_eq!(known.resolve_url(typed).expect(typed).url, expected);
         }
         let by_address = defaults_for(home.path(), &[("PGHOSTADDR", "10.0.0.5")]);
         let found = by_address.resolve_url("postgres:///d").expect("whole");
@@ -687,13 +692,16 @@ mod tests {
         ] {
             assert_eq!(known.password(url).as_deref(), password, "{url}");
         }
-        let whole = known.resolve_url("mysql:///d").expect("whole");
+        let resolved = known.resolve_url("mysql:///d").expect("whole");
         assert_eq!(
-            whole.url,
+            resolved.url,
             "mysql://app@localhost:3307/d?socket=/s&ssl-ca=/ca"
         );
-        let said = defaults_for(home.path(), &[("PGPASSWORD", "said")]);
-        assert_eq!(said.password("postgres://u@h/d").as_deref(), Some("said"));
+        let from_env = defaults_for(home.path(), &[("PGPASSWORD", "said")]);
+        assert_eq!(
+            from_env.password("postgres://u@h/d").as_deref(),
+            Some("said")
+        );
         // Like psql, ignore a password file that other users can read.
         write(home.path(), ".pgpass", "*:*:*:*:p\n", 0o644);
         assert_eq!(known.password("postgres://u@h/d"), None);
@@ -703,20 +711,20 @@ mod tests {
     fn tls_requirements_apply_to_explicit_hosts() {
         let home = tempfile::tempdir().expect("a folder");
         let known = defaults_for(home.path(), &[("PGSSLMODE", "require"), ("PGPORT", "5433")]);
-        let whole = |typed: &str| known.resolve_url(typed).expect(typed).url;
+        let resolve = |typed: &str| known.resolve_url(typed).expect(typed).url;
         for (typed, url) in [
             ("u@db/d", "u@db/d?sslmode=require"),
             ("u@db/d?sslmode=disable", "u@db/d?sslmode=disable"),
             ("u@/d?host=/run/pg", "u@localhost:5433/d?host=/run/pg"),
         ] {
             assert_eq!(
-                whole(&format!("postgres://{typed}")),
+                resolve(&format!("postgres://{typed}")),
                 format!("postgres://{url}")
             );
         }
         let service = "[s]\nhost=db\nchannel_binding=require\n";
         write(home.path(), ".pg_service.conf", service, 0o644);
-        assert!(whole("postgres://u@/d?service=s").ends_with("channel_binding=require"));
+        assert!(resolve("postgres://u@/d?service=s").ends_with("channel_binding=require"));
         for (file, options) in [
             ("ssl-mode=REQUIRED", "?ssl-mode=REQUIRED"),
             ("ssl\nssl-verify-server-cert", "?ssl-mode=VERIFY_IDENTITY"),
@@ -731,7 +739,7 @@ mod tests {
                 0o600,
             );
             assert_eq!(
-                whole("mysql://u@db:1/d"),
+                resolve("mysql://u@db:1/d"),
                 format!("mysql://u@db:1/d{options}"),
                 "{file}"
             );

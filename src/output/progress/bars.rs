@@ -123,9 +123,9 @@ impl ProgressBars {
         };
         let share = table_progress(table);
         meter.record(at, share.done);
-        let mark = if share.adjusted { "~~" } else { "~" };
-        let (done, of) = (compact_count(share.done), compact_count(share.total));
-        let mut message = format!("{done} of {mark}{of} rows");
+        let prefix = if share.adjusted { "~~" } else { "~" };
+        let (done, total) = (compact_count(share.done), compact_count(share.total));
+        let mut message = format!("{done} of {prefix}{total} rows");
         if let Some(rate) = meter.rate() {
             message.push_str(&format!("  {}/s", output::format_compact(rate)));
         }

@@ -164,8 +164,10 @@ fn plain_line(status: &JobStatus, meter: &RateMeter) -> String {
 
 /// Describes what blocks the job, prefixed with the separator `before`. Empty if nothing does.
 fn blocker_suffix(status: &JobStatus, before: &str) -> String {
-    let who = status.waits_for.as_ref();
-    who.map_or_else(String::new, |who| format!("{before}waiting for {who}"))
+    let blocker = status.waits_for.as_ref();
+    blocker.map_or_else(String::new, |blocker| {
+        format!("{before}waiting for {blocker}")
+    })
 }
 
 /// Returns the progress fields of a verification: rows compared, rate and ETA.
@@ -174,7 +176,7 @@ fn verify_fields(status: &JobStatus, meter: &RateMeter, number: fn(u64) -> Strin
         return Vec::new();
     };
     // `~` because the number of rows is the source's estimate.
-    let of = status.rows_estimated.max(done);
+    let total = status.rows_estimated.max(done);
     // The estimate covers whole tables, but a sampled verification or a repair reads only part of
     // them.
     let reads_less = status.verify.as_ref().is_some_and(|v| v.sampled)
@@ -182,13 +184,13 @@ fn verify_fields(status: &JobStatus, meter: &RateMeter, number: fn(u64) -> Strin
     let mut parts = vec![if reads_less {
         format!("{} rows compared", number(done))
     } else {
-        format!("{} of ~{} rows compared", number(done), number(of))
+        format!("{} of ~{} rows compared", number(done), number(total))
     }];
     if let Some(rate) = meter.rate() {
         parts.push(format!("{} rows/s", output::format_compact(rate)));
     }
     if let Some(band) =
-        estimate_remaining(status, meter, of - done).filter(|_| of > done && !reads_less)
+        estimate_remaining(status, meter, total - done).filter(|_| total > done && !reads_less)
     {
         parts.push(format!("ETA {}", format_eta(band)));
     }
@@ -205,8 +207,8 @@ fn copy_fields(status: &JobStatus, meter: &RateMeter, number: fn(u64) -> String)
         (_, true) => parts.push(format!("{done} rows")),
         _ => {
             // `~` because the number of rows is the source's estimate.
-            let of = number(share.total);
-            parts.push(format!("{done} of ~{of} rows"));
+            let total = number(share.total);
+            parts.push(format!("{done} of ~{total} rows"));
         }
     }
     let has_open_tasks = status.tasks.done < status.tasks.total;

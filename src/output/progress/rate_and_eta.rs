@@ -99,7 +99,7 @@ pub struct RowProgress {
 impl RowProgress {
     fn new(done: u64, estimate: u64, finished: bool) -> RowProgress {
         let rebased = !finished && done >= estimate;
-        let of = match (finished, rebased) {
+        let total = match (finished, rebased) {
             (true, _) => done,
             // The copy is unfinished, so some rows remain. Assume 5% of those copied so far.
             (_, true) => done + done / 20 + 1,
@@ -107,7 +107,7 @@ impl RowProgress {
         };
         RowProgress {
             done,
-            total: of,
+            total,
             adjusted: rebased,
             finished,
         }

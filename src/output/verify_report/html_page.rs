@@ -21,9 +21,9 @@ const LEGEND: &str = "<h2>Legend</h2>\n\
      </dl>\n";
 
 /// Renders the verification report as a complete HTML document.
-pub fn render_html(proof: &VerifyReport<'_>) -> String {
+pub fn render_html(report: &VerifyReport<'_>) -> String {
     let mut body = String::new();
-    let class = match proof.outcome() {
+    let class = match report.outcome() {
         VerifyOutcome::Equal => "good",
         VerifyOutcome::RowsDiffer | VerifyOutcome::SchemaDiffers => "bad",
         VerifyOutcome::Inconclusive => "warn",
@@ -32,56 +32,56 @@ pub fn render_html(proof: &VerifyReport<'_>) -> String {
         let text = html::escape(text);
         format!("<p class=\"{class}\">{text}</p>\n")
     };
-    body.push_str(&paragraph(class, &proof.summary()));
-    let ends = format!(
+    body.push_str(&paragraph(class, &report.summary()));
+    let urls = format!(
         "{} compared with {}",
-        proof.status.target, proof.status.source
+        report.status.target, report.status.source
     );
-    body.push_str(&paragraph("soft", &ends));
-    body.push_str(&counts_section(proof));
+    body.push_str(&paragraph("soft", &urls));
+    body.push_str(&counts_section(report));
     let took = format!(
         "{} in {}; finished at {}",
-        plural(proof.verify.tables.len() as u64, "table"),
-        output::format_duration(proof.elapsed()),
-        format_utc(proof.status.ended_at_ms.unwrap_or(proof.status.now_ms).0),
+        plural(report.verify.tables.len() as u64, "table"),
+        output::format_duration(report.elapsed()),
+        format_utc(report.status.ended_at_ms.unwrap_or(report.status.now_ms).0),
     );
     body.push_str(&paragraph("soft", &took));
-    if proof.verify.sampled {
+    if report.verify.sampled {
         let what = "Only a sample of the key ranges was compared; the other ranges may differ.";
         body.push_str(&paragraph("warn", what));
     }
-    body.push_str(&next_steps_section(proof));
-    body.push_str(&tables_section(proof));
-    body.push_str(&schema_section(proof));
-    body.push_str(&differences_section(proof));
-    for note in note_merging::merge_similar(proof.status.notes.iter().map(String::as_str)) {
+    body.push_str(&next_steps_section(report));
+    body.push_str(&tables_section(report));
+    body.push_str(&schema_section(report));
+    body.push_str(&differences_section(report));
+    for note in note_merging::merge_similar(report.status.notes.iter().map(String::as_str)) {
         body.push_str(&paragraph("", &format!("Note: {note}")));
     }
     body.push_str(LEGEND);
-    html::render_page(&format!("Verification of {}", proof.status.job), &body)
+    html::render_page(&format!("Verification of {}", report.status.job), &body)
 }
 
-fn counts_section(proof: &VerifyReport<'_>) -> String {
-    let counts = proof.counts();
-    let (at_source, at_target) = proof.row_counts();
+fn counts_section(report: &VerifyReport<'_>) -> String {
+    let counts = report.counts();
+    let (at_source, at_target) = report.row_counts();
     let class = |number: u64, class: &'static str| if number > 0 { class } else { "" };
-    let schema = proof.verify.schema.len() as u64;
-    let of =
+    let schema = report.verify.schema.len() as u64;
+    let entry =
         |label, number: u64, color| (label, output::format_count(number), class(number, color));
     html::render_counts(&[
-        of("source rows", at_source, ""),
-        of("target rows", at_target, ""),
-        of("missing", counts.missing, "bad"),
-        of("extra", counts.extra, "bad"),
-        of("different", counts.different, "bad"),
-        of("representation", counts.representation, ""),
-        of("in flight", counts.in_flight, "warn"),
-        of("schema differences", schema, "bad"),
+        entry("source rows", at_source, ""),
+        entry("target rows", at_target, ""),
+        entry("missing", counts.missing, "bad"),
+        entry("extra", counts.extra, "bad"),
+        entry("different", counts.different, "bad"),
+        entry("representation", counts.representation, ""),
+        entry("in flight", counts.in_flight, "warn"),
+        entry("schema differences", schema, "bad"),
     ])
 }
 
-fn next_steps_section(proof: &VerifyReport<'_>) -> String {
-    let steps = proof.next_steps();
+fn next_steps_section(report: &VerifyReport<'_>) -> String {
+    let steps = report.next_steps();
     if steps.is_empty() {
         return String::new();
     }
@@ -92,7 +92,7 @@ fn next_steps_section(proof: &VerifyReport<'_>) -> String {
     )
 }
 
-fn tables_section(proof: &VerifyReport<'_>) -> String {
+fn tables_section(report: &VerifyReport<'_>) -> String {
     let headers = [
         "Table",
         "Target table",
@@ -105,7 +105,7 @@ fn tables_section(proof: &VerifyReport<'_>) -> String {
         "#Representation",
         "#In flight",
     ];
-    let pairs = proof.status.tables.iter().zip(&proof.verify.tables);
+    let pairs = report.status.tables.iter().zip(&report.verify.tables);
     let rows = pairs.map(|(table, verdict)| {
         let counts = &verdict.counts;
         let number = |number: u64| HtmlCell::Number(output::format_count(number));
@@ -133,21 +133,21 @@ fn tables_section(proof: &VerifyReport<'_>) -> String {
     )
 }
 
-fn schema_section(proof: &VerifyReport<'_>) -> String {
-    if proof.verify.schema.is_empty() {
+fn schema_section(report: &VerifyReport<'_>) -> String {
+    if report.verify.schema.is_empty() {
         return String::new();
     }
-    let rows = proof.verify.schema.iter().map(|one| {
+    let rows = report.verify.schema.iter().map(|diff| {
         let side = |value: &Option<String>| match value {
             Some(text) => HtmlCell::Value(Some(text.clone())),
             None => HtmlCell::Text("absent".to_owned()),
         };
         vec![
-            HtmlCell::Text(one.object.clone()),
-            HtmlCell::Text(one.kind.clone()),
-            HtmlCell::Text(one.name.clone()),
-            side(&one.expected),
-            side(&one.found),
+            HtmlCell::Text(diff.object.clone()),
+            HtmlCell::Text(diff.kind.clone()),
+            HtmlCell::Text(diff.name.clone()),
+            side(&diff.expected),
+            side(&diff.found),
         ]
     });
     let headers = ["Object", "Kind", "Name", "Expected", "Found"];
@@ -159,9 +159,9 @@ fn schema_section(proof: &VerifyReport<'_>) -> String {
     )
 }
 
-fn differences_section(proof: &VerifyReport<'_>) -> String {
-    let rows: Vec<_> = { proof.differences() }
-        .flat_map(|(table, one)| difference_rows(table, one))
+fn differences_section(report: &VerifyReport<'_>) -> String {
+    let rows: Vec<_> = { report.differences() }
+        .flat_map(|(table, diff)| difference_rows(table, diff))
         .collect();
     if rows.is_empty() {
         return String::new();
@@ -172,8 +172,8 @@ fn differences_section(proof: &VerifyReport<'_>) -> String {
         "<h2>Differences</h2>\n{}",
         html::render_table(caption, &headers, &rows)
     );
-    if proof.verify.untold > 0 {
-        let untold = output::plural(proof.verify.untold, "more difference");
+    if report.verify.untold > 0 {
+        let untold = output::plural(report.verify.untold, "more difference");
         section.push_str(&format!(
             "<p class=\"soft\">{untold} counted but not listed.</p>\n"
         ));
@@ -181,23 +181,23 @@ fn differences_section(proof: &VerifyReport<'_>) -> String {
     section
 }
 
-fn difference_rows(table: &str, one: &RowDifference) -> Vec<Vec<HtmlCell>> {
-    let class = match one.copies {
-        0 | 1 => one.class.name().replace('_', " "),
-        copies => format!("{} ×{copies}", one.class.name().replace('_', " ")),
+fn difference_rows(table: &str, diff: &RowDifference) -> Vec<Vec<HtmlCell>> {
+    let class = match diff.copies {
+        0 | 1 => diff.class.name().replace('_', " "),
+        copies => format!("{} ×{copies}", diff.class.name().replace('_', " ")),
     };
     let row = |column: &str, source: HtmlCell, target: HtmlCell| {
         vec![
             HtmlCell::Text(table.to_owned()),
-            HtmlCell::Value(Some(format_key(one, usize::MAX))),
+            HtmlCell::Value(Some(format_key(diff, usize::MAX))),
             HtmlCell::Text(class.clone()),
             HtmlCell::Text(column.to_owned()),
             source,
             target,
         ]
     };
-    if one.columns.is_empty() {
-        let (source, target) = match one.class {
+    if diff.columns.is_empty() {
+        let (source, target) = match diff.class {
             DifferenceKind::Missing => ("present", "absent"),
             DifferenceKind::Extra => ("absent", "present"),
             _ => ("", ""),
@@ -205,7 +205,7 @@ fn difference_rows(table: &str, one: &RowDifference) -> Vec<Vec<HtmlCell>> {
         let text = |words: &str| HtmlCell::Text(words.to_owned());
         return vec![row("", text(source), text(target))];
     }
-    let columns = { one.columns.iter() }.map(|column| {
+    let columns = { diff.columns.iter() }.map(|column| {
         let side = |text: &Option<String>| HtmlCell::Value(text.clone());
         row(&column.column, side(&column.source), side(&column.target))
     });

@@ -9,15 +9,15 @@ use super::{VerifyOutcome, VerifyReport};
 use crate::output::error;
 
 /// Renders the verification report as one JSON object.
-pub fn render_json(proof: &VerifyReport<'_>) -> Value {
-    let (status, verify) = (proof.status, proof.verify);
-    let (at_source, at_target) = proof.row_counts();
-    let failure = proof.failure();
+pub fn render_json(report: &VerifyReport<'_>) -> Value {
+    let (status, verify) = (report.status, report.verify);
+    let (at_source, at_target) = report.row_counts();
+    let failure = report.failure();
     let error =
-        failure.map(|failure| error::render_json(&failure, proof.exit_code())["error"].clone());
-    let listed = proof
+        failure.map(|failure| error::render_json(&failure, report.exit_code())["error"].clone());
+    let listed = report
         .differences()
-        .map(|(table, one)| difference_json(table, one));
+        .map(|(table, diff)| difference_json(table, diff));
     object!({
         "api_version": API_VERSION,
         "kind": "verify-report",
@@ -25,32 +25,32 @@ pub fn render_json(proof: &VerifyReport<'_>) -> Value {
         "uid": status.uid,
         "source": status.source,
         "target": status.target,
-        "outcome": match proof.outcome() {
+        "outcome": match report.outcome() {
             VerifyOutcome::Equal => "equal",
             VerifyOutcome::RowsDiffer | VerifyOutcome::SchemaDiffers => "different",
             VerifyOutcome::Inconclusive => "inconclusive",
         },
-        "summary": proof.summary(),
-        "seconds": proof.elapsed().as_secs_f64(),
+        "summary": report.summary(),
+        "seconds": report.elapsed().as_secs_f64(),
         "rows_source": at_source,
         "rows_target": at_target,
-        "counts": proof.counts(),
+        "counts": report.counts(),
         "sampled": verify.sampled,
         "selected_columns": verify.selected_columns,
-        "tables": tables_json(proof),
+        "tables": tables_json(report),
         "schema_differences": verify.schema,
         "differences": listed.collect::<Vec<Value>>(),
         "differences_untold": verify.untold,
         "notes": status.notes,
-        "plan": proof.plan,
+        "plan": report.plan,
         "error": error,
-        "next_steps": proof.next_steps(),
-        "exit_code": proof.exit_code(),
+        "next_steps": report.next_steps(),
+        "exit_code": report.exit_code(),
     })
 }
 
-fn tables_json(proof: &VerifyReport<'_>) -> Vec<Value> {
-    let pairs = proof.status.tables.iter().zip(&proof.verify.tables);
+fn tables_json(report: &VerifyReport<'_>) -> Vec<Value> {
+    let pairs = report.status.tables.iter().zip(&report.verify.tables);
     let tables = pairs.map(|(table, verdict)| {
         object!({
             "table": table.name,
@@ -70,14 +70,15 @@ fn tables_json(proof: &VerifyReport<'_>) -> Vec<Value> {
 
 /// Renders one differing row. The key and the columns are arrays, which preserves the table's
 /// column order.
-fn difference_json(table: &str, one: &RowDifference) -> Value {
-    let key = { one.key.iter() }.map(|(column, value)| object!({"column": column, "value": value}));
+fn difference_json(table: &str, diff: &RowDifference) -> Value {
+    let key =
+        { diff.key.iter() }.map(|(column, value)| object!({"column": column, "value": value}));
     object!({
         "table": table,
-        "class": one.class,
+        "class": diff.class,
         "key": key.collect::<Vec<Value>>(),
-        "key_hash": one.key_hash,
-        "columns": one.columns,
-        "copies": one.copies,
+        "key_hash": diff.key_hash,
+        "columns": diff.columns,
+        "copies": diff.copies,
     })
 }

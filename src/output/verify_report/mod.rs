@@ -128,7 +128,7 @@ impl<'a> VerifyReport<'a> {
     pub fn summary(&self) -> String {
         let counts = self.counts();
         let (rows, tables) = (plural(self.row_counts().0, "row"), self.verify.tables.len());
-        let of = if self.verify.sampled {
+        let scope = if self.verify.sampled {
             " of the sample"
         } else {
             ""
@@ -139,7 +139,7 @@ impl<'a> VerifyReport<'a> {
         });
         match self.outcome() {
             VerifyOutcome::Equal => format!(
-                "equal: {rows}{of} in {} {} on source and target{limit}",
+                "equal: {rows}{scope} in {} {} on source and target{limit}",
                 plural(tables as u64, "table"),
                 if self.row_counts().0 == 1 {
                     "matches"
@@ -154,12 +154,12 @@ impl<'a> VerifyReport<'a> {
                     (counts.different, "different"),
                     (counts.in_flight, "in flight"),
                 ];
-                let told = { rows.into_iter() }.filter(|(number, _)| *number > 0);
-                let mut parts: Vec<String> = told
+                let nonzero = { rows.into_iter() }.filter(|(number, _)| *number > 0);
+                let mut parts: Vec<String> = nonzero
                     .map(|(number, word)| format!("{} {word}", output::format_count(number)))
                     .collect();
                 if let [first, ..] = parts.as_mut_slice() {
-                    *first = format!("rows{of}: {first}");
+                    *first = format!("rows{scope}: {first}");
                 }
                 let schema = self.verify.schema.len() as u64;
                 if schema > 0 {
@@ -168,7 +168,7 @@ impl<'a> VerifyReport<'a> {
                 format!("different: {}", parts.join(", "))
             }
             VerifyOutcome::Inconclusive if counts.in_flight > 0 => format!(
-                "inconclusive: {} kept changing during the comparison; all other rows{of} are \
+                "inconclusive: {} kept changing during the comparison; all other rows{scope} are \
                  equal{limit}",
                 plural(counts.in_flight, "row")
             ),
@@ -402,37 +402,37 @@ mod tests {
 
     #[test]
     fn differences_take_precedence_over_inconclusive_rows() {
-        let of = |counts: DifferenceCounts| {
+        let outcome = |counts: DifferenceCounts| {
             let status = status(verify(counts, Vec::new()));
-            let proof = report_for(&status);
+            let report = report_for(&status);
             (
-                proof.outcome(),
-                proof.exit_code(),
-                proof.failure().map(|f| f.code),
+                report.outcome(),
+                report.exit_code(),
+                report.failure().map(|f| f.code),
             )
         };
         let none = DifferenceCounts::default();
-        assert_eq!(of(none), (VerifyOutcome::Equal, 0, None));
-        let told = DifferenceCounts {
+        assert_eq!(outcome(none), (VerifyOutcome::Equal, 0, None));
+        let reformatted = DifferenceCounts {
             representation: 9,
             ..none
         };
         assert_eq!(
-            of(told).1,
+            outcome(reformatted).1,
             0,
             "a different representation is not a difference"
         );
         let open = DifferenceCounts {
             in_flight: 1,
-            ..told
+            ..reformatted
         };
         assert_eq!(
-            of(open),
+            outcome(open),
             (VerifyOutcome::Inconclusive, 11, Some(Code::Inconclusive))
         );
         let rows = DifferenceCounts { extra: 1, ..open };
         assert_eq!(
-            of(rows),
+            outcome(rows),
             (VerifyOutcome::RowsDiffer, 10, Some(Code::Differences))
         );
         let mut both = verify(open, Vec::new());

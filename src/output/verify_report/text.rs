@@ -14,22 +14,22 @@ const LISTED_MAX: usize = 40;
 const VALUE_CHARS_MAX: usize = 40;
 
 /// Renders the report as text: tables, schema differences, row differences and the outcome.
-pub fn render_text(proof: &VerifyReport<'_>) -> String {
-    let mut lines = vec![render_tables(proof.status, proof.verify)];
-    if !proof.verify.schema.is_empty() {
+pub fn render_text(report: &VerifyReport<'_>) -> String {
+    let mut lines = vec![render_tables(report.status, report.verify)];
+    if !report.verify.schema.is_empty() {
         lines.push(String::new());
-        lines.push(render_schema_differences(proof.verify));
+        lines.push(render_schema_differences(report.verify));
     }
-    if proof.differences().next().is_some() {
+    if report.differences().next().is_some() {
         lines.push(String::new());
-        lines.extend(render_row_differences(proof));
+        lines.extend(render_row_differences(report));
     }
     lines.push(String::new());
-    let (at_source, at_target) = proof.row_counts();
-    let time = proof.elapsed();
+    let (at_source, at_target) = report.row_counts();
+    let time = report.elapsed();
     let mut sum = format!(
         "{}, {} and {} compared in {}",
-        plural(proof.verify.tables.len() as u64, "table"),
+        plural(report.verify.tables.len() as u64, "table"),
         plural(at_source, "source row"),
         plural(at_target, "target row"),
         output::format_duration(time),
@@ -39,10 +39,10 @@ pub fn render_text(proof: &VerifyReport<'_>) -> String {
         sum.push_str(&format!(" ({} rows/s)", output::format_compact(rate)));
     }
     lines.push(sum);
-    if proof.verify.sampled {
+    if report.verify.sampled {
         lines.push("sampled   some key ranges were not compared and may differ".to_owned());
     }
-    let counts = proof.counts();
+    let counts = report.counts();
     if counts.representation > 0 {
         lines.push(format!(
             "format    {} stored in a different representation on the target: equal in value, \
@@ -50,13 +50,13 @@ pub fn render_text(proof: &VerifyReport<'_>) -> String {
             plural(counts.representation, "row")
         ));
     }
-    for note in note_merging::merge_similar(proof.status.notes.iter().map(String::as_str)) {
+    for note in note_merging::merge_similar(report.status.notes.iter().map(String::as_str)) {
         lines.push(format!("note      {note}"));
     }
-    if let Some(plan) = proof.plan {
+    if let Some(plan) = report.plan {
         lines.push(format!("plan      {}", plan.display()));
     }
-    lines.push(proof.summary());
+    lines.push(report.summary());
     // The next steps are part of the error on stderr.
     lines.join("\n")
 }
@@ -93,17 +93,17 @@ pub fn render_tables(status: &JobStatus, verify: &VerifyStatus) -> String {
 }
 
 fn render_schema_differences(verify: &VerifyStatus) -> String {
-    let rows = verify.schema.iter().map(|one| {
+    let rows = verify.schema.iter().map(|diff| {
         let side = |value: &Option<String>| match value {
             Some(text) => truncate_printable(&text.replace('\n', " … "), VALUE_CHARS_MAX * 2),
             None => "-".to_owned(),
         };
         vec![
-            truncate_printable(&one.object, usize::MAX),
-            one.kind.clone(),
-            truncate_printable(&one.name, usize::MAX),
-            side(&one.expected),
-            side(&one.found),
+            truncate_printable(&diff.object, usize::MAX),
+            diff.kind.clone(),
+            truncate_printable(&diff.name, usize::MAX),
+            side(&diff.expected),
+            side(&diff.found),
         ]
     });
     let headers = ["OBJECT", "KIND", "NAME", "EXPECTED", "FOUND"];
@@ -112,12 +112,12 @@ fn render_schema_differences(verify: &VerifyStatus) -> String {
 
 /// Renders the differing rows, with one line per column that shows the source and target values
 /// side by side.
-fn render_row_differences(proof: &VerifyReport<'_>) -> Vec<String> {
+fn render_row_differences(report: &VerifyReport<'_>) -> Vec<String> {
     let headers = ["TABLE", "KEY", "CLASS", "COLUMN", "SOURCE", "TARGET"];
-    let listed = proof.differences().take(LISTED_MAX);
-    let rows = listed.flat_map(|(table, one)| difference_rows(table, one));
+    let listed = report.differences().take(LISTED_MAX);
+    let rows = listed.flat_map(|(table, diff)| difference_rows(table, diff));
     let mut lines = vec![output::render_table(&headers, rows.collect())];
-    let all = proof.differences().count();
+    let all = report.differences().count();
     let left = all.saturating_sub(LISTED_MAX) as u64;
     if left > 0 {
         lines.push(format!(
@@ -125,23 +125,23 @@ fn render_row_differences(proof: &VerifyReport<'_>) -> Vec<String> {
             plural(left, "more difference")
         ));
     }
-    if proof.verify.untold > 0 {
+    if report.verify.untold > 0 {
         lines.push(format!(
             "{} counted but not listed",
-            plural(proof.verify.untold, "more difference")
+            plural(report.verify.untold, "more difference")
         ));
     }
     lines
 }
 
-fn difference_rows(table: &str, one: &RowDifference) -> Vec<Vec<String>> {
-    let class = match one.copies {
-        0 | 1 => one.class.name().to_owned(),
-        copies => format!("{} ×{copies}", one.class.name()),
+fn difference_rows(table: &str, diff: &RowDifference) -> Vec<Vec<String>> {
+    let class = match diff.copies {
+        0 | 1 => diff.class.name().to_owned(),
+        copies => format!("{} ×{copies}", diff.class.name()),
     };
     let head = vec![
         truncate_printable(table, usize::MAX),
-        format_key(one, VALUE_CHARS_MAX),
+        format_key(diff, VALUE_CHARS_MAX),
         class,
     ];
     let row = |column: &str, source: String, target: String| {
@@ -149,15 +149,15 @@ fn difference_rows(table: &str, one: &RowDifference) -> Vec<Vec<String>> {
         row.extend([truncate_printable(column, usize::MAX), source, target]);
         row
     };
-    if one.columns.is_empty() {
-        let (source, target) = match one.class {
+    if diff.columns.is_empty() {
+        let (source, target) = match diff.class {
             DifferenceKind::Missing => ("present", "absent"),
             DifferenceKind::Extra => ("absent", "present"),
             _ => ("", ""),
         };
         return vec![row("-", source.to_owned(), target.to_owned())];
     }
-    let columns = { one.columns.iter() }.map(|column| {
+    let columns = { diff.columns.iter() }.map(|column| {
         let side = |text: &Option<String>| format_value(text.as_deref(), VALUE_CHARS_MAX);
         row(&column.column, side(&column.source), side(&column.target))
     });
@@ -199,17 +199,17 @@ fn truncate_printable(text: &str, chars: usize) -> String {
     if printable.chars().nth(chars).is_none() {
         return printable;
     }
-    let kept: String = printable.chars().take(chars.saturating_sub(1)).collect();
-    format!("{kept}…")
+    let prefix: String = printable.chars().take(chars.saturating_sub(1)).collect();
+    format!("{prefix}…")
 }
 
 /// Returns the verification summary lines of `sterna status`.
 pub fn status_lines(verify: &VerifyStatus) -> Vec<String> {
     let counts = total_counts(verify);
     let done = |table: &&common::verify::TableVerdict| table.ranges_done >= table.ranges;
-    let whole = verify.tables.iter().filter(done).count();
+    let finished = verify.tables.iter().filter(done).count();
     let mut lines = vec![format!(
-        "compared    {whole} of {}",
+        "compared    {finished} of {}",
         plural(verify.tables.len() as u64, "table"),
     )];
     let found = DifferenceKind::ALL.map(|class| {

@@ -24,10 +24,10 @@ fn backup_name(report: &Value) -> String {
 async fn assert_rejects_other_database(lab: &TestEnv, archive: &Database) {
     let other = lab.database(Kind::Postgres, "other").await;
     let mixed = lab.clone(&other, archive, &[]).run().await;
-    let says = mixed
+    let is_reported = mixed
         .stderr
         .contains("a separate archive for each database");
-    assert!(mixed.code != 0 && says, "{mixed}");
+    assert!(mixed.code != 0 && is_reported, "{mixed}");
 }
 
 /// Asserts that an incremental backup fails with `reason` and suggests starting a new chain.
@@ -52,9 +52,9 @@ async fn chain_is_created_resumed_pruned_and_checked() {
         let words = ["backup", "create", &source.url, &archive.url];
         run(&words).args(&["--progress", "none"]).args(option)
     };
-    let made = "CREATE TABLE a AS SELECT i AS id, 'x' || i AS v FROM generate_series(1, 9) i";
+    let ddl = "CREATE TABLE a AS SELECT i AS id, 'x' || i AS v FROM generate_series(1, 9) i";
     source
-        .exec(&[made, "ALTER TABLE a ADD PRIMARY KEY (id)"])
+        .exec(&[ddl, "ALTER TABLE a ADD PRIMARY KEY (id)"])
         .await;
     let full = backup_name(&create(&["--keep-log"]).ok().await.json());
     assert_rejects_other_database(&lab, &archive).await;
@@ -73,10 +73,10 @@ async fn chain_is_created_resumed_pruned_and_checked() {
 
     // After a new chain starts, the source retains WAL only for that chain, even if the older
     // backup is missing.
-    let (there, away) = (format!("{}/{full}", archive.name), lab.dir.file("away"));
-    std::fs::rename(&there, &away).expect("the backup is moved away");
+    let (original, away) = (format!("{}/{full}", archive.name), lab.dir.file("away"));
+    std::fs::rename(&original, &away).expect("the backup is moved away");
     let other = backup_name(&create(&["--keep-log"]).ok().await.json());
-    std::fs::rename(&away, &there).expect("the backup is moved back");
+    std::fs::rename(&away, &original).expect("the backup is moved back");
     let slots = run(&["operator", "slot", "list", &source.url]).ok().await;
     assert_eq!(slots.json()["slots"].as_array().map(Vec::len), Some(1));
     assert_requires_full_backup(create(&["--since", &next]), "no longer exists").await;
@@ -92,10 +92,10 @@ async fn chain_is_created_resumed_pruned_and_checked() {
     std::fs::remove_file(manifest).expect("the manifest exists");
     let checked = run(&["backup", "check", &archive.url]).run().await;
     assert_eq!(checked.code, 12, "{checked}");
-    let says = |what: String| checked.stderr.contains(&what);
+    let reports = |what: String| checked.stderr.contains(&what);
     assert!(
-        says(format!("{next}: its parent backup {full} is missing")),
+        reports(format!("{next}: its parent backup {full} is missing")),
         "{checked}"
     );
-    assert!(says(format!("--backup {other}")), "{checked}");
+    assert!(reports(format!("--backup {other}")), "{checked}");
 }

@@ -85,8 +85,11 @@ async fn chain_restores_to_a_point_in_time() {
     source.exec(AFTER_RESTORE_POINT).await;
     back_up(&lab, &source, &archive, &["--since", "latest"]).await;
     let early = restore(&lab, &archive, &target, "2020-01-01").run().await;
-    let says = "can be restored to any point from";
-    assert!(early.code == 6 && early.stderr.contains(says), "{early}");
+    let expected = "can be restored to any point from";
+    assert!(
+        early.code == 6 && early.stderr.contains(expected),
+        "{early}"
+    );
     restore(&lab, &archive, &target, &time).ok().await;
     // Remove the replication objects that the source keeps for later incremental backups.
     then.exec(DROP_SLOTS_AND_PUBLICATIONS).await;
@@ -147,8 +150,8 @@ fn assert_duckdb_reads_chain(archive: &Database) {
     let query = query.replace("FULL", full);
     let script = "import duckdb, sys; rows = duckdb.sql(sys.argv[1]); \
                   print(*rows.aggregate('count(*), sum(id), count(v)').fetchall()[0])";
-    let asked = Command::new(python).args(["-c", script, &query]).output();
-    let said = String::from_utf8_lossy(&asked.expect("the process runs").stdout).into_owned();
+    let output = Command::new(python).args(["-c", script, &query]).output();
+    let stdout = String::from_utf8_lossy(&output.expect("the process runs").stdout).into_owned();
     // Of 500 rows, 71 were deleted; 2 more were inserted.
-    assert_eq!(said.trim(), "431 108361 345");
+    assert_eq!(stdout.trim(), "431 108361 345");
 }

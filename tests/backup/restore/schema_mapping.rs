@@ -13,12 +13,12 @@ const SHOP: &str = "CREATE SCHEMA s; CREATE TYPE s.mood AS ENUM ('a');
     CREATE FUNCTION f() RETURNS bigint LANGUAGE sql SET search_path = public AS 'SELECT count(*) FROM t'";
 const MAP_SCHEMA_ARGS: [&str; 2] = ["--map-schema", "s=z"];
 
-async fn create_backup(lab: &TestEnv, of: &Database, name: &str, options: &[&str]) -> Database {
+async fn create_backup(lab: &TestEnv, source: &Database, name: &str, options: &[&str]) -> Database {
     let archive = Database {
         url: format!("file://{}", lab.dir.file(name)),
-        ..of.clone()
+        ..source.clone()
     };
-    lab.clone(of, &archive, options).ok().await;
+    lab.clone(source, &archive, options).ok().await;
     archive
 }
 
@@ -49,14 +49,14 @@ async fn mapped_postgres_schemas_match_a_direct_copy() {
     let refused = lab.clone(&plain, &live, &["--map-schema", "public=old"]);
     let refused = refused.run().await;
     assert!(refused.stderr.contains("?schema=old"), "{refused}");
-    let beside = Database {
+    let old_schema = Database {
         url: format!("{}?schema=old", live.url),
         ..live.clone()
     };
-    lab.copy(&plain, &beside, &MAP_SCHEMA_ARGS).await;
-    let each_its_own = "SELECT old.f() = 1 AND f() = 2 AND (SELECT count(*) FROM z.own) = 1 AND nextval('z.ev_id_seq') \
+    lab.copy(&plain, &old_schema, &MAP_SCHEMA_ARGS).await;
+    let are_separate = "SELECT old.f() = 1 AND f() = 2 AND (SELECT count(*) FROM z.own) = 1 AND nextval('z.ev_id_seq') \
                         = 2 AND nextval('s.ev_id_seq') = 3 AND nextval('t_id_seq') = 3";
-    assert_eq!(live.query_bool(each_its_own).await, Ok(true));
+    assert_eq!(live.query_bool(are_separate).await, Ok(true));
 
     // `sterna check` reports objects that block the restore under the mapped names.
     copy.exec(&["CREATE VIEW theirs AS SELECT * FROM z.own"])
@@ -84,6 +84,6 @@ async fn restore_maps_the_original_database_name() {
     let restored = lab.database(Kind::Postgres, "called_copy").await;
     let map = format!("{}=shop", live.name);
     lab.copy(&archive, &restored, &["--map-schema", &map]).await;
-    let is_there = "SELECT count(*) = 1 FROM shop.t";
-    assert_eq!(restored.query_bool(is_there).await, Ok(true));
+    let has_row = "SELECT count(*) = 1 FROM shop.t";
+    assert_eq!(restored.query_bool(has_row).await, Ok(true));
 }

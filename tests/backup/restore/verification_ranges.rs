@@ -31,11 +31,11 @@ async fn check_verified_in_ranges(kind: Kind) {
         let target = lab.database(kind, table).await;
         let restore = lab.clone(&archive, &target, &SMALL_PARTITIONS);
         let restored = restore.args(&["-t", table, "-vv"]).ok().await;
-        let is_one = |line: &&str| line.contains("work unit started") && line.contains("verify");
-        let tasks = restored.stderr.lines().filter(is_one).count();
+        let is_verify = |line: &&str| line.contains("work unit started") && line.contains("verify");
+        let tasks = restored.stderr.lines().filter(is_verify).count();
         // InnoDB does not expose the row order of a table without a key.
-        let is_whole = kind.is_mysql() && table == "heap";
-        assert_eq!(tasks < 4, is_whole, "{tasks} for {table}: {restored}");
+        let is_unsplit = kind.is_mysql() && table == "heap";
+        assert_eq!(tasks < 4, is_unsplit, "{tasks} for {table}: {restored}");
     }
 
     let (target, hold) = (lab.database(kind, "changed").await, FaultHold::new());
@@ -51,8 +51,11 @@ async fn check_verified_in_ranges(kind: Kind) {
         .await;
     hold.release();
     let failed = restore.finish(secs(60)).await;
-    let told = "table numbered: 4000 rows were copied and the target has 4001 rows";
-    assert!(failed.code != 0 && failed.stderr.contains(told), "{failed}");
+    let expected = "table numbered: 4000 rows were copied and the target has 4001 rows";
+    assert!(
+        failed.code != 0 && failed.stderr.contains(expected),
+        "{failed}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -111,7 +111,7 @@ async fn run_session(source: Database, (number, share): (u64, u64), pace: Option
     let session = number % SESSIONS;
     let mut link = DbSession::open(&source).await.expect("the source answers");
     let mut seed = number + 1;
-    let mut die = |n: u64| {
+    let mut random = |n: u64| {
         seed = seed
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
@@ -122,8 +122,8 @@ async fn run_session(source: Database, (number, share): (u64, u64), pace: Option
     while done < share {
         // Sessions use disjoint rows to avoid lock waits.
         let own = |id: u64| (id / SESSIONS * SESSIONS + session) % ROWS + 1;
-        let (a, b, c) = (own(die(ROWS)), own(die(ROWS)), own(die(ROWS)));
-        let (k, fresh) = (die(ROWS), die(1 << 30));
+        let (a, b, c) = (own(random(ROWS)), own(random(ROWS)), own(random(ROWS)));
+        let (k, fresh) = (random(ROWS), random(1 << 30));
         let statements = [
             "BEGIN".to_owned(),
             format!("UPDATE sbtest1 SET k=k+1 WHERE id={a}"),
@@ -141,7 +141,7 @@ async fn run_session(source: Database, (number, share): (u64, u64), pace: Option
             test_support::wait::pause(due.saturating_duration_since(Instant::now())).await;
         }
     }
-    let said = format!("INSERT INTO done VALUES ({number}, {share})");
-    link.run(&said).await.expect("the last write of the load");
+    let marker = format!("INSERT INTO done VALUES ({number}, {share})");
+    link.run(&marker).await.expect("the last write of the load");
     link.close().await;
 }

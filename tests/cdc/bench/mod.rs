@@ -30,11 +30,11 @@ fn env_count(name: &str, default: u64) -> u64 {
 
 /// Returns whether `STERNA_BENCH` is set, as by `scripts/follow-bench`. Reports a skip if not.
 fn is_enabled() -> bool {
-    let wanted = std::env::var_os("STERNA_BENCH").is_some();
-    if !wanted {
+    let enabled = std::env::var_os("STERNA_BENCH").is_some();
+    if !enabled {
         report_skip("STERNA_BENCH is not set, so nothing was measured");
     }
-    wanted
+    enabled
 }
 
 fn transactions() -> u64 {
@@ -56,9 +56,9 @@ async fn start_idle_job(engine: Engine) -> Option<CdcFixture> {
 
 /// Measures Sterna's catch-up time: pauses the job, writes the backlog and resumes the job.
 async fn measure_sterna_catch_up(engine: Engine) -> Option<(Duration, CdcFixture)> {
-    let living = start_idle_job(engine).await?;
-    living.cluster.sterna(&["pause", "-j", JOB]).ok().await;
-    let load = WriteLoad::new(&living.source, 0);
+    let fixture = start_idle_job(engine).await?;
+    fixture.cluster.sterna(&["pause", "-j", JOB]).ok().await;
+    let load = WriteLoad::new(&fixture.source, 0);
     let wrote = load.run(transactions(), None).await;
     print_measurement(
         "the source wrote",
@@ -66,14 +66,14 @@ async fn measure_sterna_catch_up(engine: Engine) -> Option<(Duration, CdcFixture
         "transactions/s",
     );
     let started = Instant::now();
-    living.resume().await;
+    fixture.resume().await;
     until("the target to catch up", CATCH_UP_TIMEOUT, || async {
-        (load.applied_count(&living.target).await? == transactions()).then_some(())
+        (load.applied_count(&fixture.target).await? == transactions()).then_some(())
     })
     .await;
     let took = started.elapsed();
-    living.assert_same().await;
-    Some((took, living))
+    fixture.assert_same().await;
+    Some((took, fixture))
 }
 
 async fn catch_up(engine: Engine) {
@@ -92,10 +92,10 @@ async fn catch_up(engine: Engine) {
         native.as_secs_f64(),
         "s",
     );
-    let Some((sterna, living)) = Box::pin(measure_sterna_catch_up(engine)).await else {
+    let Some((sterna, fixture)) = Box::pin(measure_sterna_catch_up(engine)).await else {
         return;
     };
-    living.complete().await;
+    fixture.complete().await;
     print_measurement(
         &format!("catch-up {name} by sterna"),
         sterna.as_secs_f64(),
@@ -123,15 +123,15 @@ async fn lag(engine: Engine) {
     if !is_enabled() {
         return;
     }
-    let Some((took, living)) = Box::pin(measure_sterna_catch_up(engine)).await else {
+    let Some((took, fixture)) = Box::pin(measure_sterna_catch_up(engine)).await else {
         return;
     };
     let rate = transactions() as f64 / took.as_secs_f64() / 2.0;
-    let load = WriteLoad::new(&living.source, 1);
+    let load = WriteLoad::new(&fixture.source, 1);
     let (mut behind, seconds) = (Vec::new(), env_count("STERNA_BENCH_SECONDS", 60));
     let beats = load.run_with_heartbeats(rate, secs(seconds));
     tokio::pin!(beats);
-    let mut target = DbSession::open(&living.target)
+    let mut target = DbSession::open(&fixture.target)
         .await
         .expect("the server responds");
     loop {
@@ -150,7 +150,7 @@ async fn lag(engine: Engine) {
     );
     print_measurement(&format!("lag {name} p99"), percentile(&behind, 0.99), "ms");
     target.close().await;
-    living.complete().await;
+    fixture.complete().await;
 }
 
 fn percentile(sorted: &[f64], part: f64) -> f64 {
@@ -174,13 +174,13 @@ async fn latency(engine: Engine) {
     if !is_enabled() {
         return;
     }
-    let Some(living) = start_idle_job(engine).await else {
+    let Some(fixture) = start_idle_job(engine).await else {
         return;
     };
-    let mut source = DbSession::open(&living.source)
+    let mut source = DbSession::open(&fixture.source)
         .await
         .expect("the server responds");
-    let mut target = DbSession::open(&living.target)
+    let mut target = DbSession::open(&fixture.target)
         .await
         .expect("the server responds");
     let mut took = Vec::new();
@@ -210,7 +210,7 @@ async fn latency(engine: Engine) {
     );
     source.close().await;
     target.close().await;
-    living.complete().await;
+    fixture.complete().await;
 }
 
 macro_rules! latencies {

@@ -256,9 +256,9 @@ async fn children_are_reloaded_after_missed_cascades() {
         forum.source.exec(&unseen).await;
         if drift == "stop" {
             forum.complete(&[]).run().await;
-            let told = forum.complete(&["--reload", "member"]).run().await;
+            let reloaded = forum.complete(&["--reload", "member"]).run().await;
             let why = "while member was reloaded, which affects post, remark, tag, visit, vote";
-            assert!(told.stderr.contains(why), "{told}");
+            assert!(reloaded.stderr.contains(why), "{reloaded}");
         }
         let ended = forum.complete(&["--drift", "apply"]).run().await;
         forum.assert_same(&ended).await;
@@ -296,8 +296,8 @@ async fn replayed_backup_is_consistent_or_fails_on_a_cascade() {
         "UPDATE post SET body = 'new'",
         "DELETE FROM vote WHERE post = 3",
     ];
-    let made = forum.run_with_changes(backup("a"), "worker-before-prepare", &harmless);
-    made.await.expect_ok();
+    let created = forum.run_with_changes(backup("a"), "worker-before-prepare", &harmless);
+    created.await.expect_ok();
     let restored = run(&["restore", &archive, &forum.target.url], "b")
         .run()
         .await;

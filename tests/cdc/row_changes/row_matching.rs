@@ -9,13 +9,13 @@ async fn deletes_rows(from: Kind, to: Kind) {
     };
     let source = lab.database(from, "matching").await;
     let target = lab.database(to, "matching_copy").await;
-    let (moment, prepare) = match from {
+    let (timestamp, prepare) = match from {
         Kind::Postgres => ("timestamp(3)", "ALTER TABLE t REPLICA IDENTITY FULL"),
         Kind::Sqlite => ("datetime", "PRAGMA journal_mode = WAL"),
         _ => ("datetime(3)", "DO 0"),
     };
     let create = format!(
-        "CREATE TABLE t (n int, amount decimal(12,2), code char(4), ratio real, paid {moment}, doc json)"
+        "CREATE TABLE t (n int, amount decimal(12,2), code char(4), ratio real, paid {timestamp}, doc json)"
     );
     let insert = "INSERT INTO t VALUES (1, 10.25, 'abcd', 1.5, '2026-01-02 03:04:05.678', '1'), \
         (2, 7.5, 'a', 0.1, '2026-01-02 03:04:05.5', '{\"b\":1,  \"a\":2.50}'), \

@@ -34,41 +34,41 @@ const SWAP_UNIQUE_VALUES: &str = "DO $$ BEGIN \
      UPDATE page SET code = '~' WHERE id = 1; UPDATE page SET code = 'x' WHERE id = 2; \
      UPDATE page SET code = 'y' WHERE id = 1; END $$";
 
-fn spawn_writer(living: &CdcFixture) -> tokio::task::JoinHandle<()> {
-    let source = living.source.clone();
+fn spawn_writer(fixture: &CdcFixture) -> tokio::task::JoinHandle<()> {
+    let source = fixture.source.clone();
     tokio::spawn(async move { source.exec(&[CHANGE_KEYS]).await })
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn point_in_time_copy_has_every_row() {
-    let living = CdcSetup::new(ENGINE, ENGINE)
+    let fixture = CdcSetup::new(ENGINE, ENGINE)
         .setup_sql(page_table)
         .build()
         .await;
-    let living = living.expect("PostgreSQL is always available");
-    let writer = spawn_writer(&living);
-    let dir = &living.cluster.dir;
-    let ends = [living.source.url.as_str(), living.target.url.as_str()];
-    let clone = Sterna::new(dir.path(), &["clone", ends[0], ends[1], "-t", "page"])
+    let fixture = fixture.expect("PostgreSQL is always available");
+    let writer = spawn_writer(&fixture);
+    let dir = &fixture.cluster.dir;
+    let urls = [fixture.source.url.as_str(), fixture.target.url.as_str()];
+    let clone = Sterna::new(dir.path(), &["clone", urls[0], urls[1], "-t", "page"])
         .args(&["--state-dir", &dir.file("unsent"), "--progress", "none"])
         .args(&["--partition-size", "1MiB"]);
     clone.ok().await;
-    let there = query_strings(&living.target, "SELECT count(*)::text FROM page").await;
-    assert_eq!(there, [ROWS.to_string()]);
+    let count = query_strings(&fixture.target, "SELECT count(*)::text FROM page").await;
+    assert_eq!(count, [ROWS.to_string()]);
     writer.await.expect("the writer finishes");
-    living.discard().await;
+    fixture.discard().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cdc_preserves_unchanged_toast_values() {
-    let set = CdcSetup::new(ENGINE, ENGINE).setup_sql(page_table);
-    let mut living = set.build().await.expect("PostgreSQL is always available");
-    let writer = spawn_writer(&living);
-    living.apply("stop").await.expect_ok();
-    living.until_caught_up().await;
+    let setup = CdcSetup::new(ENGINE, ENGINE).setup_sql(page_table);
+    let mut fixture = setup.build().await.expect("PostgreSQL is always available");
+    let writer = spawn_writer(&fixture);
+    fixture.apply("stop").await.expect_ok();
+    fixture.until_caught_up().await;
     writer.await.expect("the writer finishes");
-    living.source.exec(&[SWAP_UNIQUE_VALUES]).await;
-    living.complete().await;
+    fixture.source.exec(&[SWAP_UNIQUE_VALUES]).await;
+    fixture.complete().await;
 }
 
 /// Returns the setup of a table with a column generated from a TOAST value and a small value. On
@@ -97,35 +97,35 @@ async fn assert_generated_values(target: &Database) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn column_generated_from_toast_is_correct_in_a_copy() {
-    let set = CdcSetup::new(ENGINE, Engine::Mariadb).setup_sql(note_table);
-    let living = set
+    let setup = CdcSetup::new(ENGINE, Engine::Mariadb).setup_sql(note_table);
+    let fixture = setup
         .build()
         .await
         .expect("both engines are always available");
-    let source = living.source.clone();
+    let source = fixture.source.clone();
     let writer = tokio::spawn(async move { source.exec(&[UPDATE_NOTES]).await });
-    let dir = &living.cluster.dir;
-    let ends = [living.source.url.as_str(), living.target.url.as_str()];
-    let clone = Sterna::new(dir.path(), &["clone", ends[0], ends[1], "-t", "note"])
+    let dir = &fixture.cluster.dir;
+    let urls = [fixture.source.url.as_str(), fixture.target.url.as_str()];
+    let clone = Sterna::new(dir.path(), &["clone", urls[0], urls[1], "-t", "note"])
         .args(&["--state-dir", &dir.file("made"), "--progress", "none"])
         .args(&["--partition-size", "1MiB"]);
     clone.ok().await;
-    assert_generated_values(&living.target).await;
+    assert_generated_values(&fixture.target).await;
     writer.await.expect("the writer finishes");
-    living.discard().await;
+    fixture.discard().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn column_generated_from_toast_is_correct_during_cdc() {
-    let set = CdcSetup::new(ENGINE, Engine::Mariadb).setup_sql(note_table);
-    let mut living = set
+    let setup = CdcSetup::new(ENGINE, Engine::Mariadb).setup_sql(note_table);
+    let mut fixture = setup
         .build()
         .await
         .expect("both engines are always available");
-    living.apply("stop").await.expect_ok();
-    living.until_caught_up().await;
-    living.source.exec(&[UPDATE_NOTES]).await;
-    living.complete().await;
+    fixture.apply("stop").await.expect_ok();
+    fixture.until_caught_up().await;
+    fixture.source.exec(&[UPDATE_NOTES]).await;
+    fixture.complete().await;
 }
 
 /// Values missing from the WAL are read from the source table, which has been altered since.
@@ -149,8 +149,8 @@ async fn table_altered_before_the_toast_read_is_reloaded() {
             .args(&["--drift", "apply", "--dropped", "drop"])
             .ok()
             .await;
-        let is_made = format!("SELECT about LIKE 'new%' FROM {name} WHERE id = 1");
-        assert_eq!(target.query_bool(&is_made).await, Ok(true));
+        let is_computed = format!("SELECT about LIKE 'new%' FROM {name} WHERE id = 1");
+        assert_eq!(target.query_bool(&is_computed).await, Ok(true));
         row_diff::assert_same(&source, &target, &[]).await;
     }
 }

@@ -78,7 +78,7 @@ async fn rows_that_mariadb_does_not_log() {
         ],
         change: &["CREATE OR REPLACE TABLE item (id INT PRIMARY KEY, n INT)"],
     };
-    let told = async {
+    let reported = async {
         let (_, _, ended) = complete_after_change(&lab, Kind::Mariadb, &unlogged).await;
         assert_eq!(ended.code, EXIT_ROWS_DIFFER, "{ended}");
         for word in ["ST6001", "secret", "1 missing", "1 extra", "1 different"] {
@@ -86,7 +86,7 @@ async fn rows_that_mariadb_does_not_log() {
         }
     };
     tokio::join!(
-        told,
+        reported,
         assert_equal_or_reported(&lab, Kind::Mariadb, &dropped),
         assert_equal_or_reported(&lab, Kind::Mariadb, &replaced)
     );
@@ -112,7 +112,7 @@ async fn rows_that_postgres_does_not_log() {
         ],
         change: &["ALTER TABLE price ALTER n TYPE int USING n * 100"],
     };
-    let made = UnloggedChange {
+    let created = UnloggedChange {
         table: "invoice",
         setup: &[
             "CREATE TABLE item (id int PRIMARY KEY)",
@@ -126,7 +126,7 @@ async fn rows_that_postgres_does_not_log() {
     tokio::join!(
         assert_equal_or_reported(&lab, Kind::Postgres, &renamed),
         assert_equal_or_reported(&lab, Kind::Postgres, &rewritten),
-        assert_equal_or_reported(&lab, Kind::Postgres, &made)
+        assert_equal_or_reported(&lab, Kind::Postgres, &created)
     );
 }
 
@@ -166,8 +166,8 @@ async fn final_verification_reads_the_change_log_once() {
         .stderr
         .matches("final verification is scanning the source's change log");
     assert_eq!(reads.count(), 1, "{ended}");
-    let told = ended.stdout.matches("no, source changed").count();
-    assert!(told + 1 >= TABLES, "{ended}");
+    let changed = ended.stdout.matches("no, source changed").count();
+    assert!(changed + 1 >= TABLES, "{ended}");
 }
 
 /// A write logged as a statement after the last applied change makes verification inconclusive:

@@ -118,8 +118,8 @@ async fn sequence_advanced_before_the_copy_is_synced_without_replay() {
         let ended = run_with_changes(job, "create-midway", &source, &changes).await;
         assert_eq!(ended.code, 0, "{ended}");
         target.exec(&[&insert]).await;
-        let went_on = "SELECT count(*) = 3 AND max(id) = 3 FROM bill";
-        assert_eq!(target.query_bool(went_on).await, Ok(true));
+        let continued = "SELECT count(*) = 3 AND max(id) = 3 FROM bill";
+        assert_eq!(target.query_bool(continued).await, Ok(true));
     }
 }
 
@@ -129,11 +129,11 @@ async fn remedy_works_for_a_table_dropped_before_verification() {
     let source = lab.database(Kind::Postgres, "gone").await;
     let target = lab.database(Kind::Postgres, "gone_copy").await;
     let table = r#""Other"."Two Words""#;
-    let make = format!(
+    let create = format!(
         r#"CREATE SCHEMA "Other"; CREATE TABLE {table} (id int PRIMARY KEY);
         CREATE TABLE t (id int PRIMARY KEY); CREATE VIEW v AS TABLE t"#
     );
-    source.exec(&[make]).await;
+    source.exec(&[create]).await;
     let job = lab.clone(&source, &target, &["--no-replay"]);
     let drop = format!("DROP TABLE {table}");
     let ended = run_with_changes(job, "objects-midway", &source, &[&drop]).await;
@@ -192,8 +192,8 @@ async fn tables_dropped_before_the_copy_stop_the_job_once() {
     let ended = job().args(&["--reload", "a,b,c"]).run().await;
     assert!(ended.stderr.contains("--reload 'later'"), "{ended}");
     job().args(&["--reload", "later"]).ok().await;
-    let whole = target.query_bool("SELECT count(*) = 1 FROM later").await;
-    assert_eq!(whole, Ok(true));
+    let is_copied = target.query_bool("SELECT count(*) = 1 FROM later").await;
+    assert_eq!(is_copied, Ok(true));
 }
 
 /// The old target table holds index names that the renamed table needs.
@@ -224,19 +224,19 @@ async fn swapped_tables_are_recreated_together_without_replay() {
     ];
     let job = || Sterna::new(lab.dir.path(), &clone);
     let ended = run_with_changes(job(), "worker-before-begin", &source, &swap).await;
-    let anew = |tables| job().args(&["-t", tables, "--target-mode", "recreate"]);
+    let recreate = |tables| job().args(&["-t", tables, "--target-mode", "recreate"]);
     assert!(
         ended.stderr.contains("-t 'former' --target-mode recreate"),
         "{ended}"
     );
-    let refused = anew("former").run().await;
+    let refused = recreate("former").run().await;
     assert!(
         refused
             .stderr
             .contains("-t '{former,item,part}' --target-mode recreate"),
         "{refused}"
     );
-    anew("{former,item,part}").ok().await;
+    recreate("{former,item,part}").ok().await;
     row_diff::assert_same(&source, &target, &[]).await;
 }
 

@@ -196,13 +196,13 @@ async fn dependent_objects_survive_reloading_tables_together() {
         .follow(&source, &target, &APPLY_DRIFT_ARGS)
         .args(&["--complete"]);
     ended.ok().await;
-    for kept in [
+    for query in [
         "SELECT count(luck) = 1 FROM every_t(), pairs",
         "SELECT obj_description('every_t'::regproc) = 'kept'",
         "SELECT has_function_privilege('pg_monitor', 'every_t()', 'EXECUTE')",
         "SELECT NOT has_function_privilege('public', 'every_t()', 'EXECUTE')",
     ] {
-        assert_eq!(target.query_bool(kept).await, Ok(true), "{kept}");
+        assert_eq!(target.query_bool(query).await, Ok(true), "{query}");
     }
 }
 

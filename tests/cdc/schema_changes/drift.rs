@@ -9,56 +9,56 @@ use crate::faults::fixture::server_control::query_strings;
 use crate::faults::fixture::server_pool::Engine;
 
 /// Adds columns while the workload runs.
-async fn add_columns_under_load(living: &CdcFixture) {
-    living.run_workload(60).await;
-    living.workload().add_columns().await;
-    living.run_workload(150).await;
+async fn add_columns_under_load(fixture: &CdcFixture) {
+    fixture.run_workload(60).await;
+    fixture.workload().add_columns().await;
+    fixture.run_workload(150).await;
 }
 
 async fn check_drift_is_applied(from: Engine, to: Engine) {
-    let set = CdcSetup::new(from, to).drift("apply");
-    let Some(mut living) = set.start_caught_up().await else {
+    let setup = CdcSetup::new(from, to).drift("apply");
+    let Some(mut fixture) = setup.start_caught_up().await else {
         return;
     };
-    add_columns_under_load(&living).await;
-    let (seen, _) = living.drain_and_compare().await;
+    add_columns_under_load(&fixture).await;
+    let (seen, _) = fixture.drain_and_compare().await;
     println!("drift applied {} to {}: {seen}", from.name(), to.name());
-    living.complete().await;
+    fixture.complete().await;
 }
 
 /// PostgreSQL's WAL contains no DDL, so the values of a new column are unknown and its table is
 /// reloaded. The table lags behind the others meanwhile, so the auditor is not started.
 async fn check_drift_reloads_table(from: Engine, to: Engine) {
-    let Some(mut living) = CdcSetup::new(from, to).drift("apply").start().await else {
+    let Some(mut fixture) = CdcSetup::new(from, to).drift("apply").start().await else {
         return;
     };
-    living.until_following().await;
-    add_columns_under_load(&living).await;
-    living.drain().await;
-    living.complete().await;
+    fixture.until_following().await;
+    add_columns_under_load(&fixture).await;
+    fixture.drain().await;
+    fixture.complete().await;
 }
 
 /// Checks that the job stops on a new column and resumes once the user has added it to the target.
 async fn check_drift_stops_job(from: Engine, to: Engine) {
-    let Some(mut living) = CdcSetup::new(from, to).start_caught_up().await else {
+    let Some(mut fixture) = CdcSetup::new(from, to).start_caught_up().await else {
         return;
     };
-    living.run_workload(60).await;
-    let drop = "ALTER TABLE wl_dup ADD COLUMN c int DEFAULT 7";
-    living.source.exec(&[drop]).await;
-    living.run_workload(60).await;
-    let status = living.until_stopped("ST2015").await;
-    let told = status["failure"].to_string();
+    fixture.run_workload(60).await;
+    let alter = "ALTER TABLE wl_dup ADD COLUMN c int DEFAULT 7";
+    fixture.source.exec(&[alter]).await;
+    fixture.run_workload(60).await;
+    let status = fixture.until_stopped("ST2015").await;
+    let failure = status["failure"].to_string();
     assert!(
-        told.contains("wl_dup"),
-        "the error does not name the table: {told}"
+        failure.contains("wl_dup"),
+        "the error does not name the table: {failure}"
     );
-    living.target.exec(&[drop]).await;
-    living.resume().await;
-    living.run_workload(60).await;
-    let (seen, _) = living.drain_and_compare().await;
+    fixture.target.exec(&[alter]).await;
+    fixture.resume().await;
+    fixture.run_workload(60).await;
+    let (seen, _) = fixture.drain_and_compare().await;
     println!("drift resumed {} to {}: {seen}", from.name(), to.name());
-    living.complete().await;
+    fixture.complete().await;
 }
 
 /// Without `--drift apply`, the target keeps indexes, keys and defaults that were dropped from the
@@ -90,13 +90,13 @@ async fn unapplied_schema_changes_are_reported() {
     ];
     source.exec(&alter).await;
     let ended = lab.follow(&source, &target, &["--complete"]).ok().await;
-    for told in [
+    for expected in [
         "index i of t was dropped on the source",
         "foreign_key t_p of t was dropped on the source",
         "default n of t is",
         "check u is",
     ] {
-        assert!(ended.stdout.contains(told), "{told}: {ended}");
+        assert!(ended.stdout.contains(expected), "{expected}: {ended}");
     }
     let key = "SELECT COUNT(*) FROM information_schema.referential_constraints WHERE constraint_schema \
                = DATABASE() AND table_name = 'u'";
@@ -134,8 +134,12 @@ async fn tables_that_leave_the_job_are_dropped_on_completion() {
     source.exec(&leave).await;
     let ended = lab.follow(&source, &target, &apply);
     let ended = ended.args(&["--complete", "--dropped", "drop"]).ok().await;
-    let there = "SELECT tablename::text FROM pg_tables WHERE schemaname = 'public'";
-    assert_eq!(query_strings(&target, there).await, ["a_stays"], "{ended}");
+    let remaining = "SELECT tablename::text FROM pg_tables WHERE schemaname = 'public'";
+    assert_eq!(
+        query_strings(&target, remaining).await,
+        ["a_stays"],
+        "{ended}"
+    );
     let rows = "SELECT count(*)::text FROM a_stays";
     assert_eq!(query_strings(&target, rows).await, ["2"], "{ended}");
 }
@@ -240,8 +244,12 @@ async fn referenced_sqlite_table_is_not_dropped() {
     assert!(stopped.stderr.contains("--reload 'a,b,c'"), "{stopped}");
     let ended = lab.follow(&source, &target, &["--reload", "a,b,c"]);
     let ended = ended.args(&["--complete", "--dropped", "drop"]).ok().await;
-    let there = "SELECT name FROM sqlite_master WHERE name GLOB '[a-d]' ORDER BY name";
-    assert_eq!(query_strings(&target, there).await, ["a", "d"], "{ended}");
+    let remaining = "SELECT name FROM sqlite_master WHERE name GLOB '[a-d]' ORDER BY name";
+    assert_eq!(
+        query_strings(&target, remaining).await,
+        ["a", "d"],
+        "{ended}"
+    );
     assert!(
         ended
             .to_string()

@@ -69,11 +69,11 @@ async fn check_indexes_and_defaults(from: Kind, to: Kind) {
         changes.push("ALTER TABLE c DROP CONSTRAINT c_u".to_owned());
         changes.push("ALTER TABLE t ALTER n SET DEFAULT 4, ALTER m SET DEFAULT NULL".to_owned());
     }
-    let said = replicate_changes(&lab, (&source, &target), &changes).await;
+    let output = replicate_changes(&lab, (&source, &target), &changes).await;
     assert_eq!(
-        said.contains("could not alter the table in place"),
+        output.contains("could not alter the table in place"),
         has_defaults && to == Kind::Sqlite,
-        "{said}"
+        "{output}"
     );
     let steps = [
         Done(portable_sql(

@@ -33,8 +33,8 @@ impl ReplayFixture {
     }
 
     fn job(&self, args: &[&str]) -> Sterna {
-        let ends = ["clone", &self.source.url, &self.target.url];
-        let job = Sterna::new(self.lab.dir.path(), &ends);
+        let command = ["clone", &self.source.url, &self.target.url];
+        let job = Sterna::new(self.lab.dir.path(), &command);
         job.args(&["--state-dir", &self.lab.dir.file("state")])
             .args(self.options)
             .args(args)
@@ -99,12 +99,16 @@ async fn migrated_triggers_do_not_block_a_reload() {
     let copy = ReplayFixture::new(Kind::Mariadb, &before).await;
     let wider = ["SET sql_log_bin = 0", "ALTER TABLE t ADD v int"];
     let stopped = copy.run("worker-before-begin", &wider).await;
-    let is_made =
+    let has_trigger =
         "SELECT count(*) = 1 FROM information_schema.triggers WHERE trigger_schema = DATABASE()";
-    assert_eq!(copy.target.query_bool(is_made).await, Ok(true), "{stopped}");
+    assert_eq!(
+        copy.target.query_bool(has_trigger).await,
+        Ok(true),
+        "{stopped}"
+    );
     copy.source.exec(&["INSERT INTO other VALUES (1, 1)"]).await;
     copy.assert_reload_recovers(&stopped).await;
-    assert_eq!(copy.target.query_bool(is_made).await, Ok(true));
+    assert_eq!(copy.target.query_bool(has_trigger).await, Ok(true));
 }
 
 /// The table is dropped after planning and before the publication is created.

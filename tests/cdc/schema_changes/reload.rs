@@ -39,36 +39,36 @@ impl CdcFixture {
 }
 
 async fn check_manual_reload(from: Engine, to: Engine) {
-    let Some(mut living) = CdcSetup::new(from, to).start_caught_up().await else {
+    let Some(mut fixture) = CdcSetup::new(from, to).start_caught_up().await else {
         return;
     };
-    living.run_workload(60).await;
-    living.reload(&["bulk", "acct"]).await;
-    living.run_workload(60).await;
-    living.until_reloaded().await;
-    living.run_workload(60).await;
-    let (seen, _) = living.drain_and_compare().await;
+    fixture.run_workload(60).await;
+    fixture.reload(&["bulk", "acct"]).await;
+    fixture.run_workload(60).await;
+    fixture.until_reloaded().await;
+    fixture.run_workload(60).await;
+    let (seen, _) = fixture.drain_and_compare().await;
     println!("reloaded {} to {}: {seen}", from.name(), to.name());
-    living.complete().await;
+    fixture.complete().await;
 }
 
 /// SQLite CDC reports rows as they are when the change log is read, so a reloaded table may briefly
 /// be ahead of the others. The auditor is therefore not started.
 #[tokio::test(flavor = "multi_thread")]
 async fn requested_reload_from_sqlite() {
-    let set = CdcSetup::new(Engine::Sqlite, Engine::Sqlite);
-    let mut living = set.start().await.expect("SQLite is always available");
-    living.until_following().await;
-    living.reload(&["bulk", "acct"]).await;
-    living.until_reloaded().await;
-    living.run_workload(60).await;
-    living.drain_and_compare().await;
-    living.complete().await;
+    let setup = CdcSetup::new(Engine::Sqlite, Engine::Sqlite);
+    let mut fixture = setup.start().await.expect("SQLite is always available");
+    fixture.until_following().await;
+    fixture.reload(&["bulk", "acct"]).await;
+    fixture.until_reloaded().await;
+    fixture.run_workload(60).await;
+    fixture.drain_and_compare().await;
+    fixture.complete().await;
 }
 
 /// Checks automatic reloads after a type change, a dropped column and a new table.
 async fn check_automatic_reload(from: Engine, to: Engine) {
-    let set = CdcSetup::new(from, to).drift("apply").setup_sql(|_| {
+    let setup = CdcSetup::new(from, to).drift("apply").setup_sql(|_| {
         vec![
             "CREATE TABLE two (id int PRIMARY KEY, n int, m int)",
             "INSERT INTO two VALUES (7, 7, 7)",
@@ -78,14 +78,14 @@ async fn check_automatic_reload(from: Engine, to: Engine) {
             "INSERT INTO one VALUES (1, 1, 7), (2, 2, 7)",
         ]
     });
-    let Some(living) = set.start_idle().await else {
+    let Some(fixture) = setup.start_idle().await else {
         return;
     };
-    let wider = match living.source.kind {
+    let wider = match fixture.source.kind {
         Kind::Postgres => "ALTER TABLE one ALTER COLUMN n TYPE bigint",
         _ => "ALTER TABLE one MODIFY COLUMN n bigint",
     };
-    living
+    fixture
         .source
         .exec(&[
             wider,
@@ -96,31 +96,31 @@ async fn check_automatic_reload(from: Engine, to: Engine) {
             "INSERT INTO newer VALUES (1, 1)",
         ])
         .await;
-    living.complete().await;
+    fixture.complete().await;
 }
 
 /// A value that the target cannot store stops the job. After it is fixed on the source, the change
 /// log still contains it.
 #[tokio::test(flavor = "multi_thread")]
 async fn resume_reloads_after_a_bad_value_is_fixed() {
-    let set = CdcSetup::new(Engine::Mariadb, Engine::PostgresPrepared).setup_sql(|_| {
+    let setup = CdcSetup::new(Engine::Mariadb, Engine::PostgresPrepared).setup_sql(|_| {
         vec![
             "CREATE TABLE post (id int PRIMARY KEY, day date)",
             "INSERT INTO post VALUES (1, '2020-01-01')",
         ]
     });
-    let living: CdcFixture = set
+    let fixture: CdcFixture = setup
         .start_idle()
         .await
         .expect("both engines are always available");
     let zero = "SET STATEMENT sql_mode = '' FOR INSERT INTO post VALUES (2, '0000-00-00')";
-    living.source.exec(&[zero]).await;
-    living.until_stopped("ST4002").await;
-    let mend = "UPDATE post SET day = '2021-01-01' WHERE id = 2";
-    living.source.exec(&[mend]).await;
-    living.resume().await;
-    living.until_reloaded().await;
-    living.complete().await;
+    fixture.source.exec(&[zero]).await;
+    fixture.until_stopped("ST4002").await;
+    let fix = "UPDATE post SET day = '2021-01-01' WHERE id = 2";
+    fixture.source.exec(&[fix]).await;
+    fixture.resume().await;
+    fixture.until_reloaded().await;
+    fixture.complete().await;
 }
 
 /// Between PostgreSQL servers each table partition is a separate table. Reloads one partition, a
@@ -128,7 +128,7 @@ async fn resume_reloads_after_a_bad_value_is_fixed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres_table_partitions_are_reloaded() {
     let engine = Engine::PostgresPrepared;
-    let set = CdcSetup::new(engine, engine).drift("apply").setup_sql(|_| {
+    let setup = CdcSetup::new(engine, engine).drift("apply").setup_sql(|_| {
         vec![
             "CREATE TABLE visit (id int, y int, n int, PRIMARY KEY (id, y)) PARTITION BY RANGE (y)",
             "CREATE INDEX ON visit (n)",
@@ -140,23 +140,23 @@ async fn postgres_table_partitions_are_reloaded() {
             "INSERT INTO bill VALUES (1, 1, 2019)",
         ]
     });
-    let living = set
+    let fixture = setup
         .start_idle()
         .await
         .expect("PostgreSQL is always available");
-    living.reload(&["visit_old"]).await;
-    living.until_reload_count(1).await;
+    fixture.reload(&["visit_old"]).await;
+    fixture.until_reload_count(1).await;
     let more = [
         "CREATE TABLE visit_next PARTITION OF visit FOR VALUES FROM (2030) TO (2040)",
         "INSERT INTO visit VALUES (3, 2035, 3), (4, 2018, 4)",
     ];
-    living.source.exec(&more).await;
-    living.until_reload_count(2).await;
-    living.reload(&["visit"]).await;
-    living.until_reload_count(3).await;
+    fixture.source.exec(&more).await;
+    fixture.until_reload_count(2).await;
+    fixture.reload(&["visit"]).await;
+    fixture.until_reload_count(3).await;
     let all = "SELECT count(*)::text FROM visit";
-    assert_eq!(query_strings(&living.target, all).await, ["4"]);
-    living.complete().await;
+    assert_eq!(query_strings(&fixture.target, all).await, ["4"]);
+    fixture.complete().await;
 }
 
 /// A referenced key and its referencing column both change type, and their tables are reloaded in
@@ -196,8 +196,8 @@ async fn referenced_key_changes_type() {
             .await;
         let stopped = lab.follow(&source, &target, &["--complete"]).run().await;
         assert!(stopped.stderr.contains("ST2015"), "{stopped}");
-        let way_on = ["--complete", "--reload", "bill", "--drift", "apply"];
-        lab.follow(&source, &target, &way_on).ok().await;
+        let remedy = ["--complete", "--reload", "bill", "--drift", "apply"];
+        lab.follow(&source, &target, &remedy).ok().await;
         row_diff::assert_same(&source, &target, &[]).await;
         let steps = [
             Done(portable_sql("INSERT INTO item VALUES (2, '1')")),
@@ -225,8 +225,8 @@ async fn referenced_key_gains_a_column() {
     source
         .exec(&["ALTER TABLE bill DROP PRIMARY KEY, ADD PRIMARY KEY (id, y)"])
         .await;
-    let way_on = ["--complete", "--drift", "apply"];
-    lab.follow(&source, &target, &way_on).ok().await;
+    let remedy = ["--complete", "--drift", "apply"];
+    lab.follow(&source, &target, &remedy).ok().await;
     assert_steps(
         &[Refused(portable_sql("INSERT INTO item VALUES (1, 7)"))],
         &target,
@@ -240,8 +240,8 @@ async fn referenced_key_gains_a_column() {
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_or_renamed_partitions_are_detached() {
     let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
-    let by_hand = ["--reload", "visit_?*"];
-    for (name, way_on) in [("applied", ["--drift", "apply"]), ("reloaded", by_hand)] {
+    let manual = ["--reload", "visit_?*"];
+    for (name, remedy) in [("applied", ["--drift", "apply"]), ("reloaded", manual)] {
         let source = lab.database(Kind::Postgres, name).await;
         let target = lab.database(Kind::Postgres, &format!("{name}_copy")).await;
         source
@@ -262,7 +262,7 @@ async fn dropped_or_renamed_partitions_are_detached() {
             .await;
         let stopped = lab.follow(&source, &target, &["--complete"]).run().await;
         assert!(stopped.stderr.contains("ST2015"), "{stopped}");
-        let ended = lab.follow(&source, &target, &way_on).args(&["--complete"]);
+        let ended = lab.follow(&source, &target, &remedy).args(&["--complete"]);
         let ended = ended.ok().await;
         assert!(ended.stdout.contains("detached"), "{ended}");
         let rows =
@@ -278,15 +278,15 @@ async fn partitions_are_attached_to_their_current_parent() {
     let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let renamed = "ALTER TABLE visit RENAME TO stay; INSERT INTO stay VALUES (2)";
     let attached = "ALTER TABLE visit ATTACH PARTITION loose FOR VALUES FROM (10) TO (20); INSERT INTO loose VALUES (11)";
-    let made_one = "CREATE TABLE stay (y int PRIMARY KEY) PARTITION BY RANGE (y); ALTER TABLE stay ATTACH PARTITION \
+    let new_parent = "CREATE TABLE stay (y int PRIMARY KEY) PARTITION BY RANGE (y); ALTER TABLE stay ATTACH PARTITION \
                     loose DEFAULT; INSERT INTO stay VALUES (1), (11)";
     let widened = "ALTER TABLE visit DETACH PARTITION visit_old; ALTER TABLE visit ATTACH PARTITION visit_old FOR \
                    VALUES FROM (0) TO (20); INSERT INTO visit VALUES (15)";
     let apply = ["--drift", "apply"];
-    for (name, statements, whole, way_on) in [
+    for (name, statements, parent, remedy) in [
         ("widened", widened, "visit", apply),
         ("renamed", renamed, "stay", apply),
-        ("made_one", made_one, "stay", apply),
+        ("made_one", new_parent, "stay", apply),
         ("attached", attached, "visit", apply),
         ("by_hand", attached, "visit", ["--reload", "loose"]),
     ] {
@@ -303,12 +303,12 @@ async fn partitions_are_attached_to_their_current_parent() {
         lab.follow_until_synced(&source, &target, &[]).await;
         source.exec(&Vec::from_iter(statements.split("; "))).await;
         let complete = || lab.follow(&source, &target, &["--complete"]);
-        if way_on != apply {
+        if remedy != apply {
             let stopped = complete().run().await;
             assert!(stopped.stderr.contains("--reload 'loose'"), "{stopped}");
         }
-        let ended = complete().args(&way_on).ok().await;
-        let rows = format!("SELECT count(*) = 2 FROM {whole}");
+        let ended = complete().args(&remedy).ok().await;
+        let rows = format!("SELECT count(*) = 2 FROM {parent}");
         assert_eq!(target.query_bool(&rows).await, Ok(true), "{name}: {ended}");
     }
 }
@@ -341,7 +341,7 @@ async fn a_partition_that_only_the_target_has_is_a_difference() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reload_with_a_foreign_key_to_a_new_table() {
     let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
-    for (name, way_on) in [("brought", "--reload"), ("left", "-x")] {
+    for (name, remedy) in [("brought", "--reload"), ("left", "-x")] {
         let source = lab.database(Kind::Postgres, name).await;
         let target = lab.database(Kind::Postgres, &format!("{name}_copy")).await;
         source
@@ -361,10 +361,10 @@ async fn reload_with_a_foreign_key_to_a_new_table() {
         assert!(stopped.stderr.contains("--reload 'bill'"), "{stopped}");
         let stopped = complete(&["--reload", "bill"]).run().await;
         assert!(stopped.stderr.contains("--reload 'payer'"), "{stopped}");
-        let ended = complete(&[way_on, "payer"]).ok().await;
+        let ended = complete(&[remedy, "payer"]).ok().await;
         let keys =
             "SELECT count(*) = 1 FROM pg_constraint WHERE conname = 'paid_by' AND convalidated";
-        let is_left = way_on == "-x";
+        let is_left = remedy == "-x";
         assert_eq!(target.query_bool(keys).await, Ok(!is_left));
         assert_eq!(
             ended.stdout.contains("paid_by of bill references payer"),
@@ -390,7 +390,7 @@ pairs! {
 /// one reload instead of being reloaded forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn child_of_a_dropped_parent_is_reloaded_once() {
-    let set = CdcSetup::new(Engine::Sqlite, Engine::Sqlite)
+    let setup = CdcSetup::new(Engine::Sqlite, Engine::Sqlite)
         .drift("apply")
         .setup_sql(|_| {
             vec![
@@ -399,10 +399,13 @@ async fn child_of_a_dropped_parent_is_reloaded_once() {
                 "INSERT INTO child VALUES (1, 1, NULL)",
             ]
         });
-    let living = set.start_idle().await.expect("SQLite is always available");
-    living.source.exec(&["DROP TABLE parent"]).await;
-    living.reload(&["child"]).await;
-    living.until_reloaded().await;
-    living.target.exec(&["DROP TABLE parent"]).await;
-    living.complete().await;
+    let fixture = setup
+        .start_idle()
+        .await
+        .expect("SQLite is always available");
+    fixture.source.exec(&["DROP TABLE parent"]).await;
+    fixture.reload(&["child"]).await;
+    fixture.until_reloaded().await;
+    fixture.target.exec(&["DROP TABLE parent"]).await;
+    fixture.complete().await;
 }

@@ -63,8 +63,8 @@ async fn awkward_names_are_printed_safely_and_survive_a_cutover() {
             .stdout
             .contains("red\u{1b}[31m")
     );
-    let scene = CutoverFixture::start(dir, &source, &target, "", &[]).await;
-    scene.switch("cutover").await;
-    assert!(!scene.run(&["status"]).await.stdout.contains('\u{1b}'));
-    scene.complete().await;
+    let fixture = CutoverFixture::start(dir, &source, &target, "", &[]).await;
+    fixture.switch("cutover").await;
+    assert!(!fixture.run(&["status"]).await.stdout.contains('\u{1b}'));
+    fixture.complete().await;
 }

@@ -46,8 +46,8 @@ async fn wrong_password_exits_4_and_is_not_printed() {
     let target = format!("mysql://app:wr0ng-canary@127.0.0.1:{}/copy", server.port);
     let finished = clone(&dir, &source, &target).run().await;
     assert_single_error(&finished, 4, "ST2002");
-    let said = format!("{}{}", finished.stdout, finished.stderr);
-    assert!(!said.contains("wr0ng-canary"), "{said}");
+    let output = format!("{}{}", finished.stdout, finished.stderr);
+    assert!(!output.contains("wr0ng-canary"), "{output}");
     let right = target.replace("wr0ng-canary", "right");
     let dir = TestDir::new();
     clone(&dir, &source, &right).ok().await;
@@ -91,13 +91,13 @@ async fn a_target_that_is_not_empty_is_left_alone() {
     let dir = TestDir::new();
     let source = dataset::text_keyed(&server, "keyed", 100).await;
     let target = server.create("copy").await;
-    let there = [
+    let setup = [
         "CREATE TABLE keyed (mine INT PRIMARY KEY)",
         "INSERT INTO keyed VALUES (42)",
     ];
-    server.exec("copy", &there).await;
+    server.exec("copy", &setup).await;
     server.create("twin").await;
-    server.exec("twin", &there).await;
+    server.exec("twin", &setup).await;
     let finished = clone(&dir, &source, &target).run().await;
     assert_single_error(&finished, 8, "ST3001");
     assert!(
@@ -353,14 +353,14 @@ async fn a_source_that_changes_is_noticed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_cluster_or_job_is_reported() {
     let dir = TestDir::new();
-    let nobody = format!("127.0.0.1:{}", test_support::network::ports::free_port());
+    let unused_address = format!("127.0.0.1:{}", test_support::network::ports::free_port());
     for args in [
         &["jobs"][..],
         &["status", "-j", "x"],
         &["operator", "raft", "list-peers"],
     ] {
         let finished = Sterna::new(dir.path(), args)
-            .args(&["-C", &nobody])
+            .args(&["-C", &unused_address])
             .run()
             .await;
         assert_single_error(&finished, 5, "ST8004");
@@ -454,10 +454,10 @@ async fn invalid_options_are_usage_errors() {
     ] {
         let finished = clone(&dir, bad, &target).run().await;
         assert_single_error(&finished, 2, "ST1001");
-        let said = format!("{}{}", finished.stdout, finished.stderr);
+        let output = format!("{}{}", finished.stdout, finished.stderr);
         assert!(
-            !said.contains("canary") && !said.contains("can#ary"),
-            "{said}"
+            !output.contains("canary") && !output.contains("can#ary"),
+            "{output}"
         );
     }
     assert!(!Path::new(&dir.file("copy.db")).exists());
@@ -468,11 +468,13 @@ async fn missing_postgres_schema_is_reported() {
     let Some(lab) = TestEnv::new(&[Kind::Postgres]).await else {
         return;
     };
-    let there = lab.database(Kind::Postgres, "there").await;
-    there.exec(&["CREATE TABLE t (id INT PRIMARY KEY)"]).await;
+    let existing = lab.database(Kind::Postgres, "there").await;
+    existing
+        .exec(&["CREATE TABLE t (id INT PRIMARY KEY)"])
+        .await;
     let other = lab.database(Kind::Postgres, "other").await;
-    let separator = if there.url.contains('?') { '&' } else { '?' };
-    let nowhere = format!("{}{separator}schema=not_there", there.url);
+    let separator = if existing.url.contains('?') { '&' } else { '?' };
+    let nowhere = format!("{}{separator}schema=not_there", existing.url);
     let target = format!("sqlite:{}", lab.dir.file("copy.db"));
     let finished = clone(&lab.dir, &nowhere, &target).run().await;
     assert_eq!(finished.code, 8, "{finished}");

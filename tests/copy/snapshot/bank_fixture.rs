@@ -141,9 +141,9 @@ impl Transfers {
     /// Waits until accounts all over the table have changed.
     pub async fn wait_for_more(&self) {
         let count = || self.committed.load(Ordering::Relaxed);
-        let wanted = count() + 10;
+        let goal = count() + 10;
         until("more transfers", short_wait(), || async {
-            (count() >= wanted).then_some(())
+            (count() >= goal).then_some(())
         })
         .await;
     }

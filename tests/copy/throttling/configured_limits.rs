@@ -71,8 +71,8 @@ async fn job_pauses_for_each_throttle_condition_and_reports_it() {
         ])
         .await;
     let cluster = Cluster::with_env(1, 1, &[("STERNA_ALLOW_COMMANDS", "true")]).await;
-    let yes = Arc::new(AtomicBool::new(false));
-    let http = start_http_check(Arc::clone(&yes)).await;
+    let allowed = Arc::new(AtomicBool::new(false));
+    let http = start_http_check(Arc::clone(&allowed)).await;
     let flag = cluster.dir.file("no-copy");
     std::fs::write(&flag, "").expect("writable");
     let knob = format!("SELECT busy FROM {}.knob", source.name);
@@ -92,9 +92,9 @@ async fn job_pauses_for_each_throttle_condition_and_reports_it() {
     assert_eq!(status["partitions"]["committed"], 0);
 
     let unset = ["set", "-j", "shop", "--unset", "windows"];
-    let said = cluster.sterna(&unset).ok().await;
-    assert!(said.stdout.contains("-> not set"), "{said}");
-    yes.store(true, Ordering::Relaxed);
+    let output = cluster.sterna(&unset).ok().await;
+    assert!(output.stdout.contains("-> not set"), "{output}");
+    allowed.store(true, Ordering::Relaxed);
     std::fs::remove_file(&flag).expect("the flag file exists");
     let critical = |status: &Value| throttle_reasons(status) == ["critical_load"];
     let status = cluster
@@ -105,10 +105,10 @@ async fn job_pauses_for_each_throttle_condition_and_reports_it() {
             critical,
         )
         .await;
-    let told = status["limited_by"].as_str().unwrap_or_default();
+    let reason = status["limited_by"].as_str().unwrap_or_default();
     assert!(
-        told.contains("busy") && told.contains("is 100 (critical limit 50)"),
-        "{told}"
+        reason.contains("busy") && reason.contains("is 100 (critical limit 50)"),
+        "{reason}"
     );
     assert_throttle_metric_and_event(&cluster).await;
 
@@ -162,7 +162,7 @@ async fn rate_limit_applies_from_the_start_and_can_be_changed() {
     // Enough rows to reach the limit on any machine.
     let from = ids_sqlite(&dir.file("a.db"), 60_000).await;
     let to = format!("sqlite:{}", dir.file("b.db"));
-    let began = Instant::now();
+    let started = Instant::now();
     let limited = [
         "--set",
         "throttle.max_rate.rows=3000/s",
@@ -174,8 +174,8 @@ async fn rate_limit_applies_from_the_start_and_can_be_changed() {
     running
         .wait_output("rate limit of 3k rows/s", short_wait())
         .await;
-    let said = running.err();
-    let address = said.split_once("sterna -C ").map(|(_, rest)| rest);
+    let stderr = running.err();
+    let address = stderr.split_once("sterna -C ").map(|(_, rest)| rest);
     let address = address
         .and_then(|rest| rest.split(' ').next())
         .expect("its address");
@@ -185,11 +185,11 @@ async fn rate_limit_applies_from_the_start_and_can_be_changed() {
     };
     let status = ["-C", address, "status", "-j", "b", "-o", "json"];
     let status = Sterna::new(dir.path(), &status).ok().await.json();
-    let through = ["rows_copied", "rows_in_flight"].map(|name| status[name].as_f64());
-    let through: f64 = through.into_iter().flatten().sum();
+    let rows = ["rows_copied", "rows_in_flight"].map(|name| status[name].as_f64());
+    let rows: f64 = rows.into_iter().flatten().sum();
     // Allow for half a second of burst and one batch in flight.
-    let most = 3_000.0 * (began.elapsed().as_secs_f64() + 1.0);
-    assert!(through <= most, "{through} rows, at most {most}");
+    let max_rows = 3_000.0 * (started.elapsed().as_secs_f64() + 1.0);
+    assert!(rows <= max_rows, "{rows} rows, at most {max_rows}");
     let shown = set(&["throttle.max_rate=?"]).ok().await;
     assert_eq!(shown.stdout.trim(), "throttle.max_rate.rows  3k/s");
     let changed = set(&["throttle.max_rate.rows=1M/s", "throttle.governor=false"])
@@ -197,7 +197,7 @@ async fn rate_limit_applies_from_the_start_and_can_be_changed() {
         .await;
     assert!(changed.stdout.contains("3k/s -> 1M/s"), "{changed}");
     running.wait_output("in sync", short_wait()).await;
-    for (slip, told) in [
+    for (setting, expected) in [
         ("throttle.max_rate.rows=fast", "is not a valid row rate"),
         ("throttle.max_rat=1", "did you mean"),
         ("throttle.max_rat=?", "did you mean"),
@@ -205,9 +205,9 @@ async fn rate_limit_applies_from_the_start_and_can_be_changed() {
         ("tables.include=x", "run `sterna apply`"),
         ("throttle", "expected KEY=VALUE"),
     ] {
-        let refused = set(&[slip]).run().await;
+        let refused = set(&[setting]).run().await;
         assert_eq!(refused.code, 2, "{refused}");
-        assert!(refused.stderr.contains(told), "{slip}: {refused}");
+        assert!(refused.stderr.contains(expected), "{setting}: {refused}");
     }
     set(&["windows=[{ tz = \"UTC\", pause = true }]"])
         .ok()

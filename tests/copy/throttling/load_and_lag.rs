@@ -35,14 +35,14 @@ async fn copy_is_throttled_while_the_source_is_slow() {
         ])
         .await;
     let port = lab.mariadb.as_ref().expect("asked for").port;
-    let there = Arc::new(AtomicBool::new(true));
-    let others = tokio::spawn({
-        let (there, mut conn) = (
-            there.clone(),
+    let active = Arc::new(AtomicBool::new(true));
+    let workload = tokio::spawn({
+        let (active, mut conn) = (
+            active.clone(),
             lab.mariadb.as_ref().expect("asked for").connect("").await,
         );
         async move {
-            while there.load(Ordering::Relaxed) {
+            while active.load(Ordering::Relaxed) {
                 conn.query_drop("SELECT 1")
                     .await
                     .expect("the server responds");
@@ -51,30 +51,37 @@ async fn copy_is_throttled_while_the_source_is_slow() {
         }
     });
     // A proxy adds latency to the source, independently of this machine's load.
-    let way = Proxy::to(port).await;
-    let url = source.url.replace(&port.to_string(), &way.port.to_string());
+    let proxy = Proxy::to(port).await;
+    let url = source
+        .url
+        .replace(&port.to_string(), &proxy.port.to_string());
     let cluster = Cluster::with_env(1, 1, &[("STERNA_NO_GOVERNOR", "false")]).await;
     let limits = "[throttle]\nmax_rate = { rows = \"4k/s\" }";
     let applied = cluster.apply("shop", &url, &target.url, limits).await;
     applied.expect_ok();
-    let knows = |status: &Value| throttle_reason(status).contains("without this job");
+    let has_baseline = |status: &Value| throttle_reason(status).contains("without this job");
     cluster
-        .wait_status("shop", "the baseline read latency", short_wait(), knows)
+        .wait_status(
+            "shop",
+            "the baseline read latency",
+            short_wait(),
+            has_baseline,
+        )
         .await;
 
-    way.delay(Duration::from_millis(40));
-    let steps_back = |status: &Value| {
+    proxy.delay(Duration::from_millis(40));
+    let slows_down = |status: &Value| {
         let percent = status["throttle"]["speed_percent"].as_u64();
-        knows(status) && percent.is_some_and(|percent| percent <= 1)
+        has_baseline(status) && percent.is_some_and(|percent| percent <= 1)
     };
     let status = cluster
-        .wait_status("shop", "the job to slow down", short_wait(), steps_back)
+        .wait_status("shop", "the job to slow down", short_wait(), slows_down)
         .await;
     assert!(throttle_reasons(&status).contains(&"governor"), "{status}");
 
-    way.delay(Duration::ZERO);
-    there.store(false, Ordering::Relaxed);
-    others.await.expect("the other session's queries succeed");
+    proxy.delay(Duration::ZERO);
+    active.store(false, Ordering::Relaxed);
+    workload.await.expect("the other session's queries succeed");
     let speeds_up = |status: &Value| status["throttle"]["speed_percent"] == 100;
     let status = cluster
         .wait_status("shop", "the job to speed up", short_wait(), speeds_up)
@@ -101,10 +108,10 @@ async fn run_busy_session(url: String) {
 }
 
 fn is_throttled_by_replica(replica: &str) -> impl Fn(&Value) -> bool {
-    let said = format!("replica {replica} is ");
+    let prefix = format!("replica {replica} is ");
     move |status| {
         throttle_reasons(status).contains(&"replica_lag")
-            && throttle_reason(status).contains(&said)
+            && throttle_reason(status).contains(&prefix)
             && throttle_reason(status).contains(" s behind (limit 500ms)")
             && status["throttle"]["speed_percent"].as_u64() < Some(100)
     }
@@ -130,8 +137,8 @@ async fn a_standby_that_stops_replaying_slows_a_job_down() {
         .wait_status("shop", "lag reported by the primary", short_wait(), listed)
         .await;
     let url = standby.url("postgres");
-    let asked = format!("throttle.replicas=[\"{url}\"]");
-    let set = ["set", "-j", "shop", &asked];
+    let setting = format!("throttle.replicas=[\"{url}\"]");
+    let set = ["set", "-j", "shop", &setting];
     cluster.sterna(&set).ok().await;
     cluster
         .wait_status(
@@ -149,13 +156,13 @@ async fn a_standby_that_stops_replaying_slows_a_job_down() {
         .await;
     // Next, limit the number of active sessions.
     let busy = [(); 3].map(|()| tokio::spawn(run_busy_session(primary.url("dst"))));
-    let most = [
+    let set_max_load = [
         "set",
         "-j",
         "shop",
         "throttle.max_load.target=active_sessions=2",
     ];
-    cluster.sterna(&most).ok().await;
+    cluster.sterna(&set_max_load).ok().await;
     let is_busy = |status: &Value| {
         throttle_reasons(status).contains(&"max_load")
             && throttle_reason(status).contains("target: active_sessions ")
@@ -167,8 +174,8 @@ async fn a_standby_that_stops_replaying_slows_a_job_down() {
         .await;
     let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep%'";
     primary.sql("dst", end);
-    for one in busy {
-        one.await.expect("it ended");
+    for session in busy {
+        session.await.expect("it ended");
     }
     let unset = ["set", "-j", "shop", "--unset", "throttle.max_load"];
     cluster.sterna(&unset).ok().await;

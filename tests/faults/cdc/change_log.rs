@@ -27,46 +27,46 @@ pub fn xa_table(_: &Database) -> Vec<&'static str> {
 }
 
 /// Switches to a new binlog file or WAL segment, three times.
-pub async fn log_rotated(living: &mut CdcFixture) -> FaultOutcome {
+pub async fn log_rotated(fixture: &mut CdcFixture) -> FaultOutcome {
     for _ in 0..3 {
-        match living.source.kind {
-            Kind::Postgres => living.source.exec(&["SELECT pg_switch_wal()"]).await,
-            _ => living.source.exec(&["FLUSH BINARY LOGS"]).await,
+        match fixture.source.kind {
+            Kind::Postgres => fixture.source.exec(&["SELECT pg_switch_wal()"]).await,
+            _ => fixture.source.exec(&["FLUSH BINARY LOGS"]).await,
         }
-        living.run_workload(15).await;
+        fixture.run_workload(15).await;
     }
     FaultOutcome::GoesOn
 }
 
 /// Purges unread binlog files while no worker is running.
-pub async fn log_purged(living: &mut CdcFixture) -> FaultOutcome {
-    living.mark_servers_dirty();
-    let workers: Vec<String> = { living.cluster.workers.iter() }
+pub async fn log_purged(fixture: &mut CdcFixture) -> FaultOutcome {
+    fixture.mark_servers_dirty();
+    let workers: Vec<String> = { fixture.cluster.workers.iter() }
         .map(|worker| worker.name.clone())
         .collect();
     for worker in &workers {
-        living.worker(worker).kill().await;
+        fixture.worker(worker).kill().await;
     }
-    living.cluster.workers.clear();
-    living.run_workload(30).await;
-    living.source.exec(&["FLUSH BINARY LOGS"]).await;
-    living.run_workload(30).await;
-    living.source.exec(&["FLUSH BINARY LOGS"]).await;
-    let logs = match living.from {
+    fixture.cluster.workers.clear();
+    fixture.run_workload(30).await;
+    fixture.source.exec(&["FLUSH BINARY LOGS"]).await;
+    fixture.run_workload(30).await;
+    fixture.source.exec(&["FLUSH BINARY LOGS"]).await;
+    let logs = match fixture.from {
         Engine::Mariadb => "SHOW MASTER STATUS",
         _ => "SHOW BINARY LOG STATUS",
     };
-    let newest = first_text(&living.source, logs).await;
+    let newest = first_text(&fixture.source, logs).await;
     // Retry, because a binlog dump session keeps its file until the server notices the disconnect.
     let purge = format!("PURGE BINARY LOGS TO '{newest}'");
     until("the old binlog files to be purged", secs(60), || async {
-        living.source.exec(&[purge.as_str()]).await;
-        let left = first_text(&living.source, "SHOW BINARY LOGS").await;
+        fixture.source.exec(&[purge.as_str()]).await;
+        let left = first_text(&fixture.source, "SHOW BINARY LOGS").await;
         (left == newest).then_some(())
     })
     .await;
-    living.cluster.start_worker("w8", &[]);
-    living.until_stopped("ST2013").await;
+    fixture.cluster.start_worker("w8", &[]);
+    fixture.until_stopped("ST2013").await;
     FaultOutcome::Stopped
 }
 
@@ -80,15 +80,15 @@ async fn first_text(database: &Database, sql: &str) -> String {
 }
 
 /// Drops the job's replication slot while the job is paused.
-pub async fn slot_dropped(living: &mut CdcFixture) -> FaultOutcome {
-    living.cluster.sterna(&["pause", "-j", JOB]).ok().await;
+pub async fn slot_dropped(fixture: &mut CdcFixture) -> FaultOutcome {
+    fixture.cluster.sterna(&["pause", "-j", JOB]).ok().await;
     let slots = "SELECT slot_name::text FROM pg_replication_slots \
                  WHERE database = current_database() AND NOT active";
     let slot = until(
         "the replication slot to become inactive",
         secs(60),
         || async {
-            query_strings(&living.source, slots)
+            query_strings(&fixture.source, slots)
                 .await
                 .into_iter()
                 .next()
@@ -96,31 +96,31 @@ pub async fn slot_dropped(living: &mut CdcFixture) -> FaultOutcome {
     )
     .await;
     let drop = format!("SELECT pg_drop_replication_slot('{slot}')");
-    living.source.exec(&[drop]).await;
-    living.run_workload(20).await;
-    living.resume().await;
-    living.until_stopped("ST2013").await;
+    fixture.source.exec(&[drop]).await;
+    fixture.run_workload(20).await;
+    fixture.resume().await;
+    fixture.until_stopped("ST2013").await;
     FaultOutcome::Stopped
 }
 
-pub async fn large_transaction(living: &mut CdcFixture) -> FaultOutcome {
-    living.workload().run_big_transaction().await;
-    living.workload().run_big_transaction().await;
+pub async fn large_transaction(fixture: &mut CdcFixture) -> FaultOutcome {
+    fixture.workload().run_big_transaction().await;
+    fixture.workload().run_big_transaction().await;
     FaultOutcome::GoesOn
 }
 
 /// Kills the CDC worker while a large transaction is being replicated.
-pub async fn large_transaction_and_killed(living: &mut CdcFixture) -> FaultOutcome {
-    living.workload().run_big_transaction().await;
-    outages::follower_killed(living).await;
-    living.cluster.start_worker("w7", &[]);
+pub async fn large_transaction_and_killed(fixture: &mut CdcFixture) -> FaultOutcome {
+    fixture.workload().run_big_transaction().await;
+    outages::follower_killed(fixture).await;
+    fixture.cluster.start_worker("w7", &[]);
     FaultOutcome::GoesOn
 }
 
 /// Inserts large values, updates other columns of their rows, overwrites one value and changes the
 /// other's key.
-pub async fn long_value(living: &mut CdcFixture) -> FaultOutcome {
-    let (text, bytes) = match living.source.kind {
+pub async fn long_value(fixture: &mut CdcFixture) -> FaultOutcome {
+    let (text, bytes) = match fixture.source.kind {
         Kind::Mariadb | Kind::Mysql9 => (
             format!("repeat('ü', {})", LONG_VALUE / 2),
             format!("repeat(x'00ff', {})", LONG_VALUE / 2),
@@ -142,25 +142,25 @@ pub async fn long_value(living: &mut CdcFixture) -> FaultOutcome {
         "UPDATE huge SET id = 3 WHERE id = 2".to_owned(),
     ];
     for statement in statements {
-        living.source.exec(&[statement]).await;
-        living.run_workload(5).await;
+        fixture.source.exec(&[statement]).await;
+        fixture.run_workload(5).await;
     }
     FaultOutcome::GoesOn
 }
 
 /// Prepares three transactions on the source. One commits after later transactions; after a worker
 /// failover, one is rolled back and one commits.
-pub async fn prepared_at_the_source(living: &mut CdcFixture) -> FaultOutcome {
+pub async fn prepared_at_the_source(fixture: &mut CdcFixture) -> FaultOutcome {
     for (name, row) in [("one", 1), ("two", 2), ("three", 3)] {
-        living.prepare(name, row).await;
-        living.run_workload(10).await;
+        fixture.prepare(name, row).await;
+        fixture.run_workload(10).await;
     }
-    living.end_prepared("COMMIT", "one").await;
-    living.run_workload(10).await;
-    outages::follower_killed(living).await;
-    living.cluster.start_worker("w7", &[]);
-    living.run_workload(10).await;
-    living.end_prepared("ROLLBACK", "two").await;
-    living.end_prepared("COMMIT", "three").await;
+    fixture.end_prepared("COMMIT", "one").await;
+    fixture.run_workload(10).await;
+    outages::follower_killed(fixture).await;
+    fixture.cluster.start_worker("w7", &[]);
+    fixture.run_workload(10).await;
+    fixture.end_prepared("ROLLBACK", "two").await;
+    fixture.end_prepared("COMMIT", "three").await;
     FaultOutcome::GoesOn
 }

@@ -144,19 +144,19 @@ impl CdcFaultCell {
     async fn run(self) -> Option<FaultOutcome> {
         let set = CdcSetup::new(self.engine, self.engine).seed(self.seed);
         let set = (self.disturbance.set)(set.short_lease());
-        let mut living = Box::pin(set.start_caught_up()).await?;
-        living.run_workload(20).await;
-        let end = (self.disturbance.strike)(&mut living).await;
-        match end {
+        let mut fixture = Box::pin(set.start_caught_up()).await?;
+        fixture.run_workload(20).await;
+        let outcome = (self.disturbance.strike)(&mut fixture).await;
+        match outcome {
             FaultOutcome::GoesOn => {
-                living.run_workload(TRANSACTIONS_AFTER_FAULT).await;
-                let (seen, _) = Box::pin(living.drain_and_compare()).await;
+                fixture.run_workload(TRANSACTIONS_AFTER_FAULT).await;
+                let (seen, _) = Box::pin(fixture.drain_and_compare()).await;
                 println!("{}: {seen}", self.name());
-                Box::pin(living.complete()).await;
+                Box::pin(fixture.complete()).await;
             }
-            FaultOutcome::Stopped => Box::pin(living.cancel()).await,
+            FaultOutcome::Stopped => Box::pin(fixture.cancel()).await,
         }
-        Some(end)
+        Some(outcome)
     }
 }
 
@@ -177,7 +177,7 @@ fn env_number(name: &str) -> Option<u64> {
 }
 
 fn matches_env_filter(variable: &str, name: &str) -> bool {
-    std::env::var(variable).map_or(true, |wanted| name.contains(&wanted))
+    std::env::var(variable).map_or(true, |filter| name.contains(&filter))
 }
 
 /// Returns the cells that the environment selects. The default is every second fault, since
@@ -187,9 +187,9 @@ fn selected_cells(seed: u64) -> Vec<CdcFaultCell> {
     let all = crash == "all";
     let every_second = crash.is_empty() && std::env::var_os("STERNA_CRASH_FAULT").is_none();
     let mut cells = Vec::new();
-    for (turn, disturbance) in ALL.iter().enumerate() {
+    for (index, disturbance) in ALL.iter().enumerate() {
         if !matches_env_filter("STERNA_CRASH_FAULT", disturbance.name)
-            || (every_second && turn % 2 == 0)
+            || (every_second && index % 2 == 0)
         {
             continue;
         }
@@ -199,7 +199,7 @@ fn selected_cells(seed: u64) -> Vec<CdcFaultCell> {
         let engines: Vec<Engine> = engines.copied().collect();
         let chosen = match (all, engines.len()) {
             (true, _) | (_, 0) => engines,
-            (false, count) => vec![engines[turn % count]],
+            (false, count) => vec![engines[index % count]],
         };
         let cell = |engine| CdcFaultCell {
             disturbance: *disturbance,
@@ -270,7 +270,7 @@ async fn record_next_outcome(
     let (cell, ended, took) = ended.expect("a panic in a cell is caught as its outcome");
     let row = rows.entry(cell.name()).or_default();
     row.runs += 1;
-    let said = match ended {
+    let message = match ended {
         Ok(Some(FaultOutcome::GoesOn)) => {
             row.exact += 1;
             "exact".to_owned()
@@ -283,12 +283,12 @@ async fn record_next_outcome(
             row.skipped += 1;
             "SKIPPED".to_owned()
         }
-        Err(said) => {
-            row.failed.push(format!("seed {}: {said}", cell.seed));
-            format!("FAILED: {said}")
+        Err(message) => {
+            row.failed.push(format!("seed {}: {message}", cell.seed));
+            format!("FAILED: {message}")
         }
     };
-    println!("{}: {said} ({:.1} s)", cell.name(), took.as_secs_f64());
+    println!("{}: {message} ({:.1} s)", cell.name(), took.as_secs_f64());
 }
 
 /// Prints the counts, writes the report file if requested, and returns the failures.
@@ -304,7 +304,11 @@ fn report(rows: &BTreeMap<String, CellCounts>) -> Vec<String> {
             row.skipped,
             row.failed.len()
         ));
-        failed.extend(row.failed.iter().map(|said| format!("{name}: {said}")));
+        failed.extend(
+            row.failed
+                .iter()
+                .map(|message| format!("{name}: {message}")),
+        );
     }
     let text = lines.join("\n");
     println!("{text}");

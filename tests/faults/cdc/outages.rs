@@ -23,46 +23,46 @@ const FREE_BYTES: u64 = 64 << 10;
 /// CDC must continue.
 pub async fn run_cdc_fault_point(cell: PointCell, armed: &str) -> Option<FaultReport> {
     let started = Instant::now();
-    let set = CdcSetup::new(cell.engine, cell.engine)
+    let setup = CdcSetup::new(cell.engine, cell.engine)
         .workers(1)
         .short_lease();
-    let mut living = set.worker_fault("w1", armed).start().await?;
+    let mut fixture = setup.worker_fault("w1", armed).start().await?;
     let reloads = cell.scenario == PointScenario::Reloads;
     if reloads {
-        living.until_following().await;
-        living.reload(&["bulk", "wl_seq"]).await;
+        fixture.until_following().await;
+        fixture.reload(&["bulk", "wl_seq"]).await;
     }
-    living.until_logged(cell.fault.as_str()).await;
+    fixture.until_logged(cell.fault.as_str()).await;
     match cell.action {
         PointAction::Exit => {
             until("w1 to end", secs(20), || {
-                let gone = !living.worker("w1").is_running();
-                async move { gone.then_some(()) }
+                let exited = !fixture.worker("w1").is_running();
+                async move { exited.then_some(()) }
             })
             .await;
-            living.cluster.workers.clear();
-            living.cluster.start_worker("w2", &[]);
+            fixture.cluster.workers.clear();
+            fixture.cluster.start_worker("w2", &[]);
         }
         PointAction::Stall => {
-            living.worker("w1").signal("STOP");
-            living.cluster.start_worker("w2", &[]);
+            fixture.worker("w1").signal("STOP");
+            fixture.cluster.start_worker("w2", &[]);
             if reloads {
-                living.until_reloaded().await
+                fixture.until_reloaded().await
             } else {
-                until_cdc_reassigned(&living, "w1").await
+                until_cdc_reassigned(&fixture, "w1").await
             }
             wait_duration(FAULT_DURATION).await;
-            living.worker("w1").signal("CONT");
+            fixture.worker("w1").signal("CONT");
         }
-        PointAction::LoseAnswer => living.cluster.start_worker("w2", &[]),
+        PointAction::LoseAnswer => fixture.cluster.start_worker("w2", &[]),
     }
     if reloads {
-        living.until_reloaded().await;
+        fixture.until_reloaded().await;
     }
-    living.until_caught_up().await;
-    living.run_workload(60).await;
-    living.drain_and_compare().await;
-    living.complete().await;
+    fixture.until_caught_up().await;
+    fixture.run_workload(60).await;
+    fixture.drain_and_compare().await;
+    fixture.complete().await;
     Some(FaultReport {
         redone: 0,
         partitions: 0,
@@ -71,101 +71,101 @@ pub async fn run_cdc_fault_point(cell: PointCell, armed: &str) -> Option<FaultRe
     })
 }
 
-async fn kill_worker(living: &mut CdcFixture, worker: &str) {
-    living.worker(worker).kill().await;
-    living.cluster.workers.retain(|w| w.name != worker);
+async fn kill_worker(fixture: &mut CdcFixture, worker: &str) {
+    fixture.worker(worker).kill().await;
+    fixture.cluster.workers.retain(|w| w.name != worker);
 }
 
 /// Kills the worker that runs the CDC task, so that the other worker takes over.
-pub async fn follower_killed(living: &mut CdcFixture) -> FaultOutcome {
-    let worker = living.cdc_worker().await;
-    kill_worker(living, &worker).await;
+pub async fn follower_killed(fixture: &mut CdcFixture) -> FaultOutcome {
+    let worker = fixture.cdc_worker().await;
+    kill_worker(fixture, &worker).await;
     FaultOutcome::GoesOn
 }
 
 /// Kills the CDC worker and starts a replacement, three times.
-pub async fn follower_killed_thrice(living: &mut CdcFixture) -> FaultOutcome {
+pub async fn follower_killed_thrice(fixture: &mut CdcFixture) -> FaultOutcome {
     for (new, rest) in [("w7", 15), ("w8", 40), ("w9", 5)] {
-        let worker = living.cdc_worker().await;
-        kill_worker(living, &worker).await;
-        living.cluster.start_worker(new, &[]);
-        living.run_workload(rest).await;
-        until_cdc_reassigned(living, &worker).await;
+        let worker = fixture.cdc_worker().await;
+        kill_worker(fixture, &worker).await;
+        fixture.cluster.start_worker(new, &[]);
+        fixture.run_workload(rest).await;
+        until_cdc_reassigned(fixture, &worker).await;
     }
     FaultOutcome::GoesOn
 }
 
 /// Waits until a worker other than `old` runs the CDC task.
-async fn until_cdc_reassigned(living: &CdcFixture, old: &str) {
+async fn until_cdc_reassigned(fixture: &CdcFixture, old: &str) {
     until("another worker to run the CDC task", secs(60), || async {
-        (living.cdc_worker().await != old).then_some(())
+        (fixture.cdc_worker().await != old).then_some(())
     })
     .await;
 }
 
 /// Suspends the CDC worker until another takes over, and resumes it one lease later.
-pub async fn follower_frozen(living: &mut CdcFixture) -> FaultOutcome {
-    let worker = living.cdc_worker().await;
-    living.worker(&worker).signal("STOP");
-    until_cdc_reassigned(living, &worker).await;
+pub async fn follower_frozen(fixture: &mut CdcFixture) -> FaultOutcome {
+    let worker = fixture.cdc_worker().await;
+    fixture.worker(&worker).signal("STOP");
+    until_cdc_reassigned(fixture, &worker).await;
     wait_duration(FAULT_DURATION).await;
-    living.worker(&worker).signal("CONT");
+    fixture.worker(&worker).signal("CONT");
     FaultOutcome::GoesOn
 }
 
-pub async fn follower_drained(living: &mut CdcFixture) -> FaultOutcome {
-    let worker = living.cdc_worker().await;
-    living.worker(&worker).signal("TERM");
-    until_cdc_reassigned(living, &worker).await;
+pub async fn follower_drained(fixture: &mut CdcFixture) -> FaultOutcome {
+    let worker = fixture.cdc_worker().await;
+    fixture.worker(&worker).signal("TERM");
+    until_cdc_reassigned(fixture, &worker).await;
     FaultOutcome::GoesOn
 }
 
-pub async fn leader_killed(living: &mut CdcFixture) -> FaultOutcome {
-    living.cluster.kill_leader().await;
+pub async fn leader_killed(fixture: &mut CdcFixture) -> FaultOutcome {
+    fixture.cluster.kill_leader().await;
     FaultOutcome::GoesOn
 }
 
-pub async fn leader_and_follower_killed(living: &mut CdcFixture) -> FaultOutcome {
-    let worker = living.cdc_worker().await;
-    kill_worker(living, &worker).await;
-    living.cluster.kill_leader().await;
+pub async fn leader_and_follower_killed(fixture: &mut CdcFixture) -> FaultOutcome {
+    let worker = fixture.cdc_worker().await;
+    kill_worker(fixture, &worker).await;
+    fixture.cluster.kill_leader().await;
     FaultOutcome::GoesOn
 }
 
-pub async fn paused_and_resumed(living: &mut CdcFixture) -> FaultOutcome {
-    living.cluster.sterna(&["pause", "-j", JOB]).ok().await;
-    living.run_workload(60).await;
-    living.resume().await;
+pub async fn paused_and_resumed(fixture: &mut CdcFixture) -> FaultOutcome {
+    fixture.cluster.sterna(&["pause", "-j", JOB]).ok().await;
+    fixture.run_workload(60).await;
+    fixture.resume().await;
     FaultOutcome::GoesOn
 }
 
-fn target_proxy(living: &CdcFixture) -> &Proxy {
-    living.to_target.as_ref().expect("the fixture has proxies")
+fn target_proxy(fixture: &CdcFixture) -> &Proxy {
+    fixture.to_target.as_ref().expect("the fixture has proxies")
 }
 
-fn source_proxy(living: &CdcFixture) -> &Proxy {
-    living.to_source.as_ref().expect("the fixture has proxies")
+fn source_proxy(fixture: &CdcFixture) -> &Proxy {
+    fixture.to_source.as_ref().expect("the fixture has proxies")
 }
 
-pub async fn target_cut(living: &mut CdcFixture) -> FaultOutcome {
+pub async fn target_cut(fixture: &mut CdcFixture) -> FaultOutcome {
     for _ in 0..3 {
-        target_proxy(living).disconnect_all();
-        living.run_workload(15).await;
+        target_proxy(fixture).disconnect_all();
+        fixture.run_workload(15).await;
     }
     FaultOutcome::GoesOn
 }
 
-pub async fn source_cut(living: &mut CdcFixture) -> FaultOutcome {
+pub async fn source_cut(fixture: &mut CdcFixture) -> FaultOutcome {
     for _ in 0..3 {
-        source_proxy(living).disconnect_all();
-        living.run_workload(15).await;
+        source_proxy(fixture).disconnect_all();
+        fixture.run_workload(15).await;
     }
     FaultOutcome::GoesOn
 }
 
 /// Applies `trap` to two commits on the target. Only the CDC worker commits there in this phase.
-async fn trap_two_commits(living: &CdcFixture, trap: ProxyFault) {
-    let proxy = target_proxy(living);
+async fn trap_two_commits(fixture: &CdcFixture, trap: ProxyFault) {
+    let proxy = target_proxy(fixture);
     proxy.arm_fault(b"COMMIT", trap);
     until("the first proxy trap to trigger", secs(60), || async {
         (proxy.triggered() >= 1).then_some(())
@@ -178,19 +178,19 @@ async fn trap_two_commits(living: &CdcFixture, trap: ProxyFault) {
     .await;
 }
 
-pub async fn commit_request_lost(living: &mut CdcFixture) -> FaultOutcome {
-    trap_two_commits(living, ProxyFault::LoseRequest).await;
+pub async fn commit_request_lost(fixture: &mut CdcFixture) -> FaultOutcome {
+    trap_two_commits(fixture, ProxyFault::LoseRequest).await;
     FaultOutcome::GoesOn
 }
 
-pub async fn commit_unanswered(living: &mut CdcFixture) -> FaultOutcome {
-    trap_two_commits(living, ProxyFault::LoseAnswer).await;
+pub async fn commit_unanswered(fixture: &mut CdcFixture) -> FaultOutcome {
+    trap_two_commits(fixture, ProxyFault::LoseAnswer).await;
     FaultOutcome::GoesOn
 }
 
 /// Withholds the response to a COMMIT with the connection open, then cuts the connection.
-pub async fn commit_silent(living: &mut CdcFixture) -> FaultOutcome {
-    let proxy = target_proxy(living);
+pub async fn commit_silent(fixture: &mut CdcFixture) -> FaultOutcome {
+    let proxy = target_proxy(fixture);
     proxy.arm_fault(b"COMMIT", ProxyFault::Silence);
     until("the proxy trap to trigger", secs(60), || async {
         (proxy.triggered() >= 1).then_some(())
@@ -202,66 +202,66 @@ pub async fn commit_silent(living: &mut CdcFixture) -> FaultOutcome {
 }
 
 /// Waits for the armed `follow-after-commit` fault point, which every CDC task passes.
-pub async fn commit_taken_for_lost(living: &mut CdcFixture) -> FaultOutcome {
-    living.until_logged("follow-after-commit").await;
+pub async fn commit_taken_for_lost(fixture: &mut CdcFixture) -> FaultOutcome {
+    fixture.until_logged("follow-after-commit").await;
     FaultOutcome::GoesOn
 }
 
-pub async fn target_killed(living: &mut CdcFixture) -> FaultOutcome {
-    living.target_server().kill();
-    living.target_server().run().await;
+pub async fn target_killed(fixture: &mut CdcFixture) -> FaultOutcome {
+    fixture.target_server().kill();
+    fixture.target_server().run().await;
     FaultOutcome::GoesOn
 }
 
-pub async fn target_restarted(living: &mut CdcFixture) -> FaultOutcome {
-    living.target_server().stop().await;
-    living.target_server().run().await;
+pub async fn target_restarted(fixture: &mut CdcFixture) -> FaultOutcome {
+    fixture.target_server().stop().await;
+    fixture.target_server().run().await;
     FaultOutcome::GoesOn
 }
 
-pub async fn source_killed(living: &mut CdcFixture) -> FaultOutcome {
-    living.source_server().kill();
-    living.source_server().run().await;
+pub async fn source_killed(fixture: &mut CdcFixture) -> FaultOutcome {
+    fixture.source_server().kill();
+    fixture.source_server().run().await;
     FaultOutcome::GoesOn
 }
 
-pub async fn source_restarted(living: &mut CdcFixture) -> FaultOutcome {
-    living.source_server().stop().await;
-    living.source_server().run().await;
+pub async fn source_restarted(fixture: &mut CdcFixture) -> FaultOutcome {
+    fixture.source_server().stop().await;
+    fixture.source_server().run().await;
     FaultOutcome::GoesOn
 }
 
-pub async fn both_killed(living: &mut CdcFixture) -> FaultOutcome {
-    living.target_server().kill();
-    living.source_server().kill();
-    living.source_server().run().await;
-    living.target_server().run().await;
+pub async fn both_killed(fixture: &mut CdcFixture) -> FaultOutcome {
+    fixture.target_server().kill();
+    fixture.source_server().kill();
+    fixture.source_server().run().await;
+    fixture.target_server().run().await;
     FaultOutcome::GoesOn
 }
 
 /// Fills the target's disk, then frees it. The job may wait for space, or fail with an error code
 /// and continue after `resume`.
-pub async fn target_full(living: &mut CdcFixture) -> FaultOutcome {
-    let disk = living
+pub async fn target_full(fixture: &mut CdcFixture) -> FaultOutcome {
+    let disk = fixture
         .disk
         .as_ref()
         .expect("the fixture has a size-limited disk");
     disk.limit_free_space(FREE_BYTES);
-    living.workload().run_big_transaction().await;
+    fixture.workload().run_big_transaction().await;
     wait_duration(FAULT_DURATION).await;
     disk.restore_size();
-    if living.from == Engine::Mariadb || living.from == Engine::PostgresPrepared {
+    if fixture.from == Engine::Mariadb || fixture.from == Engine::PostgresPrepared {
         // A server that could not write its own log may have exited.
-        living.target_server().kill_if_running();
-        living.target_server().run().await;
+        fixture.target_server().kill_if_running();
+        fixture.target_server().run().await;
     }
     let settled = |status: &Value| status["phase"] == "Failed" || status["phase"] == "Following";
-    let status = living
+    let status = fixture
         .status_when("the job to fail or continue", settled)
         .await;
     if status["phase"] == "Failed" {
         assert!(status["failure"]["code"].is_string(), "{status:#}");
-        living.resume().await;
+        fixture.resume().await;
     }
     FaultOutcome::GoesOn
 }

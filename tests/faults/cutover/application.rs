@@ -92,26 +92,26 @@ impl Application {
         }
     }
 
-    /// Waits for a new write to be accepted (if `may` is true) or rejected (if it is false).
-    pub async fn until_write_result(&self, may: bool) {
+    /// Waits for a new write to be accepted (if `accepted` is true) or rejected (if it is false).
+    pub async fn until_write_result(&self, accepted: bool) {
         let now = Instant::now();
-        let what = if may {
+        let what = if accepted {
             "an accepted write on the active side"
         } else {
             "a rejected write on the inactive side"
         };
         until(what, secs(60), || async {
-            let seen = self
+            let history = self
                 .shared
                 .history
                 .lock()
                 .expect("the mutex is not poisoned");
-            let told = if may {
-                seen.written.iter().any(|one| one.accepted_at > now)
+            let observed = if accepted {
+                history.written.iter().any(|write| write.accepted_at > now)
             } else {
-                seen.refused.iter().any(|began| *began > now)
+                history.refused.iter().any(|started| *started > now)
             };
-            told.then_some(())
+            observed.then_some(())
         })
         .await;
     }
@@ -119,18 +119,21 @@ impl Application {
     /// Returns the writes accepted after `since`. With `guarded`, returns only those after the
     /// first rejection.
     pub fn written_since(&self, since: Instant, guarded: bool) -> Vec<AcceptedWrite> {
-        let seen = self
+        let history = self
             .shared
             .history
             .lock()
             .expect("the mutex is not poisoned");
-        let refused = seen.refused.iter().find(|began| **began >= since);
+        let refused = history.refused.iter().find(|started| **started >= since);
         let from = match (guarded, refused) {
             (false, _) => since,
             (true, Some(refused)) => *refused,
             (true, None) => return Vec::new(),
         };
-        let all = seen.written.iter().filter(|one| one.accepted_at > from);
+        let all = history
+            .written
+            .iter()
+            .filter(|write| write.accepted_at > from);
         all.copied().collect()
     }
 
@@ -154,25 +157,25 @@ async fn write_loop(side: char, database: Database, shared: Arc<ApplicationState
     let mut session: Option<HeldSession> = None;
     loop {
         pause(WRITE_INTERVAL).await;
-        let does = shared.mode.load(SeqCst);
-        if does == WriteMode::Nothing as u8 {
+        let mode = shared.mode.load(SeqCst);
+        if mode == WriteMode::Nothing as u8 {
             shared.is_idle.store(true, SeqCst);
             continue;
         }
         if session.is_none() {
             session = HeldSession::try_connect(&database).await;
         }
-        let Some(holder) = &mut session else { continue };
-        let writes = does == WriteMode::Writes as u8;
+        let Some(conn) = &mut session else { continue };
+        let writes = mode == WriteMode::Writes as u8;
         let n = shared.next_row.fetch_add(1, SeqCst);
-        let began = Instant::now();
-        let told = if writes {
-            write_and_commit(holder, side, n).await
+        let started = Instant::now();
+        let result = if writes {
+            write_and_commit(conn, side, n).await
         } else {
-            write_and_roll_back(holder, side).await
+            write_and_roll_back(conn, side).await
         };
         let row = writes.then_some(n);
-        if !shared.record(began, told, row) && holder.run("ROLLBACK").await.is_err() {
+        if !shared.record(started, result, row) && conn.run("ROLLBACK").await.is_err() {
             session = None;
         }
     }
@@ -182,21 +185,21 @@ impl ApplicationState {
     /// Records the result of a transaction and returns whether it succeeded.
     fn record(
         &self,
-        began: Instant,
-        told: Result<AcceptedWrite, String>,
+        started: Instant,
+        result: Result<AcceptedWrite, String>,
         row: Option<u64>,
     ) -> bool {
-        let mut seen = self.history.lock().expect("the mutex is not poisoned");
-        let is_written = told.is_ok();
-        match told {
+        let mut history = self.history.lock().expect("the mutex is not poisoned");
+        let is_written = result.is_ok();
+        match result {
             Ok(written) => {
-                seen.written.push(written);
-                seen.rows.extend(row);
+                history.written.push(written);
+                history.rows.extend(row);
             }
-            Err(said) if said.contains(WRITE_BLOCK_ERROR) => seen.refused.push(began),
+            Err(error) if error.contains(WRITE_BLOCK_ERROR) => history.refused.push(started),
             // A generated id was reused, or a table is missing.
-            Err(said) if said.contains("uplicate") || said.contains("exist") => {
-                seen.unexpected_errors.push(said);
+            Err(error) if error.contains("uplicate") || error.contains("exist") => {
+                history.unexpected_errors.push(error);
             }
             // The server is down, or aborted the transaction in favor of another.
             Err(_) => {}

@@ -137,8 +137,8 @@ impl CutoverFaultFixture {
     /// Starts a CDC job and an application that writes to the source. Returns `None` if MySQL 9 is
     /// needed but disabled.
     pub async fn start(engine: Engine) -> Option<CutoverFaultFixture> {
-        let lend = || Box::pin(endpoints::acquire_server(engine));
-        let (one, two) = tokio::join!(lend(), lend());
+        let acquire = || Box::pin(endpoints::acquire_server(engine));
+        let (one, two) = tokio::join!(acquire(), acquire());
         let (one, two) = (one?, two?);
         let mut cluster = Cluster::unstarted(3);
         let source =
@@ -171,7 +171,7 @@ impl CutoverFaultFixture {
             Application::start('s', &source),
             Application::start('t', &target),
         ];
-        let mut scene = CutoverFaultFixture {
+        let mut fixture = CutoverFaultFixture {
             engine,
             cluster,
             servers: [one, two],
@@ -182,16 +182,18 @@ impl CutoverFaultFixture {
             workers: 1,
             sides: [source, target],
         };
-        scene.start_worker("w1");
-        let (source, target) = (&scene.sides[0].url, &scene.sides[1].url);
-        let applied = scene.cluster.apply(JOB, source, target, &more).await;
+        fixture.start_worker("w1");
+        let (source, target) = (&fixture.sides[0].url, &fixture.sides[1].url);
+        let applied = fixture.cluster.apply(JOB, source, target, &more).await;
         applied.expect_ok();
         let in_sync =
             |status: &Value| status["follow"]["in_sync"] == true && status["phase"] == "Following";
-        let following = scene.cluster.wait_status(JOB, "a sync", secs(60), in_sync);
+        let following = fixture
+            .cluster
+            .wait_status(JOB, "a sync", secs(60), in_sync);
         following.await;
-        scene.applications[0].set_mode(WriteMode::Writes).await;
-        Some(scene)
+        fixture.applications[0].set_mode(WriteMode::Writes).await;
+        Some(fixture)
     }
 
     /// Sets the shell commands that the hook `name` runs from now on.
@@ -235,29 +237,29 @@ impl CutoverFaultFixture {
         let lengths = coordinators.map(|process| (process.name.clone(), process.err().len()));
         self.log_offsets = lengths.collect();
         self.cluster.leader().await;
-        let asked = self.cluster.sterna(&[verb, "-j", JOB, "--yes"]);
-        asked.ok().await;
+        let command = self.cluster.sterna(&[verb, "-j", JOB, "--yes"]);
+        command.ok().await;
         let status = self.inject_until_finished(before).await;
-        let authority = status["authority"].as_str().expect("a side").to_owned();
+        let active = status["authority"].as_str().expect("a side").to_owned();
         let calls = test_support::processes::sterna_command::read_lossy(
             self.cluster.dir.file("calls").as_ref(),
         );
-        let last = format!("release {authority}");
+        let last = format!("release {active}");
         assert_eq!(calls.lines().last(), Some(last.as_str()), "{calls}");
         status
     }
 
     async fn inject_until_finished(&mut self, before: Option<u64>) -> Value {
-        let began = std::time::Instant::now();
+        let started = std::time::Instant::now();
         let mut last = Value::Null;
-        while began.elapsed() < ATTEMPT_TIMEOUT {
-            if let Some((at, who)) = self.reached_fault() {
+        while started.elapsed() < ATTEMPT_TIMEOUT {
+            if let Some((at, process)) = self.reached_fault() {
                 let planned = self.pending.remove(at);
                 if planned.point == Fault::CutoverArmed && !self.has_write_blocks {
                     // From this step on, the target must reject application writes.
                     self.applications[1].set_mode(WriteMode::Tries).await;
                 }
-                self.inject(planned, &who).await;
+                self.inject(planned, &process).await;
                 continue;
             }
             pause(POLL_INTERVAL).await;
@@ -269,7 +271,7 @@ impl CutoverFaultFixture {
             // A process may have reached a fault point while the status request was in flight.
             let is_over = is_over && self.reached_fault().is_none();
             if is_over && cutover["round"].as_u64() > before {
-                let missed: Vec<Fault> = self.pending.iter().map(|one| one.point).collect();
+                let missed: Vec<Fault> = self.pending.iter().map(|fault| fault.point).collect();
                 assert!(
                     missed.is_empty(),
                     "fault points {missed:?} were never reached: {last:#}"
@@ -288,13 +290,13 @@ impl CutoverFaultFixture {
     fn reached_fault(&self) -> Option<(usize, String)> {
         let coordinators = { self.cluster.coordinators.iter() }.filter_map(|c| c.process.as_ref());
         for process in self.cluster.workers.iter().chain(coordinators) {
-            let said = process.err();
+            let stderr = process.err();
             let from = self.log_offsets.get(&process.name).copied().unwrap_or(0);
-            let news = said.get(from..).unwrap_or_default();
-            let mut lines = news.lines().filter(|line| line.contains("fault point"));
+            let unread = stderr.get(from..).unwrap_or_default();
+            let mut lines = unread.lines().filter(|line| line.contains("fault point"));
             let hit = lines.find_map(|line| {
                 let mut pending = self.pending.iter();
-                pending.position(|one| line.contains(one.point.as_str()))
+                pending.position(|fault| line.contains(fault.point.as_str()))
             });
             if let Some(at) = hit {
                 return Some((at, process.name.clone()));
@@ -311,15 +313,15 @@ impl CutoverFaultFixture {
         process.expect("the process runs")
     }
 
-    /// Injects a fault while the process `who` is suspended at the fault point.
-    async fn inject(&mut self, planned: PlannedFault, who: &str) {
-        let stands = planned.fault != CutoverFault::AnswerLost || planned.is_leader_point();
-        if stands {
-            self.process(who).signal("STOP");
+    /// Injects a fault while the process `process` is suspended at the fault point.
+    async fn inject(&mut self, planned: PlannedFault, process: &str) {
+        let suspends = planned.fault != CutoverFault::AnswerLost || planned.is_leader_point();
+        if suspends {
+            self.process(process).signal("STOP");
         }
         std::fs::remove_file(hold_file(&self.cluster.dir, planned.point))
             .expect("the hold file exists");
-        if !stands {
+        if !suspends {
             return;
         }
         match planned.fault {
@@ -327,7 +329,7 @@ impl CutoverFaultFixture {
                 let at = usize::from(planned.fault == CutoverFault::TargetKilled);
                 let server = self.servers[at].as_mut().expect("the engine has a server");
                 server.kill();
-                self.process(who).signal("CONT");
+                self.process(process).signal("CONT");
                 // Restart only now, so that the resumed process finds the server down.
                 let server = self.servers[at].as_mut().expect("the engine has a server");
                 server.run().await;
@@ -343,19 +345,21 @@ impl CutoverFaultFixture {
                 }
                 self.cluster.workers.clear();
                 self.start_worker("w1");
-                if self.cluster.index_of(who).is_some() {
-                    self.process(who).signal("CONT");
+                if self.cluster.index_of(process).is_some() {
+                    self.process(process).signal("CONT");
                 }
             }
-            CutoverFault::LeaderKilled | CutoverFault::AnswerLost => self.kill_leader(who).await,
+            CutoverFault::LeaderKilled | CutoverFault::AnswerLost => {
+                self.kill_leader(process).await
+            }
             CutoverFault::ClusterKilled => self.kill_all().await,
-            CutoverFault::WorkerFrozen => self.freeze(who).await,
+            CutoverFault::WorkerFrozen => self.freeze(process).await,
         }
     }
 
-    /// Kills and restarts the leader. Resumes `who` in between, unless `who` is the leader.
-    async fn kill_leader(&mut self, who: &str) {
-        let leader = match self.cluster.index_of(who) {
+    /// Kills and restarts the leader. Resumes `suspended` in between, unless `suspended` is the leader.
+    async fn kill_leader(&mut self, suspended: &str) {
+        let leader = match self.cluster.index_of(suspended) {
             Some(at) => at,
             None => {
                 let name = self.cluster.leader().await;
@@ -366,8 +370,8 @@ impl CutoverFaultFixture {
         };
         let process = self.cluster.coordinators[leader].process.take();
         process.expect("the process runs").kill().await;
-        if self.cluster.index_of(who).is_none() {
-            self.process(who).signal("CONT");
+        if self.cluster.index_of(suspended).is_none() {
+            self.process(suspended).signal("CONT");
         }
         self.cluster.leader().await;
         self.start_coordinator(leader);
@@ -395,14 +399,18 @@ impl CutoverFaultFixture {
         self.cluster.leader().await;
     }
 
-    /// Keeps `who` suspended until it has lost its lease or its leadership.
-    async fn freeze(&mut self, who: &str) {
-        if self.cluster.index_of(who).is_some() {
-            let others = self.cluster.coordinators.iter().filter(|c| c.name != who);
+    /// Keeps `process` suspended until it has lost its lease or its leadership.
+    async fn freeze(&mut self, process: &str) {
+        if self.cluster.index_of(process).is_some() {
+            let others = self
+                .cluster
+                .coordinators
+                .iter()
+                .filter(|c| c.name != process);
             let others: Vec<&str> = others.map(|c| c.address.as_str()).collect();
             until("another leader", secs(60), || async {
                 let leader = self.cluster.leader_known_to(others[0]).await;
-                leader.filter(|name| name != who)
+                leader.filter(|name| name != process)
             })
             .await;
         } else {
@@ -417,15 +425,15 @@ impl CutoverFaultFixture {
             })
             .await;
         }
-        self.process(who).signal("CONT");
+        self.process(process).signal("CONT");
     }
 
     /// Returns the latest `worker_lost` event. Counting would not work, because old events are
     /// discarded.
     async fn last_worker_lost_event(&self) -> Option<String> {
-        let told = { &self.cluster }.sterna(&["events", "-o", "json"]);
-        let told = told.run().await.stdout;
-        let mut lines = told.lines();
+        let events = { &self.cluster }.sterna(&["events", "-o", "json"]);
+        let events = events.run().await.stdout;
+        let mut lines = events.lines();
         lines
             .rfind(|line| line.contains("\"worker_lost\""))
             .map(str::to_owned)

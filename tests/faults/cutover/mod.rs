@@ -79,28 +79,28 @@ fn plan_faults(
 /// Runs one cutover or failback attempt and checks its invariants. With `hold_fails`, the attempt
 /// must be aborted.
 async fn run_attempt(
-    scene: &mut CutoverFaultFixture,
+    fixture: &mut CutoverFaultFixture,
     verb: &str,
     plan: Vec<PlannedFault>,
     hold_fails: bool,
 ) {
-    let (began, blows) = (Instant::now(), plan.len());
-    let status = scene.switch_with_faults(verb, plan).await;
+    let (started, faults) = (Instant::now(), plan.len());
+    let status = fixture.switch_with_faults(verb, plan).await;
     let step = status["cutover"]["step"].as_str().expect("a step");
     let to = if verb == "cutover" { 1 } else { 0 };
     let is_done = step == "done";
     assert!(is_done || step == "undone", "{status:#}");
     assert!(!(is_done && hold_fails), "{status:#}");
-    let authority = if is_done { to } else { 1 - to };
-    let word = ["source", "target"][authority];
-    assert_eq!(status["authority"], word, "{status:#}");
-    scene.has_write_blocks |= is_done;
-    let (old, new) = (&scene.applications[1 - to], &scene.applications[to]);
+    let active = if is_done { to } else { 1 - to };
+    let side = ["source", "target"][active];
+    assert_eq!(status["authority"], side, "{status:#}");
+    fixture.has_write_blocks |= is_done;
+    let (old, new) = (&fixture.applications[1 - to], &fixture.applications[to]);
     // Writes to the two sides must neither overlap nor alternate.
-    let at_new = new.written_since(began, true);
-    let at_old = old.written_since(began, false);
-    let last = at_old.iter().map(|one| one.end_requested_at).max();
-    let first = at_new.iter().map(|one| one.accepted_at).min();
+    let at_new = new.written_since(started, true);
+    let at_old = old.written_since(started, false);
+    let last = at_old.iter().map(|write| write.end_requested_at).max();
+    let first = at_new.iter().map(|write| write.accepted_at).min();
     if is_done {
         assert!(
             last < first || first.is_none(),
@@ -108,100 +108,102 @@ async fn run_attempt(
         )
     } else {
         assert!(
-            at_new.is_empty() || !scene.has_write_blocks,
+            at_new.is_empty() || !fixture.has_write_blocks,
             "the new side accepted writes"
         )
     }
-    scene.applications[authority]
+    fixture.applications[active]
         .set_mode(WriteMode::Writes)
         .await;
-    scene.applications[authority].until_write_result(true).await;
-    if scene.has_write_blocks {
-        scene.applications[1 - authority]
+    fixture.applications[active].until_write_result(true).await;
+    if fixture.has_write_blocks {
+        fixture.applications[1 - active]
             .set_mode(WriteMode::Writes)
             .await;
-        scene.applications[1 - authority]
+        fixture.applications[1 - active]
             .until_write_result(false)
             .await;
     } else {
         // The target's write block was removed, and only the job may write there.
-        scene.applications[1 - authority]
+        fixture.applications[1 - active]
             .set_mode(WriteMode::Nothing)
             .await;
     }
-    scene.assert_same().await;
+    fixture.assert_same().await;
     println!(
-        "{verb}: {step}, {blows} blows, writes stood {} ms, {:.1} s",
+        "{verb}: {step}, {faults} blows, writes stood {} ms, {:.1} s",
         status["cutover"]["stopped_ms"],
-        began.elapsed().as_secs_f64()
+        started.elapsed().as_secs_f64()
     );
 }
 
-async fn cut_over(engine: Engine, whole: bool) {
-    let Some(mut scene) = CutoverFaultFixture::start(engine).await else {
+async fn cut_over(engine: Engine, exhaustive: bool) {
+    let Some(mut fixture) = CutoverFaultFixture::start(engine).await else {
         return;
     };
-    let blows: Vec<CutoverFault> = { CutoverFault::ALL.into_iter() }
-        .filter(|blow| blow.applies_to(engine) && (whole || !blow.is_slow()))
+    let faults: Vec<CutoverFault> = { CutoverFault::ALL.into_iter() }
+        .filter(|fault| fault.applies_to(engine) && (exhaustive || !fault.is_slow()))
         .collect();
     let passed = |point: &Fault| engine != Engine::Sqlite || *point != Fault::CutoverCloseMidway;
     let steps: Vec<Fault> = SUCCESS_POINTS.iter().copied().filter(passed).collect();
-    let rounds = if whole { blows.len() } else { 1 };
-    let some = |half: usize| {
+    let rounds = if exhaustive { faults.len() } else { 1 };
+    let points = |half: usize| {
         let steps = steps.iter().copied().enumerate();
-        let chosen = steps.filter(move |(at, _)| whole || at % 2 == half);
+        let chosen = steps.filter(move |(at, _)| exhaustive || at % 2 == half);
         chosen.map(|(_, point)| point)
     };
     // Only the first cutover creates indexes that were added during CDC, so each of these attempts
     // is aborted after that step.
-    scene.set_hook("hold", FAILS);
-    for (turn, columns) in LATE_INDEX_COLUMNS.into_iter().enumerate().take(rounds) {
-        let name = format!("late_{turn}");
-        let make = format!("CREATE INDEX {name} ON entry ({columns})");
-        scene.sides[0].exec(&[make]).await;
-        let late = plan_faults([Fault::IndexMidway], turn, &blows);
-        Box::pin(run_attempt(&mut scene, "cutover", late, true)).await;
-        assert!(has_index(&scene.sides[1], &name).await, "{name}");
+    fixture.set_hook("hold", FAILS);
+    for (round, columns) in LATE_INDEX_COLUMNS.into_iter().enumerate().take(rounds) {
+        let name = format!("late_{round}");
+        let create = format!("CREATE INDEX {name} ON entry ({columns})");
+        fixture.sides[0].exec(&[create]).await;
+        let late = plan_faults([Fault::IndexMidway], round, &faults);
+        Box::pin(run_attempt(&mut fixture, "cutover", late, true)).await;
+        assert!(has_index(&fixture.sides[1], &name).await, "{name}");
     }
-    for turn in 0..rounds {
-        let given_up = ABORT_POINTS
+    for round in 0..rounds {
+        let aborts = ABORT_POINTS
             .iter()
             .copied()
-            .take(if turn == 0 { 3 } else { 2 });
-        scene.set_hook("hold", if turn == 1 { HANGS } else { FAILS });
-        let given_up = plan_faults(given_up, turn, &blows);
-        Box::pin(run_attempt(&mut scene, "cutover", given_up, true)).await;
+            .take(if round == 0 { 3 } else { 2 });
+        fixture.set_hook("hold", if round == 1 { HANGS } else { FAILS });
+        let aborts = plan_faults(aborts, round, &faults);
+        Box::pin(run_attempt(&mut fixture, "cutover", aborts, true)).await;
         // Each hook fails once and succeeds on retry.
-        let once = [["exit 75", FAILS, HANGS], [HANGS, HANGS, FAILS]][turn % 2];
-        for (hook, does) in ["hold", "switch", "release"].into_iter().zip(once) {
-            scene.set_hook_once(hook, does);
+        let once = [["exit 75", FAILS, HANGS], [HANGS, HANGS, FAILS]][round % 2];
+        for (hook, action) in ["hold", "switch", "release"].into_iter().zip(once) {
+            fixture.set_hook_once(hook, action);
         }
-        let there = plan_faults(some(0), turn, &blows);
-        Box::pin(run_attempt(&mut scene, "cutover", there, false)).await;
-        let back = plan_faults(some(1), turn + blows.len() / 2, &blows);
-        Box::pin(run_attempt(&mut scene, "reverse", back, false)).await;
+        let forward = plan_faults(points(0), round, &faults);
+        Box::pin(run_attempt(&mut fixture, "cutover", forward, false)).await;
+        let back = plan_faults(points(1), round + faults.len() / 2, &faults);
+        Box::pin(run_attempt(&mut fixture, "reverse", back, false)).await;
     }
-    Box::pin(scene.complete()).await;
+    Box::pin(fixture.complete()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_one_side_accepts_writes_under_any_fault() {
-    let asked = std::env::var("STERNA_CRASH").unwrap_or_default();
-    if !["all", "each", "cutover"].contains(&asked.as_str()) {
+    let selection = std::env::var("STERNA_CRASH").unwrap_or_default();
+    if !["all", "each", "cutover"].contains(&selection.as_str()) {
         report_skip("STERNA_CRASH does not select cutover faults, so none was injected");
         return;
     }
-    let whole = asked == "all";
+    let exhaustive = selection == "all";
     let every = [
         Engine::PostgresPrepared,
         Engine::Mariadb,
         Engine::Mysql9,
         Engine::Sqlite,
     ];
-    let wanted = std::env::var("STERNA_CRASH_ENGINE").unwrap_or_default();
-    let some = if whole { &every[..] } else { &every[..1] };
-    let some = some.iter().filter(|engine| engine.name().contains(&wanted));
-    for engine in some {
-        Box::pin(cut_over(*engine, whole)).await;
+    let filter = std::env::var("STERNA_CRASH_ENGINE").unwrap_or_default();
+    let engines = if exhaustive { &every[..] } else { &every[..1] };
+    let engines = engines
+        .iter()
+        .filter(|engine| engine.name().contains(&filter));
+    for engine in engines {
+        Box::pin(cut_over(*engine, exhaustive)).await;
     }
 }

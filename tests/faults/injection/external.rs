@@ -30,11 +30,11 @@ impl Outside {
         let held = FaultFixture::builder(engine)
             .coordinators(1)
             .hold(phase, HOLD_MS);
-        let mut scene = (self.set)(held).start().await?;
-        scene.until_paused().await;
-        scene.record_fault_time();
-        (self.strike)(&mut scene).await;
-        Some(scene.finish().await)
+        let mut fixture = (self.set)(held).start().await?;
+        fixture.until_paused().await;
+        fixture.record_fault_time();
+        (self.strike)(&mut fixture).await;
+        Some(fixture.finish().await)
     }
 }
 

@@ -17,80 +17,80 @@ const FAULT_DURATION: Duration = Duration::from_secs(4);
 /// Round-trip time of a slow network.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(300);
 
-fn target_proxy(scene: &FaultFixture) -> &Proxy {
-    scene.to_target.as_ref().expect("the fixture has proxies")
+fn target_proxy(fixture: &FaultFixture) -> &Proxy {
+    fixture.to_target.as_ref().expect("the fixture has proxies")
 }
 
-fn source_proxy(scene: &FaultFixture) -> &Proxy {
-    scene.to_source.as_ref().expect("the fixture has proxies")
+fn source_proxy(fixture: &FaultFixture) -> &Proxy {
+    fixture.to_source.as_ref().expect("the fixture has proxies")
 }
 
-pub async fn target_cut(scene: &mut FaultFixture) {
-    target_proxy(scene).disconnect_all();
+pub async fn target_cut(fixture: &mut FaultFixture) {
+    target_proxy(fixture).disconnect_all();
 }
 
-pub async fn source_cut(scene: &mut FaultFixture) {
-    source_proxy(scene).disconnect_all();
+pub async fn source_cut(fixture: &mut FaultFixture) {
+    source_proxy(fixture).disconnect_all();
 }
 
 /// Makes the target unreachable for a few seconds.
-pub async fn target_unreachable(scene: &mut FaultFixture) {
-    target_proxy(scene).take_down();
+pub async fn target_unreachable(fixture: &mut FaultFixture) {
+    target_proxy(fixture).take_down();
     wait_duration(FAULT_DURATION).await;
-    target_proxy(scene).refuse(0);
+    target_proxy(fixture).refuse(0);
 }
 
-pub async fn source_unreachable(scene: &mut FaultFixture) {
-    source_proxy(scene).take_down();
+pub async fn source_unreachable(fixture: &mut FaultFixture) {
+    source_proxy(fixture).take_down();
     wait_duration(FAULT_DURATION).await;
-    source_proxy(scene).refuse(0);
+    source_proxy(fixture).refuse(0);
 }
 
 /// Cuts the target connections and also the first attempts to reconnect.
-pub async fn target_cut_twice(scene: &mut FaultFixture) {
-    target_proxy(scene).refuse(2);
-    target_proxy(scene).disconnect_all();
+pub async fn target_cut_twice(fixture: &mut FaultFixture) {
+    target_proxy(fixture).refuse(2);
+    target_proxy(fixture).disconnect_all();
 }
 
-async fn half_open(proxy: &Proxy, way: Direction) {
-    proxy.hold(way);
+async fn half_open(proxy: &Proxy, direction: Direction) {
+    proxy.hold(direction);
     wait_duration(FAULT_DURATION).await;
     proxy.release();
 }
 
 /// Delays requests to the target, so that statements arrive even from workers that have already
 /// aborted.
-pub async fn target_requests_delayed(scene: &mut FaultFixture) {
-    half_open(target_proxy(scene), Direction::ToServer).await;
+pub async fn target_requests_delayed(fixture: &mut FaultFixture) {
+    half_open(target_proxy(fixture), Direction::ToServer).await;
 }
 
-pub async fn target_responses_delayed(scene: &mut FaultFixture) {
-    half_open(target_proxy(scene), Direction::ToClient).await;
+pub async fn target_responses_delayed(fixture: &mut FaultFixture) {
+    half_open(target_proxy(fixture), Direction::ToClient).await;
 }
 
-pub async fn source_responses_delayed(scene: &mut FaultFixture) {
-    half_open(source_proxy(scene), Direction::Both).await;
+pub async fn source_responses_delayed(fixture: &mut FaultFixture) {
+    half_open(source_proxy(fixture), Direction::Both).await;
 }
 
 /// Holds target traffic in both directions, then cuts the connections and discards that traffic.
-pub async fn target_held_then_cut(scene: &mut FaultFixture) {
-    let proxy = target_proxy(scene);
+pub async fn target_held_then_cut(fixture: &mut FaultFixture) {
+    let proxy = target_proxy(fixture);
     proxy.hold(Direction::Both);
     wait_duration(FAULT_DURATION).await;
     proxy.disconnect_all();
     proxy.release();
 }
 
-pub async fn target_slow(scene: &mut FaultFixture) {
-    target_proxy(scene).delay(SLOW_ROUND_TRIP);
+pub async fn target_slow(fixture: &mut FaultFixture) {
+    target_proxy(fixture).delay(SLOW_ROUND_TRIP);
     wait_duration(FAULT_DURATION).await;
-    target_proxy(scene).delay(Duration::ZERO);
+    target_proxy(fixture).delay(Duration::ZERO);
 }
 
-pub async fn source_slow(scene: &mut FaultFixture) {
-    source_proxy(scene).delay(SLOW_ROUND_TRIP);
+pub async fn source_slow(fixture: &mut FaultFixture) {
+    source_proxy(fixture).delay(SLOW_ROUND_TRIP);
     wait_duration(FAULT_DURATION).await;
-    source_proxy(scene).delay(Duration::ZERO);
+    source_proxy(fixture).delay(Duration::ZERO);
 }
 
 /// Returns the statement prefix that prepares a transaction on `engine`.
@@ -117,48 +117,48 @@ async fn until_traps_triggered(proxy: &Proxy, times: u64) {
     .await;
 }
 
-async fn trap_prepare(scene: &mut FaultFixture, trap: ProxyFault) {
-    let proxy = target_proxy(scene);
-    proxy.arm_fault(prepare_pattern(scene.engine), trap);
-    proxy.arm_fault(prepare_pattern(scene.engine), trap);
-    scene.release_hold();
-    until_traps_triggered(target_proxy(scene), 2).await;
+async fn trap_prepare(fixture: &mut FaultFixture, trap: ProxyFault) {
+    let proxy = target_proxy(fixture);
+    proxy.arm_fault(prepare_pattern(fixture.engine), trap);
+    proxy.arm_fault(prepare_pattern(fixture.engine), trap);
+    fixture.release_hold();
+    until_traps_triggered(target_proxy(fixture), 2).await;
 }
 
-async fn trap_commit(scene: &mut FaultFixture, trap: ProxyFault) {
-    let (proxy, (after, pattern)) = (target_proxy(scene), commit_pattern(scene.engine));
+async fn trap_commit(fixture: &mut FaultFixture, trap: ProxyFault) {
+    let (proxy, (after, pattern)) = (target_proxy(fixture), commit_pattern(fixture.engine));
     proxy.arm_fault_after(after, pattern, trap);
     proxy.arm_fault_after(after, pattern, trap);
-    scene.release_hold();
-    until_traps_triggered(target_proxy(scene), 2).await;
+    fixture.release_hold();
+    until_traps_triggered(target_proxy(fixture), 2).await;
 }
 
 /// Lets the target prepare the transaction, but cuts the connection before the response.
-pub async fn prepare_unanswered(scene: &mut FaultFixture) {
-    trap_prepare(scene, ProxyFault::LoseAnswer).await;
+pub async fn prepare_unanswered(fixture: &mut FaultFixture) {
+    trap_prepare(fixture, ProxyFault::LoseAnswer).await;
 }
 
-pub async fn prepare_request_lost(scene: &mut FaultFixture) {
-    trap_prepare(scene, ProxyFault::LoseRequest).await;
+pub async fn prepare_request_lost(fixture: &mut FaultFixture) {
+    trap_prepare(fixture, ProxyFault::LoseRequest).await;
 }
 
-pub async fn commit_unanswered(scene: &mut FaultFixture) {
-    trap_commit(scene, ProxyFault::LoseAnswer).await;
+pub async fn commit_unanswered(fixture: &mut FaultFixture) {
+    trap_commit(fixture, ProxyFault::LoseAnswer).await;
 }
 
-pub async fn commit_request_lost(scene: &mut FaultFixture) {
-    trap_commit(scene, ProxyFault::LoseRequest).await;
+pub async fn commit_request_lost(fixture: &mut FaultFixture) {
+    trap_commit(fixture, ProxyFault::LoseRequest).await;
 }
 
 /// Withholds the response to a commit with the connection open, then cuts the connection.
-pub async fn commit_silent(scene: &mut FaultFixture) {
-    trap_commit(scene, ProxyFault::Silence).await;
+pub async fn commit_silent(fixture: &mut FaultFixture) {
+    trap_commit(fixture, ProxyFault::Silence).await;
     wait_duration(FAULT_DURATION).await;
-    target_proxy(scene).disconnect_all();
+    target_proxy(fixture).disconnect_all();
 }
 
-fn lan(scene: &FaultFixture) -> &VirtualLan {
-    scene
+fn lan(fixture: &FaultFixture) -> &VirtualLan {
+    fixture
         .environment
         .lan
         .as_ref()
@@ -166,73 +166,73 @@ fn lan(scene: &FaultFixture) -> &VirtualLan {
 }
 
 /// Returns the index of the leader and the indexes of the other coordinators.
-async fn leader_and_followers(scene: &FaultFixture) -> (usize, Vec<usize>) {
-    let name = scene.cluster.leader().await;
-    let leader = scene
+async fn leader_and_followers(fixture: &FaultFixture) -> (usize, Vec<usize>) {
+    let name = fixture.cluster.leader().await;
+    let leader = fixture
         .cluster
         .index_of(&name)
         .expect("the leader is a known coordinator");
-    let all = 0..scene.cluster.coordinators.len();
+    let all = 0..fixture.cluster.coordinators.len();
     (leader, all.filter(|i| *i != leader).collect())
 }
 
-async fn partition_then_heal(scene: &FaultFixture, ways: &[(LanNode, LanNode)]) {
-    for (from, to) in ways {
-        lan(scene).block(*from, *to);
+async fn partition_then_heal(fixture: &FaultFixture, links: &[(LanNode, LanNode)]) {
+    for (from, to) in links {
+        lan(fixture).block(*from, *to);
     }
     wait_duration(FAULT_DURATION).await;
-    lan(scene).unblock_all();
+    lan(fixture).unblock_all();
 }
 
-fn coordinators(of: &[usize]) -> Vec<LanNode> {
-    of.iter().map(|i| LanNode::Coordinator(*i)).collect()
+fn coordinators(indexes: &[usize]) -> Vec<LanNode> {
+    indexes.iter().map(|i| LanNode::Coordinator(*i)).collect()
 }
 
 /// Drops traffic from the leader to the other coordinators, in that direction only.
-pub async fn leader_outbound_dropped(scene: &mut FaultFixture) {
-    let (leader, others) = leader_and_followers(scene).await;
+pub async fn leader_outbound_dropped(fixture: &mut FaultFixture) {
+    let (leader, others) = leader_and_followers(fixture).await;
     let leader = LanNode::Coordinator(leader);
-    let ways: Vec<_> = { coordinators(&others).into_iter() }
+    let links: Vec<_> = { coordinators(&others).into_iter() }
         .map(|other| (leader, other))
         .collect();
-    partition_then_heal(scene, &ways).await;
+    partition_then_heal(fixture, &links).await;
 }
 
 /// Drops traffic from the other coordinators to the leader, in that direction only.
-pub async fn leader_inbound_dropped(scene: &mut FaultFixture) {
-    let (leader, others) = leader_and_followers(scene).await;
+pub async fn leader_inbound_dropped(fixture: &mut FaultFixture) {
+    let (leader, others) = leader_and_followers(fixture).await;
     let leader = LanNode::Coordinator(leader);
-    let ways: Vec<_> = { coordinators(&others).into_iter() }
+    let links: Vec<_> = { coordinators(&others).into_iter() }
         .map(|other| (other, leader))
         .collect();
-    partition_then_heal(scene, &ways).await;
+    partition_then_heal(fixture, &links).await;
 }
 
 /// Isolates the leader from the other coordinators. Workers still reach every coordinator.
-pub async fn leader_isolated(scene: &mut FaultFixture) {
-    let (leader, others) = leader_and_followers(scene).await;
+pub async fn leader_isolated(fixture: &mut FaultFixture) {
+    let (leader, others) = leader_and_followers(fixture).await;
     let leader = LanNode::Coordinator(leader);
-    let ways: Vec<_> = { coordinators(&others).into_iter() }
+    let links: Vec<_> = { coordinators(&others).into_iter() }
         .flat_map(|other| [(leader, other), (other, leader)])
         .collect();
-    partition_then_heal(scene, &ways).await;
+    partition_then_heal(fixture, &links).await;
 }
 
 /// Drops traffic from the leader to the workers, in that direction only.
-pub async fn workers_inbound_dropped(scene: &mut FaultFixture) {
-    let leader = LanNode::Coordinator(leader_and_followers(scene).await.0);
-    partition_then_heal(scene, &[(leader, LanNode::Machine)]).await;
+pub async fn workers_inbound_dropped(fixture: &mut FaultFixture) {
+    let leader = LanNode::Coordinator(leader_and_followers(fixture).await.0);
+    partition_then_heal(fixture, &[(leader, LanNode::Machine)]).await;
 }
 
 /// Drops traffic from the workers to the leader, in that direction only.
-pub async fn workers_outbound_dropped(scene: &mut FaultFixture) {
-    let leader = LanNode::Coordinator(leader_and_followers(scene).await.0);
-    partition_then_heal(scene, &[(LanNode::Machine, leader)]).await;
+pub async fn workers_outbound_dropped(fixture: &mut FaultFixture) {
+    let leader = LanNode::Coordinator(leader_and_followers(fixture).await.0);
+    partition_then_heal(fixture, &[(LanNode::Machine, leader)]).await;
 }
 
 /// Isolates the workers from the leader. The coordinators still reach each other.
-pub async fn workers_isolated(scene: &mut FaultFixture) {
-    let leader = LanNode::Coordinator(leader_and_followers(scene).await.0);
-    let ways = [(LanNode::Machine, leader), (leader, LanNode::Machine)];
-    partition_then_heal(scene, &ways).await;
+pub async fn workers_isolated(fixture: &mut FaultFixture) {
+    let leader = LanNode::Coordinator(leader_and_followers(fixture).await.0);
+    let links = [(LanNode::Machine, leader), (leader, LanNode::Machine)];
+    partition_then_heal(fixture, &links).await;
 }

@@ -59,53 +59,53 @@ impl Process {
         nth: u32,
     ) -> Option<FaultReport> {
         let mut builder = FaultFixture::builder(engine).coordinators(self.coordinators);
-        if let Some(end) = archive {
-            builder = builder.archive(end);
+        if let Some(side) = archive {
+            builder = builder.archive(side);
         }
         let builder = builder.hold(phase, HOLD_MS).nth(nth);
-        let mut scene = Box::pin(builder.start()).await?;
-        let at = scene.until_paused().await;
-        scene.record_fault_time();
-        (self.strike)(&mut scene, &at).await;
-        Some(Box::pin(scene.finish()).await)
+        let mut fixture = Box::pin(builder.start()).await?;
+        let at = fixture.until_paused().await;
+        fixture.record_fault_time();
+        (self.strike)(&mut fixture, &at).await;
+        Some(Box::pin(fixture.finish()).await)
     }
 }
 
 /// Kills the paused worker, so that the other worker takes over.
-async fn worker_killed(scene: &mut FaultFixture, at: &str) {
-    scene.cluster.worker(at).kill().await;
+async fn worker_killed(fixture: &mut FaultFixture, at: &str) {
+    fixture.cluster.worker(at).kill().await;
 }
 
 /// Kills the paused worker and restarts it under the same name before its lease expires.
-async fn worker_killed_and_back(scene: &mut FaultFixture, at: &str) {
-    scene.cluster.worker(at).kill().await;
-    scene.cluster.workers.retain(|worker| worker.name != at);
-    scene.cluster.start_worker(at, &[]);
+async fn worker_killed_and_back(fixture: &mut FaultFixture, at: &str) {
+    fixture.cluster.worker(at).kill().await;
+    fixture.cluster.workers.retain(|worker| worker.name != at);
+    fixture.cluster.start_worker(at, &[]);
 }
 
 /// Kills all workers and starts two new ones.
-async fn workers_killed(scene: &mut FaultFixture, _: &str) {
-    for worker in &mut scene.cluster.workers {
+async fn workers_killed(fixture: &mut FaultFixture, _: &str) {
+    for worker in &mut fixture.cluster.workers {
         worker.kill().await;
     }
-    scene.cluster.start_worker("w8", &[]);
-    scene.cluster.start_worker("w9", &[]);
+    fixture.cluster.start_worker("w8", &[]);
+    fixture.cluster.start_worker("w9", &[]);
 }
 
 /// Kills the paused worker, and then its successor at the same fault point.
-async fn worker_killed_twice(scene: &mut FaultFixture, at: &str) {
-    scene.cluster.worker(at).kill().await;
-    if let Some(second) = scene.until_other_paused(at).await {
-        scene.cluster.worker(&second).kill().await;
+async fn worker_killed_twice(fixture: &mut FaultFixture, at: &str) {
+    fixture.cluster.worker(at).kill().await;
+    if let Some(second) = fixture.until_other_paused(at).await {
+        fixture.cluster.worker(&second).kill().await;
     }
-    scene.cluster.start_worker("w9", &[]);
+    fixture.cluster.start_worker("w9", &[]);
 }
 
 /// Suspends the worker until the leader declares it lost, then lets it continue from the same
 /// point.
-async fn worker_frozen(scene: &mut FaultFixture, at: &str) {
-    scene.cluster.worker(at).signal("STOP");
-    let cluster = &scene.cluster;
+async fn worker_frozen(fixture: &mut FaultFixture, at: &str) {
+    fixture.cluster.worker(at).signal("STOP");
+    let cluster = &fixture.cluster;
     until("the frozen worker to be lost", secs(60), || async {
         let finished = cluster.sterna(&["events", "-o", "json"]).run().await;
         let mut events = finished.stdout.lines();
@@ -116,39 +116,39 @@ async fn worker_frozen(scene: &mut FaultFixture, at: &str) {
         lost.then_some(())
     })
     .await;
-    scene.cluster.worker(at).signal("CONT");
+    fixture.cluster.worker(at).signal("CONT");
 }
 
 /// Sends SIGTERM, so that the worker finishes its current work and exits.
-async fn worker_drained(scene: &mut FaultFixture, at: &str) {
-    scene.cluster.worker(at).signal("TERM");
-    let worker = std::sync::Mutex::new(scene.cluster.worker(at));
+async fn worker_drained(fixture: &mut FaultFixture, at: &str) {
+    fixture.cluster.worker(at).signal("TERM");
+    let worker = std::sync::Mutex::new(fixture.cluster.worker(at));
     until("the drained worker to exit", secs(60), || async {
-        let gone = !worker.lock().expect("one task").is_running();
-        gone.then_some(())
+        let exited = !worker.lock().expect("one task").is_running();
+        exited.then_some(())
     })
     .await;
 }
 
-async fn worker_joins(scene: &mut FaultFixture, _: &str) {
-    scene.cluster.start_worker("w3", &[]);
-    scene.cluster.wait_workers(3).await;
+async fn worker_joins(fixture: &mut FaultFixture, _: &str) {
+    fixture.cluster.start_worker("w3", &[]);
+    fixture.cluster.wait_workers(3).await;
 }
 
 /// Kills the leader without restarting it.
-async fn leader_killed(scene: &mut FaultFixture, _: &str) {
-    scene.cluster.kill_leader().await;
+async fn leader_killed(fixture: &mut FaultFixture, _: &str) {
+    fixture.cluster.kill_leader().await;
 }
 
 /// Suspends the leader until another is elected, then resumes it as a stale leader.
-async fn leader_frozen(scene: &mut FaultFixture, _: &str) {
-    let old = scene.cluster.leader().await;
-    let frozen = scene
+async fn leader_frozen(fixture: &mut FaultFixture, _: &str) {
+    let old = fixture.cluster.leader().await;
+    let frozen = fixture
         .cluster
         .index_of(&old)
         .expect("the leader is a known coordinator");
-    signal_coordinator(scene, frozen, "STOP");
-    let cluster = &scene.cluster;
+    signal_coordinator(fixture, frozen, "STOP");
+    let cluster = &fixture.cluster;
     let old = old.as_str();
     until("another leader", secs(60), || async move {
         for (i, coordinator) in cluster.coordinators.iter().enumerate() {
@@ -162,56 +162,56 @@ async fn leader_frozen(scene: &mut FaultFixture, _: &str) {
         None
     })
     .await;
-    signal_coordinator(scene, frozen, "CONT");
+    signal_coordinator(fixture, frozen, "CONT");
 }
 
-fn signal_coordinator(scene: &FaultFixture, coordinator: usize, name: &str) {
-    let process = scene.cluster.coordinators[coordinator].process.as_ref();
+fn signal_coordinator(fixture: &FaultFixture, coordinator: usize, name: &str) {
+    let process = fixture.cluster.coordinators[coordinator].process.as_ref();
     process.expect("the process runs").signal(name);
 }
 
-async fn kill_coordinator(scene: &mut FaultFixture, index: usize) {
-    let process = scene.cluster.coordinators[index].process.take();
+async fn kill_coordinator(fixture: &mut FaultFixture, index: usize) {
+    let process = fixture.cluster.coordinators[index].process.take();
     process.expect("the process runs").kill().await;
 }
 
 /// Returns the index of a coordinator that is not the leader.
-async fn follower_index(scene: &FaultFixture) -> usize {
-    let leader = scene.cluster.leader().await;
-    let others = scene.cluster.coordinators.iter();
+async fn follower_index(fixture: &FaultFixture) -> usize {
+    let leader = fixture.cluster.leader().await;
+    let others = fixture.cluster.coordinators.iter();
     let mut others = others.enumerate().filter(|(_, c)| c.name != leader);
     others.next().expect("the cluster has a follower").0
 }
 
-async fn follower_killed(scene: &mut FaultFixture, _: &str) {
-    let index = follower_index(scene).await;
-    kill_coordinator(scene, index).await;
-    scene.cluster.start_coordinator(index);
+async fn follower_killed(fixture: &mut FaultFixture, _: &str) {
+    let index = follower_index(fixture).await;
+    kill_coordinator(fixture, index).await;
+    fixture.cluster.start_coordinator(index);
 }
 
 /// Kills all coordinators and restarts them on their existing state.
-async fn coordinators_killed(scene: &mut FaultFixture, _: &str) {
-    for index in 0..scene.cluster.coordinators.len() {
-        kill_coordinator(scene, index).await;
+async fn coordinators_killed(fixture: &mut FaultFixture, _: &str) {
+    for index in 0..fixture.cluster.coordinators.len() {
+        kill_coordinator(fixture, index).await;
     }
-    for index in 0..scene.cluster.coordinators.len() {
-        scene.cluster.start_coordinator(index);
+    for index in 0..fixture.cluster.coordinators.len() {
+        fixture.cluster.start_coordinator(index);
     }
 }
 
-async fn lone_coordinator_killed(scene: &mut FaultFixture, at: &str) {
-    coordinators_killed(scene, at).await;
+async fn lone_coordinator_killed(fixture: &mut FaultFixture, at: &str) {
+    coordinators_killed(fixture, at).await;
 }
 
 /// Deletes a follower's state, removes it from the cluster and adds a new coordinator.
-async fn coordinator_replaced(scene: &mut FaultFixture, _: &str) {
-    let index = follower_index(scene).await;
-    let name = scene.cluster.coordinators[index].name.clone();
-    kill_coordinator(scene, index).await;
-    let data = scene.cluster.dir.file(&name);
+async fn coordinator_replaced(fixture: &mut FaultFixture, _: &str) {
+    let index = follower_index(fixture).await;
+    let name = fixture.cluster.coordinators[index].name.clone();
+    kill_coordinator(fixture, index).await;
+    let data = fixture.cluster.dir.file(&name);
     std::fs::remove_dir_all(data).expect("the state directory exists");
-    let address = scene.cluster.add_coordinator().await;
-    let cluster = &scene.cluster;
+    let address = fixture.cluster.add_coordinator().await;
+    let cluster = &fixture.cluster;
     for change in [
         &["operator", "raft", "remove-peer", name.as_str()][..],
         &["operator", "raft", "add-peer", "c4", &address],
@@ -226,18 +226,18 @@ async fn coordinator_replaced(scene: &mut FaultFixture, _: &str) {
     cluster.wait_peers("c4 to vote", votes).await;
 }
 
-async fn worker_and_leader_killed(scene: &mut FaultFixture, at: &str) {
-    scene.cluster.worker(at).kill().await;
-    scene.cluster.kill_leader().await;
+async fn worker_and_leader_killed(fixture: &mut FaultFixture, at: &str) {
+    fixture.cluster.worker(at).kill().await;
+    fixture.cluster.kill_leader().await;
 }
 
 /// Simulates a power failure: kills every process, then restarts the coordinators on their state
 /// and starts new workers.
-async fn all_killed(scene: &mut FaultFixture, at: &str) {
-    for worker in &mut scene.cluster.workers {
+async fn all_killed(fixture: &mut FaultFixture, at: &str) {
+    for worker in &mut fixture.cluster.workers {
         worker.kill().await;
     }
-    coordinators_killed(scene, at).await;
-    scene.cluster.start_worker("w8", &[]);
-    scene.cluster.start_worker("w9", &[]);
+    coordinators_killed(fixture, at).await;
+    fixture.cluster.start_worker("w8", &[]);
+    fixture.cluster.start_worker("w9", &[]);
 }

@@ -56,14 +56,14 @@ impl MatrixFault {
     /// after reporting a skip, if the cell cannot run on this machine.
     pub fn run(
         self,
-        ends: (Engine, Option<Archive>),
+        endpoints: (Engine, Option<Archive>),
         phase: Phase,
         nth: u32,
     ) -> BoxFuture<'static, Option<FaultReport>> {
-        let (engine, _) = ends;
+        let (engine, _) = endpoints;
         match self {
-            MatrixFault::Process(process) => Box::pin(process.run(ends, phase, nth)),
-            MatrixFault::Outside(outside) => Box::pin(outside.run(engine, phase)),
+            MatrixFault::Process(process) => Box::pin(process.run(endpoints, phase, nth)),
+            MatrixFault::Outside(external) => Box::pin(external.run(engine, phase)),
             MatrixFault::Embedded => Box::pin(embedded_clone::run(engine, phase, nth)),
         }
     }

@@ -18,18 +18,18 @@ use crate::faults::fixture::server_control::{
 /// Duration of a fault, longer than the fixture's lease and the election timeout.
 const FAULT_DURATION: Duration = Duration::from_secs(5);
 
-async fn job_status(scene: &FaultFixture) -> Option<Value> {
-    scene.cluster.query(AdminQuery::Job(&scene.job)).await
+async fn job_status(fixture: &FaultFixture) -> Option<Value> {
+    fixture.cluster.query(AdminQuery::Job(&fixture.job)).await
 }
 
 /// Waits until the job fails or `time` has passed.
-async fn wait_for_failure(scene: &FaultFixture, time: Duration) {
+async fn wait_for_failure(fixture: &FaultFixture, time: Duration) {
     let started = std::time::Instant::now();
     until(
         "the job to fail or the time to pass",
         time + secs(30),
         || async {
-            let status = job_status(scene).await;
+            let status = job_status(fixture).await;
             let stopped = status.is_some_and(|status| status["phase"] == "Failed");
             (stopped || started.elapsed() > time).then_some(())
         },
@@ -39,28 +39,28 @@ async fn wait_for_failure(scene: &FaultFixture, time: Duration) {
 
 /// Fills the target's disk, then frees it. Meanwhile the server may reject writes, block silently
 /// (MariaDB), or exit (PostgreSQL, when it cannot write WAL).
-pub async fn target_full(scene: &mut FaultFixture) {
-    let disk = scene.environment.target_disk.as_ref();
+pub async fn target_full(fixture: &mut FaultFixture) {
+    let disk = fixture.environment.target_disk.as_ref();
     disk.expect("the fixture has a size-limited disk")
         .limit_free_space(64 << 10);
-    wait_for_failure(scene, secs(20)).await;
-    let disk = scene.environment.target_disk.as_ref();
+    wait_for_failure(fixture, secs(20)).await;
+    let disk = fixture.environment.target_disk.as_ref();
     disk.expect("the fixture has a size-limited disk")
         .restore_size();
-    if let Some(server) = scene.servers.target.as_mut()
-        && HeldSession::try_connect(&scene.target).await.is_none()
+    if let Some(server) = fixture.servers.target.as_mut()
+        && HeldSession::try_connect(&fixture.target).await.is_none()
     {
         println!("   the server has ended, it is started again");
         server.run().await;
     }
     // The job may still fail at this point, or may complete.
-    let status = scene.until_ended().await;
+    let status = fixture.until_ended().await;
     if status["phase"] == "Failed" {
         let failed = &status["failure"];
         println!("   stopped: {failed}");
         let code = failed["code"].as_str().unwrap_or_default();
         assert!(["ST3005", "ST2001"].contains(&code), "{failed:#}");
-        scene.resume().await;
+        fixture.resume().await;
     }
 }
 
@@ -70,23 +70,23 @@ fn fill_disk(disk: &Tmpfs) {
 
 /// Fills the leader's disk temporarily. Another coordinator takes over, or the leader reports the
 /// error and continues later.
-pub async fn leader_full(scene: &mut FaultFixture) {
-    let leader = scene.cluster.leader().await;
-    let index = scene
+pub async fn leader_full(fixture: &mut FaultFixture) {
+    let leader = fixture.cluster.leader().await;
+    let index = fixture
         .cluster
         .index_of(&leader)
         .expect("the leader is a known coordinator");
-    fill_disk(&scene.environment.state_disks[index]);
+    fill_disk(&fixture.environment.state_disks[index]);
     wait_duration(FAULT_DURATION).await;
-    scene.environment.state_disks[index].restore_size();
-    restart_exited_coordinators(scene);
+    fixture.environment.state_disks[index].restore_size();
+    restart_exited_coordinators(fixture);
 }
 
 /// Fills every coordinator's disk temporarily. Workers must keep running, and no data may be lost.
-pub async fn all_coordinators_full(scene: &mut FaultFixture) {
-    scene.environment.state_disks.iter().for_each(fill_disk);
+pub async fn all_coordinators_full(fixture: &mut FaultFixture) {
+    fixture.environment.state_disks.iter().for_each(fill_disk);
     wait_duration(FAULT_DURATION).await;
-    let running = scene.cluster.workers.iter_mut();
+    let running = fixture.cluster.workers.iter_mut();
     for worker in running {
         assert!(
             worker.is_running(),
@@ -95,17 +95,17 @@ pub async fn all_coordinators_full(scene: &mut FaultFixture) {
             worker.err()
         );
     }
-    scene
+    fixture
         .environment
         .state_disks
         .iter()
         .for_each(Tmpfs::restore_size);
-    restart_exited_coordinators(scene);
+    restart_exited_coordinators(fixture);
 }
 
 /// Occupies all available connections of the target for a few seconds.
-pub async fn no_connections_left(scene: &mut FaultFixture) {
-    let target = scene.servers.target.as_ref().expect("served");
+pub async fn no_connections_left(fixture: &mut FaultFixture) {
+    let target = fixture.servers.target.as_ref().expect("served");
     let postgres = target.is_postgres();
     if !postgres {
         target.exec(&["SET GLOBAL max_connections = 20"]).await;
@@ -114,7 +114,7 @@ pub async fn no_connections_left(scene: &mut FaultFixture) {
     let mut taken = Vec::new();
     let started = std::time::Instant::now();
     while started.elapsed() < FAULT_DURATION {
-        match HeldSession::try_connect(&scene.target).await {
+        match HeldSession::try_connect(&fixture.target).await {
             Some(holder) => taken.push(holder),
             None => wait_duration(Duration::from_millis(20)).await,
         }
@@ -130,16 +130,16 @@ pub async fn no_connections_left(scene: &mut FaultFixture) {
 }
 
 /// Runs statements on both servers as the administrator.
-async fn exec_on_both(scene: &FaultFixture, statements: &[String]) {
+async fn exec_on_both(fixture: &FaultFixture, statements: &[String]) {
     let all: Vec<&str> = statements.iter().map(String::as_str).collect();
-    for server in [&scene.servers.source, &scene.servers.target] {
+    for server in [&fixture.servers.source, &fixture.servers.target] {
         server.as_ref().expect("served").exec(&all).await;
     }
 }
 
 /// Prevents new logins of the job's user. Existing sessions continue.
-pub async fn password_changed(scene: &mut FaultFixture) {
-    let target = scene.servers.target.as_ref().expect("served");
+pub async fn password_changed(fixture: &mut FaultFixture) {
+    let target = fixture.servers.target.as_ref().expect("served");
     let (change, back) = if target.is_postgres() {
         // The test servers use trust authentication, so disable the login instead of changing the
         // password.
@@ -153,17 +153,17 @@ pub async fn password_changed(scene: &mut FaultFixture) {
             format!("ALTER USER {USER} IDENTIFIED BY '{PASSWORD}'"),
         )
     };
-    exec_on_both(scene, &[change]).await;
-    scene.release_hold();
-    scene.expect_stopped("ST2002").await;
-    exec_on_both(scene, &[back]).await;
-    scene.resume().await;
-    finish_and_reassign_owner(scene).await;
+    exec_on_both(fixture, &[change]).await;
+    fixture.release_hold();
+    fixture.expect_stopped("ST2002").await;
+    exec_on_both(fixture, &[back]).await;
+    fixture.resume().await;
+    finish_and_reassign_owner(fixture).await;
 }
 
 /// Revokes the INSERT privilege from the job's user.
-pub async fn privilege_revoked(scene: &mut FaultFixture) {
-    let target = scene.servers.target.as_ref().expect("served");
+pub async fn privilege_revoked(fixture: &mut FaultFixture) {
+    let target = fixture.servers.target.as_ref().expect("served");
     let (revoke, grant) = if target.is_postgres() {
         (
             format!("REVOKE INSERT ON reading, purchase, purchase_line FROM {USER}"),
@@ -175,22 +175,25 @@ pub async fn privilege_revoked(scene: &mut FaultFixture) {
             format!("GRANT INSERT ON *.* TO {USER}"),
         )
     };
-    exec_on(&scene.target, &revoke).await;
-    scene.release_hold();
-    scene.expect_stopped("ST2006").await;
-    exec_on(&scene.target, &grant).await;
-    scene.resume().await;
-    finish_and_reassign_owner(scene).await;
+    exec_on(&fixture.target, &revoke).await;
+    fixture.release_hold();
+    fixture.expect_stopped("ST2006").await;
+    exec_on(&fixture.target, &grant).await;
+    fixture.resume().await;
+    finish_and_reassign_owner(fixture).await;
 }
 
 /// Waits for the job and, on PostgreSQL, reassigns the user's objects to the superuser so that
 /// owners match the source.
-async fn finish_and_reassign_owner(scene: &FaultFixture) {
-    let finished = scene.cluster.wait_completed(&scene.job, secs(120)).await;
+async fn finish_and_reassign_owner(fixture: &FaultFixture) {
+    let finished = fixture
+        .cluster
+        .wait_completed(&fixture.job, secs(120))
+        .await;
     finished.expect_ok();
-    if scene.target.kind == Kind::Postgres {
-        let give = format!("REASSIGN OWNED BY {USER} TO postgres");
-        exec_on(&scene.target, &give).await;
+    if fixture.target.kind == Kind::Postgres {
+        let reassign = format!("REASSIGN OWNED BY {USER} TO postgres");
+        exec_on(&fixture.target, &reassign).await;
     }
 }
 

@@ -27,9 +27,9 @@ pub fn metadata_table(target: &Database, table: &str) -> String {
 }
 
 /// Locks a table exclusively for a few seconds while it is being loaded.
-pub async fn table_locked(scene: &mut FaultFixture) {
-    let mut holder = HeldSession::connect(&scene.target).await;
-    let statements: &[&str] = match scene.engine {
+pub async fn table_locked(fixture: &mut FaultFixture) {
+    let mut holder = HeldSession::connect(&fixture.target).await;
+    let statements: &[&str] = match fixture.engine {
         Engine::Mariadb | Engine::Mysql9 => {
             &["SET lock_wait_timeout = 60", "LOCK TABLES reading WRITE"]
         }
@@ -43,7 +43,7 @@ pub async fn table_locked(scene: &mut FaultFixture) {
             .expect("the lock is eventually granted");
     }
     wait_duration(LOCK_DURATION).await;
-    let end = match scene.engine {
+    let end = match fixture.engine {
         Engine::Mariadb | Engine::Mysql9 => "UNLOCK TABLES",
         _ => "ROLLBACK",
     };
@@ -52,9 +52,9 @@ pub async fn table_locked(scene: &mut FaultFixture) {
 }
 
 /// Locks every fence row for a few seconds.
-pub async fn metadata_locked(scene: &mut FaultFixture) {
-    let mut holder = HeldSession::connect(&scene.target).await;
-    let fence = metadata_table(&scene.target, "fence");
+pub async fn metadata_locked(fixture: &mut FaultFixture) {
+    let mut holder = HeldSession::connect(&fixture.target).await;
+    let fence = metadata_table(&fixture.target, "fence");
     holder.run("BEGIN").await.expect("it begins");
     // This session may be the victim of a deadlock with the job, which is an equally useful test.
     let locked = holder
@@ -68,10 +68,10 @@ pub async fn metadata_locked(scene: &mut FaultFixture) {
 }
 
 /// Returns the tables that contain uncommitted rows of the job.
-async fn tables_with_uncommitted_rows(scene: &FaultFixture) -> Vec<&'static str> {
+async fn tables_with_uncommitted_rows(fixture: &FaultFixture) -> Vec<&'static str> {
     const TABLES: [&str; 5] = ["customer", "product", "purchase", "reading", "logbook"];
     let count = |table: &'static str, level: &'static str| async move {
-        let HeldSession::Mysql(mut conn) = HeldSession::connect(&scene.target).await else {
+        let HeldSession::Mysql(mut conn) = HeldSession::connect(&fixture.target).await else {
             return 0;
         };
         use mysql_async::prelude::Queryable;
@@ -95,11 +95,11 @@ async fn tables_with_uncommitted_rows(scene: &FaultFixture) -> Vec<&'static str>
 }
 
 /// Returns the paused transaction's table: one that has uncommitted rows in two consecutive polls.
-async fn held_table(scene: &FaultFixture) -> &'static str {
+async fn held_table(fixture: &FaultFixture) -> &'static str {
     until("a table with uncommitted rows", secs(60), || async {
-        let before = tables_with_uncommitted_rows(scene).await;
+        let before = tables_with_uncommitted_rows(fixture).await;
         wait_duration(Duration::from_millis(500)).await;
-        let now = tables_with_uncommitted_rows(scene).await;
+        let now = tables_with_uncommitted_rows(fixture).await;
         now.into_iter().find(|table| before.contains(table))
     })
     .await
@@ -116,21 +116,26 @@ async fn run_all(holder: &mut HeldSession, statements: &[String]) -> Result<(), 
 /// Creates a deadlock: another session locks the fence and waits for a row of the job's
 /// transaction, which then waits for the fence. The other session has done more work, so the server
 /// aborts the job's transaction.
-pub async fn deadlock_victim(scene: &mut FaultFixture) {
-    let postgres = scene.servers.target.as_ref().expect("served").is_postgres();
-    let fence = metadata_table(&scene.target, "fence");
+pub async fn deadlock_victim(fixture: &mut FaultFixture) {
+    let postgres = fixture
+        .servers
+        .target
+        .as_ref()
+        .expect("served")
+        .is_postgres();
+    let fence = metadata_table(&fixture.target, "fence");
     // On PostgreSQL, this INSERT skips committed rows and waits for the first uncommitted one.
     let wait = if postgres {
-        let ids = query_strings(&scene.source, "SELECT id::text FROM reading ORDER BY id").await;
+        let ids = query_strings(&fixture.source, "SELECT id::text FROM reading ORDER BY id").await;
         let rows: Vec<String> = ids.iter().map(|id| format!("({id}, 'x')")).collect();
         let rows = rows.join(",");
         format!("INSERT INTO reading (id, sensor) VALUES {rows} ON CONFLICT DO NOTHING")
     } else {
         // Rows that stay uncommitted belong to the paused transaction.
-        let table = held_table(scene).await;
+        let table = held_table(fixture).await;
         format!("SELECT * FROM {table} FOR UPDATE")
     };
-    let mut other = HeldSession::connect(&scene.target).await;
+    let mut other = HeldSession::connect(&fixture.target).await;
     let mut all = Vec::new();
     if postgres {
         // The session that checks for a deadlock first becomes the victim.
@@ -148,17 +153,17 @@ pub async fn deadlock_victim(scene: &mut FaultFixture) {
     all.push(format!("SELECT n FROM {fence} FOR UPDATE"));
     // The job also locks fence rows, so this session may lose a deadlock here and must retry.
     let mut lost = 0;
-    while let Err(said) = run_all(&mut other, &all).await {
+    while let Err(error) = run_all(&mut other, &all).await {
         lost += 1;
-        assert!(said.contains("eadlock") && lost < 20, "{said}");
+        assert!(error.contains("eadlock") && lost < 20, "{error}");
         other.run("ROLLBACK").await.expect("it ends");
     }
     let waited = Instant::now();
-    let goes_on = async {
+    let release = async {
         wait_duration(Duration::from_millis(300)).await;
-        scene.release_hold();
+        fixture.release_hold();
     };
-    let (won, ()) = tokio::join!(other.run(&wait), goes_on);
+    let (won, ()) = tokio::join!(other.run(&wait), release);
     println!("   waited {:?}: {won:?}", waited.elapsed());
     other.run("ROLLBACK").await.expect("it ends");
     if !postgres {
@@ -186,8 +191,8 @@ async fn kill_busy(server: &TestServer, mut hits: usize) {
     println!("   {} queries ended", KILLED_MAX - hits);
 }
 
-pub async fn queries_killed(scene: &mut FaultFixture) {
-    let target = scene.servers.target.as_ref().expect("served");
+pub async fn queries_killed(fixture: &mut FaultFixture) {
+    let target = fixture.servers.target.as_ref().expect("served");
     kill_busy(target, KILLED_MAX).await;
 }
 
@@ -200,16 +205,16 @@ async fn kill_all(server: &TestServer) {
 }
 
 /// Kills all of the job's target sessions, and their replacements one second later.
-pub async fn sessions_killed(scene: &mut FaultFixture) {
-    let target = scene.servers.target.as_ref().expect("served");
+pub async fn sessions_killed(fixture: &mut FaultFixture) {
+    let target = fixture.servers.target.as_ref().expect("served");
     kill_all(target).await;
     wait_duration(secs(1)).await;
     kill_all(target).await;
 }
 
 /// Kills several of the job's source sessions in succession.
-pub async fn source_sessions_killed(scene: &mut FaultFixture) {
-    let source = scene.servers.source.as_ref().expect("served");
+pub async fn source_sessions_killed(fixture: &mut FaultFixture) {
+    let source = fixture.servers.source.as_ref().expect("served");
     let started = Instant::now();
     let mut killed = 0;
     while killed < KILLED_MAX && started.elapsed() < LOCK_DURATION {
@@ -219,7 +224,7 @@ pub async fn source_sessions_killed(scene: &mut FaultFixture) {
         wait_duration(Duration::from_millis(20)).await;
     }
     println!("   {killed} sessions ended");
-    let status = scene.cluster.status(&scene.job).await;
+    let status = fixture.cluster.status(&fixture.job).await;
     let is_over = status["phase"] == "Completed";
     assert!(killed > 0 || is_over, "nobody read: {status:#}");
 }

@@ -197,26 +197,26 @@ impl fmt::Display for PointCell {
 
 /// Returns all cells of a fault point.
 fn cells_for_point(fault: Fault) -> Vec<PointCell> {
-    let (way, engines) = scenario(fault);
+    let (kind, engines) = scenario(fault);
     let mut cells = Vec::new();
     for engine in engines {
         for action in PointAction::ALL {
-            let cell = |way| PointCell {
+            let cell = |kind| PointCell {
                 fault,
                 action,
                 engine: *engine,
-                scenario: way,
+                scenario: kind,
             };
-            match (way, action) {
+            match (kind, action) {
                 // A stall needs three coordinators, so that another can take over.
                 (PointScenario::Coordinator { .. }, PointAction::Stall) => {
                     cells.push(cell(PointScenario::Coordinator { count: 3 }));
                 }
                 (PointScenario::Coordinator { count: 1 }, _) => {
-                    cells.push(cell(way));
+                    cells.push(cell(kind));
                     cells.push(cell(PointScenario::Coordinator { count: 3 }));
                 }
-                _ => cells.push(cell(way)),
+                _ => cells.push(cell(kind)),
             }
         }
     }
@@ -225,14 +225,14 @@ fn cells_for_point(fault: Fault) -> Vec<PointCell> {
 
 /// Returns the cells that `STERNA_CRASH` selects.
 fn selected_cells() -> Vec<PointCell> {
-    let wanted = std::env::var("STERNA_CRASH").unwrap_or_default();
+    let selection = std::env::var("STERNA_CRASH").unwrap_or_default();
     let mut cells = Vec::new();
     for (number, fault) in Fault::ALL.iter().enumerate() {
         let all = cells_for_point(*fault);
         if all[0].scenario == PointScenario::CutsOver {
             continue;
         }
-        match wanted.as_str() {
+        match selection.as_str() {
             "" if is_covered_elsewhere(*fault) => {}
             "" | "each" => cells.push(representative(number, &all)),
             "all" => cells.extend(all),

@@ -61,7 +61,7 @@ pub async fn run_point_cell(cell: PointCell) -> Option<PointOutcome> {
         let process = "w1".to_owned();
         return Some(PointOutcome { process, report });
     }
-    let (mut scene, process) = match cell.scenario {
+    let (mut fixture, process) = match cell.scenario {
         PointScenario::Worker { nth } => {
             let armed = format!("{}@{nth}", fault_spec(cell));
             Box::pin(trigger_in_worker(cell, &armed)).await?
@@ -81,17 +81,17 @@ pub async fn run_point_cell(cell: PointCell) -> Option<PointOutcome> {
             return None;
         }
     };
-    let job = scene.job.clone();
-    supervise_until_end(&mut scene, &job).await;
-    if scene.cluster.coordinators.len() > 1 {
+    let job = fixture.job.clone();
+    supervise_until_end(&mut fixture, &job).await;
+    if fixture.cluster.coordinators.len() > 1 {
         let settled = |peer: &Value| peer["state"] == "leader" || peer["state"] == "follower";
         let all = |peers: &[Value]| peers.iter().all(settled);
-        scene
+        fixture
             .cluster
             .wait_peers("all coordinators to rejoin", all)
             .await;
     }
-    let report = Box::pin(scene.finish()).await;
+    let report = Box::pin(fixture.finish()).await;
     Some(PointOutcome { process, report })
 }
 
@@ -109,16 +109,16 @@ fn builder(cell: PointCell, coordinators: usize) -> FaultFixtureBuilder {
 }
 
 /// Waits until a process logs the cell's fault point, and returns the process name.
-async fn until_point_reached(scene: &FaultFixture, cell: PointCell) -> String {
-    scene.until_paused_at(&[cell.fault.as_str()], &[]).await
+async fn until_point_reached(fixture: &FaultFixture, cell: PointCell) -> String {
+    fixture.until_paused_at(&[cell.fault.as_str()], &[]).await
 }
 
 /// Lets w1 work alone until it reaches the point, then starts w2.
 async fn trigger_in_worker(cell: PointCell, armed: &str) -> Option<(FaultFixture, String)> {
     let builder = builder(cell, 1).workers(1).worker_fault("w1", armed);
-    let mut scene = Box::pin(builder.start()).await?;
-    apply_worker_action(&mut scene, cell, "w1", "w2").await;
-    Some((scene, "w1".to_owned()))
+    let mut fixture = Box::pin(builder.start()).await?;
+    apply_worker_action(&mut fixture, cell, "w1", "w2").await;
+    Some((fixture, "w1".to_owned()))
 }
 
 /// Lets w1 exit with a prepared transaction, so that w2 reaches the point while taking over. Then
@@ -126,50 +126,59 @@ async fn trigger_in_worker(cell: PointCell, armed: &str) -> Option<(FaultFixture
 async fn trigger_in_takeover(cell: PointCell) -> Option<(FaultFixture, String)> {
     let dies = "worker-after-prepare=exit";
     let builder = builder(cell, 1).workers(1).worker_fault("w1", dies);
-    let mut scene = Box::pin(builder.start()).await?;
-    scene.until_paused_at(&["worker-after-prepare"], &[]).await;
-    start_worker(&mut scene, "w2", &fault_spec(cell));
-    apply_worker_action(&mut scene, cell, "w2", "w3").await;
-    Some((scene, "w2".to_owned()))
+    let mut fixture = Box::pin(builder.start()).await?;
+    fixture
+        .until_paused_at(&["worker-after-prepare"], &[])
+        .await;
+    start_worker(&mut fixture, "w2", &fault_spec(cell));
+    apply_worker_action(&mut fixture, cell, "w2", "w3").await;
+    Some((fixture, "w2".to_owned()))
 }
 
 /// Waits until `worker` reaches the point, completes the cell's action, and starts `other` to take
 /// over.
-async fn apply_worker_action(scene: &mut FaultFixture, cell: PointCell, worker: &str, other: &str) {
-    let there = until_point_reached(scene, cell).await;
-    assert_eq!(there, worker);
-    scene.record_fault_time();
+async fn apply_worker_action(
+    fixture: &mut FaultFixture,
+    cell: PointCell,
+    worker: &str,
+    other: &str,
+) {
+    let paused = until_point_reached(fixture, cell).await;
+    assert_eq!(paused, worker);
+    fixture.record_fault_time();
     match cell.action {
         PointAction::Exit => {
             let what = format!("{worker} to exit at {}", cell.fault);
-            let process = std::sync::Mutex::new(scene.cluster.worker(worker));
+            let process = std::sync::Mutex::new(fixture.cluster.worker(worker));
             until(&what, secs(20), || {
                 let mut process = process.lock().expect("one task");
-                let gone = (!process.is_running()).then_some(());
-                async move { gone }
+                let exited = (!process.is_running()).then_some(());
+                async move { exited }
             })
             .await;
-            start_worker(scene, other, "");
-            start_worker(scene, worker, "");
+            start_worker(fixture, other, "");
+            start_worker(fixture, worker, "");
         }
         PointAction::Stall => {
-            scene.cluster.worker(worker).signal("STOP");
-            start_worker(scene, other, "");
-            until_lost(scene, worker).await;
-            scene.cluster.worker(worker).signal("CONT");
+            fixture.cluster.worker(worker).signal("STOP");
+            start_worker(fixture, other, "");
+            until_lost(fixture, worker).await;
+            fixture.cluster.worker(worker).signal("CONT");
         }
-        PointAction::LoseAnswer => start_worker(scene, other, ""),
+        PointAction::LoseAnswer => start_worker(fixture, other, ""),
     }
 }
 
-fn start_worker(scene: &mut FaultFixture, name: &str, fault: &str) {
-    scene.cluster.workers.retain(|worker| worker.name != name);
-    scene.cluster.start_worker(name, &[("STERNA_FAULT", fault)]);
+fn start_worker(fixture: &mut FaultFixture, name: &str, fault: &str) {
+    fixture.cluster.workers.retain(|worker| worker.name != name);
+    fixture
+        .cluster
+        .start_worker(name, &[("STERNA_FAULT", fault)]);
 }
 
 /// Waits until the cluster reports that the lease of `worker` has expired.
-async fn until_lost(scene: &FaultFixture, worker: &str) {
-    let cluster = &scene.cluster;
+async fn until_lost(fixture: &FaultFixture, worker: &str) {
+    let cluster = &fixture.cluster;
     until(&format!("{worker} to be lost"), secs(60), || async {
         let finished = cluster.sterna(&["events", "-o", "json"]).run().await;
         let lost = finished.stdout.lines().any(|line| {
@@ -183,130 +192,134 @@ async fn until_lost(scene: &FaultFixture, worker: &str) {
 
 /// Submits a second job. Whatever response the client gets, that job must exist and complete.
 async fn trigger_in_submission(cell: PointCell) -> Option<(FaultFixture, String)> {
-    let mut scene = Box::pin(builder(cell, 3).workers(0).start()).await?;
-    restart_all(&mut scene, &fault_spec(cell)).await;
-    scene.cluster.leader().await;
-    let path = scene.cluster.dir.file(SECOND_JOB);
-    let (source, target) = (scene.source.url.clone(), format!("sqlite:{path}"));
-    let told = { &scene.cluster }.apply(SECOND_JOB, &source, &target, CHUNKS);
-    let told = told.await;
-    let process = until_point_reached(&scene, cell).await;
-    let known = told.code == 0 || (told.code == EXIT_NO_LEADER && cell.action == PointAction::Exit);
-    assert!(known, "{told}");
-    suspend_if_stalled(&mut scene, cell, &process).await;
+    let mut fixture = Box::pin(builder(cell, 3).workers(0).start()).await?;
+    restart_all(&mut fixture, &fault_spec(cell)).await;
+    fixture.cluster.leader().await;
+    let path = fixture.cluster.dir.file(SECOND_JOB);
+    let (source, target) = (fixture.source.url.clone(), format!("sqlite:{path}"));
+    let applied = { &fixture.cluster }.apply(SECOND_JOB, &source, &target, CHUNKS);
+    let applied = applied.await;
+    let process = until_point_reached(&fixture, cell).await;
+    let known =
+        applied.code == 0 || (applied.code == EXIT_NO_LEADER && cell.action == PointAction::Exit);
+    assert!(known, "{applied}");
+    suspend_if_stalled(&mut fixture, cell, &process).await;
     for name in ["w1", "w2"] {
-        start_worker(&mut scene, name, "");
+        start_worker(&mut fixture, name, "");
     }
-    supervise_until_end(&mut scene, SECOND_JOB).await;
-    let finished = scene.cluster.wait_completed(SECOND_JOB, JOB_TIMEOUT).await;
+    supervise_until_end(&mut fixture, SECOND_JOB).await;
+    let finished = fixture
+        .cluster
+        .wait_completed(SECOND_JOB, JOB_TIMEOUT)
+        .await;
     finished.expect_ok();
     let target = Database {
         kind: cell.engine.kind(),
         url: target,
         name: path.clone(),
     };
-    assertions::assert_databases_equal(&scene.source, &target).await;
+    assertions::assert_databases_equal(&fixture.source, &target).await;
     none_in_sqlite(&path).await;
-    Some((scene, process))
+    Some((fixture, process))
 }
 
 /// Submits the job without workers, restarts all coordinators with the fault armed, and then starts
 /// the workers.
 async fn trigger_in_coordinator(cell: PointCell, count: usize) -> Option<(FaultFixture, String)> {
-    let mut scene = Box::pin(builder(cell, count).workers(0).start()).await?;
-    restart_all(&mut scene, &fault_spec(cell)).await;
+    let mut fixture = Box::pin(builder(cell, count).workers(0).start()).await?;
+    restart_all(&mut fixture, &fault_spec(cell)).await;
     for name in ["w1", "w2"] {
-        start_worker(&mut scene, name, "");
+        start_worker(&mut fixture, name, "");
     }
-    let process = until_point_reached(&scene, cell).await;
-    scene.record_fault_time();
-    suspend_if_stalled(&mut scene, cell, &process).await;
-    Some((scene, process))
+    let process = until_point_reached(&fixture, cell).await;
+    fixture.record_fault_time();
+    suspend_if_stalled(&mut fixture, cell, &process).await;
+    Some((fixture, process))
 }
 
 /// Restarts the followers with the fault armed. The leader stays down, because it would otherwise
 /// resume without an election.
 async fn trigger_in_election(cell: PointCell) -> Option<(FaultFixture, String)> {
-    let mut scene = Box::pin(builder(cell, 3).workers(0).start()).await?;
-    let leader = scene.cluster.leader().await;
-    restart_all_but(&mut scene, Some(&leader), &fault_spec(cell)).await;
+    let mut fixture = Box::pin(builder(cell, 3).workers(0).start()).await?;
+    let leader = fixture.cluster.leader().await;
+    restart_all_but(&mut fixture, Some(&leader), &fault_spec(cell)).await;
     for name in ["w1", "w2"] {
-        start_worker(&mut scene, name, "");
+        start_worker(&mut fixture, name, "");
     }
-    let process = until_point_reached(&scene, cell).await;
-    scene.record_fault_time();
-    suspend_if_stalled(&mut scene, cell, &process).await;
-    Some((scene, process))
+    let process = until_point_reached(&fixture, cell).await;
+    fixture.record_fault_time();
+    suspend_if_stalled(&mut fixture, cell, &process).await;
+    Some((fixture, process))
 }
 
 /// Deletes a follower's state during the job and restarts it with the fault armed.
 async fn trigger_in_wiped_follower(cell: PointCell) -> Option<(FaultFixture, String)> {
-    let mut scene = Box::pin(builder(cell, 3).workers(0).start()).await?;
-    restart_all(&mut scene, "").await;
+    let mut fixture = Box::pin(builder(cell, 3).workers(0).start()).await?;
+    restart_all(&mut fixture, "").await;
     for name in ["w1", "w2"] {
-        start_worker(&mut scene, name, "");
+        start_worker(&mut fixture, name, "");
     }
-    let under_way = |status: &Value| status["partitions"]["committed"].as_u64() >= Some(8);
-    let reached = { &scene.cluster }.wait_status(
-        &scene.job,
+    let has_progress = |status: &Value| status["partitions"]["committed"].as_u64() >= Some(8);
+    let reached = { &fixture.cluster }.wait_status(
+        &fixture.job,
         "enough Raft log entries for compaction",
         secs(60),
-        under_way,
+        has_progress,
     );
     reached.await;
-    let leader = scene.cluster.leader().await;
-    let others = 0..scene.cluster.coordinators.len();
+    let leader = fixture.cluster.leader().await;
+    let others = 0..fixture.cluster.coordinators.len();
     let index = { others.into_iter() }
-        .find(|i| scene.cluster.coordinators[*i].name != leader)
+        .find(|i| fixture.cluster.coordinators[*i].name != leader)
         .expect("the cluster has a follower");
-    kill_coordinator(&mut scene, index).await;
-    let data = { &scene.cluster.dir }.file(&scene.cluster.coordinators[index].name);
+    kill_coordinator(&mut fixture, index).await;
+    let data = { &fixture.cluster.dir }.file(&fixture.cluster.coordinators[index].name);
     std::fs::remove_dir_all(&data).expect("the state directory exists");
     let armed = fault_spec(cell);
-    scene
+    fixture
         .cluster
         .set_coordinator_env(&[("STERNA_FAULT", &armed)]);
-    scene.cluster.start_coordinator(index);
-    scene.cluster.set_coordinator_env(&[]);
-    let process = until_point_reached(&scene, cell).await;
-    suspend_if_stalled(&mut scene, cell, &process).await;
-    Some((scene, process))
+    fixture.cluster.start_coordinator(index);
+    fixture.cluster.set_coordinator_env(&[]);
+    let process = until_point_reached(&fixture, cell).await;
+    suspend_if_stalled(&mut fixture, cell, &process).await;
+    Some((fixture, process))
 }
 
-async fn kill_coordinator(scene: &mut FaultFixture, index: usize) {
-    let process = scene.cluster.coordinators[index].process.take();
+async fn kill_coordinator(fixture: &mut FaultFixture, index: usize) {
+    let process = fixture.cluster.coordinators[index].process.take();
     process.expect("the process runs").kill().await;
 }
 
 /// Kills every coordinator and starts it again with `fault`, and with snapshots every few entries.
-async fn restart_all(scene: &mut FaultFixture, fault: &str) {
-    restart_all_but(scene, None, fault).await;
+async fn restart_all(fixture: &mut FaultFixture, fault: &str) {
+    restart_all_but(fixture, None, fault).await;
 }
 
-async fn restart_all_but(scene: &mut FaultFixture, but: Option<&str>, fault: &str) {
+async fn restart_all_but(fixture: &mut FaultFixture, but: Option<&str>, fault: &str) {
     let often = ["--snapshot-every", "8"].map(str::to_owned);
-    scene.cluster.coordinator_args.extend(often);
-    scene
+    fixture.cluster.coordinator_args.extend(often);
+    fixture
         .cluster
         .set_coordinator_env(&[("STERNA_FAULT", fault)]);
-    for index in 0..scene.cluster.coordinators.len() {
-        kill_coordinator(scene, index).await;
+    for index in 0..fixture.cluster.coordinators.len() {
+        kill_coordinator(fixture, index).await;
     }
-    for index in 0..scene.cluster.coordinators.len() {
-        if but != Some(scene.cluster.coordinators[index].name.as_str()) {
-            scene.cluster.start_coordinator(index);
+    for index in 0..fixture.cluster.coordinators.len() {
+        if but != Some(fixture.cluster.coordinators[index].name.as_str()) {
+            fixture.cluster.start_coordinator(index);
         }
     }
-    scene.cluster.set_coordinator_env(&[]);
+    fixture.cluster.set_coordinator_env(&[]);
 }
 
 /// If the action is a stall, suspends the coordinator for longer than an election takes.
-async fn suspend_if_stalled(scene: &mut FaultFixture, cell: PointCell, name: &str) {
+async fn suspend_if_stalled(fixture: &mut FaultFixture, cell: PointCell, name: &str) {
     if cell.action != PointAction::Stall {
         return;
     }
-    let index = scene.cluster.index_of(name).expect("a coordinator");
-    let process = { &scene.cluster.coordinators[index].process }.as_ref();
+    let index = fixture.cluster.index_of(name).expect("a coordinator");
+    let process = { &fixture.cluster.coordinators[index].process }.as_ref();
     let process = process.expect("the process runs");
     process.signal("STOP");
     let stopped = Instant::now();
@@ -318,11 +331,11 @@ async fn suspend_if_stalled(scene: &mut FaultFixture, cell: PointCell, name: &st
 }
 
 /// Restarts exited coordinators until the job ends.
-async fn supervise_until_end(scene: &mut FaultFixture, job: &str) {
+async fn supervise_until_end(fixture: &mut FaultFixture, job: &str) {
     let started = Instant::now();
     loop {
-        restart_exited_coordinators(scene);
-        let status = scene.cluster.query(AdminQuery::Job(job)).await;
+        restart_exited_coordinators(fixture);
+        let status = fixture.cluster.query(AdminQuery::Job(job)).await;
         let phase = status
             .as_ref()
             .map_or(&Value::Null, |status| &status["phase"]);

@@ -40,22 +40,22 @@ impl SchemaModel {
     /// Generates a column. The column is nullable or has a default, so that it can be added to an
     /// existing table.
     pub fn random_column(&mut self, random: &mut Random) -> ModelColumn {
-        let of = self.types[random.below(self.types.len() as u64) as usize];
-        let rest = match (of.default, random.below(4)) {
+        let column_type = self.types[random.below(self.types.len() as u64) as usize];
+        let rest = match (column_type.default, random.below(4)) {
             ("", _) | (_, 0) => String::new(),
             // SQLite cannot add a column with a computed default, so its types have constant
             // defaults only.
             (default, 1) => format!(" NOT NULL DEFAULT {default}"),
             (default, _) => format!(" DEFAULT {default}"),
         };
-        let null = if of.sql == "TIMESTAMP" && rest.is_empty() {
+        let null = if column_type.sql == "TIMESTAMP" && rest.is_empty() {
             " NULL"
         } else {
             ""
         };
         ModelColumn {
             name: self.unique_name("c"),
-            column_type: of,
+            column_type,
             attributes: format!("{null}{rest}"),
         }
     }
@@ -273,9 +273,9 @@ fn swap_table(world: &mut SchemaModel, i: usize, random: &mut Random) -> Vec<Lab
             all.push(labeled("table-swapped", rename));
         }
         _ => {
-            let away = format!("ALTER TABLE {name} RENAME TO {old_name}");
-            let here = format!("ALTER TABLE {new_name} RENAME TO {name}");
-            let steps = ["BEGIN", &away, &here, "COMMIT"];
+            let swap_out = format!("ALTER TABLE {name} RENAME TO {old_name}");
+            let swap_in = format!("ALTER TABLE {new_name} RENAME TO {name}");
+            let steps = ["BEGIN", &swap_out, &swap_in, "COMMIT"];
             all.extend(steps.map(|sql| labeled("table-swapped", sql)));
         }
     }
@@ -290,8 +290,8 @@ fn create_index(world: &mut SchemaModel, i: usize, random: &mut Random) -> Vec<L
     let unique = if random.below(3) == 0 { "UNIQUE " } else { "" };
     let columns = ["u", "g, n", "n, g", "u, g"][random.below(4) as usize];
     let table = world.quoted_table(i);
-    let make = format!("CREATE {unique}INDEX {name} ON {table} ({columns})");
-    let mut all = vec![labeled("index-made", make)];
+    let create = format!("CREATE {unique}INDEX {name} ON {table} ({columns})");
+    let mut all = vec![labeled("index-made", create)];
     if random.below(4) == 0 {
         let on = if world.kind.is_mysql() {
             format!(" ON {table}")
@@ -315,13 +315,11 @@ fn alter_default_or_constraint(
         (
             0 | 1,
             Some(ModelColumn {
-                name,
-                column_type: of,
-                ..
+                name, column_type, ..
             }),
-        ) if !of.default.is_empty() => (
+        ) if !column_type.default.is_empty() => (
             "default-set",
-            format!("ALTER {name} SET DEFAULT {}", of.default),
+            format!("ALTER {name} SET DEFAULT {}", column_type.default),
         ),
         (2, Some(ModelColumn { name, .. })) => {
             ("default-dropped", format!("ALTER {name} DROP DEFAULT"))
@@ -364,7 +362,7 @@ fn create_trigger(world: &mut SchemaModel, i: usize, random: &mut Random) -> Vec
     let table = world.quoted_table(i);
     let event = ["INSERT", "UPDATE", "DELETE"][random.below(3) as usize];
     let row = if event == "DELETE" { "OLD" } else { "NEW" };
-    let made = format!("CREATE TABLE {log} (n BIGINT, what VARCHAR(20))");
+    let create = format!("CREATE TABLE {log} (n BIGINT, what VARCHAR(20))");
     let insert = format!("INSERT INTO {log} VALUES ({row}.n, '{event}')");
     let trigger = match world.kind {
         Kind::Postgres => {
@@ -380,7 +378,7 @@ fn create_trigger(world: &mut SchemaModel, i: usize, random: &mut Random) -> Vec
         _ => format!("CREATE TRIGGER {name} AFTER {event} ON {table} FOR EACH ROW {insert}"),
     };
     vec![
-        labeled("trigger-made", made),
+        labeled("trigger-made", create),
         labeled("trigger-made", trigger),
     ]
 }

@@ -42,7 +42,7 @@ fn widen_column(
 
 fn mysql_change(world: &mut SchemaModel, i: usize, random: &mut Random) -> Vec<LabeledSql> {
     let table = world.quoted_table(i);
-    let one = |what, sql: String| vec![labeled(what, sql)];
+    let single = |what, sql: String| vec![labeled(what, sql)];
     let alter = |what, change: String| vec![labeled(what, format!("ALTER TABLE {table} {change}"))];
     match random.below(14) {
         0..=2 => match widen_column(world, i, random) {
@@ -87,19 +87,20 @@ fn mysql_change(world: &mut SchemaModel, i: usize, random: &mut Random) -> Vec<L
         8 => alter("default-set", "ALTER g SET DEFAULT 4".to_owned()),
         9 if world.kind == Kind::Mariadb => {
             let copy = world.tables[i].clone();
-            let made = copy.create_sql(world.kind, &copy.name, "CREATE OR REPLACE TABLE");
-            made.into_iter()
+            let create = copy.create_sql(world.kind, &copy.name, "CREATE OR REPLACE TABLE");
+            create
+                .into_iter()
                 .map(|sql| labeled("table-replaced", sql))
                 .collect()
         }
         10 => {
             let new = sql_literal::identifier(world.kind, &world.unique_name("selected"));
-            one(
+            single(
                 "table-from-select",
                 format!("CREATE TABLE {new} (PRIMARY KEY (n)) SELECT n, u, g FROM {table}"),
             )
         }
-        11 => one("optimized", format!("OPTIMIZE TABLE {table}")),
+        11 => single("optimized", format!("OPTIMIZE TABLE {table}")),
         12 => multi_clause_alter(world, i, random),
         _ => alter(
             "column-computed",
@@ -114,12 +115,12 @@ fn multi_clause_alter(world: &mut SchemaModel, i: usize, random: &mut Random) ->
         return Vec::new();
     };
     let table = world.quoted_table(i);
-    let gone = world.tables[i].columns.remove(c);
+    let dropped = world.tables[i].columns.remove(c);
     let column = world.random_column(random);
     let index = world.unique_name("i");
     let sql = format!(
         "ALTER TABLE {table} DROP COLUMN {}, ADD {}, ADD INDEX {index} (u), ALGORITHM=COPY",
-        gone.name,
+        dropped.name,
         column.sql()
     );
     world.tables[i].columns.push(column);
@@ -244,32 +245,37 @@ fn postgres_dependent_change(
 ) -> Vec<LabeledSql> {
     let (kind, table) = (world.kind, world.quoted_table(i));
     let name = world.unique_name("heir");
-    let mut heir = ModelTable {
+    let mut child = ModelTable {
         name: name.clone(),
         next_id: 3_000,
         parent: None,
         ..world.tables[i].clone()
     };
-    let rows = heir.insert(kind, 3, random);
-    let whole = format!("ALTER TABLE {name} REPLICA IDENTITY FULL");
+    let rows = child.insert(kind, 3, random);
+    let identity = format!("ALTER TABLE {name} REPLICA IDENTITY FULL");
     let (what, statements) = match random.below(7) {
-        0..=2 if heir.partitions.is_empty() => {
-            world.tables.push(heir);
-            let made = format!("CREATE TABLE {name} () INHERITS ({table})");
-            ("heir-made", vec![made, whole, rows])
+        0..=2 if child.partitions.is_empty() => {
+            world.tables.push(child);
+            let create = format!("CREATE TABLE {name} () INHERITS ({table})");
+            ("heir-made", vec![create, identity, rows])
         }
         3 | 4 => {
             // Add an existing table to an inheritance hierarchy, or remove it from one.
-            let mut heirs = world
+            let mut children = world
                 .tables
                 .iter()
-                .filter(|one| one.name.starts_with("heir"));
-            let Some(heir) = heirs.next_back() else {
+                .filter(|other| other.name.starts_with("heir"));
+            let Some(child) = children.next_back() else {
                 return Vec::new();
             };
-            let how = ["NO INHERIT", "INHERIT"][random.below(2) as usize];
-            let alter =
-                |of: &ModelTable| format!("ALTER TABLE {} {how} {}", heir.name, of.quoted(kind));
+            let action = ["NO INHERIT", "INHERIT"][random.below(2) as usize];
+            let alter = |parent: &ModelTable| {
+                format!(
+                    "ALTER TABLE {} {action} {}",
+                    child.name,
+                    parent.quoted(kind)
+                )
+            };
             (
                 "inheritance-changed",
                 world.tables.iter().map(alter).collect(),
@@ -277,8 +283,8 @@ fn postgres_dependent_change(
         }
         5 => {
             let view = world.unique_name("view");
-            let made = format!("CREATE VIEW {view} AS SELECT g, n FROM {table}");
-            ("view-made", vec![made])
+            let create = format!("CREATE VIEW {view} AS SELECT g, n FROM {table}");
+            ("view-made", vec![create])
         }
         _ => {
             let column = world.unique_name("nr");

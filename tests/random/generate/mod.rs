@@ -40,14 +40,14 @@ const LATE_FAULT_POINTS: [&str; 4] = [
 pub fn generate_script(seed: u64, known: &[(String, RunScript)]) -> RunScript {
     let from = KINDS[(seed % 4) as usize];
     let to = KINDS[((seed + seed / 4) % 4) as usize];
-    let way = RunMode::ALL[(seed / 16 % 3) as usize];
+    let mode = RunMode::ALL[(seed / 16 % 3) as usize];
     let mut random = Random(seed.wrapping_mul(0x2545_f491_4f6c_dd1d));
     let mut world = SchemaModel {
         kind: from,
         types: column_types::types_for_pair(from, to),
         tables: Vec::new(),
         name_count: 0,
-        exclusions: KnownBugFilter::new(known, from, to, way),
+        exclusions: KnownBugFilter::new(known, from, to, mode),
     };
     let mut steps = Vec::new();
     generate_setup(&mut world, &mut steps, &mut random);
@@ -57,7 +57,7 @@ pub fn generate_script(seed: u64, known: &[(String, RunScript)]) -> RunScript {
     for when in [ScriptStage::Copying, ScriptStage::Following] {
         // SQLite has no change log, so a plain copy is consistent only if the source receives no
         // writes.
-        if way == RunMode::Copy && (when == ScriptStage::Following || from == Kind::Sqlite) {
+        if mode == RunMode::Copy && (when == ScriptStage::Following || from == Kind::Sqlite) {
             break;
         }
         if when == ScriptStage::Following {
@@ -71,7 +71,7 @@ pub fn generate_script(seed: u64, known: &[(String, RunScript)]) -> RunScript {
             &mut random,
         );
     }
-    let late = way != RunMode::Copy && random.below(3) == 0;
+    let late = mode != RunMode::Copy && random.below(3) == 0;
     let points: &[&str] = if late {
         &LATE_FAULT_POINTS
     } else {
@@ -81,7 +81,7 @@ pub fn generate_script(seed: u64, known: &[(String, RunScript)]) -> RunScript {
         seed,
         from,
         to,
-        mode: way,
+        mode,
         known_bug: None,
         environment: RunEnvironment::default(),
         fault_point: points[random.below(points.len() as u64) as usize].to_owned(),
@@ -89,8 +89,8 @@ pub fn generate_script(seed: u64, known: &[(String, RunScript)]) -> RunScript {
     }
 }
 
-fn push_steps(steps: &mut Vec<ScriptStep>, when: ScriptStage, session: u8, said: Vec<LabeledSql>) {
-    steps.extend(said.into_iter().map(|(what, sql)| ScriptStep {
+fn push_steps(steps: &mut Vec<ScriptStep>, when: ScriptStage, session: u8, block: Vec<LabeledSql>) {
+    steps.extend(block.into_iter().map(|(what, sql)| ScriptStep {
         when,
         session,
         what: what.to_owned(),
@@ -104,12 +104,12 @@ fn generate_block(
     world: &mut SchemaModel,
     when: ScriptStage,
     random: &mut Random,
-    make: impl FnOnce(&mut SchemaModel, &mut Random) -> Vec<LabeledSql>,
+    generate: impl FnOnce(&mut SchemaModel, &mut Random) -> Vec<LabeledSql>,
 ) -> Vec<LabeledSql> {
     let before = world.clone();
-    let said = make(world, random);
-    if world.exclusions.allows(when, &said) {
-        return said;
+    let block = generate(world, random);
+    if world.exclusions.allows(when, &block) {
+        return block;
     }
     *world = before;
     Vec::new()
@@ -124,17 +124,17 @@ fn generate_setup(world: &mut SchemaModel, steps: &mut Vec<ScriptStep>, random: 
     }
     let count = 2 + random.below(4) as usize;
     while world.tables.len() < count {
-        let made = generate_block(world, when, random, |world, random| {
+        let create = generate_block(world, when, random, |world, random| {
             world.create_table("table-at-first", random)
         });
-        push_steps(steps, when, 0, made);
+        push_steps(steps, when, 0, create);
     }
     for _ in 0..random.below(4) {
-        let said = generate_block(world, when, random, |world, random| match random.below(3) {
+        let block = generate_block(world, when, random, |world, random| match random.below(3) {
             0 => random_schema_change(world, random),
             _ => random_transaction(world.kind, &mut world.tables, 0, random),
         });
-        push_steps(steps, when, 0, said);
+        push_steps(steps, when, 0, block);
     }
     // Insert more rows than fit in one partition of the job.
     if random.below(3) == 0 {
@@ -156,24 +156,24 @@ fn generate_workload(
 ) {
     for block in 0..blocks {
         if random.below(100) < definitions {
-            let said = generate_block(world, when, random, random_schema_change);
-            push_steps(steps, when, 0, said);
+            let change = generate_block(world, when, random, random_schema_change);
+            push_steps(steps, when, 0, change);
             continue;
         }
         let id = seed * 10_000 + (when as u64) * 1_000 + block * 2;
-        let one = |world: &mut SchemaModel, id: u64, random: &mut Random| {
+        let transaction = |world: &mut SchemaModel, id: u64, random: &mut Random| {
             generate_block(world, when, random, |world, random| {
                 random_transaction(world.kind, &mut world.tables, id, random)
             })
         };
-        let first = one(world, id, random);
+        let first = transaction(world, id, random);
         // Statements run sequentially, so a session that waits for the other session's lock can
         // only time out.
         if random.below(12) > 0 || world.kind == Kind::Sqlite {
             push_steps(steps, when, 1, first);
             continue;
         }
-        let second = one(world, id + 1, random);
+        let second = transaction(world, id + 1, random);
         let (mut first, mut second) = (first.into_iter(), second.into_iter());
         loop {
             let (a, b) = (first.next(), second.next());

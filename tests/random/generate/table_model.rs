@@ -143,12 +143,12 @@ impl ModelTable {
         if !self.generated {
             return Vec::new();
         }
-        let how = if kind != Kind::Postgres && self.columns.len() % 2 == 1 {
+        let storage = if kind != Kind::Postgres && self.columns.len() % 2 == 1 {
             "VIRTUAL"
         } else {
             "STORED"
         };
-        let mut parts = vec![format!("d {big} GENERATED ALWAYS AS (u + 1) {how}")];
+        let mut parts = vec![format!("d {big} GENERATED ALWAYS AS (u + 1) {storage}")];
         // Depends on one column that the WAL may omit as an unchanged TOAST value, and on one that
         // is always logged.
         let long = self

@@ -278,11 +278,11 @@ pub fn random_transaction(
     let mut all = Vec::new();
     for _ in 0..1 + random.below(5) {
         let i = random.below(tables.len() as u64) as usize;
-        let mut said = random_change(kind, &mut tables[i], random);
+        let mut change = random_change(kind, &mut tables[i], random);
         if random.below(8) == 0 {
             let back = random.below(3) > 0;
-            said.insert(0, ("savepoint", "SAVEPOINT a".to_owned()));
-            said.push(if back && kind == Kind::Sqlite {
+            change.insert(0, ("savepoint", "SAVEPOINT a".to_owned()));
+            change.push(if back && kind == Kind::Sqlite {
                 // Outside a transaction, SAVEPOINT starts one, which holds its lock until the
                 // savepoint is released.
                 let back = "ROLLBACK TO SAVEPOINT a; RELEASE SAVEPOINT a";
@@ -293,21 +293,21 @@ pub fn random_transaction(
                 ("savepoint", "RELEASE SAVEPOINT a".to_owned())
             });
         }
-        all.extend(said);
+        all.extend(change);
     }
     let (begin, end): (Vec<LabeledSql>, Vec<LabeledSql>) = begin_and_end(kind, id, random);
-    let mut whole = begin;
-    whole.extend(all);
-    whole.extend(end);
+    let mut transaction = begin;
+    transaction.extend(all);
+    transaction.extend(end);
     if let Some((what, set, back)) = random_setting(kind, random) {
-        whole.insert(0, (what, set.to_owned()));
-        whole.push((what, back.to_owned()));
+        transaction.insert(0, (what, set.to_owned()));
+        transaction.push((what, back.to_owned()));
     }
-    whole
+    transaction
 }
 
 fn begin_and_end(kind: Kind, id: u64, random: &mut Random) -> (Vec<LabeledSql>, Vec<LabeledSql>) {
-    let say = |what: &'static str, sql: &str| (what, sql.to_owned());
+    let step = |what: &'static str, sql: &str| (what, sql.to_owned());
     let end = if random.below(7) == 0 {
         "ROLLBACK"
     } else {
@@ -315,19 +315,22 @@ fn begin_and_end(kind: Kind, id: u64, random: &mut Random) -> (Vec<LabeledSql>, 
     };
     match (random.below(14), kind) {
         (0, Kind::Postgres) => (
-            vec![say("prepared", "BEGIN")],
+            vec![step("prepared", "BEGIN")],
             vec![
-                say("prepared", &format!("PREPARE TRANSACTION 'storm-{id}'")),
-                say("prepared", &format!("{end} PREPARED 'storm-{id}'")),
+                step("prepared", &format!("PREPARE TRANSACTION 'storm-{id}'")),
+                step("prepared", &format!("{end} PREPARED 'storm-{id}'")),
             ],
         ),
         (0, Kind::Mariadb | Kind::Mysql9) => {
-            let xa = |verb: &str| say("xa", &format!("XA {verb} 'storm-{id}'"));
+            let xa = |verb: &str| step("xa", &format!("XA {verb} 'storm-{id}'"));
             (vec![xa("START")], vec![xa("END"), xa("PREPARE"), xa(end)])
         }
         // Autocommit.
         (1..=3, _) => (Vec::new(), Vec::new()),
-        (_, Kind::Sqlite) => (vec![say("begin", "BEGIN IMMEDIATE")], vec![say("end", end)]),
-        _ => (vec![say("begin", "BEGIN")], vec![say("end", end)]),
+        (_, Kind::Sqlite) => (
+            vec![step("begin", "BEGIN IMMEDIATE")],
+            vec![step("end", end)],
+        ),
+        _ => (vec![step("begin", "BEGIN")], vec![step("end", end)]),
     }
 }

@@ -13,29 +13,29 @@ const NEEDS_FULL_BACKUP: [&str; 3] = ["ST2005", "ST2012", "ST2015"];
 impl RandomRun<'_> {
     pub(super) async fn back_up_and_restore(
         &mut self,
-        player: &mut ScriptExecutor,
+        executor: &mut ScriptExecutor,
     ) -> Result<RunOutcome, RunOutcome> {
         let is_chain = self.script.environment.chain;
         let mut has_parent = false;
         for when in [ScriptStage::Copying, ScriptStage::Following] {
             if is_chain {
-                player.close_sessions().await;
+                executor.close_sessions().await;
                 has_parent = self.extend_chain(has_parent).await?;
             }
-            timed("live", player.run_stage(&self.script.steps, when)).await;
+            timed("live", executor.run_stage(&self.script.steps, when)).await;
         }
-        player.close_sessions().await;
+        executor.close_sessions().await;
         self.source_route.catch_up(&self.source).await;
         if !(is_chain && self.extend_chain(has_parent).await?) {
-            let made = self.back_up(&[]).await;
-            if made.code != 0 {
-                return Err(RunOutcome::Wrong("backup".to_owned(), made.stderr));
+            let backup = self.back_up(&[]).await;
+            if backup.code != 0 {
+                return Err(RunOutcome::Wrong("backup".to_owned(), backup.stderr));
             }
         }
         self.url = self.archive_url();
         let job = self.command(false).spawn();
-        let said = self.run_to_completion(job).await?;
-        Ok(timed("judging", self.compare_with_source(&said)).await)
+        let output = self.run_to_completion(job).await?;
+        Ok(timed("judging", self.compare_with_source(&output)).await)
     }
 
     /// Takes an incremental backup, or starts a new chain if that is not possible. Returns false if
@@ -43,13 +43,13 @@ impl RandomRun<'_> {
     async fn extend_chain(&mut self, has_parent: bool) -> Result<bool, RunOutcome> {
         let attempts: [&[&str]; 2] = [&["--since", "latest"], &["--keep-log"]];
         for options in attempts.into_iter().skip(usize::from(!has_parent)) {
-            let made = self.back_up(options).await;
-            match first_error_code(&made.stderr) {
-                _ if made.code == 0 => return Ok(true),
+            let backup = self.back_up(options).await;
+            match first_error_code(&backup.stderr) {
+                _ if backup.code == 0 => return Ok(true),
                 Some(code) if NEEDS_FULL_BACKUP.contains(&code.as_str()) => {
                     self.stops.push(format!("{code} {}", options[0]));
                 }
-                _ => return Err(RunOutcome::Wrong("chain".to_owned(), made.stderr)),
+                _ => return Err(RunOutcome::Wrong("chain".to_owned(), backup.stderr)),
             }
         }
         Ok(false)

@@ -66,7 +66,7 @@ fn diff_lines(left: &LineCounts, right: &LineCounts, found: &mut DumpDifferences
     }
 }
 
-fn record_difference(found: &mut DumpDifferences, place: &str, line: &str, more: i64) {
+fn record_difference(found: &mut DumpDifferences, label: &str, line: &str, more: i64) {
     let list = if line.starts_with("row ") {
         &mut found.rows
     } else {
@@ -74,7 +74,7 @@ fn record_difference(found: &mut DumpDifferences, place: &str, line: &str, more:
     };
     if more > 0 && list.len() < SHOWN_MAX {
         let short: String = line.chars().take(300).collect();
-        list.push(format!("{place}: {short}"));
+        list.push(format!("{label}: {short}"));
     }
 }
 
@@ -95,20 +95,24 @@ async fn compare_across_engines(
             found.rows.push(format!("{name}: missing at the target"));
             continue;
         };
-        let (here, there) = (column_value_kinds(&table), column_value_kinds(&copy));
-        if !here.keys().eq(there.keys()) {
-            let (a, b) = (here.into_keys(), there.into_keys());
+        let (source_types, target_types) = (column_value_kinds(&table), column_value_kinds(&copy));
+        if !source_types.keys().eq(target_types.keys()) {
+            let (a, b) = (source_types.into_keys(), target_types.into_keys());
             let (a, b): (Vec<_>, Vec<_>) = (a.collect(), b.collect());
             found.rows.push(format!("{name}: columns {b:?}, not {a:?}"));
             continue;
         }
-        let common = |(name, meaning): (String, LogicalType)| {
-            let other = there.get(&name).copied().unwrap_or(meaning);
-            (name, common_value_kind(meaning, other))
+        let common = |(name, kind): (String, LogicalType)| {
+            let other = target_types.get(&name).copied().unwrap_or(kind);
+            (name, common_value_kind(kind, other))
         };
         let is_compared =
             |(column, _): &(String, LogicalType)| !accepted.contains(&format!("{name}.{column}"));
-        let common = here.into_iter().filter(is_compared).map(common).collect();
+        let common = source_types
+            .into_iter()
+            .filter(is_compared)
+            .map(common)
+            .collect();
         let left = normalized_rows(source, &table, &common).await;
         let right = normalized_rows(target, &copy, &common).await;
         diff_lines(&left, &right, &mut found);
@@ -121,8 +125,8 @@ async fn compare_across_engines(
 
 fn column_value_kinds(table: &Table) -> BTreeMap<String, LogicalType> {
     let columns = table.columns.iter();
-    let of = |column: &Column| (column.name.clone(), column.logical_type);
-    columns.map(of).collect()
+    let entry = |column: &Column| (column.name.clone(), column.logical_type);
+    columns.map(entry).collect()
 }
 
 /// Returns the kind of value as which two columns are compared. JSON takes precedence, and a text
@@ -215,8 +219,8 @@ async fn dump_database(database: &Database) -> String {
         .output()
         .await
         .expect("the engine's dump tool should run");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?}: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {stderr}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -251,21 +255,21 @@ fn normalize_sqlite_line(line: &str) -> String {
 fn normalize_mysql_dump(dump: &str) -> Vec<String> {
     let mut all = Vec::new();
     let mut table = String::new();
-    let mut place = 0;
+    let mut position = 0;
     for line in dump.lines() {
         let text = line.trim().trim_end_matches(',');
         if line.starts_with("INSERT INTO") {
             all.push(format!("row {line}"));
         } else if let Some(name) = line.strip_prefix("CREATE TABLE ") {
             table = name.trim_end_matches(" (").to_owned();
-            place = 0;
+            position = 0;
             all.push(format!("table {table}"));
         } else if line.starts_with("  `") {
-            place += 1;
+            position += 1;
             // Whether MySQL prints DEFAULT NULL depends on whether the table was rebuilt after DROP
             // DEFAULT.
             let text = without_charset(text.trim_end_matches(" DEFAULT NULL"));
-            all.push(format!("{table} column {place}: {text}"));
+            all.push(format!("{table} column {position}: {text}"));
         } else if line.starts_with("  ") || line.starts_with(')') {
             // The next AUTO_INCREMENT value is not part of the definition.
             let words = text.trim_end_matches(';').split(' ');
@@ -283,13 +287,13 @@ fn normalize_mysql_dump(dump: &str) -> Vec<String> {
 fn normalize_postgres_dump(dump: &str) -> Vec<String> {
     let mut all = Vec::new();
     let mut head = String::new();
-    let (mut copying, mut heirs) = (false, Vec::new());
+    let (mut copying, mut children) = (false, Vec::new());
     // A child table can have a column order that no statement reproduces, so its values are
     // compared by column name.
     let mut names: Option<Vec<&str>> = None;
     for line in dump.lines() {
         if line.starts_with("INHERITS (") {
-            heirs.extend(head.split(';').next().map(str::to_owned));
+            children.extend(head.split(';').next().map(str::to_owned));
         }
         if copying {
             match (line, &names) {
@@ -312,7 +316,7 @@ fn normalize_postgres_dump(dump: &str) -> Vec<String> {
             let listed = line
                 .split(['(', ')'])
                 .nth(1)
-                .filter(|_| heirs.contains(&head));
+                .filter(|_| children.contains(&head));
             names = listed.map(|listed| listed.split(", ").collect());
             all.extend(names.is_none().then(|| line.to_owned()));
         } else if !line.is_empty() && !line.starts_with("--") && !line.starts_with('\\') {

@@ -14,10 +14,10 @@ pub async fn current_position(database: &Database) -> Option<NumericLogPosition>
         Kind::Sqlite => return None,
         Kind::Postgres => {
             let mut conn = database.pg().await;
-            let ask = sqlx::query_scalar("SELECT pg_current_wal_lsn()::text");
-            let told: String = ask.fetch_one(&mut conn).await.ok()?;
+            let query = sqlx::query_scalar("SELECT pg_current_wal_lsn()::text");
+            let latest: String = query.fetch_one(&mut conn).await.ok()?;
             let _ = conn.close().await;
-            return parse_position(&told);
+            return parse_position(&latest);
         }
         Kind::Mariadb | Kind::Mysql9 => {}
     }
@@ -26,8 +26,8 @@ pub async fn current_position(database: &Database) -> Option<NumericLogPosition>
     let files = conn.query("SHOW BINARY LOGS").await;
     let mut files: Vec<mysql_async::Row> = files.expect("binary logging should be enabled");
     let _ = conn.disconnect().await;
-    let told = files.pop()?;
-    let (file, at): (Option<String>, Option<u64>) = (told.get(0), told.get(1));
+    let latest = files.pop()?;
+    let (file, at): (Option<String>, Option<u64>) = (latest.get(0), latest.get(1));
     parse_position(&format!("{}:{}", file?, at?))
 }
 

@@ -193,7 +193,7 @@ impl RandomRun<'_> {
         command.args(&more)
     }
 
-    async fn migrate_and_compare(&mut self, player: &mut ScriptExecutor) -> RunOutcome {
+    async fn migrate_and_compare(&mut self, executor: &mut ScriptExecutor) -> RunOutcome {
         let stall = format!(
             "{}=stall:{}",
             self.script.fault_point,
@@ -209,76 +209,76 @@ impl RandomRun<'_> {
         .await;
         timed(
             "live",
-            player.run_stage(&self.script.steps, ScriptStage::Copying),
+            executor.run_stage(&self.script.steps, ScriptStage::Copying),
         )
         .await;
         if self.source.kind == Kind::Sqlite {
             // A transaction whose BEGIN or COMMIT was rejected could hold SQLite's write lock
             // indefinitely.
-            player.close_sessions().await;
+            executor.close_sessions().await;
         }
         let last = log_position::current_position(&self.source).await;
         // Unlogged changes have no log position, so only the job's output shows that they may have
         // followed verification.
-        let was_proving = |word: &&str| job.err().contains(word);
+        let was_logged = |word: &&str| job.err().contains(word);
         let is_late = self.script.has_statement("not-logged")
-            && ["Verifying", "Completed"].iter().any(was_proving);
+            && ["Verifying", "Completed"].iter().any(was_logged);
         if self.script.mode.uses_cdc() {
-            let there = timed(
+            let waited = timed(
                 "copying",
                 wait_for_output(&mut job, &["in sync:"], HANG_TIMEOUT),
             )
             .await;
-            if there == WaitOutcome::Nothing {
+            if waited == WaitOutcome::Nothing {
                 return kill_hung_job(job, "never in sync").await;
             }
-            self.was_in_sync = there == WaitOutcome::Word;
+            self.was_in_sync = waited == WaitOutcome::Word;
             timed(
                 "live",
-                player.run_stage(&self.script.steps, ScriptStage::Following),
+                executor.run_stage(&self.script.steps, ScriptStage::Following),
             )
             .await;
-            player.close_sessions().await;
+            executor.close_sessions().await;
             timed("completing", complete_job(&job, &self.dir)).await;
         }
-        player.close_sessions().await;
-        let said = match self.run_to_completion(job).await {
-            Ok(said) => said,
+        executor.close_sessions().await;
+        let output = match self.run_to_completion(job).await {
+            Ok(output) => output,
             Err(verdict) => return verdict,
         };
         // A plain copy is consistent as of one position, which it reports.
-        let shown = said.split_once("source as of ");
+        let shown = output.split_once("source as of ");
         let shown = shown.and_then(|(_, rest)| log_position::parse_position(rest));
         if self.script.mode == RunMode::Copy
             && (shown < last || is_late)
-            && (self.stops.is_empty() || said.contains("NOT verified"))
+            && (self.stops.is_empty() || output.contains("NOT verified"))
         {
             return RunOutcome::Unsure;
         }
-        timed("judging", self.compare_with_source(&said)).await
+        timed("judging", self.compare_with_source(&output)).await
     }
 
     /// Waits for the job, following remedies and resuming it after each failure. Returns the output
     /// of the successful attempt.
     async fn run_to_completion(&mut self, job: SternaProcess) -> Result<String, RunOutcome> {
-        let mut said = timed("ending", wait_for_exit(job)).await?;
-        while said.0 != 0 {
-            self.apply_remedy(&said).await?;
+        let mut exit = timed("ending", wait_for_exit(job)).await?;
+        while exit.0 != 0 {
+            self.apply_remedy(&exit).await?;
             let job = self.command(self.script.mode.uses_cdc()).spawn();
-            said = timed("again", wait_for_exit(job)).await?;
+            exit = timed("again", wait_for_exit(job)).await?;
         }
-        Ok(said.1)
+        Ok(exit.1)
     }
 
-    async fn compare_with_source(&mut self, said: &str) -> RunOutcome {
-        self.drop_retained_tables(said).await;
+    async fn compare_with_source(&mut self, output: &str) -> RunOutcome {
+        self.drop_retained_tables(output).await;
         let accepted = self.accepted_columns();
         let mut found =
             dump_comparison::compare_databases(&self.source, &self.target, &accepted, &self.dir)
                 .await;
-        let told = unmigrated_object_names(said, self.script.mode == RunMode::Apply);
-        let is_told = |line: &String| told.iter().any(|name| mentions_object(line, name));
-        found.definitions.retain(|line| !is_told(line));
+        let reported = unmigrated_object_names(output, self.script.mode == RunMode::Apply);
+        let is_reported = |line: &String| reported.iter().any(|name| mentions_object(line, name));
+        found.definitions.retain(|line| !is_reported(line));
         if !found.rows.is_empty() && !self.all_excluded(&accepted).await {
             return RunOutcome::Unsure;
         }
@@ -290,8 +290,8 @@ impl RandomRun<'_> {
             return RunOutcome::Wrong("rows".to_owned(), found.rows.join("\n"));
         }
         if !found.definitions.is_empty() {
-            let told = found.definitions.join("\n");
-            return RunOutcome::Wrong("definitions".to_owned(), format!("{told}\n{said}"));
+            let reported = found.definitions.join("\n");
+            return RunOutcome::Wrong("definitions".to_owned(), format!("{reported}\n{output}"));
         }
         RunOutcome::Equal(self.stops.clone())
     }
@@ -304,8 +304,8 @@ impl RandomRun<'_> {
         }
         let state = self.dir.join("others").display().to_string();
         let verify = Sterna::new(&self.dir, &["verify", &self.url, &self.target.url]);
-        let said = verify.args(&["--state-dir", &state]).named("others");
-        said.run().await.code == EXIT_DIFFERENCES
+        let command = verify.args(&["--state-dir", &state]).named("others");
+        command.run().await.code == EXIT_DIFFERENCES
     }
 
     /// Returns the columns (`table.column`) for which data loss was accepted.
@@ -337,21 +337,21 @@ impl RandomRun<'_> {
     }
 
     /// Drops the target tables that Sterna retained after they were dropped on the source.
-    async fn drop_retained_tables(&self, said: &str) {
-        let here = row_diff::tables(&self.source, CompareMode::Meaning).await;
+    async fn drop_retained_tables(&self, output: &str) {
+        let source_tables = row_diff::tables(&self.source, CompareMode::Meaning).await;
         // A restarted job has no record of the tables that the previous job created.
-        let anew = self.stops.iter().any(|stop| stop.contains("recreate"));
+        let recreated = self.stops.iter().any(|stop| stop.contains("recreate"));
         for table in row_diff::tables(&self.target, CompareMode::Meaning).await {
-            let is_kept = !here.iter().any(|own| own.name == table.name);
-            let is_told = if self.propagates_drops() && !anew {
-                said.contains(&format!(
+            let is_retained = !source_tables.iter().any(|other| other.name == table.name);
+            let is_reported = if self.propagates_drops() && !recreated {
+                output.contains(&format!(
                     "table {} was dropped on the source but is kept",
                     table.name
                 ))
             } else {
-                said.contains(&table.name) || !self.stops.is_empty()
+                output.contains(&table.name) || !self.stops.is_empty()
             };
-            if is_kept && is_told {
+            if is_retained && is_reported {
                 let name = table.from.trim_start_matches("ONLY ");
                 let drop = match self.target.kind {
                     Kind::Postgres => vec![format!("DROP TABLE {name} CASCADE")],
@@ -368,16 +368,16 @@ impl RandomRun<'_> {
 
     /// Follows one remedy from a failed job's error message. Fails if the error is unexpected, has
     /// no code or has no usable remedy.
-    async fn apply_remedy(&mut self, (code, said): &(i32, String)) -> Result<(), RunOutcome> {
-        let wrong = |what: &str| Err(RunOutcome::Wrong(what.to_owned(), said.clone()));
-        let name = match first_error_code(said) {
+    async fn apply_remedy(&mut self, (code, output): &(i32, String)) -> Result<(), RunOutcome> {
+        let wrong = |what: &str| Err(RunOutcome::Wrong(what.to_owned(), output.clone()));
+        let name = match first_error_code(output) {
             _ if *code > 128 && *code != 130 => return wrong("crash"),
-            _ if said.contains("panicked") => return wrong("panic"),
+            _ if output.contains("panicked") => return wrong("panic"),
             None => return wrong("no-code"),
             Some(name) if name == "ST9999" => return wrong(&name),
             // A verification failure is a bug in Sterna, unless only verification could detect the
             // change.
-            Some(name) if name == "ST6001" && !self.has_undetectable_changes(said) => {
+            Some(name) if name == "ST6001" && !self.has_undetectable_changes(output) => {
                 return wrong(&name);
             }
             Some(name) => name,
@@ -385,39 +385,42 @@ impl RandomRun<'_> {
         if self.stops.len() >= STOPS_MAX {
             return wrong("stops-for-ever");
         }
-        let mut ways = parse_remedies(said);
-        ways.retain(|(line, _)| !self.tried_remedies.contains(line));
+        let mut remedies = parse_remedies(output);
+        remedies.retain(|(line, _)| !self.tried_remedies.contains(line));
         // A problem with one table must not require copying all tables again.
         if self.was_in_sync {
-            ways.retain(|(_, way)| !way.name().contains("recreate"));
+            remedies.retain(|(_, remedy)| !remedy.name().contains("recreate"));
         }
-        if ways.is_empty() {
+        if remedies.is_empty() {
             return wrong(&format!("{name}-for-ever"));
         }
         // The seed selects the remedy, so that every remedy gets tested.
-        let (line, mut way) = ways.swap_remove(self.script.seed as usize % ways.len());
+        let (line, mut remedy) = remedies.swap_remove(self.script.seed as usize % remedies.len());
         // The statements for several tables form one remedy.
-        if let (Out::AtSource(sql), Kind::Postgres) = (&mut way, self.source.kind) {
-            for (_, other) in &ways {
+        if let (Out::AtSource(sql), Kind::Postgres) = (&mut remedy, self.source.kind) {
+            for (_, other) in &remedies {
                 if let Out::AtSource(more) = other {
                     sql.push_str(&format!("; {more}"));
                 }
             }
         }
-        self.stops.push(format!("{name} {}", way.name()));
+        self.stops.push(format!("{name} {}", remedy.name()));
         self.tried_remedies.push(line);
-        match way {
+        match remedy {
             // The source may have changed since the job stopped.
             Out::AtSource(sql) if self.source.kind == Kind::Postgres => {
                 let sql = sql.replace("ALTER TABLE ", "ALTER TABLE IF EXISTS ");
                 self.source.exec(&[sql]).await;
             }
             Out::AtSource(sql) if self.source.kind.is_mysql() => {
-                if let Err(said) = self.source.query_bool(&sql).await {
+                if let Err(output) = self.source.query_bool(&sql).await {
                     // The table, or the table that its foreign key references, has since been
                     // renamed.
-                    let gone = ["doesn't exist", "errno: 150", "open the referenced table"];
-                    assert!(gone.iter().any(|gone| said.contains(gone)), "{sql}: {said}");
+                    let missing = ["doesn't exist", "errno: 150", "open the referenced table"];
+                    assert!(
+                        missing.iter().any(|missing| output.contains(missing)),
+                        "{sql}: {output}"
+                    );
                 }
             }
             Out::AtSource(sql) => self.source.exec(&[sql]).await,
@@ -435,10 +438,10 @@ impl RandomRun<'_> {
     /// Returns whether the run has changes that CDC cannot detect: those listed in
     /// docs/reference/ddl-statements.md, and cascades during a reload, which only `--drift apply`
     /// repairs automatically.
-    fn has_undetectable_changes(&self, said: &str) -> bool {
+    fn has_undetectable_changes(&self, output: &str) -> bool {
         let script = self.script;
         if script.mode != RunMode::Apply
-            && said.contains("foreign key cascades may have been missed")
+            && output.contains("foreign key cascades may have been missed")
         {
             return true;
         }
@@ -448,8 +451,8 @@ impl RandomRun<'_> {
 
     async fn verify_and_repair(&self, tables: &str) {
         let file = |name: &str| self.dir.join(name).display().to_string();
-        let (plan, ends) = (file("repair.json"), [&self.source.url, &self.target.url]);
-        let verify = ["verify", ends[0], ends[1], "-t", tables];
+        let (plan, urls) = (file("repair.json"), [&self.source.url, &self.target.url]);
+        let verify = ["verify", urls[0], urls[1], "-t", tables];
         let repair = ["repair"];
         for (args, state) in [(&verify[..], "verified"), (&repair[..], "repaired")] {
             // If either command fails, the problem shows when the job resumes.
@@ -463,8 +466,8 @@ impl RandomRun<'_> {
 }
 
 /// Returns the first error code in a command's output.
-fn first_error_code(said: &str) -> Option<String> {
-    let (_, rest) = said.split_once("error[")?;
+fn first_error_code(output: &str) -> Option<String> {
+    let (_, rest) = output.split_once("error[")?;
     rest.split(']').next().map(str::to_owned)
 }
 
@@ -476,18 +479,22 @@ enum WaitOutcome {
 }
 
 /// Waits until stderr contains one of `words`, the process exits or the timeout expires.
-async fn wait_for_output(job: &mut SternaProcess, words: &[&str], most: Duration) -> WaitOutcome {
+async fn wait_for_output(
+    job: &mut SternaProcess,
+    words: &[&str],
+    timeout: Duration,
+) -> WaitOutcome {
     let started = Instant::now();
     loop {
         let running = job.is_running();
-        let said = job.err();
-        if words.iter().any(|word| said.contains(word)) {
+        let stderr = job.err();
+        if words.iter().any(|word| stderr.contains(word)) {
             return WaitOutcome::Word;
         }
         if !running {
             return WaitOutcome::End;
         }
-        if started.elapsed() > most {
+        if started.elapsed() > timeout {
             return WaitOutcome::Nothing;
         }
         pause(Duration::from_millis(30)).await;
@@ -495,9 +502,9 @@ async fn wait_for_output(job: &mut SternaProcess, words: &[&str], most: Duration
 }
 
 async fn kill_hung_job(mut job: SternaProcess, what: &str) -> RunOutcome {
-    let said = format!("{}\n{}", job.out(), job.err());
+    let output = format!("{}\n{}", job.out(), job.err());
     job.kill().await;
-    RunOutcome::Wrong("hang".to_owned(), format!("{what}:\n{said}"))
+    RunOutcome::Wrong("hang".to_owned(), format!("{what}:\n{output}"))
 }
 
 /// Waits for the process to exit and returns its exit status and output.
@@ -516,8 +523,8 @@ async fn wait_for_exit(mut job: SternaProcess) -> Result<(i32, String), RunOutco
 
 /// Runs `sterna complete` with the coordinator address that the job printed.
 async fn complete_job(job: &SternaProcess, dir: &Path) {
-    let said = job.err();
-    let Some((_, rest)) = said.split_once("-C ") else {
+    let stderr = job.err();
+    let Some((_, rest)) = stderr.split_once("-C ") else {
         return;
     };
     let words: Vec<&str> = rest.split_whitespace().take(4).collect();

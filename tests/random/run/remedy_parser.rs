@@ -30,18 +30,18 @@ impl RemedyAction {
 
 /// Returns the lines of an error's `do` section that can be followed automatically, each with its
 /// action.
-pub fn parse_remedies(said: &str) -> Vec<(String, RemedyAction)> {
-    let mut ways = Vec::new();
-    for line in remedy_lines(said) {
-        ways.extend(parse_remedy(&line).map(|way| (line, way)));
+pub fn parse_remedies(output: &str) -> Vec<(String, RemedyAction)> {
+    let mut remedies = Vec::new();
+    for line in remedy_lines(output) {
+        remedies.extend(parse_remedy(&line).map(|remedy| (line, remedy)));
     }
-    ways
+    remedies
 }
 
-fn remedy_lines(said: &str) -> Vec<String> {
+fn remedy_lines(output: &str) -> Vec<String> {
     let mut all = Vec::new();
     let mut inside = false;
-    for line in said.lines() {
+    for line in output.lines() {
         match line.strip_prefix("  do      ") {
             Some(first) => {
                 inside = true;
@@ -131,18 +131,18 @@ fn option_value(line: &str, option: &str) -> Option<String> {
 
 #[test]
 fn remedy_lines_are_parsed_into_actions() {
-    let said = "error[ST2015]: a table was changed\n  what    t\n  do      run the same command with --reload 'a b': \
+    let output = "error[ST2015]: a table was changed\n  what    t\n  do      run the same command with --reload 'a b': \
                 reloads this table\n          use --drift apply (`drift = \"apply\"`): does so\n\
                 \x20         DROP TABLE old on the target, then run the same command again\n          think about it\n\
                 \x20         or sterna verify a b -t 't' --plan repair.json, `sterna repair` with it\n\
                 \x20         --accept number-range:t.c: such a value becomes the nearest one\n";
-    let ways: Vec<RemedyAction> = parse_remedies(said)
+    let actions: Vec<RemedyAction> = parse_remedies(output)
         .into_iter()
-        .map(|(_, way)| way)
+        .map(|(_, action)| action)
         .collect();
     let options = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
     assert_eq!(
-        ways,
+        actions,
         [
             RemedyAction::Once(options(&["--reload", "a b"])),
             RemedyAction::With(options(&["--drift", "apply"])),

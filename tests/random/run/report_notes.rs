@@ -11,10 +11,10 @@ const SCHEMA_CHANGE_PHRASES: [&str; 4] = [
 
 /// Returns the names of objects that the report lists as changed during the job or not migrated. If
 /// `applies` is set (`--drift apply`), indexes and defaults are omitted, because they must match.
-pub fn unmigrated_object_names(said: &str, applies: bool) -> Vec<String> {
+pub fn unmigrated_object_names(output: &str, applies: bool) -> Vec<String> {
     let mut names = Vec::new();
     // Similar notes about several tables share one line.
-    let notes = said.lines().filter_map(|line| line.strip_prefix("note "));
+    let notes = output.lines().filter_map(|line| line.strip_prefix("note "));
     let parts = notes.flat_map(|line| {
         // Definitions can contain semicolons too, so only a lower-case word starts a new note.
         let later = line.match_indices("; ").map(|(at, _)| &line[at + 2..]);

@@ -65,14 +65,14 @@ impl ScriptExecutor {
         }
         let session = self.sessions.get_mut(&step.session).expect("just opened");
         let ran = tokio::time::timeout(STATEMENT_TIMEOUT, session.run(&step.sql)).await;
-        let said = match ran {
-            Ok(said) => said.err(),
+        let outcome = match ran {
+            Ok(outcome) => outcome.err(),
             Err(_) => {
                 self.sessions.remove(&step.session);
                 Some("no answer".to_owned())
             }
         };
-        self.log.push((step.clone(), said));
+        self.log.push((step.clone(), outcome));
     }
 
     /// Executes the steps of the given stage.

@@ -16,7 +16,7 @@ impl RandomRun<'_> {
     /// the source's server.
     pub(super) async fn copy_from_snapshot(
         &mut self,
-        player: &mut ScriptExecutor,
+        executor: &mut ScriptExecutor,
         initial: &Database,
     ) -> Result<RunOutcome, RunOutcome> {
         let mut second = ScriptExecutor::new(initial);
@@ -43,17 +43,17 @@ impl RandomRun<'_> {
         .await;
         timed(
             "live",
-            player.run_stage(&self.script.steps, ScriptStage::Copying),
+            executor.run_stage(&self.script.steps, ScriptStage::Copying),
         )
         .await;
-        player.close_sessions().await;
-        let has_two_moments = self.sees_initial_or_final_state();
-        if has_two_moments {
+        executor.close_sessions().await;
+        let has_two_states = self.sees_initial_or_final_state();
+        if has_two_states {
             // With DDL the standby's replay could be waiting for the job's locks.
             self.source_route.catch_up(&self.source).await;
         }
         hold.release();
-        let said = self.run_to_completion(job).await?;
+        let output = self.run_to_completion(job).await?;
         let found = dump_comparison::compare_databases(
             initial,
             &self.target,
@@ -65,8 +65,8 @@ impl RandomRun<'_> {
             return Ok(RunOutcome::Equal(self.stops.clone()));
         }
         Ok(
-            match timed("judging", self.compare_with_source(&said)).await {
-                RunOutcome::Wrong(..) if !(is_repeatable && has_two_moments) => RunOutcome::Unsure,
+            match timed("judging", self.compare_with_source(&output)).await {
+                RunOutcome::Wrong(..) if !(is_repeatable && has_two_states) => RunOutcome::Unsure,
                 verdict => verdict,
             },
         )

@@ -123,7 +123,7 @@ fn objects_reference_page_is_up_to_date() {
     let (before, _) = page
         .split_once(BEGIN)
         .expect("the page should contain the marker for generated tables");
-    let mut wanted = format!("{before}{BEGIN}");
+    let mut expected = format!("{before}{BEGIN}");
     for (title, objects) in [
         ("PostgreSQL", postgres::OBJECTS),
         ("MySQL and MariaDB", mysql::OBJECTS),
@@ -131,7 +131,7 @@ fn objects_reference_page_is_up_to_date() {
     ] {
         let targets = TARGETS.map(|(_, title)| format!("to {title}")).join(" | ");
         let _ = writeln!(
-            wanted,
+            expected,
             "\n## From {title}\n\n| Object | {targets} |\n|---|---|---|---|---|"
         );
         for (_, what, _, _, handlings) in objects {
@@ -140,11 +140,11 @@ fn objects_reference_page_is_up_to_date() {
                 ObjectHandling::Reported => "reported",
                 ObjectHandling::SameFlavor => "same flavor",
             });
-            let _ = writeln!(wanted, "| {what} | {} |", handlings.join(" | "));
+            let _ = writeln!(expected, "| {what} | {} |", handlings.join(" | "));
         }
     }
     if std::env::var_os("UPDATE").is_some() {
-        return std::fs::write(PAGE, wanted).expect("written");
+        return std::fs::write(PAGE, expected).expect("written");
     }
-    assert_eq!(page, wanted, "run this test with UPDATE=1");
+    assert_eq!(page, expected, "run this test with UPDATE=1");
 }

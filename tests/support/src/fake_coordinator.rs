@@ -103,8 +103,8 @@ impl FakeCoordinator {
         self.update(|inner| inner.role = role);
     }
 
-    pub fn set_directives(&self, wanted: Vec<Directive>) {
-        self.update(|inner| inner.wanted = wanted);
+    pub fn set_directives(&self, directives: Vec<Directive>) {
+        self.update(|inner| inner.wanted = directives);
     }
 
     pub fn set_self_stop_ms(&self, ms: u64) {
@@ -150,23 +150,23 @@ impl FakeCoordinator {
 
     /// Waits for an acknowledgment of `lease` and returns its outcome.
     pub async fn wait_for_ack(&self, lease: Lease) -> WorkUnitOutcome {
-        let said = |report: &WorkerReport| -> Option<WorkUnitOutcome> {
+        let outcome = |report: &WorkerReport| -> Option<WorkUnitOutcome> {
             let ack: Option<&Ack> = report.acks.iter().find(|ack| ack.lease == lease);
             ack.map(|ack| ack.outcome.clone())
         };
         let what = format!("an ack of {lease}");
         let report = self
-            .wait_for_report(&what, |report| said(report).is_some())
+            .wait_for_report(&what, |report| outcome(report).is_some())
             .await;
-        said(&report).expect("the report was selected for containing this acknowledgment")
+        outcome(&report).expect("the report was selected for containing this acknowledgment")
     }
 }
 
 /// Polls until the closure returns a value. Panics on timeout.
-pub async fn until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
+pub async fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(answer) = ask() {
+        if let Some(answer) = poll() {
             return answer;
         }
         assert!(Instant::now() < deadline, "timed out waiting for {what}");

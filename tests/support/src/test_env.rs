@@ -362,8 +362,8 @@ fn run_with_stdin(command: &mut Command, text: &str) {
     let input = std::fs::File::open(file.path()).expect("just written");
     let output = command.stdin(input).stdout(Stdio::null()).output();
     let output = output.unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?}: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {stderr}");
 }
 
 fn truncate_sql(statement: &str) -> String {

@@ -32,9 +32,9 @@ impl Tmpfs {
             .output()
             .expect("mount runs");
         if !mounted.status.success() {
-            let said = String::from_utf8_lossy(&mounted.stderr);
+            let stderr = String::from_utf8_lossy(&mounted.stderr);
             report_skip(&format!(
-                "disk-full tests need a tmpfs, but mount failed: {said}"
+                "disk-full tests need a tmpfs, but mount failed: {stderr}"
             ));
             return None;
         }
@@ -78,8 +78,8 @@ impl Tmpfs {
     pub fn limit_free_space(&self, bytes: u64) {
         // Retry with more headroom: writes may be in progress, and a size below the current usage
         // is rejected.
-        for spare in 0..20 {
-            let size = self.used_bytes() + bytes + spare * 64 * BLOCK_BYTES;
+        for attempt in 0..20 {
+            let size = self.used_bytes() + bytes + attempt * 64 * BLOCK_BYTES;
             if self.resize(size.div_ceil(BLOCK_BYTES) * BLOCK_BYTES) {
                 return;
             }

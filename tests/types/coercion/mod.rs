@@ -30,23 +30,31 @@ async fn check_lossy_values(from: Kind, to: Kind, cases: &[&[LossyValue]]) {
     let source = lab.database(from, "planted").await;
     // MySQL 9 accepts and rejects the same values as MariaDB, so one value per loss suffices.
     let mut losses = BTreeSet::new();
-    let is_asked =
+    let is_selected =
         |case: &&LossyValue| losses.insert(case.loss) || ![from, to].contains(&Kind::Mysql9);
-    let cases = cases.iter().copied().flatten().filter(is_asked).enumerate();
-    let bed = |(no, case)| CaseTable {
+    let cases = cases
+        .iter()
+        .copied()
+        .flatten()
+        .filter(is_selected)
+        .enumerate();
+    let table = |(no, case)| CaseTable {
         case,
         table: format!("planted_{no}"),
         source: &source,
     };
-    let beds: Vec<CaseTable> = cases.map(bed).collect();
-    let statements: Vec<String> = beds.iter().flat_map(|bed| bed.statements(from)).collect();
+    let tables: Vec<CaseTable> = cases.map(table).collect();
+    let statements: Vec<String> = tables
+        .iter()
+        .flat_map(|table| table.statements(from))
+        .collect();
     source.exec(&statements).await;
     let (mut found, mut accepted) = (Vec::new(), Vec::new());
-    for bed in &beds {
-        match bed.check_without_accept(&lab, to).await {
-            Ok(true) => accepted.push(bed),
+    for table in &tables {
+        match table.check_without_accept(&lab, to).await {
+            Ok(true) => accepted.push(table),
             Ok(false) => {}
-            Err(what) => found.push(bed.describe_failure(to, &what)),
+            Err(what) => found.push(table.describe_failure(to, &what)),
         }
     }
     found.extend(copy_with_losses_accepted(&lab, to, &source, &accepted).await);
@@ -164,12 +172,12 @@ impl CaseTable<'_> {
     /// option.
     fn check_suggests_accept(&self, finished: &CommandOutput) -> Result<(), String> {
         self.check_names_column(finished)?;
-        let said = finished.stderr.replace('\'', "");
-        let wanted = format!("--accept {}", self.acceptance());
-        if said.contains(&wanted) {
+        let stderr = finished.stderr.replace('\'', "");
+        let expected = format!("--accept {}", self.acceptance());
+        if stderr.contains(&expected) {
             Ok(())
         } else {
-            Err(format!("it doesn't say {wanted}: {}", finished.stderr))
+            Err(format!("it doesn't say {expected}: {}", finished.stderr))
         }
     }
 
@@ -198,20 +206,20 @@ impl CaseTable<'_> {
 
     /// Checks that the lossy value was converted as documented and that no other value changed.
     async fn check_converted(&self, target: &Database) -> Result<(), String> {
-        let expected = match self.case.becomes {
+        let converted = match self.case.becomes {
             Value(text) => Some(text),
             Null | Refused => None,
         };
-        let mut wanted = self.canonical_rows(self.source).await;
-        for row in &mut wanted {
+        let mut expected_rows = self.canonical_rows(self.source).await;
+        for row in &mut expected_rows {
             if row.first().is_some_and(|id| id.as_deref() == Some("2")) {
-                row[1] = expected.map(str::to_owned);
+                row[1] = converted.map(str::to_owned);
             }
         }
         let mut got = self.canonical_rows(target).await;
         // The canonical text of a float includes its bits, while the expected value is a plain
         // number.
-        for row in got.iter_mut().chain(&mut wanted) {
+        for row in got.iter_mut().chain(&mut expected_rows) {
             if let Some(Some(text)) = row.get_mut(1)
                 && let Some((_, plain)) = text.split_once(" (")
             {
@@ -221,12 +229,12 @@ impl CaseTable<'_> {
                     .to_owned();
             }
         }
-        wanted.sort();
+        expected_rows.sort();
         got.sort();
-        if wanted == got {
+        if expected_rows == got {
             Ok(())
         } else {
-            Err(format!("accepted, expected {wanted:?}, got {got:?}"))
+            Err(format!("accepted, expected {expected_rows:?}, got {got:?}"))
         }
     }
 

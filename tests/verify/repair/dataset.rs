@@ -8,7 +8,7 @@ const ROWS: u32 = 200;
 /// Returns statements that create the source tables `t` (integer key), `p` (composite key) and `k`
 /// (no key).
 pub fn source_statements(kind: Kind, _to: Kind) -> Vec<String> {
-    let (bytes, double, moment, decimal) = match kind {
+    let (bytes, double, timestamp, decimal) = match kind {
         Kind::Mariadb | Kind::Mysql9 => ("BLOB", "DOUBLE", "DATETIME", "DECIMAL(38,20)"),
         Kind::Postgres => ("BYTEA", "DOUBLE PRECISION", "TIMESTAMP", "NUMERIC(38,20)"),
         // SQLite stores numbers with at most double precision, so the decimal is text.
@@ -25,7 +25,7 @@ pub fn source_statements(kind: Kind, _to: Kind) -> Vec<String> {
     let mut all = vec![
         format!(
             "CREATE TABLE t (id INTEGER PRIMARY KEY, name VARCHAR(60){collation}, d {decimal}, \
-             f {double}, b {bytes}, m {moment}){tail}"
+             f {double}, b {bytes}, m {timestamp}){tail}"
         ),
         format!(
             "CREATE TABLE p (a VARCHAR(20) NOT NULL, n INTEGER NOT NULL, v VARCHAR(20), \

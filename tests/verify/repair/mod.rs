@@ -43,25 +43,25 @@ fn reported_differences(finished: &CommandOutput) -> Vec<String> {
     let report = finished.json();
     let text = |value: &serde_json::Value| value.as_str().unwrap_or("NULL").to_owned();
     let listed = report["differences"].as_array().expect("a list");
-    let mut told: Vec<String> = { listed.iter() }
-        .map(|one| {
+    let mut reported: Vec<String> = { listed.iter() }
+        .map(|entry| {
             let all = |list: &serde_json::Value, field: &str| -> Vec<String> {
                 let list = list.as_array().expect("a list");
-                list.iter().map(|one| text(&one[field])).collect()
+                list.iter().map(|entry| text(&entry[field])).collect()
             };
-            let key = all(&one["key"], "value").join(",");
-            let columns = all(&one["columns"], "column").join(",");
+            let key = all(&entry["key"], "value").join(",");
+            let columns = all(&entry["columns"], "column").join(",");
             format!(
                 "{} {} {key} {columns}",
-                text(&one["table"]),
-                text(&one["class"])
+                text(&entry["table"]),
+                text(&entry["class"])
             )
             .trim_end()
             .to_owned()
         })
         .collect();
-    told.sort();
-    told
+    reported.sort();
+    reported
 }
 
 async fn pair(from: Kind, to: Kind) {

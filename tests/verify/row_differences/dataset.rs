@@ -134,7 +134,7 @@ fn create_tables(kind: Kind) -> Vec<String> {
     let t = types(kind);
     let (big, decimal, double, float, bool) = (t.big, t.decimal, t.double, t.float, t.bool);
     let (loose, exact, bytes) = (t.loose, t.exact, t.bytes);
-    let (moment, instant, json, uuid) = (t.moment, t.instant, t.json, t.uuid);
+    let (timestamp, instant, json, uuid) = (t.moment, t.instant, t.json, t.uuid);
     // Key columns are declared the same way on every engine.
     vec![
         format!(
@@ -146,7 +146,7 @@ fn create_tables(kind: Kind) -> Vec<String> {
              code VARCHAR(40) NOT NULL UNIQUE)"
         ),
         format!("CREATE TABLE bin (id INTEGER PRIMARY KEY, b {bytes}, long_ {bytes})"),
-        format!("CREATE TABLE day (id INTEGER PRIMARY KEY, d DATE, m {moment}, i {instant})"),
+        format!("CREATE TABLE day (id INTEGER PRIMARY KEY, d DATE, m {timestamp}, i {instant})"),
         format!("CREATE TABLE doc (id INTEGER PRIMARY KEY, j {json}, u {uuid})"),
         "CREATE TABLE pair (a VARCHAR(40) NOT NULL, n INTEGER NOT NULL, v VARCHAR(40), \
          PRIMARY KEY (a, n))"

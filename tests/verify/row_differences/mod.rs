@@ -105,14 +105,14 @@ impl MutationFixture {
 }
 
 async fn found(from: Kind, to: Kind) {
-    let Some(scene) = MutationFixture::new(from, to).await else {
+    let Some(fixture) = MutationFixture::new(from, to).await else {
         return;
     };
-    let report = scene.assert_equal(SMALL_RANGES).await;
+    let report = fixture.assert_equal(SMALL_RANGES).await;
     assert!(range_count(&report, "many") > 4, "{report:#}");
     let faults = mutations::all_mutations(from, to);
     if has_server_checksums(from, to) {
-        let fast = scene.assert_equal(FAST).await;
+        let fast = fixture.assert_equal(FAST).await;
         let digest = |report: &Json| table(report, "many")["digest_source"].clone();
         assert_ne!(
             digest(&fast),
@@ -120,18 +120,18 @@ async fn found(from: Kind, to: Kind) {
             "--fast did not use server-side checksums"
         );
     }
-    let mut wrongs = check_all_mutations(&scene, &faults).await;
+    let mut mismatches = check_all_mutations(&fixture, &faults).await;
     if std::env::var("STERNA_PROVE").is_ok_and(|text| text == "alone") {
-        wrongs.extend(check_each_mutation(&scene, &faults).await);
+        mismatches.extend(check_each_mutation(&fixture, &faults).await);
     }
-    wrongs.extend(check_range_coverage(&scene).await);
+    mismatches.extend(check_range_coverage(&fixture).await);
     assert!(
-        wrongs.is_empty(),
+        mismatches.is_empty(),
         "{}:\n{}",
-        scene.pair(),
-        wrongs.join("\n")
+        fixture.pair(),
+        mismatches.join("\n")
     );
-    scene.lab.no_leftovers(&scene.target).await;
+    fixture.lab.no_leftovers(&fixture.target).await;
 }
 
 /// Returns whether both sides are servers of the same engine and flavor, so that their checksums
@@ -146,71 +146,80 @@ fn range_count(report: &Json, name: &str) -> u64 {
 
 fn table<'a>(report: &'a Json, name: &str) -> &'a Json {
     let tables = report["tables"].as_array().expect("a list");
-    let of = |table: &&Json| {
+    let has_name = |table: &&Json| {
         let full = table["table"].as_str().unwrap_or_default();
         full.rsplit('.').next() == Some(name)
     };
-    tables.iter().find(of).expect("the table is in the report")
+    tables
+        .iter()
+        .find(has_name)
+        .expect("the table is in the report")
 }
 
-async fn check_all_mutations(scene: &MutationFixture, faults: &[RowMutation]) -> Vec<String> {
+async fn check_all_mutations(fixture: &MutationFixture, faults: &[RowMutation]) -> Vec<String> {
     let statements: Vec<&str> = { faults.iter() }
         .flat_map(|fault| fault.statements.iter().map(String::as_str))
         .collect();
     let expected: Vec<ExpectedDifference> = { faults.iter() }
         .flat_map(|fault| fault.expected.iter().cloned())
         .collect();
-    scene.target.exec(&statements).await;
-    let mut wrongs = scene.mismatches("together", &expected, SMALL_RANGES).await;
-    wrongs.extend(scene.mismatches("together", &expected, WHOLE_TABLES).await);
-    if has_server_checksums(scene.source.kind, scene.target.kind) {
-        wrongs.extend(scene.mismatches("together", &expected, FAST).await);
+    fixture.target.exec(&statements).await;
+    let mut mismatches = fixture
+        .mismatches("together", &expected, SMALL_RANGES)
+        .await;
+    mismatches.extend(
+        fixture
+            .mismatches("together", &expected, WHOLE_TABLES)
+            .await,
+    );
+    if has_server_checksums(fixture.source.kind, fixture.target.kind) {
+        mismatches.extend(fixture.mismatches("together", &expected, FAST).await);
     }
     // An incomplete undo would show up in the next verification, which expects an exact result.
-    scene.undo().await;
-    wrongs
+    fixture.undo().await;
+    mismatches
 }
 
-async fn check_each_mutation(scene: &MutationFixture, faults: &[RowMutation]) -> Vec<String> {
-    let mut wrongs = Vec::new();
+async fn check_each_mutation(fixture: &MutationFixture, faults: &[RowMutation]) -> Vec<String> {
+    let mut mismatches = Vec::new();
     for fault in faults {
-        scene.target.exec(&fault.statements).await;
+        fixture.target.exec(&fault.statements).await;
         for args in [SMALL_RANGES, WHOLE_TABLES] {
-            wrongs.extend(scene.mismatches(fault.name, &fault.expected, args).await);
+            mismatches.extend(fixture.mismatches(fault.name, &fault.expected, args).await);
         }
-        scene.undo().await;
-        scene.assert_equal(WHOLE_TABLES).await;
+        fixture.undo().await;
+        fixture.assert_equal(WHOLE_TABLES).await;
     }
-    wrongs
+    mismatches
 }
 
 /// Changes every row of the split table and checks that each is counted once. Then changes only the
 /// rows at range boundaries.
-async fn check_range_coverage(scene: &MutationFixture) -> Vec<String> {
-    let plan = scene.lab.dir.file("borders.json");
+async fn check_range_coverage(fixture: &MutationFixture) -> Vec<String> {
+    let plan = fixture.lab.dir.file("borders.json");
     let mut args = SMALL_RANGES.to_vec();
     args.extend(["--plan", plan.as_str()]);
-    scene
+    fixture
         .target
         .exec(&["UPDATE many SET v = 'every one'"])
         .await;
-    let report = scene.verify(&args).await.json();
-    scene.undo().await;
-    let mut wrongs = Vec::new();
+    let report = fixture.verify(&args).await.json();
+    fixture.undo().await;
+    let mut mismatches = Vec::new();
     let counts = &report["counts"];
     if counts["different"] != MANY || counts["missing"] != 0 || counts["extra"] != 0 {
-        wrongs.push(format!("of {MANY} rows that differ: {counts}"));
+        mismatches.push(format!("of {MANY} rows that differ: {counts}"));
     }
-    let borders = range_boundaries(&plan);
-    assert!(borders.len() > 4, "{borders:?}");
-    let rows: BTreeSet<u32> = { borders.iter().take(20) }
+    let bounds = range_boundaries(&plan);
+    assert!(bounds.len() > 4, "{bounds:?}");
+    let rows: BTreeSet<u32> = { bounds.iter().take(20) }
         // A boundary need not be the key of a row.
-        .map(|border| border / 3 * 3)
+        .map(|bound| bound / 3 * 3)
         .flat_map(|row| [row.saturating_sub(3), row, row + 3])
         .filter(|id| (1..=MANY).contains(&(id / 3)))
         .collect();
     let planted = |id: &u32| format!("UPDATE many SET v = 'at a border' WHERE id = {id}");
-    scene
+    fixture
         .target
         .exec(&rows.iter().map(planted).collect::<Vec<_>>())
         .await;
@@ -220,12 +229,12 @@ async fn check_range_coverage(scene: &MutationFixture) -> Vec<String> {
         found.columns(&[("v", source, TestValue::text("at a border"))])
     });
     let expected: Vec<ExpectedDifference> = expected.collect();
-    wrongs.extend(
-        scene
+    mismatches.extend(
+        fixture
             .mismatches("at the borders", &expected, SMALL_RANGES)
             .await,
     );
-    wrongs
+    mismatches
 }
 
 /// Returns the lower bounds of the ranges in a repair plan.
@@ -235,7 +244,7 @@ fn range_boundaries(plan: &str) -> BTreeSet<u32> {
     let list = |value: &Json| value.as_array().cloned().unwrap_or_default();
     let ranges = list(&plan["ranges"])
         .into_iter()
-        .flat_map(|of| list(&of["ranges"]));
+        .flat_map(|entry| list(&entry["ranges"]));
     let from = ranges.filter_map(|range| range["from"][0].as_str().map(str::to_owned));
     // Bounds use the source's format: SQLite's start with the storage class, and PostgreSQL's are
     // quoted.

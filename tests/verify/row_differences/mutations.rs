@@ -190,23 +190,23 @@ fn mutate_bytes(p: &mut MutationBuilder) {
 }
 
 fn mutate_times(p: &mut MutationBuilder) {
-    let moment = dataset::timestamp_text;
+    let timestamp = dataset::timestamp_text;
     let shifted = |id: u32, hours: u32| {
         let (date, time) = (format!("2024-03-{:02}", 1 + id % 28), 2 + id % 20 + hours);
         format!("{date} {time:02}:30:15.250001")
     };
     let hour = (
-        TestValue::Moment(moment(3)),
+        TestValue::Moment(timestamp(3)),
         TestValue::Moment(shifted(3, 1)),
     );
     p.update("a time by a time zone", ("day", 3), "m", hour);
     let zone = (
-        TestValue::Instant(moment(4)),
+        TestValue::Instant(timestamp(4)),
         TestValue::Instant(shifted(4, 2)),
     );
     p.update("an instant by a time zone", ("day", 4), "i", zone);
-    let later = moment(5).replace(".250001", ".250002");
-    let micro = (TestValue::Moment(moment(5)), TestValue::Moment(later));
+    let later = timestamp(5).replace(".250001", ".250002");
+    let micro = (TestValue::Moment(timestamp(5)), TestValue::Moment(later));
     p.update("a microsecond", ("day", 5), "m", micro);
     let next = ("2023-12-07".to_owned(), "2023-12-08".to_owned());
     let days = (TestValue::Moment(next.0), TestValue::Moment(next.1));
@@ -285,8 +285,8 @@ fn mutate_composite_keys(p: &mut MutationBuilder) {
         ("a key with é for e", 8, "kéy 8"),
     ] {
         let moved = [TestValue::text(key), TestValue::number(id)];
-        let (literal, place) = (moved[0].literal(p.to), at(id));
-        let update = format!("UPDATE pair SET a = {literal} WHERE {place}");
+        let (literal, condition) = (moved[0].literal(p.to), at(id));
+        let update = format!("UPDATE pair SET a = {literal} WHERE {condition}");
         let extra = ExpectedDifference::new("extra", "pair", &moved);
         p.custom(name, &[update], &[found("missing", id), extra]);
     }
@@ -311,8 +311,8 @@ fn mutate_keyless_rows(p: &mut MutationBuilder) {
     let missing = [bag("missing", &fewer, 1)];
     p.custom("a copy fewer", &[delete, again], &missing);
     let delete = "DELETE FROM bag WHERE x = 5".to_owned();
-    let gone = [bag("missing", &dataset::bag_row(5), COPIES.into())];
-    p.custom("all copies of a row", &[delete], &gone);
+    let all_missing = [bag("missing", &dataset::bag_row(5), COPIES.into())];
+    p.custom("all copies of a row", &[delete], &all_missing);
     let changed = vec![
         TestValue::number(6),
         TestValue::text("changed"),

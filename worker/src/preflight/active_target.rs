@@ -110,19 +110,19 @@ fn evaluate(
 ) -> Option<Check> {
     let has_rows = tables.iter().any(|table| table.has_rows);
     match at_target {
-        WriteBlockListing::Known(gates) => {
-            for gate in gates.iter().filter(|gate| gate.is_open) {
+        WriteBlockListing::Known(blocks) => {
+            for block in blocks.iter().filter(|block| block.is_open) {
                 // An empty table without write-blocking triggers may be from an earlier attempt of
                 // this job.
                 let tables = tables
                     .iter()
-                    .filter(|table| table.has_rows || !gate.tables.is_empty());
+                    .filter(|table| table.has_rows || !block.tables.is_empty());
                 if let Some(names) =
-                    list_covered_tables(gate, &spec.target, tables.map(|table| &table.target))
+                    list_covered_tables(block, &spec.target, tables.map(|table| &table.target))
                 {
                     let found = format!(
                         "the cutover of job {} left the target as the active side for {names}",
-                        gate.job
+                        block.job
                     );
                     return Some(active_target_failure(Code::TargetActive, found));
                 }
@@ -140,23 +140,23 @@ fn evaluate(
     }
     match at_source {
         _ if !has_rows => None,
-        WriteBlockListing::Known(gates) => gates.iter().filter(|gate| !gate.is_open).find_map(|gate| {
+        WriteBlockListing::Known(blocks) => blocks.iter().filter(|block| !block.is_open).find_map(|block| {
             let tables = tables.iter().filter(|table| table.has_rows);
-            let names = list_covered_tables(gate, &spec.source, tables.map(|table| &table.source))?;
-            let found = format!("the cutover of job {} retired the source, so the target may hold newer rows of {names}", gate.job);
+            let names = list_covered_tables(block, &spec.source, tables.map(|table| &table.source))?;
+            let found = format!("the cutover of job {} retired the source, so the target may hold newer rows of {names}", block.job);
             Some(active_target_failure(Code::TargetActive, found))
         }),
         // Table-level privileges must suffice to read a source.
         WriteBlockListing::Unknown(why) => {
-            let means = "cannot determine whether a completed cutover retired this source";
-            Some(Check::warning(NAME, CheckScope::Source, why.code, why.what).means(means))
+            let impact = "cannot determine whether a completed cutover retired this source";
+            Some(Check::warning(NAME, CheckScope::Source, why.code, why.what).means(impact))
         }
     }
 }
 
 /// Lists the `tables` that the write block covers. Ignores case, because some servers do.
 fn list_covered_tables<'a>(
-    gate: &InstalledWriteBlock,
+    block: &InstalledWriteBlock,
     endpoint: &Endpoint,
     tables: impl Iterator<Item = &'a TableRef>,
 ) -> Option<String> {
@@ -165,8 +165,8 @@ fn list_covered_tables<'a>(
         let schema = table.schema.as_ref().unwrap_or(&default);
         (schema.to_lowercase(), table.name.to_lowercase())
     };
-    let guarded: BTreeSet<_> = gate.tables.iter().map(key).collect();
-    let covered = tables.filter(|table| guarded.is_empty() || guarded.contains(&key(table)));
+    let blocked: BTreeSet<_> = block.tables.iter().map(key).collect();
+    let covered = tables.filter(|table| blocked.is_empty() || blocked.contains(&key(table)));
     let names: Vec<String> = covered.map(ToString::to_string).collect();
     (!names.is_empty()).then(|| format_name_list(&names))
 }

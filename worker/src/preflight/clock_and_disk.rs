@@ -24,11 +24,13 @@ pub struct HostMeasurement {
     clock_offset_ms: i64,
 }
 
-pub async fn measure_host(end: &dyn Connector) -> Result<HostMeasurement> {
+pub async fn measure_host(connector: &dyn Connector) -> Result<HostMeasurement> {
     let before = now_us();
-    let machine = end.machine().await?;
+    let machine = connector.machine().await?;
     let middle = before + (now_us() - before) / 2;
-    let ahead_ms = machine.clock_us.map_or(0, |there| (there - middle) / 1_000);
+    let ahead_ms = machine
+        .clock_us
+        .map_or(0, |server_us| (server_us - middle) / 1_000);
     Ok(HostMeasurement {
         machine,
         clock_offset_ms: ahead_ms,
@@ -41,14 +43,14 @@ pub fn check_clock_skew(
     target: &Result<HostMeasurement>,
 ) -> Check {
     const NAME: &str = "clock-difference";
-    let apart = match (source, target) {
-        (Ok(one), Ok(two)) => (one.clock_offset_ms - two.clock_offset_ms).abs(),
+    let skew_ms = match (source, target) {
+        (Ok(a), Ok(b)) => (a.clock_offset_ms - b.clock_offset_ms).abs(),
         (Err(error), _) => return super::check_from_error(NAME, CheckScope::Source, error),
         (_, Err(error)) => return super::check_from_error(NAME, CheckScope::Target, error),
     };
-    let seconds = apart as f64 / 1_000.0;
+    let seconds = skew_ms as f64 / 1_000.0;
     let found = format!("{seconds:.1} s");
-    if apart <= CLOCK_SKEW_MAX_MS {
+    if skew_ms <= CLOCK_SKEW_MAX_MS {
         return Check::passed(NAME, CheckScope::Both, found);
     }
     Check::warning(NAME, CheckScope::Both, Code::CheckFound, found)
@@ -73,33 +75,33 @@ pub fn check_disk_space(
 ) -> Option<Check> {
     const NAME: &str = "space";
     let machine = match target {
-        Ok(asked) => &asked.machine,
+        Ok(measured) => &measured.machine,
         Err(error) => return Some(super::check_from_error(NAME, CheckScope::Target, error)),
     };
     machine.clock_us?;
-    let wanted = tables.iter().map(|table| table.bytes_estimate);
-    let wanted_mib = (wanted.sum::<u64>() * SPACE_FACTOR).div_ceil(1 << 20);
+    let sizes = tables.iter().map(|table| table.bytes_estimate);
+    let needed_mib = (sizes.sum::<u64>() * SPACE_FACTOR).div_ceil(1 << 20);
     let directory = machine.directory.as_deref();
     let directory = directory.filter(|_| is_local(endpoint));
     let stat = directory.and_then(|at| Some((rustix::fs::statvfs(at).ok()?, at)));
     let Some((stat, directory)) = stat else {
         let found = format!(
-            "about {wanted_mib} MiB of disk space are needed; free space on the target cannot \
+            "about {needed_mib} MiB of disk space are needed; free space on the target cannot \
              be measured from this host"
         );
         return Some(Check::passed(NAME, CheckScope::Target, found));
     };
     let free_mib = stat.f_bavail.saturating_mul(stat.f_frsize) >> 20;
     let found =
-        format!("{free_mib} MiB are free in {directory}; about {wanted_mib} MiB are needed");
-    if free_mib >= wanted_mib {
+        format!("{free_mib} MiB are free in {directory}; about {needed_mib} MiB are needed");
+    if free_mib >= needed_mib {
         return Some(Check::passed(NAME, CheckScope::Target, found));
     }
     let check = Check::warning(NAME, CheckScope::Target, Code::TargetFull, found);
-    let means =
+    let impact =
         "rows, indexes and the transaction log may not fit; the job fails if the disk fills up";
-    Some(check.means(means).fix(format!(
-        "-- provide at least {wanted_mib} MiB of free space in {directory}"
+    Some(check.means(impact).fix(format!(
+        "-- provide at least {needed_mib} MiB of free space in {directory}"
     )))
 }
 

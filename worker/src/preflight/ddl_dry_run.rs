@@ -23,11 +23,13 @@ pub fn is_required(
     (from, to): (&EndpointFacts, &EndpointFacts),
     objects: &[SchemaObject],
 ) -> bool {
-    let makes = spec.purpose.is_migration() && spec.reload.is_none() && spec.makes_tables();
-    let leaves_out = objects.iter().any(|one| spec.excluding(one).is_some());
-    makes
+    let creates = spec.purpose.is_migration() && spec.reload.is_none() && spec.makes_tables();
+    let excludes = objects
+        .iter()
+        .any(|object| spec.excluding(object).is_some());
+    creates
         && to.archive.is_none()
-        && (from.engine != to.engine || from.version != to.version || leaves_out)
+        && (from.engine != to.engine || from.version != to.version || excludes)
 }
 
 /// Tests the planned DDL on the target. Returns `None` if no test is needed or possible, or if
@@ -41,13 +43,13 @@ pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &Catalog) ->
         // Policies refer to roles that the job has not created yet.
         plan.objects.retain(|object| object.kind != "policy");
     }
-    let rehearsed = match target.writable().ok()?.rehearse(&plan).await {
-        Ok(rehearsed) => rehearsed?,
+    let dry_run = match target.writable().ok()?.rehearse(&plan).await {
+        Ok(dry_run) => dry_run?,
         Err(error) => return Some(check_not_run(NAME, CheckScope::Target, error)),
     };
     let (from, to) = (&plan.source, &plan.target);
-    if rehearsed.refused.is_empty() {
-        let found = match rehearsed.untried {
+    if dry_run.refused.is_empty() {
+        let found = match dry_run.untried {
             None => format!("{to} accepted all definitions from {from} in a DDL dry run"),
             Some(why) => format!(
                 "{to} accepted the definitions that were tested, but not all could be tested: \
@@ -56,7 +58,7 @@ pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &Catalog) ->
         };
         return Some(Check::passed(NAME, CheckScope::Target, found));
     }
-    let found = Vec::from_iter(rehearsed.refused.iter().map(|one| one.what.clone()));
+    let found = Vec::from_iter(dry_run.refused.iter().map(|rejected| rejected.what.clone()));
     let check = Check::failed(
         NAME,
         CheckScope::Target,
@@ -64,7 +66,7 @@ pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &Catalog) ->
         format_name_list(&found),
     );
     let check = check.means(format!("{to} rejects these definitions from {from}"));
-    Some(with_fixes(check, rejection_remedies(&rehearsed.refused)))
+    Some(with_fixes(check, rejection_remedies(&dry_run.refused)))
 }
 
 fn rejection_remedies(refused: &[RejectedDefinition]) -> Vec<String> {

@@ -84,8 +84,8 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
     if let (Ok(target), Ok(from), Ok(to)) = (&target, &at_source, &at_target) {
         let facts = (&from.facts, &to.facts);
         checks.push(check_target_empty(&**target, spec, &tables, facts).await);
-        let there: Vec<TableRef> = to.tables.iter().map(TableSchema::place).collect();
-        checks.extend(name_conflicts::check(&**target, spec, (&tables, &there), facts).await);
+        let existing: Vec<TableRef> = to.tables.iter().map(TableSchema::place).collect();
+        checks.extend(name_conflicts::check(&**target, spec, (&tables, &existing), facts).await);
     }
     if let (Ok(source), Ok(target), Ok(from), Ok(to)) = (&source, &target, &at_source, &at_target) {
         let (from, to) = ((&**source, &from.facts), (&**target, &to.facts));
@@ -115,13 +115,13 @@ async fn check_planned_ddl(
 }
 
 /// Runs the preflight checks of a job whose databases were already inspected. Omits the checks of
-/// connectivity and of existing target tables, which inspection covers. `there` lists all tables of
+/// connectivity and of existing target tables, which inspection covers. `existing` lists all tables of
 /// the target.
 pub async fn before_job(
     (source, from): (&dyn Connector, &EndpointFacts),
     (target, to): (&dyn Connector, &EndpointFacts),
     spec: &JobSpec,
-    (tables, there): (&[TableSchema], &[TableRef]),
+    (tables, existing): (&[TableSchema], &[TableRef]),
     objects: &[SchemaObject],
 ) -> Vec<Check> {
     let at_target = CheckRequest {
@@ -132,16 +132,16 @@ pub async fn before_job(
         objects: at_target.objects.clone(),
         ..build_check_request(spec, Role::Source, tables, Some(to.clone()))
     };
-    let (mut checks, at_target, of_both) = tokio::join!(
+    let (mut checks, at_target, host_checks) = tokio::join!(
         source.check(at_source),
         target.check(at_target),
         check_hosts(source, target, spec, tables),
     );
     checks.extend(visibility::check(source, CheckScope::Source, spec, tables).await);
     checks.extend(at_target);
-    checks.extend(of_both);
+    checks.extend(host_checks);
     checks.extend(active_target::check((source, from), (target, to), spec, tables).await);
-    checks.extend(name_conflicts::check(target, spec, (tables, there), (from, to)).await);
+    checks.extend(name_conflicts::check(target, spec, (tables, existing), (from, to)).await);
     checks
 }
 
@@ -204,10 +204,10 @@ fn build_check_request(
     tables: &[TableSchema],
     other: Option<EndpointFacts>,
 ) -> CheckRequest {
-    let ends = spec.source.engine().zip(spec.target.engine());
+    let engines = spec.source.engine().zip(spec.target.engine());
     let named = |table: &TableSchema| {
         let mut table = table.clone();
-        if let (Role::Target, Some((from, to))) = (role, ends) {
+        if let (Role::Target, Some((from, to))) = (role, engines) {
             let TableRef { schema, name } = naming::target_table_ref(spec, &table, from, to);
             (table.schema, table.name) = (schema, name);
         }
@@ -230,9 +230,9 @@ fn objects_to_create(
     objects: &[SchemaObject],
     (from, to): (&EndpointFacts, &EndpointFacts),
 ) -> Vec<SchemaObject> {
-    let is_own = from.engine == to.engine && !mapping::flavors_differ(from, to);
-    let makes = spec.purpose.is_migration() && !spec.has_rows() && spec.reload.is_none();
-    if is_own && makes {
+    let same_dialect = from.engine == to.engine && !mapping::flavors_differ(from, to);
+    let creates = spec.purpose.is_migration() && !spec.has_rows() && spec.reload.is_none();
+    if same_dialect && creates {
         let tables = Vec::from_iter(tables);
         table_schema::transform_objects(objects.to_vec(), &tables, spec, &mut Vec::new())
     } else {
@@ -242,39 +242,39 @@ fn objects_to_create(
 
 /// Checks that one database is reachable and readable, then runs its connector's checks.
 async fn check_endpoint(
-    end: &ConnectorResult,
+    opened: &ConnectorResult,
     inspected: &Result<Inspection>,
     request: CheckRequest,
 ) -> Vec<Check> {
-    let of = match request.role {
+    let scope = match request.role {
         Role::Source => CheckScope::Source,
         Role::Target => CheckScope::Target,
     };
-    let connector = match end {
+    let connector = match opened {
         Ok(connector) => connector,
-        Err(error) => return vec![check_from_error("reachable", of, error)],
+        Err(error) => return vec![check_from_error("reachable", scope, error)],
     };
     let mut checks = Vec::new();
     match inspected {
         Ok(found) => {
-            checks.push(Check::passed("reachable", of, found.facts.to_string()));
+            checks.push(Check::passed("reachable", scope, found.facts.to_string()));
         }
         Err(error) if is_connection_error(error) => {
-            return vec![check_from_error("reachable", of, error)];
+            return vec![check_from_error("reachable", scope, error)];
         }
         Err(error) => {
             checks.push(Check::passed(
                 "reachable",
-                of,
+                scope,
                 "the server accepts connections",
             ));
-            checks.push(check_from_error("readable", of, error));
+            checks.push(check_from_error("readable", scope, error));
         }
     }
     let own = connector.check(request).await;
     if own.is_empty() {
         let found = "only connectivity was checked";
-        let check = Check::warning("looked-at", of, Code::NotBuilt, found);
+        let check = Check::warning("looked-at", scope, Code::NotBuilt, found);
         checks.push(
             check.means("checks of settings and privileges are not implemented for this engine"),
         );
@@ -318,17 +318,17 @@ async fn check_target_empty(
     let names: Vec<TableRef> = { tables.iter() }
         .map(|table| naming::target_table_ref(spec, table, from.engine, to.engine))
         .collect();
-    let asked = async { target.writable()?.occupied(&names).await };
-    let occupied = match asked.await {
+    let query = async { target.writable()?.occupied(&names).await };
+    let occupied = match query.await {
         Ok(occupied) => occupied,
         Err(error) => return check_from_error(NAME, CheckScope::Target, &error),
     };
-    let there: Vec<String> = { names.iter().zip(occupied) }
+    let existing: Vec<String> = { names.iter().zip(occupied) }
         .filter(|(_, occupied)| *occupied != TargetTableState::Absent)
         .map(|(name, _)| name.to_string())
         .collect();
-    let found = format_name_list(&there);
-    match (there.is_empty(), spec.target_mode) {
+    let found = format_name_list(&existing);
+    match (existing.is_empty(), spec.target_mode) {
         (true, _) => Check::passed(
             NAME,
             CheckScope::Target,
@@ -361,18 +361,21 @@ async fn check_target_empty(
 ///
 /// Failed change log checks are ignored here: the planner decides whether the job needs CDC.
 pub fn blocking_error(checks: &[Check]) -> Option<Error> {
-    let of_job = |check: &&Check| {
+    let is_blocking = |check: &&Check| {
         check.grade == CheckOutcome::Failed && check.code != Some(Code::LogUnusable)
     };
-    let failed: Vec<&Check> = checks.iter().filter(of_job).collect();
+    let failed: Vec<&Check> = checks.iter().filter(is_blocking).collect();
     let (first, others) = failed.split_first()?;
-    let alike = others.iter().all(|check| check.code == first.code);
-    let code = first.code.filter(|_| alike).unwrap_or(Code::CheckFailed);
-    let said = failed.iter().map(|check| {
+    let same_code = others.iter().all(|check| check.code == first.code);
+    let code = first
+        .code
+        .filter(|_| same_code)
+        .unwrap_or(Code::CheckFailed);
+    let messages = failed.iter().map(|check| {
         let end = check.end.word();
         format!("{} ({end}): {}", check.name, check.found)
     });
-    let mut failure = Failure::new(code, said.collect::<Vec<_>>().join("; "));
+    let mut failure = Failure::new(code, messages.collect::<Vec<_>>().join("; "));
     for check in &failed {
         let fixes = check.fixes.iter().cloned();
         match check.end {
@@ -383,10 +386,10 @@ pub fn blocking_error(checks: &[Check]) -> Option<Error> {
         }
     }
     // An interrupted check has no result, so the job retries it.
-    let cut_short = [Code::Unreachable, Code::SourceFailed, Code::TargetRejected];
+    let transient_codes = [Code::Unreachable, Code::SourceFailed, Code::TargetRejected];
     let mut codes = failed.iter().filter_map(|check| check.code);
-    let lost = codes.any(|code| cut_short.contains(&code));
-    let class = if lost {
+    let is_transient = codes.any(|code| transient_codes.contains(&code));
+    let class = if is_transient {
         ErrorClass::Transient
     } else {
         ErrorClass::Permanent

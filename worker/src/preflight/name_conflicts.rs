@@ -18,7 +18,7 @@ use connector_base::{Connector, NotVisible, Role};
 
 const NAME: &str = "names";
 
-/// Checks the planned index and foreign key names for conflicts. `there` lists all tables of the
+/// Checks the planned index and foreign key names for conflicts. `existing` lists all tables of the
 /// target.
 ///
 /// Returns `None` if the job creates no tables, if the target has no other tables, or if planning
@@ -26,14 +26,16 @@ const NAME: &str = "names";
 pub async fn check(
     target: &dyn Connector,
     spec: &JobSpec,
-    (tables, there): (&[TableSchema], &[TableRef]),
+    (tables, existing): (&[TableSchema], &[TableRef]),
     (from, to): (&EndpointFacts, &EndpointFacts),
 ) -> Option<Check> {
-    let makes = spec.purpose.is_migration() && spec.reload.is_none() && spec.makes_tables();
+    let creates = spec.purpose.is_migration() && spec.reload.is_none() && spec.makes_tables();
     let named = |table| naming::target_table_ref(spec, table, from.engine, to.engine).to_string();
     let own: BTreeSet<String> = tables.iter().map(named).collect();
-    let is_alone = there.iter().all(|table| own.contains(&table.to_string()));
-    if !makes || spec.target.is_archive() || is_alone {
+    let is_alone = existing
+        .iter()
+        .all(|table| own.contains(&table.to_string()));
+    if !creates || spec.target.is_archive() || is_alone {
         return None;
     }
     let mut others = match target.inspect(Role::Source, spec).await {
@@ -44,8 +46,8 @@ pub async fn check(
                 subject,
                 "-- grant the target account SELECT on the other tables of the target",
             );
-            let means = "a duplicate index or foreign key name is found only after the copy";
-            return Some(unknown.warning(NAME, CheckScope::Target, means));
+            let impact = "a duplicate index or foreign key name is found only after the copy";
+            return Some(unknown.warning(NAME, CheckScope::Target, impact));
         }
     };
     others.retain(|table| !own.contains(&table.full_name()));
@@ -128,14 +130,14 @@ fn add_referencing_tables(names: &mut BTreeSet<String>, tables: &[TableSchema]) 
 }
 
 fn build_catalog(tables: &[TableSchema], (from, to): (&EndpointFacts, &EndpointFacts)) -> Catalog {
-    let whole = |schema: &TableSchema| InspectedTable {
+    let unsplit = |schema: &TableSchema| InspectedTable {
         schema: schema.clone(),
         key: KeySample::default(),
     };
     Catalog {
         source: from.clone(),
         target: to.clone(),
-        tables: tables.iter().map(whole).collect(),
+        tables: tables.iter().map(unsplit).collect(),
         objects: Vec::new(),
         mark: None,
         log: None,

@@ -39,18 +39,18 @@ pub async fn find_overwritten_tables(
     let names: Vec<TableRef> = { tables.iter() }
         .map(|table| naming::target_table_ref(spec, table, from, to))
         .collect();
-    let mut doomed = Vec::new();
+    let mut overwritten = Vec::new();
     for (table, occupied) in names.iter().zip(target.writable()?.occupied(&names).await?) {
         let rows = match occupied {
             TargetTableState::Absent => continue,
             TargetTableState::Empty => 0,
             TargetTableState::HoldsRows => target.count(table, ROWS_MAX + 1).await?,
         };
-        doomed.push(OverwrittenTable {
+        overwritten.push(OverwrittenTable {
             name: table.to_string(),
             rows: rows.min(ROWS_MAX),
             more: rows > ROWS_MAX,
         });
     }
-    Ok(doomed)
+    Ok(overwritten)
 }

@@ -40,8 +40,9 @@ pub async fn ensure_distinct(
     let Some(engine) = from.filter(|_| from == to && !archived) else {
         return Ok(());
     };
-    let (kin, folds_names) = detect_relation(source, target).await?;
-    if kin == ServerRelation::Unrelated || !schemas_overlap(spec, tables, engine, folds_names) {
+    let (relation, folds_names) = detect_relation(source, target).await?;
+    if relation == ServerRelation::Unrelated || !schemas_overlap(spec, tables, engine, folds_names)
+    {
         return Ok(());
     }
     let only_reads = match &spec.purpose {
@@ -49,10 +50,10 @@ pub async fn ensure_distinct(
         JobPurpose::Verify(_) => true,
         JobPurpose::Repair(options) => options.dry_run,
     };
-    if kin != ServerRelation::Same && only_reads {
+    if relation != ServerRelation::Same && only_reads {
         return Ok(());
     }
-    Err(relation_error(kin, spec, engine))
+    Err(relation_error(relation, spec, engine))
 }
 
 /// Returns whether making the source read-only would also make the target read-only. Depending on
@@ -100,17 +101,17 @@ async fn detect_relation(
         return Ok((ServerRelation::SourceIsReplica, folds_names));
     }
     let DatabaseIdentity { upstream, .. } = target.signs().await?;
-    let kin = if matches_any_marker(source, &upstream).await? {
+    let relation = if matches_any_marker(source, &upstream).await? {
         ServerRelation::TargetIsReplica
     } else {
         ServerRelation::Unrelated
     };
-    Ok((kin, folds_names))
+    Ok((relation, folds_names))
 }
 
-async fn matches_any_marker(end: &dyn Connector, signs: &[IdentityMarker]) -> Result<bool> {
-    for sign in signs {
-        if end.sees(sign).await? {
+async fn matches_any_marker(connector: &dyn Connector, markers: &[IdentityMarker]) -> Result<bool> {
+    for marker in markers {
+        if connector.sees(marker).await? {
             return Ok(true);
         }
     }
@@ -126,7 +127,7 @@ fn schemas_overlap(
 ) -> bool {
     let default = |endpoint| naming::default_schema(endpoint).unwrap_or_default();
     let (source, target) = (default(&spec.source), default(&spec.target));
-    let fold = |name: String| {
+    let fold_case = |name: String| {
         if folds_names {
             name.to_lowercase()
         } else {
@@ -134,21 +135,21 @@ fn schemas_overlap(
         }
     };
     if tables.is_empty() {
-        return fold(source) == fold(target);
+        return fold_case(source) == fold_case(target);
     }
     let read: BTreeSet<String> = { tables.iter() }
-        .map(|table| fold(table.schema.clone().unwrap_or_else(|| source.clone())))
+        .map(|table| fold_case(table.schema.clone().unwrap_or_else(|| source.clone())))
         .collect();
     let written = tables.iter().map(|table| {
         let named = naming::target_table_ref(spec, table, engine, engine).schema;
-        fold(named.unwrap_or_else(|| target.clone()))
+        fold_case(named.unwrap_or_else(|| target.clone()))
     });
     written.into_iter().any(|schema| read.contains(&schema))
 }
 
-fn relation_error(kin: ServerRelation, spec: &JobSpec, engine: Engine) -> Error {
+fn relation_error(relation: ServerRelation, spec: &JobSpec, engine: Engine) -> Error {
     let (source, target) = (&spec.source.url, &spec.target.url);
-    let (what, fix) = match kin {
+    let (what, fix) = match relation {
         ServerRelation::Unrelated | ServerRelation::Same => (
             format!("target {target} is the same database as source {source}"),
             "use a different database as the target",

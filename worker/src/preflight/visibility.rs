@@ -13,17 +13,17 @@ const NAME: &str = "visibility";
 /// hidden.
 pub async fn check(
     connector: &dyn Connector,
-    end: CheckScope,
+    scope: CheckScope,
     spec: &JobSpec,
     tables: &[TableSchema],
 ) -> Option<Check> {
     let hidden = match connector.hidden(spec, tables).await {
         Ok(hidden) => hidden,
-        Err(error) => return Some(check_not_run(NAME, end, error)),
+        Err(error) => return Some(check_not_run(NAME, scope, error)),
     };
-    let subjects = Vec::from_iter(hidden.iter().map(|one| one.subject.as_str())).join(", ");
-    let mut fixes = hidden.into_iter().map(|one| one.fix);
-    let means = "objects that the account cannot see are neither copied nor compared";
-    let check = NotVisible::new(subjects, fixes.next()?).warning(NAME, end, means);
+    let subjects = Vec::from_iter(hidden.iter().map(|item| item.subject.as_str())).join(", ");
+    let mut fixes = hidden.into_iter().map(|item| item.fix);
+    let impact = "objects that the account cannot see are neither copied nor compared";
+    let check = NotVisible::new(subjects, fixes.next()?).warning(NAME, scope, impact);
     Some(with_fixes(check, fixes))
 }

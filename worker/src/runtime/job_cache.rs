@@ -60,20 +60,20 @@ impl JobContextCache {
         (revision, planned): (u32, bool),
     ) -> Result<Arc<JobContext>> {
         let deadline = Instant::now() + Duration::from_millis(limits::CONTEXT_DEADLINE_MS);
-        let late = |_| {
+        let timed_out = |_| {
             let what = format!("timed out fetching job {job} from the coordinator");
             Error::transient(Code::NoLeader, what)
         };
         if let Some(known) = self.get_cached(job, uid, (revision, planned)) {
             return Ok(known);
         }
-        let turn = timeout_at(deadline, self.fetching.lock());
-        let _turn = turn.await.map_err(late)?;
+        let lock = timeout_at(deadline, self.fetching.lock());
+        let _guard = lock.await.map_err(timed_out)?;
         if let Some(known) = self.get_cached(job, uid, (revision, planned)) {
             return Ok(known);
         }
         let fetched = timeout_at(deadline, self.fetch(job, uid, (revision, planned)));
-        let context = Arc::new(fetched.await.map_err(late)??);
+        let context = Arc::new(fetched.await.map_err(timed_out)??);
         let known = CachedJob {
             context: Arc::clone(&context),
             last_used: Instant::now(),
@@ -142,17 +142,22 @@ impl JobContextCache {
         });
     }
 
-    fn get_cached(&self, job: JobId, uid: &JobUid, wanted: (u32, bool)) -> Option<Arc<JobContext>> {
+    fn get_cached(
+        &self,
+        job: JobId,
+        uid: &JobUid,
+        required: (u32, bool),
+    ) -> Option<Arc<JobContext>> {
         let cache = self.cache();
         let known = &cache.get(&(job, uid.clone()))?.context;
-        is_recent_enough(known, wanted).then(|| Arc::clone(known))
+        is_recent_enough(known, required).then(|| Arc::clone(known))
     }
 
     fn cache(&self) -> MutexGuard<'_, BTreeMap<(JobId, JobUid), CachedJob>> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn fetch(&self, job: JobId, uid: &JobUid, wanted: (u32, bool)) -> Result<JobContext> {
+    async fn fetch(&self, job: JobId, uid: &JobUid, required: (u32, bool)) -> Result<JobContext> {
         let mut leader = self.leader.clone();
         loop {
             let channel = match leader.wait_for(Option::is_some).await {
@@ -179,7 +184,7 @@ impl JobContextCache {
                         .map_err(|error| Error::permanent(Code::Internal, error.to_string()))?;
                     let context = context.as_planned();
                     // A lagging coordinator may return an older revision of the job.
-                    if is_recent_enough(&context, wanted) {
+                    if is_recent_enough(&context, required) {
                         return Ok(context);
                     }
                 }
@@ -219,15 +224,15 @@ mod tests {
     fn context_is_cached_between_work_units_and_evicted_when_idle() {
         let contexts = JobContextCache::new(watch::channel(None).1);
         let uid = JobUid::parse("0123456789abcdef0123456789abcdef").expect("32 hex digits");
-        let (job, began) = (JobId(1), Instant::now());
-        let end = |file: &str| Endpoint {
+        let (job, started) = (JobId(1), Instant::now());
+        let endpoint = |file: &str| Endpoint {
             url: format!("sqlite:{file}"),
             password: None,
         };
         let context = JobContext {
             uid: uid.clone(),
             revision: 0,
-            spec: JobSpec::new("small", end("a"), end("b")),
+            spec: JobSpec::new("small", endpoint("a"), endpoint("b")),
             plan: None,
             partitions: Vec::new(),
             servers: None,
@@ -235,12 +240,12 @@ mod tests {
         };
         let known = CachedJob {
             context: Arc::new(context),
-            last_used: began,
+            last_used: started,
             pins: ServerPins::default(),
         };
         contexts.cache().insert((job, uid.clone()), known);
         let is_known = || contexts.get_cached(job, &uid, (0, false)).is_some();
-        let ended = began + IDLE_TIMEOUT * 2;
+        let ended = started + IDLE_TIMEOUT * 2;
         contexts.evict_idle(ended, &BTreeSet::from([job]));
         contexts.evict_idle(ended + IDLE_TIMEOUT / 2, &BTreeSet::new());
         assert!(is_known(), "the context was evicted between two work units");

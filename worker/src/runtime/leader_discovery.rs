@@ -143,12 +143,12 @@ pub struct DialFailure {
 /// Runs one round of connection attempts and returns the first connection that is accepted.
 pub async fn dial(round: DialRound, report: v1::Report) -> Result<LeaderConnection, DialFailure> {
     sleep(round.wait).await;
-    let mut asked = JoinSet::new();
+    let mut attempts = JoinSet::new();
     for address in &round.candidates {
-        asked.spawn(connect_to(address.clone(), report.clone()));
+        attempts.spawn(connect_to(address.clone(), report.clone()));
     }
-    let mut missed = DialFailure::default();
-    while let Some(answer) = asked.join_next().await {
+    let mut failure = DialFailure::default();
+    while let Some(answer) = attempts.join_next().await {
         let Ok(answer) = answer else { continue };
         let found = match answer {
             Ok(link) => return Ok(*link),
@@ -158,11 +158,11 @@ pub async fn dial(round: DialRound, report: v1::Report) -> Result<LeaderConnecti
         if found.leader.as_ref().is_some_and(elsewhere) {
             return Err(found);
         }
-        missed.leader = missed.leader.or(found.leader);
-        missed.errors.extend(found.errors);
+        failure.leader = failure.leader.or(found.leader);
+        failure.errors.extend(found.errors);
     }
-    missed.errors.sort_unstable();
-    Err(missed)
+    failure.errors.sort_unstable();
+    Err(failure)
 }
 
 async fn connect_to(
@@ -266,12 +266,12 @@ mod tests {
     fn backoff_is_bounded_with_circular_hints() {
         let mut dialer = Dialer::new(addresses(&["a:1", "b:1"]), 7);
         let cap = Duration::from_millis(limits::DIAL_BACKOFF_CAP_MS * 5 / 4);
-        for turn in 0..100 {
-            let hint = ["a:1", "b:1"][turn % 2].to_owned();
+        for attempt in 0..100 {
+            let hint = ["a:1", "b:1"][attempt % 2].to_owned();
             let round = dialer.next_round(Some(hint));
             assert!(round.wait <= cap, "{round:?}");
             assert!(
-                turn < 3 || round.wait > Duration::ZERO,
+                attempt < 3 || round.wait > Duration::ZERO,
                 "a busy loop: {round:?}"
             );
         }

@@ -121,7 +121,7 @@ impl LeaderSession {
     async fn find_leader(&mut self, round: DialRound) -> Option<LeaderConnection> {
         let mut dialing = Box::pin(leader_discovery::dial(round, self.build_report()));
         let since = Instant::now();
-        let mut told = false;
+        let mut warned = false;
         loop {
             self.publish_stats(None);
             if self.is_done() {
@@ -131,11 +131,11 @@ impl LeaderSession {
                 answer = &mut dialing => match answer {
                     Ok(link) => return Some(link),
                     Err(missed) => {
-                        if !told && since.elapsed() >= NO_LEADER_WARNING_DELAY {
+                        if !warned && since.elapsed() >= NO_LEADER_WARNING_DELAY {
                             let why = missed.errors.join("; ");
                             tracing::warn!(why, "cannot connect to a leader at any coordinator address; \
                                  retrying");
-                            told = true;
+                            warned = true;
                         }
                         let round = self.dialer.next_round(missed.leader);
                         dialing.set(leader_discovery::dial(round, self.build_report()));
@@ -204,9 +204,10 @@ impl LeaderSession {
     /// Applies directives from the leader. Returns `None` if they have an older term, otherwise
     /// whether a report must be sent immediately.
     fn apply_directives(&mut self, message: v1::Directives) -> Option<bool> {
-        let orders = message.orders();
-        let read = orders.and_then(|orders| Ok((Directives::try_from(message)?, orders)));
-        let (directives, orders) = match read {
+        let throttling = message.orders();
+        let read =
+            throttling.and_then(|throttling| Ok((Directives::try_from(message)?, throttling)));
+        let (directives, throttling) = match read {
             Ok(read) => read,
             Err(error) => {
                 tracing::error!(%error, "cannot decode the leader's directives; this worker's version may be too \
@@ -231,18 +232,20 @@ impl LeaderSession {
         let worker = directives.worker;
         self.parts
             .stats
-            .send_if_modified(|figures| figures.worker.replace(worker) != Some(worker));
+            .send_if_modified(|stats| stats.worker.replace(worker) != Some(worker));
         // Update the throttles first, so that new work units start with the new limits.
         let shared = &self.parts.shared;
-        shared.throttles.update(directives.term, &orders.paces);
-        shared.load_monitor.update(orders.watches, &shared.secrets);
-        let news = self.parts.runner.apply_directives(directives.wanted);
+        shared.throttles.update(directives.term, &throttling.paces);
+        shared
+            .load_monitor
+            .update(throttling.watches, &shared.secrets);
+        let has_updates = self.parts.runner.apply_directives(directives.wanted);
         // Extend lease validity last, so that a revoked unit sees its stop signal before the
         // extension.
-        let fresh = &self.parts.shared.lease_validity;
+        let validity = &self.parts.shared.lease_validity;
         self.report_history
-            .acknowledge(directives.heard, directives.keep_ms, fresh);
-        Some(news)
+            .acknowledge(directives.heard, directives.keep_ms, validity);
+        Some(has_updates)
     }
 
     /// Handles one event that is independent of the leader: a work unit event, a shutdown request,
@@ -261,13 +264,13 @@ impl LeaderSession {
     }
 
     fn apply_requested_state(&mut self) {
-        let wish = if self.handle_dropped {
+        let requested = if self.handle_dropped {
             RequestedState::Stop
         } else {
             *self.parts.requested.borrow_and_update()
         };
         let now = Instant::now();
-        match wish {
+        match requested {
             RequestedState::Run => {}
             // Also finish work that the leader assigned before it learned of the drain. Released
             // work would be reassigned with a new epoch and count as a retry.
@@ -306,8 +309,9 @@ impl LeaderSession {
     /// all outcomes or the wait for that has timed out.
     fn is_done(&self) -> bool {
         let runner = &self.parts.runner;
-        let said = || runner.is_empty() || self.exit_at.is_some_and(|at| at <= Instant::now());
-        self.stop_at.is_some() && runner.is_idle() && said()
+        let is_reported =
+            || runner.is_empty() || self.exit_at.is_some_and(|at| at <= Instant::now());
+        self.stop_at.is_some() && runner.is_idle() && is_reported()
     }
 
     async fn send_report(&mut self, reports: &watch::Sender<v1::Report>) {
@@ -372,10 +376,10 @@ impl LeaderSession {
 /// Waits, with a timeout, for the coordinator to read the final report and close the stream.
 async fn wait_for_close(mut directives: tonic::Streaming<v1::Directives>) {
     let deadline = Duration::from_millis(limits::SHUTDOWN_ACK_MS);
-    let heard = timeout(deadline, async {
+    let closed = timeout(deadline, async {
         while let Ok(Some(_)) = directives.message().await {}
     });
-    if heard.await.is_err() {
+    if closed.await.is_err() {
         tracing::debug!("the coordinator did not end the session in time");
     }
 }
@@ -410,17 +414,17 @@ mod tests {
     fn stub(input: UnitInput) -> BoxFuture<'static, UnitExit> {
         async move {
             let lease = input.directive.lease;
-            let mut word = input.signal;
+            let mut signal = input.signal;
             match (input.directive.order, lease.unit) {
                 (WorkOrder::Prepare { .. }, _) => {
                     let sent = input.prepared.send((lease, LoadSummary::default())).await;
                     sent.expect("the runner is receiving");
-                    let told = word
-                        .wait_for(|word| word.commit || word.stop.is_some())
+                    let received = signal
+                        .wait_for(|signal| signal.commit || signal.stop.is_some())
                         .await;
-                    let told = *told.expect("the runner is still running");
-                    match told.stop {
-                        _ if told.commit => {
+                    let received = *received.expect("the runner is still running");
+                    match received.stop {
+                        _ if received.commit => {
                             UnitExit::Report(WorkUnitOutcome::Committed(lease.epoch))
                         }
                         Some(UnitStopReason::LeaseLost) => UnitExit::LeftPrepared,
@@ -433,7 +437,7 @@ mod tests {
                 }
                 (_, WorkUnit::Task(PANICKING_TASK)) => panic!("deliberate panic for the test"),
                 (WorkOrder::Run { .. }, _) => {
-                    wait_for_stop(&mut word).await;
+                    wait_for_stop(&mut signal).await;
                     UnitExit::Report(WorkUnitOutcome::Released)
                 }
             }
@@ -503,9 +507,9 @@ mod tests {
         let (lease, prepare, commit) = partition();
         leader.set_directives(vec![prepare]);
         for repeat in 0..3 {
-            let said = leader.wait_for_ack(lease).await;
+            let outcome = leader.wait_for_ack(lease).await;
             assert_eq!(
-                said,
+                outcome,
                 WorkUnitOutcome::Prepared(LoadSummary::default()),
                 "report {repeat}"
             );
@@ -535,15 +539,15 @@ mod tests {
             FakeCoordinator::start(FakeRole::Mute).await,
         );
         let worker = worker(&[&first]).await;
-        let (lease, wanted) = task(TaskNo(0));
-        first.set_directives(vec![wanted.clone()]);
+        let (lease, directive) = task(TaskNo(0));
+        first.set_directives(vec![directive.clone()]);
         first
             .wait_for_report("a running task", |report| report.running == [lease])
             .await;
         let (mut old, mut new) = (&first, &second);
         for attempt in 1..=ATTEMPTS {
             new.clear_report();
-            new.set_directives(vec![wanted.clone()]);
+            new.set_directives(vec![directive.clone()]);
             new.set_role(FakeRole::Leads { term: 5 + attempt });
             let changed = Instant::now();
             old.set_role(FakeRole::Follows(Some(new.address())));
@@ -571,8 +575,8 @@ mod tests {
             FakeCoordinator::start(FakeRole::Leads { term: 4 }).await,
         );
         let worker = worker(&[&new]).await;
-        let (lease, wanted) = task(TaskNo(0));
-        new.set_directives(vec![wanted.clone()]);
+        let (lease, directive) = task(TaskNo(0));
+        new.set_directives(vec![directive.clone()]);
         new.wait_for_report("a running task", |report| report.running == [lease])
             .await;
         // The old leader assigns no work to this worker.
@@ -649,7 +653,7 @@ mod tests {
     async fn drain_runs_assigned_units_and_stop_releases_them() {
         let leader = FakeCoordinator::start(LEADS).await;
         let worker = worker(&[&leader]).await;
-        let ((running, run), (late, wanted)) = (task(TaskNo(0)), task(TaskNo(1)));
+        let ((running, run), (late, run_late)) = (task(TaskNo(0)), task(TaskNo(1)));
         leader.set_directives(vec![run.clone()]);
         leader
             .wait_for_report("a running task", |report| report.running == [running])
@@ -658,7 +662,7 @@ mod tests {
             leader
                 .wait_for_report("draining", |report| report.draining)
                 .await;
-            leader.set_directives(vec![run, wanted]);
+            leader.set_directives(vec![run, run_late]);
             let both = [running, late];
             leader
                 .wait_for_report("both units to start", |report| report.running == both)
@@ -687,8 +691,11 @@ mod tests {
         let worker = worker(&[&leader]).await;
         let ((broken, run), (fine, other)) = (task(PANICKING_TASK), task(INSTANT_TASK));
         leader.set_directives(vec![run, other]);
-        let said = leader.wait_for_ack(broken).await;
-        assert!(matches!(said, WorkUnitOutcome::Failed { .. }), "{said:?}");
+        let outcome = leader.wait_for_ack(broken).await;
+        assert!(
+            matches!(outcome, WorkUnitOutcome::Failed { .. }),
+            "{outcome:?}"
+        );
         assert_eq!(
             leader.wait_for_ack(fine).await,
             WorkUnitOutcome::Task(TaskResult::Done)
@@ -712,13 +719,13 @@ mod tests {
 
     #[tokio::test]
     async fn worker_without_a_leader_stops_immediately() {
-        let nobody = FakeCoordinator::start(FakeRole::Follows(None)).await;
+        let follower = FakeCoordinator::start(FakeRole::Follows(None)).await;
         let mut fastest = Duration::MAX;
         for _ in 0..ATTEMPTS {
-            let worker = worker(&[&nobody]).await;
-            let asked = Instant::now();
+            let worker = worker(&[&follower]).await;
+            let started = Instant::now();
             worker.stop().await;
-            fastest = fastest.min(asked.elapsed());
+            fastest = fastest.min(started.elapsed());
             if fastest < PROMPT_LIMIT {
                 return;
             }

@@ -27,29 +27,29 @@ pub async fn monitor_blockers(ctx: &TaskContext, task: Option<&TaskKind>) -> Inf
         _ => WaitCondition::Lock,
     };
     let mut pause = QUERY_INTERVAL;
-    let mut named: Option<Instant> = None;
+    let mut reported_at: Option<Instant> = None;
     loop {
         sleep(POLL_INTERVAL).await;
         let Some(wait) = ctx.meter.wait_longer_than(LONG_WAIT) else {
             // Keep showing the blocker for a while, so that repeated attempts to get a lock appear
             // as one wait.
-            if named.is_some_and(|at| at.elapsed() > 2 * QUERY_INTERVAL) {
+            if reported_at.is_some_and(|at| at.elapsed() > 2 * QUERY_INTERVAL) {
                 ctx.meter.set_blocker(None);
-                named = None;
+                reported_at = None;
                 pause = QUERY_INTERVAL;
             }
             continue;
         };
-        let end = match wait {
+        let connector = match wait {
             WaitOn::Source => ctx.source(),
             WaitOn::Target => ctx.target(),
             WaitOn::Decision => continue,
         };
-        let Ok(end) = end else { continue };
+        let Ok(connector) = connector else { continue };
         // Ignore errors, because the work unit reports connection problems itself.
-        let asked = timeout(QUERY_INTERVAL, end.waits_for(waiting)).await;
-        let found = asked.ok().and_then(Result::ok).flatten();
-        named = found.as_ref().map(|_| Instant::now());
+        let result = timeout(QUERY_INTERVAL, connector.waits_for(waiting)).await;
+        let found = result.ok().and_then(Result::ok).flatten();
+        reported_at = found.as_ref().map(|_| Instant::now());
         pause = match found {
             Some(_) => QUERY_INTERVAL,
             None => QUERY_INTERVAL_MAX.min(pause * 2),

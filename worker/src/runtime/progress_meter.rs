@@ -108,8 +108,8 @@ impl ProgressMeter {
     }
 
     /// Sets or clears the description of the sessions that block this work unit.
-    pub fn set_blocker(&self, who: Option<String>) {
-        *lock_unpoisoned(&self.blocker) = who;
+    pub fn set_blocker(&self, blocker: Option<String>) {
+        *lock_unpoisoned(&self.blocker) = blocker;
     }
 
     fn start_wait(&self, wait: WaitOn) -> WaitGuard<'_> {

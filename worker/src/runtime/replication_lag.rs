@@ -52,24 +52,24 @@ impl LagTracker {
     }
 
     /// Records that the target has reached the given checkpoint.
-    pub fn record_applied(&mut self, mark: &Checkpoint, now: u64) {
+    pub fn record_applied(&mut self, checkpoint: &Checkpoint, now: u64) {
         let known = self.synced_until.is_some() || self.oldest_unapplied.is_some();
-        self.advance_to(mark.position.order);
+        self.advance_to(checkpoint.position.order);
         // Ignore the commit time of the initial checkpoint, which can be days old on an idle
         // source.
         if known {
-            self.set_synced_until(self.to_local_time(mark.committed_at.0).min(now));
+            self.set_synced_until(self.to_local_time(checkpoint.committed_at.0).min(now));
         }
     }
 
     /// Records the offset between the source's clock and the local clock.
-    pub fn record_source_clock(&mut self, theirs: u64, now: u64) {
-        self.clock_offset_ms = theirs.cast_signed().saturating_sub(now.cast_signed());
+    pub fn record_source_clock(&mut self, source_ms: u64, now: u64) {
+        self.clock_offset_ms = source_ms.cast_signed().saturating_sub(now.cast_signed());
     }
 
     /// Converts a source timestamp to the local clock.
-    fn to_local_time(&self, theirs: u64) -> u64 {
-        theirs.saturating_add_signed(self.clock_offset_ms.saturating_neg())
+    fn to_local_time(&self, source_ms: u64) -> u64 {
+        source_ms.saturating_add_signed(self.clock_offset_ms.saturating_neg())
     }
 
     /// Records that the stream has no pending events. The source may still be decoding, so this
@@ -86,28 +86,28 @@ impl LagTracker {
         self.applied_to = self.applied_to.max(to);
         if self
             .oldest_unapplied
-            .is_some_and(|waits| waits.end <= self.applied_to)
+            .is_some_and(|pending| pending.end <= self.applied_to)
         {
             self.oldest_unapplied = None;
         }
-        while let Some((asked, _)) = self
+        while let Some((sampled_at, _)) = self
             .end_samples
             .front()
             .filter(|(_, end)| *end <= self.applied_to)
         {
-            let asked = *asked;
+            let sampled_at = *sampled_at;
             self.end_samples.pop_front();
-            self.set_synced_until(asked);
+            self.set_synced_until(sampled_at);
         }
     }
 
-    /// Records that the source's change log had reached position `end` at time `asked`.
-    pub fn record_log_end(&mut self, end: LogOrder, asked: u64) {
-        self.last_contact = asked;
+    /// Records that the source's change log had reached position `end` at time `sampled_at`.
+    pub fn record_log_end(&mut self, end: LogOrder, sampled_at: u64) {
+        self.last_contact = sampled_at;
         if end <= self.applied_to && self.end_samples.is_empty() {
-            self.set_synced_until(asked);
+            self.set_synced_until(sampled_at);
         } else if self.end_samples.len() < END_SAMPLES_MAX {
-            self.end_samples.push_back((asked, end));
+            self.end_samples.push_back((sampled_at, end));
         }
     }
 
@@ -118,19 +118,22 @@ impl LagTracker {
     /// Returns the age of the oldest unapplied change in milliseconds, or `None` if it is not known
     /// yet.
     pub fn lag_ms(&self, now: u64) -> Option<u64> {
-        if let Some(waits) = self.oldest_unapplied {
+        if let Some(pending) = self.oldest_unapplied {
             // Some change logs record the session's timestamp, which a client can set to a future
             // time.
-            let since = self.to_local_time(waits.committed_at).min(waits.read_at);
+            let since = self
+                .to_local_time(pending.committed_at)
+                .min(pending.read_at);
             return Some(now.saturating_sub(since));
         }
-        let whole_until = self.synced_until?;
-        let unread = self.end_samples.front().map(|(asked, _)| *asked);
-        let late = unread.is_some_and(|asked| now.saturating_sub(asked) > FOLLOW_UNREAD_MS);
-        let unheard =
-            now.saturating_sub(self.last_contact.max(whole_until)) > FOLLOW_LAG_UNKNOWN_MS;
-        Some(if late || unheard {
-            now.saturating_sub(whole_until)
+        let synced_until = self.synced_until?;
+        let unread = self.end_samples.front().map(|(sampled_at, _)| *sampled_at);
+        let late =
+            unread.is_some_and(|sampled_at| now.saturating_sub(sampled_at) > FOLLOW_UNREAD_MS);
+        let is_stale =
+            now.saturating_sub(self.last_contact.max(synced_until)) > FOLLOW_LAG_UNKNOWN_MS;
+        Some(if late || is_stale {
+            now.saturating_sub(synced_until)
         } else {
             0
         })

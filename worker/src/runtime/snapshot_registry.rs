@@ -51,10 +51,10 @@ impl SnapshotRegistry {
             .ok_or_else(|| snapshot_lost_error("this worker has closed the snapshot"))
     }
 
-    /// Closes the snapshots that `wanted` does not name. Must be called before its units are started.
-    pub fn keep_only(&self, wanted: &[Directive]) {
+    /// Closes the snapshots that `directives` does not name. Must be called before its units are started.
+    pub fn keep_only(&self, directives: &[Directive]) {
         self.entries().retain(|lease, entry| {
-            wanted.iter().any(|directive| {
+            directives.iter().any(|directive| {
                 let WorkOrder::Run { task } = &directive.order else {
                     return false;
                 };

@@ -136,11 +136,11 @@ impl TaskContext {
     pub async fn wait_for_throttle(
         &self,
         worked: Duration,
-        ends: &[MonitoredSide],
+        sides: &[MonitoredSide],
         size: (u64, u64),
     ) {
         self.throttle
-            .wait(&self.shared.lease_validity, worked, ends, size)
+            .wait(&self.shared.lease_validity, worked, sides, size)
             .await;
     }
 

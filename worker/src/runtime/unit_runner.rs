@@ -116,8 +116,8 @@ impl UnitRunner {
 
     /// Starts, stops and commits work units to match the complete list of directives. Returns true
     /// if there is a new outcome to report.
-    pub fn apply_directives(&mut self, wanted: Vec<Directive>) -> bool {
-        let commits: BTreeSet<Lease> = wanted
+    pub fn apply_directives(&mut self, directives: Vec<Directive>) -> bool {
+        let commits: BTreeSet<Lease> = directives
             .iter()
             .filter(|directive| directive.order == WorkOrder::Commit)
             .map(|directive| directive.lease)
@@ -129,17 +129,17 @@ impl UnitRunner {
             !(left && !unit.running && commits.contains(lease))
         });
         let known: BTreeMap<Lease, ()> = known.map(|(lease, _)| (*lease, ())).collect();
-        let steps = reconcile(&known, &wanted);
+        let steps = reconcile(&known, &directives);
         if steps.start.len() + steps.stop.len() > 0 {
             tracing::debug!(%steps, "applying directives");
         }
-        self.shared.snapshots.keep_only(&wanted);
-        let mut news = false;
+        self.shared.snapshots.keep_only(&directives);
+        let mut has_updates = false;
         for lease in steps.stop {
             self.revoke(lease);
         }
         for directive in steps.start {
-            news |= self.start(directive);
+            has_updates |= self.start(directive);
         }
         for lease in steps.commit {
             self.commit(lease);
@@ -147,7 +147,7 @@ impl UnitRunner {
         let jobs = self.units.keys().map(|lease| lease.job).collect();
         self.shared.contexts.keep_only(&jobs);
         self.shared.presence.keep_only(&jobs);
-        news
+        has_updates
     }
 
     fn start(&mut self, directive: Directive) -> bool {
@@ -297,13 +297,13 @@ impl UnitRunner {
     }
 
     pub fn acks(&self) -> Vec<Ack> {
-        let said = self.units.iter().filter_map(|(lease, unit)| {
+        let acks = self.units.iter().filter_map(|(lease, unit)| {
             Some(Ack {
                 lease: *lease,
                 outcome: unit.outcome.clone()?,
             })
         });
-        said.collect()
+        acks.collect()
     }
 
     pub fn progress(&self) -> Vec<UnitProgress> {

@@ -105,8 +105,8 @@ async fn fetch_job(
         WorkOrder::Prepare { .. } | WorkOrder::Commit => true,
         WorkOrder::Run { task } => needs_plan(task),
     };
-    let (id, wanted) = (directive.lease.job, (directive.revision, planned));
-    let job = shared.contexts.get(id, &directive.uid, wanted).await?;
+    let (id, required) = (directive.lease.job, (directive.revision, planned));
+    let job = shared.contexts.get(id, &directive.uid, required).await?;
     fault_injection::point(Fault::WorkerAfterContext).await?;
     let pins = shared.contexts.pins(id, &job).for_order(&directive.order);
     let job = match &directive.order {
@@ -232,9 +232,9 @@ fn with_staging_tables(job: Arc<JobContext>) -> Arc<JobContext> {
     let (Some(reload), Some(plan)) = (&job.spec.reload, &job.plan) else {
         return job;
     };
-    let mut aside = JobContext::clone(&job);
-    aside.plan = Some(connector::staging_plan(plan, reload));
-    Arc::new(aside)
+    let mut staged = JobContext::clone(&job);
+    staged.plan = Some(connector::staging_plan(plan, reload));
+    Arc::new(staged)
 }
 
 /// Updates the job's plan with the altered and added tables recorded in the target's CDC
@@ -249,13 +249,13 @@ async fn with_altered_tables(
         return Ok(with_staging_tables(job));
     }
     let target = pins.open(Role::Target, &job.spec, &shared.secrets)?;
-    let mark = target.writable()?.follow_mark(&job.uid).await?;
-    let Some(mark) = mark.filter(|mark| !mark.altered.is_empty()) else {
+    let checkpoint = target.writable()?.follow_mark(&job.uid).await?;
+    let Some(checkpoint) = checkpoint.filter(|checkpoint| !checkpoint.altered.is_empty()) else {
         return Ok(job);
     };
     let mut job = JobContext::clone(&job);
     if let Some(plan) = &mut job.plan {
-        cdc::update_plans(&mut plan.tables, &mark);
+        cdc::update_plans(&mut plan.tables, &checkpoint);
     }
     Ok(Arc::new(job))
 }

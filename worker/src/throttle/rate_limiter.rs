@@ -85,16 +85,16 @@ impl TokenBucket {
 impl JobThrottles {
     /// Replaces all throttle limits with those received from the leader. A job that is not listed
     /// is not throttled.
-    pub fn update(&self, term: u64, paces: &[WorkerAllowance]) {
+    pub fn update(&self, term: u64, allowances: &[WorkerAllowance]) {
         let mut jobs = lock_unpoisoned(&self.0);
-        for pace in paces {
-            let job = jobs.entry(pace.job).or_default();
-            let told = Some((term, *pace));
+        for allowance in allowances {
+            let job = jobs.entry(allowance.job).or_default();
+            let latest = Some((term, *allowance));
             job.limits
-                .send_if_modified(|known| std::mem::replace(known, told) != told);
+                .send_if_modified(|known| std::mem::replace(known, latest) != latest);
         }
         jobs.retain(|id, job| {
-            let ordered = paces.iter().any(|pace| pace.job == *id);
+            let ordered = allowances.iter().any(|allowance| allowance.job == *id);
             if !ordered {
                 job.limits.send_if_modified(|known| known.take().is_some());
             }
@@ -141,25 +141,25 @@ impl Default for JobRateLimiter {
 }
 
 impl JobRateLimiter {
-    /// Charges a batch to the token buckets of `ends`. Returns the allowance that each bucket must
+    /// Charges a batch to the token buckets of `sides`. Returns the allowance that each bucket must
     /// reach before the batch may proceed.
     fn charge(
         &self,
-        ends: &[MonitoredSide],
+        sides: &[MonitoredSide],
         rate: RateLimit,
         sizes: [(u64, u64); 2],
     ) -> [Option<(f64, f64)>; 2] {
-        let mut flows = lock_unpoisoned(&self.buckets);
+        let mut buckets = lock_unpoisoned(&self.buckets);
         let mut due = [None; 2];
-        for end in ends {
-            let (rows, bytes) = sizes[*end as usize];
-            let flow = &mut flows[*end as usize];
-            flow.refill(rate, Instant::now());
-            flow.consumed = (
-                flow.consumed.0 + rows as f64,
-                flow.consumed.1 + bytes as f64,
+        for side in sides {
+            let (rows, bytes) = sizes[*side as usize];
+            let bucket = &mut buckets[*side as usize];
+            bucket.refill(rate, Instant::now());
+            bucket.consumed = (
+                bucket.consumed.0 + rows as f64,
+                bucket.consumed.1 + bytes as f64,
             );
-            due[*end as usize] = Some(flow.consumed);
+            due[*side as usize] = Some(bucket.consumed);
         }
         due
     }
@@ -240,9 +240,9 @@ impl UnitThrottle {
     fn update_batch_size(&self, (rows, bytes): (u64, u64)) {
         let row_bytes = bytes.checked_div(rows);
         let row_bytes = row_bytes.map_or(DEFAULT_ROW_BYTES, |bytes| bytes.max(ROW_BYTES_MIN));
-        let told = *self.job.limits.borrow();
-        let bytes = told.map_or(limits::BATCH_BYTES, |(_, pace)| {
-            throttled_batch_bytes(&pace, row_bytes)
+        let latest = *self.job.limits.borrow();
+        let bytes = latest.map_or(limits::BATCH_BYTES, |(_, allowance)| {
+            throttled_batch_bytes(&allowance, row_bytes)
         });
         self.batch_size.set(bytes);
     }
@@ -257,34 +257,38 @@ impl UnitThrottle {
     /// since the previous call. Cancel safe.
     pub async fn wait(
         &self,
-        fresh: &LeaseValidity,
+        validity: &LeaseValidity,
         worked: Duration,
-        ends: &[MonitoredSide],
+        sides: &[MonitoredSide],
         (rows, bytes): (u64, u64),
     ) {
-        let left_out = if ends.contains(&MonitoredSide::Source) {
+        let filtered = if sides.contains(&MonitoredSide::Source) {
             std::mem::take(&mut *lock_unpoisoned(&self.filtered))
         } else {
             (0, 0)
         };
-        let read = (rows + left_out.0, bytes + left_out.1);
+        let read = (rows + filtered.0, bytes + filtered.1);
         self.update_batch_size(read);
         if self.policy == ThrottleClass::Never || self.job.limits.borrow().is_none() {
             return;
         }
-        let mut told = self.job.limits.subscribe();
-        self.sleep_for_duty_cycle(&mut told, worked).await;
-        let rate = |told: &LatestLimits| told.map(|(_, pace)| pace.rate).unwrap_or_default();
-        let now = rate(&told.borrow_and_update());
+        let mut latest = self.job.limits.subscribe();
+        self.sleep_for_duty_cycle(&mut latest, worked).await;
+        let rate = |latest: &LatestLimits| {
+            latest
+                .map(|(_, allowance)| allowance.rate)
+                .unwrap_or_default()
+        };
+        let now = rate(&latest.borrow_and_update());
         if now.is_free() {
             return;
         }
-        let due = self.job.charge(ends, now, [read, (rows, bytes)]);
+        let due = self.job.charge(sides, now, [read, (rows, bytes)]);
         loop {
-            let now = rate(&told.borrow_and_update());
+            let now = rate(&latest.borrow_and_update());
             // This worker's share of the rate is valid only while the leader cannot have reassigned
             // it.
-            let left = if fresh.acknowledged_within(Duration::from_millis(SHARE_VALIDITY_MS)) {
+            let left = if validity.acknowledged_within(Duration::from_millis(SHARE_VALIDITY_MS)) {
                 self.job.time_until_allowed(&due, now)
             } else {
                 Duration::from_millis(50)
@@ -293,39 +297,39 @@ impl UnitThrottle {
                 return;
             }
             *lock_unpoisoned(&self.job.last_limited) = Some(Instant::now());
-            let _ = timeout(left.min(Duration::from_millis(500)), told.changed()).await;
+            let _ = timeout(left.min(Duration::from_millis(500)), latest.changed()).await;
         }
     }
 
     /// Sleeps in proportion to the working time, according to the current duty cycle.
     async fn sleep_for_duty_cycle(
         &self,
-        told: &mut watch::Receiver<LatestLimits>,
+        latest: &mut watch::Receiver<LatestLimits>,
         worked: Duration,
     ) {
-        let began = Instant::now();
-        let mut frozen: Option<Instant> = None;
+        let started = Instant::now();
+        let mut paused_at: Option<Instant> = None;
         let worked = worked + std::mem::take(&mut *lock_unpoisoned(&self.pending_work));
         loop {
-            let open = match (self.policy, *told.borrow_and_update()) {
+            let permille = match (self.policy, *latest.borrow_and_update()) {
                 (_, None) => 1_000,
-                (ThrottleClass::AsFollowing, Some((_, pace))) => u32::from(pace.follow),
-                (_, Some((_, pace))) => u32::from(pace.open),
+                (ThrottleClass::AsFollowing, Some((_, allowance))) => u32::from(allowance.follow),
+                (_, Some((_, allowance))) => u32::from(allowance.open),
             };
-            let left = match open {
+            let left = match permille {
                 1_000.. => return,
                 0 => {
-                    let since = *frozen.get_or_insert_with(Instant::now);
+                    let since = *paused_at.get_or_insert_with(Instant::now);
                     self.max_pause.saturating_sub(since.elapsed())
                 }
-                open => {
-                    frozen = None;
-                    let rest = worked.saturating_mul(1_000 - open) / open;
-                    rest.min(SLEEP_MAX).saturating_sub(began.elapsed())
+                permille => {
+                    paused_at = None;
+                    let rest = worked.saturating_mul(1_000 - permille) / permille;
+                    rest.min(SLEEP_MAX).saturating_sub(started.elapsed())
                 }
             };
-            if left < SLEEP_MIN && frozen.is_none() {
-                if began.elapsed() < SLEEP_MIN {
+            if left < SLEEP_MIN && paused_at.is_none() {
+                if started.elapsed() < SLEEP_MIN {
                     *lock_unpoisoned(&self.pending_work) = worked;
                 }
                 return;
@@ -334,7 +338,7 @@ impl UnitThrottle {
                 self.release.send_replace(true);
                 return std::future::pending().await;
             }
-            let _ = timeout(left, told.changed()).await;
+            let _ = timeout(left, latest.changed()).await;
         }
     }
 
@@ -376,23 +380,23 @@ mod tests {
     /// Only the upper bound is checked, because a busy host may achieve a lower rate.
     #[tokio::test]
     async fn rate_limit_is_never_exceeded() {
-        let (paces, fresh) = (JobThrottles::default(), valid_lease());
+        let (throttles, validity) = (JobThrottles::default(), valid_lease());
         // Start the clock first, because the allowance accrues as soon as the rate is set.
-        let began = Instant::now();
-        paces.update(1, &[pace(1_000, Some(10_000))]);
+        let started = Instant::now();
+        throttles.update(1, &[pace(1_000, Some(10_000))]);
         let units =
-            [(); 3].map(|()| UnitThrottle::new(paces.for_job(JobId(1)), ThrottleClass::AsWork));
+            [(); 3].map(|()| UnitThrottle::new(throttles.for_job(JobId(1)), ThrottleClass::AsWork));
         let mut rows = 0;
-        while began.elapsed() < Duration::from_millis(300) {
+        while started.elapsed() < Duration::from_millis(300) {
             for unit in &units {
-                unit.wait(&fresh, Duration::ZERO, &MonitoredSide::ALL, (100, 1_000))
+                unit.wait(&validity, Duration::ZERO, &MonitoredSide::ALL, (100, 1_000))
                     .await;
                 rows += 100;
             }
         }
-        let most = 10_000.0 * began.elapsed().as_secs_f64();
-        assert!(f64::from(rows) <= most + 1.0, "{rows} of {most}");
-        assert!(paces.applied_limits(&fresh)[0].full);
+        let rows_max = 10_000.0 * started.elapsed().as_secs_f64();
+        assert!(f64::from(rows) <= rows_max + 1.0, "{rows} of {rows_max}");
+        assert!(throttles.applied_limits(&validity)[0].full);
     }
 
     #[tokio::test]
@@ -412,14 +416,15 @@ mod tests {
 
     #[tokio::test]
     async fn sleep_is_proportional_to_work() {
-        let (paces, fresh) = (JobThrottles::default(), valid_lease());
-        paces.update(1, &[pace(250, None)]);
+        let (throttles, validity) = (JobThrottles::default(), valid_lease());
+        throttles.update(1, &[pace(250, None)]);
         let work = Duration::from_millis(20);
-        let timed = async |obeys| {
-            let began = Instant::now();
-            let unit = UnitThrottle::new(paces.for_job(JobId(1)), obeys);
-            unit.wait(&fresh, work, &MonitoredSide::ALL, (1, 1)).await;
-            began.elapsed()
+        let timed = async |class| {
+            let started = Instant::now();
+            let unit = UnitThrottle::new(throttles.for_job(JobId(1)), class);
+            unit.wait(&validity, work, &MonitoredSide::ALL, (1, 1))
+                .await;
+            started.elapsed()
         };
         assert!(timed(ThrottleClass::AsWork).await >= 3 * work - SLEEP_MIN);
         // One fast run suffices, because a busy host can delay the others.

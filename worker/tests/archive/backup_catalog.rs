@@ -78,8 +78,8 @@ fn open_directory(path: &Path) -> StoreFolder {
 
 #[tokio::test]
 async fn archive_url_selects_the_newest_complete_backup() {
-    let place = tempfile::tempdir().expect("a folder");
-    let archive = open_directory(place.path());
+    let dir = tempfile::tempdir().expect("a folder");
+    let archive = open_directory(dir.path());
     let nothing = backup_catalog::resolve_backup(&archive)
         .await
         .expect_err("the archive is empty");
@@ -95,20 +95,20 @@ async fn archive_url_selects_the_newest_complete_backup() {
                 .expect("repeatable");
         }
     }
-    std::fs::create_dir(place.path().join("lost+found")).expect("created");
+    std::fs::create_dir(dir.path().join("lost+found")).expect("created");
     let (_, newest, manifest) = backup_catalog::resolve_backup(&archive)
         .await
         .expect("two backups are complete");
     assert_eq!((newest, manifest.rows()), (name_for_day(2), 2));
-    let (_, said, _) = backup_catalog::resolve_backup(&archive.within(&name_for_day(1)))
+    let (_, resolved, _) = backup_catalog::resolve_backup(&archive.within(&name_for_day(1)))
         .await
         .expect("the backup is complete");
-    assert_eq!(said, name_for_day(1));
+    assert_eq!(resolved, name_for_day(1));
     // A point-in-time restore can need an earlier backup than the one that the URL names.
-    let beside =
+    let sibling =
         backup_catalog::load_chain(&archive.within(&name_for_day(2)), &name_for_day(1)).await;
     assert_eq!(
-        beside.expect("the backup is complete")[0].name,
+        sibling.expect("the backup is complete")[0].name,
         name_for_day(1)
     );
     let open = backup_catalog::resolve_backup(&archive.within(&name_for_day(3)))
@@ -118,12 +118,12 @@ async fn archive_url_selects_the_newest_complete_backup() {
     let found = backup_catalog::list_backups(&archive)
         .await
         .expect("listed");
-    let whole = found
+    let complete = found
         .iter()
-        .map(|one| matches!(one.state, BackupState::Whole(_)));
-    assert_eq!(whole.collect::<Vec<_>>(), [true, true, false]);
+        .map(|entry| matches!(entry.state, BackupState::Whole(_)));
+    assert_eq!(complete.collect::<Vec<_>>(), [true, true, false]);
     // A corrupt backup must not be silently skipped in favor of an older one.
-    std::fs::write(place.path().join(name_for_day(2)).join(MANIFEST_FILE), "{").expect("written");
+    std::fs::write(dir.path().join(name_for_day(2)).join(MANIFEST_FILE), "{").expect("written");
     let damaged = backup_catalog::resolve_backup(&archive)
         .await
         .expect_err("it can't be read");
@@ -132,8 +132,8 @@ async fn archive_url_selects_the_newest_complete_backup() {
 
 #[tokio::test]
 async fn the_newest_backup_is_the_one_with_the_latest_changes() {
-    let place = tempfile::tempdir().expect("a folder");
-    let archive = open_directory(place.path());
+    let dir = tempfile::tempdir().expect("a folder");
+    let archive = open_directory(dir.path());
     // The third backup started and finished while the second was running.
     for (day, ended) in [(1, 2), (2, 9), (3, 4)] {
         let (backup, mut manifest) = write_backup(&archive, day).await;
@@ -161,8 +161,8 @@ async fn the_newest_backup_is_the_one_with_the_latest_changes() {
 
 #[tokio::test]
 async fn backup_is_either_completed_or_abandoned() {
-    let place = tempfile::tempdir().expect("a folder");
-    let archive = open_directory(place.path());
+    let dir = tempfile::tempdir().expect("a folder");
+    let archive = open_directory(dir.path());
     let (backup, manifest) = write_backup(&archive, 1).await;
     assert!(
         backup_catalog::abandon_backup(&archive, &name_for_day(1), Millis(9))
@@ -207,10 +207,10 @@ async fn backup_is_either_completed_or_abandoned() {
 
 #[tokio::test]
 async fn a_flipped_bit_and_a_missing_object_are_found() {
-    let place = tempfile::tempdir().expect("a folder");
-    let archive = open_directory(place.path());
+    let dir = tempfile::tempdir().expect("a folder");
+    let archive = open_directory(dir.path());
     let (backup, manifest) = write_backup(&archive, 1).await;
-    let object = place
+    let object = dir
         .path()
         .join(name_for_day(1))
         .join("data/orders/0.parquet");
@@ -229,17 +229,17 @@ async fn a_flipped_bit_and_a_missing_object_are_found() {
     assert_eq!((read.read, read.damages.len()), (2, 1));
     assert_eq!(read.damages[0].table.as_deref(), Some("orders"));
     std::fs::remove_file(&object).expect("removed");
-    let gone = check_integrity(&backup, &manifest, ChecksumSample::default())
+    let missing = check_integrity(&backup, &manifest, ChecksumSample::default())
         .await
         .expect("the archive should be readable");
-    assert_eq!(gone.damages[0].what, "is missing");
+    assert_eq!(missing.damages[0].what, "is missing");
 }
 
 /// S3 returns at most 1,000 keys per list request.
 #[tokio::test]
 async fn listing_backups_reads_all_pages() {
-    let place = tempfile::tempdir().expect("a folder");
-    let Some(server) = S3::start(place.path()) else {
+    let dir = tempfile::tempdir().expect("a folder");
+    let Some(server) = S3::start(dir.path()) else {
         return;
     };
     let archive = open_archive(&S3::url(server.port, "shop"));

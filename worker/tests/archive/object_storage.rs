@@ -44,9 +44,9 @@ async fn assert_store_contract(archive: &StoreFolder) {
     longer.bytes = 5;
     let mut changed = stored.clone();
     changed.sha256 = "0".repeat(64);
-    let mut gone = stored.clone();
-    gone.path = "deep/z".to_owned();
-    for wrong in [longer, changed, gone] {
+    let mut missing = stored.clone();
+    missing.path = "deep/z".to_owned();
+    for wrong in [longer, changed, missing] {
         let error = within.read(&wrong).await.expect_err("it differs");
         assert_eq!(error.failure.code, Code::ArchiveDamaged, "{error}");
         assert!(error.failure.what.contains("/a/deep/"), "{error}");

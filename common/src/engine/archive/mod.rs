@@ -22,7 +22,7 @@ pub const PARTITION_INDEX_KEY: &str = "partition of the archive";
 
 /// Returns the archive URL without the fragment added by planning.
 pub fn archive_location(url: &str) -> &str {
-    url.split_once('#').map_or(url, |(place, _)| place)
+    url.split_once('#').map_or(url, |(location, _)| location)
 }
 
 /// Returns the database name in a server URL. Returns `None` for files, archives and URLs without a

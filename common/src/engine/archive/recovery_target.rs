@@ -26,17 +26,17 @@ pub enum RecoveryTarget {
 impl RecoveryTarget {
     /// Returns `url` with this recovery target added as an option.
     pub fn add_to(&self, url: &str) -> String {
-        let joint = if url.contains('?') { '&' } else { '?' };
+        let separator = if url.contains('?') { '&' } else { '?' };
         let (name, value) = match self {
-            RecoveryTarget::Time(moment) => (TIME_OPTION, moment.to_string()),
+            RecoveryTarget::Time(time) => (TIME_OPTION, time.to_string()),
             RecoveryTarget::Position(position) => (POSITION_OPTION, position.clone()),
         };
-        format!("{url}{joint}{name}={}", encode_component(&value))
+        format!("{url}{separator}{name}={}", encode_component(&value))
     }
 
     /// Splits `url` into the URL without a recovery target and the target, if any.
     pub fn take_from(url: &str) -> Result<(String, Option<RecoveryTarget>), String> {
-        let Some((place, options)) = url.split_once('?') else {
+        let Some((location, options)) = url.split_once('?') else {
             return Ok((url.to_owned(), None));
         };
         let (mut until, mut others) = (None, Vec::new());
@@ -58,9 +58,9 @@ impl RecoveryTarget {
             }
         }
         let url = if others.is_empty() {
-            place.to_owned()
+            location.to_owned()
         } else {
-            format!("{place}?{}", others.join("&"))
+            format!("{location}?{}", others.join("&"))
         };
         Ok((url, until))
     }
@@ -69,7 +69,7 @@ impl RecoveryTarget {
 impl fmt::Display for RecoveryTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            RecoveryTarget::Time(moment) => write!(f, "{moment}"),
+            RecoveryTarget::Time(time) => write!(f, "{time}"),
             RecoveryTarget::Position(position) => f.write_str(position),
         }
     }
@@ -152,13 +152,13 @@ mod tests {
             ("file:///a", time.clone()),
             ("s3://b/a?region=r&age=k", position.clone()),
         ] {
-            let asked = until.add_to(url);
+            let with_target = until.add_to(url);
             assert_eq!(
-                RecoveryTarget::take_from(&asked),
+                RecoveryTarget::take_from(&with_target),
                 Ok((url.to_owned(), Some(until)))
             );
             assert_eq!(RecoveryTarget::take_from(url), Ok((url.to_owned(), None)));
-            assert!(RecoveryTarget::take_from(&time.add_to(&asked)).is_err());
+            assert!(RecoveryTarget::take_from(&time.add_to(&with_target)).is_err());
         }
         assert!(RecoveryTarget::take_from("file:///a?to-time=yesterday").is_err());
     }
@@ -172,7 +172,7 @@ mod tests {
             ("2026-12-18 17:00", "2026-12-18T16:00:00.000Z"),
             ("2026-07-18", "2026-07-17T22:00:00.000Z"),
         ] {
-            let read = parse_recovery_time(text, "Europe/Berlin").map(|moment| moment.to_string());
+            let read = parse_recovery_time(text, "Europe/Berlin").map(|time| time.to_string());
             assert_eq!(read.as_deref(), Ok(expected), "{text}");
         }
         assert!(parse_recovery_time("17:00", "UTC").is_err());

@@ -13,10 +13,10 @@ use crate::schema::{CanonicalType, Column, ColumnDefault};
 pub fn map_default(
     table: &str,
     column: &mut Column,
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
-    let to = ends.to.facts();
+    let to = context.to.facts();
     let auto = column.auto_increment;
     let canonical = column.canonical.clone();
     let Some(default) = &mut column.default else {
@@ -26,8 +26,8 @@ pub fn map_default(
         column.default = None;
         return;
     }
-    coerce_default(default, &canonical, ends);
-    let kept = match default {
+    coerce_default(default, &canonical, context);
+    let supported = match default {
         ColumnDefault::Literal(_) | ColumnDefault::Bytes(_) if auto => false,
         ColumnDefault::Literal(text) => {
             let value = convert_literal(text, &canonical, to);
@@ -35,7 +35,7 @@ pub fn map_default(
         }
         ColumnDefault::Bytes(digits) => match canonical {
             CanonicalType::Bytes { max_len } => {
-                max_len.is_none_or(|most| digits.len() / 2 <= most as usize)
+                max_len.is_none_or(|max| digits.len() / 2 <= max as usize)
             }
             _ => false,
         },
@@ -48,15 +48,19 @@ pub fn map_default(
                 mapping.notes.push(on_update_note(table, &column.name));
             }
             match &canonical {
-                CanonicalType::DateTime { fraction: wanted }
-                | CanonicalType::Timestamp { fraction: wanted } => {
-                    *fraction = *wanted;
+                CanonicalType::DateTime {
+                    fraction: precision,
+                }
+                | CanonicalType::Timestamp {
+                    fraction: precision,
+                } => {
+                    *fraction = *precision;
                     true
                 }
                 _ => to.takes_any_value,
             }
         }
-        ColumnDefault::Expression(text) => match equivalent_function(text, &canonical, ends) {
+        ColumnDefault::Expression(text) => match equivalent_function(text, &canonical, context) {
             Some(like) => {
                 like.clone_into(text);
                 true
@@ -64,7 +68,7 @@ pub fn map_default(
             None => false,
         },
     };
-    if !kept {
+    if !supported {
         let shown = match &column.default {
             Some(ColumnDefault::Expression(text) | ColumnDefault::Literal(text)) => text.as_str(),
             Some(ColumnDefault::Bytes(_)) => "(a binary value)",
@@ -88,7 +92,7 @@ pub fn on_update_note(table: &str, column: &str) -> String {
 fn coerce_default(
     default: &mut ColumnDefault,
     canonical: &CanonicalType,
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
 ) {
     use CanonicalType as T;
     use ColumnDefault as D;
@@ -100,7 +104,7 @@ fn coerce_default(
     *default = match (&*default, canonical) {
         (_, T::Date) if is_now => D::Expression("CURRENT_DATE".to_owned()),
         // A dynamically typed engine stores the current time as UTC text in a fixed format.
-        (_, T::Text { .. }) if is_now && ends.from.facts().takes_any_value => {
+        (_, T::Text { .. }) if is_now && context.from.facts().takes_any_value => {
             D::Expression("CURRENT_TIMESTAMP".to_owned())
         }
         (D::Literal(text), T::Bytes { .. }) => {
@@ -127,14 +131,14 @@ fn is_null(text: &str) -> bool {
 fn equivalent_function(
     text: &str,
     canonical: &CanonicalType,
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
 ) -> Option<&'static str> {
     let lower = text.to_ascii_lowercase();
     let name = lower.trim_matches(['(', ')']);
     // An extension's function may be schema-qualified.
     let name = name.rsplit('.').next().unwrap_or_default();
-    let to = ends.to.dialect();
-    to.default_function(name, canonical, ends.version)
+    let to = context.to.dialect();
+    to.default_function(name, canonical, context.version)
 }
 
 /// Returns the literal in a form that the target accepts, or `None` if it is not a valid value of
@@ -142,8 +146,8 @@ fn equivalent_function(
 /// converts it only for each row.
 pub fn convert_literal(text: &str, canonical: &CanonicalType, to: &EngineFacts) -> Option<String> {
     use CanonicalType as T;
-    let within = |(least, most): (i128, i128)| {
-        let number = parse_integer(text).filter(|number| (least..=most).contains(number));
+    let within = |(min, max): (i128, i128)| {
+        let number = parse_integer(text).filter(|number| (min..=max).contains(number));
         number.map(|number| number.to_string())
     };
     let fits = match canonical {
@@ -151,8 +155,8 @@ pub fn convert_literal(text: &str, canonical: &CanonicalType, to: &EngineFacts) 
         T::Int { bits, unsigned } => return within(int_range(*bits, *unsigned)),
         T::Bit { width } => return within(int_range(*width, true)),
         T::Date | T::DateTime { .. } | T::Timestamp { .. } => {
-            let as_it_is = to.takes_any_value.then(|| text.to_owned());
-            return convert_datetime(text, canonical).or(as_it_is);
+            let verbatim = to.takes_any_value.then(|| text.to_owned());
+            return convert_datetime(text, canonical).or(verbatim);
         }
         T::Year => matches!(parse_integer(text), Some(0 | 1_901..=2_155)),
         T::Decimal { precision, scale } => {
@@ -167,7 +171,7 @@ pub fn convert_literal(text: &str, canonical: &CanonicalType, to: &EngineFacts) 
         T::Enum { values } => values.iter().any(|value| value == text),
         T::Text { max_chars } => {
             (to.nul_in_text || !text.contains('\0'))
-                && max_chars.is_none_or(|most| text.chars().count() <= most as usize)
+                && max_chars.is_none_or(|max| text.chars().count() <= max as usize)
         }
         T::Json => json_normalization::is_valid_json(text.as_bytes()),
         T::Uuid => canonical_uuid(text.as_bytes()).is_some(),

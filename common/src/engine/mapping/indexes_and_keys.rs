@@ -39,10 +39,10 @@ pub fn is_in_unique_key(table: &TableSchema, name: &str) -> bool {
 pub fn set_primary_key_not_null(
     source: &TableSchema,
     table: &mut TableSchema,
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
-    let from = ends.from.dialect();
+    let from = context.from.dialect();
     for column in &mut table.columns {
         let in_key = table.primary_key.contains(&column.name);
         if in_key && column.nullable && !from.is_row_number(source, &column.name) {
@@ -94,25 +94,25 @@ pub fn note_collations(
 pub fn drop_special_indexes(
     source: &TableSchema,
     table: &mut TableSchema,
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
-    let from = ends.from.dialect();
+    let from = context.from.dialect();
     table.indexes.retain(|index| {
         let native = index.native.as_deref().unwrap_or_default();
         // Connectors return an empty column list for an index that columns alone cannot describe.
         let special = from.is_special_index(native);
-        let kept = index.partial.is_some() || (!index.columns.is_empty() && !special);
-        if !kept {
+        let supported = index.partial.is_some() || (!index.columns.is_empty() && !special);
+        if !supported {
             mapping.notes.push(format!(
                 "index {} of {} is not created: it is an expression index or of a kind that \
                  {} does not support",
                 index.name,
                 source.name,
-                ends.to.title()
+                context.to.title()
             ));
         }
-        kept
+        supported
     });
     for index in &mut table.indexes {
         index.native = None;
@@ -147,9 +147,9 @@ pub fn map_foreign_keys(tables: &mut [TableSchema], to: Engine, mapping: &mut Ma
     for table in tables.iter_mut() {
         let mut keys = std::mem::take(&mut table.foreign_keys);
         let nullable = |name: &String| table.column(name).is_none_or(|column| column.nullable);
-        for (place, key) in keys.iter_mut().enumerate() {
+        for (index, key) in keys.iter_mut().enumerate() {
             if key.name.is_empty() && can.must_be_named {
-                key.name = format!("{}_fkey{}", table.name, place + 1);
+                key.name = format!("{}_fkey{}", table.name, index + 1);
             }
             identifiers::shorten_identifier(&mut key.name, to, "foreign key", &table.name, mapping);
             key.native = None;
@@ -178,8 +178,8 @@ pub fn map_foreign_keys(tables: &mut [TableSchema], to: Engine, mapping: &mut Ma
             }
         }
         keys.retain_mut(|key| {
-            let place = find_referenced_table(&all, &key.references_schema, &key.references_table);
-            let Some(parent) = place.map(|at| &all[at]) else {
+            let index = find_referenced_table(&all, &key.references_schema, &key.references_table);
+            let Some(parent) = index.map(|at| &all[at]) else {
                 return true;
             };
             normalize_referenced_names(key, parent);
@@ -237,8 +237,10 @@ pub fn resolve_name<'a>(
     names: impl Iterator<Item = (usize, &'a String)>,
     name: &str,
 ) -> Option<usize> {
-    let alike = names.filter(|(_, one)| one.eq_ignore_ascii_case(name));
-    alike.min_by_key(|(_, one)| *one != name).map(|(at, _)| at)
+    let matching = names.filter(|(_, other)| other.eq_ignore_ascii_case(name));
+    matching
+        .min_by_key(|(_, other)| *other != name)
+        .map(|(at, _)| at)
 }
 
 /// Returns the index of the table that a foreign key references.
@@ -247,11 +249,11 @@ pub fn find_referenced_table(
     schema: &Option<String>,
     name: &str,
 ) -> Option<usize> {
-    let beside = tables
+    let in_schema = tables
         .iter()
         .enumerate()
         .filter(|(_, one)| one.schema == *schema);
-    resolve_name(beside.map(|(at, table)| (at, &table.name)), name)
+    resolve_name(in_schema.map(|(at, table)| (at, &table.name)), name)
 }
 
 /// Rewrites the referenced table and column names in the letter case of their definitions.
@@ -273,10 +275,12 @@ fn incompatible_columns<'a>(
     to: &dyn Dialect,
 ) -> Option<(&'a String, &'a String)> {
     let mut pairs = key.columns.iter().zip(&key.references_columns);
-    pairs.find(|(one, two)| match (table.column(one), parent.column(two)) {
-        (Some(one), Some(two)) => !to.refers(one, two),
-        _ => false,
-    })
+    pairs.find(
+        |(left, right)| match (table.column(left), parent.column(right)) {
+            (Some(left), Some(right)) => !to.refers(left, right),
+            _ => false,
+        },
+    )
 }
 
 /// Returns the column's type name in lower case, without its length, which does not matter for
@@ -288,11 +292,12 @@ pub fn type_name(column: &Column) -> String {
 }
 
 fn has_unique(parent: &TableSchema, columns: &[String]) -> bool {
-    let wanted = sorted(columns.iter().map(String::as_str));
+    let expected = sorted(columns.iter().map(String::as_str));
     let primary = sorted(parent.primary_key.iter().map(String::as_str));
     let mut unique = parent.indexes.iter().filter(|index| index.unique);
-    wanted == primary
-        || unique.any(|index| sorted(index.columns.iter().map(|part| part.name.as_str())) == wanted)
+    expected == primary
+        || unique
+            .any(|index| sorted(index.columns.iter().map(|part| part.name.as_str())) == expected)
 }
 
 fn sorted<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {

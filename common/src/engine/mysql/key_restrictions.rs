@@ -25,25 +25,25 @@ pub fn limit_index_columns(
     is_mariadb: bool,
     mapping: &mut MappingDiagnostics,
 ) {
-    let (name, most) = (table.full_name(), index_columns_max(is_mariadb));
+    let (name, max) = (table.full_name(), index_columns_max(is_mariadb));
     table.indexes.retain_mut(|index| {
         let mut seen = BTreeSet::new();
         index.columns.retain(|part| seen.insert(part.name.clone()));
-        if index.columns.len() <= most {
+        if index.columns.len() <= max {
             return true;
         }
-        let is_kept = !index.unique && index.native.is_none();
-        let what = if is_kept {
+        let keep = !index.unique && index.native.is_none();
+        let what = if keep {
             "is truncated"
         } else {
             "is not created"
         };
         mapping.notes.push(format!(
-            "index {} of {name} {what}: the target allows at most {most} columns per index",
+            "index {} of {name} {what}: the target allows at most {max} columns per index",
             index.name
         ));
-        index.columns.truncate(most);
-        is_kept
+        index.columns.truncate(max);
+        keep
     });
 }
 
@@ -115,9 +115,11 @@ fn retain_foreign_keys(
     mapping: &mut MappingDiagnostics,
     fit: impl Fn(&mut ForeignKey, &TableSchema, &TableSchema) -> Option<String>,
 ) {
-    let named = tables.iter().map(|one| ((&one.schema, &one.name), one));
+    let named = tables
+        .iter()
+        .map(|entry| ((&entry.schema, &entry.name), entry));
     let named: BTreeMap<_, &TableSchema> = named.collect();
-    let mut kept = Vec::new();
+    let mut retained = Vec::new();
     for table in &*tables {
         let mut keys = table.foreign_keys.clone();
         keys.retain_mut(|key| {
@@ -134,9 +136,9 @@ fn retain_foreign_keys(
             mapping.notes.extend(note);
             why.is_none()
         });
-        kept.push(keys);
+        retained.push(keys);
     }
-    for (table, keys) in tables.iter_mut().zip(kept) {
+    for (table, keys) in tables.iter_mut().zip(retained) {
         table.foreign_keys = keys;
     }
 }
@@ -144,9 +146,9 @@ fn retain_foreign_keys(
 /// Returns the reason why InnoDB rejects a foreign key's column list, if it does. `is_own` is true
 /// for a self-referencing key.
 fn invalid_columns_reason(key: &ForeignKey, is_own: bool, is_mariadb: bool) -> Option<String> {
-    let most = index_columns_max(is_mariadb);
-    if key.columns.len() > most {
-        Some(format!("the target allows at most {most} columns per key"))
+    let max = index_columns_max(is_mariadb);
+    if key.columns.len() > max {
+        Some(format!("the target allows at most {max} columns per key"))
     } else if BTreeSet::from_iter(&key.columns).len() < key.columns.len() {
         Some("it lists the same column twice".to_owned())
     } else if is_own && !is_mariadb && key.columns == key.references_columns {
@@ -159,15 +161,18 @@ fn invalid_columns_reason(key: &ForeignKey, is_own: bool, is_mariadb: bool) -> O
 /// Returns the columns of the primary key and of each index, up to the first prefixed column.
 fn unprefixed_columns(table: &TableSchema) -> impl Iterator<Item = Vec<&String>> {
     let of_indexes = table.indexes.iter().map(|index| {
-        let whole = index.columns.iter().take_while(|one| one.prefix.is_none());
-        whole.map(|part| &part.name).collect()
+        let unprefixed = index
+            .columns
+            .iter()
+            .take_while(|column| column.prefix.is_none());
+        unprefixed.map(|part| &part.name).collect()
     });
     std::iter::once(table.primary_key.iter().collect()).chain(of_indexes)
 }
 
 fn has_index(table: &TableSchema, columns: &[String]) -> bool {
-    let wanted: Vec<&String> = columns.iter().collect();
-    unprefixed_columns(table).any(|index| index.starts_with(&wanted))
+    let prefix: Vec<&String> = columns.iter().collect();
+    unprefixed_columns(table).any(|index| index.starts_with(&prefix))
 }
 
 /// Reorders a foreign key's columns to match an index of the parent, which other engines do not
@@ -176,16 +181,23 @@ fn reorder_to_match_index(key: &mut ForeignKey, parent: &TableSchema) -> bool {
     if has_index(parent, &key.references_columns) {
         return true;
     }
-    let place = |name: &&String| key.references_columns.iter().position(|one| one == *name);
-    let places = unprefixed_columns(parent).find_map(|index| {
+    let position_of = |name: &&String| {
+        key.references_columns
+            .iter()
+            .position(|column| column == *name)
+    };
+    let positions = unprefixed_columns(parent).find_map(|index| {
         let first = index.get(..key.columns.len())?;
-        first.iter().map(place).collect::<Option<Vec<usize>>>()
+        first
+            .iter()
+            .map(position_of)
+            .collect::<Option<Vec<usize>>>()
     });
-    let Some(places) = places else {
+    let Some(positions) = positions else {
         return false;
     };
     for names in [&mut key.columns, &mut key.references_columns] {
-        *names = places.iter().map(|at| names[*at].clone()).collect();
+        *names = positions.iter().map(|at| names[*at].clone()).collect();
     }
     true
 }
@@ -219,18 +231,18 @@ fn unused_index_name(table: &TableSchema, name: &str) -> String {
 fn limit_indexes(table: &mut TableSchema, mapping: &mut MappingDiagnostics) {
     let count = |table: &TableSchema| {
         let keys = table.foreign_keys.iter().map(|key| &key.columns);
-        let made = BTreeSet::from_iter(keys.filter(|columns| !has_index(table, columns)));
-        usize::from(!table.primary_key.is_empty()) + table.indexes.len() + made.len()
+        let implicit = BTreeSet::from_iter(keys.filter(|columns| !has_index(table, columns)));
+        usize::from(!table.primary_key.is_empty()) + table.indexes.len() + implicit.len()
     };
     while count(table) > INDEXES_MAX {
-        let is_spare = |index: &Index| {
+        let is_optional = |index: &Index| {
             let first = index
                 .columns
                 .first()
-                .and_then(|one| table.column(&one.name));
+                .and_then(|part| table.column(&part.name));
             !index.unique && !first.is_some_and(|column| column.auto_increment)
         };
-        let Some(at) = table.indexes.iter().rposition(is_spare) else {
+        let Some(at) = table.indexes.iter().rposition(is_optional) else {
             return;
         };
         mapping.notes.push(format!(
@@ -242,10 +254,10 @@ fn limit_indexes(table: &mut TableSchema, mapping: &mut MappingDiagnostics) {
     }
 }
 
-/// Returns the reason why MySQL does not allow column `one` to reference column `two`, if any.
-fn invalid_reference_reason(one: &Column, two: &Column) -> Option<String> {
-    let is_virtual = |column: &&Column| column.generated.as_ref().is_some_and(|one| !one.stored);
-    if let Some(column) = [one, two].into_iter().find(is_virtual) {
+/// Returns the reason why MySQL does not allow column `left` to reference column `right`, if any.
+fn invalid_reference_reason(left: &Column, right: &Column) -> Option<String> {
+    let is_virtual = |column: &&Column| column.generated.as_ref().is_some_and(|left| !left.stored);
+    if let Some(column) = [left, right].into_iter().find(is_virtual) {
         return Some(format!(
             "MySQL does not allow the virtual column {} in a foreign key",
             column.name
@@ -253,14 +265,14 @@ fn invalid_reference_reason(one: &Column, two: &Column) -> Option<String> {
     }
     let is_text = |column| ["char", "varchar"].contains(&&*type_name(column));
     let is_bytes = |column| ["binary", "varbinary"].contains(&&*type_name(column));
-    let differ = match (&one.canonical, &two.canonical) {
-        (CanonicalType::Int { .. }, CanonicalType::Int { .. }) => one.canonical != two.canonical,
-        _ => (is_text(one) && is_bytes(two)) || (is_bytes(one) && is_text(two)),
+    let differ = match (&left.canonical, &right.canonical) {
+        (CanonicalType::Int { .. }, CanonicalType::Int { .. }) => left.canonical != right.canonical,
+        _ => (is_text(left) && is_bytes(right)) || (is_bytes(left) && is_text(right)),
     };
-    let (one, two) = (&one.name, &two.name);
+    let (left, right) = (&left.name, &right.name);
     differ.then(|| {
         format!(
-            "columns {one} and {two} have types that MySQL does not allow together in a foreign key"
+            "columns {left} and {right} have types that MySQL does not allow together in a foreign key"
         )
     })
 }
@@ -310,8 +322,8 @@ fn dependent_stored_column<'a>(columns: &'a [Column], base: &str) -> Option<&'a 
             let quoted = format!("`{}`", name.replace('`', "``"));
             generated.expression.contains(&quoted)
         };
-        let is_made = bases.iter().any(is_named);
-        bases.extend(is_made.then_some(column.name.as_str()));
-        is_made && generated.stored
+        let is_dependent = bases.iter().any(is_named);
+        bases.extend(is_dependent.then_some(column.name.as_str()));
+        is_dependent && generated.stored
     })
 }

@@ -120,8 +120,8 @@ impl Dialect for MysqlDialect {
         types::all_types()
     }
 
-    fn read(&self, spelled: &ParsedTypeName) -> Option<CanonicalType> {
-        types::to_canonical(spelled)
+    fn read(&self, parsed: &ParsedTypeName) -> Option<CanonicalType> {
+        types::to_canonical(parsed)
     }
 
     fn column(
@@ -137,10 +137,10 @@ impl Dialect for MysqlDialect {
         &self,
         sources: &[&TableSchema],
         tables: &mut [TableSchema],
-        ends: &MappingContext<'_>,
+        context: &MappingContext<'_>,
         mapping: &mut MappingDiagnostics,
     ) {
-        table_mapping::finish_tables(sources, tables, ends, mapping);
+        table_mapping::finish_tables(sources, tables, context, mapping);
     }
 
     fn holds(&self, loss: Loss, column: &Column) -> bool {
@@ -230,14 +230,14 @@ impl Dialect for MysqlDialect {
         ddl_properties::extract_ddl_properties(table);
     }
 
-    fn split_collation(&self, spelled: &str) -> (String, Option<String>) {
-        let spelled = spelled.trim();
-        match spelled.to_ascii_lowercase().rfind(" collate ") {
+    fn split_collation(&self, type_name: &str) -> (String, Option<String>) {
+        let type_name = type_name.trim();
+        match type_name.to_ascii_lowercase().rfind(" collate ") {
             Some(at) => {
-                let collation = spelled[at + " collate ".len()..].trim().to_owned();
-                (spelled[..at].trim_end().to_owned(), Some(collation))
+                let collation = type_name[at + " collate ".len()..].trim().to_owned();
+                (type_name[..at].trim_end().to_owned(), Some(collation))
             }
-            None => (spelled.to_owned(), None),
+            None => (type_name.to_owned(), None),
         }
     }
 

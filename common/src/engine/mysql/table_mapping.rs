@@ -35,26 +35,26 @@ const DECIMAL_SCALE: u16 = 30;
 pub fn finish_tables(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
-    let collation = if is_mariadb(ends.version) {
+    let collation = if is_mariadb(context.version) {
         "utf8mb4_nopad_bin"
     } else {
         "utf8mb4_0900_bin"
     };
     let referring = indexes_and_keys::ReferencingTables::new(sources);
     for (source, table) in sources.iter().zip(tables.iter_mut()) {
-        map_indexes(source, table, ends, mapping);
-        indexes_and_keys::set_primary_key_not_null(source, table, ends, mapping);
+        map_indexes(source, table, context, mapping);
+        indexes_and_keys::set_primary_key_not_null(source, table, context, mapping);
         for column in &mut table.columns {
             // A rowid alias auto-increments on the source even without AUTOINCREMENT.
-            column.auto_increment |= ends.from.dialect().is_row_number(source, &column.name);
+            column.auto_increment |= context.from.dialect().is_row_number(source, &column.name);
         }
         restrict_auto_increment(table, mapping);
         for column in &mut table.columns {
             set_charset(column, collation);
-            column_defaults::map_default(&source.name, column, ends, mapping);
+            column_defaults::map_default(&source.name, column, context, mapping);
         }
         fit_row(
             source,
@@ -65,7 +65,7 @@ pub fn finish_tables(
         );
         // MySQL counts short and long strings alike toward the page limit, so converting them helps
         // only on MariaDB.
-        if is_mariadb(ends.version) {
+        if is_mariadb(context.version) {
             fit_row(
                 source,
                 referring.to(source),
@@ -75,10 +75,13 @@ pub fn finish_tables(
             );
         }
         prefix_long_columns(table);
-        indexes_and_keys::note_collations(source, table, ends.from, mapping);
+        indexes_and_keys::note_collations(source, table, context.from, mapping);
     }
-    let is_ours = |column: &Column| column.collation.as_deref() == Some(collation);
-    if tables.iter().any(|table| table.columns.iter().any(is_ours)) {
+    let has_collation = |column: &Column| column.collation.as_deref() == Some(collation);
+    if tables
+        .iter()
+        .any(|table| table.columns.iter().any(has_collation))
+    {
         mapping.notes.push(format!(
             "text columns get the collation {collation}: =, LIKE and unique keys are \
              case-sensitive. If the application relies on MySQL's case-insensitive default, \
@@ -87,7 +90,7 @@ pub fn finish_tables(
     }
     foreign_key_types::align_foreign_key_types(tables, true);
     indexes_and_keys::map_foreign_keys(tables, Engine::Mysql, mapping);
-    key_restrictions::adapt_foreign_keys(tables, is_mariadb(ends.version), mapping);
+    key_restrictions::adapt_foreign_keys(tables, is_mariadb(context.version), mapping);
     name_foreign_keys(tables);
 }
 
@@ -159,11 +162,11 @@ fn name_foreign_keys(tables: &mut [TableSchema]) {
     let mut seen = BTreeSet::new();
     for table in tables {
         let name = table.name.clone();
-        for (place, key) in table.foreign_keys.iter_mut().enumerate() {
-            let wanted = key.name.to_lowercase();
-            if !wanted.is_empty() && !seen.insert((table.schema.clone(), wanted)) {
+        for (index, key) in table.foreign_keys.iter_mut().enumerate() {
+            let lower = key.name.to_lowercase();
+            if !lower.is_empty() && !seen.insert((table.schema.clone(), lower)) {
                 let short: String = name.chars().take(50).collect();
-                for number in place + 1.. {
+                for number in index + 1.. {
                     key.name = format!("{short}_fk{number}");
                     if seen.insert((table.schema.clone(), key.name.to_lowercase())) {
                         break;
@@ -364,15 +367,15 @@ fn page_bytes(column: &Column) -> u32 {
     }
 }
 
-/// Converts the longest non-key columns to LONGTEXT or LONGBLOB until the row fits in `most` bytes.
+/// Converts the longest non-key columns to LONGTEXT or LONGBLOB until the row fits in `bytes_max` bytes.
 fn fit_row(
     source: &TableSchema,
     referring: &[&TableSchema],
     table: &mut TableSchema,
     length: fn(&Column) -> u32,
-    most: u32,
+    bytes_max: u32,
 ) {
-    while table.columns.iter().map(length).sum::<u32>() > most {
+    while table.columns.iter().map(length).sum::<u32>() > bytes_max {
         let free = table
             .columns
             .iter_mut()
@@ -394,15 +397,15 @@ fn fit_row(
 fn map_indexes(
     source: &TableSchema,
     table: &mut TableSchema,
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
-    indexes_and_keys::drop_special_indexes(source, table, ends, mapping);
-    key_restrictions::limit_index_columns(table, is_mariadb(ends.version), mapping);
+    indexes_and_keys::drop_special_indexes(source, table, context, mapping);
+    key_restrictions::limit_index_columns(table, is_mariadb(context.version), mapping);
     let mut seen = BTreeSet::from(key_restrictions::RESERVED_INDEX_NAMES.map(str::to_owned));
-    for (place, index) in table.indexes.iter_mut().enumerate() {
+    for (position, index) in table.indexes.iter_mut().enumerate() {
         if index.name.is_empty() || index.name.starts_with("sqlite_autoindex_") {
-            index.name = format!("unique_{}", place + 1);
+            index.name = format!("unique_{}", position + 1);
         }
         identifiers::shorten_identifier(
             &mut index.name,
@@ -412,7 +415,7 @@ fn map_indexes(
             mapping,
         );
         if !seen.insert(index.name.to_lowercase()) {
-            index.name = format!("index_{}", place + 1);
+            index.name = format!("index_{}", position + 1);
             seen.insert(index.name.clone());
         }
     }

@@ -7,10 +7,10 @@ use crate::engine::type_name_parser::ParsedTypeName;
 use crate::schema::CanonicalType;
 
 /// Returns the canonical type for a MySQL type name, or `None` if it is unknown.
-pub fn to_canonical(spelled: &ParsedTypeName) -> Option<CanonicalType> {
-    let unsigned = spelled.tail.contains("unsigned") || spelled.head.ends_with(" unsigned");
+pub fn to_canonical(parsed: &ParsedTypeName) -> Option<CanonicalType> {
+    let unsigned = parsed.tail.contains("unsigned") || parsed.head.ends_with(" unsigned");
     let int = |bits| CanonicalType::Int { bits, unsigned };
-    let head = spelled.head.trim_end_matches(" unsigned");
+    let head = parsed.head.trim_end_matches(" unsigned");
     let sized = |max_chars| CanonicalType::Text { max_chars };
     Some(match head {
         "tinyint" => int(8),
@@ -19,17 +19,17 @@ pub fn to_canonical(spelled: &ParsedTypeName) -> Option<CanonicalType> {
         "mediumint" => int(24),
         "int" | "integer" => int(32),
         "bigint" => int(64),
-        "decimal" | "numeric" | "dec" | "fixed" => spelled.decimal((10, 0)),
+        "decimal" | "numeric" | "dec" | "fixed" => parsed.decimal((10, 0)),
         "float" => CanonicalType::Float32,
         "double" | "double precision" | "real" => CanonicalType::Float64,
-        "char" => sized(Some(spelled.number(0).unwrap_or(1))),
-        "varchar" => sized(Some(spelled.number(0)?)),
+        "char" => sized(Some(parsed.number(0).unwrap_or(1))),
+        "varchar" => sized(Some(parsed.number(0)?)),
         "tinytext" => sized(Some(63)),
         "text" => sized(Some(16_383)),
         "mediumtext" => sized(Some(4_194_303)),
         "longtext" => sized(None),
         "binary" | "varbinary" => CanonicalType::Bytes {
-            max_len: Some(spelled.number(0).unwrap_or(1)),
+            max_len: Some(parsed.number(0).unwrap_or(1)),
         },
         "tinyblob" => CanonicalType::Bytes { max_len: Some(255) },
         "blob" => CanonicalType::Bytes {
@@ -41,26 +41,26 @@ pub fn to_canonical(spelled: &ParsedTypeName) -> Option<CanonicalType> {
         "longblob" => CanonicalType::Bytes { max_len: None },
         "date" => CanonicalType::Date,
         "time" => CanonicalType::Time {
-            fraction: spelled.fraction(0),
+            fraction: parsed.fraction(0),
         },
         "datetime" => CanonicalType::DateTime {
-            fraction: spelled.fraction(0),
+            fraction: parsed.fraction(0),
         },
         "timestamp" => CanonicalType::Timestamp {
-            fraction: spelled.fraction(0),
+            fraction: parsed.fraction(0),
         },
         "year" => CanonicalType::Year,
         "json" => CanonicalType::Json,
         "uuid" => CanonicalType::Uuid,
         "inet6" => CanonicalType::Inet,
         "bit" => CanonicalType::Bit {
-            width: spelled.width()?,
+            width: parsed.width()?,
         },
-        "enum" if !spelled.texts.is_empty() => CanonicalType::Enum {
-            values: spelled.texts.clone(),
+        "enum" if !parsed.texts.is_empty() => CanonicalType::Enum {
+            values: parsed.texts.clone(),
         },
-        "set" if !spelled.texts.is_empty() => CanonicalType::Set {
-            values: spelled.texts.clone(),
+        "set" if !parsed.texts.is_empty() => CanonicalType::Set {
+            values: parsed.texts.clone(),
         },
         _ => return None,
     })

@@ -90,19 +90,19 @@ pub fn quote_reserved(text: &mut String) {
 pub fn equals_without_qualifiers(long: &str, short: &str) -> bool {
     let (long, short) = (normalized_tokens(long), normalized_tokens(short));
     let is_table = |name: Token<'_>| {
-        let stands_alone = |at: usize| short.get(at + 1) != Some(&Token::Sign("."));
-        (0..short.len()).any(|at| short[at] == name && stands_alone(at))
+        let is_bare = |at: usize| short.get(at + 1) != Some(&Token::Sign("."));
+        (0..short.len()).any(|at| short[at] == name && is_bare(at))
     };
-    let (mut rest, mut wanted) = (&long[..], &short[..]);
+    let (mut rest, mut expected) = (&long[..], &short[..]);
     loop {
-        (rest, wanted) = match (rest, wanted) {
+        (rest, expected) = match (rest, expected) {
             ([], []) => return true,
             ([name @ Token::Name(_), Token::Sign("."), after @ ..], _)
-                if !wanted.starts_with(&rest[..2]) && is_table(*name) =>
+                if !expected.starts_with(&rest[..2]) && is_table(*name) =>
             {
-                (after, wanted)
+                (after, expected)
             }
-            ([one, rest @ ..], [two, wanted @ ..]) if one == two => (rest, wanted),
+            ([left, rest @ ..], [right, expected @ ..]) if left == right => (rest, expected),
             _ => return false,
         };
     }

@@ -167,8 +167,8 @@ impl Dialect for PostgresDialect {
         types::all_types()
     }
 
-    fn read(&self, spelled: &ParsedTypeName) -> Option<CanonicalType> {
-        types::to_canonical(spelled)
+    fn read(&self, parsed: &ParsedTypeName) -> Option<CanonicalType> {
+        types::to_canonical(parsed)
     }
 
     fn column(
@@ -184,10 +184,10 @@ impl Dialect for PostgresDialect {
         &self,
         sources: &[&TableSchema],
         tables: &mut [TableSchema],
-        ends: &MappingContext<'_>,
+        context: &MappingContext<'_>,
         mapping: &mut MappingDiagnostics,
     ) {
-        table_mapping::finish_tables(sources, tables, ends, mapping);
+        table_mapping::finish_tables(sources, tables, context, mapping);
     }
 
     fn holds(&self, loss: Loss, column: &Column) -> bool {
@@ -240,8 +240,8 @@ impl Dialect for PostgresDialect {
 
     fn is_own_kind(&self, column: &Column) -> bool {
         let kind = std::mem::discriminant::<CanonicalType>;
-        let plain = ParsedTypeName::of(&column.native_type)
-            .and_then(|spelled| types::to_canonical(&spelled));
+        let plain =
+            ParsedTypeName::of(&column.native_type).and_then(|parsed| types::to_canonical(&parsed));
         let same = plain.is_some_and(|plain| kind(&plain) == kind(&column.canonical));
         !same && !matches!(column.canonical, CanonicalType::Enum { .. })
     }
@@ -382,13 +382,13 @@ impl Dialect for PostgresDialect {
         }
     }
 
-    fn is_respelled(&self, one: &str, two: &str) -> bool {
-        let (one, two) = (
-            normalize_expressions::normalize_ddl(one),
-            normalize_expressions::normalize_ddl(two),
+    fn is_respelled(&self, left: &str, right: &str) -> bool {
+        let (left, right) = (
+            normalize_expressions::normalize_ddl(left),
+            normalize_expressions::normalize_ddl(right),
         );
-        ddl_tokens::equals_without_qualifiers(&one, &two)
-            || ddl_tokens::equals_without_qualifiers(&two, &one)
+        ddl_tokens::equals_without_qualifiers(&left, &right)
+            || ddl_tokens::equals_without_qualifiers(&right, &left)
     }
 
     fn settled(&self, text: String) -> String {

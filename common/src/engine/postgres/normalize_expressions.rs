@@ -53,10 +53,11 @@ fn flatten_first_operand<'a>(all: &[Token<'a>]) -> Option<(usize, Vec<Token<'a>>
     let [OPEN, OPEN, ..] = all else {
         return None;
     };
-    let (end, joints) = scan_brackets(all, 1, |token| matches!(token, Token::Name("AND" | "OR")))?;
+    let (end, operators) =
+        scan_brackets(all, 1, |token| matches!(token, Token::Name("AND" | "OR")))?;
     let next = all.get(end + 2)?;
-    let is_alike = !joints.is_empty() && joints.iter().all(|at| all[*at] == *next);
-    is_alike.then(|| (end + 1, all[1..end].to_vec()))
+    let is_uniform = !operators.is_empty() && operators.iter().all(|at| all[*at] == *next);
+    is_uniform.then(|| (end + 1, all[1..end].to_vec()))
 }
 
 /// Returns the index of the bracket that closes the one at `start`, and the indexes of the matching
@@ -64,7 +65,7 @@ fn flatten_first_operand<'a>(all: &[Token<'a>]) -> Option<(usize, Vec<Token<'a>>
 fn scan_brackets(
     all: &[Token<'_>],
     start: usize,
-    is_wanted: impl Fn(Token<'_>) -> bool,
+    predicate: impl Fn(Token<'_>) -> bool,
 ) -> Option<(usize, Vec<usize>)> {
     let (mut depth, mut found) = (0, Vec::new());
     for (at, token) in all.iter().enumerate().skip(start) {
@@ -72,7 +73,7 @@ fn scan_brackets(
             Token::Sign("(" | "[") => depth += 1,
             Token::Sign(")" | "]") if depth == 1 => return Some((at, found)),
             Token::Sign(")" | "]") => depth -= 1,
-            _ if depth == 1 && is_wanted(*token) => found.push(at),
+            _ if depth == 1 && predicate(*token) => found.push(at),
             _ => {}
         }
     }

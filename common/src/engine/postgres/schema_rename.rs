@@ -85,17 +85,17 @@ fn quote_if_needed(name: &str) -> String {
 
 /// Returns the SQL with its schemas renamed, or `None` if a qualifier could be either a schema or a
 /// table of the same name.
-fn rename_in_sql(text: &str, moves: &SchemaRenames) -> Option<String> {
+fn rename_in_sql(text: &str, renames: &SchemaRenames) -> Option<String> {
     let tokens = tokenize_ddl(text);
     // Only queries use a bare table name as a qualifier.
-    let asks = tokens.iter().any(|token| token.is_word(&["select"]));
-    let sign = |at: Option<usize>, sign: &str| {
-        at.and_then(|at| tokens.get(at)) == Some(&Token::Sign(sign))
+    let is_query = tokens.iter().any(|token| token.is_word(&["select"]));
+    let symbol = |at: Option<usize>, symbol: &str| {
+        at.and_then(|at| tokens.get(at)) == Some(&Token::Sign(symbol))
     };
     let names_other = |name: &str| {
         let same = |(at, token): (usize, &Token<'_>)| {
             matches!(token, Token::Name(other) if unquote_identifier(other) == name)
-                && !sign(Some(at + 1), ".")
+                && !symbol(Some(at + 1), ".")
                 && !follows_keyword(&tokens, at, &["schema"])
         };
         tokens.iter().enumerate().any(same)
@@ -103,35 +103,35 @@ fn rename_in_sql(text: &str, moves: &SchemaRenames) -> Option<String> {
     let mut out = String::with_capacity(text.len());
     for (at, token) in tokens.iter().enumerate() {
         let new = match token {
-            Token::Name(name) => moves.get(&unquote_identifier(name)),
+            Token::Name(name) => renames.get(&unquote_identifier(name)),
             Token::Text(inner) if is_object_literal(&tokens, at) => {
                 let inner = Syntax::STANDARD.first_token(inner)?.value();
                 out.push_str(&format!(
                     "'{}'",
-                    rename_in_sql(&inner, moves)?.replace('\'', "''")
+                    rename_in_sql(&inner, renames)?.replace('\'', "''")
                 ));
                 continue;
             }
             Token::Text(inner) if is_in_search_path(&tokens, at) => {
-                out.push_str(&rename_in_literal(inner, moves, false));
+                out.push_str(&rename_in_literal(inner, renames, false));
                 continue;
             }
             Token::Text(inner) if is_schema_literal(&tokens, at) => {
-                out.push_str(&rename_in_literal(inner, moves, true));
+                out.push_str(&rename_in_literal(inner, renames, true));
                 continue;
             }
             _ => None,
         };
-        let within = sign(at.checked_sub(1), ".");
-        let stands_before = sign(Some(at + 1), ".") && !within;
-        let made = follows_keyword(&tokens, at, &["schema"])
+        let within = symbol(at.checked_sub(1), ".");
+        let is_qualifier = symbol(Some(at + 1), ".") && !within;
+        let is_schema = follows_keyword(&tokens, at, &["schema"])
             || is_created_schema(&tokens, at)
             || (new.is_some() && is_in_search_path(&tokens, at));
-        match new.filter(|_| stands_before || made) {
+        match new.filter(|_| is_qualifier || is_schema) {
             None => out.push_str(token.written()),
             Some(new) => {
                 let name = unquote_identifier(token.written());
-                if asks && !made && names_other(&name) && !must_be_schema(&tokens, at) {
+                if is_query && !is_schema && names_other(&name) && !must_be_schema(&tokens, at) {
                     return None;
                 }
                 out.push_str(&quote_if_needed(new));
@@ -144,8 +144,8 @@ fn rename_in_sql(text: &str, moves: &SchemaRenames) -> Option<String> {
 /// Returns the last non-whitespace token before `at`, with its index.
 fn previous_token<'a>(tokens: &[Token<'a>], at: usize) -> Option<(usize, Token<'a>)> {
     let earlier = tokens[..at].iter().enumerate().rev();
-    let mut said = earlier.filter(|(_, token)| !matches!(token, Token::Blank(_)));
-    said.next().map(|(at, token)| (at, *token))
+    let mut non_blank = earlier.filter(|(_, token)| !matches!(token, Token::Blank(_)));
+    non_blank.next().map(|(at, token)| (at, *token))
 }
 
 fn follows_keyword(tokens: &[Token<'_>], at: usize, words: &[&str]) -> bool {
@@ -155,18 +155,18 @@ fn follows_keyword(tokens: &[Token<'_>], at: usize, words: &[&str]) -> bool {
 /// Returns whether the token is the name in `CREATE SCHEMA IF NOT EXISTS name`.
 fn is_created_schema(tokens: &[Token<'_>], at: usize) -> bool {
     let words = ["exists", "not", "if", "schema"];
-    let mut place = at;
+    let mut position = at;
     words.iter().all(|word| {
-        let found = previous_token(tokens, place).filter(|(_, token)| token.is_word(&[word]));
-        place = found.map_or(0, |(at, _)| at);
+        let found = previous_token(tokens, position).filter(|(_, token)| token.is_word(&[word]));
+        position = found.map_or(0, |(at, _)| at);
         found.is_some()
     })
 }
 
 /// Returns whether the token is a list element in `SET search_path TO a, 'b'`.
 fn is_in_search_path(tokens: &[Token<'_>], at: usize) -> bool {
-    let mut place = at;
-    while let Some((earlier, token)) = previous_token(tokens, place) {
+    let mut position = at;
+    while let Some((earlier, token)) = previous_token(tokens, position) {
         if token != Token::Sign(",") {
             let sets = token == Token::Sign("=") || token.is_word(&["to"]);
             return sets && follows_keyword(tokens, earlier, &["search_path"]);
@@ -174,7 +174,7 @@ fn is_in_search_path(tokens: &[Token<'_>], at: usize) -> bool {
         let Some((element, _)) = previous_token(tokens, earlier) else {
             return false;
         };
-        place = element;
+        position = element;
     }
     false
 }

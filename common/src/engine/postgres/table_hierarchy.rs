@@ -9,11 +9,11 @@ use crate::sql::lexer::Syntax;
 /// Returns, for each table, the index of the table of which it is a table partition, if any.
 pub fn partition_parents(tables: &[&TableSchema]) -> Vec<Option<usize>> {
     let members = { tables.iter().enumerate() }.filter(|(_, table)| table.member.is_some());
-    let places: BTreeMap<&str, usize> = members
+    let indexes: BTreeMap<&str, usize> = members
         .filter_map(|(at, table)| Some((ddl_table_name(table)?, at)))
         .collect();
-    let place = |table: &&TableSchema| places.get(parse_attach_partition(table)?.0).copied();
-    tables.iter().map(place).collect()
+    let parent_of = |table: &&TableSchema| indexes.get(parse_attach_partition(table)?.0).copied();
+    tables.iter().map(parent_of).collect()
 }
 
 /// Extracts a table's name, inheritance parents and partition bounds from its DDL.
@@ -43,9 +43,9 @@ fn parse_attach_partition(table: &TableSchema) -> Option<(&str, &str)> {
     let is_leaf = table.member == Some(PartitionRole::Leaf);
     let definition = table.native_ddl.as_deref().filter(|_| is_leaf)?;
     let mut altered = definition.rsplit("ALTER TABLE ONLY ").map(split_name);
-    altered.find_map(|(whole, rest)| {
+    altered.find_map(|(parent, rest)| {
         let (_, bounds) = split_name(rest.strip_prefix(" ATTACH PARTITION ")?);
-        Some((whole, bounds.split(";\n").next()?.trim_start()))
+        Some((parent, bounds.split(";\n").next()?.trim_start()))
     })
 }
 
@@ -67,9 +67,9 @@ mod tests {
             native_ddl: Some(definition.to_owned()),
             ..TableSchema::default()
         };
-        let leaf = |made, parent, name| {
+        let leaf = |kind, parent, name| {
             let attach = format!("ALTER TABLE ONLY {parent} ATTACH PARTITION {name} DEFAULT");
-            let definition = format!("CREATE {made} {name} (x int);\n{attach}");
+            let definition = format!("CREATE {kind} {name} (x int);\n{attach}");
             table(Some(PartitionRole::Leaf), &definition)
         };
         let root = "CREATE TABLE \"a b\" (\n  x int\n) PARTITION BY LIST (x)";
@@ -80,17 +80,17 @@ mod tests {
             leaf("TABLE", "f", "e"),
             table(None, "CREATE TABLE g (x int)"),
         ];
-        let family = TableHierarchy::new(Engine::Postgres, &all);
-        assert_eq!(family.partitions(0), [1, 2]);
-        assert_eq!(family.partitions(4), [0; 0]);
-        assert_eq!(family.parent(3), None);
+        let hierarchy = TableHierarchy::new(Engine::Postgres, &all);
+        assert_eq!(hierarchy.partitions(0), [1, 2]);
+        assert_eq!(hierarchy.partitions(4), [0; 0]);
+        assert_eq!(hierarchy.parent(3), None);
     }
 
     #[test]
     fn inherits_inside_quotes_is_ignored() {
         let parents = |definition| parse_inherits_clause(definition).unwrap_or_default();
-        let heir = "CREATE TABLE h (\n  x text DEFAULT ') INHERITS (no)'\n) INHERITS (s.a, \"b, c)\") WITH (x)";
-        assert_eq!(parents(heir), ["s.a", "\"b, c)\""]);
+        let child = "CREATE TABLE h (\n  x text DEFAULT ') INHERITS (no)'\n) INHERITS (s.a, \"b, c)\") WITH (x)";
+        assert_eq!(parents(child), ["s.a", "\"b, c)\""]);
         assert_eq!(parents("CREATE TABLE h () INHERITS (p)"), ["p"]);
         assert!(parents("CREATE TABLE \") INHERITS (p)\" (x int)").is_empty());
     }

@@ -74,18 +74,18 @@ pub fn map_column_type(column: &Column) -> Option<(CanonicalType, String)> {
 pub fn finish_tables(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
     for (source, table) in sources.iter().zip(tables.iter_mut()) {
-        indexes_and_keys::set_primary_key_not_null(source, table, ends, mapping);
+        indexes_and_keys::set_primary_key_not_null(source, table, context, mapping);
         for column in &mut table.columns {
-            column.auto_increment |= ends.from.dialect().is_row_number(source, &column.name);
+            column.auto_increment |= context.from.dialect().is_row_number(source, &column.name);
             restrict_auto_increment(&source.name, column, mapping);
-            column_defaults::map_default(&source.name, column, ends, mapping);
+            column_defaults::map_default(&source.name, column, context, mapping);
         }
-        indexes_and_keys::note_collations(source, table, ends.from, mapping);
-        indexes_and_keys::drop_special_indexes(source, table, ends, mapping);
+        indexes_and_keys::note_collations(source, table, context.from, mapping);
+        indexes_and_keys::drop_special_indexes(source, table, context, mapping);
         drop_long_prefixes(source, table, mapping);
     }
     name_indexes(tables, mapping);
@@ -131,15 +131,15 @@ fn drop_long_prefixes(
     };
     table.indexes.retain(|index| {
         let prefixed = index.columns.iter().filter(|part| part.prefix.is_some());
-        let kept = { prefixed }.all(|part| fits(&part.name));
-        if !kept {
+        let keep = { prefixed }.all(|part| fits(&part.name));
+        if !keep {
             mapping.notes.push(format!(
                 "index {} of {} is not created: PostgreSQL has no prefix indexes, and the \
                  full values may exceed its index entry size limit",
                 index.name, source.name
             ));
         }
-        kept
+        keep
     });
     indexes_and_keys::drop_prefixes(source, table, mapping);
 }
@@ -157,10 +157,10 @@ fn name_indexes(tables: &mut [TableSchema], mapping: &mut MappingDiagnostics) {
     }
     for table in tables.iter_mut() {
         let (schema, name) = (table.schema.clone(), table.name.clone());
-        for (place, index) in table.indexes.iter_mut().enumerate() {
+        for (position, index) in table.indexes.iter_mut().enumerate() {
             let before = (schema.clone(), index.name.clone());
             let shared = uses.get(&before).is_some_and(|uses| *uses > 1);
-            prefix_with_table_name(index, place, &name, shared);
+            prefix_with_table_name(index, position, &name, shared);
             identifiers::shorten_identifier(
                 &mut index.name,
                 Engine::Postgres,
@@ -195,9 +195,9 @@ fn numbered_name(name: &str, number: u32) -> String {
     }
 }
 
-fn prefix_with_table_name(index: &mut Index, place: usize, table: &str, shared: bool) {
+fn prefix_with_table_name(index: &mut Index, position: usize, table: &str, shared: bool) {
     if index.name.is_empty() || index.name.starts_with("sqlite_autoindex_") {
-        index.name = format!("{table}_unique_{}", place + 1);
+        index.name = format!("{table}_unique_{}", position + 1);
     } else if shared {
         index.name = format!("{table}_{}", index.name);
     }

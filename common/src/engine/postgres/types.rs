@@ -7,13 +7,13 @@ use crate::engine::type_name_parser::ParsedTypeName;
 use crate::schema::CanonicalType;
 
 /// Returns the canonical type for a PostgreSQL type name, or `None` if it is unknown.
-pub fn to_canonical(spelled: &ParsedTypeName) -> Option<CanonicalType> {
+pub fn to_canonical(parsed: &ParsedTypeName) -> Option<CanonicalType> {
     let int = |bits| CanonicalType::Int {
         bits,
         unsigned: false,
     };
-    let zoned = spelled.tail == "with time zone";
-    Some(match spelled.head.as_str() {
+    let zoned = parsed.tail == "with time zone";
+    Some(match parsed.head.as_str() {
         "boolean" | "bool" => CanonicalType::Bool,
         "smallint" | "int2" => int(16),
         "integer" | "int" | "int4" => int(32),
@@ -22,37 +22,37 @@ pub fn to_canonical(spelled: &ParsedTypeName) -> Option<CanonicalType> {
             bits: 32,
             unsigned: true,
         },
-        "numeric" | "decimal" if spelled.numbers.is_empty() => CanonicalType::Numeric,
-        "numeric" | "decimal" => spelled.decimal((10, 0)),
+        "numeric" | "decimal" if parsed.numbers.is_empty() => CanonicalType::Numeric,
+        "numeric" | "decimal" => parsed.decimal((10, 0)),
         "real" | "float4" => CanonicalType::Float32,
         "double precision" | "float8" | "float" => CanonicalType::Float64,
         "text" | "citext" => CanonicalType::Text { max_chars: None },
         "varchar" | "character varying" => CanonicalType::Text {
-            max_chars: spelled.number(0),
+            max_chars: parsed.number(0),
         },
         "char" | "character" => CanonicalType::Text {
-            max_chars: Some(spelled.number(0).unwrap_or(1)),
+            max_chars: Some(parsed.number(0).unwrap_or(1)),
         },
         "bytea" => CanonicalType::Bytes { max_len: None },
         "date" => CanonicalType::Date,
         "time" | "interval" if !zoned => CanonicalType::Time {
-            fraction: spelled.fraction(6),
+            fraction: parsed.fraction(6),
         },
         "time without time zone" => CanonicalType::Time { fraction: 6 },
         "timestamp with time zone" | "timestamptz" => CanonicalType::Timestamp {
-            fraction: spelled.fraction(6),
+            fraction: parsed.fraction(6),
         },
         "timestamp" if zoned => CanonicalType::Timestamp {
-            fraction: spelled.fraction(6),
+            fraction: parsed.fraction(6),
         },
         "timestamp" | "timestamp without time zone" => CanonicalType::DateTime {
-            fraction: spelled.fraction(6),
+            fraction: parsed.fraction(6),
         },
         "json" | "jsonb" => CanonicalType::Json,
         "uuid" => CanonicalType::Uuid,
         "inet" => CanonicalType::Inet,
         "bit" => CanonicalType::Bit {
-            width: spelled.width()?,
+            width: parsed.width()?,
         },
         _ => return None,
     })

@@ -112,8 +112,8 @@ impl Dialect for SqliteDialect {
         types::all_types()
     }
 
-    fn read(&self, spelled: &ParsedTypeName) -> Option<CanonicalType> {
-        types::to_canonical(spelled)
+    fn read(&self, parsed: &ParsedTypeName) -> Option<CanonicalType> {
+        types::to_canonical(parsed)
     }
 
     fn column(
@@ -129,10 +129,10 @@ impl Dialect for SqliteDialect {
         &self,
         sources: &[&TableSchema],
         tables: &mut [TableSchema],
-        ends: &MappingContext<'_>,
+        context: &MappingContext<'_>,
         mapping: &mut MappingDiagnostics,
     ) {
-        table_mapping::finish_tables(sources, tables, ends, mapping);
+        table_mapping::finish_tables(sources, tables, context, mapping);
     }
 
     fn holds(&self, loss: Loss, column: &Column) -> bool {

@@ -20,7 +20,7 @@ const VARCHAR_MAX: u32 = 16_383;
 pub fn finish_tables(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
     let mut uses_of: BTreeMap<String, u32> = BTreeMap::new();
@@ -35,27 +35,27 @@ pub fn finish_tables(
         let rowid_key = rowid_key(source).map(|column| column.name.clone());
         for column in &mut table.columns {
             restrict_auto_increment(&source.name, column, rowid_key.as_deref(), mapping);
-            column_defaults::map_default(&source.name, column, ends, mapping);
+            column_defaults::map_default(&source.name, column, context, mapping);
         }
-        indexes_and_keys::drop_special_indexes(source, table, ends, mapping);
+        indexes_and_keys::drop_special_indexes(source, table, context, mapping);
         indexes_and_keys::drop_prefixes(source, table, mapping);
         for index in &mut table.indexes {
             let uses = uses_of.get(&index.name.to_lowercase());
             let is_reserved = index.name.to_lowercase().starts_with("sqlite_");
             if is_reserved || uses.is_some_and(|uses| *uses > 1) {
-                let wanted = format!("{}_{}", source.name, index.name);
-                let mut free = wanted.clone();
+                let base = format!("{}_{}", source.name, index.name);
+                let mut free = base.clone();
                 let mut more = 2;
                 // The new name may itself collide with another index.
                 while uses_of.contains_key(&free.to_lowercase()) {
-                    free = format!("{wanted}_{more}");
+                    free = format!("{base}_{more}");
                     more += 1;
                 }
                 uses_of.insert(free.to_lowercase(), 1);
                 index.name = free;
             }
         }
-        indexes_and_keys::note_collations(source, table, ends.from, mapping);
+        indexes_and_keys::note_collations(source, table, context.from, mapping);
     }
     indexes_and_keys::map_foreign_keys(tables, Engine::Sqlite, mapping);
 }

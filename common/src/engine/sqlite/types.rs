@@ -7,33 +7,33 @@ use crate::engine::type_name_parser::ParsedTypeName;
 use crate::schema::CanonicalType;
 
 /// Returns the canonical type for a declared SQLite type, or `None` if it is unknown.
-pub fn to_canonical(spelled: &ParsedTypeName) -> Option<CanonicalType> {
-    let unsigned = spelled.tail.contains("unsigned") || spelled.head.ends_with(" unsigned");
+pub fn to_canonical(parsed: &ParsedTypeName) -> Option<CanonicalType> {
+    let unsigned = parsed.tail.contains("unsigned") || parsed.head.ends_with(" unsigned");
     let int = |bits| CanonicalType::Int { bits, unsigned };
-    let fraction = spelled.fraction(6);
+    let fraction = parsed.fraction(6);
     let sized = |max_chars| CanonicalType::Text { max_chars };
-    Some(match spelled.head.trim_end_matches(" unsigned") {
+    Some(match parsed.head.trim_end_matches(" unsigned") {
         "boolean" | "bool" => CanonicalType::Bool,
         "tinyint" => int(8),
         "smallint" => int(16),
         "mediumint" => int(24),
         "int" => int(32),
         "integer" | "bigint" => int(64),
-        "decimal" | "numeric" | "numeric_text" if spelled.numbers.is_empty() => {
+        "decimal" | "numeric" | "numeric_text" if parsed.numbers.is_empty() => {
             CanonicalType::Numeric
         }
         "uuid_text" => CanonicalType::Uuid,
         "inet_text" => CanonicalType::Inet,
-        "decimal" | "numeric" | "decimal_text" if !spelled.numbers.is_empty() => {
-            spelled.decimal((10, 0))
+        "decimal" | "numeric" | "decimal_text" if !parsed.numbers.is_empty() => {
+            parsed.decimal((10, 0))
         }
         "float4" => CanonicalType::Float32,
         "real" | "double" | "double precision" | "float" => CanonicalType::Float64,
-        "char" | "varchar" | "nvarchar" | "nchar" => sized(spelled.number(0)),
+        "char" | "varchar" | "nvarchar" | "nchar" => sized(parsed.number(0)),
         "text" | "clob" | "text collate nocase" => sized(None),
         "blob" => CanonicalType::Bytes { max_len: None },
         "binary" | "varbinary" => CanonicalType::Bytes {
-            max_len: spelled.number(0),
+            max_len: parsed.number(0),
         },
         "date" => CanonicalType::Date,
         "datetime" => CanonicalType::DateTime { fraction },
@@ -42,7 +42,7 @@ pub fn to_canonical(spelled: &ParsedTypeName) -> Option<CanonicalType> {
         "year" => CanonicalType::Year,
         "json" | "json_text" => CanonicalType::Json,
         "bit" | "bit_text" => CanonicalType::Bit {
-            width: spelled.width()?,
+            width: parsed.width()?,
         },
         _ => return None,
     })

@@ -49,7 +49,7 @@ impl<'a> AcceptanceMatcher<'a> {
     /// `*`.
     pub fn unused(&self) -> Vec<String> {
         let named = self.0.iter().filter(|entry| entry.acceptance.column != "*");
-        let told = |entry: &AcceptanceEntry<'_>| {
+        let describe = |entry: &AcceptanceEntry<'_>| {
             let LossAcceptance { loss, column } = entry.acceptance;
             match (entry.matched_column, entry.matched_loss) {
                 (_, true) => None,
@@ -67,7 +67,7 @@ impl<'a> AcceptanceMatcher<'a> {
                 )),
             }
         };
-        named.filter_map(told).collect()
+        named.filter_map(describe).collect()
     }
 }
 

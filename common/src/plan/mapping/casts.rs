@@ -83,8 +83,8 @@ pub(super) fn apply_cast(
         mapping.spec.push(what);
         return;
     }
-    let (spelled, collation) = to.dialect().split_collation(cast);
-    column.native_type = spelled;
+    let (type_name, collation) = to.dialect().split_collation(cast);
+    column.native_type = type_name;
     column.collation = collation;
     column.charset = None;
     match type_name_parser::parse_canonical_type(to, &column.native_type) {

@@ -10,14 +10,14 @@ use crate::sql::condition::{self, TranslationContext};
 fn translation_context<'a>(
     source: &'a TableSchema,
     target: &'a TableSchema,
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
 ) -> TranslationContext<'a> {
     TranslationContext {
-        from: ends.from,
-        to: ends.to,
+        from: context.from,
+        to: context.to,
         source: &source.columns,
         target: &target.columns,
-        exact_texts: ends.from.dialect().compares_bytes(source),
+        exact_texts: context.from.dialect().compares_bytes(source),
     }
 }
 
@@ -25,21 +25,21 @@ fn translation_context<'a>(
 pub fn map_check_constraints(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
     // MySQL requires CHECK constraint names to be unique per database.
     let mut seen = BTreeSet::new();
     // Native DDL already includes the constraints.
-    let made_anew = |(_, table): &(&&TableSchema, &mut TableSchema)| table.native_ddl.is_none();
-    for (source, table) in sources.iter().zip(tables).filter(made_anew) {
-        let mut kept = Vec::new();
+    let is_rebuilt = |(_, table): &(&&TableSchema, &mut TableSchema)| table.native_ddl.is_none();
+    for (source, table) in sources.iter().zip(tables).filter(is_rebuilt) {
+        let mut checks = Vec::new();
         let mut lost = Vec::new();
         for check in std::mem::take(&mut table.checks) {
-            let between = translation_context(source, table, ends);
-            let said = condition::translate_condition(&check.expression, &between);
+            let translation = translation_context(source, table, context);
+            let translated = condition::translate_condition(&check.expression, &translation);
             let Some((expression, _)) =
-                said.filter(|(_, columns)| allows_check_on(table, columns, ends.to))
+                translated.filter(|(_, columns)| allows_check_on(table, columns, context.to))
             else {
                 lost.push(describe_check(&check));
                 continue;
@@ -47,7 +47,7 @@ pub fn map_check_constraints(
             let mut name = check.name;
             identifiers::shorten_identifier(
                 &mut name,
-                ends.to,
+                context.to,
                 "CHECK constraint",
                 &table.name,
                 mapping,
@@ -55,9 +55,9 @@ pub fn map_check_constraints(
             if !seen.insert((table.schema.clone(), name.to_lowercase())) {
                 name = String::new();
             }
-            kept.push(CheckConstraint { name, expression });
+            checks.push(CheckConstraint { name, expression });
         }
-        table.checks = kept;
+        table.checks = checks;
         if !lost.is_empty() {
             mapping.notes.push(format!(
                 "{}: these CHECK constraints are not migrated, because they cannot be \
@@ -98,10 +98,10 @@ fn describe_check(check: &CheckConstraint) -> String {
 pub fn map_partial_indexes(
     source: &TableSchema,
     table: &mut TableSchema,
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
-    let has_partial = ends.to.facts().keys.partial;
+    let has_partial = context.to.facts().keys.partial;
     let mut indexes = std::mem::take(&mut table.indexes);
     indexes.retain_mut(|index| {
         let Some(partial) = &mut index.partial else {
@@ -113,9 +113,9 @@ pub fn map_partial_indexes(
             index.partial = None;
             return true;
         }
-        let between = translation_context(source, table, ends);
-        let said = condition::translate_condition(&partial.condition, &between);
-        match said.filter(|_| has_partial && !partial.columns.is_empty()) {
+        let translation = translation_context(source, table, context);
+        let translated = condition::translate_condition(&partial.condition, &translation);
+        match translated.filter(|_| has_partial && !partial.columns.is_empty()) {
             Some((condition, _)) => {
                 partial.condition = condition;
                 true
@@ -126,7 +126,7 @@ pub fn map_partial_indexes(
                      with the condition {}",
                     index.name,
                     source.full_name(),
-                    ends.to.title(),
+                    context.to.title(),
                     partial.condition
                 ));
                 false

@@ -16,7 +16,7 @@ use crate::transform::uuid_format::UuidFormat;
 
 /// Returns the verdicts of a table's copied columns, in column order.
 pub fn table_verdicts(
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     spec: &JobSpec,
     from: &TableSchema,
     to: &TableSchema,
@@ -27,49 +27,50 @@ pub fn table_verdicts(
     let default = naming::default_schema(&spec.source);
     // In a table with a rule or cast, values are read according to their declared types.
     let is_typed = origin.rule.is_some() || { from.copied_columns() }
-        .any(|one| find_cast(spec, &origin, one).is_some());
+        .any(|column| find_cast(spec, &origin, column).is_some());
     let pairs = from.columns.iter().zip(&to.columns);
     let copied = pairs.filter(|(_, target)| target.generated.is_none());
     copied
         .map(|(source, target)| {
             let names = acceptance_names(&origin, &source.name, from, default.as_deref());
             let shown = &names[0];
-            let is_cast = is_implicit_cast(ends, source, target)
+            let is_cast = is_implicit_cast(context, source, target)
                 || find_cast(spec, &origin, source).is_some();
-            let mut judged = assess_column(ends, from, source, to, target, is_cast);
-            if judged.impossible {
+            let mut assessed = assess_column(context, from, source, to, target, is_cast);
+            if assessed.impossible {
                 mapping.types.push(format!(
                     "{shown} ({}) cannot be converted to {}",
                     source.native_type, target.native_type
                 ));
             }
             let dynamic = source.canonical == CanonicalType::Any;
-            if ends.from == ends.to && !dynamic && is_typed {
-                let strays = ends.from.dialect().strays(from, source, target);
-                judged.losses.extend(strays);
+            if context.from == context.to && !dynamic && is_typed {
+                let strays = context.from.dialect().strays(from, source, target);
+                assessed.losses.extend(strays);
             }
-            judged.losses.sort();
-            judged.losses.dedup();
-            let mut marks = accepted.meet(&names, &judged.losses);
-            let lossy = judged
+            assessed.losses.sort();
+            assessed.losses.dedup();
+            let mut allowed = accepted.meet(&names, &assessed.losses);
+            let lossy = assessed
                 .losses
                 .iter()
                 .position(|loss| *loss == Loss::TypeCast);
             if let Some(at) = lossy {
-                marks[at] |= spec.reverse.is_some() && restores_original_type(ends, source, target);
-                report_lossy_cast(shown, (source, target), marks[at], spec, mapping);
+                allowed[at] |=
+                    spec.reverse.is_some() && restores_original_type(context, source, target);
+                report_lossy_cast(shown, (source, target), allowed[at], spec, mapping);
             }
             let expression = origin.expression(&source.name);
             ColumnVerdict {
                 column: target.name.clone(),
                 from: expression.unwrap_or(&source.native_type).to_owned(),
                 to: target.native_type.clone(),
-                verdict: judged.verdict(lossy.is_some()),
-                losses: { judged.losses.into_iter() }
-                    .zip(marks)
+                verdict: assessed.verdict(lossy.is_some()),
+                losses: { assessed.losses.into_iter() }
+                    .zip(allowed)
                     .map(|(loss, accepted)| PossibleLoss { loss, accepted })
                     .collect(),
-                why: judged.remark,
+                why: assessed.remark,
                 generated: false,
                 unlike: is_known_to_differ(spec, &origin, &source.name),
             }
@@ -112,11 +113,11 @@ fn report_lossy_cast(
 }
 
 /// Returns whether the target column already exists with a different type, which amounts to a cast.
-fn is_implicit_cast(ends: &MappingContext<'_>, source: &Column, target: &Column) -> bool {
-    let is_alike = ends.from == ends.to
+fn is_implicit_cast(context: &MappingContext<'_>, source: &Column, target: &Column) -> bool {
+    let is_same = context.from == context.to
         && source.canonical == target.canonical
-        && existing_tables::is_same_type(source, target, ends.to);
-    ends.onto && !is_alike
+        && existing_tables::is_same_type(source, target, context.to);
+    context.onto && !is_same
 }
 
 /// Returns whether the initial copy changed the column's values, so that source and target are
@@ -130,9 +131,9 @@ fn is_known_to_differ(spec: &JobSpec, origin: &TableOrigin<'_>, shaped: &str) ->
 /// In reverse replication, returns whether a column that was mapped to text is converted back to
 /// its original type. This is safe, because the server parses its own text format and rejects
 /// anything else.
-fn restores_original_type(ends: &MappingContext<'_>, source: &Column, target: &Column) -> bool {
+fn restores_original_type(context: &MappingContext<'_>, source: &Column, target: &Column) -> bool {
     use CanonicalType as T;
-    let known = type_name_parser::parse_canonical_type(ends.to, &target.native_type);
+    let known = type_name_parser::parse_canonical_type(context.to, &target.native_type);
     let is_kind = matches!(
         target.canonical,
         T::Time { .. } | T::Set { .. } | T::Inet | T::Json
@@ -160,9 +161,9 @@ pub fn refresh_accepted_losses(
             .iter()
             .map(|possible| possible.loss)
             .collect();
-        let marks = accepted.meet(&names, &losses);
-        for (possible, mark) in verdict.losses.iter_mut().zip(marks) {
-            possible.accepted = mark || possible.loss == Loss::TypeCast;
+        let flags = accepted.meet(&names, &losses);
+        for (possible, flag) in verdict.losses.iter_mut().zip(flags) {
+            possible.accepted = flag || possible.loss == Loss::TypeCast;
         }
     }
 }
@@ -204,79 +205,79 @@ impl ColumnAssessment {
 }
 
 fn assess_column(
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     from: &TableSchema,
     source: &Column,
     to: &TableSchema,
     target: &Column,
     is_cast: bool,
 ) -> ColumnAssessment {
-    let mut judged = ColumnAssessment {
+    let mut assessed = ColumnAssessment {
         losses: Vec::new(),
         widened: false,
         impossible: false,
         remark: String::new(),
     };
-    if ends.from == ends.to && !is_cast {
+    if context.from == context.to && !is_cast {
         // MariaDB and MySQL count as one engine but differ in some types and collations.
-        judged.widened = source.native_type != target.native_type;
+        assessed.widened = source.native_type != target.native_type;
         if source.collation != target.collation
             && indexes_and_keys::is_in_unique_key(to, &target.name)
         {
-            judged.losses.push(Loss::RowIdentity);
+            assessed.losses.push(Loss::RowIdentity);
         }
-        return judged;
+        return assessed;
     }
-    let known = known_target_type(ends, target);
-    match column_conversion(ends, source, target) {
+    let known = known_target_type(context, target);
+    match column_conversion(context, source, target) {
         _ if is_cast && known.is_none() => {
-            judged.losses.push(Loss::TypeCast);
-            judged.remark =
+            assessed.losses.push(Loss::TypeCast);
+            assessed.remark =
                 "unknown type: the target server decides how values are converted".into();
-            return judged;
+            return assessed;
         }
-        _ if ends.onto && is_reinterpreted(source, target, known.as_ref()) => {
-            judged.losses.push(Loss::TypeCast);
-            judged.remark = "the server parses each value's text as another type".into();
-            return judged;
+        _ if context.onto && is_reinterpreted(source, target, known.as_ref()) => {
+            assessed.losses.push(Loss::TypeCast);
+            assessed.remark = "the server parses each value's text as another type".into();
+            return assessed;
         }
-        TypeConversion::Kept(losses) => judged.losses = losses,
+        TypeConversion::Kept(losses) => assessed.losses = losses,
         TypeConversion::Changed => {
-            judged.losses.push(Loss::TypeCast);
-            judged.remark = "the target type cannot represent every source value exactly".into();
-            return judged;
+            assessed.losses.push(Loss::TypeCast);
+            assessed.remark = "the target type cannot represent every source value exactly".into();
+            return assessed;
         }
         TypeConversion::Impossible => {
-            judged.impossible = true;
-            return judged;
+            assessed.impossible = true;
+            return assessed;
         }
     }
-    if ends.from != ends.to {
-        judged
+    if context.from != context.to {
+        assessed
             .losses
-            .extend(special_value_losses(ends, from, source, target));
+            .extend(special_value_losses(context, from, source, target));
     }
     if is_cast
-        && ends.to.dialect().equates(target)
+        && context.to.dialect().equates(target)
         && indexes_and_keys::is_in_unique_key(to, &target.name)
     {
-        judged.losses.push(Loss::RowIdentity);
+        assessed.losses.push(Loss::RowIdentity);
     }
-    judged.widened = is_widened(ends, source, target, known.as_ref());
-    judged.remark = conversion_remark(ends, source, target);
-    judged
+    assessed.widened = is_widened(context, source, target, known.as_ref());
+    assessed.remark = conversion_remark(context, source, target);
+    assessed
 }
 
 /// Returns the canonical type of a target column, or `None` if Sterna does not know the type.
-fn known_target_type(ends: &MappingContext<'_>, target: &Column) -> Option<CanonicalType> {
-    let known = type_name_parser::parse_canonical_type(ends.to, &target.native_type);
+fn known_target_type(context: &MappingContext<'_>, target: &Column) -> Option<CanonicalType> {
+    let known = type_name_parser::parse_canonical_type(context.to, &target.native_type);
     // For an existing enum or domain, trust the canonical type from the target's catalog, unless it
     // is text, which could stand for any type.
     let is_open = matches!(
         target.canonical,
         CanonicalType::Text { .. } | CanonicalType::Any
     );
-    let trusts_catalog = ends.onto && !is_open;
+    let trusts_catalog = context.onto && !is_open;
     known.or_else(|| trusts_catalog.then(|| target.canonical.clone()))
 }
 
@@ -298,13 +299,15 @@ fn is_reinterpreted(source: &Column, target: &Column, declared: Option<&Canonica
 /// Classifies a column's conversion. Within one engine, values are passed through. Across engines
 /// and for existing target tables, Sterna checks and converts them itself.
 fn column_conversion(
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     source: &Column,
     target: &Column,
 ) -> TypeConversion {
-    let held = ends.from.dialect().held(&source.canonical);
+    let held = context.from.dialect().held(&source.canonical);
     match UuidFormat::new(source, target) {
-        _ if ends.from == ends.to && !ends.onto => classify_conversion(&held, &target.canonical),
+        _ if context.from == context.to && !context.onto => {
+            classify_conversion(&held, &target.canonical)
+        }
         Some(spelling) => TypeConversion::Kept(spelling.losses()),
         None if loses_time_precision(&held, &target.canonical) => {
             TypeConversion::Kept(vec![Loss::NumberRange])
@@ -316,22 +319,22 @@ fn column_conversion(
 /// Returns the losses for special values that the source column can hold and the target column
 /// rejects. Each dialect answers only for itself.
 fn special_value_losses(
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     from: &TableSchema,
     source: &Column,
     target: &Column,
 ) -> Vec<Loss> {
-    let (holder, taker) = (ends.from.dialect(), ends.to.dialect());
+    let (reader, writer) = (context.from.dialect(), context.to.dialect());
     let lost =
-        |loss: &Loss| holder.holds(*loss, source) && taker.refuses(*loss, target, ends.version);
-    let mut losses = holder.strays(from, source, target);
+        |loss: &Loss| reader.holds(*loss, source) && writer.refuses(*loss, target, context.version);
+    let mut losses = reader.strays(from, source, target);
     losses.extend(Loss::ALL.iter().copied().filter(lost));
     losses
 }
 
 /// Returns whether the target type is wider or less specific than the source type.
 fn is_widened(
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     source: &Column,
     target: &Column,
     known: Option<&CanonicalType>,
@@ -339,23 +342,23 @@ fn is_widened(
     let text = matches!(source.canonical, CanonicalType::Text { .. });
     let kind = std::mem::discriminant::<CanonicalType>;
     let other = known.is_some_and(|known| kind(known) != kind(&target.canonical));
-    let to = ends.to.dialect();
+    let to = context.to.dialect();
     source.canonical != target.canonical
         || (!text && (other || to.is_called_text(target)) && !to.lists_values(target))
-        || ends.from.dialect().is_own_kind(source)
-        || to.says_less(target, ends.from != ends.to)
+        || context.from.dialect().is_own_kind(source)
+        || to.says_less(target, context.from != context.to)
 }
 
 /// Returns a short remark that explains the conversion, or an empty string.
-fn conversion_remark(ends: &MappingContext<'_>, source: &Column, target: &Column) -> String {
+fn conversion_remark(context: &MappingContext<'_>, source: &Column, target: &Column) -> String {
     use CanonicalType as T;
-    if let Some(remark) = ends.to.dialect().remark(source, target) {
+    if let Some(remark) = context.to.dialect().remark(source, target) {
         return remark.to_owned();
     }
     let native = target.native_type.to_ascii_lowercase();
-    let is_own_kind = ends.from.dialect().is_own_kind(source);
-    let is_text = ends.to.dialect().is_called_text(target);
-    let largest = ends.to.facts().largest_decimal;
+    let is_own_kind = context.from.dialect().is_own_kind(source);
+    let is_text = context.to.dialect().is_called_text(target);
+    let largest = context.to.facts().largest_decimal;
     let text = match (&source.canonical, &target.canonical) {
         (T::Set { .. }, _) => "stored as comma-separated text",
         (T::Timestamp { .. }, T::DateTime { .. }) => "stored in UTC",

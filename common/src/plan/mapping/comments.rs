@@ -12,17 +12,17 @@ pub fn map_comments(tables: &mut [TableSchema], to: Engine, mapping: &mut Mappin
         CommentSupport::UpTo(of_table, of_column) => {
             for table in tables {
                 let name = table.full_name();
-                let mut cut = |what: String, comment: &mut String, most: usize| {
-                    if comment.chars().count() > most {
-                        *comment = comment.chars().take(most).collect();
-                        let note = format!("{what}: the comment is truncated to {most} characters");
+                let mut truncate = |what: String, comment: &mut String, max: usize| {
+                    if comment.chars().count() > max {
+                        *comment = comment.chars().take(max).collect();
+                        let note = format!("{what}: the comment is truncated to {max} characters");
                         mapping.notes.push(note);
                     }
                 };
-                cut(name.clone(), &mut table.comment, of_table);
+                truncate(name.clone(), &mut table.comment, of_table);
                 for column in &mut table.columns {
                     let what = format!("{name}.{}", column.name);
-                    cut(what, &mut column.comment, of_column);
+                    truncate(what, &mut column.comment, of_column);
                 }
             }
         }

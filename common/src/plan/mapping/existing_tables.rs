@@ -8,7 +8,7 @@ use crate::transform::uuid_format::UuidFormat;
 /// Finds the existing target table that corresponds to `table`.
 fn find_existing_table<'a>(
     table: &TableSchema,
-    there: &'a ExistingObjects,
+    existing: &'a ExistingObjects,
     target: &EndpointFacts,
 ) -> Option<&'a TableSchema> {
     let names = &target.engine.facts().names;
@@ -16,7 +16,7 @@ fn find_existing_table<'a>(
         names.alike_tables(&found.name, &table.name, target.folds_names)
             && found.schema == table.schema
     };
-    there.tables.iter().find(same)
+    existing.tables.iter().find(same)
 }
 
 /// On a dynamically typed target, adopts only those existing column types that imply UUIDs without
@@ -34,8 +34,8 @@ fn adopt_uuid_formats(table: &mut TableSchema, found: &TableSchema, names: &Iden
 
 /// Returns whether two columns of one engine have the same type, ignoring notation such as
 /// `int(11)` and `int`.
-pub fn is_same_type(one: &Column, other: &Column, engine: Engine) -> bool {
-    let told = |column: &Column| {
+pub fn is_same_type(left: &Column, right: &Column, engine: Engine) -> bool {
+    let signature = |column: &Column| {
         let word = column
             .native_type
             .chars()
@@ -46,17 +46,17 @@ pub fn is_same_type(one: &Column, other: &Column, engine: Engine) -> bool {
             type_name_parser::parse_canonical_type(engine, &column.native_type),
         )
     };
-    told(one) == told(other) && (one.charset.is_none() || one.charset == other.charset)
+    signature(left) == signature(right) && (left.charset.is_none() || left.charset == right.charset)
 }
 
 /// Returns whether the existing target table differs from the planned one in column types or
 /// nullability.
 pub fn existing_table_differs(
     table: &TableSchema,
-    there: &ExistingObjects,
+    existing: &ExistingObjects,
     target: &EndpointFacts,
 ) -> bool {
-    let Some(found) = find_existing_table(table, there, target) else {
+    let Some(found) = find_existing_table(table, existing, target) else {
         return false;
     };
     table.columns.iter().any(|column| {
@@ -70,11 +70,11 @@ pub fn existing_table_differs(
 /// false if there is none or the target is dynamically typed.
 pub fn adopt_existing_table(
     table: &mut TableSchema,
-    there: &ExistingObjects,
+    existing: &ExistingObjects,
     target: &EndpointFacts,
     mapping: &mut MappingDiagnostics,
 ) -> bool {
-    let Some(found) = find_existing_table(table, there, target) else {
+    let Some(found) = find_existing_table(table, existing, target) else {
         return false;
     };
     let name = table.full_name();

@@ -58,10 +58,10 @@ pub fn map_tables(
 pub fn map_tables_onto_existing(
     sources: &[&TableSchema],
     (source, target): (&EndpointFacts, &EndpointFacts),
-    there: &ExistingObjects,
+    existing: &ExistingObjects,
     spec: &JobSpec,
 ) -> Result<MappedTables, Failure> {
-    let ends = MappingContext {
+    let context = MappingContext {
         from: source.engine,
         to: target.engine,
         version: &target.version,
@@ -70,47 +70,48 @@ pub fn map_tables_onto_existing(
     };
     let mut mapping = MappingDiagnostics::default();
     check_patterns(spec, &mut mapping);
-    let mut tables: Vec<TableSchema> = if ends.from == ends.to {
-        let mut kept: Vec<TableSchema> = sources
+    let mut tables: Vec<TableSchema> = if context.from == context.to {
+        let mut mapped: Vec<TableSchema> = sources
             .iter()
-            .map(|table| map_within_engine(table, ends.to, spec, &mut mapping))
+            .map(|table| map_within_engine(table, context.to, spec, &mut mapping))
             .collect();
-        name_validation::map_schemas(sources, &mut kept, &ends, spec, &mut mapping);
-        let dialect = ends.to.dialect();
-        dialect.translate(&mut kept, source, target, &mut mapping);
-        check_constraints::map_check_constraints(sources, &mut kept, &ends, &mut mapping);
-        kept
+        name_validation::map_schemas(sources, &mut mapped, &context, spec, &mut mapping);
+        let dialect = context.to.dialect();
+        dialect.translate(&mut mapped, source, target, &mut mapping);
+        check_constraints::map_check_constraints(sources, &mut mapped, &context, &mut mapping);
+        mapped
     } else {
-        map_across_engines(sources, &ends, spec, &mut mapping)
+        map_across_engines(sources, &context, spec, &mut mapping)
     };
     let default = naming::default_schema(&spec.target);
-    name_validation::validate_names(&tables, &ends, default.as_deref(), &mut mapping);
+    name_validation::validate_names(&tables, &context, default.as_deref(), &mut mapping);
     let (mut verdicts, mut taken) = (Vec::new(), BTreeSet::new());
-    let mut wanted = accepted_losses::AcceptanceMatcher::new(spec);
+    let mut matcher = accepted_losses::AcceptanceMatcher::new(spec);
     for (from, to) in sources.iter().zip(&mut tables) {
         // Within one engine, the existing definition is adopted only if a rule changed the table,
         // or if the application defined it differently for another flavor.
-        let fits = ends.from == ends.to
+        let fits = context.from == context.to
             && find_origin(spec, from).rule.is_none()
             && !(flavors_differ(source, target)
-                && existing_tables::existing_table_differs(to, there, target));
-        let onto = !fits && existing_tables::adopt_existing_table(to, there, target, &mut mapping);
+                && existing_tables::existing_table_differs(to, existing, target));
+        let onto =
+            !fits && existing_tables::adopt_existing_table(to, existing, target, &mut mapping);
         taken.extend(onto.then(|| to.full_name()));
-        let ends = MappingContext { onto, ..ends };
+        let context = MappingContext { onto, ..context };
         let columns =
-            column_fidelity::table_verdicts(&ends, spec, from, to, &mut wanted, &mut mapping);
-        allow_nulls_for_losses(to, &columns, &ends, &mut mapping);
+            column_fidelity::table_verdicts(&context, spec, from, to, &mut matcher, &mut mapping);
+        allow_nulls_for_losses(to, &columns, &context, &mut mapping);
         verdicts.push(columns);
     }
-    if ends.from == ends.to && !spec.schema_map.is_empty() {
-        let moves = naming::schema_renames(spec);
-        let dialect = ends.to.dialect();
-        { tables.iter_mut() }.for_each(|table| dialect.rename_schemas(table, &moves));
+    if context.from == context.to && !spec.schema_map.is_empty() {
+        let renames = naming::schema_renames(spec);
+        let dialect = context.to.dialect();
+        { tables.iter_mut() }.for_each(|table| dialect.rename_schemas(table, &renames));
     }
     // Reverse and reload jobs inherit the original job's accepted losses, whose columns may have
     // been dropped or renamed.
     if spec.reverse.is_none() && spec.reload.is_none() {
-        mapping.spec.extend(wanted.unused());
+        mapping.spec.extend(matcher.unused());
     }
     Ok(MappedTables {
         notes: notes_or_failure(mapping)?,
@@ -132,9 +133,12 @@ pub fn prepare_canonical_read(
     let name = table.full_name();
     let rule = spec.rule_of(table);
     if from != to {
-        let mut whole = table.clone();
-        from.dialect().spell_out(&mut whole);
-        let updating = whole.columns.iter().filter(|column| column.updates_itself);
+        let mut expanded = table.clone();
+        from.dialect().spell_out(&mut expanded);
+        let updating = expanded
+            .columns
+            .iter()
+            .filter(|column| column.updates_itself);
         notes.extend(updating.map(|column| column_defaults::on_update_note(&name, &column.name)));
     }
     for column in &mut table.columns {
@@ -146,7 +150,10 @@ pub fn prepare_canonical_read(
                 column.name
             ));
         }
-        let is_stored = column.generated.as_ref().is_some_and(|made| made.stored);
+        let is_stored = column
+            .generated
+            .as_ref()
+            .is_some_and(|generated| generated.stored);
         if is_stored && !spec.target.is_archive() {
             notes.push(format!(
                 "{name}.{} is computed by the target and not verified: the values stored on \
@@ -156,9 +163,9 @@ pub fn prepare_canonical_read(
         }
         let cast = casts::find_source_cast(spec, rule, &column.name, column);
         if let (CanonicalType::Any, Some(cast)) = (&column.canonical, cast)
-            && let Some(meant) = type_name_parser::parse_canonical_type(to, cast)
+            && let Some(canonical) = type_name_parser::parse_canonical_type(to, cast)
         {
-            column.canonical = meant;
+            column.canonical = canonical;
         }
     }
     notes
@@ -190,13 +197,14 @@ fn map_within_engine(
                 source.full_name()
             ));
         }
-        let kin = engine.dialect().kin(source);
-        if let Some(kin) = kin.filter(|kin| !kin.parents.is_empty()) {
+        let inheritance = engine.dialect().kin(source);
+        if let Some(inheritance) = inheritance.filter(|inheritance| !inheritance.parents.is_empty())
+        {
             mapping.notes.push(format!(
                 "{} inherits from {}: because of its rule or cast it becomes a standalone \
                  table on the target, and queries on the parent will not include its rows",
-                kin.name,
-                kin.parents.join(", ")
+                inheritance.name,
+                inheritance.parents.join(", ")
             ));
         }
     }
@@ -206,24 +214,24 @@ fn map_within_engine(
 /// Maps tables to a different engine.
 fn map_across_engines(
     sources: &[&TableSchema],
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     spec: &JobSpec,
     mapping: &mut MappingDiagnostics,
 ) -> Vec<TableSchema> {
     let referring = ReferencingTables::new(sources);
     let mut mapped = sources
         .iter()
-        .map(|source| map_columns(source, &referring, ends, spec, mapping))
+        .map(|source| map_columns(source, &referring, context, spec, mapping))
         .collect::<Vec<_>>();
-    name_validation::map_schemas(sources, &mut mapped, ends, spec, mapping);
+    name_validation::map_schemas(sources, &mut mapped, context, spec, mapping);
     for (source, table) in sources.iter().zip(&mut mapped) {
-        check_constraints::map_partial_indexes(source, table, ends, mapping);
-        ends.from.dialect().left_out(source, mapping);
+        check_constraints::map_partial_indexes(source, table, context, mapping);
+        context.from.dialect().left_out(source, mapping);
     }
-    let dialect = ends.to.dialect();
-    dialect.finish(sources, &mut mapped, ends, mapping);
-    check_constraints::map_check_constraints(sources, &mut mapped, ends, mapping);
-    comments::map_comments(&mut mapped, ends.to, mapping);
+    let dialect = context.to.dialect();
+    dialect.finish(sources, &mut mapped, context, mapping);
+    check_constraints::map_check_constraints(sources, &mut mapped, context, mapping);
+    comments::map_comments(&mut mapped, context.to, mapping);
     mapped
 }
 
@@ -232,7 +240,7 @@ fn map_across_engines(
 fn map_columns(
     source: &TableSchema,
     referring: &ReferencingTables<'_>,
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     spec: &JobSpec,
     mapping: &mut MappingDiagnostics,
 ) -> TableSchema {
@@ -248,19 +256,19 @@ fn map_columns(
         column.charset = None;
         column.collation = None;
         if let Some(cast) = find_cast(spec, &origin, column) {
-            casts::apply_cast(column, cast, ends.to, mapping, source);
+            casts::apply_cast(column, cast, context.to, mapping, source);
             continue;
         }
         if let CanonicalType::Int { .. } = column.canonical {
             // Use the range that the source can actually store, which may exceed the declared type.
-            column.canonical = ends.from.dialect().held(&column.canonical);
+            column.canonical = context.from.dialect().held(&column.canonical);
         }
-        match ends.to.dialect().column(source, referring, column) {
+        match context.to.dialect().column(source, referring, column) {
             Some((canonical, native)) => {
                 column.canonical = canonical;
                 column.native_type = native;
             }
-            None => report_unsupported_type(source, column, ends.to, mapping),
+            None => report_unsupported_type(source, column, context.to, mapping),
         }
     }
     table
@@ -270,7 +278,7 @@ fn map_columns(
 fn allow_nulls_for_losses(
     table: &mut TableSchema,
     verdicts: &[ColumnVerdict],
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
     let mut freed = Vec::new();
@@ -286,7 +294,7 @@ fn allow_nulls_for_losses(
             }
         }
     }
-    if !freed.is_empty() && ends.onto {
+    if !freed.is_empty() && context.onto {
         let name = table.full_name();
         let what = format!(
             "target table {name} does not allow NULL in {}, but an accepted loss replaces \

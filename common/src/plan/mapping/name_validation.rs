@@ -13,16 +13,16 @@ use crate::spec::job::JobSpec;
 pub fn map_schemas(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     spec: &JobSpec,
     mapping: &mut MappingDiagnostics,
 ) {
     let default = naming::default_schema(&spec.source);
     let mut unmapped = BTreeSet::new();
     let mut known: BTreeSet<String> = default.into_iter().collect();
-    let mut place = |schema: &Option<String>| {
+    let mut map_schema = |schema: &Option<String>| {
         known.extend(schema.clone());
-        match naming::schema_in_target(spec, schema.as_deref(), ends.from, ends.to) {
+        match naming::schema_in_target(spec, schema.as_deref(), context.from, context.to) {
             Ok(schema) => schema,
             Err(UnmappedSchema) => {
                 unmapped.extend(schema.clone());
@@ -35,21 +35,21 @@ pub fn map_schemas(
         for key in &mut table.foreign_keys {
             let refers = parents.of(key, source);
             key.references_schema = match refers {
-                Some(parent) => place(&parent.schema),
-                None => place(&key.references_schema),
+                Some(parent) => map_schema(&parent.schema),
+                None => map_schema(&key.references_schema),
             };
             if let Some(parent) = refers {
                 key.references_table.clone_from(&parent.name);
             }
         }
-        table.schema = place(&table.schema);
+        table.schema = map_schema(&table.schema);
     }
     for schema in &unmapped {
         mapping.tables.push(format!(
             "source schema {schema} is not mapped to a schema in {}",
-            ends.to.title()
+            context.to.title()
         ));
-        let to = ends.to.facts().names.schema;
+        let to = context.to.facts().names.schema;
         let map = naming::shell_word(&format!("{schema}={to}"));
         mapping.fixes.insert(format!("--map-schema {map}"));
     }
@@ -59,8 +59,14 @@ pub fn map_schemas(
                 "--map-schema {from}={to}: the job has no table in schema {from}"
             ));
         }
-        if let Some(only) = ends.to.facts().names.only_schema.filter(|only| to != only) {
-            let title = ends.to.title();
+        if let Some(only) = context
+            .to
+            .facts()
+            .names
+            .only_schema
+            .filter(|only| to != only)
+        {
+            let title = context.to.title();
             mapping.spec.push(format!(
                 "--map-schema {from}={to}: {title} has only the schema {only}"
             ));
@@ -72,14 +78,14 @@ pub fn map_schemas(
 /// unsupported number of columns.
 pub fn validate_names(
     tables: &[TableSchema],
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     default_schema: Option<&str>,
     mapping: &mut MappingDiagnostics,
 ) {
-    let names = &ends.to.facts().names;
+    let names = &context.to.facts().names;
     let mut seen: BTreeMap<(Option<String>, String), String> = BTreeMap::new();
     for table in tables {
-        let folded = names.folded_table(&table.name, ends.folds_names);
+        let folded = names.folded_table(&table.name, context.folds_names);
         // The default schema may also be named explicitly.
         let schema = table.schema.clone();
         let schema = schema.filter(|schema| default_schema != Some(schema.as_str()));
@@ -87,28 +93,28 @@ pub fn validate_names(
             mapping.tables.push(format!(
                 "the table names {other} and {} collide in {}",
                 table.full_name(),
-                ends.to.title()
+                context.to.title()
             ));
             suggest_table_rename(&table.full_name(), mapping);
         }
-        if ends.from != ends.to || !names.fits(&table.name) {
-            validate_table(table, ends, mapping);
+        if context.from != context.to || !names.fits(&table.name) {
+            validate_table(table, context, mapping);
         }
-        validate_columns(table, ends, mapping);
+        validate_columns(table, context, mapping);
     }
 }
 
 fn validate_table(
     table: &TableSchema,
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
-    let names = &ends.to.facts().names;
+    let names = &context.to.facts().names;
     if !names.fits(&table.name) {
         mapping.tables.push(format!(
             "{:?} is not a valid table name in {}",
             table.name,
-            ends.to.title()
+            context.to.title()
         ));
         suggest_table_rename(&table.full_name(), mapping);
     }
@@ -121,37 +127,37 @@ fn validate_table(
     if table.columns.is_empty() {
         let what = format!(
             "has no columns, but {} requires at least one",
-            ends.to.title()
+            context.to.title()
         );
         mapping.refuse_table(&table.full_name(), &what);
     }
-    let most = names.columns_max;
-    if table.columns.len() > most {
+    let max = names.columns_max;
+    if table.columns.len() > max {
         mapping.tables.push(format!(
-            "{} has {} columns, but {} allows at most {most}",
+            "{} has {} columns, but {} allows at most {max}",
             table.full_name(),
             table.columns.len(),
-            ends.to.title()
+            context.to.title()
         ));
     }
 }
 
 fn validate_columns(
     table: &TableSchema,
-    ends: &MappingContext<'_>,
+    context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
     let mut seen: BTreeMap<String, &str> = BTreeMap::new();
-    let (shown, names) = (table.full_name(), &ends.to.facts().names);
+    let (shown, names) = (table.full_name(), &context.to.facts().names);
     for column in &table.columns {
         let folded = names.folded(&column.name);
-        let title = ends.to.title();
+        let title = context.to.title();
         let what = if let Some(other) = seen.insert(folded, &column.name) {
             format!(
                 "{shown}: the column names {other} and {} collide in {title}",
                 column.name
             )
-        } else if ends.from == ends.to {
+        } else if context.from == context.to {
             continue;
         } else if !names.fits(&column.name) {
             format!(

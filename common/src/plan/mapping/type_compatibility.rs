@@ -114,8 +114,8 @@ fn integer_bounds(canonical: &CanonicalType) -> Option<(i128, i128)> {
             precision,
             scale: 0,
         } if *precision <= 38 => {
-            let most = 10i128.checked_pow(u32::from(*precision))? - 1;
-            Some((-most, most))
+            let max = 10i128.checked_pow(u32::from(*precision))? - 1;
+            Some((-max, max))
         }
         _ => None,
     }
@@ -124,8 +124,8 @@ fn integer_bounds(canonical: &CanonicalType) -> Option<(i128, i128)> {
 /// Returns the number of decimal digits that an integer type needs.
 fn integer_digits(canonical: &CanonicalType) -> u32 {
     match integer_bounds(canonical) {
-        Some((least, most)) => {
-            let largest = most.max(least.saturating_neg());
+        Some((min, max)) => {
+            let largest = max.max(min.saturating_neg());
             largest.checked_ilog10().map_or(1, |log| log + 1)
         }
         None => u32::MAX,
@@ -182,7 +182,7 @@ fn are_incompatible(from: &CanonicalType, to: &CanonicalType) -> bool {
                 | T::Bit { .. }
         )
     };
-    let moment = |t: &T| {
+    let temporal = |t: &T| {
         matches!(
             t,
             T::Date | T::Time { .. } | T::DateTime { .. } | T::Timestamp { .. } | T::Year
@@ -190,12 +190,12 @@ fn are_incompatible(from: &CanonicalType, to: &CanonicalType) -> bool {
     };
     let name = |t: &T| matches!(t, T::Uuid | T::Inet);
     let bytes = |t: &T| matches!(t, T::Bytes { .. });
-    (bytes(from) && (number(to) || moment(to) || matches!(to, T::Inet)))
-        || (bytes(to) && (number(from) || moment(from)))
-        || (name(from) && (number(to) || moment(to) || name(to)))
-        || (name(to) && (number(from) || moment(from)))
-        || (moment(from) && matches!(to, T::Bool | T::Bit { .. }))
-        || (moment(to) && matches!(from, T::Bool | T::Bit { .. }))
+    (bytes(from) && (number(to) || temporal(to) || matches!(to, T::Inet)))
+        || (bytes(to) && (number(from) || temporal(from)))
+        || (name(from) && (number(to) || temporal(to) || name(to)))
+        || (name(to) && (number(from) || temporal(from)))
+        || (temporal(from) && matches!(to, T::Bool | T::Bit { .. }))
+        || (temporal(to) && matches!(from, T::Bool | T::Bit { .. }))
 }
 
 #[cfg(test)]
@@ -209,23 +209,23 @@ mod tests {
         let int = |bits, unsigned| T::Int { bits, unsigned };
         let decimal = |precision, scale| T::Decimal { precision, scale };
         let text = |max_chars| T::Text { max_chars };
-        let kept = TypeConversion::Kept(Vec::new());
-        let guarded = |loss| TypeConversion::Kept(vec![loss]);
+        let lossless = TypeConversion::Kept(Vec::new());
+        let checked = |loss| TypeConversion::Kept(vec![loss]);
         for (from, to, expected) in [
-            (int(8, false), T::Bool, guarded(Loss::NumberRange)),
-            (int(64, true), int(64, false), guarded(Loss::NumberRange)),
-            (int(32, true), int(64, false), kept.clone()),
-            (int(64, true), decimal(20, 0), kept.clone()),
-            (int(64, true), decimal(19, 0), guarded(Loss::NumberRange)),
-            (decimal(18, 0), int(64, false), kept.clone()),
+            (int(8, false), T::Bool, checked(Loss::NumberRange)),
+            (int(64, true), int(64, false), checked(Loss::NumberRange)),
+            (int(32, true), int(64, false), lossless.clone()),
+            (int(64, true), decimal(20, 0), lossless.clone()),
+            (int(64, true), decimal(19, 0), checked(Loss::NumberRange)),
+            (decimal(18, 0), int(64, false), lossless.clone()),
             (decimal(10, 2), int(64, false), TypeConversion::Changed),
-            (decimal(10, 2), decimal(12, 4), kept.clone()),
-            (decimal(10, 2), decimal(11, 4), guarded(Loss::NumberRange)),
+            (decimal(10, 2), decimal(12, 4), lossless.clone()),
+            (decimal(10, 2), decimal(11, 4), checked(Loss::NumberRange)),
             (T::Float64, decimal(65, 30), TypeConversion::Changed),
             (T::Float64, T::Float32, TypeConversion::Changed),
-            (text(None), text(Some(20)), guarded(Loss::TextLength)),
-            (text(Some(20)), text(Some(20)), kept.clone()),
-            (T::Uuid, text(Some(36)), kept.clone()),
+            (text(None), text(Some(20)), checked(Loss::TextLength)),
+            (text(Some(20)), text(Some(20)), lossless.clone()),
+            (T::Uuid, text(Some(36)), lossless.clone()),
             (
                 T::Bytes { max_len: None },
                 T::Date,
@@ -237,9 +237,9 @@ mod tests {
                 TypeConversion::Changed,
             ),
             (T::Uuid, T::Float64, TypeConversion::Impossible),
-            (T::Bool, int(8, false), kept.clone()),
-            (T::Bit { width: 64 }, int(64, true), kept.clone()),
-            (T::Year, int(16, false), kept.clone()),
+            (T::Bool, int(8, false), lossless.clone()),
+            (T::Bit { width: 64 }, int(64, true), lossless.clone()),
+            (T::Year, int(16, false), lossless.clone()),
             (text(None), int(32, false), TypeConversion::Changed),
             (
                 T::Timestamp { fraction: 6 },

@@ -109,7 +109,7 @@ pub fn render_types_page() -> String {
 }
 
 fn render_engine_section(from: Engine) -> String {
-    let (title, proof, _) = from.facts().page;
+    let (title, module, _) = from.facts().page;
     let others = Engine::ALL.into_iter().filter(|to| *to != from);
     let targets: Vec<(Engine, &ServerFlavor)> = others
         .flat_map(|to| to.facts().flavours.iter().map(move |flavour| (to, flavour)))
@@ -130,7 +130,7 @@ fn render_engine_section(from: Engine) -> String {
             .map(|(_, flavour)| format!("`{}`", flavour.test));
         let tests: Vec<String> = tests.collect();
         text.push_str(&format!(
-            "| `{}` | {} | `types::{proof}` {} |\n",
+            "| `{}` | {} | `types::{module}` {} |\n",
             entry.native,
             cells.join(" | "),
             tests.join(", ")

@@ -15,7 +15,7 @@ use crate::spec::transform_rules::{ColumnRule, TableRule, index_rules};
 pub fn add_case_renames(
     spec: &JobSpec,
     tables: &[&TableSchema],
-    there: &[TableSchema],
+    existing: &[TableSchema],
     (from, to): (Engine, Engine),
 ) -> JobSpec {
     let fills = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
@@ -24,13 +24,13 @@ pub fn add_case_renames(
         return spec;
     }
     let names = &to.facts().names;
-    let places: Vec<TableRef> = { tables.iter() }
+    let targets: Vec<TableRef> = { tables.iter() }
         .map(|table| target_table_ref(&spec, table, from, to))
         .collect();
-    let known = CaseInsensitiveIndex::new(&places, there, names);
+    let known = CaseInsensitiveIndex::new(&targets, existing, names);
     let rules = index_rules(&spec.rules);
-    for (table, place) in tables.iter().zip(&places) {
-        let Some(found) = known.resolve(place) else {
+    for (table, target) in tables.iter().zip(&targets) {
+        let Some(found) = known.resolve(target) else {
             continue;
         };
         let name = table.full_name();
@@ -42,7 +42,7 @@ pub fn add_case_renames(
                 ..TableRule::default()
             },
         };
-        if !names.alike_tables(&found.name, &place.name, false) {
+        if !names.alike_tables(&found.name, &target.name, false) {
             rule.rename = Some(found.name.clone());
         }
         rename_columns(&mut rule, table, found, names);
@@ -58,18 +58,18 @@ pub fn add_case_renames(
 /// Returns the existing target tables that differ from a planned table only in case, and that the
 /// job would therefore not fill.
 pub fn case_mismatched_tables(
-    places: &[TableRef],
-    there: &[TableSchema],
+    targets: &[TableRef],
+    existing: &[TableSchema],
     to: Engine,
 ) -> Vec<String> {
     let names = &to.facts().names;
-    let known = CaseInsensitiveIndex::new(places, there, names);
-    let other = |place: &TableRef| {
-        let found = known.resolve(place)?;
-        let is_it = names.alike_tables(&found.name, &place.name, false);
-        (!is_it).then(|| found.full_name())
+    let known = CaseInsensitiveIndex::new(targets, existing, names);
+    let other = |target: &TableRef| {
+        let found = known.resolve(target)?;
+        let is_exact = names.alike_tables(&found.name, &target.name, false);
+        (!is_exact).then(|| found.full_name())
     };
-    places.iter().filter_map(other).collect()
+    targets.iter().filter_map(other).collect()
 }
 
 /// A table's schema and lower-case name.
@@ -88,8 +88,8 @@ struct CaseInsensitiveIndex<'a> {
 
 impl<'a> CaseInsensitiveIndex<'a> {
     fn new(
-        places: &[TableRef],
-        there: &'a [TableSchema],
+        targets: &[TableRef],
+        existing: &'a [TableSchema],
         names: &'a IdentifierRules,
     ) -> CaseInsensitiveIndex<'a> {
         let mut known = CaseInsensitiveIndex {
@@ -97,29 +97,29 @@ impl<'a> CaseInsensitiveIndex<'a> {
             planned_counts: BTreeMap::new(),
             names,
         };
-        for table in there {
-            let alike = known
+        for table in existing {
+            let group = known
                 .existing
                 .entry(folded_name(&table.schema, &table.name));
-            alike.or_default().push(table);
+            group.or_default().push(table);
         }
-        for place in places {
-            let rivals = known
+        for target in targets {
+            let count = known
                 .planned_counts
-                .entry(folded_name(&place.schema, &place.name));
-            *rivals.or_default() += 1;
+                .entry(folded_name(&target.schema, &target.name));
+            *count.or_default() += 1;
         }
         known
     }
 
     /// Finds the existing table with exactly this name, or else the only one that differs just in
     /// case.
-    fn resolve(&self, place: &TableRef) -> Option<&'a TableSchema> {
-        let key = folded_name(&place.schema, &place.name);
-        let alike = self.existing.get(&key)?;
-        let is_it =
-            |found: &&&TableSchema| self.names.alike_tables(&found.name, &place.name, false);
-        match (alike.iter().find(is_it), alike.as_slice()) {
+    fn resolve(&self, target: &TableRef) -> Option<&'a TableSchema> {
+        let key = folded_name(&target.schema, &target.name);
+        let candidates = self.existing.get(&key)?;
+        let is_exact =
+            |found: &&&TableSchema| self.names.alike_tables(&found.name, &target.name, false);
+        match (candidates.iter().find(is_exact), candidates.as_slice()) {
             (Some(found), _) => Some(*found),
             (None, [found]) if self.planned_counts.get(&key) == Some(&1) => Some(*found),
             _ => None,
@@ -136,12 +136,12 @@ fn rename_columns(
     for column in table.copied_columns() {
         let change = rule.of(&column.name);
         let name = change.map_or(column.name.as_str(), ColumnRule::name);
-        let is_alike = |other: &str| other.eq_ignore_ascii_case(name);
+        let is_match = |other: &str| other.eq_ignore_ascii_case(name);
         let own: Vec<&str> = { found.columns.iter() }
             .map(|own| own.name.as_str())
-            .filter(|own| is_alike(own))
+            .filter(|own| is_match(own))
             .collect();
-        let rivals = { table.columns.iter() }.filter(|other| is_alike(&other.name));
+        let rivals = { table.columns.iter() }.filter(|other| is_match(&other.name));
         let [own] = own.as_slice() else { continue };
         if names.alike(own, name) || rivals.count() > 1 || change.is_some_and(|rule| rule.drop) {
             continue;

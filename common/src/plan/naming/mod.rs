@@ -23,13 +23,13 @@ const SHADOW_TABLE_SUFFIXES: [&str; 5] = ["_gho", "_ghc", "_del", "_new", "_old"
 /// `is_known`. Such tables are not copied.
 pub fn is_shadow_table(name: &str, is_known: impl Fn(&str) -> bool) -> bool {
     let inner = name.strip_prefix('_').unwrap_or_default();
-    let mut of = { SHADOW_TABLE_SUFFIXES.iter() }.filter_map(|ending| inner.strip_suffix(ending));
-    of.any(|of| {
+    let mut base = { SHADOW_TABLE_SUFFIXES.iter() }.filter_map(|ending| inner.strip_suffix(ending));
+    base.any(|base| {
         let is_time = |time: &str| time.len() == 14 && time.bytes().all(|b| b.is_ascii_digit());
-        let dated = of.rsplit_once('_').filter(|(_, time)| is_time(time));
-        is_known(of)
-            || is_known(of.trim_start_matches('_'))
-            || dated.is_some_and(|(of, _)| is_known(of))
+        let dated = base.rsplit_once('_').filter(|(_, time)| is_time(time));
+        is_known(base)
+            || is_known(base.trim_start_matches('_'))
+            || dated.is_some_and(|(base, _)| is_known(base))
     })
 }
 
@@ -61,7 +61,7 @@ pub fn schema_in_target(
     let mapped = spec
         .schema_map
         .iter()
-        .find(|(of, _)| known == Some(of.as_str()));
+        .find(|(source, _)| known == Some(source.as_str()));
     if let Some((_, name)) = mapped {
         let is_default = default_schema(&spec.target).as_ref() == Some(name);
         return Ok((!is_default).then(|| name.clone()));
@@ -135,8 +135,8 @@ impl<'a> ParentTableIndex<'a> {
 /// Returns the tables that a job can select. Across engines, a partitioned table is copied as one
 /// table through its root, so its table partitions are removed.
 pub fn selectable_tables(tables: Vec<TableSchema>, from: Engine, to: Engine) -> Vec<TableSchema> {
-    let apart = |table: &TableSchema| from == to || table.member != Some(PartitionRole::Leaf);
-    tables.into_iter().filter(apart).collect()
+    let selectable = |table: &TableSchema| from == to || table.member != Some(PartitionRole::Leaf);
+    tables.into_iter().filter(selectable).collect()
 }
 
 impl fmt::Display for TableRef {
@@ -191,12 +191,18 @@ mod tests {
 
     #[test]
     fn default_schemas_come_from_urls() {
-        let of = |url: &str| default_schema(&Endpoint::new(url));
-        assert_eq!(of("sqlite:a.db").as_deref(), Some("main"));
-        assert_eq!(of("postgres://u@h/db").as_deref(), Some("public"));
-        assert_eq!(of("postgres://u@h/db?schema=a%20b").as_deref(), Some("a b"));
-        assert_eq!(of("mysql://u@h:3306/sh%6Fp?x=y").as_deref(), Some("shop"));
-        assert_eq!(of("mysql://u@h"), None);
+        let schema = |url: &str| default_schema(&Endpoint::new(url));
+        assert_eq!(schema("sqlite:a.db").as_deref(), Some("main"));
+        assert_eq!(schema("postgres://u@h/db").as_deref(), Some("public"));
+        assert_eq!(
+            schema("postgres://u@h/db?schema=a%20b").as_deref(),
+            Some("a b")
+        );
+        assert_eq!(
+            schema("mysql://u@h:3306/sh%6Fp?x=y").as_deref(),
+            Some("shop")
+        );
+        assert_eq!(schema("mysql://u@h"), None);
     }
 
     #[test]

@@ -181,7 +181,7 @@ impl ConnectionLimits {
         ];
         let few = both
             .into_iter()
-            .filter(|(_, most)| most.is_some_and(|most| most < 2));
+            .filter(|(_, max)| max.is_some_and(|max| max < 2));
         few.map(|(path, _)| path)
     }
 }

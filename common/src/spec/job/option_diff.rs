@@ -55,7 +55,7 @@ pub fn diff_specs(before: &JobSpec, after: &JobSpec) -> Vec<OptionChange> {
         .collect()
 }
 
-fn compare_fixed_options(one: &JobSpec, two: &JobSpec) -> [OptionComparison; 18] {
+fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 18] {
     let sizes = |spec: &JobSpec| {
         (
             spec.partition_bytes,
@@ -63,102 +63,102 @@ fn compare_fixed_options(one: &JobSpec, two: &JobSpec) -> [OptionComparison; 18]
             spec.split_bytes_min,
         )
     };
-    let follow = if [one.follow, two.follow].contains(&FollowMode::Off) {
+    let follow = if [left.follow, right.follow].contains(&FollowMode::Off) {
         "--no-replay"
     } else {
         "--follow"
     };
     [
-        ("name", "", one.name != two.name),
-        ("purpose", "", one.purpose != two.purpose),
+        ("name", "", left.name != right.name),
+        ("purpose", "", left.purpose != right.purpose),
         (
             "source.url",
             "",
-            !equal_ignoring_tls(&one.source.url, &two.source.url),
+            !equal_ignoring_tls(&left.source.url, &right.source.url),
         ),
         (
             "target.url",
             "",
-            !equal_ignoring_tls(&one.target.url, &two.target.url),
+            !equal_ignoring_tls(&left.target.url, &right.target.url),
         ),
         (
             "target.mode",
             "--target-mode",
-            one.target_mode != two.target_mode,
+            left.target_mode != right.target_mode,
         ),
-        ("tables.include", "--table", one.include != two.include),
-        ("tables.exclude", "--exclude", one.exclude != two.exclude),
-        ("follow.mode", follow, one.follow != two.follow),
+        ("tables.include", "--table", left.include != right.include),
+        ("tables.exclude", "--exclude", left.exclude != right.exclude),
+        ("follow.mode", follow, left.follow != right.follow),
         (
             "snapshot.always",
             "--snapshot",
-            one.snapshot.always != two.snapshot.always,
+            left.snapshot.always != right.snapshot.always,
         ),
-        ("follow.from", "--from", one.from != two.from),
-        ("chain", "--since, --keep-log", one.chain != two.chain),
-        ("chunk", "--partition-size", sizes(one) != sizes(two)),
-        ("casts", "--cast", one.casts != two.casts),
+        ("follow.from", "--from", left.from != right.from),
+        ("chain", "--since, --keep-log", left.chain != right.chain),
+        ("chunk", "--partition-size", sizes(left) != sizes(right)),
+        ("casts", "--cast", left.casts != right.casts),
         (
             "schema_map",
             "--map-schema",
-            one.schema_map != two.schema_map,
+            left.schema_map != right.schema_map,
         ),
         (
             "large_objects",
             "--large-objects",
-            one.large_objects != two.large_objects,
+            left.large_objects != right.large_objects,
         ),
         (
             "follow.set_replica_identity",
             "--set-replica-identity",
-            one.set_replica_identity != two.set_replica_identity,
+            left.set_replica_identity != right.set_replica_identity,
         ),
-        ("table", "", one.rules != two.rules),
-        ("reload", "", one.reload != two.reload),
+        ("table", "", left.rules != right.rules),
+        ("reload", "", left.reload != right.reload),
     ]
 }
 
-fn compare_mutable_options(one: &JobSpec, two: &JobSpec) -> [OptionComparison; 15] {
-    let tls = |one: &Endpoint, two: &Endpoint| {
-        one.url != two.url && equal_ignoring_tls(&one.url, &two.url)
+fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 15] {
+    let tls = |left: &Endpoint, right: &Endpoint| {
+        left.url != right.url && equal_ignoring_tls(&left.url, &right.url)
     };
-    let changing = one.allow_changing_source != two.allow_changing_source;
+    let changing = left.allow_changing_source != right.allow_changing_source;
     [
-        ("source.url", "", tls(&one.source, &two.source)),
-        ("target.url", "", tls(&one.target, &two.target)),
-        ("grants", "--grants", one.grants != two.grants),
+        ("source.url", "", tls(&left.source, &right.source)),
+        ("target.url", "", tls(&left.target, &right.target)),
+        ("grants", "--grants", left.grants != right.grants),
         (
             "source.password",
             "",
-            one.source.password != two.source.password,
+            left.source.password != right.source.password,
         ),
         (
             "target.password",
             "",
-            one.target.password != two.target.password,
+            left.target.password != right.target.password,
         ),
         (
             "target.overwrite_active",
             "--overwrite-active-target",
-            one.overwrite_active_target != two.overwrite_active_target,
+            left.overwrite_active_target != right.overwrite_active_target,
         ),
         (
             "snapshot.lock",
             "--snapshot-lock",
-            one.snapshot.lock != two.snapshot.lock,
+            left.snapshot.lock != right.snapshot.lock,
         ),
-        ("verify", "--verify", one.verify != two.verify),
+        ("verify", "--verify", left.verify != right.verify),
         ("allow_changing_source", "--allow-changing-source", changing),
-        ("follow.drift", "--drift", one.drift != two.drift),
-        ("follow.dropped", "--dropped", one.dropped != two.dropped),
-        ("accept", "--accept", one.accept != two.accept),
-        ("cutover", "", one.cutover != two.cutover),
+        ("follow.drift", "--drift", left.drift != right.drift),
+        ("follow.dropped", "--dropped", left.dropped != right.dropped),
+        ("accept", "--accept", left.accept != right.accept),
+        ("cutover", "", left.cutover != right.cutover),
         (
             "parallel",
             "--max-source-connections, --max-target-connections",
-            one.parallel != two.parallel,
+            left.parallel != right.parallel,
         ),
-        (THROTTLE_KEY, "--set", one.throttle != two.throttle),
+        (THROTTLE_KEY, "--set", left.throttle != right.throttle),
     ]
 }
 

@@ -61,44 +61,57 @@ impl JobSpec {
         engine: Engine,
         tables: impl IntoIterator<Item = &'a TableSchema> + Clone,
     ) -> BTreeSet<String> {
-        let (choice, family) = (
+        let (choice, hierarchy) = (
             self.table_filter(),
             TableHierarchy::new(engine, tables.clone()),
         );
         let names: Vec<String> = tables.into_iter().map(TableSchema::full_name).collect();
         // Reload and reverse jobs list each table explicitly. The exception is a table partition
         // that the reloaded parent would otherwise lack.
-        let is_listed = |line: &[&str]| match &self.reload {
-            Some(reload) => line.windows(2).all(|pair| {
-                let whole = reload.wholes.get(pair[0]);
-                whole.is_some_and(|whole| whole == pair[1])
+        let is_listed = |lineage: &[&str]| match &self.reload {
+            Some(reload) => lineage.windows(2).all(|pair| {
+                let parent = reload.wholes.get(pair[0]);
+                parent.is_some_and(|parent| parent == pair[1])
             }),
             None => self.reverse.is_some(),
         };
         // Reloading a parent also reloads its child tables, because they share its columns and
         // would not match the new copy.
-        let takes_heirs = self.reload.is_some() && self.target.engine() == Some(engine);
+        let with_children = self.reload.is_some() && self.target.engine() == Some(engine);
         // A table partition needs its partitioned table on the target, which may be new or renamed.
         let is_new = |at: &usize| {
             { self.reload.iter() }
-                .all(|reload| !reload.wholes.values().any(|whole| *whole == names[*at]))
+                .all(|reload| !reload.wholes.values().any(|parent| *parent == names[*at]))
         };
-        let named =
-            (0..names.len()).filter(|at| takes_heirs && is_match(&choice.include, &[&names[*at]]));
-        let new_wholes: BTreeSet<usize> = named
-            .flat_map(|at| family.line(at).skip(1))
+        let named = (0..names.len())
+            .filter(|at| with_children && is_match(&choice.include, &[&names[*at]]));
+        let new_parents: BTreeSet<usize> = named
+            .flat_map(|at| hierarchy.line(at).skip(1))
             .filter(is_new)
             .collect();
         let is_taken = |at: &usize| {
-            let line: Vec<&str> = family.line(*at).map(|at| names[at].as_str()).collect();
-            let mut own = line[..if is_listed(&line) { 1 } else { line.len() }].to_vec();
-            if takes_heirs {
-                own.extend(family.ancestors(*at).iter().map(|at| names[*at].as_str()));
+            let lineage: Vec<&str> = hierarchy.line(*at).map(|at| names[at].as_str()).collect();
+            let mut own = lineage[..if is_listed(&lineage) {
+                1
+            } else {
+                lineage.len()
+            }]
+                .to_vec();
+            if with_children {
+                own.extend(
+                    hierarchy
+                        .ancestors(*at)
+                        .iter()
+                        .map(|at| names[*at].as_str()),
+                );
             }
-            if family.line(*at).any(|above| new_wholes.contains(&above)) {
-                return choice.allows(&line);
+            if hierarchy
+                .line(*at)
+                .any(|above| new_parents.contains(&above))
+            {
+                return choice.allows(&lineage);
             }
-            choice.selects(&own, &line)
+            choice.selects(&own, &lineage)
         };
         let taken = (0..names.len()).filter(is_taken);
         taken.map(|at| names[at].clone()).collect()
@@ -112,8 +125,11 @@ impl JobSpec {
             .filter(|(matcher, _)| !tables.iter().any(|table| matcher.is_match(table)))
             .map(|(_, glob)| glob.clone())
             .collect();
-        let wanted = |table: &&str| choice.selects(&[table], &[table]);
-        (tables.iter().copied().filter(wanted).collect(), unmatched)
+        let is_selected = |table: &&str| choice.selects(&[table], &[table]);
+        (
+            tables.iter().copied().filter(is_selected).collect(),
+            unmatched,
+        )
     }
 
     /// Returns whether [`JobSpec::select`] selects the table with this name.

@@ -142,18 +142,18 @@ impl JobFileParser {
     /// Reports an error at the line of `path`, or of its closest enclosing table if the key is
     /// absent.
     fn report_at(&mut self, path: &str, message: impl Into<String>) {
-        let mut around = path;
+        let mut enclosing = path;
         let line = loop {
-            if let Some(line) = self.lines.get(around) {
+            if let Some(line) = self.lines.get(enclosing) {
                 break *line;
             }
-            around = around.rsplit_once('.').map_or("", |(outer, _)| outer);
+            enclosing = enclosing.rsplit_once('.').map_or("", |(outer, _)| outer);
         };
         self.report(line, path, message);
     }
 
-    fn wrong_type(&mut self, node: &ConfigNode, path: &str, wanted: &str) {
-        let message = format!("is {}, but must be {wanted}", node.value.type_name());
+    fn wrong_type(&mut self, node: &ConfigNode, path: &str, expected: &str) {
+        let message = format!("is {}, but must be {expected}", node.value.type_name());
         self.report(node.line, path, message);
     }
 

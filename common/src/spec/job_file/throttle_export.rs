@@ -92,9 +92,9 @@ fn load_entries(loads: &LoadLimits) -> Entries {
             .map(|(name, level)| (name.clone(), text(level)))
             .collect())
     };
-    let ends = [("source", &loads.source), ("target", &loads.target)];
-    let some = ends.into_iter().filter(|(_, some)| !some.is_empty());
-    some.map(|(end, some)| (end.to_owned(), levels(some)))
+    let sides = [("source", &loads.source), ("target", &loads.target)];
+    let some = sides.into_iter().filter(|(_, some)| !some.is_empty());
+    some.map(|(side, some)| (side.to_owned(), levels(some)))
         .collect()
 }
 
@@ -207,8 +207,9 @@ pub fn diff_throttle(before: &ThrottleSettings, after: &ThrottleSettings) -> Vec
         .iter()
         .filter(|(key, value)| before.get(*key) != Some(*value));
     let set = set.map(|(key, value)| format!("{key}={value}"));
-    let gone = before.keys().filter(|key| !after.contains_key(*key));
-    set.chain(gone.map(|key| format!("{key} unset"))).collect()
+    let removed = before.keys().filter(|key| !after.contains_key(*key));
+    set.chain(removed.map(|key| format!("{key} unset")))
+        .collect()
 }
 
 /// Merges `over` into `root` recursively. Values in `over` take precedence.

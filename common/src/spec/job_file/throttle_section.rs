@@ -133,16 +133,16 @@ impl JobFileParser {
     /// `"Threads_running=60,Threads_connected=500"`.
     fn read_thresholds(&mut self, node: &ConfigNode, path: &str) -> BTreeMap<String, MetricValue> {
         let mut levels = BTreeMap::new();
-        let mut add = |check: &mut JobFileParser, line: u32, name: &str, text: &str| {
-            let place = join_path(path, name);
+        let mut add = |parser: &mut JobFileParser, line: u32, name: &str, text: &str| {
+            let key_path = join_path(path, name);
             match text.parse::<MetricValue>() {
                 _ if name.is_empty() => {
-                    check.report(line, path, "has a threshold without a metric name")
+                    parser.report(line, path, "has a threshold without a metric name")
                 }
-                Err(message) => check.report(line, &place, message),
+                Err(message) => parser.report(line, &key_path, message),
                 Ok(level) => {
                     if levels.insert(name.to_owned(), level).is_some() {
-                        check.report(line, &place, "is specified twice");
+                        parser.report(line, &key_path, "is specified twice");
                     }
                 }
             }

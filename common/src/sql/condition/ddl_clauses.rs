@@ -47,34 +47,36 @@ pub fn extract_generated_expressions(create: &str, engine: Engine) -> Vec<String
         let text = create.get(words[at + 2].start..words[end - 1].end)?;
         Some(text.to_owned())
     };
-    let made = (0..words.len()).filter(|at| is_keyword_at(&words, *at, "as"));
-    made.filter_map(expression).collect()
+    let starts = (0..words.len()).filter(|at| is_keyword_at(&words, *at, "as"));
+    starts.filter_map(expression).collect()
 }
 
 /// Returns whether an expression references the column. String literals, functions and types of the
 /// same name do not count.
 pub fn references_column(expression: &str, engine: Engine, column: &str) -> bool {
     let words = tokenize_condition(expression, engine);
-    let is_mark = |at: usize, mark| {
+    let is_symbol = |at: usize, symbol| {
         words
             .get(at)
-            .is_some_and(|one| one.word == ConditionToken::Mark(mark))
+            .is_some_and(|next| next.word == ConditionToken::Mark(symbol))
     };
     // An unquoted identifier may contain characters at which the lexer splits tokens, so blank out
     // the other tokens and search the remaining text.
     let mut left = expression.to_owned();
-    for (at, placed) in words.iter().enumerate() {
-        let is_other = match &placed.word {
+    for (at, token) in words.iter().enumerate() {
+        let is_other = match &token.word {
             ConditionToken::Name(name) if name.to_lowercase() == column.to_lowercase() => {
                 return true;
             }
             ConditionToken::Name(_) | ConditionToken::Text(_) => true,
-            ConditionToken::Bare(_) => is_mark(at + 1, "(") || is_mark(at.wrapping_sub(1), "::"),
+            ConditionToken::Bare(_) => {
+                is_symbol(at + 1, "(") || is_symbol(at.wrapping_sub(1), "::")
+            }
             _ => false,
         };
         if is_other {
-            let blanks = " ".repeat(placed.end - placed.start);
-            left.replace_range(placed.start..placed.end, &blanks);
+            let blanks = " ".repeat(token.end - token.start);
+            left.replace_range(token.start..token.end, &blanks);
         }
     }
     contains_word(&left, column)

@@ -46,8 +46,8 @@ impl ConditionParser {
         is
     }
 
-    fn eat_symbol(&mut self, mark: &str) -> bool {
-        let is = matches!(self.peek(), Some(ConditionToken::Mark(found)) if *found == mark);
+    fn eat_symbol(&mut self, symbol: &str) -> bool {
+        let is = matches!(self.peek(), Some(ConditionToken::Mark(found)) if *found == symbol);
         self.position += usize::from(is);
         is
     }
@@ -112,7 +112,7 @@ impl ConditionParser {
         let operator = match self.peek() {
             Some(ConditionToken::Mark("=" | "==")) => "=",
             Some(ConditionToken::Mark("<>" | "!=")) => "<>",
-            Some(ConditionToken::Mark(mark @ ("<" | "<=" | ">" | ">="))) => *mark,
+            Some(ConditionToken::Mark(symbol @ ("<" | "<=" | ">" | ">="))) => *symbol,
             _ => return Some(*left),
         };
         self.position += 1;
@@ -152,7 +152,7 @@ impl ConditionParser {
         let mut left = self.parse_product()?;
         loop {
             let operator = match self.peek() {
-                Some(ConditionToken::Mark(mark @ ("+" | "-"))) => *mark,
+                Some(ConditionToken::Mark(symbol @ ("+" | "-"))) => *symbol,
                 _ => return Some(left),
             };
             self.position += 1;
@@ -174,8 +174,8 @@ impl ConditionParser {
         let negative = self.eat_symbol("-");
         let mut value = self.parse_primary()?;
         while self.eat_symbol("::") {
-            let wanted = self.parse_cast_type()?;
-            value = cast(value, wanted)?;
+            let cast_type = self.parse_cast_type()?;
+            value = cast(value, cast_type)?;
         }
         match (negative, value) {
             (false, value) => Some(value),
@@ -291,8 +291,8 @@ fn combine(mut all: Vec<Condition>, join: fn(Vec<Condition>) -> Condition) -> Co
 
 /// Applies a cast. Literals are converted immediately; other operands keep the cast, which the
 /// renderer checks.
-fn cast(value: Condition, wanted: OperandType) -> Option<Condition> {
-    match (value, wanted) {
+fn cast(value: Condition, cast_type: OperandType) -> Option<Condition> {
+    match (value, cast_type) {
         (Condition::Text(text), OperandType::Text | OperandType::Date) => {
             Some(Condition::Text(text))
         }
@@ -303,10 +303,10 @@ fn cast(value: Condition, wanted: OperandType) -> Option<Condition> {
         (Condition::Number(digits), OperandType::Number | OperandType::Whole) => {
             Some(Condition::Number(digits))
         }
-        (Condition::Array(values), wanted) => {
-            let values = values.into_iter().map(|value| cast(value, wanted));
+        (Condition::Array(values), cast_type) => {
+            let values = values.into_iter().map(|value| cast(value, cast_type));
             Some(Condition::Array(values.collect::<Option<_>>()?))
         }
-        (value, wanted) => Some(Condition::Cast(Box::new(value), wanted)),
+        (value, cast_type) => Some(Condition::Cast(Box::new(value), cast_type)),
     }
 }

@@ -78,18 +78,18 @@ impl ConditionRenderer<'_> {
         operator: &str,
         right: &Condition,
     ) -> Option<(String, String)> {
-        let ((one, kind), (two, other)) = (self.render_value(left)?, self.render_value(right)?);
+        let ((lhs, kind), (rhs, other)) = (self.render_value(left)?, self.render_value(right)?);
         let equality = matches!(operator, "=" | "<>");
         let number = |kind| matches!(kind, OperandType::Number | OperandType::Whole);
         match (kind, other) {
-            _ if number(kind) && number(other) => Some((one, two)),
-            (OperandType::Truth, OperandType::Truth) if equality => Some((one, two)),
+            _ if number(kind) && number(other) => Some((lhs, rhs)),
+            (OperandType::Truth, OperandType::Truth) if equality => Some((lhs, rhs)),
             // Convert between 0/1 and FALSE/TRUE when only one of the engines has a Boolean type.
             (OperandType::Truth, _) if equality && number(other) => {
-                Some((one, digit_to_boolean(right)?))
+                Some((lhs, digit_to_boolean(right)?))
             }
             (_, OperandType::Truth) if equality && number(kind) => {
-                Some((one, boolean_to_digit(right)?))
+                Some((lhs, boolean_to_digit(right)?))
             }
             (OperandType::Text, OperandType::Text)
                 if equality && self.is_exact(left) && self.is_exact(right) =>
@@ -97,12 +97,12 @@ impl ConditionRenderer<'_> {
                 // Engines differ in the case conversion of non-ASCII letters.
                 let plain = matches!(right, Condition::Text(text) if text.is_ascii());
                 (plain || !(has_case_conversion(left) || has_case_conversion(right)))
-                    .then_some((one, two))
+                    .then_some((lhs, rhs))
             }
-            (OperandType::Date, OperandType::Date) => Some((one, two)),
-            (OperandType::Moment(..), OperandType::Moment(..)) if kind == other => Some((one, two)),
+            (OperandType::Date, OperandType::Date) => Some((lhs, rhs)),
+            (OperandType::Moment(..), OperandType::Moment(..)) if kind == other => Some((lhs, rhs)),
             (OperandType::Date, OperandType::Text) => match right {
-                Condition::Text(text) if text.len() == 10 && is_date(text) => Some((one, two)),
+                Condition::Text(text) if text.len() == 10 && is_date(text) => Some((lhs, rhs)),
                 _ => None,
             },
             _ => None,
@@ -113,8 +113,8 @@ impl ConditionRenderer<'_> {
         match condition {
             Condition::Column(name) => self.render_column(name, false),
             Condition::Number(digits) => {
-                let whole = !digits.contains('.');
-                let kind = if whole {
+                let is_integer = !digits.contains('.');
+                let kind = if is_integer {
                     OperandType::Whole
                 } else {
                     OperandType::Number
@@ -135,11 +135,11 @@ impl ConditionRenderer<'_> {
                 Some((word.to_owned(), OperandType::Truth))
             }
             Condition::Arithmetic(left, operator, right) => {
-                let ((one, kind), (two, other)) =
+                let ((lhs, kind), (rhs, other)) =
                     (self.render_operand(left)?, self.render_operand(right)?);
                 let number = |kind| matches!(kind, OperandType::Number | OperandType::Whole);
                 (number(kind) && number(other))
-                    .then(|| (format!("({one} {operator} {two})"), OperandType::Number))
+                    .then(|| (format!("({lhs} {operator} {rhs})"), OperandType::Number))
             }
             Condition::Case(inner, function) => {
                 let (text, kind) = self.render_value(inner)?;
@@ -153,11 +153,11 @@ impl ConditionRenderer<'_> {
                 (kind == OperandType::Text && !bytes)
                     .then(|| (format!("{function}({text})"), OperandType::Whole))
             }
-            Condition::Cast(inner, wanted) => {
+            Condition::Cast(inner, cast_type) => {
                 let (text, kind) = self.render_value(inner)?;
-                let kept = kind == *wanted
-                    || (kind == OperandType::Whole && *wanted == OperandType::Number);
-                kept.then_some((text, kind))
+                let lossless = kind == *cast_type
+                    || (kind == OperandType::Whole && *cast_type == OperandType::Number);
+                lossless.then_some((text, kind))
             }
             _ => None,
         }

@@ -73,8 +73,8 @@ fn classify(rest: &str, token: Token<'_>, syntax: Syntax) -> (ConditionToken, us
             };
             (word, length + literal.text.len())
         }
-        _ => match SYMBOLS.into_iter().find(|mark| rest.starts_with(*mark)) {
-            Some(mark) => (ConditionToken::Mark(mark), mark.len()),
+        _ => match SYMBOLS.into_iter().find(|symbol| rest.starts_with(*symbol)) {
+            Some(symbol) => (ConditionToken::Mark(symbol), symbol.len()),
             None => (ConditionToken::Other, length),
         },
     }

@@ -19,8 +19,9 @@ impl Job {
             return BTreeSet::new();
         }
         let excluded = self.excluded();
-        let gone = self.apart.aside.iter().filter(|(_, aside)| aside.gone);
-        gone.map(|(no, _)| *no)
+        let dropped = self.apart.aside.iter().filter(|(_, table)| table.gone);
+        dropped
+            .map(|(no, _)| *no)
             .filter(|no| {
                 !self.is_replaced(*no) && !self.dropped.contains(no) && !excluded.contains_key(no)
             })
@@ -37,10 +38,11 @@ impl Job {
             return false;
         };
         let (names, folds) = (&plan.target.engine.facts().names, plan.target.folds_names);
-        let gone = |no: &TableNo| { self.apart.aside.get(no) }.is_some_and(|aside| aside.gone);
+        let is_dropped =
+            |no: &TableNo| { self.apart.aside.get(no) }.is_some_and(|entry| entry.gone);
         let numbered = (0u32..).map(TableNo).zip(&plan.tables);
-        let mut there = numbered.filter(|(no, _)| !gone(no));
-        there.any(|(_, TablePlan { target, .. })| {
+        let mut existing = numbered.filter(|(no, _)| !is_dropped(no));
+        existing.any(|(_, TablePlan { target, .. })| {
             target.schema == old.schema && names.alike_tables(&target.name, &old.name, folds)
         })
     }

@@ -70,8 +70,8 @@ impl State {
     }
 
     /// Revokes the leases of the job's CDC tasks, which later resume from the target's checkpoint.
-    /// With `of`, revokes only that worker's, so that it can drain.
-    pub(crate) fn revoke_cdc_leases(&mut self, id: JobId, of: Option<WorkerId>) {
+    /// With `owner`, revokes only that worker's, so that it can drain.
+    pub(crate) fn revoke_cdc_leases(&mut self, id: JobId, owner: Option<WorkerId>) {
         let now = self.now;
         let job = self
             .jobs
@@ -81,7 +81,7 @@ impl State {
         for no in job.index.tasks.iter().collect::<Vec<_>>() {
             let task = &job.tasks[no.0 as usize];
             let held = match task.stage {
-                TaskStage::Leased { worker } => of.is_none_or(|of| of == worker),
+                TaskStage::Leased { worker } => owner.is_none_or(|owner| owner == worker),
                 _ => false,
             };
             if held && matches!(task.kind, TaskKind::Follow { .. }) {
@@ -98,14 +98,16 @@ impl State {
     pub(crate) fn log_position(&mut self, id: JobId, kind: &TaskKind) {
         let job = &self.jobs[&id];
         let event = match (kind, &job.secured, &job.followed) {
-            (TaskKind::Secure, Some(secured), _) => EventKind::Secured {
-                position: secured.position.to_string(),
+            (TaskKind::Secure, Some(start), _) => EventKind::Secured {
+                position: start.position.to_string(),
             },
-            (TaskKind::Follow { .. } | TaskKind::Join(_), _, Some(mark)) => EventKind::Followed {
-                position: mark.position.to_string(),
-                transactions: mark.counts.transactions,
-                rows: mark.counts.rows(),
-            },
+            (TaskKind::Follow { .. } | TaskKind::Join(_), _, Some(checkpoint)) => {
+                EventKind::Followed {
+                    position: checkpoint.position.to_string(),
+                    transactions: checkpoint.counts.transactions,
+                    rows: checkpoint.counts.rows(),
+                }
+            }
             _ => return,
         };
         self.log(Some(id), event);
@@ -182,11 +184,14 @@ impl Job {
     /// Adds a task that drops any triggers and events already created on the target, before
     /// replication resumes.
     pub(crate) fn add_trigger_removal(&mut self) {
-        let is_begun = |task: &Task| task.kind == TaskKind::Objects && task.epoch > Epoch(0);
-        let acts = |plan: &Plan| schema_changes::writing_objects(plan).next().is_some();
-        let is_ours =
+        let has_started = |task: &Task| task.kind == TaskKind::Objects && task.epoch > Epoch(0);
+        let has_writers = |plan: &Plan| schema_changes::writing_objects(plan).next().is_some();
+        let may_remove =
             self.authority.is_source() && !self.is_cutting_over() && !self.has_legacy_plan();
-        if is_ours && self.plan.as_deref().is_some_and(acts) && self.tasks.iter().any(is_begun) {
+        if may_remove
+            && self.plan.as_deref().is_some_and(has_writers)
+            && self.tasks.iter().any(has_started)
+        {
             self.add_task(TaskKind::TakeBack);
         }
     }
@@ -202,14 +207,14 @@ impl Job {
     /// Returns whether the job automatically returns to replication because its final verification
     /// found new, dropped or altered tables. It does not if a reload has already failed.
     pub(crate) fn recovers_from_drift(&self, failure: &Failure) -> bool {
-        let is_look = |task: &&Task| matches!(task.kind, TaskKind::Catalogue { .. });
-        let looks = self.tasks.iter().filter(is_look).count();
+        let is_check = |task: &&Task| matches!(task.kind, TaskKind::Catalogue { .. });
+        let checks = self.tasks.iter().filter(is_check).count();
         failure.code == Code::SchemaDrift
             && self.phase == Phase::Verifying
             && self.spec.drift == DriftMode::Apply
             && self.not_reloaded.is_empty()
             && self.can_resume_cdc()
-            && (1..FINAL_SCHEMA_CHECKS_MAX).contains(&looks)
+            && (1..FINAL_SCHEMA_CHECKS_MAX).contains(&checks)
     }
 
     /// Returns whether the job migrates triggers that would fire on replicated changes.
@@ -291,13 +296,18 @@ impl Job {
     /// Adds tasks for the foreign keys that appeared during replication or were postponed while a
     /// table was suspended. Returns false if there are none.
     pub(crate) fn add_final_foreign_keys(&mut self) -> bool {
-        let joined = { self.live_tasks() }.any(|task| matches!(task.kind, TaskKind::Join(_)));
-        let altered = { self.followed.as_ref() }.is_some_and(|mark| !mark.altered.is_empty());
-        let came = altered && !self.has_legacy_plan() && !self.spec.has_rows();
+        let swapped = { self.live_tasks() }.any(|task| matches!(task.kind, TaskKind::Join(_)));
+        let altered =
+            { self.followed.as_ref() }.is_some_and(|checkpoint| !checkpoint.altered.is_empty());
+        let may_have_new = altered && !self.has_legacy_plan() && !self.spec.has_rows();
         // The foreign keys were waiting for a table that has been dropped or excluded.
         let waited =
             !self.apart.aside.is_empty() && !self.spec.has_rows() && !self.spec.target.is_archive();
-        let Some(plan) = self.plan.clone().filter(|_| joined || came || waited) else {
+        let Some(plan) = self
+            .plan
+            .clone()
+            .filter(|_| swapped || may_have_new || waited)
+        else {
             return false;
         };
         let before = self.tasks.len();
@@ -327,12 +337,12 @@ impl Job {
             .secured
             .clone()
             .expect("the CDC start position is established before the copy");
-        let apart = self.apart.clone();
+        let unreplicated = self.apart.clone();
         let closely = self.closely;
         self.add_task(TaskKind::Follow {
             from,
             to,
-            apart,
+            apart: unreplicated,
             closely,
         });
         true
@@ -355,27 +365,27 @@ impl Job {
     /// counters.
     pub(crate) fn record_start_position(
         &mut self,
-        secured: StartPosition,
-        mark: Option<WriteCounters>,
+        start: StartPosition,
+        counters: Option<WriteCounters>,
     ) {
-        (self.secured, self.mark) = (Some(secured), mark);
+        (self.secured, self.mark) = (Some(start), counters);
     }
 
     /// Records a checkpoint and enforces `position_monotonic`: a target whose position moves
     /// backward has lost data.
-    pub(crate) fn record_checkpoint(&mut self, mark: Checkpoint) -> Result<(), Failure> {
+    pub(crate) fn record_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), Failure> {
         if let Some(before) = &self.followed
-            && mark.position.order < before.position.order
+            && checkpoint.position.order < before.position.order
         {
             let what = format!(
                 "the target's checkpoint moved backward from {} to {}",
-                before.position, mark.position
+                before.position, checkpoint.position
             );
             return Err(Failure::new(Code::Internal, what));
         }
-        let known = std::mem::replace(&mut self.apart, mark.apart.clone());
+        let known = std::mem::replace(&mut self.apart, checkpoint.apart.clone());
         self.apart.recall_gone(&known);
-        self.followed = Some(mark);
+        self.followed = Some(checkpoint);
         self.revise_plan_tables();
         // The task may have started before the tables were excluded.
         self.release_excluded_tables();

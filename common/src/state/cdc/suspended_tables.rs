@@ -29,11 +29,11 @@ impl Job {
         let spec = self.spec_with_includes(patterns);
         for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
             if spec.chooses(&table.source.full_name()) {
-                let aside = TableSuspension {
+                let suspension = TableSuspension {
                     why: why.to_owned(),
                     gone: false,
                 };
-                self.apart.aside.insert(no, aside);
+                self.apart.aside.insert(no, suspension);
             }
         }
     }
@@ -57,15 +57,15 @@ impl Job {
         if self.spec.drift != DriftMode::Apply {
             return;
         }
-        let aside = self
+        let suspended = self
             .suspended_tables()
             .map(|(table, _)| table.source.full_name());
-        let wanted = aside.chain(self.apart.newcomers.iter().cloned());
-        let wanted: Vec<String> = wanted
+        let pending = suspended.chain(self.apart.newcomers.iter().cloned());
+        let pending: Vec<String> = pending
             .filter(|name| !self.not_reloaded.contains_key(name))
             .map(|name| exact_pattern(&name))
             .collect();
-        self.to_reload.extend(wanted);
+        self.to_reload.extend(pending);
     }
 
     /// Returns the command that retries a failed reload. `key` is a table name, or the user's
@@ -94,19 +94,20 @@ impl Job {
             .map(|(table, _)| exact_pattern(&table.source.full_name()));
         let left: Vec<String> = left.collect();
         self.to_reload.extend(left);
-        let came = self
+        let new_tables = self
             .not_reloaded
             .keys()
             .filter(|name| self.apart.newcomers.contains(*name));
-        self.to_reload.extend(came.map(|name| exact_pattern(name)));
+        self.to_reload
+            .extend(new_tables.map(|name| exact_pattern(name)));
     }
 
     /// Returns the suspended tables that are not known to be dropped on the source.
     fn suspended_tables(&self) -> impl Iterator<Item = (&TablePlan, &TableSuspension)> {
         let known = &self.apart.aside;
         let tables = { self.plan.iter() }.flat_map(|plan| (0u32..).map(TableNo).zip(&plan.tables));
-        let aside = tables.filter_map(move |(no, table)| Some((table, known.get(&no)?)));
-        aside.filter(|(_, aside)| !aside.gone)
+        let suspended = tables.filter_map(move |(no, table)| Some((table, known.get(&no)?)));
+        suspended.filter(|(_, suspended)| !suspended.gone)
     }
 
     /// Marks as dropped each suspended table that matches `patterns` but is not among the source
@@ -114,10 +115,11 @@ impl Job {
     pub(super) fn mark_dropped_on_source(&mut self, patterns: &[String], found: &[String]) {
         let Some(plan) = &self.plan else { return };
         let spec = self.spec_with_includes(patterns);
-        for (no, aside) in &mut self.apart.aside {
+        for (no, suspension) in &mut self.apart.aside {
             let table = plan.tables.get(no.0 as usize);
             let name = table.map(|table| table.source.full_name());
-            aside.gone |= name.is_some_and(|name| spec.chooses(&name) && !found.contains(&name));
+            suspension.gone |=
+                name.is_some_and(|name| spec.chooses(&name) && !found.contains(&name));
         }
     }
 
@@ -147,11 +149,11 @@ impl Job {
         let tables = || plan.tables.iter().map(|table| &table.source);
         let mut rest = self.spec_with_includes(&[]);
         rest.reload = None;
-        let kept = rest.choose(plan.source.engine, tables());
+        let selected = rest.choose(plan.source.engine, tables());
         let named = (0u32..)
             .map(TableNo)
             .zip(tables().map(TableSchema::full_name));
-        named.filter(|(_, name)| !kept.contains(name)).collect()
+        named.filter(|(_, name)| !selected.contains(name)).collect()
     }
 
     /// Schedules a reload if only that can resolve the failure: the change log contains an unusable
@@ -230,19 +232,19 @@ impl Job {
 
     /// Returns the names of the planned tables that no longer exist on the source.
     pub(crate) fn tables_dropped_on_source(&self) -> BTreeSet<String> {
-        let gone = { self.apart.aside.iter() }.filter(|(_, aside)| aside.gone);
-        let named = gone.filter_map(|(no, _)| self.plan.as_ref()?.tables.get(no.0 as usize));
+        let dropped = { self.apart.aside.iter() }.filter(|(_, suspension)| suspension.gone);
+        let named = dropped.filter_map(|(no, _)| self.plan.as_ref()?.tables.get(no.0 as usize));
         named.map(|table| table.source.full_name()).collect()
     }
 
     /// Returns the failure that prevents completion while tables that should be replicated are not.
     pub(super) fn unreplicated_tables_failure(&self) -> Option<Failure> {
         let mut left: Vec<(String, String)> = { self.suspended_tables() }
-            .map(|(table, aside)| (table.source.full_name(), aside.why.clone()))
+            .map(|(table, suspension)| (table.source.full_name(), suspension.why.clone()))
             .collect();
-        let again = self.tables_dropped_on_source().into_iter();
-        let again = again.filter(|name| self.apart.newcomers.contains(name));
-        left.extend(again.map(|name| (name, "the table was dropped and recreated".to_owned())));
+        let recreated = self.tables_dropped_on_source().into_iter();
+        let recreated = recreated.filter(|name| self.apart.newcomers.contains(name));
+        left.extend(recreated.map(|name| (name, "the table was dropped and recreated".to_owned())));
         for (name, failure) in &self.not_reloaded {
             match left.iter_mut().find(|(known, _)| known == name) {
                 Some((_, why)) => why.clone_from(&failure.what),
@@ -262,10 +264,10 @@ impl Job {
                 .is_some_and(|why| why.what.contains(name))
         };
         let (first, _) = left.iter().min_by_key(|(name, _)| !is_named(name))?.clone();
-        let told: Vec<String> = { left.iter() }
+        let messages: Vec<String> = { left.iter() }
             .map(|(name, why)| format!("table {name} is out of sync with the source: {why}"))
             .collect();
-        let what = format!("{} (all other tables are replicated)", told.join("; "));
+        let what = format!("{} (all other tables are replicated)", messages.join("; "));
         let mut failure = Failure::new(Code::SchemaDrift, what);
         failure.add_remedies(match self.not_reloaded.get(&first) {
             Some(why) => self.failed_reload_remedies(&first, why),

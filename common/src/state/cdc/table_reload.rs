@@ -47,15 +47,15 @@ impl State {
         if job.intent == Intent::Cancel || job.ending.is_some() {
             return refused("the job is ending".to_owned());
         }
-        let whole = job.committed() as usize == job.partitions().len();
+        let is_copied = job.committed() as usize == job.partitions().len();
         // The uncopied partitions of these tables are then skipped.
-        let goes_on = whole || job.failed_in == Some(Phase::Copying);
+        let can_resume = is_copied || job.failed_in == Some(Phase::Copying);
         if job.is_cutting_over() {
             return refused("a cutover of the job is in progress".to_owned());
         }
         match job.phase {
             Phase::Following => job.to_reload.extend(tables),
-            Phase::Failed if goes_on => {
+            Phase::Failed if can_resume => {
                 job.suspend_tables(&tables, "a reload was requested");
                 job.to_reload.extend(tables);
                 // Any verification done so far must be repeated.
@@ -77,8 +77,9 @@ impl State {
 
     /// Returns the job's running reload, if any.
     pub fn reload_of(&self, id: JobId) -> Option<(JobId, &Job)> {
-        let of = |job: &Job| job.spec.reload.as_ref().map(|reload| reload.of);
-        self.active_jobs().find(|(_, job)| of(job) == Some(id))
+        let parent_of = |job: &Job| job.spec.reload.as_ref().map(|reload| reload.of);
+        self.active_jobs()
+            .find(|(_, job)| parent_of(job) == Some(id))
     }
 
     /// Starts a reload of the queued tables, unless one is already running.
@@ -181,11 +182,11 @@ impl State {
             .get_mut(&id)
             .expect("the caller checked that the job exists");
         let is_replay = |task: &&Task| task.kind.is_follow(CdcStopPoint::Now);
-        let began: Vec<Millis> = { job.live_tasks().filter(is_replay) }
+        let starts: Vec<Millis> = { job.live_tasks().filter(is_replay) }
             .map(|task| task.assigned_at)
             .collect();
-        let rounds = began.len();
-        let near = match began.as_slice() {
+        let rounds = starts.len();
+        let caught_up = match starts.as_slice() {
             [] => false,
             [.., before, last] => {
                 let (took, took_before) = (now.since(*last), last.since(*before));
@@ -194,17 +195,17 @@ impl State {
             }
             [last] => now.since(*last) <= RELOAD_CAUGHT_UP_MS,
         };
-        if !near && rounds < RELOAD_ROUNDS_MAX {
+        if !caught_up && rounds < RELOAD_ROUNDS_MAX {
             job.add_follow(CdcStopPoint::Now);
             return;
         }
-        let Some(of) = job.spec.reload.as_ref().map(|reload| reload.of) else {
+        let Some(parent) = job.spec.reload.as_ref().map(|reload| reload.of) else {
             return;
         };
         let waits = |job: &Job| job.phase == Phase::Following && job.ending.is_none();
-        if self.jobs.get(&of).is_some_and(waits) {
-            self.stop_continuous_cdc(of);
-            self.advance(of);
+        if self.jobs.get(&parent).is_some_and(waits) {
+            self.stop_continuous_cdc(parent);
+            self.advance(parent);
         }
     }
 
@@ -225,12 +226,11 @@ impl State {
 
     /// Adds the table swap task if the job's reload is ready for it.
     fn add_table_swap(&mut self, id: JobId) -> bool {
-        let Some((of, reload)) = self.reload_of(id) else {
+        let Some((reload_id, reload)) = self.reload_of(id) else {
             return false;
         };
         let waits = reload.phase == Phase::Following && reload.step_is_done();
-        let (Some(secured), true) = (reload.secured.clone(), waits && reload.ending.is_none())
-        else {
+        let (Some(start), true) = (reload.secured.clone(), waits && reload.ending.is_none()) else {
             return false;
         };
         let (uid, tasks) = (reload.uid.clone(), reload.tasks.len() as u32);
@@ -248,9 +248,9 @@ impl State {
             .clone()
             .expect("the CDC start position is established before the copy");
         job.add_task(TaskKind::Join(Box::new(TableSwapTask {
-            job: of,
+            job: reload_id,
             uid,
-            secured,
+            secured: start,
             tasks,
             from,
             apart: job.apart.clone(),
@@ -338,21 +338,21 @@ impl State {
         let Some(table) = table else {
             return false;
         };
-        let goes_on = match failure.code {
+        let can_continue = match failure.code {
             Code::SchemaDrift => job.spec.drift == DriftMode::Apply,
             Code::NotRepresentable => failure.table.is_some(),
             _ => false,
         };
-        if !goes_on || job.spec.reload.is_some() || !job.is_followed() {
+        if !can_continue || job.spec.reload.is_some() || !job.is_followed() {
             return false;
         }
         job.to_reload
             .extend(failure.table.as_deref().map(exact_pattern));
-        let aside = TableSuspension {
+        let suspension = TableSuspension {
             why: failure.what.clone(),
             gone: false,
         };
-        job.apart.aside.entry(table).or_insert(aside);
+        job.apart.aside.entry(table).or_insert(suspension);
         match lease.unit {
             WorkUnit::Partition(no) => {
                 job.partitions[no.0 as usize].attempts = 0;
@@ -368,22 +368,22 @@ impl State {
 
     /// After a reload has ended with any outcome, starts the parent job's next reload or lets it
     /// finish.
-    pub(crate) fn after_reload(&mut self, of: JobId) {
-        let Some(job) = self.jobs.get(&of) else {
+    pub(crate) fn after_reload(&mut self, parent: JobId) {
+        let Some(job) = self.jobs.get(&parent) else {
             return;
         };
         if job.ending.is_some() {
             // The parent job was waiting for the reload to end.
-            return self.advance(of);
+            return self.advance(parent);
         }
         if job.phase != Phase::Following || job.intent == Intent::Cancel {
             return;
         }
-        self.begin_reload(of);
-        if self.jobs[&of].should_finish() && self.reload_of(of).is_none() {
-            self.stop_continuous_cdc(of);
+        self.begin_reload(parent);
+        if self.jobs[&parent].should_finish() && self.reload_of(parent).is_none() {
+            self.stop_continuous_cdc(parent);
         }
-        self.advance(of);
+        self.advance(parent);
     }
 }
 
@@ -400,11 +400,11 @@ impl Job {
     /// Updates the plan with the altered and new tables in the checkpoint. Partitions are
     /// unchanged.
     pub(super) fn revise_plan_tables(&mut self) {
-        let (Some(mark), Some(plan)) = (&self.followed, &mut self.plan) else {
+        let (Some(checkpoint), Some(plan)) = (&self.followed, &mut self.plan) else {
             return;
         };
         let mut is_new = false;
-        for (no, table) in &mark.altered {
+        for (no, table) in &checkpoint.altered {
             let known = plan.tables.get(no.0 as usize);
             let split = known.map_or(TableSplit::Elsewhere, |known| known.split.clone());
             let table = TablePlan {

@@ -24,7 +24,7 @@ impl Job {
     pub fn coverage_spec(&self, table: TableNo) -> Option<PartitionSpec> {
         let split = &self.plan.as_ref()?.table(table).split;
         let layout = self.index.layout.iter().filter(|(no, _, _)| *no == table);
-        let mut buckets: Vec<u32> = layout.flat_map(|(_, _, of)| of).copied().collect();
+        let mut buckets: Vec<u32> = layout.flat_map(|(_, _, group)| group).copied().collect();
         buckets.sort_unstable();
         let per_range = buckets.len().div_ceil(COVERAGE_RANGES_MAX).max(1);
         let runs = buckets.chunks(per_range).flat_map(adjacent_runs);
@@ -42,7 +42,11 @@ impl Job {
         let layout = self.index.layout.get(these)?;
         let (table, class, _) = layout.first()?;
         let split = &self.plan.as_ref()?.table(*table).split;
-        let mut buckets: Vec<u32> = layout.iter().flat_map(|(_, _, of)| of).copied().collect();
+        let mut buckets: Vec<u32> = layout
+            .iter()
+            .flat_map(|(_, _, group)| group)
+            .copied()
+            .collect();
         buckets.sort_unstable();
         let (columns, ranges) = match split {
             TableSplit::Whole | TableSplit::Elsewhere => (Vec::new(), Vec::new()),

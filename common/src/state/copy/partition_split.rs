@@ -89,15 +89,15 @@ impl Job {
     }
 
     /// Returns the partitions split off from a table's planned ones, in consecutive runs of at most
-    /// `most`.
-    pub(crate) fn split_off_partitions(&self, table: TableNo, most: u32) -> Vec<PartitionRun> {
+    /// `run_max`.
+    pub(crate) fn split_off_partitions(&self, table: TableNo, run_max: u32) -> Vec<PartitionRun> {
         let layout = &self.index.layout;
         let planned = layout.len() - self.cuts.len();
         let mut runs: Vec<PartitionRun> = Vec::new();
         for no in (planned..layout.len()).filter(|no| layout[*no].0 == table) {
             let no = no as u32;
             match runs.last_mut() {
-                Some(run) if run.end.0 == no && no - run.first.0 < most => run.end.0 += 1,
+                Some(run) if run.end.0 == no && no - run.first.0 < run_max => run.end.0 += 1,
                 _ => runs.push(PartitionRun {
                     first: PartitionNo(no),
                     end: PartitionNo(no + 1),

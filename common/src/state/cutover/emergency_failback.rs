@@ -20,8 +20,8 @@ impl Job {
         let tasks = self.index.tasks.iter();
         let mut tasks = tasks.map(|no| &self.tasks[no.0 as usize]);
         tasks.any(|task| {
-            let is_asked = matches!(&task.kind, TaskKind::Cutover(step) if step.act == open);
-            is_asked && task.attempts >= ATTEMPTS_MAX
+            let is_open_task = matches!(&task.kind, TaskKind::Cutover(step) if step.act == open);
+            is_open_task && task.attempts >= ATTEMPTS_MAX
         })
     }
 }
@@ -39,7 +39,7 @@ impl State {
             return;
         };
         let (round, to) = (before.round + 1, before.to.other());
-        let way_back = job.stream.take();
+        let reverse_job = job.stream.take();
         job.authority = to;
         // This must follow the switch, so that a pending task to block the now active side is also
         // dropped.
@@ -71,8 +71,8 @@ impl State {
         let authority = to;
         self.log(Some(id), EventKind::AuthorityChanged { round, authority });
         self.begin_step(id, CutoverStep::Opening);
-        if let Some(way_back) = way_back {
-            self.end_job(way_back, Ending::Cancelled);
+        if let Some(reverse_job) = reverse_job {
+            self.end_job(reverse_job, Ending::Cancelled);
         }
     }
 }

@@ -57,13 +57,13 @@ impl Job {
             return Some(what);
         }
         // Writers must be resumed after an aborted attempt and after a failback.
-        let in_vain = cutover.stopped_by_hand && cutover.step > CutoverStep::Done;
-        let led_back = cutover.to == Side::Source && self.authority == Side::Source;
+        let aborted = cutover.stopped_by_hand && cutover.step > CutoverStep::Done;
+        let failed_back = cutover.to == Side::Source && self.authority == Side::Source;
         let opens =
             (CutoverStep::Opening..=CutoverStep::Done).contains(&cutover.step) && !cutover.dry_run;
-        let is_asked =
-            self.spec.cutover.stop == WriteBlockMethod::ByHand && (in_vain || (led_back && opens));
-        is_asked.then(|| RESUME_WRITERS.to_owned())
+        let should_resume = self.spec.cutover.stop == WriteBlockMethod::ByHand
+            && (aborted || (failed_back && opens));
+        should_resume.then(|| RESUME_WRITERS.to_owned())
     }
 }
 

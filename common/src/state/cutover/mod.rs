@@ -65,8 +65,8 @@ impl State {
             ));
         }
         let stream = self.running_replication_job(id)?;
-        let one_way = self.jobs[&id].irreversibility_check(to);
-        let found: Vec<Check> = [self.proof(id)].into_iter().chain(one_way).collect();
+        let irreversible = self.jobs[&id].irreversibility_check(to);
+        let found: Vec<Check> = [self.proof(id)].into_iter().chain(irreversible).collect();
         if !dry_run
             && found
                 .iter()
@@ -126,15 +126,15 @@ impl State {
         let cutover = self.cutover_at(id, round, CutoverStep::Ready)?;
         let (to, settled) = (cutover.to, cutover.settled.clone());
         let (stream, reverse) = (cutover.stream, cutover.reverse);
-        let stood_ms = cutover.stopped_at.map_or(0, |at| now.since(at));
+        let downtime_ms = cutover.stopped_at.map_or(0, |at| now.since(at));
         let ready_ms = now.since(cutover.step_since);
         if let Some(failure) = self.schema_change_during_cutover(id) {
             self.roll_back_cutover(id, failure);
             return Ok(Applied::Done);
         }
         let job = self.job_mut(id)?;
-        if stood_ms > job.spec.cutover.max_write_stop_ms {
-            self.roll_back_cutover(id, downtime_exceeded(stood_ms));
+        if downtime_ms > job.spec.cutover.max_write_stop_ms {
+            self.roll_back_cutover(id, downtime_exceeded(downtime_ms));
             return Ok(Applied::Done);
         }
         if job.needs_late_write_check() && ready_ms > LATE_WRITE_CHECK_VALID_MS {
@@ -162,9 +162,9 @@ impl State {
     /// because neither the new side nor reverse replication covers them.
     fn schema_change_during_cutover(&self, id: JobId) -> Option<Failure> {
         let cutover = self.jobs.get(&id)?.cutover.as_deref()?;
-        let apart = &self.jobs.get(&cutover.stream)?.apart;
+        let unreplicated = &self.jobs.get(&cutover.stream)?.apart;
         let is_known = |no| cutover.stream == id && cutover.dropped.contains(no);
-        let is_same = apart.is_all_followed() && apart.aside.keys().all(is_known);
+        let is_same = unreplicated.is_all_followed() && unreplicated.aside.keys().all(is_known);
         let what = "tables were created, dropped or altered since the cutover began and are not \
              being replicated; `sterna status` lists them";
         (!is_same).then(|| Failure::new(Code::CutoverAborted, what))
@@ -298,9 +298,9 @@ impl Job {
     /// Returns a failed check if reverse replication is requested but the job's rules or casts
     /// cannot be inverted.
     pub(super) fn irreversibility_check(&self, to: Side) -> Option<Check> {
-        let asked = self.spec.cutover.reverse && to == Side::Target;
+        let requested = self.spec.cutover.reverse && to == Side::Target;
         { self.plan.as_deref() }
-            .filter(|_| asked)
+            .filter(|_| requested)
             .and_then(reverse_plan::check_irreversible)
     }
 }
@@ -323,11 +323,11 @@ pub fn cutover_refusal(found: &[Check]) -> Failure {
 }
 
 /// Builds the failure for a cutover that exceeded its write downtime limit.
-pub fn downtime_exceeded(stood_ms: u64) -> Failure {
+pub fn downtime_exceeded(downtime_ms: u64) -> Failure {
     let what = format!(
         "writes were blocked for {}.{} s, which exceeds max_write_stop",
-        stood_ms / 1_000,
-        stood_ms % 1_000 / 100
+        downtime_ms / 1_000,
+        downtime_ms % 1_000 / 100
     );
     Failure::new(Code::CutoverAborted, what)
 }

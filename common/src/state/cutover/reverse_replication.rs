@@ -59,10 +59,10 @@ impl State {
 
     /// Returns the job's reverse replication jobs that are neither completed nor cancelled.
     pub(crate) fn reverse_jobs(&self, id: JobId) -> Vec<JobId> {
-        let of = |job: &Job| job.spec.reverse.as_ref().map(|reverse| reverse.of);
+        let parent_of = |job: &Job| job.spec.reverse.as_ref().map(|reverse| reverse.of);
         let left = |job: &Job| !matches!(job.phase, Phase::Completed | Phase::Cancelled);
         let all = self.jobs.iter();
-        all.filter(|(_, job)| of(job) == Some(id) && left(job))
+        all.filter(|(_, job)| parent_of(job) == Some(id) && left(job))
             .map(|(id, _)| *id)
             .collect()
     }
@@ -152,7 +152,7 @@ impl State {
         id: JobId,
         old: JobId,
         new: Option<JobId>,
-        place: Option<Position>,
+        position: Option<Position>,
     ) {
         if old == id {
             // The original job remains, to track the active side, but its source no longer needs to
@@ -170,8 +170,8 @@ impl State {
             .jobs
             .get_mut(&new)
             .expect("the reverse job was ready before the commit point");
-        if let (Some(secured), Some(place)) = (&mut stream.secured, place) {
-            secured.position = place;
+        if let (Some(start), Some(position)) = (&mut stream.secured, position) {
+            start.position = position;
         }
         stream.waits = false;
         self.advance(new);
@@ -188,8 +188,8 @@ impl Job {
     /// replicated.
     fn reverse_spec(&self, reverse: ReverseReplication) -> JobSpec {
         let plan = self.plan.as_deref().expect("a replicating job has a plan");
-        let is_kept = |no: TableNo| !self.apart.aside.contains_key(&no);
-        reverse_plan::replication_job_spec(&self.spec, plan, is_kept, reverse)
+        let is_included = |no: TableNo| !self.apart.aside.contains_key(&no);
+        reverse_plan::replication_job_spec(&self.spec, plan, is_included, reverse)
     }
 }
 
@@ -201,10 +201,10 @@ impl JobSpec {
         for (from, to) in &mut self.schema_map {
             std::mem::swap(from, to);
         }
-        let most = &mut self.parallel;
+        let limits = &mut self.parallel;
         std::mem::swap(
-            &mut most.max_source_connections,
-            &mut most.max_target_connections,
+            &mut limits.max_source_connections,
+            &mut limits.max_target_connections,
         );
         self.throttle.exchange();
     }

@@ -206,11 +206,11 @@ impl Job {
 
     /// Returns whether this attempt may have created triggers or events on the target.
     fn may_have_created_triggers(&self) -> bool {
-        let is_begun = |task: &Task| task.kind == TaskKind::Objects && task.epoch > Epoch(0);
-        let acts = |plan: &Plan| schema_changes::writing_objects(plan).next().is_some();
+        let has_started = |task: &Task| task.kind == TaskKind::Objects && task.epoch > Epoch(0);
+        let has_writers = |plan: &Plan| schema_changes::writing_objects(plan).next().is_some();
         self.phase == Phase::Following
-            && self.plan.as_deref().is_some_and(acts)
-            && self.live_tasks().any(is_begun)
+            && self.plan.as_deref().is_some_and(has_writers)
+            && self.live_tasks().any(has_started)
     }
 
     fn reset_object_tasks(&mut self) {
@@ -271,14 +271,14 @@ impl Job {
     /// its timeout, and no new attempt starts before that.
     fn orphaned_hook_actions(&self) -> Vec<(CutoverOperation, Millis)> {
         let (round, authority) = (self.cutover.as_deref(), self.authority);
-        let mut once_more = Vec::new();
+        let mut repeats = Vec::new();
         for task in &self.tasks {
             let TaskKind::Cutover(step) = &task.kind else {
                 continue;
             };
             // The current lease holder will see its own hook finish.
-            let is_heard = matches!(task.stage, TaskStage::Leased { .. } | TaskStage::Done);
-            let answers = u32::from(task.attempts) + u32::from(is_heard);
+            let is_accounted = matches!(task.stage, TaskStage::Leased { .. } | TaskStage::Done);
+            let answers = u32::from(task.attempts) + u32::from(is_accounted);
             if round.is_none_or(|round| round.round != step.round) || task.epoch.0 <= answers {
                 continue;
             }
@@ -296,10 +296,10 @@ impl Job {
                 _ => continue,
             };
             if let Some(hook) = self.spec.cutover.hook(hook) {
-                once_more.push((act, task.assigned_at.plus(hook.timeout_ms)));
+                repeats.push((act, task.assigned_at.plus(hook.timeout_ms)));
             }
         }
-        once_more
+        repeats
     }
 
     /// On a repeated completion request, abandons write block removals that have been failing for

@@ -49,7 +49,10 @@ impl Job {
 
     /// Adds an index task for each altered table. Returns false if there is none.
     fn add_late_indexes(&mut self) -> bool {
-        let altered = self.followed.iter().flat_map(|mark| mark.altered.keys());
+        let altered = self
+            .followed
+            .iter()
+            .flat_map(|checkpoint| checkpoint.altered.keys());
         let altered = altered.filter(|table| !self.apart.aside.contains_key(table));
         let tables: Vec<TableNo> = altered.copied().collect();
         for table in &tables {
@@ -60,14 +63,14 @@ impl Job {
 
     /// Replaces the predicted `definitions` check with the schema differences that actually remain.
     fn update_definitions_check(&mut self) {
-        let (Some(plan), Some(round)) = (&self.plan, &mut self.cutover) else {
+        let (Some(plan), Some(attempt)) = (&self.plan, &mut self.cutover) else {
             return;
         };
         let mut changed =
-            schema_changes::adjust_for_dropped_tables(self.changed.clone(), plan, &round.dropped);
-        changed.retain(|one| !plan_revision::is_fixed_by_revision(one, plan, &self.spec));
+            schema_changes::adjust_for_dropped_tables(self.changed.clone(), plan, &attempt.dropped);
+        changed.retain(|change| !plan_revision::is_fixed_by_revision(change, plan, &self.spec));
         let left = schema_changes::check_unapplied_changes(&changed);
-        for check in round
+        for check in attempt
             .found
             .iter_mut()
             .filter(|check| check.name == left.name)

@@ -57,8 +57,8 @@ impl State {
     fn missing_reverse_failure(&self, id: JobId) -> Option<Failure> {
         let job = self.jobs.get(&id)?;
         let cutover = job.cutover.as_deref()?;
-        let is_asked = job.spec.cutover.reverse && !cutover.dry_run;
-        if !is_asked || cutover.reverse.is_some() || !cutover.step.is_before_commit() {
+        let is_requested = job.spec.cutover.reverse && !cutover.dry_run;
+        if !is_requested || cutover.reverse.is_some() || !cutover.step.is_before_commit() {
             return None;
         }
         if cutover.step < CutoverStep::Arming {
@@ -295,8 +295,8 @@ impl Job {
         step: &CutoverTask,
         result: TaskResult,
     ) -> Result<Result<(), Failure>, Rejected> {
-        let round = self.cutover.as_deref_mut();
-        let Some(cutover) = round.filter(|cutover| cutover.round == step.round) else {
+        let attempt = self.cutover.as_deref_mut();
+        let Some(cutover) = attempt.filter(|cutover| cutover.round == step.round) else {
             return Err(wrong_state("that cutover attempt has already ended"));
         };
         match (&step.act, result) {
@@ -307,7 +307,9 @@ impl Job {
                     return Ok(Err(cutover_refusal(&cutover.found)));
                 }
             }
-            (CutoverOperation::Settle, TaskResult::Placed(place)) => cutover.settled = Some(place),
+            (CutoverOperation::Settle, TaskResult::Placed(position)) => {
+                cutover.settled = Some(position)
+            }
             (
                 CutoverOperation::Arm
                 | CutoverOperation::Close

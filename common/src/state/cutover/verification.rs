@@ -36,13 +36,13 @@ impl State {
         let fix = format!("sterna verify -j {}", job.spec.name);
         let failed =
             |found: String| Check::failed(name, both, Code::CutoverRefused, found).fix(fix.clone());
-        let Some(proof) = self.last_full_verification(id) else {
+        let Some(verification) = self.last_full_verification(id) else {
             return failed("source and target have not been verified".to_owned());
         };
-        if let Some(flaw) = proof.cutover_blocker(job) {
+        if let Some(flaw) = verification.cutover_blocker(job) {
             return failed(format!("the last verification found {flaw}"));
         }
-        let age_ms = self.now.since(proof.ended_at.unwrap_or_default());
+        let age_ms = self.now.since(verification.ended_at.unwrap_or_default());
         let minutes = age_ms / 60_000;
         if age_ms <= max_ms {
             Check::passed(
@@ -61,14 +61,14 @@ impl State {
     /// This happens at assignment, because the task may have waited while unverified writes
     /// occurred.
     pub(crate) fn refresh_verification_coverage(&mut self, id: JobId, no: TaskNo) {
-        let looks = |task: &Task| matches!(&task.kind, TaskKind::Cutover(step) if step.act == CutoverOperation::Look);
-        if !self.jobs[&id].task(no).is_some_and(looks) {
+        let is_check = |task: &Task| matches!(&task.kind, TaskKind::Cutover(step) if step.act == CutoverOperation::Look);
+        if !self.jobs[&id].task(no).is_some_and(is_check) {
             return;
         }
-        let proven = self.verification_coverage(id);
+        let coverage = self.verification_coverage(id);
         let job = self.jobs.get_mut(&id).expect("the job of the task exists");
         if let TaskKind::Cutover(step) = &mut job.tasks[no.0 as usize].kind {
-            step.proven = proven;
+            step.proven = coverage;
         }
     }
 
@@ -81,9 +81,13 @@ impl State {
         if stream.tables_to_prove().is_some() {
             return VerificationCoverage::Meanwhile;
         }
-        let proof = self.last_full_verification(id);
-        match proof.filter(|proof| proof.cutover_blocker(&self.jobs[&id]).is_none()) {
-            Some(proof) => VerificationCoverage::Before(self.now.since(proof.submitted_at)),
+        let verification = self.last_full_verification(id);
+        match verification
+            .filter(|verification| verification.cutover_blocker(&self.jobs[&id]).is_none())
+        {
+            Some(verification) => {
+                VerificationCoverage::Before(self.now.since(verification.submitted_at))
+            }
             None => VerificationCoverage::Never,
         }
     }
@@ -91,12 +95,17 @@ impl State {
     /// Returns the latest full verification in either direction. A cutover keeps both sides equal,
     /// so an immediate failback needs no new one.
     fn last_full_verification(&self, id: JobId) -> Option<&Job> {
-        let feeds = |no: JobId, job: &Job| job.spec.reverse.as_ref().map_or(no, |way| way.of) == id;
+        let feeds =
+            |no: JobId, job: &Job| job.spec.reverse.as_ref().map_or(no, |reverse| reverse.of) == id;
         let streams: Vec<&Job> = { self.jobs() }
             .filter_map(|(no, job)| feeds(no, job).then_some(job))
             .collect();
-        let mut proofs = self.jobs.values().rev();
-        proofs.find(|proof| streams.iter().any(|stream| proof.fully_verifies(stream)))
+        let mut candidates = self.jobs.values().rev();
+        candidates.find(|candidate| {
+            streams
+                .iter()
+                .any(|stream| candidate.fully_verifies(stream))
+        })
     }
 }
 
@@ -108,9 +117,9 @@ impl Job {
         for verdict in &self.verdicts {
             rows.merge(&verdict.counts);
         }
-        let is_made = |one: &&SchemaDifference| {
+        let is_applied = |change: &&SchemaDifference| {
             let plan = main.plan.as_deref();
-            plan.is_some_and(|plan| schema_changes::is_applied_at_cutover(one, plan, &main.spec))
+            plan.is_some_and(|plan| schema_changes::is_applied_at_cutover(change, plan, &main.spec))
         };
         let schema = self.plan.iter().flat_map(|plan| &plan.schema_differences);
         let found = [
@@ -121,7 +130,7 @@ impl Job {
                 " that kept changing and could not be verified",
             ),
             (
-                schema.filter(|one| !is_made(one)).count() as u64,
+                schema.filter(|change| !is_applied(change)).count() as u64,
                 "schema difference",
                 "",
             ),
@@ -137,11 +146,11 @@ impl Job {
         let crate::spec::job::JobPurpose::Verify(options) = &self.spec.purpose else {
             return false;
         };
-        let whole = options.sample_permille.is_none() && options.columns.is_empty();
-        let (one, two) = (&self.spec, &stream.spec);
-        let same = one.include == two.include && one.exclude == two.exclude;
+        let is_full = options.sample_permille.is_none() && options.columns.is_empty();
+        let (left, right) = (&self.spec, &stream.spec);
+        let same = left.include == right.include && left.exclude == right.exclude;
         self.phase == Phase::Completed
-            && whole
+            && is_full
             && options.following.as_ref() == Some(&stream.uid)
             && same
     }
@@ -152,9 +161,9 @@ impl Job {
         let totals = (0u32..).zip(tables.zip(&self.totals));
         let size = |table: &TablePlan, bytes: u64| table.source.bytes_estimate.max(bytes);
         let sizes = totals.map(|(no, (table, totals))| (size(table, totals.bytes), no));
-        let is_there = |(_, no): &(u64, u32)| !self.apart.aside.contains_key(&TableNo(*no));
-        let mut sizes: Vec<(u64, u32)> = sizes.filter(is_there).collect();
-        sizes.sort_unstable_by(|one, other| other.cmp(one));
+        let is_replicated = |(_, no): &(u64, u32)| !self.apart.aside.contains_key(&TableNo(*no));
+        let mut sizes: Vec<(u64, u32)> = sizes.filter(is_replicated).collect();
+        sizes.sort_unstable_by(|left, right| right.cmp(left));
         sizes
     }
 
@@ -174,11 +183,11 @@ impl Job {
         if let Some(all) = self.tables_to_prove() {
             return all;
         }
-        let Some(mark) = self.followed.as_ref().filter(|_| were_compared) else {
+        let Some(checkpoint) = self.followed.as_ref().filter(|_| were_compared) else {
             return Vec::new();
         };
         let mut sizes = self.table_sizes();
-        sizes.retain(|(_, no)| mark.touched.contains(&TableNo(*no)));
+        sizes.retain(|(_, no)| checkpoint.touched.contains(&TableNo(*no)));
         sizes.reverse();
         let some = within_time_budget(&sizes).iter();
         some.map(|(_, no)| TableNo(*no)).collect()
@@ -187,12 +196,12 @@ impl Job {
     /// Adds the verification tasks that run while writes are blocked, when every mismatch is a real
     /// difference.
     pub(super) fn add_cutover_verification(&mut self, were_compared: bool) {
-        let (Some(mark), Some(secured)) = (&self.followed, &self.secured) else {
+        let (Some(checkpoint), Some(start)) = (&self.followed, &self.secured) else {
             return;
         };
         let at = StartPosition {
-            position: mark.position.clone(),
-            identity: secured.identity.clone(),
+            position: checkpoint.position.clone(),
+            identity: start.identity.clone(),
         };
         for table in self.last_proofs(were_compared) {
             let totals = &mut self.totals[table.0 as usize];
@@ -255,9 +264,9 @@ mod tests {
             following: Some(main.uid.clone()),
             ..VerifyOptions::default()
         };
-        let proof = job(JobPurpose::Verify(options), Phase::Completed, Millis(1_000));
+        let verification = job(JobPurpose::Verify(options), Phase::Completed, Millis(1_000));
         let mut state = State {
-            jobs: [(JobId(1), main), (JobId(2), proof)].into(),
+            jobs: [(JobId(1), main), (JobId(2), verification)].into(),
             now: Millis(61_000),
             ..State::default()
         };
@@ -271,11 +280,11 @@ mod tests {
         let given = state.assign_task(JobId(1), TaskNo(0), WorkerId(1));
         given.expect("it waits");
         let task = state.jobs[&JobId(1)].task(TaskNo(0));
-        let told = task.map(|task| match &task.kind {
+        let coverage = task.map(|task| match &task.kind {
             TaskKind::Cutover(step) => step.proven,
             other => panic!("{other:?}"),
         });
-        assert_eq!(told, Some(VerificationCoverage::Before(60_000)));
+        assert_eq!(coverage, Some(VerificationCoverage::Before(60_000)));
     }
 
     #[test]

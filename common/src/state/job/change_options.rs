@@ -117,18 +117,16 @@ impl Job {
             // A table can be excluded only after foreign keys that may reference it exist. An
             // exclusion cannot be undone.
             ("tables.exclude", _) => {
-                let kept: BTreeSet<&String> = spec.exclude.iter().collect();
-                let grows = self
-                    .spec
-                    .exclude
-                    .iter()
-                    .all(|one| kept.contains(one) || !Pattern::stored(one).is_valid());
-                let is_whole =
+                let patterns: BTreeSet<&String> = spec.exclude.iter().collect();
+                let grows = self.spec.exclude.iter().all(|pattern| {
+                    patterns.contains(pattern) || !Pattern::stored(pattern).is_valid()
+                });
+                let is_copied =
                     [Phase::Following, Phase::Verifying].contains(&self.effective_phase());
                 let is_own = self.spec.reload.is_none()
                     && self.spec.reverse.is_none()
                     && !self.spec.target.is_archive();
-                grows && is_whole && is_own && self.is_followed() && !self.is_cutting_over()
+                grows && is_copied && is_own && self.is_followed() && !self.is_cutting_over()
             }
             // This applies to tables that are copied or reloaded later.
             ("follow.set_replica_identity", _) => spec.set_replica_identity && self.is_followed(),

@@ -68,10 +68,10 @@ impl State {
         }
         if intent != Intent::Cancel {
             let reload = self.reload_of(id).map(|(reload, _)| reload);
-            let mut ways_back = self.reverse_jobs(id);
+            let mut reverse_jobs = self.reverse_jobs(id);
             // The offending value stays in the change log, so a resumed job would fail on it again.
-            ways_back.retain(|stream| !self.jobs[stream].failed_on_value());
-            for other in reload.into_iter().chain(ways_back) {
+            reverse_jobs.retain(|stream| !self.jobs[stream].failed_on_value());
+            for other in reload.into_iter().chain(reverse_jobs) {
                 // A job that is already ending rejects the change, which is harmless.
                 let _ = self.set_intent(other, intent);
             }
@@ -98,8 +98,8 @@ impl State {
             .task(no)
             .ok_or_else(|| Rejected::UnknownUnit(no.to_string()))?;
         // Cleanup tasks run even if the job is paused or cancelled.
-        let ends = matches!(task.kind, TaskKind::Resolve { .. } | TaskKind::Release);
-        if job.ending.is_none() || !ends {
+        let is_cleanup = matches!(task.kind, TaskKind::Resolve { .. } | TaskKind::Release);
+        if job.ending.is_none() || !is_cleanup {
             check_job_running(job, job.phase)?;
         }
         if !matches!(task.stage, TaskStage::Waiting { .. }) {
@@ -111,9 +111,9 @@ impl State {
         if task.kind.reads_snapshot() {
             job.check_holds_snapshot(worker)?;
         }
-        let is_again = task.epoch > Epoch(0);
+        let is_retry = task.epoch > Epoch(0);
         let seals = matches!(&task.kind, TaskKind::Drain(drain) if drain.seal);
-        if seals && is_again && self.restart_drain(id) {
+        if seals && is_retry && self.restart_drain(id) {
             return Ok(Applied::Done);
         }
         self.refresh_verification_coverage(id, no);
@@ -235,17 +235,18 @@ impl State {
         if to.is_ended() {
             job.ended_at = Some(now);
         }
-        let of = job.spec.reload.as_ref().map(|reload| reload.of);
+        let parent = job.spec.reload.as_ref().map(|reload| reload.of);
         let main = job.spec.reverse.as_ref().map(|reverse| reverse.of);
         self.log(Some(id), EventKind::PhaseChanged { from, to });
         if to.is_ended() {
             self.evict_ended_jobs();
-            if let Some(of) = of {
-                self.after_reload(of);
+            if let Some(parent) = parent {
+                self.after_reload(parent);
             }
             // A parent job that is ending waits for its reverse replication job.
-            let ends = |main: &JobId| self.jobs.get(main).is_some_and(|job| job.ending.is_some());
-            if let Some(main) = main.filter(ends) {
+            let is_ending =
+                |main: &JobId| self.jobs.get(main).is_some_and(|job| job.ending.is_some());
+            if let Some(main) = main.filter(is_ending) {
                 self.advance(main);
             }
         }
@@ -287,8 +288,8 @@ impl State {
                         job.source_proof = CopyConsistency::Replayed;
                     }
                     CopyConsistency::Open if !job.has_write_detection_task() => {
-                        let mark = job.mark.clone();
-                        job.add_task(TaskKind::Settle { mark });
+                        let counters = job.mark.clone();
+                        job.add_task(TaskKind::Settle { mark: counters });
                         return;
                     }
                     // Every table was read again and was equal.

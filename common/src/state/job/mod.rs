@@ -217,14 +217,14 @@ pub(crate) struct JobIndex {
 impl JobIndex {
     /// Returns the scheduling rank of a table. Work without a table ranks first.
     fn rank_of(&self, table: Option<TableNo>) -> u32 {
-        let turn = table.and_then(|table| self.table_ranks.get(table.0 as usize));
-        turn.copied().unwrap_or_default()
+        let rank = table.and_then(|table| self.table_ranks.get(table.0 as usize));
+        rank.copied().unwrap_or_default()
     }
 
     /// Adds a task to the index or removes it, according to its current stage.
     pub(crate) fn update_task(&mut self, no: TaskNo, task: &Task, add: bool) {
-        let turn = self.rank_of(task.kind.table());
-        self.tasks.update(no, task, turn, add);
+        let rank = self.rank_of(task.kind.table());
+        self.tasks.update(no, task, rank, add);
     }
 
     /// Adds a partition to the index or removes it, according to its current stage.
@@ -400,11 +400,11 @@ impl Job {
             .map(|(table, plan)| (Reverse(plan.source.bytes_estimate), table))
             .collect();
         order.sort_unstable();
-        let mut turns = vec![0; order.len()];
-        for (turn, (_, table)) in (0..).zip(order) {
-            turns[table] = turn;
+        let mut ranks = vec![0; order.len()];
+        for (rank, (_, table)) in (0..).zip(order) {
+            ranks[table] = rank;
         }
-        turns
+        ranks
     }
 
     /// Rebuilds the in-memory indexes.

@@ -37,7 +37,7 @@ impl RetiredJob {
             job.apart
                 .aside
                 .get(&TableNo(no))
-                .is_some_and(|aside| aside.gone)
+                .is_some_and(|suspension| suspension.gone)
         };
         RetiredJob {
             id,

@@ -56,26 +56,27 @@ impl Job {
             self.verification_parts(table, at_source)
         };
         self.totals[table.0 as usize].unread = parts.len().max(1) as u32;
-        let verify = |expected, part, cut| TaskKind::Verify {
+        let verify = |expected, part, scan| TaskKind::Verify {
             table,
             at_source,
             expected,
             part,
             spec: None,
-            cut,
+            cut: scan,
         };
         if parts.len() < 2 {
             let expected = self.totals[table.0 as usize].digest;
-            let wanted = self.verification_task_count(table);
+            let count = self.verification_task_count(table);
             // The plan may not know the keys of a table that the job did not create.
-            let can_be_cut = wanted > 1 && !at_source && !archived && self.spec.makes_tables();
-            let cut = can_be_cut.then(|| Box::new(TargetRangeScan::Wanted(wanted)));
-            return self.add_task(verify(expected, None, cut));
+            let can_split = count > 1 && !at_source && !archived && self.spec.makes_tables();
+            let scan = can_split.then(|| Box::new(TargetRangeScan::Wanted(count)));
+            return self.add_task(verify(expected, None, scan));
         }
         for part in parts {
             let these = part.first.0 as usize..part.end.0 as usize;
             let digests = self.partitions[these].iter();
-            let expected = digests.fold(Digest::default(), |sum, one| sum + one.digest());
+            let expected =
+                digests.fold(Digest::default(), |sum, partition| sum + partition.digest());
             self.add_task(verify(expected, Some(part), None));
         }
     }
@@ -103,8 +104,8 @@ impl Job {
     /// Returns the number of verification tasks that the table's size calls for.
     fn verification_task_count(&self, table: TableNo) -> u32 {
         let each = (self.spec.partition_bytes / 4).max(1);
-        let wanted = self.totals[table.0 as usize].bytes.div_ceil(each);
-        wanted.min(u64::from(VERIFY_PARTS_MAX)) as u32
+        let count = self.totals[table.0 as usize].bytes.div_ceil(each);
+        count.min(u64::from(VERIFY_PARTS_MAX)) as u32
     }
 
     /// Groups a table's partitions into runs for verification. Returns none if the partitions are
@@ -113,7 +114,7 @@ impl Job {
         let Some(plan) = &self.plan else {
             return Vec::new();
         };
-        let altered = |mark: &Checkpoint| mark.altered.contains_key(&table);
+        let altered = |checkpoint: &Checkpoint| checkpoint.altered.contains_key(&table);
         if self.followed.as_ref().is_some_and(altered) {
             // The key bounds predate the table's alteration.
             return Vec::new();
@@ -131,8 +132,8 @@ impl Job {
         let partitions = end - first;
         let parts = self.verification_task_count(table).min(partitions);
         let edge = |part: u32| {
-            let of = u64::from(partitions) * u64::from(part) / u64::from(parts);
-            PartitionNo(first + of as u32)
+            let offset = u64::from(partitions) * u64::from(part) / u64::from(parts);
+            PartitionNo(first + offset as u32)
         };
         let part = |at| PartitionRun {
             first: edge(at),
@@ -149,8 +150,8 @@ impl Job {
     /// Returns whether the job verifies its result. It cannot in append mode, because existing
     /// target rows are in no digest.
     pub(crate) fn is_verifiable(&self) -> bool {
-        let ours = self.spec.target_mode != TargetMode::Append || self.spec.has_rows();
-        self.spec.verify == VerifyMode::Full && ours
+        let owns_rows = self.spec.target_mode != TargetMode::Append || self.spec.has_rows();
+        self.spec.verify == VerifyMode::Full && owns_rows
     }
 
     /// Adds the task that builds a fully copied table's primary key, on targets that load faster
@@ -175,7 +176,7 @@ impl Job {
         archived.is_some_and(|plan| {
             let mut columns = plan.table(table).target.columns.iter();
             let counts = self.is_followed() && columns.any(|column| column.auto_increment);
-            let is_touched = |mark: &Checkpoint| mark.touched.contains(&table);
+            let is_touched = |checkpoint: &Checkpoint| checkpoint.touched.contains(&table);
             !counts && !self.followed.as_ref().is_some_and(is_touched)
         })
     }

@@ -47,16 +47,16 @@ impl Job {
                 self.record_schema_changes(found.changed)
             }
             (TaskKind::Secure, result) => self.apply_start_position_result(result)?,
-            (TaskKind::Follow { .. } | TaskKind::Drain(_), TaskResult::Followed(mark)) => {
-                return Ok(self.record_checkpoint(*mark));
+            (TaskKind::Follow { .. } | TaskKind::Drain(_), TaskResult::Followed(checkpoint)) => {
+                return Ok(self.record_checkpoint(*checkpoint));
             }
-            (TaskKind::Join(_), TaskResult::Followed(mark)) => {
-                self.record_table_swap(&mark);
-                return Ok(self.record_checkpoint(*mark));
+            (TaskKind::Join(_), TaskResult::Followed(checkpoint)) => {
+                self.record_table_swap(&checkpoint);
+                return Ok(self.record_checkpoint(*checkpoint));
             }
-            (TaskKind::Follow { .. }, TaskResult::Revised(mark, objects)) => {
+            (TaskKind::Follow { .. }, TaskResult::Revised(checkpoint, objects)) => {
                 self.revise_plan_objects(objects);
-                return Ok(self.record_checkpoint(*mark));
+                return Ok(self.record_checkpoint(*checkpoint));
             }
             (TaskKind::Catalogue { .. }, TaskResult::Surveyed(found)) => {
                 return Ok(self.record_schema_check(found));
@@ -89,25 +89,25 @@ impl Job {
         }
     }
 
-    fn record_table_swap(&mut self, mark: &crate::cdc::Checkpoint) {
+    fn record_table_swap(&mut self, checkpoint: &crate::cdc::Checkpoint) {
         self.reloads_failed = 0;
-        let dropped = mark
+        let dropped = checkpoint
             .joining
             .iter()
-            .flat_map(|joining| &joining.foreign_keys);
+            .flat_map(|swap| &swap.foreign_keys);
         self.dropped_foreign_keys.extend(dropped.cloned());
     }
 
     fn apply_start_position_result(&mut self, result: TaskResult) -> Result<(), Rejected> {
         match result {
-            TaskResult::Secured(secured) => self.record_start_position(secured, None),
-            TaskResult::SecuredAt(secured, mark) => self.record_start_position(secured, mark),
+            TaskResult::Secured(start) => self.record_start_position(start, None),
+            TaskResult::SecuredAt(start, counters) => self.record_start_position(start, counters),
             TaskResult::SecuredLate {
-                secured,
-                mark,
+                secured: start,
+                mark: counters,
                 outdated,
             } => {
-                self.record_start_position(secured, mark);
+                self.record_start_position(start, counters);
                 self.reload_outdated_tables(&outdated);
             }
             result => return Err(unexpected_result(&TaskKind::Secure, &result)),

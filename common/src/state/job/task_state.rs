@@ -48,12 +48,12 @@ pub(crate) struct OpenTasks {
 }
 
 impl OpenTasks {
-    /// Adds a task to the index or removes it, according to its current stage. `turn` is its
+    /// Adds a task to the index or removes it, according to its current stage. `rank` is its
     /// table's scheduling rank.
-    pub(crate) fn update(&mut self, no: TaskNo, task: &Task, turn: u32, add: bool) {
+    pub(crate) fn update(&mut self, no: TaskNo, task: &Task, rank: u32, add: bool) {
         match task.stage {
             TaskStage::Waiting { .. } => {
-                set_membership(&mut self.waiting, (turn, no), add);
+                set_membership(&mut self.waiting, (rank, no), add);
             }
             TaskStage::Leased { worker } => {
                 let set = self.by_worker.entry(worker).or_default();

@@ -11,15 +11,16 @@ impl State {
         id: JobId,
         reasons: Vec<ThrottleReason>,
     ) -> Result<Applied, Rejected> {
-        let noted_at = self.now;
+        let now = self.now;
         let job = self.job_mut(id)?;
         let before = job
             .throttled
             .take()
             .map_or_else(Vec::new, |known| known.reasons);
         let known = |reason: &ThrottleReason| {
-            let same =
-                |one: &ThrottleReason| (one.reason, one.pauses) == (reason.reason, reason.pauses);
+            let same = |other: &ThrottleReason| {
+                (other.reason, other.pauses) == (reason.reason, reason.pauses)
+            };
             before.iter().any(same)
         };
         let fresh: Vec<EventKind> = { reasons.iter() }
@@ -31,7 +32,10 @@ impl State {
             })
             .collect();
         let over = reasons.is_empty() && !before.is_empty();
-        job.throttled = Some(ThrottleRecord { reasons, noted_at });
+        job.throttled = Some(ThrottleRecord {
+            reasons,
+            noted_at: now,
+        });
         for kind in fresh {
             self.log(Some(id), kind);
         }

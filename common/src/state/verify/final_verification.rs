@@ -18,8 +18,8 @@ impl Job {
             self.unmoved = (0..self.totals.len() as u32).map(TableNo).collect();
             return self.add_verification_tasks();
         }
-        let mark = self.mark.clone();
-        self.add_task(TaskKind::Catalogue { mark });
+        let counters = self.mark.clone();
+        self.add_task(TaskKind::Catalogue { mark: counters });
     }
 
     /// Adds the row verification tasks after the schema check. Returns false if they were already
@@ -43,12 +43,12 @@ impl Job {
             totals.written_since = false;
             totals.rows_compared = 0;
         }
-        let (Some(mark), Some(secured)) = (&self.followed, &self.secured) else {
+        let (Some(checkpoint), Some(start)) = (&self.followed, &self.secured) else {
             return self.add_verify(false);
         };
         let at = StartPosition {
-            position: mark.position.clone(),
-            identity: secured.identity.clone(),
+            position: checkpoint.position.clone(),
+            identity: start.identity.clone(),
         };
         for table in (0..self.totals.len() as u32).map(TableNo) {
             if self.apart.aside.contains_key(&table) {
@@ -85,10 +85,11 @@ impl Job {
     /// write counters.
     pub fn is_as_copied(&self, table: TableNo) -> bool {
         // The digest of the first copy does not apply to a table that was reloaded.
-        let other =
-            |mark: &Checkpoint| mark.touched.contains(&table) || mark.altered.contains_key(&table);
-        let other = self.followed.as_ref().is_some_and(other);
-        self.unmoved.contains(&table) && !other && !self.spec.has_rows()
+        let changed = |checkpoint: &Checkpoint| {
+            checkpoint.touched.contains(&table) || checkpoint.altered.contains_key(&table)
+        };
+        let changed = self.followed.as_ref().is_some_and(changed);
+        self.unmoved.contains(&table) && !changed && !self.spec.has_rows()
     }
 
     /// Records the result of the schema check. A table or column missing on one side is an error;
@@ -120,9 +121,11 @@ impl Job {
             .plan
             .iter()
             .flat_map(|plan| (0u32..).map(TableNo).zip(&plan.tables));
-        let noted = tables.filter(|(no, _)| self.noted.contains_key(no));
-        let noted: Vec<String> = noted.map(|(_, table)| table.source.full_name()).collect();
-        missing.retain(|one| one.kind != "foreign_key" || !noted.contains(&one.object));
+        let with_notes = tables.filter(|(no, _)| self.noted.contains_key(no));
+        let with_notes: Vec<String> = with_notes
+            .map(|(_, table)| table.source.full_name())
+            .collect();
+        missing.retain(|key| key.kind != "foreign_key" || !with_notes.contains(&key.object));
         if self.phase == Phase::Verifying && !missing.is_empty() {
             return Err(missing_keys::missing_keys_failure(
                 &missing,
@@ -136,8 +139,8 @@ impl Job {
 
     /// Records the schema changes, except for tables dropped during CDC, which the target keeps.
     pub(crate) fn record_schema_changes(&mut self, mut changed: Vec<SchemaDifference>) {
-        let gone = self.tables_dropped_on_source();
-        changed.retain(|one| one.kind != "table" || !gone.contains(&one.object));
+        let dropped = self.tables_dropped_on_source();
+        changed.retain(|change| change.kind != "table" || !dropped.contains(&change.object));
         self.changed = changed;
     }
 

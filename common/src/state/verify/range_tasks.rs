@@ -80,10 +80,10 @@ impl Job {
         };
         let name = &options.ranges.get(range as usize)?.table;
         let tables = &self.plan.as_ref()?.tables;
-        let place = tables
+        let index = tables
             .iter()
             .position(|table| table.source.full_name() == *name)?;
-        Some(TableNo(place as u32))
+        Some(TableNo(index as u32))
     }
 
     /// Returns a range's table and key bounds, for reports and repair plans.

@@ -129,19 +129,19 @@ impl AutoThrottle {
 
     /// Describes the current measurements for status output.
     pub fn told(&self) -> String {
-        let told = |felt: SourcePerformance| {
-            let (ms, rest) = (felt.read_us / 1_000, felt.read_us % 1_000 / 10);
+        let describe = |measured: SourcePerformance| {
+            let (ms, rest) = (measured.read_us / 1_000, measured.read_us % 1_000 / 10);
             format!(
                 "{} statements/s at {ms}.{rest:02} ms read latency",
-                felt.others
+                measured.others
             )
         };
         match (self.state, self.detector.felt()) {
             (AutoThrottleState::Adapting { .. }, Some([with, without])) => format!(
                 "automatic throttling: other sessions on the source run {}, compared with {} \
                  without this job",
-                told(with),
-                told(without)
+                describe(with),
+                describe(without)
             ),
             _ => "automatic throttling: the source is busy, so the job is slowed to measure \
                  baseline read latency"
@@ -161,9 +161,9 @@ impl AutoThrottle {
         self.probe_expected = expected;
     }
 
-    /// Updates the duty cycle from a probe. `ours` is the statement rate of workers in other
+    /// Updates the duty cycle from a probe. `own_rate` is the statement rate of workers in other
     /// processes, if any, which the probe counted as application traffic.
-    pub fn feel(&mut self, now: Millis, probe: &LatencyProbe, ours: Option<u64>) {
+    pub fn feel(&mut self, now: Millis, probe: &LatencyProbe, own_rate: Option<u64>) {
         if probe.no == self.last_probe_no {
             return;
         }
@@ -171,23 +171,24 @@ impl AutoThrottle {
         if is_first && self.is_source_busy() {
             self.start_baseline(now);
         }
-        let others = probe.others.saturating_sub(ours.unwrap_or(0));
-        let (wrong, sure_ms) = match self.state {
-            AutoThrottleState::Unknown => {
-                (others >= FIRST_PROBE_BUSY_RATE.max(ours.unwrap_or(0)), 0)
-            }
+        let others = probe.others.saturating_sub(own_rate.unwrap_or(0));
+        let (wrong, confirm_ms) = match self.state {
+            AutoThrottleState::Unknown => (
+                others >= FIRST_PROBE_BUSY_RATE.max(own_rate.unwrap_or(0)),
+                0,
+            ),
             AutoThrottleState::SourceIdle => (
                 others >= BUSY_RATE,
-                ours.map_or(CONFIRM_MS, |_| CONFIRM_CLUSTER_MS),
+                own_rate.map_or(CONFIRM_MS, |_| CONFIRM_CLUSTER_MS),
             ),
             _ => (
                 others < IDLE_RATE,
-                ours.map_or(CONFIRM_MS, |_| CONFIRM_CLUSTER_MS),
+                own_rate.map_or(CONFIRM_MS, |_| CONFIRM_CLUSTER_MS),
             ),
         };
         let since = wrong.then(|| self.contradicted_since.unwrap_or(now));
         self.contradicted_since = since;
-        if since.is_some_and(|since| now.since(since) >= sure_ms) {
+        if since.is_some_and(|since| now.since(since) >= confirm_ms) {
             self.contradicted_since = None;
             match self.state {
                 AutoThrottleState::Unknown | AutoThrottleState::SourceIdle => {
@@ -212,16 +213,13 @@ impl AutoThrottle {
         match &mut self.state {
             AutoThrottleState::Unknown => self.state = AutoThrottleState::SourceIdle,
             AutoThrottleState::SourceIdle => {}
-            AutoThrottleState::MeasuringBaseline {
-                since,
-                samples: heard,
-            } => {
+            AutoThrottleState::MeasuringBaseline { since, samples } => {
                 if now.since(*since) > SETTLE_MS {
-                    heard.read(read_us);
+                    samples.read(read_us);
                 }
-                heard.count(others);
-                if now.since(*since) >= BASELINE_DURATION_MS && heard.is_enough() {
-                    self.detector.learn(*heard);
+                samples.count(others);
+                if now.since(*since) >= BASELINE_DURATION_MS && samples.is_enough() {
+                    self.detector.learn(*samples);
                     self.state = AutoThrottleState::Adapting {
                         since: now,
                         peak_duty: self.duty,
@@ -231,16 +229,16 @@ impl AutoThrottle {
             }
             AutoThrottleState::Adapting {
                 since,
-                peak_duty: most,
-                had_impact: felt,
+                peak_duty,
+                had_impact,
             } => {
-                let harm = self.detector.feel(read_us, others);
-                if !matches!(harm, Impact::None | Impact::Outdated) {
-                    (self.backoff_duty, *felt) = (self.duty, true);
+                let impact = self.detector.feel(read_us, others);
+                if !matches!(impact, Impact::None | Impact::Outdated) {
+                    (self.backoff_duty, *had_impact) = (self.duty, true);
                 }
                 let is_near =
                     (self.backoff_duty / 2..=self.backoff_duty * 3 / 2).contains(&self.duty);
-                self.duty = match harm {
+                self.duty = match impact {
                     Impact::Much => self.duty / 2,
                     Impact::Some => self.duty / 3 * 2,
                     Impact::Less => self.duty / 4 * 3,
@@ -249,15 +247,15 @@ impl AutoThrottle {
                     Impact::None => self.duty + self.duty / STEP_DIVISOR,
                 }
                 .clamp(MIN_DUTY * DUTY_SCALE, FULL_DUTY * DUTY_SCALE);
-                *most = self.duty.max(*most);
+                *peak_duty = self.duty.max(*peak_duty);
                 // If halving the job's speed does not restore throughput, the application's own
                 // demand has dropped.
-                let has_less = harm == Impact::Less && self.duty * 2 <= *most;
+                let has_less = impact == Impact::Less && self.duty * 2 <= *peak_duty;
                 let is_over = now.since(*since) >= BASELINE_INTERVAL_MS;
-                if has_less || is_over && !*felt {
+                if has_less || is_over && !*had_impact {
                     self.backoff_duty = 0;
                 }
-                if has_less || is_over || harm == Impact::Outdated {
+                if has_less || is_over || impact == Impact::Outdated {
                     self.start_baseline(now);
                 }
             }
@@ -271,29 +269,29 @@ mod tests {
 
     /// Simulates a job that, at full speed, adds the given read latency and costs other sessions
     /// `lost` thousandths of their throughput. Returns the duty cycle after each probe.
-    fn simulate(others: u64, read_us: u64, (felt, lost): (u64, u64), seconds: u64) -> Vec<u32> {
+    fn simulate(others: u64, read_us: u64, (delay_us, lost): (u64, u64), seconds: u64) -> Vec<u32> {
         let mut governor = AutoThrottle::default();
         governor.expect(true);
-        let mut open = vec![governor.open()];
+        let mut duties = vec![governor.open()];
         for no in 1..=seconds * 4 {
             let share = u64::from(governor.open());
             let probe = LatencyProbe {
                 no,
-                read_us: read_us + felt * share / 1_000,
+                read_us: read_us + delay_us * share / 1_000,
                 others: others - others * lost * share / 1_000_000,
             };
             governor.feel(Millis(no * 250), &probe, None);
-            open.push(governor.open());
+            duties.push(governor.open());
         }
-        open
+        duties
     }
 
     /// Returns the duty cycle after each probe, given a function from probe number to read latency
     /// and statement rate.
-    fn duty_after_probes(looks: u64, seen: impl Fn(u64) -> (u64, u64)) -> Vec<u32> {
+    fn duty_after_probes(probes: u64, seen: impl Fn(u64) -> (u64, u64)) -> Vec<u32> {
         let mut governor = AutoThrottle::default();
         governor.expect(true);
-        let look = |no| {
+        let run_probe = |no| {
             let (read_us, others) = seen(no);
             let probe = LatencyProbe {
                 no,
@@ -303,7 +301,7 @@ mod tests {
             governor.feel(Millis(no * 250), &probe, None);
             governor.open()
         };
-        (1..=looks).map(look).collect()
+        (1..=probes).map(run_probe).collect()
     }
 
     fn mean(open: &[u32]) -> u32 {
@@ -347,7 +345,7 @@ mod tests {
 
     #[test]
     fn small_delays_are_tolerated_under_light_load() {
-        let late = |others, felt| mean(&simulate(others, 200, (felt, 0), 120)[80..]);
+        let late = |others, delay_us| mean(&simulate(others, 200, (delay_us, 0), 120)[80..]);
         assert!(late(100, 300) > 600, "{}", late(100, 300));
         assert!(late(2_000, 300) < 200, "{}", late(2_000, 300));
         assert!(late(100, 5_000) < 100, "{}", late(100, 5_000));
@@ -386,50 +384,54 @@ mod tests {
         assert!(mean(&open[640..]) > 850, "{}", mean(&open[640..]));
     }
 
-    /// Returns `figure` with a random deviation of up to `percent` percent.
-    fn add_noise(chance: &mut u64, figure: u64, percent: u64) -> u64 {
-        *chance ^= *chance << 13;
-        *chance ^= *chance >> 7;
-        *chance ^= *chance << 17;
-        let most = figure * percent / 100;
-        figure - most + *chance % (2 * most + 1)
+    /// Returns `value` with a random deviation of up to `percent` percent.
+    fn add_noise(seed: &mut u64, value: u64, percent: u64) -> u64 {
+        *seed ^= *seed << 13;
+        *seed ^= *seed >> 7;
+        *seed ^= *seed << 17;
+        let spread = value * percent / 100;
+        value - spread + *seed % (2 * spread + 1)
     }
 
     /// Simulates 400 s with random variation in latency and application load. Returns the mean duty
     /// cycle after the first two baseline periods.
-    fn simulate_with_noise(percent: u64, (felt, lost): (u64, u64), mut chance: u64) -> u32 {
+    fn simulate_with_noise(percent: u64, (delay_us, lost): (u64, u64), mut seed: u64) -> u32 {
         let mut governor = AutoThrottle::default();
         governor.expect(true);
-        let (mut open, mut others) = (Vec::new(), 0);
+        let (mut duties, mut others) = (Vec::new(), 0);
         for no in 1..=1_600 {
             let share = u64::from(governor.open());
             if no % 4 == 1 {
                 let count = 2_000 - 2_000 * lost * share / 1_000_000;
-                others = add_noise(&mut chance, count, percent / 2);
+                others = add_noise(&mut seed, count, percent / 2);
             }
-            let read_us = add_noise(&mut chance, 1_000 + felt * share / 1_000, percent);
+            let read_us = add_noise(&mut seed, 1_000 + delay_us * share / 1_000, percent);
             let probe = LatencyProbe {
                 no,
                 read_us,
                 others,
             };
             governor.feel(Millis(no * 250), &probe, None);
-            open.push(governor.open());
+            duties.push(governor.open());
         }
-        mean(&open[160..])
+        mean(&duties[160..])
     }
 
     #[test]
     fn noise_neither_mimics_nor_hides_impact() {
         for (percent, least) in [(10, 600), (20, 600), (35, 300)] {
-            let runs =
-                |harm| (1..=5).map(move |seed| simulate_with_noise(percent, harm, seed * 7_919));
+            let runs = |impact| {
+                (1..=5).map(move |seed| simulate_with_noise(percent, impact, seed * 7_919))
+            };
             let mut free: Vec<u32> = runs((0, 0)).collect();
             free.sort_unstable();
             // A noisy baseline can mislead a single run for a while, so check the median.
             assert!(free[2] > least, "{percent} %: {free:?}");
-            let felt: Vec<u32> = runs((1_000, 500)).collect();
-            assert!(felt.iter().all(|open| *open < 250), "{percent} %: {felt:?}");
+            let impacted: Vec<u32> = runs((1_000, 500)).collect();
+            assert!(
+                impacted.iter().all(|open| *open < 250),
+                "{percent} %: {impacted:?}"
+            );
         }
     }
 
@@ -470,8 +472,8 @@ mod tests {
                 others: if no == 1 { 0 } else { 300 },
             };
             // The server's counter shows the statements before the workers report them.
-            let ours = if no < 9 { 0 } else { 295 };
-            governor.feel(Millis(no * 250), &probe, Some(ours));
+            let own_rate = if no < 9 { 0 } else { 295 };
+            governor.feel(Millis(no * 250), &probe, Some(own_rate));
             assert_eq!(governor.open(), FULL_DUTY);
         }
     }
@@ -480,17 +482,17 @@ mod tests {
     fn new_probing_worker_gets_a_new_baseline() {
         let mut governor = AutoThrottle::default();
         governor.expect(true);
-        for turn in 1..=160 {
-            let far = turn > 60;
-            if turn == 61 {
+        for tick in 1..=160 {
+            let far = tick > 60;
+            if tick == 61 {
                 governor.forget();
             }
             let probe = LatencyProbe {
-                no: turn,
+                no: tick,
                 read_us: if far { 80_000 } else { 200 },
                 others: 300,
             };
-            governor.feel(Millis(turn * 250), &probe, None);
+            governor.feel(Millis(tick * 250), &probe, None);
         }
         assert_eq!(governor.open(), FULL_DUTY);
     }
@@ -499,13 +501,13 @@ mod tests {
     fn baseline_measurement_ends_after_clock_goes_back() {
         let mut governor = AutoThrottle::default();
         governor.expect(true);
-        for turn in 1..=12 {
+        for tick in 1..=12 {
             let probe = LatencyProbe {
-                no: if turn < 4 { 1_000 + turn } else { turn },
+                no: if tick < 4 { 1_000 + tick } else { tick },
                 read_us: 200,
                 others: 300,
             };
-            governor.feel(Millis(turn * 250), &probe, None);
+            governor.feel(Millis(tick * 250), &probe, None);
         }
         assert!(governor.open() >= INITIAL_DUTY, "{}", governor.open());
     }

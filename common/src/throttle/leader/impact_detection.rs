@@ -59,8 +59,8 @@ pub struct BaselineSamples {
 
 impl BaselineSamples {
     pub fn read(&mut self, read_us: u64) {
-        if let Some(place) = self.reads_us.get_mut(self.sample_count) {
-            *place = read_us;
+        if let Some(slot) = self.reads_us.get_mut(self.sample_count) {
+            *slot = read_us;
             self.sample_count += 1;
         }
     }
@@ -83,11 +83,11 @@ impl BaselineSamples {
         let [_, usual @ .., _] = reads else {
             return (0, 0);
         };
-        let (Some(least), Some(most)) = (usual.first(), usual.last()) else {
+        let (Some(min), Some(max)) = (usual.first(), usual.last()) else {
             return (0, 0);
         };
         let mean = usual.iter().sum::<u64>() / usual.len() as u64;
-        (mean, (most - least) / 2)
+        (mean, (max - min) / 2)
     }
 }
 
@@ -120,21 +120,21 @@ impl ImpactDetector {
 
     /// Averages new samples into the baseline, or replaces the baseline if the application load has
     /// changed.
-    pub fn learn(&mut self, heard: BaselineSamples) {
-        let (read_us, apart_us) = heard.mean_and_spread();
-        let (others, before) = (heard.statement_rate, self.baseline);
+    pub fn learn(&mut self, samples: BaselineSamples) {
+        let (read_us, spread_us) = samples.mean_and_spread();
+        let (others, before) = (samples.statement_rate, self.baseline);
         if self.baseline_count == 0 {
             self.noise = SourcePerformance {
-                read_us: apart_us,
+                read_us: spread_us,
                 others: others / INITIAL_NOISE_DIVISOR,
             };
             self.baseline = SourcePerformance { read_us, others };
             self.baseline_count = 1;
         } else {
-            let apart = others.abs_diff(before.others).min(others / 5);
+            let spread = others.abs_diff(before.others).min(others / 5);
             self.noise = SourcePerformance {
-                read_us: moving_average(self.noise.read_us, apart_us),
-                others: moving_average(self.noise.others, apart),
+                read_us: moving_average(self.noise.read_us, spread_us),
+                others: moving_average(self.noise.others, spread),
             };
             let is_same = before.read_us.abs_diff(read_us) <= self.noise.read_us * 2 + SLACK_MIN_US;
             self.baseline_count = if is_same {
@@ -156,8 +156,8 @@ impl ImpactDetector {
             };
         }
         // Low statement rates vary randomly (Poisson noise), even if the samples happened to agree.
-        let chance = self.baseline.others.isqrt() * 3 / 2;
-        self.noise.others = self.noise.others.max(chance);
+        let noise_min = self.baseline.others.isqrt() * 3 / 2;
+        self.noise.others = self.noise.others.max(noise_min);
         self.current = self.baseline;
         (
             self.excess_latency_us,
@@ -184,13 +184,13 @@ impl ImpactDetector {
         let [_, read_us, _] = reads;
         // Allow for the uncertainty of the baseline itself.
         let unsure = self.baseline_count.max(1) * 2;
-        let moment_us = latency_slack_us(without.others);
+        let slack_us = latency_slack_us(without.others);
         let longer_us =
-            without.read_us * LATENCY_TOLERANCE_PERCENT / 100 + moment_us + noise.read_us / unsure;
+            without.read_us * LATENCY_TOLERANCE_PERCENT / 100 + slack_us + noise.read_us / unsure;
         let less = without.others * THROUGHPUT_TOLERANCE_PERCENT / 100 + noise.others / unsure;
         // Cap each sample at about twice the baseline latency.
-        let most_us = without.read_us * 2 + moment_us * 2;
-        let sum_us = self.excess_latency_us + read_us.min(most_us);
+        let max_us = without.read_us * 2 + slack_us * 2;
+        let sum_us = self.excess_latency_us + read_us.min(max_us);
         self.excess_latency_us = sum_us.saturating_sub(without.read_us + longer_us);
         self.throughput_deficit =
             (self.throughput_deficit + without.others).saturating_sub(others + less);
@@ -198,8 +198,8 @@ impl ImpactDetector {
             (self.throughput_surplus + others).saturating_sub(without.others + less);
         let by_reads = self.excess_latency_us > longer_us + noise.read_us * 2;
         let by_others = self.throughput_deficit > less * SUSTAINED_DROP_FACTOR + noise.others * 3;
-        let is_double = read_us > without.read_us * 3 / 2 + moment_us * 2;
-        let harm = match (by_reads || by_others, is_double) {
+        let is_double = read_us > without.read_us * 3 / 2 + slack_us * 2;
+        let impact = match (by_reads || by_others, is_double) {
             (false, _) if self.throughput_surplus > without.others + noise.others * 3 => {
                 return Impact::Outdated;
             }
@@ -209,7 +209,7 @@ impl ImpactDetector {
             (true, false) => Impact::Less,
         };
         (self.excess_latency_us, self.throughput_deficit) = (0, 0);
-        harm
+        impact
     }
 }
 

@@ -32,12 +32,12 @@ pub struct ThrottleInputs<'a> {
 /// Returns the statements per second that workers outside `process` send to a server under any of
 /// its `names`. Returns `None` if no such worker has a known rate.
 pub fn other_workers_statement_rate<'a>(
-    around: &ThrottleInputs<'_>,
+    inputs: &ThrottleInputs<'_>,
     process: u64,
     names: impl Iterator<Item = &'a String> + Clone,
 ) -> Option<u64> {
-    let others = { around.said.iter() }.filter(|(_, (_, obeyed))| obeyed.process != process);
-    let counted = others.filter_map(|(worker, _)| around.statements.get(worker));
+    let others = { inputs.said.iter() }.filter(|(_, (_, report))| report.process != process);
+    let counted = others.filter_map(|(worker, _)| inputs.statements.get(worker));
     let sent = counted.map(|sent| {
         let by_name = names.clone().filter_map(|name| sent.get(name));
         by_name.sum::<u64>()
@@ -47,13 +47,13 @@ pub fn other_workers_statement_rate<'a>(
 
 /// Returns true if the statement rate of any worker outside `process` is still unknown. A new
 /// leader needs two reports from each worker.
-pub fn has_unknown_statement_rates(around: &ThrottleInputs<'_>, process: u64) -> bool {
-    let is_here = |worker: &WorkerId| {
-        let said = around.said.get(worker);
-        said.is_some_and(|(_, obeyed)| obeyed.process == process)
+pub fn has_unknown_statement_rates(inputs: &ThrottleInputs<'_>, process: u64) -> bool {
+    let is_local = |worker: &WorkerId| {
+        let latest = inputs.said.get(worker);
+        latest.is_some_and(|(_, report)| report.process == process)
     };
-    let mut workers = around.state.workers().map(|(worker, _)| worker);
-    workers.any(|worker| !is_here(&worker) && !around.statements.contains_key(&worker))
+    let mut workers = inputs.state.workers().map(|(worker, _)| worker);
+    workers.any(|worker| !is_local(&worker) && !inputs.statements.contains_key(&worker))
 }
 
 #[cfg(test)]
@@ -68,36 +68,37 @@ mod tests {
 
     #[test]
     fn statements_of_other_processes_are_summed_per_server() {
-        let of = |process| {
-            let obeyed = ThrottleReport {
+        let report_of = |process| {
+            let report = ThrottleReport {
                 process,
                 ..ThrottleReport::default()
             };
-            (Millis(0), obeyed)
+            (Millis(0), report)
         };
-        let mut said = LatestReports::from([(WorkerId(1), of(7)), (WorkerId(2), of(7))]);
+        let mut reports =
+            LatestReports::from([(WorkerId(1), report_of(7)), (WorkerId(2), report_of(7))]);
         let rates = [("a", 30), ("b", 20)].map(|(name, rate)| (name.to_owned(), rate));
         let statements = [1, 2, 3, 4].map(|no| (WorkerId(no), BTreeMap::from(rates.clone())));
         let (state, statements) = (State::default(), StatementRates::from(statements));
-        let ours = |said: &LatestReports, names: &[&str]| {
-            let around = ThrottleInputs {
+        let own_rate = |reports: &LatestReports, names: &[&str]| {
+            let inputs = ThrottleInputs {
                 now: Millis(0),
                 term: 1,
                 state: &state,
-                said,
+                said: reports,
                 statements: &statements,
                 is_first: true,
                 unknown: false,
             };
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-            other_workers_statement_rate(&around, 7, names.iter())
+            other_workers_statement_rate(&inputs, 7, names.iter())
         };
-        assert_eq!(ours(&said, &["a"]), None);
-        said.insert(WorkerId(3), of(8));
-        assert_eq!(ours(&said, &["a"]), Some(30));
-        assert_eq!(ours(&said, &["c"]), Some(0));
-        assert_eq!(ours(&said, &["a", "b"]), Some(50));
-        said.insert(WorkerId(4), of(9));
-        assert_eq!(ours(&said, &["a"]), Some(60));
+        assert_eq!(own_rate(&reports, &["a"]), None);
+        reports.insert(WorkerId(3), report_of(8));
+        assert_eq!(own_rate(&reports, &["a"]), Some(30));
+        assert_eq!(own_rate(&reports, &["c"]), Some(0));
+        assert_eq!(own_rate(&reports, &["a", "b"]), Some(50));
+        reports.insert(WorkerId(4), report_of(9));
+        assert_eq!(own_rate(&reports, &["a"]), Some(60));
     }
 }

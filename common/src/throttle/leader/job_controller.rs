@@ -108,13 +108,13 @@ impl ThrottleController {
         self.reasons.values()
     }
 
-    /// Recomputes the job's limits. `family` lists the job first, followed by its reloads.
-    pub fn decide(&mut self, around: &ThrottleInputs<'_>, family: &[(JobId, &Job)]) {
-        let Some((id, job)) = family.first() else {
+    /// Recomputes the job's limits. `jobs` lists the job first, followed by its reloads.
+    pub fn decide(&mut self, inputs: &ThrottleInputs<'_>, jobs: &[(JobId, &Job)]) {
+        let Some((id, job)) = jobs.first() else {
             return;
         };
-        let (now, settings) = (around.now, &*job.spec.throttle);
-        let known = job.throttled.as_ref().filter(|_| around.is_first);
+        let (now, settings) = (inputs.now, &*job.spec.throttle);
+        let known = job.throttled.as_ref().filter(|_| inputs.is_first);
         if let Some(known) = known {
             self.restore(now, settings, known);
         }
@@ -123,19 +123,19 @@ impl ThrottleController {
         if self.plan_stats.is_none() {
             self.plan_stats = PlanStats::from_job(job);
         }
-        self.choose_observer(around, job);
-        self.record_measurements(around, *id);
+        self.choose_observer(inputs, job);
+        self.record_measurements(inputs, *id);
         let pressure = self.readings.press(now, settings);
         if !settings.has_gradual_limits() {
             // No load limit is set. Reset at once: a gradual recovery would keep the job slow with
             // no reason to report.
             (self.bulk, self.cdc) = (DutyCycle::new(MIN_BULK_DUTY), DutyCycle::new(MIN_CDC_DUTY));
         }
-        self.bulk_units = family.iter().map(|(_, job)| count_bulk_units(job)).sum();
+        self.bulk_units = jobs.iter().map(|(_, job)| count_bulk_units(job)).sum();
         self.adjust_to_load(now, &pressure);
         self.update_limits(now, settings, &pressure, known);
-        self.distribute_rate(around, family);
-        self.limit_concurrency(around.state.slots().max(1));
+        self.distribute_rate(inputs, jobs);
+        self.limit_concurrency(inputs.state.slots().max(1));
         for kind in self.reasons.keys() {
             *self.spent.entry(*kind).or_default() += passed;
         }
@@ -154,21 +154,21 @@ impl ThrottleController {
 
     /// Selects the one worker that monitors the load for the job. Keeps the current worker as long
     /// as it reports; otherwise prefers one that works on the job.
-    fn choose_observer(&mut self, around: &ThrottleInputs<'_>, job: &Job) {
-        let heard = |worker: &WorkerId| {
-            let said = around.said.get(worker);
-            said.is_some_and(|(at, _)| around.now.since(*at) < REPORT_EXPIRY_MS)
-                && around.state.worker(*worker).is_some()
+    fn choose_observer(&mut self, inputs: &ThrottleInputs<'_>, job: &Job) {
+        let is_reporting = |worker: &WorkerId| {
+            let latest = inputs.said.get(worker);
+            latest.is_some_and(|(at, _)| inputs.now.since(*at) < REPORT_EXPIRY_MS)
+                && inputs.state.worker(*worker).is_some()
         };
-        if self.observer.as_ref().is_some_and(heard) {
+        if self.observer.as_ref().is_some_and(is_reporting) {
             return;
         }
         let live = || {
-            around
+            inputs
                 .state
                 .workers()
                 .map(|(worker, _)| worker)
-                .filter(heard)
+                .filter(is_reporting)
         };
         let works = |worker: &WorkerId| has_throttled_unit(job, *worker);
         let next = live().find(works).or_else(|| live().next());
@@ -179,28 +179,28 @@ impl ThrottleController {
     }
 
     /// Records the measurements that the monitoring worker reported.
-    fn record_measurements(&mut self, around: &ThrottleInputs<'_>, id: JobId) {
+    fn record_measurements(&mut self, inputs: &ThrottleInputs<'_>, id: JobId) {
         let Some(observer) = self.observer else {
             return;
         };
-        let Some((at, obeyed)) = around.said.get(&observer) else {
+        let Some((at, report)) = inputs.said.get(&observer) else {
             return;
         };
-        let Some(seen) = obeyed.seen.iter().find(|seen| seen.job == id) else {
+        let Some(seen) = report.seen.iter().find(|seen| seen.job == id) else {
             return;
         };
         self.readings.hear(*at, &seen.answers);
         self.auto_throttle.expect(seen.timed.is_some());
         let Some(probe) = &seen.probe else { return };
-        let first_look = *self.first_probe_at.get_or_insert(around.now);
+        let first_probe = *self.first_probe_at.get_or_insert(inputs.now);
         let may_wait =
-            self.auto_throttle.is_new() && around.now.since(first_look) < STATEMENT_RATES_WAIT_MS;
-        if may_wait && has_unknown_statement_rates(around, obeyed.process) {
+            self.auto_throttle.is_new() && inputs.now.since(first_probe) < STATEMENT_RATES_WAIT_MS;
+        if may_wait && has_unknown_statement_rates(inputs, report.process) {
             return;
         }
         let names = seen.timed.iter().chain(&seen.also);
-        let ours = other_workers_statement_rate(around, obeyed.process, names);
-        self.auto_throttle.feel(*at, probe, ours);
+        let own_rate = other_workers_statement_rate(inputs, report.process, names);
+        self.auto_throttle.feel(*at, probe, own_rate);
         self.last_probe_at = Some(*at);
     }
 
@@ -326,30 +326,30 @@ impl ThrottleController {
                 .is_some_and(|at| now.since(at) < REPORT_EXPIRY_MS)
     }
 
-    fn distribute_rate(&mut self, around: &ThrottleInputs<'_>, family: &[(JobId, &Job)]) {
+    fn distribute_rate(&mut self, inputs: &ThrottleInputs<'_>, jobs: &[(JobId, &Job)]) {
         if self.rate.is_free() {
             self.shares.clear();
             self.rate_limited_at = None;
             return;
         }
         let mut weights: BTreeMap<ShareHolder, u32> = BTreeMap::new();
-        for (id, job) in family {
-            for (worker, record) in around.state.workers() {
-                let place = (*id, worker);
+        for (id, job) in jobs {
+            for (worker, record) in inputs.state.workers() {
+                let holder = (*id, worker);
                 if has_throttled_unit(job, worker) {
-                    weights.insert(place, record.hello.slots.max(1));
+                    weights.insert(holder, record.hello.slots.max(1));
                 }
-                let Some((at, obeyed)) = around.said.get(&worker) else {
+                let Some((at, report)) = inputs.said.get(&worker) else {
                     continue;
                 };
-                let held = obeyed.held.iter().find(|held| held.job == *id);
-                self.shares.hear(place, *at, held, around.term);
+                let held = report.held.iter().find(|held| held.job == *id);
+                self.shares.hear(holder, *at, held, inputs.term);
                 if held.is_some_and(|held| held.full) {
                     self.rate_limited_at = Some(*at);
                 }
             }
         }
-        self.shares.deal(around.now, &weights, around.unknown);
+        self.shares.deal(inputs.now, &weights, inputs.unknown);
     }
 
     /// Computes the number of parallel streams, and the duty cycle and byte rate of each.
@@ -405,8 +405,8 @@ impl ThrottleController {
         let subjects = settings.subjects();
         // Do not probe before planning: the job's own catalog queries would outnumber those of
         // other sessions.
-        let begun = job.phase >= Phase::Planning;
-        let probe = settings.governor && begun && !is_file_database(&job.spec.source.url);
+        let started = job.phase >= Phase::Planning;
+        let probe = settings.governor && started && !is_file_database(&job.spec.source.url);
         let idle = job.intent != Intent::Run || (!probe && subjects.is_empty());
         if self.observer != Some(worker) || idle {
             return None;
@@ -431,8 +431,8 @@ impl ThrottleController {
 impl PlanStats {
     fn from_job(job: &Job) -> Option<PlanStats> {
         let tables = &job.plan.as_ref()?.tables;
-        let sum = |of: fn(&crate::schema::TableSchema) -> u64| {
-            tables.iter().map(|table| of(&table.source)).sum::<u64>()
+        let sum = |field: fn(&crate::schema::TableSchema) -> u64| {
+            tables.iter().map(|table| field(&table.source)).sum::<u64>()
         };
         let (rows, bytes) = (
             sum(|table| table.rows_estimate),

@@ -56,37 +56,37 @@ impl LoadReadings {
     pub fn go_on(&mut self, now: Millis, settings: &ThrottleSettings, known: &ThrottleRecord) {
         for subject in settings.subjects() {
             let found = { known.reasons.iter() }.find_map(|reason| {
-                let said = recorded_answer(reason, &subject)?;
+                let result = recorded_answer(reason, &subject)?;
                 let critical = reason.reason == Kind::CriticalLoad;
                 // The previous leader already rechecked the critical load.
-                Some((said, critical.then_some(Millis(0))))
+                Some((result, critical.then_some(Millis(0))))
             });
-            if let Some((said, critical)) = found {
-                let figure = LoadReading {
-                    result: Some(said),
+            if let Some((result, critical)) = found {
+                let reading = LoadReading {
+                    result: Some(result),
                     updated_at: now,
                     error: None,
                     critical_since: critical,
                 };
-                self.0.insert(subject, figure);
+                self.0.insert(subject, reading);
             }
         }
     }
 
     pub fn hear(&mut self, now: Millis, answers: &[(ThrottleCheck, PollResult)]) {
         for (subject, answer) in answers {
-            let figure = self.0.entry(subject.clone()).or_insert(LoadReading {
+            let reading = self.0.entry(subject.clone()).or_insert(LoadReading {
                 result: None,
                 updated_at: now,
                 error: None,
                 critical_since: None,
             });
             match answer {
-                PollResult::None(why) => figure.error = Some(why.clone()),
-                said => {
-                    figure.result = Some(said.clone());
-                    figure.updated_at = now;
-                    figure.error = None;
+                PollResult::None(why) => reading.error = Some(why.clone()),
+                result => {
+                    reading.result = Some(result.clone());
+                    reading.updated_at = now;
+                    reading.error = None;
                 }
             }
         }
@@ -153,48 +153,48 @@ impl LoadAssessment {
     fn add_reading(
         &mut self,
         subject: &ThrottleCheck,
-        figure: &mut LoadReading,
+        reading: &mut LoadReading,
         settings: &ThrottleSettings,
     ) {
-        let Some(answer) = &figure.result else {
+        let Some(answer) = &reading.result else {
             return;
         };
         let measurement = || (subject.clone(), answer.clone());
         match (answer, subject) {
             (PollResult::Level(level), ThrottleCheck::Load { end, name }) => {
-                if let Some(most) = settings.max_load.of(*end).get(name) {
-                    let what = format!("{subject} is {level} (limit {most})");
-                    self.keep_highest(Kind::MaxLoad, level.of(*most), what, measurement());
+                if let Some(max) = settings.max_load.of(*end).get(name) {
+                    let what = format!("{subject} is {level} (limit {max})");
+                    self.keep_highest(Kind::MaxLoad, level.of(*max), what, measurement());
                 }
                 let critical = settings.critical_load.of(*end).get(name);
                 let Some(critical) = critical.filter(|critical| *level >= **critical) else {
-                    figure.critical_since = None;
+                    reading.critical_since = None;
                     return;
                 };
-                let since = *figure.critical_since.get_or_insert(figure.updated_at);
+                let since = *reading.critical_since.get_or_insert(reading.updated_at);
                 // Pause only if a later reading confirms the load, so that a single spike is
                 // ignored.
-                if figure.updated_at.since(since) >= settings.recheck_ms.max(RECHECK_MIN_MS) {
+                if reading.updated_at.since(since) >= settings.recheck_ms.max(RECHECK_MIN_MS) {
                     let what = format!("{subject} is {level} (critical limit {critical})");
                     self.pause(Kind::CriticalLoad, what, measurement());
                 }
             }
             (PollResult::Level(lag), ThrottleCheck::Lag { .. }) => {
                 // The lag is in thousandths of a second, that is, in milliseconds.
-                let most = settings.max_replica_lag_ms.unwrap_or(u64::MAX);
+                let max = settings.max_replica_lag_ms.unwrap_or(u64::MAX);
                 let what = format!(
                     "{subject} is {lag} s behind (limit {})",
-                    format_duration_ms(most)
+                    format_duration_ms(max)
                 );
                 self.keep_highest(
                     Kind::ReplicaLag,
-                    lag.of(MetricValue(most)),
+                    lag.of(MetricValue(max)),
                     what,
                     measurement(),
                 );
             }
-            (PollResult::No(said), _) => {
-                let what = format!("{subject} requests a pause ({said})");
+            (PollResult::No(reason), _) => {
+                let what = format!("{subject} requests a pause ({reason})");
                 self.pause(Kind::Check, what, measurement());
             }
             _ => {}

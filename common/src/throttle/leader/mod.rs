@@ -50,32 +50,33 @@ pub struct ClusterThrottle {
 /// Returns the job whose limits apply to `id`: the parent job for a reload, otherwise the job
 /// itself.
 fn limiting_job(state: &State, id: JobId, job: &Job) -> JobId {
-    let of = job.spec.reload.as_ref().map(|reload| reload.of);
-    let of = of.filter(|of| state.job(*of).is_some_and(|job| !job.phase.is_ended()));
-    of.unwrap_or(id)
+    let parent = job.spec.reload.as_ref().map(|reload| reload.of);
+    let parent =
+        parent.filter(|parent| state.job(*parent).is_some_and(|job| !job.phase.is_ended()));
+    parent.unwrap_or(id)
 }
 
 impl ClusterThrottle {
     /// Records a worker's throttle report and updates its statement rates.
-    pub fn hear(&mut self, now: Millis, worker: WorkerId, obeyed: ThrottleReport) {
+    pub fn hear(&mut self, now: Millis, worker: WorkerId, report: ThrottleReport) {
         let known = self.samples.get(&worker);
         let passed = known.map_or(u64::MAX, |known| now.since(known.at));
         if passed >= 1_000 {
-            let counts = obeyed.servers.clone();
+            let counts = report.servers.clone();
             // A rate needs two samples. Until then it is unknown, not zero.
             if let Some(known) = known {
-                let a_second = |(name, count): (&String, &u64)| {
+                let per_second = |(name, count): (&String, &u64)| {
                     let before = known.counts.get(name).unwrap_or(count);
                     let grown = count.saturating_sub(*before);
                     (name.clone(), grown.saturating_mul(1_000) / passed)
                 };
-                let rates = counts.iter().map(a_second).collect();
+                let rates = counts.iter().map(per_second).collect();
                 self.statement_rates.insert(worker, rates);
             }
             self.samples
                 .insert(worker, StatementCountSample { at: now, counts });
         }
-        self.reports.insert(worker, (now, obeyed));
+        self.reports.insert(worker, (now, report));
     }
 
     /// Computes the initial limits, unless that is already done. A new leader calls this before it
@@ -92,22 +93,22 @@ impl ClusterThrottle {
         self.started_at.get_or_insert(now);
         self.reports
             .retain(|_, (at, _)| now.since(*at) < 2 * SHARE_VALIDITY_MS);
-        let said = &self.reports;
-        self.samples.retain(|worker, _| said.contains_key(worker));
+        let reports = &self.reports;
+        self.samples
+            .retain(|worker, _| reports.contains_key(worker));
         self.statement_rates
-            .retain(|worker, _| said.contains_key(worker));
+            .retain(|worker, _| reports.contains_key(worker));
         let unknown = self.has_unreported_shares(state, now);
-        let mut families: BTreeMap<JobId, Vec<(JobId, &Job)>> = BTreeMap::new();
+        let mut groups: BTreeMap<JobId, Vec<(JobId, &Job)>> = BTreeMap::new();
         for (id, job) in state.active_jobs() {
             // A job has a lower ID than its reloads, so it comes first.
-            families
+            groups
                 .entry(limiting_job(state, id, job))
                 .or_default()
                 .push((id, job));
         }
-        self.controllers
-            .retain(|root, _| families.contains_key(root));
-        let around = ThrottleInputs {
+        self.controllers.retain(|root, _| groups.contains_key(root));
+        let inputs = ThrottleInputs {
             now,
             term,
             state,
@@ -116,45 +117,45 @@ impl ClusterThrottle {
             is_first,
             unknown,
         };
-        for (root, family) in &families {
+        for (root, group) in &groups {
             let control = self
                 .controllers
                 .entry(*root)
                 .or_insert_with(ThrottleController::new);
-            control.decide(&around, family);
+            control.decide(&inputs, group);
         }
     }
 
     /// Returns true if a worker may still use a rate share from an earlier leader that it has not
     /// reported to this leader.
     fn has_unreported_shares(&self, state: &State, now: Millis) -> bool {
-        let began = self.started_at.unwrap_or(now);
-        if now.since(began) > SHARE_VALIDITY_MS + SHARE_VALIDITY_MS / 10 {
+        let started = self.started_at.unwrap_or(now);
+        if now.since(started) > SHARE_VALIDITY_MS + SHARE_VALIDITY_MS / 10 {
             return false;
         }
-        let unheard = |worker: &WorkerId| !self.reports.contains_key(worker);
+        let unreported = |worker: &WorkerId| !self.reports.contains_key(worker);
         let silent = state.workers().any(|(worker, record)| {
             // A worker that joined during this term has no share from an earlier leader.
-            record.joined_at < began && unheard(&worker)
+            record.joined_at < started && unreported(&worker)
         });
-        silent || has_recently_lost_worker(state, began)
+        silent || has_recently_lost_worker(state, started)
     }
 
     /// Returns the throttle directives for a worker.
     pub fn orders(&self, state: &State, worker: WorkerId) -> ThrottleDirectives {
-        let mut orders = ThrottleDirectives::default();
+        let mut directives = ThrottleDirectives::default();
         for (id, job) in state.active_jobs() {
             let Some(control) = self.controllers.get(&limiting_job(state, id, job)) else {
                 continue;
             };
             if !state.is_waited_for(id) {
-                orders.paces.extend(control.pace(id, worker));
+                directives.paces.extend(control.pace(id, worker));
             }
             if job.spec.reload.is_none() {
-                orders.watches.extend(control.watch(id, job, worker));
+                directives.watches.extend(control.watch(id, job, worker));
             }
         }
-        orders
+        directives
     }
 
     /// Returns the controller that throttles a job, or `None` if the job has ended or a cutover is
@@ -202,8 +203,8 @@ impl ClusterThrottle {
             let before = known.map(|known| kinds(&known.reasons)).unwrap_or_default();
             let after = kinds(&reasons);
             let mut changed = { before.iter() }
-                .filter(|one| !after.contains(one))
-                .chain(after.iter().filter(|one| !before.contains(one)));
+                .filter(|entry| !after.contains(entry))
+                .chain(after.iter().filter(|entry| !before.contains(entry)));
             let every = if changed.all(|(kind, _)| kind.is_soft()) {
                 SOFT_RECORD_INTERVAL_MS
             } else {
@@ -221,11 +222,11 @@ impl ClusterThrottle {
 
 /// Returns true if a worker that was declared lost shortly before this term began may still be
 /// using its rate share.
-fn has_recently_lost_worker(state: &State, began: Millis) -> bool {
-    let lately = |at: Millis| at <= began && began.since(at) <= SHARE_VALIDITY_MS;
+fn has_recently_lost_worker(state: &State, started: Millis) -> bool {
+    let lately = |at: Millis| at <= started && started.since(at) <= SHARE_VALIDITY_MS;
     let mut events = state
         .newest_events()
-        .take_while(|event| event.at.plus(2 * SHARE_VALIDITY_MS) >= began);
+        .take_while(|event| event.at.plus(2 * SHARE_VALIDITY_MS) >= started);
     events.any(|event| match &event.kind {
         EventKind::WorkerLost { reason, .. } => {
             let ended = matches!(reason.as_str(), "stopped" | "restarted");

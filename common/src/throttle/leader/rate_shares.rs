@@ -42,81 +42,84 @@ pub struct RateShares {
 
 impl RateShares {
     /// Records the share that a worker reports using, if any. `term` is the current leader's term.
-    pub fn hear(&mut self, place: ShareHolder, at: Millis, held: Option<&HeldShare>, term: u64) {
+    pub fn hear(&mut self, holder: ShareHolder, at: Millis, held: Option<&HeldShare>, term: u64) {
         let Some(held) = held else {
-            if let Some(out) = self.grants.get_mut(&place) {
-                out.reported_at = at.max(out.reported_at);
+            if let Some(grant) = self.grants.get_mut(&holder) {
+                grant.reported_at = at.max(grant.reported_at);
             }
             return;
         };
         // A share from an earlier leader is granted again, as far as the limit allows.
-        let out = self.grants.entry(place).or_insert(ShareGrant {
+        let grant = self.grants.entry(holder).or_insert(ShareGrant {
             granted: 0,
             seq: 0,
             max_in_use: held.share,
             reported_at: at,
         });
-        out.reported_at = at.max(out.reported_at);
-        out.max_in_use = if (held.term, held.no) == (term, out.seq) {
-            out.granted
+        grant.reported_at = at.max(grant.reported_at);
+        grant.max_in_use = if (held.term, held.no) == (term, grant.seq) {
+            grant.granted
         } else {
-            out.max_in_use.max(held.share)
+            grant.max_in_use.max(held.share)
         };
     }
 
     /// Divides the rate limit in proportion to `weights`. If `unknown` is true, workers may hold
     /// unreported shares, so no share is increased.
     pub fn deal(&mut self, now: Millis, weights: &BTreeMap<ShareHolder, u32>, unknown: bool) {
-        let gone = |out: &ShareGrant| now.since(out.reported_at) >= SHARE_RECLAIM_MS;
-        self.grants
-            .retain(|place, out| !gone(out) && (weights.contains_key(place) || out.max_in_use > 0));
+        let expired = |grant: &ShareGrant| now.since(grant.reported_at) >= SHARE_RECLAIM_MS;
+        self.grants.retain(|holder, grant| {
+            !expired(grant) && (weights.contains_key(holder) || grant.max_in_use > 0)
+        });
         let total: u64 = weights.values().map(|weight| u64::from(*weight)).sum();
-        let want = |place: &ShareHolder| {
-            let weight = weights.get(place).copied().unwrap_or(0);
+        let want = |holder: &ShareHolder| {
+            let weight = weights.get(holder).copied().unwrap_or(0);
             (u64::from(FULL_SHARE) * u64::from(weight) / total.max(1)) as u32
         };
-        for (place, out) in &mut self.grants {
-            let want = want(place);
-            if want < out.granted {
+        for (holder, grant) in &mut self.grants {
+            let want = want(holder);
+            if want < grant.granted {
                 self.last_seq += 1;
-                (out.granted, out.seq) = (want, self.last_seq);
+                (grant.granted, grant.seq) = (want, self.last_seq);
             }
         }
         let mut taken: u64 = self
             .grants
             .values()
-            .map(|out| u64::from(out.max_in_use))
+            .map(|grant| u64::from(grant.max_in_use))
             .sum();
-        for place in weights.keys() {
+        for holder in weights.keys() {
             let fresh = ShareGrant {
                 granted: 0,
                 seq: 0,
                 max_in_use: 0,
                 reported_at: now,
             };
-            let out = self.grants.entry(*place).or_insert(fresh);
-            let others = u32::try_from(taken - u64::from(out.max_in_use)).unwrap_or(FULL_SHARE);
-            let room = if unknown {
-                FULL_SHARE.saturating_sub(others).min(out.max_in_use)
+            let grant = self.grants.entry(*holder).or_insert(fresh);
+            let others = u32::try_from(taken - u64::from(grant.max_in_use)).unwrap_or(FULL_SHARE);
+            let available = if unknown {
+                FULL_SHARE.saturating_sub(others).min(grant.max_in_use)
             } else {
                 FULL_SHARE.saturating_sub(others)
             };
-            let given = want(place).min(room);
+            let given = want(holder).min(available);
             // Skip tiny increases, which would only cause more messages.
-            let is_more = given > out.granted
-                && (given == want(place) || given - out.granted > FULL_SHARE / 100);
-            if is_more || out.seq == 0 {
-                taken += u64::from(given.saturating_sub(out.max_in_use));
+            let is_more = given > grant.granted
+                && (given == want(holder) || given - grant.granted > FULL_SHARE / 100);
+            if is_more || grant.seq == 0 {
+                taken += u64::from(given.saturating_sub(grant.max_in_use));
                 self.last_seq += 1;
-                (out.granted, out.seq) = (given, self.last_seq);
-                out.max_in_use = out.max_in_use.max(given);
+                (grant.granted, grant.seq) = (given, self.last_seq);
+                grant.max_in_use = grant.max_in_use.max(given);
             }
         }
     }
 
     /// Returns the sequence number and size of the latest share granted to a worker.
-    pub fn of(&self, place: ShareHolder) -> Option<(u64, u32)> {
-        self.grants.get(&place).map(|out| (out.seq, out.granted))
+    pub fn of(&self, holder: ShareHolder) -> Option<(u64, u32)> {
+        self.grants
+            .get(&holder)
+            .map(|grant| (grant.seq, grant.granted))
     }
 
     /// Removes all shares. Called when the job has no rate limit.

@@ -25,7 +25,7 @@ pub fn measure(text: &str) -> (usize, usize) {
         let word = rest[..rest.len() - after_word.len()].to_ascii_lowercase();
         let delimiter = DELIMITERS
             .into_iter()
-            .find(|one| after_word.starts_with(one));
+            .find(|quote| after_word.starts_with(quote));
         rest = match (word.as_str(), delimiter) {
             ("", None) => &rest[first.len_utf8()..],
             (_, None) | ("in", _) => after_word,

@@ -48,7 +48,7 @@ pub fn write_computed_value(
             integer_value(value).to_string()
         }
         (CanonicalType::Bytes { max_len }, Value::Bytes(bytes)) => {
-            if max_len.is_some_and(|most| bytes.len() > most as usize) {
+            if max_len.is_some_and(|max| bytes.len() > max as usize) {
                 return Err("the binary result is longer than the column's type allows".to_owned());
             }
             out.extend_from_slice(bytes);
@@ -66,7 +66,7 @@ pub fn write_computed_value(
             _,
         ) => return Err(type_mismatch_message(value)),
         (CanonicalType::Text { max_chars }, Value::String(text)) => {
-            if max_chars.is_some_and(|most| text.chars().nth(most as usize).is_some()) {
+            if max_chars.is_some_and(|max| text.chars().nth(max as usize).is_some()) {
                 return Err("the result is longer than the column's type allows".to_owned());
             }
             text.to_string()

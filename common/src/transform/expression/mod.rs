@@ -103,12 +103,12 @@ impl Expression {
         if !names.problems.is_empty() {
             return Err(names.problems.join(", "));
         }
-        let bound = |wanted: &[String]| -> Vec<ColumnBinding> {
+        let bound = |used: &[String]| -> Vec<ColumnBinding> {
             let columns = source.copied_columns().enumerate();
-            let columns = columns.filter(|(_, column)| wanted.contains(&column.name));
+            let columns = columns.filter(|(_, column)| used.contains(&column.name));
             columns
-                .map(|(place, column)| ColumnBinding {
-                    index: place,
+                .map(|(index, column)| ColumnBinding {
+                    index,
                     name: column.name.clone(),
                     canonical: column.canonical.clone(),
                 })
@@ -158,7 +158,7 @@ impl Expression {
     pub fn eval(&self, cells: &[Option<&[u8]>]) -> Result<Value, String> {
         let used = self
             .uses()
-            .filter_map(|place| cells.get(place).copied().flatten());
+            .filter_map(|index| cells.get(index).copied().flatten());
         let budget_bytes = memory_budget::row_budget_bytes(used.map(<[u8]>::len).sum());
         let value = self.evaluate_with(budget_bytes, |bound| {
             match cells.get(bound.index).copied().flatten() {

@@ -78,11 +78,13 @@ pub fn adjust_partitioning(
     let Some(at) = engine.dialect().partitions_in(&table.native_options) else {
         return;
     };
-    let mut gone = rule
+    let mut changed = rule
         .columns
         .iter()
-        .filter(|one| one.drop || one.rename.is_some() || one.mask.is_some());
-    if let Some(change) = gone.find(|one| contains_word(&table.native_options[at..], &one.column)) {
+        .filter(|column| column.drop || column.rename.is_some() || column.mask.is_some());
+    if let Some(change) =
+        changed.find(|column| contains_word(&table.native_options[at..], &column.column))
+    {
         notes.push(format!(
             "{}: table partitioning is omitted: the rule changes the partitioning column {}",
             table.full_name(),

@@ -130,10 +130,13 @@ fn with_ddl_properties(
 /// Fills in the generation expressions that the catalog lacks from the table's native DDL.
 fn fill_generated_expressions(table: &mut TableSchema, engine: Engine) {
     let create = table.native_ddl.as_deref().unwrap_or_default();
-    let generated = table.columns.iter_mut().flat_map(|one| &mut one.generated);
-    let unsaid = generated.filter(|one| one.expression.is_empty());
+    let generated = table
+        .columns
+        .iter_mut()
+        .flat_map(|item| &mut item.generated);
+    let missing = generated.filter(|item| item.expression.is_empty());
     for (generated, expression) in
-        unsaid.zip(condition::extract_generated_expressions(create, engine))
+        missing.zip(condition::extract_generated_expressions(create, engine))
     {
         generated.expression = expression;
     }
@@ -185,11 +188,11 @@ fn unused_cast_notes(sources: &[&TableSchema], spec: &JobSpec) -> Vec<String> {
         let mut columns = sources.iter().flat_map(|table| table.copied_columns());
         !columns.any(|column| cast.takes_column(column))
     };
-    let told = |cast: &TypeCast| {
+    let describe = |cast: &TypeCast| {
         let (from, to) = (&cast.from, &cast.to);
         format!("the cast {from}={to} has no effect: no source column has the type {from}")
     };
-    spec.casts.iter().filter(idle).map(told).collect()
+    spec.casts.iter().filter(idle).map(describe).collect()
 }
 
 /// Returns the non-table objects that can still be created. Excluded objects, and those that
@@ -214,7 +217,7 @@ pub fn transform_objects(
             rule.is_some_and(renames)
         })
         .collect();
-    let mut kept = Vec::new();
+    let mut retained = Vec::new();
     for mut object in objects {
         if spec.excluding(&object).is_some() {
             let note = format!("{} is excluded", object.title());
@@ -230,7 +233,7 @@ pub fn transform_objects(
             object.needs.clear();
         }
         match about {
-            None => kept.push(object),
+            None => retained.push(object),
             Some(table) => notes.push(format!(
                 "{} {} is not migrated: it references {}, whose name or columns the job's \
                  rules change",
@@ -240,7 +243,7 @@ pub fn transform_objects(
             )),
         }
     }
-    rename_object_schemas(kept, spec, notes)
+    rename_object_schemas(retained, spec, notes)
 }
 
 /// Returns whether an object's definition references the table. Text matches in types and sequences
@@ -269,54 +272,54 @@ pub fn rename_object_schemas(
     let Some(engine) = engine.filter(|_| !nothing) else {
         return objects;
     };
-    let moves = naming::schema_renames(spec);
-    let (mut kept, mut gone) = (Vec::new(), Vec::new());
+    let renames = naming::schema_renames(spec);
+    let (mut retained, mut omitted) = (Vec::new(), Vec::new());
     for mut object in objects {
         let named = format!("{} {}", object.kind, object.name);
         let bare = object.name.rsplit('.').next().map(str::to_owned);
         let dialect = engine.dialect();
         let renamed = match dialect.rename_default(&mut object, &default) {
-            RenameOutcome::Whole => dialect.rename_object(&mut object, &moves),
-            other => match dialect.rename_object(&mut object, &moves) {
+            RenameOutcome::Whole => dialect.rename_object(&mut object, &renames),
+            other => match dialect.rename_object(&mut object, &renames) {
                 RenameOutcome::Unclear => RenameOutcome::Unclear,
                 _ => other,
             },
         };
         match renamed {
-            RenameOutcome::Whole => kept.push(object),
+            RenameOutcome::Whole => retained.push(object),
             RenameOutcome::ButTheBody => {
                 notes.push(format!(
                     "{named}: its body references a schema that has a different name on the \
                      target; update the body there manually"
                 ));
-                kept.push(object);
+                retained.push(object);
             }
             RenameOutcome::Unclear => {
                 notes.push(format!(
                     "{named} is not migrated: it uses a table with the same name as a renamed \
                      schema, so its references are ambiguous"
                 ));
-                gone.extend(bare);
+                omitted.extend(bare);
             }
         }
     }
     // Objects that depend on an omitted object cannot be created either.
-    while let Some(name) = gone.pop() {
+    while let Some(name) = omitted.pop() {
         let needs = |object: &SchemaObject| {
             let mut texts = object.statements.iter();
             texts.any(|text| type_name_parser::contains_word(text, &name))
         };
-        let (without, left): (Vec<_>, Vec<_>) = kept.into_iter().partition(needs);
-        kept = left;
+        let (without, left): (Vec<_>, Vec<_>) = retained.into_iter().partition(needs);
+        retained = left;
         for object in without {
             let (kind, own) = (&object.kind, &object.name);
             notes.push(format!(
                 "{kind} {own} is not migrated: it depends on {name}"
             ));
-            gone.extend(own.rsplit('.').next().map(str::to_owned));
+            omitted.extend(own.rsplit('.').next().map(str::to_owned));
         }
     }
-    kept
+    retained
 }
 
 fn apply_table_rule(
@@ -618,16 +621,16 @@ mod tests {
             ];
             let plan =
                 crate::plan::build_plan(catalog(shop()), &spec(rules), 0, 1).expect("a plan");
-            let made = plan.tables.iter().map(|table| {
+            let actual = plan.tables.iter().map(|table| {
                 let id = &table.target.columns[0];
                 let names = [&table.source.name, &table.target.name, &id.name];
                 (names.map(String::as_str), id.native_type.as_str())
             });
-            let wanted = [
+            let expected = [
                 (["users", "orders", "uid"], "bigint"),
                 (["orders", third, "oid"], "integer"),
             ];
-            assert_eq!(made.collect::<Vec<_>>(), wanted);
+            assert_eq!(actual.collect::<Vec<_>>(), expected);
             let key = &plan.tables[1].target.foreign_keys[0];
             assert_eq!(key.references_table, "orders");
         }
@@ -639,11 +642,11 @@ mod tests {
             rename: Some("people".to_owned()),
             ..rule("users", vec![renamed("id", "uid")])
         };
-        let asked = spec(vec![users]);
-        let first = crate::plan::build_plan(catalog(shop()), &asked, 0, 1).expect("a plan");
+        let job = spec(vec![users]);
+        let first = crate::plan::build_plan(catalog(shop()), &job, 0, 1).expect("a plan");
         let orders = catalog(shop().split_off(1));
         let again =
-            crate::plan::build_plan_among(orders, &asked, 0, 1, &first.tables).expect("a plan");
+            crate::plan::build_plan_among(orders, &job, 0, 1, &first.tables).expect("a plan");
         for table in [&first.tables[1], &again.tables[0]] {
             let key = &table.target.foreign_keys[0];
             let refers = (key.references_table.as_str(), &key.references_columns[..]);
@@ -807,14 +810,14 @@ mod tests {
             view("b", "CREATE VIEW b AS SELECT * FROM users_old"),
         ];
         let mut notes = Vec::new();
-        let kept = transform_objects(
+        let retained = transform_objects(
             views,
             &Vec::from_iter(&shop()),
             &spec(vec![users]),
             &mut notes,
         );
-        assert_eq!(kept.len(), 1);
-        assert_eq!(kept[0].name, "b");
+        assert_eq!(retained.len(), 1);
+        assert_eq!(retained[0].name, "b");
         assert_eq!(notes.len(), 1);
     }
 

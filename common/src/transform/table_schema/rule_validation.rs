@@ -60,7 +60,7 @@ fn rule_errors(sources: &[&TableSchema], spec: &JobSpec, target: Engine) -> Vec<
             problems.push(format!("table {} has more than one rule", rule.table));
         }
         let named = names.iter().position(|name| *name == rule.table);
-        match named.map(|place| sources[place]) {
+        match named.map(|index| sources[index]) {
             Some(table) => {
                 let mut found = RuleValidator {
                     table,
@@ -86,31 +86,31 @@ fn rule_errors(sources: &[&TableSchema], spec: &JobSpec, target: Engine) -> Vec<
 /// indirectly, and is neither masked nor dropped.
 pub fn find_mask_leaks(table: &TableSchema, rule: &TableRule, engine: Engine) -> Vec<String> {
     let masked = rule.columns.iter().filter(|change| change.mask.is_some());
-    let mut open: Vec<(&str, &str)> = masked.map(|one| (&*one.column, &*one.column)).collect();
-    let mut made = BTreeMap::new();
+    let mut open: Vec<(&str, &str)> = masked.map(|item| (&*item.column, &*item.column)).collect();
+    let mut derived = BTreeMap::new();
     while let Some((base, masked)) = open.pop() {
         for column in &table.columns {
             let generated = column.generated.as_ref();
-            let is_made =
-                generated.is_some_and(|one| references_column(&one.expression, engine, base));
-            if is_made && made.insert(column.name.as_str(), masked).is_none() {
+            let is_derived =
+                generated.is_some_and(|item| references_column(&item.expression, engine, base));
+            if is_derived && derived.insert(column.name.as_str(), masked).is_none() {
                 open.push((&column.name, masked));
             }
         }
     }
-    made.retain(|name, _| {
+    derived.retain(|name, _| {
         !rule
             .of(name)
             .is_some_and(|own| own.drop || own.mask.is_some())
     });
     let table = table.full_name();
-    let told = |(name, masked)| {
+    let describe = |(name, masked)| {
         format!(
             "{table}.{name}: is generated from the masked column {masked} and would be copied \
              unmasked"
         )
     };
-    made.into_iter().map(told).collect()
+    derived.into_iter().map(describe).collect()
 }
 
 /// Returns the groups of source tables that would get the same target name, keyed by that name.
@@ -241,7 +241,7 @@ impl RuleValidator<'_> {
 
     /// Reports generated columns that depend on a column that the rule drops, renames or masks.
     fn check_generated(&mut self, rule: &TableRule) {
-        let gone =
+        let is_changed =
             |change: &ColumnRule| change.drop || change.rename.is_some() || change.mask.is_some();
         let mut found = Vec::new();
         for column in &self.table.columns {
@@ -249,7 +249,7 @@ impl RuleValidator<'_> {
             let Some(generated) = column.generated.as_ref().filter(|_| !dropped) else {
                 continue;
             };
-            for change in rule.columns.iter().filter(|change| gone(change)) {
+            for change in rule.columns.iter().filter(|change| is_changed(change)) {
                 // Columns are still generated at this point only if source and target use the same
                 // engine.
                 if references_column(&generated.expression, self.target, &change.column) {
@@ -299,7 +299,7 @@ impl RuleValidator<'_> {
 
     /// Checks that at least one column remains and that all column names are distinct.
     fn check_column_names(&mut self, rule: &TableRule) {
-        let kept = self
+        let retained = self
             .table
             .columns
             .iter()
@@ -313,7 +313,7 @@ impl RuleValidator<'_> {
             .iter()
             .map(|computed| computed.column.as_str());
         let mut count: BTreeMap<String, u32> = BTreeMap::new();
-        for name in kept.chain(computed) {
+        for name in retained.chain(computed) {
             let name = self.target.facts().names.folded(name);
             *count.entry(name).or_default() += 1;
         }

@@ -23,10 +23,10 @@ const INT: CanonicalType = CanonicalType::Int {
 const TEXT: CanonicalType = CanonicalType::Text { max_chars: None };
 
 fn schema(columns: &[(&str, CanonicalType)]) -> TableSchema {
-    let made = columns.iter().map(|(name, ty)| column(name, ty.clone()));
+    let built = columns.iter().map(|(name, ty)| column(name, ty.clone()));
     TableSchema {
         name: "t".to_owned(),
-        columns: made.collect(),
+        columns: built.collect(),
         primary_key: vec![columns[0].0.to_owned()],
         ..TableSchema::default()
     }
@@ -213,7 +213,7 @@ fn expression_errors_name_the_row_and_hide_values() {
         filter: Some(text.to_owned()),
         ..rule(Vec::new())
     };
-    for (text, row, wanted) in [
+    for (text, row, expected) in [
         ("age > 18", "7|~", "test for NULL first"),
         ("id / age == 1", "7|0", "division by zero"),
         (
@@ -225,11 +225,11 @@ fn expression_errors_name_the_row_and_hide_values() {
         let mut transform = compiled(&plan(source.clone(), source.clone(), filter(text)));
         let failure = transform.apply(batch(2, &[row])).expect_err(text);
         assert_eq!(failure.code, Code::RuleFailed);
-        assert!(failure.what.contains(wanted), "{failure}");
+        assert!(failure.what.contains(expected), "{failure}");
         assert!(failure.what.contains("row id = \"7\""), "{failure}");
         assert!(!failure.what.contains("4711"), "{failure}");
     }
-    for (text, wanted) in [
+    for (text, expected) in [
         ("agee > 18", "did you mean age?"),
         ("age >", "at 1:"),
         (
@@ -241,7 +241,7 @@ fn expression_errors_name_the_row_and_hide_values() {
         ("[1, 2].exists(x, x == y)", "there is no column y"),
     ] {
         let error = Expression::compile(text, &source).expect_err(text);
-        assert!(error.contains(wanted), "{text}: {error}");
+        assert!(error.contains(expected), "{text}: {error}");
     }
     for fine in [
         "row[\"age\"] == 1",
@@ -265,7 +265,7 @@ fn computed_values_are_written_in_their_type() {
             },
         ),
     ]);
-    for (ty, expression, wanted) in [
+    for (ty, expression, expected) in [
         ("decimal(10,2)", "price * 1.5", Ok("1.88")),
         ("integer", "id * 2", Ok("14")),
         ("integer", "price", Err("has type float")),
@@ -290,9 +290,9 @@ fn computed_values_are_written_in_their_type() {
             ..rule(Vec::new())
         };
         let mut transform = compiled(&plan(source.clone(), shaped, rule));
-        match (transform.apply(batch(2, &["7|1.25"])), wanted) {
-            (Ok(out), Ok(wanted)) => assert_eq!(rows(&out), [wanted], "{expression}"),
-            (Err(failure), Err(wanted)) => assert!(failure.what.contains(wanted), "{failure}"),
+        match (transform.apply(batch(2, &["7|1.25"])), expected) {
+            (Ok(out), Ok(expected)) => assert_eq!(rows(&out), [expected], "{expression}"),
+            (Err(failure), Err(expected)) => assert!(failure.what.contains(expected), "{failure}"),
             (other, _) => panic!("{expression} as {ty}: {other:?}"),
         }
     }
@@ -331,7 +331,7 @@ proptest! {
 
 #[test]
 fn uuids_are_formatted_for_the_target_column() {
-    let (bare, whole) = (
+    let (bare, hyphenated) = (
         "a0eebc999c0b4ef8bb6d6bb9bd380a11",
         "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11",
     );
@@ -339,16 +339,16 @@ fn uuids_are_formatted_for_the_target_column() {
         max_chars: Some(length),
     };
     for (from, to, given, expected) in [
-        (CanonicalType::Uuid, text(32), whole, bare),
-        (CanonicalType::Uuid, text(36), whole, whole),
-        (text(32), CanonicalType::Uuid, bare, whole),
+        (CanonicalType::Uuid, text(32), hyphenated, bare),
+        (CanonicalType::Uuid, text(36), hyphenated, hyphenated),
+        (text(32), CanonicalType::Uuid, bare, hyphenated),
     ] {
         let source = schema(&[("id", from)]);
         let mut planned = plan(source.clone(), source, TableRule::default());
         planned.target = schema(&[("id", to)]);
-        let spelled = Transform::compile(&planned, &BTreeMap::new()).expect("valid");
+        let formatter = Transform::compile(&planned, &BTreeMap::new()).expect("valid");
         let rows = batch(1, &[given]);
-        let rows = match spelled {
+        let rows = match formatter {
             Some(mut transform) => transform.apply(rows).expect("they fit"),
             None => rows,
         };

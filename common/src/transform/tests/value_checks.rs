@@ -39,7 +39,7 @@ fn assert_detects(
     fit: &str,
     unfit: &str,
 ) {
-    let made = |accepted| {
+    let transform = |accepted| {
         compiled(&plan_with_loss(
             loss,
             accepted,
@@ -48,17 +48,17 @@ fn assert_detects(
         ))
     };
     for value in fit.split(' ') {
-        let out = made(false).apply(batch(1, &[value])).expect("it fits");
+        let out = transform(false).apply(batch(1, &[value])).expect("it fits");
         assert_eq!(rows(&out), [value], "{loss}");
     }
     for pair in unfit.split_terminator(' ') {
         let (value, becomes) = pair.split_once('>').expect("a pair");
-        let failure = made(false).apply(batch(1, &[value])).expect_err(value);
+        let failure = transform(false).apply(batch(1, &[value])).expect_err(value);
         assert_eq!(failure.code, Code::NotRepresentable, "{loss} {value}");
         assert!(failure.what.contains("t.v contains the value"), "{failure}");
         let fix = format!("--accept {loss}:t.v");
         assert!(failure.fixes[0].starts_with(&fix), "{:?}", failure.fixes);
-        let out = made(true).apply(batch(1, &[value])).expect("accepted");
+        let out = transform(true).apply(batch(1, &[value])).expect("accepted");
         assert_eq!(rows(&out), [becomes], "{loss} {value}");
     }
 }

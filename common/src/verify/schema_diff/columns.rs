@@ -9,41 +9,41 @@ use crate::verify::SchemaDifference;
 /// Returns the planned table, with NOT NULL restored where both source and target have it.
 /// Verification accepts every loss, which makes more columns nullable than the copy did.
 pub fn expected_table(plan: &TablePlan, engine: Engine, other: &TableSchema) -> TableSchema {
-    let mut wanted = plan.target.clone();
+    let mut expected = plan.target.clone();
     for (row, verdict) in plan.rows().copied_columns().zip(&plan.columns) {
-        let there = find_column(engine, other, &verdict.column);
-        if row.nullable || there.is_none_or(|there| there.nullable) {
+        let actual = find_column(engine, other, &verdict.column);
+        if row.nullable || actual.is_none_or(|actual| actual.nullable) {
             continue;
         }
-        let columns = wanted.columns.iter_mut();
+        let columns = expected.columns.iter_mut();
         for column in columns.filter(|column| column.name == verdict.column) {
             column.nullable = false;
         }
     }
-    wanted
+    expected
 }
 
 pub fn compare_columns(
-    measure: TableDiffContext<'_>,
-    wanted: &TableSchema,
+    context: TableDiffContext<'_>,
+    planned: &TableSchema,
     other: &TableSchema,
     found: &mut Vec<SchemaDifference>,
 ) {
-    let dialect = measure.engine.dialect();
+    let dialect = context.engine.dialect();
     let visible = |column: &&Column| !dialect.is_hidden(column);
-    for column in wanted.columns.iter().filter(visible) {
-        match find_column(measure.engine, other, &column.name) {
-            Some(there) => compare_column(measure, wanted, (column, there), found),
+    for column in planned.columns.iter().filter(visible) {
+        match find_column(context.engine, other, &column.name) {
+            Some(actual) => compare_column(context, planned, (column, actual), found),
             None => {
                 let expected = Some(column.native_type.clone());
-                found.push(measure.differs("column", &column.name, expected, None));
+                found.push(context.differs("column", &column.name, expected, None));
             }
         }
     }
     for column in other.columns.iter().filter(visible) {
-        if find_column(measure.engine, wanted, &column.name).is_none() {
-            let there = Some(column.native_type.clone());
-            found.push(measure.differs("column", &column.name, None, there));
+        if find_column(context.engine, planned, &column.name).is_none() {
+            let actual = Some(column.native_type.clone());
+            found.push(context.differs("column", &column.name, None, actual));
         }
     }
 }
@@ -51,68 +51,72 @@ pub fn compare_columns(
 fn find_column<'a>(engine: Engine, table: &'a TableSchema, name: &str) -> Option<&'a Column> {
     let columns = table.columns.iter();
     // Try an exact match first, to avoid case folding every pair of names in a wide table.
-    let spelled_alike = columns.clone().find(|known| known.name == name);
-    spelled_alike.or_else(|| { columns }.find(|known| same_name(engine, &known.name, name)))
+    let exact = columns.clone().find(|known| known.name == name);
+    exact.or_else(|| { columns }.find(|known| same_name(engine, &known.name, name)))
 }
 
 fn compare_column(
-    measure: TableDiffContext<'_>,
-    wanted: &TableSchema,
-    (column, there): (&Column, &Column),
+    context: TableDiffContext<'_>,
+    planned: &TableSchema,
+    (column, actual): (&Column, &Column),
     found: &mut Vec<SchemaDifference>,
 ) {
-    let mut differs = |kind: &str, expected: String, there: String| {
-        let (expected, there) = (Some(expected), Some(there));
-        found.push(measure.differs(kind, &column.name, expected, there));
+    let mut differs = |kind: &str, expected: String, actual: String| {
+        let (expected, actual) = (Some(expected), Some(actual));
+        found.push(context.differs(kind, &column.name, expected, actual));
     };
-    if !same_type(measure.alike, column, there) {
-        let (one, two) = (&column.native_type, &there.native_type);
-        differs("type", one.clone(), two.clone());
+    if !same_type(context.alike, column, actual) {
+        let (left, right) = (&column.native_type, &actual.native_type);
+        differs("type", left.clone(), right.clone());
         // Further differences would only be consequences of the type.
         return;
     }
-    let of_key = wanted.primary_key.contains(&column.name);
-    if !of_key && column.nullable != there.nullable {
+    let of_key = planned.primary_key.contains(&column.name);
+    if !of_key && column.nullable != actual.nullable {
         let word = |nullable: bool| if nullable { "NULL" } else { "NOT NULL" };
-        let (one, two) = (word(column.nullable), word(there.nullable));
-        differs("nullability", one.to_owned(), two.to_owned());
+        let (left, right) = (word(column.nullable), word(actual.nullable));
+        differs("nullability", left.to_owned(), right.to_owned());
     }
-    if !same_generated(measure, column, there) {
-        let said = |column: &Column| match &column.generated {
+    if !same_generated(context, column, actual) {
+        let describe = |column: &Column| match &column.generated {
             None => "not generated".to_owned(),
             Some(generated) => generated.expression.clone(),
         };
-        differs("generated", said(column), said(there));
-    } else if !same_default(measure, column, there) {
-        differs("default", describe_default(column), describe_default(there));
+        differs("generated", describe(column), describe(actual));
+    } else if !same_default(context, column, actual) {
+        differs(
+            "default",
+            describe_default(column),
+            describe_default(actual),
+        );
     }
-    if measure.alike && column.collation != there.collation {
-        let said = |column: &Column| column.collation.clone().unwrap_or_default();
-        differs("collation", said(column), said(there));
+    if context.alike && column.collation != actual.collation {
+        let describe = |column: &Column| column.collation.clone().unwrap_or_default();
+        differs("collation", describe(column), describe(actual));
     }
     // Before PostgreSQL 17, a table partition does not report its parent's identity columns.
-    let is_own = measure.alike && wanted.member != Some(PartitionRole::Leaf);
-    if is_own && column.auto_increment != there.auto_increment {
-        let said = |column: &Column| {
+    let is_own = context.alike && planned.member != Some(PartitionRole::Leaf);
+    if is_own && column.auto_increment != actual.auto_increment {
+        let describe = |column: &Column| {
             if column.auto_increment {
                 "auto-increment"
             } else {
                 "no auto-increment"
             }
         };
-        let (one, two) = (said(column).to_owned(), said(there).to_owned());
-        differs("auto_increment", one, two);
+        let (left, right) = (describe(column).to_owned(), describe(actual).to_owned());
+        differs("auto_increment", left, right);
     }
 }
 
-fn same_generated(measure: TableDiffContext<'_>, one: &Column, two: &Column) -> bool {
-    match (&one.generated, &two.generated) {
-        (Some(one), Some(two)) => {
+fn same_generated(context: TableDiffContext<'_>, left: &Column, right: &Column) -> bool {
+    match (&left.generated, &right.generated) {
+        (Some(left), Some(right)) => {
             // SQLite's catalog does not report generation expressions.
-            let unsaid = one.expression.is_empty() || two.expression.is_empty();
-            !measure.alike
-                || unsaid
-                || normalize_sql(&one.expression) == normalize_sql(&two.expression)
+            let unknown = left.expression.is_empty() || right.expression.is_empty();
+            !context.alike
+                || unknown
+                || normalize_sql(&left.expression) == normalize_sql(&right.expression)
         }
         (None, None) => true,
         _ => false,
@@ -121,15 +125,15 @@ fn same_generated(measure: TableDiffContext<'_>, one: &Column, two: &Column) -> 
 
 /// Returns whether two defaults match. Across engines only a missing literal default counts,
 /// because expressions are dialect-specific.
-fn same_default(measure: TableDiffContext<'_>, wanted: &Column, there: &Column) -> bool {
-    if wanted.auto_increment || wanted.generated.is_some() {
+fn same_default(context: TableDiffContext<'_>, planned: &Column, actual: &Column) -> bool {
+    if planned.auto_increment || planned.generated.is_some() {
         return true;
     }
-    if measure.alike {
-        return describe_default(wanted) == describe_default(there);
+    if context.alike {
+        return describe_default(planned) == describe_default(actual);
     }
     !matches!(
-        (&wanted.default, &there.default),
+        (&planned.default, &actual.default),
         (
             Some(ColumnDefault::Literal(_) | ColumnDefault::Bytes(_)),
             None

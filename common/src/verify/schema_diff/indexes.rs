@@ -6,31 +6,31 @@ use crate::schema::{Engine, ForeignKey, Index, PartialIndex, TableSchema};
 use crate::verify::SchemaDifference;
 
 pub fn compare_indexes(
-    measure: TableDiffContext<'_>,
-    wanted: &TableSchema,
+    context: TableDiffContext<'_>,
+    planned: &TableSchema,
     other: &TableSchema,
     found: &mut Vec<SchemaDifference>,
 ) {
-    for index in &wanted.indexes {
-        let there = other.indexes.iter().find(|known| known.name == index.name);
-        if has_equivalent_index(measure, other, index) {
+    for index in &planned.indexes {
+        let actual = other.indexes.iter().find(|known| known.name == index.name);
+        if has_equivalent_index(context, other, index) {
             continue;
         }
-        let there = there.map(describe_index);
-        found.push(measure.differs("index", &index.name, Some(describe_index(index)), there));
+        let actual = actual.map(describe_index);
+        found.push(context.differs("index", &index.name, Some(describe_index(index)), actual));
     }
     // Extra indexes are ignored across engines, since the target may create its own.
-    let extra = other.indexes.iter().filter(|_| measure.alike);
+    let extra = other.indexes.iter().filter(|_| context.alike);
     for index in extra {
-        let known = wanted.indexes.iter().any(|known| known.name == index.name);
+        let known = planned.indexes.iter().any(|known| known.name == index.name);
         if !known
-            && !has_equivalent_index(measure, wanted, index)
-            && !is_implicit_index(measure, other, index)
+            && !has_equivalent_index(context, planned, index)
+            && !is_implicit_index(context, other, index)
         {
-            found.push(measure.differs("index", &index.name, None, Some(describe_index(index))));
+            found.push(context.differs("index", &index.name, None, Some(describe_index(index))));
         }
     }
-    compare_foreign_keys(measure, wanted, other, found);
+    compare_foreign_keys(context, planned, other, found);
 }
 
 /// Returns whether the table has an equivalent of `index`. Across engines, a primary key on the
@@ -65,7 +65,7 @@ fn has_equivalent_index(measure: TableDiffContext<'_>, table: &TableSchema, inde
     table.indexes.iter().any(does) || same_names(measure.engine, &table.primary_key, &columns)
 }
 
-fn same_index(engine: Engine, one: &Index, two: &Index) -> bool {
+fn same_index(engine: Engine, left: &Index, right: &Index) -> bool {
     let native = |index: &Index| {
         let text = index.native.as_deref().map(normalize_sql)?;
         // The index name is ignored.
@@ -77,67 +77,71 @@ fn same_index(engine: Engine, one: &Index, two: &Index) -> bool {
             .map(|column| (column.prefix, column.descending))
             .collect()
     };
-    one.unique == two.unique
-        && same_names(engine, &column_names(one), &column_names(two))
-        && parts(one) == parts(two)
-        && native(one) == native(two)
+    left.unique == right.unique
+        && same_names(engine, &column_names(left), &column_names(right))
+        && parts(left) == parts(right)
+        && native(left) == native(right)
 }
 
 /// Returns whether the server created this index implicitly for a foreign key. It drops such an
 /// index once another one starts with the same columns.
-fn is_implicit_index(measure: TableDiffContext<'_>, table: &TableSchema, index: &Index) -> bool {
+fn is_implicit_index(context: TableDiffContext<'_>, table: &TableSchema, index: &Index) -> bool {
     let over = column_names(index);
-    let begins_alike = |other: &Index| {
+    let shares_prefix = |other: &Index| {
         let first = other.columns.iter().take(over.len());
-        let whole = first.filter(|column| column.prefix.is_none() && !column.descending);
-        let whole = Vec::from_iter(whole.map(|column| column.name.clone()));
-        other.name != index.name && same_names(measure.engine, &whole, &over)
+        let leading = first.filter(|column| column.prefix.is_none() && !column.descending);
+        let leading = Vec::from_iter(leading.map(|column| column.name.clone()));
+        other.name != index.name && same_names(context.engine, &leading, &over)
     };
     let mut keys = table.foreign_keys.iter();
-    measure.engine.facts().keys.make_indexes
-        && keys.any(|key| same_names(measure.engine, &key.columns, &over))
-        && !table.indexes.iter().any(begins_alike)
+    context.engine.facts().keys.make_indexes
+        && keys.any(|key| same_names(context.engine, &key.columns, &over))
+        && !table.indexes.iter().any(shares_prefix)
 }
 
 fn compare_foreign_keys(
-    measure: TableDiffContext<'_>,
-    wanted: &TableSchema,
+    context: TableDiffContext<'_>,
+    planned: &TableSchema,
     other: &TableSchema,
     found: &mut Vec<SchemaDifference>,
 ) {
-    let over = |one: &ForeignKey, two: &ForeignKey| {
-        same_names(measure.engine, &one.columns, &two.columns)
-            && same_name(measure.engine, &one.references_table, &two.references_table)
+    let over = |left: &ForeignKey, right: &ForeignKey| {
+        same_names(context.engine, &left.columns, &right.columns)
+            && same_name(
+                context.engine,
+                &left.references_table,
+                &right.references_table,
+            )
             && same_names(
-                measure.engine,
-                &one.references_columns,
-                &two.references_columns,
+                context.engine,
+                &left.references_columns,
+                &right.references_columns,
             )
     };
-    let same = |one: &ForeignKey, two: &ForeignKey| {
-        over(one, two)
-            && normalized_actions(measure.engine, one) == normalized_actions(measure.engine, two)
+    let same = |left: &ForeignKey, right: &ForeignKey| {
+        over(left, right)
+            && normalized_actions(context.engine, left) == normalized_actions(context.engine, right)
     };
-    for key in &wanted.foreign_keys {
+    for key in &planned.foreign_keys {
         if other.foreign_keys.iter().any(|known| same(known, key)) {
             continue;
         }
-        let there = other.foreign_keys.iter().find(|known| over(known, key));
-        let (expected, there) = (
+        let actual = other.foreign_keys.iter().find(|known| over(known, key));
+        let (expected, actual) = (
             Some(describe_foreign_key(key)),
-            there.map(describe_foreign_key),
+            actual.map(describe_foreign_key),
         );
-        found.push(measure.differs("foreign_key", &key.name, expected, there));
+        found.push(context.differs("foreign_key", &key.name, expected, actual));
     }
     // The plan omits foreign keys to tables outside the job.
     let points_in = |key: &&ForeignKey| {
-        let mut tables = measure.tables.iter().map(|table| &table.target.name);
-        tables.any(|table| same_name(measure.engine, table, &key.references_table))
+        let mut tables = context.tables.iter().map(|table| &table.target.name);
+        tables.any(|table| same_name(context.engine, table, &key.references_table))
     };
-    let is_wanted = |key: &&ForeignKey| wanted.foreign_keys.iter().any(|known| over(known, key));
-    let extra = other.foreign_keys.iter().filter(|key| !is_wanted(key));
+    let is_planned = |key: &&ForeignKey| planned.foreign_keys.iter().any(|known| over(known, key));
+    let extra = other.foreign_keys.iter().filter(|key| !is_planned(key));
     for key in extra.filter(points_in) {
-        found.push(measure.differs(
+        found.push(context.differs(
             "foreign_key",
             &key.name,
             None,

@@ -24,105 +24,108 @@ use crate::schema::{
 use crate::sql::condition::has_check_keyword;
 
 /// Returns the differences between the planned `tables` and `objects` and the existing ones in
-/// `there`. Unplanned target tables are ignored.
+/// `existing`. Unplanned target tables are ignored.
 pub fn diff_schemas(
     target: &EndpointFacts,
-    alike: bool,
+    same_flavor: bool,
     tables: &[TablePlan],
     objects: &[SchemaObject],
-    there: &ExistingObjects,
+    existing: &ExistingObjects,
 ) -> Vec<SchemaDifference> {
     let mut found = Vec::new();
     for table in tables {
         let object = table.source.full_name();
-        let measure = TableDiffContext {
+        let context = TableDiffContext {
             engine: target.engine,
             // A table with a rule does not have the source's native DDL.
-            alike: alike && table.rule.is_none(),
+            alike: same_flavor && table.rule.is_none(),
             object: &object,
             tables,
         };
-        let wanted = &table.target;
-        let is_it =
-            |other: &&TableSchema| other.schema == wanted.schema && other.name == wanted.name;
+        let planned = &table.target;
+        let is_exact =
+            |other: &&TableSchema| other.schema == planned.schema && other.name == planned.name;
         let same = |other: &&TableSchema| {
-            other.schema == wanted.schema && same_name(target.engine, &other.name, &wanted.name)
+            other.schema == planned.schema && same_name(target.engine, &other.name, &planned.name)
         };
-        let mut all = there.tables.iter();
-        match all.find(is_it).or_else(|| there.tables.iter().find(same)) {
+        let mut all = existing.tables.iter();
+        match all
+            .find(is_exact)
+            .or_else(|| existing.tables.iter().find(same))
+        {
             Some(other) => {
-                let wanted = columns::expected_table(table, measure.engine, other);
-                compare_table(measure, &wanted, other, &mut found);
+                let planned = columns::expected_table(table, context.engine, other);
+                compare_table(context, &planned, other, &mut found);
             }
             None => {
                 let expected = Some("a table".to_owned());
-                found.push(measure.differs("table", &wanted.name, expected, None));
+                found.push(context.differs("table", &planned.name, expected, None));
             }
         }
     }
-    if alike {
-        found.extend(hierarchy_differences(target.engine, tables, there));
-        found.extend(object_differences(target.engine, objects, there));
+    if same_flavor {
+        found.extend(hierarchy_differences(target.engine, tables, existing));
+        found.extend(object_differences(target.engine, objects, existing));
     }
     found
 }
 
 fn compare_table(
-    measure: TableDiffContext<'_>,
-    wanted: &TableSchema,
+    context: TableDiffContext<'_>,
+    planned: &TableSchema,
     other: &TableSchema,
     found: &mut Vec<SchemaDifference>,
 ) {
     let before = found.len();
-    columns::compare_columns(measure, wanted, other, found);
-    if !same_names(measure.engine, &wanted.primary_key, &other.primary_key) {
-        let (expected, there) = (
-            column_list(&wanted.primary_key),
+    columns::compare_columns(context, planned, other, found);
+    if !same_names(context.engine, &planned.primary_key, &other.primary_key) {
+        let (expected, actual) = (
+            column_list(&planned.primary_key),
             column_list(&other.primary_key),
         );
-        found.push(measure.differs("primary_key", "", expected, there));
+        found.push(context.differs("primary_key", "", expected, actual));
     }
-    indexes::compare_indexes(measure, wanted, other, found);
-    if measure.alike && found.len() == before {
-        compare_ddl(measure, wanted, other, found);
+    indexes::compare_indexes(context, planned, other, found);
+    if context.alike && found.len() == before {
+        compare_ddl(context, planned, other, found);
     }
 }
 
 /// Compares the complete native DDL and table options, to find differences that the other
 /// comparisons do not cover.
 fn compare_ddl(
-    measure: TableDiffContext<'_>,
-    wanted: &TableSchema,
+    context: TableDiffContext<'_>,
+    planned: &TableSchema,
     other: &TableSchema,
     found: &mut Vec<SchemaDifference>,
 ) {
-    if let (Some(one), Some(two)) = (
-        &normalize::ddl_with_unquoted_name(wanted),
+    if let (Some(left), Some(right)) = (
+        &normalize::ddl_with_unquoted_name(planned),
         &normalize::ddl_with_unquoted_name(other),
-    ) && normalize_sql(one) != normalize_sql(two)
+    ) && normalize_sql(left) != normalize_sql(right)
     {
-        let (expected, there) = normalize::differing_lines(one, two);
-        let is_check = |part: &String| has_check_keyword(part, measure.engine);
-        let kind = if is_check(&expected) || is_check(&there) {
+        let (expected, actual) = normalize::differing_lines(left, right);
+        let is_check = |part: &String| has_check_keyword(part, context.engine);
+        let kind = if is_check(&expected) || is_check(&actual) {
             "check"
         } else {
             "definition"
         };
         // Ignore reordered lines, since keys are listed in creation order.
-        if expected != there {
-            found.push(measure.differs(kind, "", Some(expected), Some(there)));
+        if expected != actual {
+            found.push(context.differs(kind, "", Some(expected), Some(actual)));
         }
-        let [one, two] = [wanted, other].map(|table| {
+        let [left, right] = [planned, other].map(|table| {
             let names = table.columns.iter().map(|column| column.name.clone());
             names.collect::<Vec<_>>()
         });
-        if !same_names(measure.engine, &one, &two) {
-            found.push(measure.differs("definition", "", column_list(&one), column_list(&two)));
+        if !same_names(context.engine, &left, &right) {
+            found.push(context.differs("definition", "", column_list(&left), column_list(&right)));
         }
     }
-    if normalize_sql(&wanted.native_options) != normalize_sql(&other.native_options) {
-        let (one, two) = (wanted.native_options.clone(), other.native_options.clone());
-        found.push(measure.differs("options", "", Some(one), Some(two)));
+    if normalize_sql(&planned.native_options) != normalize_sql(&other.native_options) {
+        let (left, right) = (planned.native_options.clone(), other.native_options.clone());
+        found.push(context.differs("options", "", Some(left), Some(right)));
     }
 }
 
@@ -131,43 +134,43 @@ fn compare_ddl(
 fn hierarchy_differences(
     engine: Engine,
     tables: &[TablePlan],
-    there: &ExistingObjects,
+    existing: &ExistingObjects,
 ) -> Vec<SchemaDifference> {
-    let wanted =
+    let planned_parents =
         table_hierarchy::direct_parent_names(engine, tables.iter().map(|table| &table.target));
-    let above = table_hierarchy::direct_parent_names(engine, &there.tables);
-    if wanted.is_empty() && above.is_empty() {
+    let parents = table_hierarchy::direct_parent_names(engine, &existing.tables);
+    if planned_parents.is_empty() && parents.is_empty() {
         return Vec::new();
     }
     let planned = tables_with_ddl(tables.iter().map(|table| &table.target));
-    let present = tables_with_ddl(&there.tables);
+    let present = tables_with_ddl(&existing.tables);
     let misplaced = |table: &TablePlan| {
         let name = table.target.full_name();
-        let expected = wanted.get(&name).cloned().unwrap_or_default();
-        let found = above.get(&name).map(|found| found & &planned);
+        let expected = planned_parents.get(&name).cloned().unwrap_or_default();
+        let found = parents.get(&name).map(|found| found & &planned);
         let found = found.unwrap_or_default();
         if expected == found || !present.contains(&name) || !planned.contains(&name) {
             return None;
         }
-        let is_whole = |one: &TablePlan| {
-            let name = one.target.full_name();
-            one.target.member.is_some() && (expected.contains(&name) || found.contains(&name))
+        let is_partitioned = |other: &TablePlan| {
+            let name = other.target.full_name();
+            other.target.member.is_some() && (expected.contains(&name) || found.contains(&name))
         };
-        let (kind, is) = if tables.iter().any(is_whole) {
+        let (kind, is) = if tables.iter().any(is_partitioned) {
             ("partition", "a partition of")
         } else {
             ("inheritance", "a child table of")
         };
-        let said = |above: BTreeSet<String>| match Vec::from_iter(above).join(", ") {
-            above if above.is_empty() => "a standalone table".to_owned(),
-            above => format!("{is} {above}"),
+        let describe = |parents: BTreeSet<String>| match Vec::from_iter(parents).join(", ") {
+            parents if parents.is_empty() => "a standalone table".to_owned(),
+            parents => format!("{is} {parents}"),
         };
         Some(SchemaDifference {
             object: table.source.full_name(),
             kind: kind.to_owned(),
             name: table.source.full_name(),
-            expected: Some(said(expected)),
-            found: Some(said(found)),
+            expected: Some(describe(expected)),
+            found: Some(describe(found)),
         })
     };
     tables.iter().filter_map(misplaced).collect()
@@ -183,7 +186,7 @@ fn tables_with_ddl<'a>(tables: impl IntoIterator<Item = &'a TableSchema>) -> BTr
 fn object_differences(
     engine: Engine,
     objects: &[SchemaObject],
-    there: &ExistingObjects,
+    existing: &ExistingObjects,
 ) -> Vec<SchemaDifference> {
     let (mut found, dialect) = (Vec::new(), engine.dialect());
     for object in objects.iter().filter(|object| !object.is_value()) {
@@ -191,19 +194,21 @@ fn object_differences(
         let respelled = |other: &&SchemaObject| {
             other.kind == object.kind && dialect.is_respelled(&other.name, &object.name)
         };
-        let other = there.objects.iter().find(same);
-        let other = other.or_else(|| there.objects.iter().find(respelled));
+        let other = existing.objects.iter().find(same);
+        let other = other.or_else(|| existing.objects.iter().find(respelled));
         let statements = |object: &SchemaObject| object.statements.join(";\n");
-        let (expected, there) = match other {
+        let (expected, existing) = match other {
             None => (format!("a {}", object.kind), None),
             Some(_) if object.kind == "sequence" => continue,
             Some(other) => {
-                let (one, two) = (statements(object), statements(other));
-                if normalize_sql(&one) == normalize_sql(&two) || dialect.is_respelled(&one, &two) {
+                let (left, right) = (statements(object), statements(other));
+                if normalize_sql(&left) == normalize_sql(&right)
+                    || dialect.is_respelled(&left, &right)
+                {
                     continue;
                 }
-                let (one, two) = normalize::differing_lines(&one, &two);
-                (one, Some(two))
+                let (left, right) = normalize::differing_lines(&left, &right);
+                (left, Some(right))
             }
         };
         found.push(SchemaDifference {
@@ -211,7 +216,7 @@ fn object_differences(
             kind: object.kind.clone(),
             name: object.name.clone(),
             expected: Some(expected),
-            found: there,
+            found: existing,
         });
     }
     found
@@ -302,24 +307,24 @@ mod tests {
         }
     }
 
-    fn diff_after(alike: bool, change: impl Fn(&mut TableSchema)) -> Vec<String> {
-        let measure = TableDiffContext {
+    fn diff_after(same_flavor: bool, change: impl Fn(&mut TableSchema)) -> Vec<String> {
+        let context = TableDiffContext {
             engine: Engine::Mysql,
-            alike,
+            alike: same_flavor,
             object: "shop.t",
             tables: &[],
         };
         let mut other = table();
         change(&mut other);
         let mut found = Vec::new();
-        compare_table(measure, &table(), &other, &mut found);
-        assert!(found.iter().all(|one| one.object == "shop.t"));
-        let said = |one: &SchemaDifference| {
+        compare_table(context, &table(), &other, &mut found);
+        assert!(found.iter().all(|diff| diff.object == "shop.t"));
+        let describe = |diff: &SchemaDifference| {
             let word = |text: &Option<String>| text.clone().unwrap_or("-".to_owned());
-            let (expected, found) = (word(&one.expected), word(&one.found));
-            format!("{} {}: {expected} / {found}", one.kind, one.name)
+            let (expected, found) = (word(&diff.expected), word(&diff.found));
+            format!("{} {}: {expected} / {found}", diff.kind, diff.name)
         };
-        found.iter().map(said).collect()
+        found.iter().map(describe).collect()
     }
 
     fn same_engine_diff_after(change: impl Fn(&mut TableSchema)) -> Vec<String> {
@@ -356,24 +361,24 @@ mod tests {
 
     #[test]
     fn every_part_of_a_column_is_compared() {
-        let one = |change: fn(&mut Column), expected: &str| {
+        let check = |change: fn(&mut Column), expected: &str| {
             let found = same_engine_diff_after(|t| change(&mut t.columns[1]));
             assert_eq!(found, [expected]);
         };
-        one(
+        check(
             |c| c.native_type = "varchar(20)".to_owned(),
             "type v: varchar(10) / varchar(20)",
         );
-        one(|c| c.nullable = false, "nullability v: NULL / NOT NULL");
-        one(
+        check(|c| c.nullable = false, "nullability v: NULL / NOT NULL");
+        check(
             |c| c.default = Some(ColumnDefault::Literal("x".to_owned())),
             "default v: no default / 'x'",
         );
-        one(
+        check(
             |c| c.collation = Some("utf8mb4_bin".to_owned()),
             "collation v:  / utf8mb4_bin",
         );
-        one(
+        check(
             |c| c.auto_increment = true,
             "auto_increment v: no auto-increment / auto-increment",
         );
@@ -417,7 +422,7 @@ mod tests {
 
     #[test]
     fn implicit_foreign_key_index_is_ignored_unless_redundant() {
-        let over = |t: &mut TableSchema, name: &str, columns: &[&str]| {
+        let add_index = |t: &mut TableSchema, name: &str, columns: &[&str]| {
             let column = |name: &&str| IndexColumn {
                 name: (*name).to_owned(),
                 ..t.indexes[0].columns[0].clone()
@@ -430,15 +435,15 @@ mod tests {
             };
             t.indexes.push(index);
         };
-        let beside = |columns: &[&str]| {
+        let diff_with = |columns: &[&str]| {
             same_engine_diff_after(|t| {
-                over(t, "fk", &["w"]);
-                over(t, "more", columns);
+                add_index(t, "fk", &["w"]);
+                add_index(t, "more", columns);
             })
         };
-        assert_eq!(beside(&["v", "w"]), ["index more: - / (v, w)"]);
+        assert_eq!(diff_with(&["v", "w"]), ["index more: - / (v, w)"]);
         assert_eq!(
-            beside(&["w", "v"]),
+            diff_with(&["w", "v"]),
             ["index fk: - / (w)", "index more: - / (w, v)"]
         );
     }
@@ -471,37 +476,37 @@ mod tests {
     /// The comment that marks SQLite's hidden rowid has no special meaning on other engines.
     #[test]
     fn rowid_marker_comment_hides_no_mysql_column() {
-        let measure = TableDiffContext {
+        let context = TableDiffContext {
             engine: Engine::Mysql,
             alike: true,
             object: "shop.t",
             tables: &[],
         };
-        let (mut wanted, mut other) = (table(), table());
-        wanted.columns[2].comment = crate::engine::HIDDEN_ROWID.to_owned();
+        let (mut planned, mut other) = (table(), table());
+        planned.columns[2].comment = crate::engine::HIDDEN_ROWID.to_owned();
         other.columns.truncate(2);
         let mut found = Vec::new();
-        compare_table(measure, &wanted, &other, &mut found);
-        let names: Vec<&str> = found.iter().map(|one| one.name.as_str()).collect();
+        compare_table(context, &planned, &other, &mut found);
+        let names: Vec<&str> = found.iter().map(|diff| diff.name.as_str()).collect();
         assert_eq!(names, ["w"]);
     }
 
     #[test]
     fn column_order_is_reported_but_key_order_is_not() {
-        let measure = TableDiffContext {
+        let context = TableDiffContext {
             engine: Engine::Mysql,
             alike: true,
             object: "shop.t",
             tables: &[],
         };
-        let (wanted, mut other) = (table(), table());
+        let (planned, mut other) = (table(), table());
         other.native_ddl = Some("(\n  CONSTRAINT c CHECK (id > 0),\n  `id` int\n)".to_owned());
         let mut found = Vec::new();
-        compare_table(measure, &wanted, &other, &mut found);
+        compare_table(context, &planned, &other, &mut found);
         assert_eq!(found, []);
         other.columns.swap(1, 2);
-        compare_table(measure, &wanted, &other, &mut found);
-        let told: Vec<_> = found.iter().map(|one| one.found.as_deref()).collect();
-        assert_eq!(told, [Some("id, w, v")]);
+        compare_table(context, &planned, &other, &mut found);
+        let reported: Vec<_> = found.iter().map(|diff| diff.found.as_deref()).collect();
+        assert_eq!(reported, [Some("id, w, v")]);
     }
 }

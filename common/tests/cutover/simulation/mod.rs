@@ -281,10 +281,10 @@ impl CutoverWorld {
     /// Delivers directives to the workers. A revoked task may keep running for a while.
     fn deliver_directives(&mut self) {
         let workers: Vec<WorkerId> = self.model.state.workers().map(|(id, _)| id).collect();
-        let mut wanted = BTreeSet::new();
+        let mut assigned = BTreeSet::new();
         for worker in workers {
             for directive in worker_directives(&self.model.state, worker) {
-                wanted.insert(directive.lease);
+                assigned.insert(directive.lease);
                 let known = self
                     .running
                     .iter()
@@ -303,13 +303,10 @@ impl CutoverWorld {
         }
         let calm = self.faults_disabled;
         for work in std::mem::take(&mut self.running) {
-            let stays = wanted.contains(&work.lease);
+            let stays = assigned.contains(&work.lease);
             if stays || (!calm && self.chance(990)) {
-                let asleep = !stays;
-                self.running.push(RunningTask {
-                    stale: asleep,
-                    ..work
-                });
+                let stale = !stays;
+                self.running.push(RunningTask { stale, ..work });
             }
         }
     }
@@ -337,8 +334,8 @@ impl CutoverWorld {
                 continue;
             }
             let (lease, kind) = (self.running[at].lease, self.running[at].kind.clone());
-            let asleep = self.running[at].stale;
-            let Some(said) = self.step_task(lease, &kind, asleep) else {
+            let stale = self.running[at].stale;
+            let Some(outcome) = self.step_task(lease, &kind, stale) else {
                 continue;
             };
             let work = self.running.remove(at);
@@ -347,7 +344,7 @@ impl CutoverWorld {
                 self.kill_worker(work.worker);
                 continue;
             }
-            drop(self.model.apply(match said {
+            drop(self.model.apply(match outcome {
                 Ok(result) => Command::RecordTask { lease, result },
                 Err((class, failure)) => Command::RecordFailed {
                     lease,
@@ -371,13 +368,13 @@ impl CutoverWorld {
     }
 
     /// Runs one step of a task. Returns `None` if the task has not finished.
-    fn step_task(&mut self, lease: Lease, kind: &TaskKind, asleep: bool) -> Option<TaskOutcome> {
+    fn step_task(&mut self, lease: Lease, kind: &TaskKind, stale: bool) -> Option<TaskOutcome> {
         let WorkUnit::Task(no) = lease.unit else {
             return None;
         };
         let (from, to) = self.direction(lease.job);
         let uid = self.model.state.job(lease.job)?.uid.clone();
-        let turn = u64::from(no.0) << 32 | u64::from(lease.epoch.0);
+        let token = u64::from(no.0) << 32 | u64::from(lease.epoch.0);
         for side in required_sides(kind, from, to) {
             if self.database(side).unreachable {
                 return Some(transient_failure("a server is unreachable"));
@@ -396,38 +393,38 @@ impl CutoverWorld {
             TaskKind::Secure => {
                 // The bulk copy is not modeled: the first stream replays the source's entire change
                 // log.
-                let place = if lease.job == JOB {
+                let offset = if lease.job == JOB {
                     0
                 } else {
                     self.database(from).log.len() as u64
                 };
                 Ok(TaskResult::Secured(StartPosition {
-                    position: position(place),
+                    position: position(offset),
                     identity: "here".to_owned(),
                 }))
             }
-            TaskKind::Follow { from: p0, .. } => {
+            TaskKind::Follow { from: start, .. } => {
                 let endless = kind.is_endless();
-                match self.replicate(&uid, (from, to), turn, p0) {
-                    Ok(mark) if !endless => Ok(TaskResult::Followed(Box::new(mark))),
+                match self.replicate(&uid, (from, to), token, start) {
+                    Ok(checkpoint) if !endless => Ok(TaskResult::Followed(Box::new(checkpoint))),
                     Ok(_) => return None,
                     Err(error) => Err(error),
                 }
             }
-            TaskKind::Drain(drain) => return self.drain(&uid, (from, to), turn, drain),
+            TaskKind::Drain(drain) => return self.drain(&uid, (from, to), token, drain),
             TaskKind::Compare { .. } => {
-                let compared = self.compare_sides(asleep);
+                let compared = self.compare_sides(stale);
                 Ok(TaskResult::Compared(compared))
             }
             TaskKind::Cutover(step) => {
                 if let CutoverOperation::Hook { hook, .. } = &step.act {
-                    return self.run_hook(*hook, asleep);
+                    return self.run_hook(*hook, stale);
                 }
                 let failed = !self.faults_disabled && self.chance(30);
                 if failed {
                     transient_failure("injected transient failure")
                 } else {
-                    self.run_cutover_step(step.to, &step.act, turn, asleep)
+                    self.run_cutover_step(step.to, &step.act, token, stale)
                 }
             }
             kind => Ok(self.model.task_result(kind, true)),

@@ -71,8 +71,8 @@ impl CutoverWorld {
             self.tick();
         }
         let (job, to, dry_run) = (JOB, Side::Target, false);
-        let asked = self.model.apply(Command::CutOver { job, to, dry_run });
-        asked.expect("the cutover is accepted");
+        let result = self.model.apply(Command::CutOver { job, to, dry_run });
+        result.expect("the cutover is accepted");
         self.amend(|spec| spec.cutover.reverse = true);
         let job = self.model.state.job(JOB);
         let cutover = job.and_then(|job| job.cutover.as_deref());

@@ -47,8 +47,8 @@ impl CutoverWorld {
             if self.phase().is_ended() {
                 let left = self.model.state.job(JOB).map(|job| job.left.join("; "));
                 let left = left.unwrap_or_default();
-                let told = left.contains("the write block on the target could not be changed");
-                return (!told).then(|| format!("the job reports these leftovers: {left:?}"));
+                let reported = left.contains("the write block on the target could not be changed");
+                return (!reported).then(|| format!("the job reports these leftovers: {left:?}"));
             }
             self.model.view.now = self.model.view.now.plus(10_000);
             self.tick();
@@ -111,8 +111,8 @@ impl CutoverWorld {
         let mut refused = 0;
         while refused < 4_000 {
             self.tick();
-            let asked = self.model.apply(Command::CutOver { job, to, dry_run });
-            if asked.is_ok() {
+            let result = self.model.apply(Command::CutOver { job, to, dry_run });
+            if result.is_ok() {
                 break;
             }
             refused += 1;
@@ -128,8 +128,8 @@ impl CutoverWorld {
         self.retry_cutover(Side::Source);
         self.finish_cutover();
         let (job, lift) = (JOB, false);
-        let asked = self.model.apply(Command::Complete { job, lift });
-        asked.expect("no cutover is in progress");
+        let result = self.model.apply(Command::Complete { job, lift });
+        result.expect("no cutover is in progress");
         let job = self.model.state.job(JOB);
         job.map(|job| job.left.join("; ")).unwrap_or_default()
     }
@@ -146,11 +146,11 @@ impl CutoverWorld {
         self.finish_cutover();
         let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
         let round = cutover.map(|cutover| (cutover.round, cutover.to, cutover.step));
-        let is = (round, self.target.accepts_writes());
-        let wanted = (Some((3, Side::Target, CutoverStep::Done)), true);
+        let actual = (round, self.target.accepts_writes());
+        let expected = (Some((3, Side::Target, CutoverStep::Done)), true);
         self.violations
             .pop()
-            .or((is != wanted).then(|| format!("{is:?}")))
+            .or((actual != expected).then(|| format!("{actual:?}")))
     }
 
     /// Permanently loses the target during a cutover, which the user aborts repeatedly. Returns
@@ -174,8 +174,8 @@ impl CutoverWorld {
             self.tick();
         }
         let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
-        let said = format!("{:?}", cutover.and_then(|cutover| cutover.failure.as_ref()));
-        let told = said.contains("the write block on the target could not be changed");
-        (self.is_cutting_over() || !told).then_some(said)
+        let message = format!("{:?}", cutover.and_then(|cutover| cutover.failure.as_ref()));
+        let reported = message.contains("the write block on the target could not be changed");
+        (self.is_cutting_over() || !reported).then_some(message)
     }
 }

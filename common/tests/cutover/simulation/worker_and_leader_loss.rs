@@ -74,10 +74,10 @@ impl CutoverWorld {
             let cutover = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
             let step = cutover.map(|cutover| cutover.step);
             if !is_closed && step > Some(CutoverStep::Undoing) {
-                let turn = 0;
+                let fencing_token = 0;
                 self.source.write_block = Some(ModelWriteBlock {
                     closed: true,
-                    fencing_token: turn,
+                    fencing_token,
                 });
                 is_closed = true;
             }

@@ -109,12 +109,12 @@ impl ModelCluster {
                 if same {
                     continue;
                 }
-                let wanted = messages::worker_directives(known, worker);
+                let assigned = messages::worker_directives(known, worker);
                 let self_stop_ms = limits.self_stop_ms();
                 let directives = Directives {
                     term,
                     worker,
-                    wanted,
+                    wanted: assigned,
                     self_stop_ms,
                     heard: session.last_seq,
                     keep_ms: limits.keep_ms(),

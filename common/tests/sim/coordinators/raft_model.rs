@@ -183,16 +183,16 @@ impl ModelCluster {
                 && !self.blocked_links.contains(&(from, at)))
     }
 
-    fn is_majority(&self, of: impl Fn(usize) -> bool) -> bool {
+    fn is_majority(&self, predicate: impl Fn(usize) -> bool) -> bool {
         let members = || (0..self.nodes.len()).filter(|at| self.nodes[*at].member);
-        members().filter(|at| of(*at)).count() * 2 > members().count()
+        members().filter(|at| predicate(*at)).count() * 2 > members().count()
     }
 
     /// Returns true if the node can both send to and receive from a majority.
     pub fn can_lead(&self, at: usize) -> bool {
         let node = &self.nodes[at];
-        let both_ways = |other| self.receives_from(other, at) && self.receives_from(at, other);
-        node.is_running() && node.member && self.is_majority(both_ways)
+        let is_connected = |other| self.receives_from(other, at) && self.receives_from(at, other);
+        node.is_running() && node.member && self.is_majority(is_connected)
     }
 
     /// Returns true if a majority receives the leader's messages, whether or not their replies
@@ -296,10 +296,12 @@ impl ModelCluster {
             if node.leading.is_none() || self.leader == Some(at) || !node.is_running() {
                 continue;
             }
-            let told = self
+            let sees_leader = self
                 .leader
                 .is_some_and(|leader| self.receives_from(at, leader));
-            if (told && now >= node.deposed_at + 1_000) || now >= node.deposed_at + STEP_DOWN_MS {
+            if (sees_leader && now >= node.deposed_at + 1_000)
+                || now >= node.deposed_at + STEP_DOWN_MS
+            {
                 self.nodes[at].step_down();
             }
         }

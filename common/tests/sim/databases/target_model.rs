@@ -138,10 +138,10 @@ impl ModelTarget {
     /// Advances the clock, ending half-open sessions and rollbacks that are due.
     pub fn advance(&mut self, now: u64) {
         self.now = now;
-        let (gone, doomed) = self.half_open.drain(..).partition(|(at, _)| *at <= now);
-        self.half_open = doomed;
-        let gone: Vec<(u64, SessionId)> = gone;
-        for (_, session) in gone {
+        let (expired, pending) = self.half_open.drain(..).partition(|(at, _)| *at <= now);
+        self.half_open = pending;
+        let expired: Vec<(u64, SessionId)> = expired;
+        for (_, session) in expired {
             self.end_session(session);
         }
         self.branches.retain(

@@ -11,10 +11,10 @@ pub fn check(world: &Simulation) -> Option<String> {
     if let Some(pair) = broken {
         return Some(format!("changes_once: {} came after {}", pair[1], pair[0]));
     }
-    if let (Some(mark), Some(last)) = (world.target.checkpoint, changes.last())
-        && mark != *last
+    if let (Some(checkpoint), Some(last)) = (world.target.checkpoint, changes.last())
+        && checkpoint != *last
     {
-        let what = format!("the checkpoint is {mark}, but the last applied change is {last}");
+        let what = format!("the checkpoint is {checkpoint}, but the last applied change is {last}");
         return Some(format!("position_monotonic: {what}"));
     }
     None
@@ -27,13 +27,13 @@ pub fn check_final(world: &Simulation) -> Option<String> {
     if job.phase != Phase::Completed || !job.is_followed() {
         return None;
     }
-    let (Some(secured), Some(followed)) = (&job.secured, &job.followed) else {
+    let (Some(start), Some(followed)) = (&job.secured, &job.followed) else {
         return Some("changes_once: Completed without a position".to_owned());
     };
-    let wanted = secured.position.order.1 + 1..=followed.position.order.1;
-    let same = world.target.changes.iter().copied().eq(wanted.clone());
+    let expected = start.position.order.1 + 1..=followed.position.order.1;
+    let same = world.target.changes.iter().copied().eq(expected.clone());
     (!same).then(|| {
         let found = (world.target.changes.first(), world.target.changes.last());
-        format!("changes_once: expected changes {wanted:?}, found {found:?}")
+        format!("changes_once: expected changes {expected:?}, found {found:?}")
     })
 }

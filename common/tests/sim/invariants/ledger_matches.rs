@@ -12,19 +12,19 @@ pub fn check(world: &Simulation) -> Vec<String> {
         return broken;
     };
     for (no, partition) in (0u32..).map(PartitionNo).zip(job.partitions()) {
-        let there = world.target.data.get(&no).and_then(|loads| loads.first());
+        let stored = world.target.data.get(&no).and_then(|loads| loads.first());
         if let PartitionStage::Committed { txn, .. } = &partition.stage
-            && there.map(|load| load.0) != Some(*txn)
+            && stored.map(|load| load.0) != Some(*txn)
         {
             broken.push(format!(
-                "ledger_matches: {no} is committed by {txn} in the Raft log, but by {there:?} \
+                "ledger_matches: {no} is committed by {txn} in the Raft log, but by {stored:?} \
                  in the target"
             ));
         }
         let row = world.target.ledger.get(&no);
-        if world.target.has_metadata && row != there.map(|load| &load.0) {
+        if world.target.has_metadata && row != stored.map(|load| &load.0) {
             broken.push(format!(
-                "ledger_matches: {no} has ledger row {row:?} and rows of {there:?}"
+                "ledger_matches: {no} has ledger row {row:?} and rows of {stored:?}"
             ));
         }
     }

@@ -14,7 +14,7 @@ pub fn check(world: &Simulation) -> Vec<String> {
             .tables
             .iter()
             .zip(&world.rows)
-            .filter(|(of, _)| **of == table)
+            .filter(|(owner, _)| **owner == table)
         {
             keys.iter().for_each(|key| owners[*key as usize] += 1);
         }

@@ -13,10 +13,10 @@ pub fn check_commits(world: &Simulation, new: &[Txn]) -> Vec<String> {
     let mut broken = Vec::new();
     for (no, epoch) in new {
         let loads = world.target.data.get(no).into_iter().flatten();
-        let whole = job_fixture::batch_count(*no);
-        for (_, batches) in loads.filter(|(of, batches)| of == epoch && *batches != whole) {
+        let total = job_fixture::batch_count(*no);
+        for (_, batches) in loads.filter(|(txn, batches)| txn == epoch && *batches != total) {
             broken.push(format!(
-                "exactly_once: {no}/{epoch} is committed with {batches} of {whole} batches"
+                "exactly_once: {no}/{epoch} is committed with {batches} of {total} batches"
             ));
         }
     }
@@ -35,8 +35,8 @@ pub fn wrong_rows(world: &Simulation) -> Option<String> {
         let at = no.0 as usize;
         for (_, batches) in loads {
             let keys = &world.rows[at];
-            let there = keys.len() * *batches as usize / job_fixture::batch_count(*no) as usize;
-            for key in &keys[..there.min(keys.len())] {
+            let loaded = keys.len() * *batches as usize / job_fixture::batch_count(*no) as usize;
+            for key in &keys[..loaded.min(keys.len())] {
                 counts[world.tables[at] as usize][*key as usize] += 1;
             }
         }

@@ -13,21 +13,24 @@ pub fn check(world: &Simulation) -> Option<String> {
     if job.phase != Phase::Completed || !job.is_followed() || !job.totals.first()?.verified {
         return None;
     }
-    let asks = |kind: &TaskKind| match kind {
+    let is_check = |kind: &TaskKind| match kind {
         TaskKind::Catalogue { .. } => true,
         TaskKind::Compare { table, .. } => *table == TableNo(0),
         _ => false,
     };
-    let (no, task) = job.tasks().filter(|(_, task)| asks(&task.kind)).last()?;
+    let (no, task) = job
+        .tasks()
+        .filter(|(_, task)| is_check(&task.kind))
+        .last()?;
     let lease = Lease {
         job: id,
         unit: WorkUnit::Task(no),
         epoch: task.epoch,
     };
     let read_at = world.target.read_at.get(&PartitionNo(0)).copied();
-    let asked_at = world.log.checked_at.get(&lease).copied();
-    let asked_at = asked_at.unwrap_or(world.now);
-    let stale = world.log.is_stale(read_at, asked_at);
+    let checked_at = world.log.checked_at.get(&lease).copied();
+    let checked_at = checked_at.unwrap_or(world.now);
+    let stale = world.log.is_stale(read_at, checked_at);
     stale.then(|| {
         let at = world.log.unlogged_write_at;
         format!(

@@ -91,12 +91,12 @@ impl CdcTask {
         wire.execute(session, |t| {
             t.raise_fence(session, CDC_FENCE_UNIT, fence, session)
         })?;
-        let mark = wire.execute(session, |t| t.read_checkpoint(session))?;
+        let checkpoint = wire.execute(session, |t| t.read_checkpoint(session))?;
         let end = SourceLog::end_position(wire.now);
         self.committed = if wire.target.bugs.has(Bug::FollowsFromNow) {
             end
         } else {
-            mark.unwrap_or(from.position.order.1)
+            checkpoint.unwrap_or(from.position.order.1)
         };
         self.log_end_at_start = Some(end);
         Ok(())

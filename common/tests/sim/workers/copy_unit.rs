@@ -303,12 +303,12 @@ impl CopyUnit {
         self.begin_rollback(released())
     }
 
-    fn commit_step(&mut self, wire: &mut TargetConnection, word: UnitSignal) -> StepResult {
-        let said = match self.pc {
+    fn commit_step(&mut self, wire: &mut TargetConnection, signal: UnitSignal) -> StepResult {
+        let result = match self.pc {
             ProgramCounter::Commit => self.commit_on_own_session(wire),
             _ => self.finish(wire),
         };
-        match said {
+        match result {
             Ok(true) => {
                 if let Some(session) = self.session.take() {
                     wire.disconnect(session);
@@ -319,7 +319,7 @@ impl CopyUnit {
             Err(TargetError::Fenced(_)) => {
                 StepResult::Ended(UnitEnd::Said(failed(ErrorClass::Fenced)))
             }
-            Err(_) if wire.now > self.deadline || word.stop => {
+            Err(_) if wire.now > self.deadline || signal.stop => {
                 StepResult::Ended(UnitEnd::Said(failed(ErrorClass::Transient)))
             }
             Err(_) => {
@@ -400,7 +400,7 @@ impl CopyUnit {
     /// since the next owner resolves any leftovers.
     fn rollback_step(&mut self, wire: &mut TargetConnection) -> StepResult {
         let txn = self.txn;
-        let here = match (self.pc, self.session) {
+        let rolled_back = match (self.pc, self.session) {
             (ProgramCounter::UndoHere, Some(session)) => {
                 let ended = wire.execute(session, |t| t.rollback(session, txn));
                 wire.disconnect(session);
@@ -408,12 +408,12 @@ impl CopyUnit {
             }
             _ => false,
         };
-        if !here && self.pc == ProgramCounter::UndoHere {
+        if !rolled_back && self.pc == ProgramCounter::UndoHere {
             self.session = None;
             self.pc = ProgramCounter::UndoOutside;
             return StepResult::In(5);
         }
-        if !here {
+        if !rolled_back {
             // If this fails, the next owner rolls back the transaction.
             let _ = self.rollback_on_new_session(wire);
         }
@@ -424,10 +424,10 @@ impl CopyUnit {
     fn rollback_on_new_session(&mut self, wire: &mut TargetConnection) -> TargetResult<()> {
         let txn = self.txn;
         let session = wire.connect()?;
-        if let Some((ours, life)) = self.fence_session
-            && life == wire.target.server_start
+        if let Some((holder, server_start)) = self.fence_session
+            && server_start == wire.target.server_start
         {
-            wire.execute(session, |t| t.kill(ours))?;
+            wire.execute(session, |t| t.kill(holder))?;
         }
         let listed = wire.execute(session, |t| t.list_prepared(session, txn.0))?;
         if listed.contains(&txn) {

@@ -49,7 +49,7 @@ impl Simulation {
             ));
             return;
         }
-        let ours = self.now < self.processes[worker].leases_valid_until;
+        let lease_valid = self.now < self.processes[worker].leases_valid_until;
         let Some(unit) = self.processes[worker].units.get_mut(&lease) else {
             return;
         };
@@ -63,7 +63,7 @@ impl Simulation {
             faults: self.connection_faults[worker],
             now: self.now,
         };
-        let ours = ours || self.bugs.has(Bug::ZombieBegins);
+        let lease_valid = lease_valid || self.bugs.has(Bug::ZombieBegins);
         let overdue = unit
             .stop_since
             .is_some_and(|since| self.now > since + common::base::limits::UNIT_STOP_MS);
@@ -79,13 +79,13 @@ impl Simulation {
                     StepResult::In(200)
                 }
             }
-            UnitWork::Errand(errand) => {
-                let ends = SourceContext {
+            UnitWork::Errand(task) => {
+                let source = SourceContext {
                     tables: &self.tables,
                     source_up: self.source_up,
                     log: &mut self.log,
                 };
-                errand.step(&mut wire, unit.signal.stop, ours, ends)
+                task.step(&mut wire, unit.signal.stop, lease_valid, source)
             }
         };
         self.after_step(worker, incarnation, lease, step);
@@ -214,7 +214,7 @@ impl Simulation {
         self.processes[worker].paused = false;
         let (mine, others) = std::mem::take(&mut self.deferred)
             .into_iter()
-            .partition(|(of, _)| *of == worker);
+            .partition(|(owner, _)| *owner == worker);
         self.deferred = others;
         let mine: Vec<(usize, SimEvent)> = mine;
         for (_, event) in mine {

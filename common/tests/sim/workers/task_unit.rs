@@ -65,22 +65,22 @@ impl TaskUnit {
         self.session
     }
 
-    /// Runs one step. `away` requests a stop, and `ours` is true if no leader can have reassigned
+    /// Runs one step. `stop` requests a stop, and `lease_valid` is true if no leader can have reassigned
     /// the lease.
     pub fn step(
         &mut self,
         wire: &mut TargetConnection,
-        away: bool,
-        ours: bool,
-        ends: SourceContext<'_>,
+        stop: bool,
+        lease_valid: bool,
+        source: SourceContext<'_>,
     ) -> StepResult {
-        if away {
+        if stop {
             self.disconnect(wire);
             return StepResult::Ended(UnitEnd::Said(WorkUnitOutcome::Released));
         }
         // A task that modifies the target waits for a leader to confirm its lease, because the
         // fence may have been dropped when the job ended.
-        if self.remaining_ms == 0 && self.changes_target() && !ours {
+        if self.remaining_ms == 0 && self.changes_target() && !lease_valid {
             let since = *self.unconfirmed_since.get_or_insert(wire.now);
             if wire.now < since + limits::LEASE_CONFIRM_WAIT_MS {
                 return StepResult::In(STEP_MS);
@@ -89,7 +89,7 @@ impl TaskUnit {
             return StepResult::Ended(UnitEnd::Said(failed(ErrorClass::Transient)));
         }
         self.unconfirmed_since = None;
-        match self.execute(wire, ends) {
+        match self.execute(wire, source) {
             Ok(Some(result)) => {
                 self.disconnect(wire);
                 StepResult::Ended(UnitEnd::Said(WorkUnitOutcome::Task(result)))
@@ -140,7 +140,7 @@ impl TaskUnit {
     fn execute(
         &mut self,
         wire: &mut TargetConnection,
-        ends: SourceContext<'_>,
+        source: SourceContext<'_>,
     ) -> TargetResult<Option<TaskResult>> {
         let session = match self.session {
             Some(session) => session,
@@ -152,10 +152,10 @@ impl TaskUnit {
             wire.execute(session, |_| Ok(()))?;
             return Ok(None);
         }
-        if self.reads_source() && !ends.source_up {
+        if self.reads_source() && !source.source_up {
             return Err(TargetError::Connection);
         }
-        self.run_task(wire, session, ends)
+        self.run_task(wire, session, source)
     }
 
     /// Performs the task after its simulated duration. Returns `None` if more steps are needed.
@@ -163,17 +163,17 @@ impl TaskUnit {
         &mut self,
         wire: &mut TargetConnection,
         session: SessionId,
-        ends: SourceContext<'_>,
+        source: SourceContext<'_>,
     ) -> TargetResult<Option<TaskResult>> {
-        let SourceContext { tables, log, .. } = ends;
+        let SourceContext { tables, log, .. } = source;
         Ok(Some(match self.kind.clone() {
             TaskKind::Secure => {
                 log.retained = true;
-                let secured = StartPosition {
+                let start = StartPosition {
                     position: cdc_task::position(SourceLog::end_position(wire.now)),
                     identity: "sim".to_owned(),
                 };
-                TaskResult::SecuredAt(secured, Some(log.write_counter(wire.now)))
+                TaskResult::SecuredAt(start, Some(log.write_counter(wire.now)))
             }
             TaskKind::Follow { from, to, .. } => {
                 return self.cdc.step(wire, session, self.lease, (&from, to));
@@ -225,7 +225,7 @@ impl TaskUnit {
         wire: &mut TargetConnection,
         session: SessionId,
         units: &[ResolveUnit],
-        drop_books: bool,
+        drop_metadata: bool,
     ) -> TargetResult<Option<TaskResult>> {
         if let Some(unit) = units.get(self.resolved) {
             match resolve_partition(wire, session, unit) {
@@ -246,7 +246,7 @@ impl TaskUnit {
                 return Ok(None);
             }
         }
-        if drop_books && !wire.target.bugs.has(Bug::KeepsBooks) {
+        if drop_metadata && !wire.target.bugs.has(Bug::KeepsBooks) {
             wire.execute(session, |t| t.drop_metadata(session))?;
         }
         Ok(Some(TaskResult::Resolved {
@@ -261,13 +261,13 @@ fn detect_source_writes(
     wire: &TargetConnection,
     log: &mut SourceLog,
     lease: Lease,
-    mark: Option<WriteCounters>,
+    counters: Option<WriteCounters>,
 ) -> TaskResult {
-    let believes = wire.target.bugs.has(Bug::BelievesLog);
-    if !believes {
+    let trusts_log = wire.target.bugs.has(Bug::BelievesLog);
+    if !trusts_log {
         log.checked_at.insert(lease, wire.now);
     }
-    let unmoved = believes || mark == Some(log.write_counter(wire.now));
+    let unmoved = trusts_log || counters == Some(log.write_counter(wire.now));
     TaskResult::Surveyed(SchemaCheckResult {
         unmoved: unmoved.then_some(TableNo(0)).into_iter().collect(),
         ..SchemaCheckResult::default()
@@ -355,11 +355,11 @@ fn read_back(
     if *at_source || wire.target.bugs.has(Bug::BlindVerify) {
         return Ok(TaskResult::Digested(*expected));
     }
-    let of = |no: PartitionNo| {
+    let is_included = |no: PartitionNo| {
         let inside = part.is_none_or(|part| (part.first..part.end).contains(&no));
         inside && tables.get(no.0 as usize) == Some(&table.0)
     };
-    let digest = wire.execute(session, |t| Ok(target_digest(&t.data, of)))?;
+    let digest = wire.execute(session, |t| Ok(target_digest(&t.data, is_included)))?;
     Ok(TaskResult::Digested(digest))
 }
 
@@ -367,10 +367,10 @@ fn read_back(
 /// only if each was loaded completely and once.
 fn target_digest(
     data: &std::collections::BTreeMap<PartitionNo, Vec<(Epoch, u32)>>,
-    of: impl Fn(PartitionNo) -> bool,
+    is_included: impl Fn(PartitionNo) -> bool,
 ) -> Digest {
     let mut digest = Digest::default();
-    for (no, loads) in data.iter().filter(|(no, _)| of(**no)) {
+    for (no, loads) in data.iter().filter(|(no, _)| is_included(**no)) {
         for (_, batches) in loads {
             digest += if *batches == job_fixture::batch_count(*no) {
                 load_result(*no).digest

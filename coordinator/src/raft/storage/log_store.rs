@@ -65,10 +65,10 @@ impl LogStore {
     /// Opens or creates the log file. Blocks the thread, so it is used only during startup.
     pub(crate) fn open(
         path: &Path,
-        poison: FatalDiskError,
-        ground: &IoHooks,
+        fatal_error: FatalDiskError,
+        io_hooks: &IoHooks,
     ) -> Result<LogStore, DiskError> {
-        let disk = RedbFile::open(path, CACHE_BYTES, poison, ground)?;
+        let disk = RedbFile::open(path, CACHE_BYTES, fatal_error, io_hooks)?;
         let entries = disk.write(|transaction| {
             transaction.open_table(META)?;
             Ok(transaction.open_table(LOG)?.len()?)
@@ -335,8 +335,8 @@ pub(crate) fn check_integrity(log: &LogStore, snapshot: Option<LogId>) -> Result
         ));
     }
     // A rejoining member receives a snapshot before its first entry.
-    let begins_anew = log.meta(REJOINING_KEY)? == Some(true);
-    if last.is_none() && snapshot.is_some() && !begins_anew {
+    let is_rejoining = log.meta(REJOINING_KEY)? == Some(true);
+    if last.is_none() && snapshot.is_some() && !is_rejoining {
         return damaged("the Raft log is empty although a snapshot exists".to_owned());
     }
     let Some(last) = last else { return Ok(()) };

@@ -213,14 +213,14 @@ impl RedbFile {
     pub(crate) fn open(
         path: &Path,
         cache_bytes: usize,
-        poison: FatalDiskError,
-        ground: &IoHooks,
+        fatal_error: FatalDiskError,
+        io_hooks: &IoHooks,
     ) -> Result<RedbFile, DiskError> {
         let mut builder = Database::builder();
         builder.set_cache_size(cache_bytes);
         // Verify every page on every open, so that corrupt data is never used later.
         builder.set_check_integrity_on_open(true);
-        let opened = catch_panic(|| match &ground.open_file {
+        let opened = catch_panic(|| match &io_hooks.open_file {
             Some(open) => Ok(open(path, &builder)?),
             None if path.exists() => {
                 prefer_newer_commit(path).map_err(redb::Error::Io)?;
@@ -232,8 +232,8 @@ impl RedbFile {
         Ok(RedbFile {
             path: path.to_owned(),
             database: RwLock::new(Some(database)),
-            fatal_error: poison,
-            io_hooks: ground.clone(),
+            fatal_error,
+            io_hooks: io_hooks.clone(),
             fsyncs: FsyncStats::default(),
         })
     }

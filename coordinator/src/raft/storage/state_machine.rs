@@ -65,10 +65,10 @@ impl StateMachine {
     /// during startup.
     pub(crate) fn open(
         path: &Path,
-        poison: FatalDiskError,
-        ground: &IoHooks,
+        fatal_error: FatalDiskError,
+        io_hooks: &IoHooks,
     ) -> Result<StateMachine, DiskError> {
-        let disk = RedbFile::open(path, CACHE_BYTES, poison, ground)?;
+        let disk = RedbFile::open(path, CACHE_BYTES, fatal_error, io_hooks)?;
         disk.write(|transaction| {
             transaction.open_table(SNAPSHOT)?;
             Ok(())
@@ -235,8 +235,8 @@ impl StateMachine {
             }
             table.retain(|_, _| false)?;
             table.insert(0, add_checksum(&encode(&header)).as_slice())?;
-            for (no, piece) in (1u64..).zip(data.chunks(SNAPSHOT_CHUNK_BYTES)) {
-                table.insert(no, add_checksum(piece).as_slice())?;
+            for (no, chunk) in (1u64..).zip(data.chunks(SNAPSHOT_CHUNK_BYTES)) {
+                table.insert(no, add_checksum(chunk).as_slice())?;
             }
             Ok(())
         })?;
@@ -254,9 +254,9 @@ impl StateMachine {
             let header = read_header(header.value())?;
             let mut data = Vec::with_capacity(usize::try_from(header.bytes).unwrap_or(0));
             for row in table.range(1..)? {
-                let (no, piece) = row?;
+                let (no, chunk) = row?;
                 let what = format!("Raft snapshot chunk {}", no.value());
-                data.extend_from_slice(verify_checksum(&what, piece.value())?);
+                data.extend_from_slice(verify_checksum(&what, chunk.value())?);
             }
             if data.len() as u64 != header.bytes {
                 return Err(DiskError::damaged("the Raft snapshot is incomplete"));

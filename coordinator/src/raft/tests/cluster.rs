@@ -171,8 +171,8 @@ async fn members_are_added_promoted_and_removed() {
         .await
         .expect("promoted");
     assert_eq!(voters().await, ["c1", "c2", "c3", "c4"]);
-    let gone = (0..3).find(|no| *no != leading).expect("a follower");
-    let name = nodes[gone].name().to_owned();
+    let removed = (0..3).find(|no| *no != leading).expect("a follower");
+    let name = nodes[removed].name().to_owned();
     lead.remove_peer(&name).await.expect("removed");
     assert!(!voters().await.contains(&name));
     assert!(matches!(
@@ -279,23 +279,23 @@ async fn member_with_wiped_disk_is_resynchronized() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_of_another_cluster_are_refused() {
-    let (one, other) = (
+    let (dir, other_dir) = (
         TempDir::new().expect("temp dir"),
         TempDir::new().expect("temp dir"),
     );
-    let ours = start_cluster(&one, 1, 100).await;
-    let theirs = start_cluster(&other, 1, 100).await;
-    wait_for_leader(&ours).await;
-    wait_for_leader(&theirs).await;
-    let links = &theirs[0].consensus.inner.network;
-    let mut client = links.client(&ours[0].config.advertise).expect("client");
+    let local = start_cluster(&dir, 1, 100).await;
+    let foreign = start_cluster(&other_dir, 1, 100).await;
+    wait_for_leader(&local).await;
+    wait_for_leader(&foreign).await;
+    let network = &foreign[0].consensus.inner.network;
+    let mut client = network.client(&local[0].config.advertise).expect("client");
     let status = client
-        .vote(links.message(links.id(), &()))
+        .vote(network.message(network.id(), &()))
         .await
         .expect_err("refused");
     assert!(status.message().contains("cluster"), "{status}");
-    kill_all(ours).await;
-    kill_all(theirs).await;
+    kill_all(local).await;
+    kill_all(foreign).await;
 }
 
 /// openraft allows an AppendEntries request one heartbeat (150 ms). Sending, decoding and storing
@@ -397,8 +397,8 @@ async fn failover_takes_less_than_two_seconds() {
     // Allow for a slow or busy machine: the fastest runs must meet the limit, and the median three
     // times the limit.
     let (best, median) = (times[1], times[times.len() / 2]);
-    let kept = best < Duration::from_secs(2) && median < Duration::from_secs(6);
-    assert!(kept, "{times:?}");
+    let in_time = best < Duration::from_secs(2) && median < Duration::from_secs(6);
+    assert!(in_time, "{times:?}");
     kill_all(nodes).await;
 }
 
@@ -406,19 +406,19 @@ async fn failover_takes_less_than_two_seconds() {
 /// waiting forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn state_directory_of_another_cluster_is_reported() {
-    let (one, other) = (
+    let (dir, other_dir) = (
         TempDir::new().expect("temp dir"),
         TempDir::new().expect("temp dir"),
     );
-    let mut ours = start_cluster(&one, 3, 100).await;
-    let theirs = start_cluster(&other, 3, 100).await;
-    register_worker(&ours, 1).await;
-    register_worker(&theirs, 1).await;
-    wait_for_replication(&theirs, 1).await;
-    kill_all(theirs).await;
-    let config = ours.remove(1).kill().await;
+    let mut local = start_cluster(&dir, 3, 100).await;
+    let foreign = start_cluster(&other_dir, 3, 100).await;
+    register_worker(&local, 1).await;
+    register_worker(&foreign, 1).await;
+    wait_for_replication(&foreign, 1).await;
+    kill_all(foreign).await;
+    let config = local.remove(1).kill().await;
     for file in ["log.redb", "snapshot.redb"] {
-        let from = other.path().join("c2").join(file);
+        let from = other_dir.path().join("c2").join(file);
         std::fs::copy(from, config.data_dir.join(file)).expect("copied");
     }
     let misplaced = TestNode::restart(config).await;
@@ -428,11 +428,12 @@ async fn state_directory_of_another_cluster_is_reported() {
         Some(())
     })
     .await;
-    register_worker(&ours, 2).await;
+    register_worker(&local, 2).await;
     assert!(
-        ours.iter()
+        local
+            .iter()
             .all(|node| node.consensus.check_running().is_ok())
     );
-    kill_all(ours).await;
+    kill_all(local).await;
     misplaced.kill().await;
 }

@@ -82,10 +82,10 @@ impl TestNode {
 
 /// Polls until the closure returns a value. Panics after four minutes, which allows for a busy
 /// machine.
-async fn wait_until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+async fn wait_until<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = poll().await {
             return found;
         }
         assert!(

@@ -34,9 +34,9 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for TempStoreBuil
 }
 
 fn stores(dir: &TempDir) -> (LogStore, StateMachine) {
-    let (poison, ground) = (FatalDiskError::default(), IoHooks::default());
-    let log = LogStore::open(&log_file(dir.path()), poison.clone(), &ground).expect("log");
-    let machine = StateMachine::open(&dir.path().join("snapshot.redb"), poison, &ground);
+    let (fatal_error, io_hooks) = (FatalDiskError::default(), IoHooks::default());
+    let log = LogStore::open(&log_file(dir.path()), fatal_error.clone(), &io_hooks).expect("log");
+    let machine = StateMachine::open(&dir.path().join("snapshot.redb"), fatal_error, &io_hooks);
     (log, machine.expect("snapshot"))
 }
 
@@ -221,7 +221,7 @@ fn full_disk_fails_all_later_writes() {
     let path = log_file(dir.path());
     let full = Arc::new(AtomicBool::new(false));
     let flag = full.clone();
-    let ground = IoHooks {
+    let io_hooks = IoHooks {
         open_file: Some(Arc::new(move |path, builder| {
             let mut options = std::fs::File::options();
             options.read(true).write(true).create(true).truncate(false);
@@ -230,8 +230,8 @@ fn full_disk_fails_all_later_writes() {
         })),
         ..IoHooks::default()
     };
-    let poison = FatalDiskError::default();
-    let disk = RedbFile::open(&path, 1 << 20, poison.clone(), &ground).expect("opened");
+    let fatal_error = FatalDiskError::default();
+    let disk = RedbFile::open(&path, 1 << 20, fatal_error.clone(), &io_hooks).expect("opened");
     let table: TableDefinition<u64, u64> = TableDefinition::new("t");
     let write = |value: u64| {
         disk.write(|transaction| {
@@ -247,7 +247,7 @@ fn full_disk_fails_all_later_writes() {
         matches!(write(3), Err(DiskError::Full(_))),
         "writes must keep failing after a failed write"
     );
-    assert!(matches!(poison.get(), Some(DiskError::Full(_))));
+    assert!(matches!(fatal_error.get(), Some(DiskError::Full(_))));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -70,24 +70,25 @@ impl FaultSettings {
         self.armed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Removes and returns the armed fault that the request `sent` triggers, if any. `said` records
+    /// Removes and returns the armed fault that the request `sent` triggers, if any. `seen` records
     /// the prerequisite patterns seen on this connection.
-    fn take_matching_fault(&self, sent: &[u8], said: &mut Vec<Vec<u8>>) -> Option<ProxyFault> {
+    fn take_matching_fault(&self, sent: &[u8], seen: &mut Vec<Vec<u8>>) -> Option<ProxyFault> {
         let mut traps = self.lock_armed();
-        let ready = |set: &ArmedFault, said: &[Vec<u8>]| match &set.after {
-            Some(after) => said.contains(after),
+        let ready = |armed: &ArmedFault, seen: &[Vec<u8>]| match &armed.after {
+            Some(after) => seen.contains(after),
             None => true,
         };
         // Statements arrive one at a time, so a request cannot satisfy its own prerequisite.
-        let found = (traps.iter()).position(|set| ready(set, said) && contains(sent, &set.pattern));
-        for after in traps.iter().filter_map(|set| set.after.as_ref()) {
+        let found =
+            (traps.iter()).position(|armed| ready(armed, seen) && contains(sent, &armed.pattern));
+        for after in traps.iter().filter_map(|armed| armed.after.as_ref()) {
             if contains(sent, after) {
-                said.push(after.clone());
+                seen.push(after.clone());
             }
         }
-        let set = traps.remove(found?);
+        let armed = traps.remove(found?);
         self.triggered.fetch_add(1, Ordering::SeqCst);
-        Some(set.fault)
+        Some(armed.fault)
     }
 }
 
@@ -157,10 +158,10 @@ impl Proxy {
     }
 
     /// Holds all data and closes in the given direction, simulating a half-open connection.
-    pub fn hold(&self, way: Direction) {
+    pub fn hold(&self, direction: Direction) {
         self.held.send_modify(|held| {
-            held.to_server |= way != Direction::ToClient;
-            held.to_client |= way != Direction::ToServer;
+            held.to_server |= direction != Direction::ToClient;
+            held.to_client |= direction != Direction::ToServer;
         });
     }
 
@@ -245,51 +246,51 @@ struct TriggeredFaults {
     fake_response: OnceLock<&'static [u8]>,
 }
 
-async fn serve(client: TcpStream, mut wires: ProxyContext) {
-    let Ok(server) = TcpStream::connect(wires.server).await else {
+async fn serve(client: TcpStream, mut context: ProxyContext) {
+    let Ok(server) = TcpStream::connect(context.server).await else {
         return;
     };
     // Disable Nagle's algorithm, which would delay small statements.
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, mut to_server) = server.into_split();
-    let sprung = TriggeredFaults::default();
-    let line = Arc::clone(&wires.settings);
-    let (mut asked, mut answered) = (wires.holds.clone(), wires.holds.clone());
-    let asking = async {
+    let faults = TriggeredFaults::default();
+    let settings = Arc::clone(&context.settings);
+    let (mut request_holds, mut response_holds) = (context.holds.clone(), context.holds.clone());
+    let requests = async {
         let mut buffer = vec![0; 64 << 10];
-        let mut said = Vec::new();
+        let mut seen = Vec::new();
         while let Ok(n) = from_client.read(&mut buffer).await {
             // Match before forwarding, or the response could pass before the fault takes effect.
-            match line.take_matching_fault(&buffer[..n], &mut said) {
+            match settings.take_matching_fault(&buffer[..n], &mut seen) {
                 Some(ProxyFault::LoseRequest) => return,
                 Some(ProxyFault::LoseAnswer) => {
-                    sprung.close_on_response.store(true, Ordering::SeqCst)
+                    faults.close_on_response.store(true, Ordering::SeqCst)
                 }
-                Some(ProxyFault::Silence) => sprung.drop_responses.store(true, Ordering::SeqCst),
+                Some(ProxyFault::Silence) => faults.drop_responses.store(true, Ordering::SeqCst),
                 Some(ProxyFault::Answer(text)) => {
-                    let _ = sprung.fake_response.set(text);
+                    let _ = faults.fake_response.set(text);
                     return;
                 }
                 None => {}
             }
-            apply_delay(&line).await;
-            let _ = asked.wait_for(|held| !held.to_server).await;
+            apply_delay(&settings).await;
+            let _ = request_holds.wait_for(|held| !held.to_server).await;
             if n == 0 || to_server.write_all(&buffer[..n]).await.is_err() {
                 return;
             }
         }
     };
-    let answering = async {
+    let responses = async {
         let mut buffer = vec![0; 64 << 10];
         while let Ok(n) = from_server.read(&mut buffer).await {
-            apply_delay(&line).await;
-            let _ = answered.wait_for(|held| !held.to_client).await;
-            if n == 0 || sprung.close_on_response.load(Ordering::SeqCst) {
+            apply_delay(&settings).await;
+            let _ = response_holds.wait_for(|held| !held.to_client).await;
+            if n == 0 || faults.close_on_response.load(Ordering::SeqCst) {
                 return;
             }
-            if line.drop_responses.load(Ordering::SeqCst)
-                || sprung.drop_responses.load(Ordering::SeqCst)
+            if settings.drop_responses.load(Ordering::SeqCst)
+                || faults.drop_responses.load(Ordering::SeqCst)
             {
                 continue;
             }
@@ -299,11 +300,11 @@ async fn serve(client: TcpStream, mut wires: ProxyContext) {
         }
     };
     tokio::select! {
-        () = asking => {}
-        () = answering => {}
-        _ = wires.cuts.changed() => {}
+        () = requests => {}
+        () = responses => {}
+        _ = context.cuts.changed() => {}
     }
-    if let Some(text) = sprung.fake_response.get() {
+    if let Some(text) = faults.fake_response.get() {
         let _ = to_client.write_all(text).await;
     }
 }

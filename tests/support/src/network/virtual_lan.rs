@@ -63,9 +63,9 @@ impl VirtualLan {
         };
         match lan.create_interfaces() {
             Ok(()) => Some(lan),
-            Err(said) => {
+            Err(error) => {
                 report_skip(&format!(
-                    "one-way partition tests need network namespaces, but ip failed: {said}"
+                    "one-way partition tests need network namespaces, but ip failed: {error}"
                 ));
                 None
             }
@@ -130,7 +130,7 @@ impl VirtualLan {
         let done = ip(&format!(
             "{inside} neigh {verb} {address} {more} dev {device}"
         ));
-        done.unwrap_or_else(|said| panic!("{said}"));
+        done.unwrap_or_else(|error| panic!("{error}"));
     }
 }
 

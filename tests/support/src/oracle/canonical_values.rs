@@ -116,8 +116,8 @@ fn normalize_inet(text: &str) -> String {
     let Ok(address) = address.parse::<IpAddr>() else {
         return format!("not an address: {text}");
     };
-    let whole = if address.is_ipv4() { "32" } else { "128" };
-    if prefix == whole || prefix.is_empty() {
+    let host_prefix = if address.is_ipv4() { "32" } else { "128" };
+    if prefix == host_prefix || prefix.is_empty() {
         address.to_string()
     } else {
         format!("{address}/{prefix}")
@@ -223,13 +223,13 @@ fn skip_whitespace(bytes: &[u8], at: &mut usize) {
 
 #[test]
 fn canonical_text_matches_only_for_equal_values() {
-    let same = |meaning, a: &str, b: &str| {
-        let of = |text: &str| canonical(meaning, &RawValue::new("text", text));
-        assert_eq!(of(a), of(b), "{meaning:?}");
+    let same = |kind, a: &str, b: &str| {
+        let normalize = |text: &str| canonical(kind, &RawValue::new("text", text));
+        assert_eq!(normalize(a), normalize(b), "{kind:?}");
     };
-    let differ = |meaning, a: &str, b: &str| {
-        let of = |text: &str| canonical(meaning, &RawValue::new("text", text));
-        assert_ne!(of(a), of(b), "{meaning:?}");
+    let differ = |kind, a: &str, b: &str| {
+        let normalize = |text: &str| canonical(kind, &RawValue::new("text", text));
+        assert_ne!(normalize(a), normalize(b), "{kind:?}");
     };
     same(LogicalType::Number, "-0012.500", "-12.5");
     same(LogicalType::Number, "-0.0", "0");

@@ -148,8 +148,8 @@ pub async fn no_objects_in_sqlite(path: &str) {
 pub async fn none_in_sqlite(path: &str) {
     no_objects_in_sqlite(path).await;
     for suffix in ["-journal", "-wal"] {
-        let beside = format!("{path}{suffix}");
-        let length = std::fs::metadata(&beside).map_or(0, |meta| meta.len());
-        assert_eq!(length, 0, "{beside} is left");
+        let sidecar = format!("{path}{suffix}");
+        let length = std::fs::metadata(&sidecar).map_or(0, |meta| meta.len());
+        assert_eq!(length, 0, "{sidecar} is left");
     }
 }

@@ -66,7 +66,7 @@ pub async fn assert_same_content(source: &str, target: &str) {
     compare(source, target, &[], false).await;
 }
 
-async fn compare(source: &str, target: &str, left_out: &[&str], same_engine: bool) {
+async fn compare(source: &str, target: &str, excluded: &[&str], same_engine: bool) {
     let (from, to) = (
         OracleEndpoint::from_url(source),
         OracleEndpoint::from_url(target),
@@ -74,21 +74,21 @@ async fn compare(source: &str, target: &str, left_out: &[&str], same_engine: boo
     let mut schema = Schema::read(&from).await;
     schema
         .tables
-        .retain(|name, _| !left_out.contains(&name.as_str()));
+        .retain(|name, _| !excluded.contains(&name.as_str()));
     let copy = Schema::read(&to).await;
     let differences = schema.differences(&copy, same_engine);
     assert!(differences.is_empty(), "schema: {differences:#?}");
     for (name, table) in &schema.tables {
         let columns = &table.columns;
-        let there = with_target_names(columns, &copy.tables[name].columns);
+        let target_columns = with_target_names(columns, &copy.tables[name].columns);
         if let (OracleEndpoint::Mysql(from), OracleEndpoint::Mysql(to)) = (&from, &to)
-            && let Some(sums_there) = table_checksum(to, name, &there).await
-            && table_checksum(from, name, columns).await == Some(sums_there)
+            && let Some(target_sum) = table_checksum(to, name, &target_columns).await
+            && table_checksum(from, name, columns).await == Some(target_sum)
         {
             continue;
         }
         let left = rows(&from, name, columns).await;
-        let right = rows(&to, name, &there).await;
+        let right = rows(&to, name, &target_columns).await;
         assert_rows(name, columns, &left, &right);
     }
 }

@@ -89,19 +89,19 @@ pub async fn differences(source: &Database, target: &Database, left_out: &[&str]
 pub async fn compare(
     source: &Database,
     target: &Database,
-    left_out: &[&str],
-    view: CompareMode,
+    excluded: &[&str],
+    mode: CompareMode,
 ) -> Vec<String> {
     let mut found = Vec::new();
-    let copies = tables(target, view).await;
+    let copies = tables(target, mode).await;
     let mut copies: BTreeMap<String, Table> =
         copies.into_iter().map(|t| (t.name.clone(), t)).collect();
-    for table in tables(source, view).await {
-        let is_meant = |name: &&str| match name.strip_suffix('*') {
+    for table in tables(source, mode).await {
+        let is_match = |name: &&str| match name.strip_suffix('*') {
             Some(start) => table.name.starts_with(start),
             None => table.name == *name,
         };
-        if left_out.iter().any(is_meant) {
+        if excluded.iter().any(is_match) {
             continue;
         }
         let Some(copy) = copies.remove(&table.name) else {
@@ -115,12 +115,12 @@ pub async fn compare(
             continue;
         }
         let by_sums = checksums::are_equal((source, &table), (target, &copy));
-        if view == CompareMode::Exact && Box::pin(by_sums).await {
+        if mode == CompareMode::Exact && Box::pin(by_sums).await {
             continue;
         }
-        let left = rows(source, &table, view).await;
-        let right = rows(target, &copy, view).await;
-        diff_rows(&table, left, right, view, &mut found);
+        let left = rows(source, &table, mode).await;
+        let right = rows(target, &copy, mode).await;
+        diff_rows(&table, left, right, mode, &mut found);
     }
     found.extend(
         copies

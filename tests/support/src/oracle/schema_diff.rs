@@ -294,13 +294,13 @@ async fn read_sqlite(path: &str) -> Schema {
 async fn pragma(
     conn: &mut sqlx::SqliteConnection,
     what: &str,
-    of: &str,
+    object: &str,
 ) -> Vec<sqlx::sqlite::SqliteRow> {
-    let query = format!("SELECT * FROM pragma_{what}('{of}')");
+    let query = format!("SELECT * FROM pragma_{what}('{object}')");
     sqlx::query(sqlx::AssertSqlSafe(query))
         .fetch_all(conn)
         .await
-        .unwrap_or_else(|error| panic!("{what} of {of}: {error}"))
+        .unwrap_or_else(|error| panic!("{what} of {object}: {error}"))
 }
 
 async fn sqlite_table(conn: &mut sqlx::SqliteConnection, name: &str) -> Table {

@@ -47,10 +47,10 @@ pub async fn assert_same(source: &Database, target: &Database, allowed: &[Allowe
 
 fn diff_lines(a: &str, b: &str) -> String {
     let (left, right): (Vec<&str>, Vec<&str>) = (a.lines().collect(), b.lines().collect());
-    let only = |these: &[&str], those: &[&str], mark: char| {
+    let only = |these: &[&str], those: &[&str], prefix: char| {
         let lines = these.iter().filter(|line| !those.contains(line)).take(8);
         lines
-            .map(|line| format!("    {mark} {line}"))
+            .map(|line| format!("    {prefix} {line}"))
             .collect::<Vec<_>>()
     };
     let mut lines = only(&left, &right, '-');
@@ -128,19 +128,19 @@ async fn dump_mysql(database: &Database) -> SchemaDump {
 /// Removes each `CHARACTER SET x` that is followed by `COLLATE x_…`.
 pub fn without_charset(text: &str) -> String {
     let mut parts = text.split(" CHARACTER SET ");
-    let mut whole = parts.next().unwrap_or_default().to_owned();
+    let mut result = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let (charset, rest) = part.split_once(' ').unwrap_or((part, ""));
         let collation = rest.strip_prefix("COLLATE ").unwrap_or_default();
         if collation.starts_with(charset) && !charset.is_empty() {
-            whole.push(' ');
-            whole.push_str(rest);
+            result.push(' ');
+            result.push_str(rest);
         } else {
-            whole.push_str(" CHARACTER SET ");
-            whole.push_str(part);
+            result.push_str(" CHARACTER SET ");
+            result.push_str(part);
         }
     }
-    whole
+    result
 }
 
 async fn dump_postgres(database: &Database) -> SchemaDump {
@@ -151,8 +151,8 @@ async fn dump_postgres(database: &Database) -> SchemaDump {
         .arg(&database.url)
         .output()
         .expect("pg_dump runs");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "pg_dump: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "pg_dump: {stderr}");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let mut dump = SchemaDump::new();
     for part in text.split("\n--\n-- Name: ").skip(1) {

@@ -228,9 +228,9 @@ impl Cluster {
         let killed = Instant::now();
         process.kill().await;
         let this = &*self;
-        let gone = old.as_str();
+        let old_name = old.as_str();
         until("a new leader", secs(30), || async move {
-            this.current_leader().await.filter(|name| name != gone)
+            this.current_leader().await.filter(|name| name != old_name)
         })
         .await;
         (old, killed.elapsed())

@@ -207,9 +207,9 @@ impl SternaProcess {
     pub async fn wait_output(&mut self, text: &str, deadline: Duration) {
         let what = format!("{} to say {text:?}", self.name);
         let found = until(&what, deadline, || {
-            let said = self.out().contains(text) || self.err().contains(text);
-            let ended = !said && !self.is_running();
-            async move { (said || ended).then_some(said) }
+            let printed = self.out().contains(text) || self.err().contains(text);
+            let ended = !printed && !self.is_running();
+            async move { (printed || ended).then_some(printed) }
         })
         .await;
         assert!(

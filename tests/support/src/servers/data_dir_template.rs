@@ -14,7 +14,7 @@ pub struct DataDirTemplate {
 }
 
 impl DataDirTemplate {
-    fn new(make: impl FnOnce(&Path)) -> DataDirTemplate {
+    fn new(init: impl FnOnce(&Path)) -> DataDirTemplate {
         let dir = tempfile::Builder::new()
             .prefix("sterna-template-")
             .tempdir()
@@ -29,7 +29,7 @@ impl DataDirTemplate {
             .process_group(0)
             .spawn()
             .expect("sh runs");
-        make(&dir);
+        init(&dir);
         DataDirTemplate {
             dir,
             _watchdog: watchdog,
@@ -38,12 +38,12 @@ impl DataDirTemplate {
 }
 
 /// Copies the template into `dir`, preserving ownership. The first call creates the template with
-/// `make`.
-pub fn copy(template: &OnceLock<DataDirTemplate>, make: impl FnOnce(&Path), dir: &Path) {
-    let made = template.get_or_init(|| DataDirTemplate::new(make));
+/// `init`.
+pub fn copy(template: &OnceLock<DataDirTemplate>, init: impl FnOnce(&Path), dir: &Path) {
+    let source = template.get_or_init(|| DataDirTemplate::new(init));
     let copied = Command::new("cp")
         .arg("-a")
-        .arg(made.dir.join("."))
+        .arg(source.dir.join("."))
         .arg(dir)
         .status();
     assert!(copied.expect("cp runs").success(), "{}", dir.display());

@@ -43,11 +43,11 @@ impl Mysql9 {
 
     /// Returns true if MySQL 9 tests are enabled. Otherwise reports the current test as skipped.
     pub fn is_enabled() -> bool {
-        let wanted = std::env::var("STERNA_TEST_MYSQL9").as_deref() != Ok("off");
-        if !wanted {
+        let enabled = std::env::var("STERNA_TEST_MYSQL9").as_deref() != Ok("off");
+        if !enabled {
             report_skip("STERNA_TEST_MYSQL9=off, nothing was tested on MySQL 9");
         }
-        wanted
+        enabled
     }
 
     /// Starts a private server with additional mysqld options, which must not contain spaces.

@@ -306,7 +306,7 @@ impl PgServer {
     /// values separated by `|`.
     pub fn sql(&self, database: &str, script: &str) -> String {
         self.try_sql(database, script)
-            .unwrap_or_else(|said| panic!("{database}: {said}"))
+            .unwrap_or_else(|error| panic!("{database}: {error}"))
     }
 
     /// Runs statements with psql. Returns its output, or its error output if a statement fails.
@@ -353,13 +353,13 @@ fn reset_system_identifier(dir: &Path) {
     let mut control = std::fs::read(&path).expect("initdb created pg_control");
     let sum = |bytes: &[u8]| crc32c(bytes).to_ne_bytes();
     // The offset of the checksum differs between versions.
-    let mut places = (8..512usize).step_by(4);
-    let place = places.find(|at| sum(&control[..*at]) == control[*at..*at + 4]);
-    let place = place.expect("pg_control has a checksum");
+    let mut offsets = (8..512usize).step_by(4);
+    let offset = offsets.find(|at| sum(&control[..*at]) == control[*at..*at + 4]);
+    let offset = offset.expect("pg_control has a checksum");
     let number = (u64::from(std::process::id()) << 32) | u64::from(free_port());
     control[..8].copy_from_slice(&number.to_ne_bytes());
-    let now = sum(&control[..place]);
-    control[place..place + 4].copy_from_slice(&now);
+    let checksum = sum(&control[..offset]);
+    control[offset..offset + 4].copy_from_slice(&checksum);
     std::fs::write(&path, control).expect("writable");
     run_script(RESET_WAL, dir, &[]);
 }

@@ -43,11 +43,11 @@ impl S3 {
             .stdout(Stdio::piped())
             .spawn()
             .expect("bash runs");
-        let mut said = String::new();
+        let mut line = String::new();
         let stdout = server.stdout.take().expect("piped");
-        let read = BufReader::new(stdout).read_line(&mut said);
+        let read = BufReader::new(stdout).read_line(&mut line);
         assert!(
-            read.is_ok() && said.starts_with("ready"),
+            read.is_ok() && line.starts_with("ready"),
             "the S3 server is unavailable: run tests/servers/s3 install, or set \
              STERNA_TEST_S3=off to skip the tests that need it"
         );

@@ -44,16 +44,16 @@ pub struct AuditSample {
 }
 
 /// Checks all invariants in one consistent read. Returns an error if a query fails.
-pub async fn audit_once(link: &mut DbSession) -> Result<AuditSample, String> {
-    link.run(match link.kind() {
+pub async fn audit_once(conn: &mut DbSession) -> Result<AuditSample, String> {
+    conn.run(match conn.kind() {
         Kind::Mariadb | Kind::Mysql9 => "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY",
         Kind::Postgres => "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY",
         Kind::Sqlite => "BEGIN",
     })
     .await?;
-    let looked = check_invariants(link).await;
-    link.run("ROLLBACK").await?;
-    looked
+    let sample = check_invariants(conn).await;
+    conn.run("ROLLBACK").await?;
+    sample
 }
 
 async fn check_invariants(link: &mut DbSession) -> Result<AuditSample, String> {
@@ -101,16 +101,16 @@ async fn check_invariants(link: &mut DbSession) -> Result<AuditSample, String> {
 
 /// Runs one check, asserts that it finds no violation and returns its result.
 pub async fn assert_consistent(database: &Database) -> AuditSample {
-    let mut link = DbSession::open(database)
+    let mut conn = DbSession::open(database)
         .await
         .expect("the database accepts connections");
-    let looked = audit_once(&mut link)
+    let sample = audit_once(&mut conn)
         .await
         .expect("the workload tables exist");
-    link.close().await;
-    let violations = &looked.violations;
+    conn.close().await;
+    let violations = &sample.violations;
     assert!(violations.is_empty(), "{}", violations.join("\n"));
-    looked
+    sample
 }
 
 /// A background task that checks the workload invariants continuously.
@@ -133,27 +133,23 @@ impl Auditor {
     /// Starts checking `database`, which must expose only complete transactions from now on.
     pub fn start(database: &Database) -> Auditor {
         let stop = Arc::new(AtomicBool::new(false));
-        let looks = Arc::new(AtomicU64::new(0));
+        let checks = Arc::new(AtomicU64::new(0));
         let mut task = JoinSet::new();
         task.spawn(run_auditor(
             database.clone(),
             Arc::clone(&stop),
-            Arc::clone(&looks),
+            Arc::clone(&checks),
         ));
-        Auditor {
-            stop,
-            checks: looks,
-            task,
-        }
+        Auditor { stop, checks, task }
     }
 
-    /// Waits for at least `looks_min` checks, stops the auditor and asserts that it found no
+    /// Waits for at least `checks_min` checks, stops the auditor and asserts that it found no
     /// violation.
-    pub async fn assert_clean(self, looks_min: u64) -> AuditReport {
+    pub async fn assert_clean(self, checks_min: u64) -> AuditReport {
         until(
             "the auditor to finish enough checks",
             MIN_TIMEOUT,
-            || async { (self.checks.load(Ordering::SeqCst) >= looks_min).then_some(()) },
+            || async { (self.checks.load(Ordering::SeqCst) >= checks_min).then_some(()) },
         )
         .await;
         let found = self.stop().await;
@@ -181,15 +177,15 @@ impl Auditor {
 async fn run_auditor(
     database: Database,
     stop: Arc<AtomicBool>,
-    looks: Arc<AtomicU64>,
+    checks: Arc<AtomicU64>,
 ) -> AuditReport {
     let started = Instant::now();
     let mut found = AuditReport::default();
     let mut before: BTreeMap<i64, i64> = BTreeMap::new();
-    let mut link = None;
+    let mut conn = None;
     while !stop.load(Ordering::SeqCst) {
         crate::wait::pause(CHECK_INTERVAL).await;
-        let mut open = match link.take() {
+        let mut open = match conn.take() {
             Some(open) => open,
             None => match DbSession::open(&database).await {
                 Ok(open) => open,
@@ -204,8 +200,8 @@ async fn run_auditor(
             open.close().await;
             continue;
         };
-        link = Some(open);
-        found.checks = looks.fetch_add(1, Ordering::SeqCst) + 1;
+        conn = Some(open);
+        found.checks = checks.fetch_add(1, Ordering::SeqCst) + 1;
         let mut wrong = seen.violations;
         for (session, n) in &before {
             let now = seen.last.get(session).copied().unwrap_or_default();
@@ -214,15 +210,15 @@ async fn run_auditor(
             }
         }
         before = seen.last;
-        let room = VIOLATIONS_MAX.saturating_sub(found.violations.len());
+        let capacity = VIOLATIONS_MAX.saturating_sub(found.violations.len());
         let at = started.elapsed().as_secs_f64();
-        let told = wrong
+        let messages = wrong
             .into_iter()
             .map(|wrong| format!("after {at:.2} s: {wrong}"));
-        found.violations.extend(told.take(room));
+        found.violations.extend(messages.take(capacity));
     }
-    if let Some(link) = link {
-        link.close().await;
+    if let Some(conn) = conn {
+        conn.close().await;
     }
     found
 }

@@ -105,28 +105,28 @@ pub struct WorkloadStats {
 impl Workload {
     /// Starts the sessions on a database prepared by [`populate`].
     pub async fn start(database: &Database, options: WorkloadOptions) -> Workload {
-        let mut link = DbSession::open(database)
+        let mut conn = DbSession::open(database)
             .await
             .expect("the source accepts connections");
-        let most = "SELECT coalesce(max(id), 0) FROM bulk";
-        let most = link.query_ints(most).await.expect("table bulk exists")[0][0];
+        let max_id = "SELECT coalesce(max(id), 0) FROM bulk";
+        let max_id = conn.query_ints(max_id).await.expect("table bulk exists")[0][0];
         let mut before = vec![0; options.sessions as usize];
         for (no, before) in (0..).zip(&mut before) {
-            *before = last_sequence_number(&mut link, no)
+            *before = last_sequence_number(&mut conn, no)
                 .await
                 .expect("table wl_seq exists");
             let known = format!("SELECT count(*) FROM wl_counter WHERE s={no}");
-            if link
+            if conn
                 .query_ints(&known)
                 .await
                 .expect("table wl_counter exists")[0][0]
                 == 0
             {
                 let insert = format!("INSERT INTO wl_counter VALUES ({no}, 0)");
-                link.run(&insert).await.expect("a counter");
+                conn.run(&insert).await.expect("a counter");
             }
         }
-        link.close().await;
+        conn.close().await;
         let shared = Arc::new(WorkloadState {
             stop: AtomicBool::new(false),
             awaited: AtomicBool::new(false),
@@ -134,7 +134,7 @@ impl Workload {
         });
         let mut sessions = JoinSet::new();
         for no in 0..options.sessions {
-            let ops = TransactionGenerator::new(no, options, most);
+            let ops = TransactionGenerator::new(no, options, max_id);
             sessions.spawn(run_session(
                 database.clone(),
                 ops,
@@ -159,10 +159,10 @@ impl Workload {
     /// Waits until `more` additional transactions have committed.
     pub async fn wait_commits(&self, more: u64) {
         let sum = || self.acknowledged().iter().sum::<u64>();
-        let wanted = sum() + more;
+        let goal = sum() + more;
         self.shared.awaited.store(true, Ordering::SeqCst);
         until("the workload to commit", secs(120), || async {
-            (sum() >= wanted).then_some(())
+            (sum() >= goal).then_some(())
         })
         .await;
         self.shared.awaited.store(false, Ordering::SeqCst);
@@ -171,28 +171,32 @@ impl Workload {
     /// Runs one transaction with twice [`WorkloadOptions::big_rows`] row changes, concurrently with
     /// the sessions.
     pub async fn run_big_transaction(&self) {
-        let mut link = DbSession::open(&self.database)
+        let mut conn = DbSession::open(&self.database)
             .await
             .expect("the source accepts connections");
         let begin = transactions::begin_statement(self.database.kind);
-        let most = "SELECT coalesce(max(id), 0) FROM bulk";
-        let first = link.query_ints(most).await.expect("table bulk exists")[0][0] + 900_000_000;
+        let max_id_sql = "SELECT coalesce(max(id), 0) FROM bulk";
+        let first = conn
+            .query_ints(max_id_sql)
+            .await
+            .expect("table bulk exists")[0][0]
+            + 900_000_000;
         let rows = i64::from(self.options.big_rows);
-        link.run(begin).await.expect("a transaction");
+        conn.run(begin).await.expect("a transaction");
         for chunk in 0..(rows + 4_999) / 5_000 {
             let from = first + chunk * 5_000;
             let to = (first + rows).min(from + 5_000);
             let values: Vec<String> = (from..to).map(|i| format!("({i},2,'lg-{i}')")).collect();
             let insert = format!("INSERT INTO bulk(id,k,u) VALUES {}", values.join(","));
-            link.run(&insert).await.expect("the large insert succeeds");
+            conn.run(&insert).await.expect("the large insert succeeds");
         }
         let last = first + rows;
         let update = format!("UPDATE bulk SET k=3 WHERE id>={first} AND id<{last}");
-        link.run(&update).await.expect("the large update succeeds");
-        link.run("COMMIT")
+        conn.run(&update).await.expect("the large update succeeds");
+        conn.run("COMMIT")
             .await
             .expect("the large transaction commits");
-        link.close().await;
+        conn.close().await;
     }
 
     /// Adds a column with a default to each of two workload tables.
@@ -214,13 +218,13 @@ impl Workload {
     pub async fn stop(mut self) -> (Vec<u64>, WorkloadStats) {
         self.shared.stop.store(true, Ordering::SeqCst);
         let mut all = WorkloadStats::default();
-        while let Some(tally) = self.sessions.join_next().await {
-            let tally = tally.expect("a session doesn't panic");
-            for (name, count) in tally.done {
+        while let Some(stats) = self.sessions.join_next().await {
+            let stats = stats.expect("a session doesn't panic");
+            for (name, count) in stats.done {
                 *all.done.entry(name).or_default() += count;
             }
-            for (said, count) in tally.failed {
-                *all.failed.entry(said).or_default() += count;
+            for (error, count) in stats.failed {
+                *all.failed.entry(error).or_default() += count;
             }
         }
         (self.acknowledged(), all)
@@ -240,7 +244,7 @@ pub async fn wait_replicated(database: &Database, acknowledged: &[u64], deadline
         if last
             .iter()
             .zip(acknowledged)
-            .all(|(there, said)| there >= said)
+            .all(|(actual, expected)| actual >= expected)
             && !last.is_empty()
         {
             return;
@@ -273,28 +277,28 @@ async fn run_session(
     options: WorkloadOptions,
     shared: Arc<WorkloadState>,
 ) -> WorkloadStats {
-    let mut tally = WorkloadStats::default();
-    let own = &shared.acknowledged[ops.session as usize];
-    let mut link = DbSession::open(&database)
+    let mut stats = WorkloadStats::default();
+    let acknowledged = &shared.acknowledged[ops.session as usize];
+    let mut conn = DbSession::open(&database)
         .await
         .expect("the source accepts connections");
     while !shared.stop.load(Ordering::SeqCst) {
-        let seq = own.load(Ordering::SeqCst) + 1;
-        match run_transaction(&mut link, &mut ops, seq).await {
+        let seq = acknowledged.load(Ordering::SeqCst) + 1;
+        match run_transaction(&mut conn, &mut ops, seq).await {
             Ok((name, committed)) => {
-                *tally.done.entry(name.to_owned()).or_default() += 1;
+                *stats.done.entry(name.to_owned()).or_default() += 1;
                 if committed {
-                    own.store(seq, Ordering::SeqCst);
+                    acknowledged.store(seq, Ordering::SeqCst);
                 }
             }
-            Err(said) => {
-                let said: String = said.chars().take(60).collect();
-                *tally.failed.entry(said).or_default() += 1;
-                if link.run("ROLLBACK").await.is_err() && !link.is_alive().await {
-                    link = reconnect(&database).await;
+            Err(error) => {
+                let error: String = error.chars().take(60).collect();
+                *stats.failed.entry(error).or_default() += 1;
+                if conn.run("ROLLBACK").await.is_err() && !conn.is_alive().await {
+                    conn = reconnect(&database).await;
                     // Read from the source whether the last COMMIT took effect.
-                    if let Ok(there) = last_sequence_number(&mut link, ops.session).await {
-                        own.store(there, Ordering::SeqCst);
+                    if let Ok(last_seq) = last_sequence_number(&mut conn, ops.session).await {
+                        acknowledged.store(last_seq, Ordering::SeqCst);
                     }
                 }
             }
@@ -306,8 +310,8 @@ async fn run_session(
         };
         crate::wait::pause(pace).await;
     }
-    link.close().await;
-    tally
+    conn.close().await;
+    stats
 }
 
 /// Runs one transaction. Returns the operation name and whether it was committed rather than

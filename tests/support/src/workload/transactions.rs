@@ -65,13 +65,13 @@ pub struct TransactionGenerator {
 }
 
 impl TransactionGenerator {
-    /// Creates the generator for a session. `most` is the highest key in `bulk`.
-    pub fn new(session: u32, options: WorkloadOptions, most: i64) -> TransactionGenerator {
+    /// Creates the generator for a session. `max_id` is the highest key in `bulk`.
+    pub fn new(session: u32, options: WorkloadOptions, max_id: i64) -> TransactionGenerator {
         TransactionGenerator {
             session,
             rng: WorkloadRng(options.seed * 1_000 + u64::from(session)),
             bulk_rows: i64::from(options.bulk_rows),
-            last_id: most + 10_000_000 * (i64::from(session) + 1),
+            last_id: max_id + 10_000_000 * (i64::from(session) + 1),
         }
     }
 

@@ -75,13 +75,13 @@ impl ArchiveConnector {
                 let what = format!("invalid archive URL: {why}");
                 Error::permanent(Code::Usage, what)
             })?;
-        let place = Endpoint {
+        let location = Endpoint {
             url,
             password: endpoint.password.clone(),
         };
         let planned = archive::parse_planned_url(&endpoint.url);
         Ok(ArchiveConnector {
-            bucket: StoreFolder::open(&place, secrets)?,
+            bucket: StoreFolder::open(&location, secrets)?,
             // Use a placeholder engine until the plan supplies the real one.
             engine: planned
                 .as_ref()
@@ -112,19 +112,19 @@ impl ArchiveConnector {
     }
 
     async fn select_backup(&self, spec: Option<&JobSpec>) -> Result<SelectedBackup> {
-        let wanted = spec
+        let selection = spec
             .map(|spec| spec.backup_scope().selection)
             .unwrap_or_default();
         let name = match (&self.recovery_target, spec) {
             (Some(until), _) => {
-                point_in_time::find_backup_as_of(&self.bucket, until, &wanted).await?
+                point_in_time::find_backup_as_of(&self.bucket, until, &selection).await?
             }
             // A comparison under rules needs the backup that was made with those rules.
-            (None, Some(spec)) if !spec.source.is_archive() && wanted.rules.is_some() => {
+            (None, Some(spec)) if !spec.source.is_archive() && selection.rules.is_some() => {
                 latest_selection::latest_in_series(&self.bucket, &spec.backup_scope()).await?
             }
             (None, _) => {
-                let chosen = latest_selection::select_for_restore(&self.bucket, &wanted).await?;
+                let chosen = latest_selection::select_for_restore(&self.bucket, &selection).await?;
                 // The URL may name a backup that is unfinished.
                 backup_catalog::resolve_backup(&backup_catalog::backup_folder(
                     &self.bucket,
@@ -217,16 +217,16 @@ impl ArchiveConnector {
             );
         }
         if matches!(self.recovery_target, Some(RecoveryTarget::Time(_))) {
-            let said = (engine_formats(schema.engine).point_in_time_caveat)(&schema.version);
-            notes.extend(said.map(str::to_owned));
+            let caveat = (engine_formats(schema.engine).point_in_time_caveat)(&schema.version);
+            notes.extend(caveat.map(str::to_owned));
         }
-        let abroad = table_adaptation::is_cross_engine(schema.engine, spec);
-        if !abroad && spec.source.is_archive() {
+        let cross_engine = table_adaptation::is_cross_engine(schema.engine, spec);
+        if !cross_engine && spec.source.is_archive() {
             naming::check_schema_renames(&spec.reading(&facts), schema.engine)
                 .map_err(Error::refused)?;
         }
         // When a job verifies its own backup, the tables already reflect the job's rules.
-        if abroad || spec.source.is_archive() {
+        if cross_engine || spec.source.is_archive() {
             notes.extend(
                 table_adaptation::adapt_tables(self, &mut tables, schema.engine, spec).await?,
             );
@@ -248,14 +248,14 @@ impl ArchiveConnector {
     ) -> Result<Vec<TableFileSet>> {
         let schema = &backup.schema;
         let table = schema.table(&request.table)?;
-        let parted =
+        let partitioned =
             request.form == CellForm::Canonical && table.schema.member == Some(PartitionRole::Root);
         let mut tables: Vec<&ArchivedTable> = vec![table];
-        if parted {
+        if partitioned {
             let all = || schema.tables.iter().map(|table| &table.schema);
             let root = all().position(|other| other.place() == table.schema.place());
-            let family = TableHierarchy::new(schema.engine, all());
-            let leaves = root.into_iter().flat_map(|root| family.partitions(root));
+            let hierarchy = TableHierarchy::new(schema.engine, all());
+            let leaves = root.into_iter().flat_map(|root| hierarchy.partitions(root));
             tables.extend(leaves.map(|at| &schema.tables[at]));
         }
         let mut files = Vec::new();
@@ -279,22 +279,22 @@ impl ArchiveConnector {
             _ => return Ok(files),
         };
         let mut no = 0;
-        let mut is_asked = || {
+        let mut is_requested = || {
             no += 1;
             runs.iter().any(|run| run.contains(&(no - 1)))
         };
         for table in &mut files {
-            table.objects.retain(|_| is_asked());
+            table.objects.retain(|_| is_requested());
             if let Some(later) = &mut table.changes {
-                later.slices.retain(|_| is_asked());
+                later.slices.retain(|_| is_requested());
             }
         }
         Ok(files)
     }
 
     async fn start_backup(&self, work: &DdlRequest) -> Result<()> {
-        let books = BackupJobRecords(self.backup_folder()?);
-        if books.start_record().await?.is_some() {
+        let records = BackupJobRecords(self.backup_folder()?);
+        if records.start_record().await?.is_some() {
             return Ok(());
         }
         fault_injection::point(Fault::CreateBeforeBooks).await?;
@@ -308,17 +308,17 @@ impl ArchiveConnector {
         // ciphertext.
         let path = format!("{JOB_RECORDS_PREFIX}/schema-{}.json", work.epoch.0);
         work.current.still_ours().await?;
-        let schema = books.0.write(&path, text.into()).await?;
+        let schema = records.0.write(&path, text.into()).await?;
         fault_injection::point(Fault::CreateMidway).await?;
         work.current.still_ours().await?;
-        let opened = BackupStartRecord {
+        let record = BackupStartRecord {
             schema,
             began: current_time(),
             parent,
             database: archive::url_database_name(&work.spec.source.url),
             scope: Some(work.spec.backup_scope()),
         };
-        books.record_start(&opened).await?;
+        records.record_start(&record).await?;
         fault_injection::point(Fault::CreateAfterBooks).await
     }
 }
@@ -369,25 +369,25 @@ impl Connector for ArchiveConnector {
         Ok(Some(WriteCounters(self.open_backup().await?.name)))
     }
 
-    async fn count(&self, table: &TableRef, most: u64) -> Result<u64> {
+    async fn count(&self, table: &TableRef, limit: u64) -> Result<u64> {
         let backup = self.open_backup().await?;
-        let same = |kept: &&ArchivedTable| {
-            kept.schema.name == table.name && kept.schema.schema == table.schema
+        let same = |archived: &&ArchivedTable| {
+            archived.schema.name == table.name && archived.schema.schema == table.schema
         };
         let Some(table) = backup.schema.tables.iter().find(same) else {
             return Ok(0);
         };
         let objects = backup.data_files(table, None).await?;
         let rows: u64 = objects.iter().map(|object| object.rows).sum();
-        Ok(rows.min(most))
+        Ok(rows.min(limit))
     }
 
     async fn read(&self, mut request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         let backup = self.open_backup().await?;
-        let kept = backup.schema.table(&request.table)?.form;
+        let stored_form = backup.schema.table(&request.table)?.form;
         let dynamic = engine_formats(backup.schema.engine).dynamic_typing.as_ref();
-        let dynamic =
-            dynamic.filter(|_| (kept, request.form) == (CellForm::Native, CellForm::Canonical));
+        let dynamic = dynamic
+            .filter(|_| (stored_form, request.form) == (CellForm::Native, CellForm::Canonical));
         let reshape = dynamic
             .map(|dynamic| (dynamic.batch_converter)(&request))
             .transpose()?;
@@ -488,8 +488,8 @@ impl TargetConnector for ArchiveConnector {
             // Record the current schema objects. The schema file has them as of the start of the
             // job.
             TaskKind::Objects => {
-                let books = BackupJobRecords(self.backup_folder()?);
-                books
+                let records = BackupJobRecords(self.backup_folder()?);
+                records
                     .put_if_absent(SCHEMA_OBJECTS_PATH, &archived_objects(&work))
                     .await
                     .map(drop)
@@ -500,9 +500,9 @@ impl TargetConnector for ArchiveConnector {
     }
 
     async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>> {
-        let books = BackupJobRecords(self.backup_folder()?);
+        let records = BackupJobRecords(self.backup_folder()?);
         Ok(Box::new(ArchivePartitionWriter::new(
-            books,
+            records,
             txn,
             table,
             self.engine,

@@ -191,10 +191,10 @@ mod tests {
             (unsupported.class, unsupported.failure.code),
             (ErrorClass::Permanent, Code::TargetRejected)
         );
-        let gone = classify_s3_message(
+        let missing = classify_s3_message(
             "Server returned non-2xx status code: 404: <Code>NoSuchBucket</Code>",
         );
-        assert_eq!(gone.failure.code, Code::NoSuchDatabase);
+        assert_eq!(missing.failure.code, Code::NoSuchDatabase);
     }
 
     #[test]

@@ -111,7 +111,7 @@ impl Connector for MysqlConnector {
         write_detection::read_write_marker(&mut session).await
     }
 
-    async fn count(&self, table: &TableRef, most: u64) -> Result<u64> {
+    async fn count(&self, table: &TableRef, limit: u64) -> Result<u64> {
         let mut session = self.host.open(Role::Target, SessionUse::Read).await?;
         let database = table.schema.as_deref().unwrap_or(&self.host.database);
         let name = format!(
@@ -119,7 +119,8 @@ impl Connector for MysqlConnector {
             quote::quote_ident(database),
             quote::quote_ident(&table.name)
         );
-        let sql = format!("SELECT COUNT(*) FROM (SELECT 1 FROM {name} LIMIT {most}) AS rows_of_it");
+        let sql =
+            format!("SELECT COUNT(*) FROM (SELECT 1 FROM {name} LIMIT {limit}) AS rows_of_it");
         let rows = session.query_value(&sql).await?;
         Ok(rows.and_then(|rows| rows.parse().ok()).unwrap_or(0))
     }
@@ -200,8 +201,8 @@ impl Connector for MysqlConnector {
         same_database::read_identity_markers(&self.host).await
     }
 
-    async fn sees(&self, sign: &IdentityMarker) -> Result<bool> {
-        same_database::matches_identity_marker(&self.host, sign).await
+    async fn sees(&self, marker: &IdentityMarker) -> Result<bool> {
+        same_database::matches_identity_marker(&self.host, marker).await
     }
 
     fn writable(&self) -> Result<&dyn TargetConnector> {
@@ -266,13 +267,13 @@ impl TargetConnector for MysqlConnector {
         let mut session = self.host.open(Role::Target, SessionUse::Load).await?;
         // First kill any create task, which may be about to create the metadata tables.
         job_lock::kill_holder(&mut session, &work.job).await?;
-        let books = metadata_tables::find_metadata(&mut session, &self.host.database).await?;
-        resolve_transactions::run(session, books, work).await
+        let metadata = metadata_tables::find_metadata(&mut session, &self.host.database).await?;
+        resolve_transactions::run(session, metadata, work).await
     }
 
-    async fn discard(&self, place: &str) -> Result<()> {
+    async fn discard(&self, staging: &str) -> Result<()> {
         let mut session = self.host.open(Role::Target, SessionUse::Ddl).await?;
-        apply::drop_staging_databases(&mut session, place).await
+        apply::drop_staging_databases(&mut session, staging).await
     }
 
     async fn applier(&self, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
@@ -282,7 +283,7 @@ impl TargetConnector for MysqlConnector {
     async fn ledger_rows(&self, job: &JobUid) -> Result<Option<u64>> {
         let mut session = self.host.open(Role::Target, SessionUse::Load).await?;
         match metadata_tables::find_metadata(&mut session, &self.host.database).await? {
-            Some(books) => books.ledger_rows(&mut session, job).await,
+            Some(metadata) => metadata.ledger_rows(&mut session, job).await,
             None => Ok(None),
         }
     }
@@ -290,7 +291,7 @@ impl TargetConnector for MysqlConnector {
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Checkpoint>> {
         let mut session = self.host.open(Role::Target, SessionUse::Load).await?;
         match metadata_tables::find_metadata(&mut session, &self.host.database).await? {
-            Some(books) => books.read_checkpoint(&mut session, job).await,
+            Some(metadata) => metadata.read_checkpoint(&mut session, job).await,
             None => Ok(None),
         }
     }

@@ -89,11 +89,11 @@ impl PgError {
 
 /// Classifies a driver error from `endpoint`, which is the source or target according to `role`.
 pub fn classify(error: &Driver, endpoint: &str, role: Role) -> PgError {
-    let (sqlstate, class, code, words) = match error {
+    let (sqlstate, class, code, message) = match error {
         Driver::Database(database) => {
             match database.try_downcast_ref::<PgDatabaseError>() {
                 Some(server) => {
-                    let said = ServerErrorFields {
+                    let fields = ServerErrorFields {
                         sqlstate: server.code(),
                         message: server.message(),
                         detail: server.detail(),
@@ -101,24 +101,24 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> PgError {
                         table: server.table(),
                         column: server.column(),
                     };
-                    return said.classify(endpoint, role);
+                    return fields.classify(endpoint, role);
                 }
                 // Not expected: sqlx has no other database error type for PostgreSQL.
                 None => {
-                    let words = database.message().to_owned();
+                    let message = database.message().to_owned();
                     (
                         String::new(),
                         ErrorClass::Permanent,
                         generic_code(role),
-                        words,
+                        message,
                     )
                 }
             }
         }
         // The driver's message is omitted, because it may quote credentials.
         Driver::Configuration(_) => {
-            let words = "invalid connection settings".to_owned();
-            (String::new(), ErrorClass::Permanent, Code::Usage, words)
+            let message = "invalid connection settings".to_owned();
+            (String::new(), ErrorClass::Permanent, Code::Usage, message)
         }
         Driver::Io(io) => {
             if let Some(error) = tls::extract_tls_failure(io, endpoint) {
@@ -137,7 +137,7 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> PgError {
         sqlstate,
         error: Error {
             class,
-            failure: Failure::new(code, format!("{endpoint}: {words}")),
+            failure: Failure::new(code, format!("{endpoint}: {message}")),
         },
     }
 }
@@ -150,7 +150,7 @@ pub fn is_duplicate_key(error: &Error) -> bool {
 /// Classifies the body of an ErrorResponse message.
 pub fn classify_response(body: &[u8], endpoint: &str, role: Role) -> PgError {
     let fields = ErrorFields::parse(body);
-    let said = ServerErrorFields {
+    let server_error = ServerErrorFields {
         sqlstate: fields.code.as_deref().unwrap_or_default(),
         message: fields.message.as_deref().unwrap_or_default(),
         detail: fields.detail.as_deref(),
@@ -158,7 +158,7 @@ pub fn classify_response(body: &[u8], endpoint: &str, role: Role) -> PgError {
         table: fields.table.as_deref(),
         column: fields.column.as_deref(),
     };
-    said.classify(endpoint, role)
+    server_error.classify(endpoint, role)
 }
 
 /// The fields of an error reported by the server.
@@ -246,8 +246,8 @@ impl ServerErrorFields<'_> {
     /// Returns the remedy for an enum value that the target lacks because it was added on the
     /// source during CDC.
     fn enum_value_remedy(&self) -> Option<Remedy> {
-        let said = self.message.strip_prefix("invalid input value for enum ")?;
-        let (name, label) = said.split_once(": \"")?;
+        let rest = self.message.strip_prefix("invalid input value for enum ")?;
+        let (name, label) = rest.split_once(": \"")?;
         let label = quote_literal(label.strip_suffix('"')?);
         let alter = format!("ALTER TYPE {name} ADD VALUE {label} on the target");
         Some(Remedy::on_target(alter).then(Action::Resume))
@@ -256,12 +256,12 @@ impl ServerErrorFields<'_> {
     /// Returns whether the server reached its 1 GiB buffer limit, which it misleadingly reports as
     /// out of memory.
     fn is_row_too_large(&self) -> bool {
-        let said = |text: &str| {
+        let is_size_error = |text: &str| {
             text.contains("invalid memory alloc request size")
                 || text.contains("Cannot enlarge string buffer")
                 || text.contains("string buffer exceeds maximum")
         };
-        said(self.message) || self.detail.is_some_and(said)
+        is_size_error(self.message) || self.detail.is_some_and(is_size_error)
     }
 
     /// Formats the message, detail, location and SQLSTATE as one line.
@@ -358,7 +358,7 @@ mod tests {
 
     #[test]
     fn enum_and_peer_errors_have_specific_remedies() {
-        let said = ServerErrorFields {
+        let fields = ServerErrorFields {
             sqlstate: "22P02",
             message: "invalid input value for enum mood: \"it's\"",
             detail: None,
@@ -366,12 +366,12 @@ mod tests {
             table: None,
             column: None,
         };
-        let failure = said.classify("target", Role::Target).error.failure;
+        let failure = fields.classify("target", Role::Target).error.failure;
         assert!(failure.fixes[0].starts_with("ALTER TYPE mood ADD VALUE 'it''s'"));
         let peer = ServerErrorFields {
             sqlstate: "28000",
             message: "Peer authentication failed for user \"app\"",
-            ..said
+            ..fields
         };
         let failure = peer.classify("source", Role::Source).error.failure;
         assert!(failure.fixes[0].starts_with("run the command as the operating system user"));

@@ -101,12 +101,13 @@ impl Connector for Postgres {
         Ok(write_detection::read_write_marker(&mut session).await?)
     }
 
-    async fn count(&self, table: &TableRef, most: u64) -> Result<u64> {
+    async fn count(&self, table: &TableRef, limit: u64) -> Result<u64> {
         let mut session = self.host.open(Role::Target, PgPurpose::Read).await?;
         let schema = self.host.schema_of(table.schema.as_deref());
         let name = quote::qualified(schema, &table.name);
-        let sql =
-            format!("SELECT count(*)::text FROM (SELECT 1 FROM {name} LIMIT {most}) AS rows_of_it");
+        let sql = format!(
+            "SELECT count(*)::text FROM (SELECT 1 FROM {name} LIMIT {limit}) AS rows_of_it"
+        );
         let rows = session.scalar(&sql).await?;
         Ok(rows.and_then(|rows| rows.parse().ok()).unwrap_or(0))
     }
@@ -192,8 +193,8 @@ impl Connector for Postgres {
         same_database::identity_markers(&self.host).await
     }
 
-    async fn sees(&self, sign: &IdentityMarker) -> Result<bool> {
-        same_database::matches_marker(&self.host, sign).await
+    async fn sees(&self, marker: &IdentityMarker) -> Result<bool> {
+        same_database::matches_marker(&self.host, marker).await
     }
 
     fn writable(&self) -> Result<&dyn TargetConnector> {
@@ -239,8 +240,8 @@ impl TargetConnector for Postgres {
         ddl::run_ddl_task(&self.host, work).await
     }
 
-    async fn put_pieces(&self, work: &DdlRequest, pieces: &[LargeObjectChunk]) -> Result<bool> {
-        large_objects::write_chunks(&self.host, work, pieces).await
+    async fn put_pieces(&self, work: &DdlRequest, chunks: &[LargeObjectChunk]) -> Result<bool> {
+        large_objects::write_chunks(&self.host, work, chunks).await
     }
 
     async fn broken_keys(&self, table: &TablePlan) -> Result<Vec<String>> {
@@ -267,13 +268,13 @@ impl TargetConnector for Postgres {
         // Terminate any stale create task first, because it may be about to create the metadata
         // tables.
         job_lock::kill_holder(&mut session, &work.job).await?;
-        let books = metadata_tables::find(&mut session, &self.host).await?;
-        resolve_transactions::run(session, books, work).await
+        let metadata = metadata_tables::find(&mut session, &self.host).await?;
+        resolve_transactions::run(session, metadata, work).await
     }
 
-    async fn discard(&self, place: &str) -> Result<()> {
+    async fn discard(&self, prefix: &str) -> Result<()> {
         let mut session = self.host.open(Role::Target, PgPurpose::Ddl).await?;
-        apply::drop_staging_schemas(&mut session, place).await
+        apply::drop_staging_schemas(&mut session, prefix).await
     }
 
     async fn applier(&self, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
@@ -283,7 +284,7 @@ impl TargetConnector for Postgres {
     async fn ledger_rows(&self, job: &JobUid) -> Result<Option<u64>> {
         let mut session = self.host.open(Role::Target, PgPurpose::Load).await?;
         match metadata_tables::find(&mut session, &self.host).await? {
-            Some(books) => books.ledger_rows(&mut session, job).await,
+            Some(metadata) => metadata.ledger_rows(&mut session, job).await,
             None => Ok(None),
         }
     }
@@ -291,7 +292,7 @@ impl TargetConnector for Postgres {
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Checkpoint>> {
         let mut session = self.host.open(Role::Target, PgPurpose::Load).await?;
         match metadata_tables::find(&mut session, &self.host).await? {
-            Some(books) => books.read_checkpoint(&mut session, job).await,
+            Some(metadata) => metadata.read_checkpoint(&mut session, job).await,
             None => Ok(None),
         }
     }

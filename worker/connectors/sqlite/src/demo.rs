@@ -57,8 +57,8 @@ async fn run_blocking<T: Send + 'static>(
 ) -> Result<T> {
     let owned = path.to_owned();
     let done = tokio::task::spawn_blocking(move || work(&owned)).await;
-    let told = |what: String| Error::permanent(common::base::error_code::Code::Internal, what);
-    done.map_err(|error| told(error.to_string()))?
+    let to_error = |what: String| Error::permanent(common::base::error_code::Code::Internal, what);
+    done.map_err(|error| to_error(error.to_string()))?
         .map_err(|error| {
             crate::error::classify(Role::Source, path, "accessing the demo database", &error)
         })

@@ -112,7 +112,7 @@ impl SqliteConnector {
 
     async fn inspect_source(&self, spec: &JobSpec) -> Result<Inspection> {
         let mut session = self.open_source().await?;
-        let mark = write_detection::change_marker(&self.path).await?;
+        let marker = write_detection::change_marker(&self.path).await?;
         let facts = read_endpoint_facts(&mut session).await?;
         let mut tables = inspection::read_tables(&mut session).await?;
         let bytes = file_bytes(&mut session).await?;
@@ -127,8 +127,8 @@ impl SqliteConnector {
         let mut notes = table_adaptation::adapt_tables(&mut session, &mut tables, spec).await?;
         let names: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
         let (chosen, _) = spec.select(&names);
-        let (objects, not_carried) = schema_objects::read_objects(&mut session, &chosen).await?;
-        notes.extend(not_carried);
+        let (objects, object_notes) = schema_objects::read_objects(&mut session, &chosen).await?;
+        notes.extend(object_notes);
         if session.is_utf16().await? {
             notes.push(
                 "the source text encoding is UTF-16; a new target database uses UTF-8".to_owned(),
@@ -138,7 +138,7 @@ impl SqliteConnector {
         Ok(Inspection {
             facts,
             tables,
-            mark: Some(mark),
+            mark: Some(marker),
             objects,
             notes,
         })
@@ -203,8 +203,8 @@ impl SqliteConnector {
         self.require_writable(directory).await?;
         let mut probe = self.path.clone().into_os_string();
         probe.push(".sterna-check");
-        let made = tokio::fs::File::create_new(&probe).await;
-        match made {
+        let created = tokio::fs::File::create_new(&probe).await;
+        match created {
             Ok(_) => {
                 // A failure only leaves an empty file with a recognizable name.
                 let _ = tokio::fs::remove_file(&probe).await;
@@ -291,10 +291,10 @@ impl Connector for SqliteConnector {
         write_detection::change_marker(&self.path).await.map(Some)
     }
 
-    async fn count(&self, table: &TableRef, most: u64) -> Result<u64> {
+    async fn count(&self, table: &TableRef, limit: u64) -> Result<u64> {
         let mut session = self.open(Role::Target, OpenMode::Read).await?;
         let name = quote(&table.name);
-        let sql = format!("SELECT count(*) FROM (SELECT 1 FROM {name} LIMIT {most})");
+        let sql = format!("SELECT count(*) FROM (SELECT 1 FROM {name} LIMIT {limit})");
         let rows = session.query_i64(&sql, args([])).await?;
         session.close().await;
         Ok(rows.map_or(0, i64::unsigned_abs))
@@ -357,8 +357,8 @@ impl Connector for SqliteConnector {
         })
     }
 
-    async fn sees(&self, sign: &IdentityMarker) -> Result<bool> {
-        Ok(IdentityMarker::of_file(&self.path).is_file_of(sign))
+    async fn sees(&self, marker: &IdentityMarker) -> Result<bool> {
+        Ok(IdentityMarker::of_file(&self.path).is_file_of(marker))
     }
 
     async fn waits_for(&self, _: WaitCondition) -> Result<Option<String>> {
@@ -443,12 +443,12 @@ impl TargetConnector for SqliteConnector {
         job_cleanup::resolve_job(&self.path, &work).await
     }
 
-    async fn discard(&self, place: &str) -> Result<()> {
+    async fn discard(&self, prefix: &str) -> Result<()> {
         if !self.exists().await? {
             return Ok(());
         }
         let mut session = self.open(Role::Target, OpenMode::Write).await?;
-        let discarded = apply::drop_staging_tables(&mut session, place).await;
+        let discarded = apply::drop_staging_tables(&mut session, prefix).await;
         session.close().await;
         discarded
     }
@@ -462,9 +462,9 @@ impl TargetConnector for SqliteConnector {
             return Ok(None);
         }
         let mut session = self.open(Role::Target, OpenMode::Read).await?;
-        let mark = metadata_tables::read_checkpoint(&mut session, job).await;
+        let checkpoint = metadata_tables::read_checkpoint(&mut session, job).await;
         session.close().await;
-        mark
+        checkpoint
     }
 
     async fn prepared(&self) -> Result<Vec<TxnId>> {

@@ -112,22 +112,25 @@ pub async fn release_superseded_logs(ctx: &TaskContext) {
     let releasing = async {
         let source = ctx.source()?;
         let log = source.followable()?;
-        let kept = log.kept().await?;
-        let keepers = LogRetentionMarkers::of(&ctx.job.spec.target, &ctx.shared.secrets)?;
-        if !kept.iter().any(|kept| kept.job == *own) {
+        let retained = log.kept().await?;
+        let markers = LogRetentionMarkers::of(&ctx.job.spec.target, &ctx.shared.secrets)?;
+        if !retained.iter().any(|retained| retained.job == *own) {
             // This source retains its log by its own settings, so there will be nothing to release.
-            keepers.forget(own).await?;
+            markers.forget(own).await?;
         }
-        if kept.iter().all(|kept| kept.job == *own) {
+        if retained.iter().all(|retained| retained.job == *own) {
             return Ok(());
         }
-        let jobs = kept.iter().map(|kept| kept.job.clone()).collect();
-        let past = keepers.past(&jobs, Millis(now_ms())).await?;
-        for kept in kept {
-            if kept.job != *own && past.contains(&kept.job) {
-                tracing::info!(lease = %ctx.lease, name = %kept.name, "released the change log retained for a superseded backup");
-                log.release(&kept.job).await?;
-                keepers.forget(&kept.job).await?;
+        let jobs = retained
+            .iter()
+            .map(|retained| retained.job.clone())
+            .collect();
+        let superseded = markers.past(&jobs, Millis(now_ms())).await?;
+        for retained in retained {
+            if retained.job != *own && superseded.contains(&retained.job) {
+                tracing::info!(lease = %ctx.lease, name = %retained.name, "released the change log retained for a superseded backup");
+                log.release(&retained.job).await?;
+                markers.forget(&retained.job).await?;
             }
         }
         Ok::<(), Error>(())

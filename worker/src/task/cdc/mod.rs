@@ -98,19 +98,19 @@ pub async fn run(
     from: StartPosition,
     to: CdcStopPoint,
     unreplicated: UnreplicatedTables,
-    closely: bool,
+    checkpoint_when_idle: bool,
 ) -> Result<TaskResult> {
     let source: Arc<dyn Connector> = ctx.source()?.into();
     let end = match to {
         CdcStopPoint::Open => {
-            let asking = source.followable()?.log_end();
-            ctx.meter.timed(WaitOn::Source, asking).await?
+            let query = source.followable()?.log_end();
+            ctx.meter.timed(WaitOn::Source, query).await?
         }
         // The real end position is read after the stream is opened.
         _ => from.position.clone(),
     };
     let mut follow = CdcTask::new(ctx, source, from, to, unreplicated, end);
-    follow.checkpoint_when_idle = closely;
+    follow.checkpoint_when_idle = checkpoint_when_idle;
     follow.run().await
 }
 
@@ -164,7 +164,7 @@ impl<'a> CdcTask<'a> {
         let wait_limit = Duration::from_millis(limits::FOLLOW_STALL_MS);
         let mut attempt = 0;
         loop {
-            let began = Instant::now();
+            let started = Instant::now();
             let error = match self.run_stream().await {
                 Ok(Some(checkpoint)) => {
                     return Ok(match self.revised_objects {
@@ -183,7 +183,7 @@ impl<'a> CdcTask<'a> {
             if error.class != ErrorClass::Transient || self.last_progress.elapsed() > wait_limit {
                 return Err(error);
             }
-            attempt = if self.last_progress > began {
+            attempt = if self.last_progress > started {
                 1
             } else {
                 attempt + 1
@@ -295,12 +295,12 @@ impl<'a> CdcTask<'a> {
     /// learns only from task results. A task with a stop position continues to it instead.
     fn must_report_tables(&self, buffer: &ApplyBuffer<'_>) -> bool {
         let found = &buffer.checkpoint().apart;
-        let aside = found
+        let newly_suspended = found
             .aside
             .keys()
             .any(|no| !self.suspended.aside.contains_key(no));
         self.to == CdcStopPoint::Open
-            && (aside || !found.newcomers.is_subset(&self.suspended.newcomers))
+            && (newly_suspended || !found.newcomers.is_subset(&self.suspended.newcomers))
     }
 
     /// Polls the source's catalog for changed definitions and for new tables that match the job's
@@ -341,7 +341,7 @@ impl<'a> CdcTask<'a> {
     /// dropped. Returns true if a table was altered or suspended, so that CDC can retry.
     async fn retry_after_redefinition(&mut self, refused: &Error) -> bool {
         let is_of_table = refused.class == ErrorClass::Permanent && refused.failure.table.is_some();
-        let looked = async {
+        let polled = async {
             if !is_of_table || self.stop_exactly || !indexes_and_constraints::is_enabled(self.ctx)?
             {
                 return Ok(false);
@@ -350,7 +350,7 @@ impl<'a> CdcTask<'a> {
                 ApplyBuffer::open(self.ctx, self.strict(), &self.from, &self.suspended).await?;
             self.poll_schema(&mut buffer).await
         };
-        looked.await.unwrap_or_else(|error| {
+        polled.await.unwrap_or_else(|error| {
             tracing::warn!(lease = %self.ctx.lease, %error, "cannot inspect the source's table definitions");
             false
         })
@@ -362,8 +362,8 @@ impl<'a> CdcTask<'a> {
     fn is_schema_poll_due(&self, idle: bool) -> bool {
         let every = Duration::from_millis(limits::SCHEMA_POLL_MS);
         let spec = &self.ctx.job.spec;
-        let is_due = self.last_schema_poll.is_none_or(|looked| {
-            idle && spec.drift == DriftMode::Apply && looked.elapsed() >= every
+        let is_due = self.last_schema_poll.is_none_or(|polled_at| {
+            idle && spec.drift == DriftMode::Apply && polled_at.elapsed() >= every
         });
         is_due && self.to == CdcStopPoint::Open && self.accepts_new_tables()
     }
@@ -377,8 +377,8 @@ impl<'a> CdcTask<'a> {
     }
 
     fn has_reached_stop(&self, position: &Position) -> bool {
-        let there = |stop: &Position| position.order >= stop.order;
-        self.stop.as_ref().is_some_and(there)
+        let is_reached = |stop: &Position| position.order >= stop.order;
+        self.stop.as_ref().is_some_and(is_reached)
     }
 
     /// Returns whether the task has reached its stop position and, unless it must stop exactly
@@ -393,7 +393,7 @@ impl<'a> CdcTask<'a> {
         buffer: &mut ApplyBuffer<'_>,
         reading: &mut BackgroundReader,
     ) -> Result<StreamExit> {
-        let mut noted = Instant::now();
+        let mut flushed_at = Instant::now();
         loop {
             let mut next = Some(self.ctx.meter.timed(WaitOn::Source, reading.next()).await?);
             // Buffer events until a transaction ends and either no event is ready or the buffer is
@@ -427,18 +427,18 @@ impl<'a> CdcTask<'a> {
                 }
             }
             self.progress.record_read(buffer.pending().counts);
-            let due = noted.elapsed() >= Duration::from_millis(limits::IDLE_CHECKPOINT_MS)
+            let due = flushed_at.elapsed() >= Duration::from_millis(limits::IDLE_CHECKPOINT_MS)
                 || (idle && self.checkpoint_when_idle);
-            let there = beyond || self.is_done(buffer);
-            let wants_checkpoint = due || there || pause.is_some();
+            let finished = beyond || self.is_done(buffer);
+            let wants_checkpoint = due || finished || pause.is_some();
             if buffer.should_commit() || (wants_checkpoint && buffer.checkpoints.has_advanced()) {
                 self.flush(buffer, reading).await?;
-                noted = Instant::now();
+                flushed_at = Instant::now();
             }
             let caught_up = self.report_progress(buffer, idle);
             match pause {
                 Some(pause) => return Ok(pause),
-                None if there => return Ok(StreamExit::Finished),
+                None if finished => return Ok(StreamExit::Finished),
                 None if caught_up && self.is_schema_poll_due(idle) => {
                     if self.poll_schema(buffer).await? {
                         return Ok(StreamExit::Reopen);
@@ -538,7 +538,7 @@ impl<'a> CdcTask<'a> {
         buffer: &mut ApplyBuffer<'_>,
         reading: &BackgroundReader,
     ) -> Result<()> {
-        let (began, size) = (Instant::now(), buffer.size());
+        let (started, size) = (Instant::now(), buffer.size());
         let writing = buffer.commit();
         self.ctx.meter.timed(WaitOn::Target, writing).await?;
         self.last_progress = Instant::now();
@@ -546,7 +546,7 @@ impl<'a> CdcTask<'a> {
         self.progress.record_applied(buffer.checkpoint());
         self.progress.set_warning(None);
         self.ctx
-            .wait_for_throttle(began.elapsed(), &[MonitoredSide::Target], size)
+            .wait_for_throttle(started.elapsed(), &[MonitoredSide::Target], size)
             .await;
         Ok(())
     }

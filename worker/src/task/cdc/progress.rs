@@ -27,25 +27,25 @@ pub struct CdcProgressReporter {
 impl CdcProgressReporter {
     pub fn new(ctx: &TaskContext, source: Arc<dyn Connector>) -> CdcProgressReporter {
         let (position, at) = watch::channel(Position::default());
-        let mut asking = JoinSet::new();
+        let mut poller = JoinSet::new();
         let meter = Arc::clone(&ctx.meter);
-        asking.spawn(poll_log_state(source, ctx.job.keeper().clone(), at, meter));
+        poller.spawn(poll_log_state(source, ctx.job.keeper().clone(), at, meter));
         CdcProgressReporter {
             meter: Arc::clone(&ctx.meter),
             initial_counts: None,
             position,
-            _poller: asking,
+            _poller: poller,
         }
     }
 
     /// Converts cumulative change counts to counts since the task started.
     fn counts_since_start(&mut self, counts: ChangeCounts) -> ChangeCounts {
-        let began = *self.initial_counts.get_or_insert(counts);
+        let initial = *self.initial_counts.get_or_insert(counts);
         ChangeCounts {
-            transactions: counts.transactions.saturating_sub(began.transactions),
-            inserts: counts.inserts.saturating_sub(began.inserts),
-            updates: counts.updates.saturating_sub(began.updates),
-            deletes: counts.deletes.saturating_sub(began.deletes),
+            transactions: counts.transactions.saturating_sub(initial.transactions),
+            inserts: counts.inserts.saturating_sub(initial.inserts),
+            updates: counts.updates.saturating_sub(initial.updates),
+            deletes: counts.deletes.saturating_sub(initial.deletes),
         }
     }
 
@@ -124,11 +124,11 @@ async fn poll_log_state(
     let mut compared = false;
     loop {
         let position = at.borrow().clone();
-        let asked = now_ms();
+        let sampled_at = now_ms();
         if let Ok(log) = source.followable()
             && let Ok(Ok(state)) = timeout(every, log.log_state(&job, &position)).await
         {
-            meter.update_lag(|lag, _| lag.record_log_end(state.end, asked));
+            meter.update_lag(|lag, _| lag.record_log_end(state.end, sampled_at));
             meter.update_cdc(|progress| progress.log = state);
         }
         if !compared && let Ok(Ok(machine)) = timeout(every, source.machine()).await {

@@ -48,10 +48,10 @@ impl ReplicatedTable {
         let rows = plan.rows();
         let names: Vec<&str> = rows.copied_columns().map(|c| c.name.as_str()).collect();
         let key = plan.change_key();
-        let places = key
+        let indexes = key
             .iter()
             .map(|name| names.iter().position(|known| known == name));
-        let key: Option<Vec<usize>> = places.collect();
+        let key: Option<Vec<usize>> = indexes.collect();
         let missing = || {
             let what = format!(
                 "the key of table {} includes a column that is not copied",
@@ -70,10 +70,10 @@ impl ReplicatedTable {
         })
     }
 
-    /// Returns whether strict mode, if `wanted`, can be used. It cannot for a filtered table: if
+    /// Returns whether strict mode, if `requested`, can be used. It cannot for a filtered table: if
     /// only keys are logged, it is unknown whether the old row passed the filter.
-    pub fn is_strict(&self, wanted: bool) -> bool {
-        wanted && !self.transform.as_ref().is_some_and(Transform::filters)
+    pub fn is_strict(&self, requested: bool) -> bool {
+        requested && !self.transform.as_ref().is_some_and(Transform::filters)
     }
 
     pub fn new_accumulator(&self, strict: bool, in_order: bool) -> NetChangeBuilder {
@@ -170,13 +170,13 @@ impl ReplicatedTable {
             Some(row) if old_is_key => Some(key_only(transform, row)?),
             Some(row) => transform.one(row)?,
         };
-        let places = |columns: Vec<u32>| -> Vec<u32> {
+        let remap = |columns: Vec<u32>| -> Vec<u32> {
             let columns = columns.into_iter();
             columns
                 .filter_map(|column| transform.place_of(column))
                 .collect()
         };
-        let (unchanged, unknown) = (places(unchanged), places(unknown));
+        let (unchanged, unknown) = (remap(unchanged), remap(unknown));
         let new = match new {
             None => None,
             Some(row) => transform.one(&row)?,
@@ -198,10 +198,10 @@ impl ReplicatedTable {
 
     /// Returns the key values of a row.
     pub fn key_of(&self, row: &OwnedRow) -> Vec<Vec<u8>> {
-        let cell = |place: &usize| row.get(*place).cloned().flatten().unwrap_or_default();
+        let cell = |index: &usize| row.get(*index).cloned().flatten().unwrap_or_default();
         self.key
             .iter()
-            .map(|place| cell(place).into_vec())
+            .map(|index| cell(index).into_vec())
             .collect()
     }
 

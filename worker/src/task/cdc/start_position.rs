@@ -87,7 +87,7 @@ async fn explain_setup_error(ctx: &TaskContext, source: &dyn Connector, error: E
     };
     // Only capture triggers refer to columns. Other errors may be fixable without a new plan.
     let is_of_column = error.failure.code == Code::SourceFailed;
-    let gone = plan.tables.iter().find_map(|table| {
+    let missing = plan.tables.iter().find_map(|table| {
         let name = table.source.full_name();
         let Some(now) = seen.tables.iter().find(|now| now.full_name() == name) else {
             return Some(format!("table {name}"));
@@ -96,10 +96,10 @@ async fn explain_setup_error(ctx: &TaskContext, source: &dyn Connector, error: E
         let column = columns.find(|column| now.column(&column.name).is_none())?;
         Some(format!("column {name}.{}", column.name))
     });
-    let Some(gone) = gone else {
+    let Some(missing) = missing else {
         return error;
     };
-    let what = format!("{gone} was dropped or renamed after the job was planned");
+    let what = format!("{missing} was dropped or renamed after the job was planned");
     if spec.reload.is_some() {
         return Error::permanent(Code::SchemaDrift, what);
     }
@@ -146,21 +146,24 @@ fn matches_plan(planned: &TableSchema, now: &TableSchema) -> bool {
     let mut columns = planned.columns.iter().zip(&now.columns);
     let mut keys = planned.foreign_keys.iter();
     planned.columns.len() == now.columns.len()
-        && columns.all(|(one, two)| has_same_declaration(one, two))
+        && columns.all(|(item, current)| has_same_declaration(item, current))
         && planned.primary_key == now.primary_key
         && planned.native_key == now.native_key
         && planned.checks == now.checks
-        && planned.indexes.iter().all(|one| now.indexes.contains(one))
-        && keys.all(|key| now.foreign_keys.iter().any(|one| one.name == key.name))
+        && planned
+            .indexes
+            .iter()
+            .all(|item| now.indexes.contains(item))
+        && keys.all(|key| now.foreign_keys.iter().any(|item| item.name == key.name))
 }
 
 /// Returns whether two columns have the same declaration. Ignores the canonical type, which may be
 /// inferred from values that are still changing.
-fn has_same_declaration(one: &Column, two: &Column) -> bool {
-    one.name == two.name
-        && one.native_type == two.native_type
-        && one.nullable == two.nullable
-        && one.auto_increment == two.auto_increment
-        && one.collation == two.collation
-        && one.generated == two.generated
+fn has_same_declaration(a: &Column, b: &Column) -> bool {
+    a.name == b.name
+        && a.native_type == b.native_type
+        && a.nullable == b.nullable
+        && a.auto_increment == b.auto_increment
+        && a.collation == b.collation
+        && a.generated == b.generated
 }

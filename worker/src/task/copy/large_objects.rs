@@ -39,21 +39,21 @@ async fn copy_pass(ctx: &TaskContext, unit_throttle: &UnitThrottle) -> Result<bo
     let work = ctx.ddl_request(TaskKind::Objects, Vec::new(), Vec::new())?;
     let (mut read, mut changed) = (LargeObjectCursor::default(), false);
     loop {
-        let began = Instant::now();
+        let started = Instant::now();
         let reading = snapshot
             .as_ref()
             .map_or_else(|| source.pieces(read), |snapshot| snapshot.pieces(read));
-        let pieces = ctx.meter.timed(WaitOn::Source, reading).await?;
-        let Some(last) = pieces.last() else {
+        let chunks = ctx.meter.timed(WaitOn::Source, reading).await?;
+        let Some(last) = chunks.last() else {
             return Ok(changed);
         };
         read = last.read();
-        let bytes: u64 = pieces.iter().map(|piece| piece.bytes.len() as u64).sum();
-        let putting = target.writable()?.put_pieces(&work, &pieces);
-        changed |= ctx.meter.timed(WaitOn::Target, putting).await?;
+        let bytes: u64 = chunks.iter().map(|chunk| chunk.bytes.len() as u64).sum();
+        let writing = target.writable()?.put_pieces(&work, &chunks);
+        changed |= ctx.meter.timed(WaitOn::Target, writing).await?;
         ctx.meter.add_rows(0, bytes);
         // Count each chunk as one row. No transaction is open during the wait.
-        let (worked, size) = (began.elapsed(), (pieces.len() as u64, bytes));
+        let (worked, size) = (started.elapsed(), (chunks.len() as u64, bytes));
         unit_throttle
             .wait(
                 &ctx.shared.lease_validity,

@@ -247,13 +247,13 @@ async fn load_batches(
             () = ctx.throttle.pause_expired() => return Ok(false),
             () = ctx.wait_for_throttle(worked, &common::throttle::MonitoredSide::ALL, (rows, bytes)) => {}
         }
-        let began = Instant::now();
+        let started = Instant::now();
         // Do not interrupt the load: a batch is short, and a session with an interrupted statement
         // cannot roll back.
         if !batch.is_empty() {
             ctx.meter.timed(WaitOn::Target, writer.load(batch)).await?;
         }
-        loaded = began.elapsed();
+        loaded = started.elapsed();
         drop(next.permit);
         ctx.meter.add_rows(rows, bytes);
         ctx.shared.metrics.add_rows(RowStage::Written, rows, bytes);
@@ -267,7 +267,7 @@ async fn load_batches(
 /// before it is queued, so a huge batch is the only one in flight.
 async fn read_batches(
     opening: impl Future<Output = Result<Box<dyn SourceReader>>>,
-    portion: BatchSize,
+    batch_size: BatchSize,
     mut fingerprint: DigestBuilder,
     batches: mpsc::Sender<QueuedBatch>,
 ) -> Result<(LoadSummary, Option<String>)> {
@@ -275,7 +275,7 @@ async fn read_batches(
     let mut reader = opening.await?;
     loop {
         let mut permit = acquire(&budget, 1).await?;
-        let began = Instant::now();
+        let started = Instant::now();
         let Some(batch) = reader.next().await? else {
             return Ok((fingerprint.finish(), reader.snapshot()));
         };
@@ -283,7 +283,7 @@ async fn read_batches(
         fingerprint = added;
         // Measure before waiting for memory. That wait is not work, because earlier batches are
         // being throttled meanwhile.
-        let worked = portion.worked(began.elapsed());
+        let worked = batch_size.worked(started.elapsed());
         let weight = (batch.bytes() / limits::BATCH_BYTES).min(limits::BATCHES_IN_FLIGHT);
         if weight > 1 {
             permit.merge(acquire(&budget, weight - 1).await?);

@@ -28,8 +28,8 @@ impl DigestBuilder {
         };
         let columns = table.rows().copied_columns().map(digested);
         let mut columns: Vec<DigestColumn> = columns.collect();
-        for (place, held) in table.held() {
-            columns[place] = columns[place].clone().held(held);
+        for (index, held) in table.held() {
+            columns[index] = columns[index].clone().held(held);
         }
         DigestBuilder {
             columns,

@@ -61,7 +61,7 @@ pub async fn run(hook: &Hook, call: &HookCall, may_exec: bool, current: &LeaseCh
 
 /// Describes the hook for messages: its kind, its program or host, and its job.
 fn describe_hook(run: &HookRun, call: &HookCall) -> String {
-    let of = match run {
+    let label = match run {
         HookRun::Exec(argv) => {
             let program = argv.first().map(Path::new);
             let name = program.and_then(Path::file_name);
@@ -73,7 +73,7 @@ fn describe_hook(run: &HookRun, call: &HookCall) -> String {
                 .unwrap_or_default()
         }
     };
-    format!("hook {} ({of}) of job {}", call.hook.name(), call.job)
+    format!("hook {} ({label}) of job {}", call.hook.name(), call.job)
 }
 
 fn hook_error(class: ErrorClass, what: String) -> Error {
@@ -184,15 +184,15 @@ async fn exec(argv: &[String], call: &HookCall) -> Result<()> {
 }
 
 fn exit_error(title: &str, status: ExitStatus, output: &str) -> Error {
-    let (class, how) = match (status.code(), status.signal()) {
+    let (class, outcome) = match (status.code(), status.signal()) {
         (Some(EX_TEMPFAIL), _) => (
             ErrorClass::Transient,
             "requested a retry (exit status 75)".to_owned(),
         ),
         (Some(code), _) => (ErrorClass::Permanent, format!("exited with status {code}")),
         (None, Some(signal)) => {
-            let how = format!("was terminated by signal {signal}");
-            (ErrorClass::Permanent, how)
+            let outcome = format!("was terminated by signal {signal}");
+            (ErrorClass::Permanent, outcome)
         }
         (None, None) => (
             ErrorClass::Permanent,
@@ -203,7 +203,7 @@ fn exit_error(title: &str, status: ExitStatus, output: &str) -> Error {
         "" => " and printed no output".to_owned(),
         output => format!(": {output}"),
     };
-    hook_error(class, format!("{title} {how}{output}"))
+    hook_error(class, format!("{title} {outcome}{output}"))
 }
 
 /// Returns the end of the hook's output as a single line.
@@ -227,7 +227,7 @@ fn one_line(text: &str) -> String {
 async fn post(url: &str, call: &HookCall) -> Result<()> {
     let title = describe_hook(&HookRun::Http(url.to_owned()), call);
     // Remove the URL from errors, because it may contain a secret.
-    let told = |error: reqwest::Error| {
+    let to_error = |error: reqwest::Error| {
         let class = if error.is_builder() {
             ErrorClass::Permanent
         } else {
@@ -245,14 +245,14 @@ async fn post(url: &str, call: &HookCall) -> Result<()> {
     // Other code in this process may have installed the same provider already.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
-    let client = client.build().map_err(told)?;
+    let client = client.build().map_err(to_error)?;
     let body = serde_json::to_vec(call).map_err(|error| {
         let what = format!("{title}: {error}");
         Error::permanent(Code::Internal, what)
     })?;
     let request = client.post(url).header("content-type", "application/json");
-    let answer = request.body(body).send().await.map_err(told)?;
-    let status = answer.status();
+    let response = request.body(body).send().await.map_err(to_error)?;
+    let status = response.status();
     if status.is_success() {
         return Ok(());
     }
@@ -260,7 +260,7 @@ async fn post(url: &str, call: &HookCall) -> Result<()> {
         429 | 502..=504 => ErrorClass::Transient,
         _ => ErrorClass::Permanent,
     };
-    let output = answer.text().await.unwrap_or_default();
+    let output = response.text().await.unwrap_or_default();
     let output: String = one_line(&output)
         .chars()
         .take(OUTPUT_BYTES_MAX as usize)
@@ -323,8 +323,11 @@ mod tests {
     #[tokio::test]
     async fn exit_status_75_is_retried() {
         let folder = tempfile::tempdir().expect("a folder");
-        let mark = folder.path().join("tried");
-        let script = format!("test -e {0} && exit 0; touch {0}; exit 75", mark.display());
+        let marker = folder.path().join("tried");
+        let script = format!(
+            "test -e {0} && exit 0; touch {0}; exit 75",
+            marker.display()
+        );
         let done = run(
             &shell(&script, 60_000),
             &call(),
@@ -347,9 +350,9 @@ mod tests {
             "{what}"
         );
         let pid = std::fs::read_to_string(file).expect("it began");
-        let there = Path::new("/proc").join(pid.trim()).join("cmdline");
+        let cmdline = Path::new("/proc").join(pid.trim()).join("cmdline");
         // A killed process that has not been reaped yet has an empty command line.
-        while std::fs::read(&there).is_ok_and(|line| !line.is_empty()) {
+        while std::fs::read(&cmdline).is_ok_and(|line| !line.is_empty()) {
             tokio::task::yield_now().await;
         }
     }
@@ -405,8 +408,8 @@ mod tests {
         let what = error.failure.what;
         assert!(what.contains("409") && !what.contains("s3cret"), "{what}");
         let bodies = served.join().expect("it ends");
-        let told: HookCall =
+        let received: HookCall =
             serde_json::from_str(&bodies[0]).expect("the request body is a valid hook call");
-        assert_eq!((told, bodies.len()), (call(), 3));
+        assert_eq!((received, bodies.len()), (call(), 3));
     }
 }

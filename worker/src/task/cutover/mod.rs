@@ -138,21 +138,21 @@ async fn run_prechecks(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Chec
         CutoverEndpoint::open(ctx, step, step.to.other())?,
         CutoverEndpoint::open(ctx, step, step.to)?,
     );
-    let way_back = check_reverse_replication(ctx, step, &old, &new);
-    let left = Box::pin(check_unreplicated_tables(ctx, step, &old));
-    let together = check_read_only_scope(ctx, &old, &new);
+    let reverse = check_reverse_replication(ctx, step, &old, &new);
+    let unreplicated = Box::pin(check_unreplicated_tables(ctx, step, &old));
+    let scope = check_read_only_scope(ctx, &old, &new);
     let others = Box::pin(new.check_other_writers(ctx, step.proven));
     let definitions = Box::pin(check_definitions(ctx, step));
-    let ends = async {
+    let sides = async {
         tokio::join!(
             old.run_checks(CutoverRole::Old),
             new.run_checks(CutoverRole::New)
         )
     };
-    let (ends, way_back, left, together, others, definitions) =
-        tokio::join!(ends, way_back, left, together, others, definitions);
+    let (sides, reverse, unreplicated, scope, others, definitions) =
+        tokio::join!(sides, reverse, unreplicated, scope, others, definitions);
     let others = [others?].into_iter().chain(definitions).collect();
-    let mut found = [ends.0?, ends.1?, others, way_back?, left, together?].concat();
+    let mut found = [sides.0?, sides.1?, others, reverse?, unreplicated, scope?].concat();
     found.extend(unreplicated_children(ctx, step, &old).await?);
     reverse_plan::filter_reverse_checks(&mut found, ctx.job.spec.cutover.reverse);
     match preflight::blocking_error(&found) {
@@ -338,8 +338,8 @@ async fn check_unreplicated_tables(
         Ok(seen) => seen,
         Err(error) => {
             // A failed inspection is no reason to refuse the cutover.
-            let means = "could not check for tables created since the last cutover";
-            return vec![warning(error.failure.code, error.failure.what).means(means)];
+            let impact = "could not check for tables created since the last cutover";
+            return vec![warning(error.failure.code, error.failure.what).means(impact)];
         }
     };
     let known: BTreeSet<String> = { old.work.tables.iter() }
@@ -355,13 +355,13 @@ async fn check_unreplicated_tables(
     }
     let shown = new[..new.len().min(NAMES_SHOWN_MAX)].join(", ");
     let found = format!("tables that are not replicated ({}): {shown}", new.len());
-    let means = format!(
+    let impact = format!(
         "these tables were created after the last cutover or were never part of the job, and \
          remain on the {}; copy any that applications need to the {} with a separate job",
         step.to.other(),
         step.to
     );
-    vec![warning(Code::CutoverRefused, found).means(means)]
+    vec![warning(Code::CutoverRefused, found).means(impact)]
 }
 
 /// Advances the new side's sequences and AUTO_INCREMENT values to those of the old side, so that no
@@ -414,7 +414,8 @@ async fn reject_late_ddl(
     }
     let mut columns = old.connector.guardable()?.columns(&old.work).await?;
     let tables = old.work.tables.iter();
-    let known: BTreeMap<TableRef, &TableSchema> = tables.map(|one| (one.place(), one)).collect();
+    let known: BTreeMap<TableRef, &TableSchema> =
+        tables.map(|planned| (planned.place(), planned)).collect();
     columns.retain(|(table, column)| {
         { known.get(table) }.is_none_or(|known| known.column(column).is_none())
     });
@@ -553,7 +554,7 @@ impl CutoverEndpoint {
     async fn check_other_writers(
         &self,
         ctx: &TaskContext,
-        proven: VerificationCoverage,
+        coverage: VerificationCoverage,
     ) -> Result<Check> {
         // Include dropped tables, so that table numbers are the same as when CDC started.
         let all = WriteBlockRequest {
@@ -564,12 +565,12 @@ impl CutoverEndpoint {
         let found = found.unwrap_or_else(|error| ExternalWrites::Unknown(error.failure.what));
         let (end, job) = (self.work.end, &self.work.name);
         Ok(external_writes::check_external_writes(
-            end, job, found, proven,
+            end, job, found, coverage,
         ))
     }
 
-    async fn run_checks(&self, place: CutoverRole) -> Result<Vec<Check>> {
-        let guard = self.connector.guardable()?;
-        Ok(guard.findings(&self.work, place).await)
+    async fn run_checks(&self, role: CutoverRole) -> Result<Vec<Check>> {
+        let blocker = self.connector.guardable()?;
+        Ok(blocker.findings(&self.work, role).await)
     }
 }

@@ -13,18 +13,18 @@ use connector_base::shared::preflight::check_results::format_name_list;
 pub fn map_to_existing_names(
     spec: &JobSpec,
     tables: &[TableSchema],
-    there: &[TableSchema],
+    existing: &[TableSchema],
     from: Engine,
     to: Engine,
     notes: &mut Vec<String>,
 ) -> JobSpec {
     let tables: Vec<&TableSchema> = tables.iter().collect();
-    let spec = naming::add_case_renames(spec, &tables, there, (from, to));
+    let spec = naming::add_case_renames(spec, &tables, existing, (from, to));
     if from != to && spec.target_mode == TargetMode::RequireEmpty && spec.purpose.is_migration() {
-        let places: Vec<TableRef> = { tables.iter() }
+        let names: Vec<TableRef> = { tables.iter() }
             .map(|table| naming::target_table_ref(&spec, table, from, to))
             .collect();
-        let missed = naming::case_mismatched_tables(&places, there, to);
+        let missed = naming::case_mismatched_tables(&names, existing, to);
         if !missed.is_empty() {
             notes.push(format!(
                 "the target has tables whose names differ from the job's only in letter case, \
@@ -40,8 +40,8 @@ pub fn map_to_existing_names(
 /// Returns a failure if any of the tables is missing on the target. Used by jobs that skip the
 /// copy.
 pub fn missing_tables_failure(names: &[String], occupied: &[TargetTableState]) -> Option<Failure> {
-    let there = names.iter().zip(occupied);
-    let absent: Vec<String> = there
+    let states = names.iter().zip(occupied);
+    let absent: Vec<String> = states
         .filter(|(_, occupied)| **occupied == TargetTableState::Absent)
         .map(|(name, _)| name.clone())
         .collect();

@@ -50,15 +50,15 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
         preflight::blocking_error(&checks)
             .map_or_else(|| Ok(preflight::warning_notes(&checks)), Err)
     });
-    let (notes, asked) = try_join_prioritized(
+    let (notes, sampled) = try_join_prioritized(
         checking,
         Box::pin(seen.sample_source(&*source, spec, slots)),
     )
     .await?;
     seen.notes.extend(notes);
-    let mut catalog = seen.into_catalog(asked);
-    let rehearsed = Box::pin(ddl_dry_run::check(&*target, spec, &catalog)).await;
-    if let Some(error) = preflight::blocking_error(rehearsed.as_slice()) {
+    let mut catalog = seen.into_catalog(sampled);
+    let dry_run = Box::pin(ddl_dry_run::check(&*target, spec, &catalog)).await;
+    if let Some(error) = preflight::blocking_error(dry_run.as_slice()) {
         return Err(error);
     }
     if let Some(backup) = catalog
@@ -129,26 +129,26 @@ pub async fn inspect_both(
     let cascaded = table_selection::external_cascade_notes(&tables, &others);
     notes.extend(remove_dangling_keys(&mut tables, &others));
     let spec = &map_to_existing_names(spec, &tables, &at_target.tables, from, to, &mut notes);
-    let places = at_target.tables.iter().map(TableSchema::place).collect();
-    let there = match (spec.purpose.is_migration(), is_read_only(spec)) {
+    let target_tables = at_target.tables.iter().map(TableSchema::place).collect();
+    let existing = match (spec.purpose.is_migration(), is_read_only(spec)) {
         (true, _) if from == to && !other_flavour && !is_reverse_with_rules(spec) => None,
         (true, _) => {
             existing_target_tables(target, spec, &tables, from, to, at_target.tables).await?
         }
         (false, true) => Some((at_target.tables, at_target.objects)),
         (false, false) => {
-            let whole = target.inspect(Role::Source, spec).await?;
-            Some((whole.tables, whole.objects))
+            let full = target.inspect(Role::Source, spec).await?;
+            Some((full.tables, full.objects))
         }
     };
-    let there = there.map(|(tables, objects)| Box::new(ExistingObjects { tables, objects }));
+    let existing = existing.map(|(tables, objects)| Box::new(ExistingObjects { tables, objects }));
     let target_conflict = find_target_conflict(target, spec, &tables, from, to).await?;
     Ok(InspectedPair {
         at_source,
         target: at_target.facts,
         tables,
         cascade_notes: cascaded,
-        target_tables: places,
+        target_tables,
         notes,
         target_notes: if spec.purpose.is_migration() {
             at_target.notes
@@ -156,7 +156,7 @@ pub async fn inspect_both(
             Vec::new()
         },
         target_conflict,
-        existing: there,
+        existing,
     })
 }
 
@@ -195,8 +195,8 @@ async fn find_target_conflict(
     to: Engine,
 ) -> Result<Option<Failure>> {
     // Verify and repair jobs use existing tables, and reloads use staging tables.
-    let is_made = spec.purpose.is_migration() && spec.reload.is_none();
-    if !is_made || (spec.target_mode != TargetMode::RequireEmpty && !spec.has_rows()) {
+    let is_initial_copy = spec.purpose.is_migration() && spec.reload.is_none();
+    if !is_initial_copy || (spec.target_mode != TargetMode::RequireEmpty && !spec.has_rows()) {
         return Ok(None);
     }
     let names: Vec<TableRef> = tables
@@ -234,9 +234,9 @@ async fn existing_target_tables(
     }
     let names: BTreeSet<String> = { tables.iter() }
         .map(|table| naming::target_table_ref(spec, table, from, to))
-        .map(|there| there.name.to_ascii_lowercase())
+        .map(|table_ref| table_ref.name.to_ascii_lowercase())
         .collect();
-    let whole = if to.facts().takes_any_value {
+    let inspected = if to.facts().takes_any_value {
         // Another inspection would add nothing for this engine, and the database file may not exist
         // yet.
         seen
@@ -244,7 +244,7 @@ async fn existing_target_tables(
         target.inspect(Role::Source, spec).await?.tables
     };
     let is_filled = |table: &TableSchema| names.contains(&table.name.to_ascii_lowercase());
-    let mut own: Vec<TableSchema> = whole.into_iter().filter(is_filled).collect();
+    let mut own: Vec<TableSchema> = inspected.into_iter().filter(is_filled).collect();
     for table in &mut own {
         table.native_ddl = None;
     }
@@ -286,13 +286,13 @@ impl InspectedPair {
             return preflight::before_comparison(source, target, spec, &self.tables).await;
         }
         let (from, to) = (&self.at_source.facts, &self.target);
-        let there = self.existing.as_ref();
-        let there = there.map_or(&[][..], |there| &there.tables);
+        let existing = self.existing.as_ref();
+        let existing = existing.map_or(&[][..], |existing| &existing.tables);
         let tables: Vec<&TableSchema> = self.tables.iter().collect();
         let spec = &naming::add_case_renames(
             &spec.reading(from),
             &tables,
-            there,
+            existing,
             (from.engine, to.engine),
         );
         let objects = &self.at_source.objects;
@@ -314,8 +314,8 @@ impl InspectedPair {
         spec: &JobSpec,
         slots: u32,
     ) -> Result<Catalog> {
-        let asked = self.sample_source(source, spec, slots).await?;
-        Ok(self.into_catalog(asked))
+        let sampled = self.sample_source(source, spec, slots).await?;
+        Ok(self.into_catalog(sampled))
     }
 
     /// Determines whether CDC is possible for the selected tables, and samples their keys.
@@ -352,15 +352,15 @@ impl InspectedPair {
         })
     }
 
-    fn into_catalog(self, asked: SampledSource) -> Catalog {
+    fn into_catalog(self, sampled: SampledSource) -> Catalog {
         let mut notes = self.notes;
-        notes.extend(asked.notes.into_iter().chain(self.target_notes));
+        notes.extend(sampled.notes.into_iter().chain(self.target_notes));
         Catalog {
-            log: asked.log,
+            log: sampled.log,
             there: self.existing,
             source: self.at_source.facts,
             target: self.target,
-            tables: asked.tables,
+            tables: sampled.tables,
             objects: self.at_source.objects,
             mark: self.at_source.mark,
             notes,
@@ -372,21 +372,21 @@ impl InspectedPair {
 /// Returns a failure if any of the tables exists on the target. An empty table counts too, because
 /// its columns may differ.
 fn existing_tables_failure(names: &[String], occupied: &[TargetTableState]) -> Option<Failure> {
-    let there: Vec<(&String, TargetTableState)> = names
+    let existing: Vec<(&String, TargetTableState)> = names
         .iter()
         .zip(occupied.iter().copied())
         .filter(|(_, occupied)| *occupied != TargetTableState::Absent)
         .collect();
-    if there.is_empty() {
+    if existing.is_empty() {
         return None;
     }
-    let shown = there.iter().map(|(name, occupied)| match occupied {
+    let shown = existing.iter().map(|(name, occupied)| match occupied {
         TargetTableState::HoldsRows => format!("{name} (not empty)"),
         TargetTableState::Empty | TargetTableState::Absent => format!("{name} (empty)"),
     });
     let what = format_name_list(&shown.collect::<Vec<_>>());
     let mut failure = Failure::new(Code::TargetNotEmpty, what);
-    if there
+    if existing
         .iter()
         .all(|(_, occupied)| *occupied == TargetTableState::Empty)
     {
@@ -423,9 +423,9 @@ mod tests {
             "{failure}"
         );
         assert!(failure.fixes.is_empty());
-        let mut one = [TargetTableState::Absent; 12];
-        one[3] = TargetTableState::Empty;
-        let failure = existing_tables_failure(&names, &one).expect("occupied");
+        let mut states = [TargetTableState::Absent; 12];
+        states[3] = TargetTableState::Empty;
+        let failure = existing_tables_failure(&names, &states).expect("occupied");
         assert_eq!(failure.what, "t3 (empty)");
         assert_eq!(failure.fixes.len(), 2);
     }

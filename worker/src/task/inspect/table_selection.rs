@@ -44,13 +44,13 @@ pub fn select_tables(
     let (chosen, (_, unmatched)) = (spec.choose(engine, &tables), spec.select(&names));
     // In a reload of several tables, some may have been dropped meanwhile.
     if !unmatched.is_empty() && (spec.reload.is_none() || chosen.is_empty()) {
-        let there = if all.is_empty() {
+        let available = if all.is_empty() {
             "no tables".to_owned()
         } else {
             format_name_list(&all)
         };
         let unmatched = unmatched.join(", ");
-        let what = format!("no source table matches {unmatched}; the source contains {there}");
+        let what = format!("no source table matches {unmatched}; the source contains {available}");
         return Err(Error::permanent(Code::NoTableMatches, what));
     }
     if tables.is_empty() && migrated == 0 {
@@ -83,19 +83,19 @@ pub fn filter_selected(
 }
 
 /// Fails if a selected partition or child table has a parent that is neither selected nor on the
-/// target. `all` lists the source's tables and `there` the target's.
+/// target. `all` lists the source's tables and `existing` the target's.
 pub fn ensure_parents_exist(
     spec: &JobSpec,
     from: Engine,
     to: Engine,
     all: &[TableSchema],
-    there: &[TableSchema],
+    existing: &[TableSchema],
 ) -> Result<()> {
     let is_first = spec.purpose.is_migration() && spec.reload.is_none() && !spec.has_rows();
     if !is_first || spec.target.is_archive() {
         return Ok(());
     }
-    let (chosen, family) = (spec.choose(from, all), TableHierarchy::new(from, all));
+    let (chosen, hierarchy) = (spec.choose(from, all), TableHierarchy::new(from, all));
     for (at, table) in all.iter().enumerate() {
         let name = table.full_name();
         // Without its native DDL, an inheritance child is created as a standalone table.
@@ -104,28 +104,29 @@ pub fn ensure_parents_exist(
             continue;
         }
         let is_missing = |parent: &&TableSchema| {
-            let place = naming::target_table_ref(spec, parent, from, to);
-            !chosen.contains(&parent.full_name()) && there.iter().all(|one| one.place() != place)
+            let target = naming::target_table_ref(spec, parent, from, to);
+            !chosen.contains(&parent.full_name())
+                && existing.iter().all(|other| other.place() != target)
         };
-        let Some(parent) = family.above(at).map(|at| &all[at]).find(is_missing) else {
+        let Some(parent) = hierarchy.above(at).map(|at| &all[at]).find(is_missing) else {
             continue;
         };
-        let (is, others) = match table.member {
+        let (relation, others) = match table.member {
             Some(_) => (
                 "is a partition of",
                 " and exclude its other partitions with -x",
             ),
             None => ("inherits from", " too, or exclude both tables with -x"),
         };
-        let whole = parent.full_name();
+        let parent_name = parent.full_name();
         let what = format!(
-            "table {name} {is} {whole}, which is not selected for copying and does not exist \
+            "table {name} {relation} {parent_name}, which is not selected for copying and does not exist \
              on the target"
         );
         let mut error = Error::permanent(Code::UnsupportedTable, what);
         let fix = format!(
             "select the parent table with -t {}{others}",
-            naming::shell_word(&common::spec::job::exact_pattern(&whole))
+            naming::shell_word(&common::spec::job::exact_pattern(&parent_name))
         );
         error.failure.fixes.push(fix);
         return Err(error);
@@ -139,12 +140,12 @@ pub fn parent_job_tables(spec: &JobSpec, engine: Engine, tables: &[TableSchema])
     let Some(reload) = &spec.reload else {
         return Vec::new();
     };
-    let whole = JobSpec {
+    let parent_spec = JobSpec {
         include: reload.within.clone(),
         reload: None,
         ..spec.clone()
     };
-    let chosen = whole.choose(engine, tables);
+    let chosen = parent_spec.choose(engine, tables);
     let chosen = { tables.iter() }.filter(|table| chosen.contains(&table.full_name()));
     chosen.map(|table| table.name.clone()).collect()
 }
@@ -184,15 +185,15 @@ pub fn remove_dangling_keys(tables: &mut [TableSchema], others: &[String]) -> Ve
     for table in tables {
         let name = table.name.clone();
         table.foreign_keys.retain(|key| {
-            let kept = names.contains(&key.references_table.to_lowercase());
-            if !kept {
+            let is_copied = names.contains(&key.references_table.to_lowercase());
+            if !is_copied {
                 notes.push(format!(
                     "foreign key {} of {name} references {}, which is not copied: the foreign \
                      key is not created",
                     key.name, key.references_table
                 ));
             }
-            kept
+            is_copied
         });
     }
     notes

@@ -30,8 +30,8 @@ pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
     .await?;
     if let Some(own) = &own {
         let target = ctx.target()?;
-        let asking = target.writable()?.broken_keys(own);
-        notes.extend(ctx.meter.timed(WaitOn::Target, asking).await?);
+        let query = target.writable()?.broken_keys(own);
+        notes.extend(ctx.meter.timed(WaitOn::Target, query).await?);
     }
     Ok(if notes.is_empty() {
         TaskResult::Done
@@ -80,10 +80,11 @@ fn remove_unsupported_keys(
 
 /// Removes the foreign keys that reference one of the given suspended tables. Returns a note for
 /// each.
-fn remove_keys_to(table: &mut TablePlan, left: &[&TableSchema]) -> Vec<String> {
-    let is_to_left = |key: &mut ForeignKey| left.iter().any(|one| references_table(key, one));
+fn remove_keys_to(table: &mut TablePlan, suspended: &[&TableSchema]) -> Vec<String> {
+    let is_dangling =
+        |key: &mut ForeignKey| suspended.iter().any(|parent| references_table(key, parent));
     let name = table.target.full_name();
-    let told = |key: ForeignKey| {
+    let to_note = |key: ForeignKey| {
         format!(
             "foreign key {} of {name} references {}, which was dropped or is no longer \
              replicated: the foreign key may be missing on the target",
@@ -93,7 +94,7 @@ fn remove_keys_to(table: &mut TablePlan, left: &[&TableSchema]) -> Vec<String> {
     table
         .target
         .foreign_keys
-        .extract_if(.., is_to_left)
-        .map(told)
+        .extract_if(.., is_dangling)
+        .map(to_note)
         .collect()
 }

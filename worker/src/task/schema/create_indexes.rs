@@ -22,7 +22,7 @@ pub async fn create_primary_key(ctx: &TaskContext, table: TableNo) -> Result<Tas
         Err(error) => {
             Err(drift_detection::explain_table_error(ctx, &ctx.table(table)?, error, false).await)
         }
-        made => made,
+        result => result,
     }
 }
 
@@ -35,8 +35,9 @@ pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
         refresh_auto_increment(ctx, planned).await?;
     }
     let objects = plan.objects.clone();
-    let made = ctx.run_ddl_with(TaskKind::Index { table }, tables, objects);
-    made.await
+    let creating = ctx.run_ddl_with(TaskKind::Index { table }, tables, objects);
+    creating
+        .await
         .map_err(|error| add_reload_remedy(ctx, table, error))
 }
 
@@ -67,8 +68,8 @@ async fn refresh_auto_increment(ctx: &TaskContext, table: &mut TablePlan) -> Res
         .any(|column| column.auto_increment)
     {
         let source = ctx.source()?;
-        let asking = source.next_value(&table.source);
-        let next = ctx.meter.timed(WaitOn::Source, asking).await?;
+        let query = source.next_value(&table.source);
+        let next = ctx.meter.timed(WaitOn::Source, query).await?;
         target.auto_increment = target.auto_increment.max(next);
     }
     if ctx.job.spec.has_rows() {

@@ -30,11 +30,11 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         // Accounts contain password hashes, so they are not in the plan, which is stored and
         // displayed.
         let source = ctx.source()?;
-        let asking = source.accounts(plan, &ctx.job.spec);
-        objects.extend(ctx.meter.timed(WaitOn::Source, asking).await?);
+        let query = source.accounts(plan, &ctx.job.spec);
+        objects.extend(ctx.meter.timed(WaitOn::Source, query).await?);
     }
-    let making = ctx.run_ddl_with(TaskKind::Objects, plan.tables.clone(), objects);
-    let done = making.await?;
+    let creating = ctx.run_ddl_with(TaskKind::Objects, plan.tables.clone(), objects);
+    let done = creating.await?;
     if plan.former.is_none() {
         return Ok(done);
     }
@@ -42,7 +42,7 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     // this step.
     match Box::pin(schema_check::run(ctx, None)).await {
         Err(error) if error.class == ErrorClass::Permanent => Ok(done),
-        surveyed => surveyed,
+        checked => checked,
     }
 }
 

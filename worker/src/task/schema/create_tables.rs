@@ -13,8 +13,8 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     if ctx.job.spec.is_destructive() {
         Box::pin(check_before_destroying(ctx)).await?;
     }
-    let made = ctx.run_ddl(TaskKind::Create).await;
-    made.map_err(|error| add_remedies(ctx, error))
+    let result = ctx.run_ddl(TaskKind::Create).await;
+    result.map_err(|error| add_remedies(ctx, error))
 }
 
 /// Before tables are dropped or truncated, checks that the backup to restore is intact and that no

@@ -97,10 +97,12 @@ fn other_altered_tables(ctx: &TaskContext, name: &str, tables: &[TableSchema]) -
     // Ignore the canonical type, which may be inferred from values or set by a cast.
     let declared = |table: &TableSchema| {
         let columns = table.columns.iter();
-        Vec::from_iter(columns.map(|one| (one.name.clone(), one.native_type.clone())))
+        Vec::from_iter(columns.map(|item| (item.name.clone(), item.native_type.clone())))
     };
     let planned = ctx.job.plan.iter().filter(|_| stops);
-    let planned = planned.flat_map(|plan| &plan.tables).map(|one| &one.source);
+    let planned = planned
+        .flat_map(|plan| &plan.tables)
+        .map(|item| &item.source);
     let changed = planned.filter(|table| {
         let now = present.get(&table.full_name());
         now.is_none_or(|now| declared(now) != declared(table))
@@ -117,12 +119,12 @@ fn by_name(tables: &[TableSchema]) -> BTreeMap<String, &TableSchema> {
 
 /// Returns whether both tables have the same columns. Also compares canonical types, because a new
 /// enum value does not change the declared type.
-fn have_same_columns(one: &TableSchema, two: &TableSchema) -> bool {
-    let same = |(one, two): (&Column, &Column)| {
-        (&one.name, &one.native_type, &one.canonical, &one.charset)
-            == (&two.name, &two.native_type, &two.canonical, &two.charset)
+fn have_same_columns(a: &TableSchema, b: &TableSchema) -> bool {
+    let same = |(a, b): (&Column, &Column)| {
+        (&a.name, &a.native_type, &a.canonical, &a.charset)
+            == (&b.name, &b.native_type, &b.canonical, &b.charset)
     };
-    one.columns.len() == two.columns.len() && one.columns.iter().zip(&two.columns).all(same)
+    a.columns.len() == b.columns.len() && a.columns.iter().zip(&b.columns).all(same)
 }
 
 /// Fails if the column names of a source table differ from the plan. `after_snapshot` allows
@@ -213,10 +215,10 @@ fn find_type_change<'a>(
 /// Returns whether a column can still be read as its planned type. A change of text length, or of
 /// integer size in text format, is safe, because the target rejects values that do not fit.
 fn is_read_compatible(before: &Column, now: &Column, binary: bool) -> bool {
-    let is_alike = match (&before.canonical, &now.canonical) {
+    let is_compatible = match (&before.canonical, &now.canonical) {
         (CanonicalType::Text { .. }, CanonicalType::Text { .. }) => true,
         (CanonicalType::Int { .. }, CanonicalType::Int { .. }) if !binary => true,
         _ => before.native_type == now.native_type,
     };
-    is_alike && before.charset == now.charset
+    is_compatible && before.charset == now.charset
 }

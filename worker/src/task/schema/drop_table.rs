@@ -32,9 +32,9 @@ pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
     if seen.tables.iter().any(|table| table.full_name() == name) {
         return stays("a table with this name exists on the source again");
     }
-    let place = planned.place();
-    let asking = source.confirm_gone(&place);
-    match ctx.meter.timed(WaitOn::Source, asking).await {
+    let table_ref = planned.place();
+    let query = source.confirm_gone(&table_ref);
+    match ctx.meter.timed(WaitOn::Source, query).await {
         Err(error) if error.class == ErrorClass::Permanent => return stays(&error.failure.what),
         confirmed => confirmed?,
     }

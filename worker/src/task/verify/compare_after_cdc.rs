@@ -63,7 +63,7 @@ pub async fn run(
                 drift_detection::explain_table_error(ctx, &range.table, error, false).await,
             );
         }
-        begun => begun?,
+        result => result?,
     };
     fault_injection::point(Fault::VerifyMidway).await?;
     let mut compared = CompareResult {

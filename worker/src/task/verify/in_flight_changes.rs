@@ -97,15 +97,15 @@ pub async fn mark_in_flight(
     if end <= applied_state.at.position.order {
         return Ok(());
     }
-    let mut question = KeyLookup {
+    let mut lookup = KeyLookup {
         no,
-        remaining: mismatches.iter().map(|one| one.key).collect(),
+        remaining: mismatches.iter().map(|mismatch| mismatch.key).collect(),
     };
     let mut log = LOG_SCAN.lock().await;
     let known = log
         .take()
         .filter(|known| known.is_valid_for(ctx, applied_state));
-    let mut beyond = match known {
+    let mut scan = match known {
         Some(known) => known,
         None => InFlightScan::new(
             ctx,
@@ -114,35 +114,35 @@ pub async fn mark_in_flight(
         ),
     };
     let read = loop {
-        let before = beyond.scanned_to.order;
-        let reading = beyond.scan_to(ctx, applied_state, &*source, end, &mut question);
+        let before = scan.scanned_to.order;
+        let reading = scan.scan_to(ctx, applied_state, &*source, end, &mut lookup);
         match reading.await {
             // Another worker may have taken over the stream. Retry as long as the scan makes
             // progress.
             Err(error)
-                if error.class == ErrorClass::Transient && beyond.scanned_to.order > before => {}
+                if error.class == ErrorClass::Transient && scan.scanned_to.order > before => {}
             read => break read,
         }
     };
-    let emptied = beyond.was_truncated(no);
-    let unread = beyond.undecodable.get(&no).cloned();
-    *log = Some(beyond);
+    let truncated = scan.was_truncated(no);
+    let undecodable = scan.undecodable.get(&no).cloned();
+    *log = Some(scan);
     read?;
-    for one in &mut *mismatches {
-        let went = emptied && one.class == DifferenceKind::Extra;
-        if one.class != DifferenceKind::Representation
-            && (went || !question.remaining.contains(&one.key))
+    for mismatch in &mut *mismatches {
+        let removed = truncated && mismatch.class == DifferenceKind::Extra;
+        if mismatch.class != DifferenceKind::Representation
+            && (removed || !lookup.remaining.contains(&mismatch.key))
         {
-            one.class = DifferenceKind::InFlight;
+            mismatch.class = DifferenceKind::InFlight;
         }
     }
-    let is_open = |one: &RowMismatch| {
+    let is_open = |mismatch: &RowMismatch| {
         !matches!(
-            one.class,
+            mismatch.class,
             DifferenceKind::Representation | DifferenceKind::InFlight
         )
     };
-    match (unread, applied_state.tables.get(no.0 as usize)) {
+    match (undecodable, applied_state.tables.get(no.0 as usize)) {
         (Some(statement), Some(table)) if mismatches.iter().any(is_open) => {
             Err(unverifiable_error(ctx, table, &statement))
         }
@@ -191,8 +191,8 @@ impl InFlightScan {
                 .as_ref()
                 .is_ok_and(|touched| Some(&touched.table.plan) == now)
         };
-        let place = (&self.job, &self.at, &self.suspended);
-        place == (&ctx.job.uid, &applied_state.at, &applied_state.suspended)
+        let identity = (&self.job, &self.at, &self.suspended);
+        identity == (&ctx.job.uid, &applied_state.at, &applied_state.suspended)
             && self.modified.iter().all(same)
     }
 
@@ -378,7 +378,7 @@ impl ModifiedRows {
         &mut self,
         batch: &ChangeBatch,
         cascades: &Cascades,
-        mut show: impl FnMut(u128, &mut HashSet<u128>),
+        mut visit: impl FnMut(u128, &mut HashSet<u128>),
     ) -> Result<PendingCascades> {
         let mut due = PendingCascades::new();
         for image in self
@@ -390,18 +390,19 @@ impl ModifiedRows {
                 cascades.follow(batch.table, (old, image.new.as_ref()), &mut due);
             }
             for row in [image.old, image.new].into_iter().flatten() {
-                let mut one = RowBatch::new(row.len());
+                let mut single_row = RowBatch::new(row.len());
                 if row.is_empty() {
-                    one.push_bare_row();
+                    single_row.push_bare_row();
                 }
                 for cell in &row {
                     match cell {
-                        Some(cell) => one.push(cell),
-                        None => one.push_null(),
+                        Some(cell) => single_row.push(cell),
+                        None => single_row.push_null(),
                     }
                 }
                 let keys = &mut self.keys;
-                self.hasher.each(&one, |hashes, _| show(hashes.key, keys));
+                self.hasher
+                    .each(&single_row, |hashes, _| visit(hashes.key, keys));
             }
         }
         Ok(due)

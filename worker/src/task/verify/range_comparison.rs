@@ -73,13 +73,15 @@ impl<'a, 'b> RangeComparer<'a, 'b> {
             comparison.summary.at_target = same;
             return Ok(comparison);
         }
-        let fold = async |end: MonitoredSide| {
+        let checksum = async |side: MonitoredSide| {
             let mut buckets = comparison.bucket_layout.clone();
-            range.for_each_hash(end, |row| buckets.add(row)).await?;
+            range.for_each_hash(side, |row| buckets.add(row)).await?;
             Ok::<_, Error>(buckets)
         };
-        let (at_source, at_target) =
-            tokio::try_join!(fold(MonitoredSide::Source), fold(MonitoredSide::Target))?;
+        let (at_source, at_target) = tokio::try_join!(
+            checksum(MonitoredSide::Source),
+            checksum(MonitoredSide::Target)
+        )?;
         comparison.summary.at_source = at_source.digest();
         comparison.summary.at_target = at_target.digest();
         comparison.chunks = chunk_buckets(&at_source.differing(&at_target), PAIRED_ROWS_MAX);
@@ -118,20 +120,20 @@ struct BucketChunk {
     slices: u64,
 }
 
-/// Groups the differing buckets into chunks of at most about `most` rows, counting both sides.
-fn chunk_buckets(differing: &[(usize, u64)], most: u64) -> Vec<BucketChunk> {
+/// Groups the differing buckets into chunks of at most about `rows_max` rows, counting both sides.
+fn chunk_buckets(differing: &[(usize, u64)], rows_max: u64) -> Vec<BucketChunk> {
     let mut parts: Vec<BucketChunk> = Vec::new();
     let mut held = u64::MAX;
-    for (place, rows) in differing {
-        let slices = rows.div_ceil(most).max(1);
+    for (bucket, rows) in differing {
+        let slices = rows.div_ceil(rows_max).max(1);
         match parts.last_mut() {
-            Some(part) if held.saturating_add(*rows) <= most => {
-                part.buckets.push(*place);
+            Some(part) if held.saturating_add(*rows) <= rows_max => {
+                part.buckets.push(*bucket);
                 held += rows;
             }
             _ => {
                 parts.extend((0..slices).map(|slice| BucketChunk {
-                    buckets: vec![*place],
+                    buckets: vec![*bucket],
                     slice,
                     slices,
                 }));
@@ -145,19 +147,19 @@ fn chunk_buckets(differing: &[(usize, u64)], most: u64) -> Vec<BucketChunk> {
 /// Reads the row hashes of one chunk from both sides and returns the rows that do not match.
 async fn find_mismatches(
     range: &RangeReader<'_>,
-    like: &RangeChecksums,
+    layout: &RangeChecksums,
     part: &BucketChunk,
 ) -> Result<Vec<RowMismatch>> {
-    let wanted: HashSet<usize> = part.buckets.iter().copied().collect();
-    let collect = async |end: MonitoredSide| {
+    let buckets: HashSet<usize> = part.buckets.iter().copied().collect();
+    let collect = async |side: MonitoredSide| {
         let mut rows = Vec::new();
         let keep = |row: RowHashes| {
-            let here = row.key as u64 % part.slices == part.slice;
-            if here && wanted.contains(&like.place(row.key)) {
+            let in_slice = row.key as u64 % part.slices == part.slice;
+            if in_slice && buckets.contains(&layout.place(row.key)) {
                 rows.push(row);
             }
         };
-        range.for_each_hash(end, keep).await?;
+        range.for_each_hash(side, keep).await?;
         Ok::<_, Error>(rows)
     };
     let (mut source, mut target) = tokio::try_join!(

@@ -46,12 +46,15 @@ async fn check(
         MonitoredSide::Source => (ctx.source()?, WaitOn::Source, "source"),
         MonitoredSide::Target => (ctx.target()?, WaitOn::Target, "target"),
     };
-    let (name, began) = (request.table.full_name(), Instant::now());
-    let whole = ReadRequest {
+    let (name, started) = (request.table.full_name(), Instant::now());
+    let full_scan = ReadRequest {
         ranges: Vec::new(),
         ..request.clone()
     };
-    let counted = ctx.meter.timed(wait, connector.count_rows(whole)).await?;
+    let counted = ctx
+        .meter
+        .timed(wait, connector.count_rows(full_scan))
+        .await?;
     if counted.is_some_and(|rows| rows != rows_read)
         && let Some(coverage) = ctx
             .meter
@@ -65,6 +68,7 @@ async fn check(
         );
         return Err(Error::permanent(Code::RowCountMismatch, what));
     }
-    ctx.wait_for_throttle(began.elapsed(), &[end], (0, 0)).await;
+    ctx.wait_for_throttle(started.elapsed(), &[end], (0, 0))
+        .await;
     Ok(())
 }

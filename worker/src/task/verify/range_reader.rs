@@ -215,16 +215,16 @@ impl<'a> RangeReader<'a> {
     /// key, any one is returned, because the unmatched one cannot be identified.
     pub async fn read_display_rows(
         &self,
-        end: MonitoredSide,
+        side: MonitoredSide,
         mismatches: &[RowMismatch],
     ) -> Result<BTreeMap<u128, RowPreview>> {
-        let wanted: BTreeSet<u128> = mismatches.iter().map(|mismatch| mismatch.key).collect();
-        let (mut folder, teller) = (self.hasher(), self.hasher());
+        let keys: BTreeSet<u128> = mismatches.iter().map(|mismatch| mismatch.key).collect();
+        let (mut hasher, formatter) = (self.hasher(), self.hasher());
         let mut found = BTreeMap::new();
-        self.for_each_batch(end, |batch| {
-            folder.each(batch, |row, cells| {
-                if wanted.contains(&row.key) {
-                    let shown = || RowPreview::of(&teller, self.table.rows(), cells);
+        self.for_each_batch(side, |batch| {
+            hasher.each(batch, |row, cells| {
+                if keys.contains(&row.key) {
+                    let shown = || RowPreview::of(&formatter, self.table.rows(), cells);
                     found.entry(row.key).or_insert_with(shown);
                 }
             });
@@ -257,22 +257,22 @@ impl<'a> RangeReader<'a> {
         if !fast || self.table.form != CellForm::Native || self.table.rule.is_some() {
             return Ok(None);
         }
-        let (request, there) = (
+        let (request, target_request) = (
             self.request(MonitoredSide::Source),
             self.request(MonitoredSide::Target),
         );
         let (source, target) = (self.ctx.source()?, self.ctx.target()?);
-        let began = Instant::now();
-        let folded = tokio::try_join!(source.fold(request), target.fold(there));
-        if let Ok((Some(digest), _)) = &folded {
+        let started = Instant::now();
+        let checksums = tokio::try_join!(source.fold(request), target.fold(target_request));
+        if let Ok((Some(digest), _)) = &checksums {
             let size = (digest.rows, self.estimate_bytes(digest.rows));
-            let ends = MonitoredSide::ALL;
+            let sides = MonitoredSide::ALL;
             self.ctx
-                .wait_for_throttle(began.elapsed(), &ends, size)
+                .wait_for_throttle(started.elapsed(), &sides, size)
                 .await;
         }
-        match folded {
-            Ok((one, two)) => Ok(one.filter(|digest| two == Some(*digest))),
+        match checksums {
+            Ok((at_source, at_target)) => Ok(at_source.filter(|digest| at_target == Some(*digest))),
             // If a server cannot compute the checksum (a row is too long, or a type has no text
             // form), the worker reads the rows instead.
             Err(error) if error.class == ErrorClass::Permanent => {
@@ -289,10 +289,10 @@ fn target_name(table: &TablePlan, name: &str) -> String {
     let rule = table.rule.as_ref().and_then(|rule| rule.of(name));
     let renamed = rule.and_then(|rule| rule.rename.as_deref()).unwrap_or(name);
     let rows = table.rows();
-    let place = rows
+    let index = rows
         .copied_columns()
         .position(|column| column.name == renamed);
-    let found = place.and_then(|place| table.written().nth(place));
+    let found = index.and_then(|index| table.written().nth(index));
     found.map_or_else(|| renamed.to_owned(), |column| column.name.clone())
 }
 

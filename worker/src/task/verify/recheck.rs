@@ -51,13 +51,13 @@ pub async fn recheck_rows(
             break;
         };
         open.retain(|key, last| {
-            let [one, two, three] = [0, 1, 2].map(|at| seen.rows(at, *key));
-            if one == two || two == three {
+            let [before, target, after] = [0, 1, 2].map(|at| seen.rows(at, *key));
+            if before == target || target == after {
                 return false;
             }
-            let now = key_fingerprint(&one, &two);
-            if one == three && *last == Some(now) {
-                settled.extend(classify_key(*key, &one, &two));
+            let now = key_fingerprint(&before, &target);
+            if before == after && *last == Some(now) {
+                settled.extend(classify_key(*key, &before, &target));
                 return false;
             }
             *last = Some(now);

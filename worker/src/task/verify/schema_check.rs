@@ -28,7 +28,7 @@ use crate::throttle::rate_limiter::UnitThrottle;
 
 pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<TaskResult> {
     let (plan, source) = (ctx.plan()?, ctx.source()?);
-    let (seen, made) = tokio::try_join!(
+    let (seen, definitions) = tokio::try_join!(
         source.inspect(Role::Source, &ctx.job.spec),
         target_definitions(ctx)
     )?;
@@ -36,7 +36,8 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
     let (tables, unreplicated) = (seen.tables.clone(), checkpoint.apart.clone());
     let (now, spec) = replan(ctx, seen)?;
     let changed = changed_since(ctx, &now, &spec, checkpoint).await?;
-    let missing_keys = missing_keys::find_missing_keys(&now, is_same_dialect(plan), made, &changed);
+    let missing_keys =
+        missing_keys::find_missing_keys(&now, is_same_dialect(plan), definitions, &changed);
     // Without CDC, column types were checked at the end of the copy. Missing tables and columns
     // take precedence and are reported together.
     let is_replayed = plan.follow != FollowMode::Off
@@ -86,7 +87,7 @@ async fn count_rows(
             continue;
         }
         let request = ReadRequest::source(&ctx.table(*no)?, Vec::new(), Vec::new());
-        let began = Instant::now();
+        let started = Instant::now();
         let rows = ctx
             .meter
             .timed(WaitOn::Source, source.count_rows(request))
@@ -95,7 +96,7 @@ async fn count_rows(
         unit_throttle
             .wait(
                 &ctx.shared.lease_validity,
-                began.elapsed(),
+                started.elapsed(),
                 &[MonitoredSide::Source],
                 (0, 0),
             )
@@ -160,12 +161,12 @@ fn unlisted_tables(
     known: &UnreplicatedTables,
     changed: &[SchemaDifference],
 ) -> Vec<TableRef> {
-    let gone = { changed.iter() }.filter(|one| one.kind == "table" && one.expected.is_none());
-    let gone: BTreeSet<&str> = gone.map(|one| one.object.as_str()).collect();
+    let missing = { changed.iter() }.filter(|diff| diff.kind == "table" && diff.expected.is_none());
+    let missing: BTreeSet<&str> = missing.map(|diff| diff.object.as_str()).collect();
     let tables = (0u32..).map(TableNo).zip(&plan.tables);
     tables
         .filter(|(no, table)| {
-            !known.aside.contains_key(no) && gone.contains(table.source.full_name().as_str())
+            !known.aside.contains_key(no) && missing.contains(table.source.full_name().as_str())
         })
         .map(|(_, table)| table.source.place())
         .collect()
@@ -181,14 +182,14 @@ pub fn replan(ctx: &TaskContext, mut seen: Inspection) -> Result<(Plan, JobSpec)
     table_selection::remove_dangling_keys(&mut tables, &[]);
     let present: Vec<&TableSchema> = tables.iter().collect();
     let spec = &plan::with_planned_rules(spec, &plan.tables, &present);
-    let whole = |schema| InspectedTable {
+    let unsplit = |schema| InspectedTable {
         schema,
         key: KeySample::default(),
     };
     let catalog = Catalog {
         source: seen.facts,
         target: plan.target.clone(),
-        tables: tables.into_iter().map(whole).collect(),
+        tables: tables.into_iter().map(unsplit).collect(),
         objects: seen.objects,
         mark: None,
         log: None,
@@ -239,16 +240,16 @@ async fn changed_since(
     if changed.is_empty() && altered.is_empty() {
         return Ok(changed);
     }
-    let there = target.inspect(Role::Source, spec).await?;
-    let there = ExistingObjects {
-        tables: there.tables,
-        objects: there.objects,
+    let existing = target.inspect(Role::Source, spec).await?;
+    let existing = ExistingObjects {
+        tables: existing.tables,
+        objects: existing.objects,
     };
-    let alike = is_same_dialect(plan);
-    let mut found = schema_drift::unapplied_changes(changed, now, alike, &there);
-    for one in schema_drift::altered_table_differences(&altered, now, alike, &there) {
-        if !found.contains(&one) {
-            found.push(one);
+    let same_dialect = is_same_dialect(plan);
+    let mut found = schema_drift::unapplied_changes(changed, now, same_dialect, &existing);
+    for diff in schema_drift::altered_table_differences(&altered, now, same_dialect, &existing) {
+        if !found.contains(&diff) {
+            found.push(diff);
         }
     }
     Ok(found)

@@ -83,14 +83,14 @@ async fn sample_target_bounds(
     rows: u64,
     parts: u32,
 ) -> Result<KeySample> {
-    let made = TableSchema {
+    let schema = TableSchema {
         rows_estimate: rows,
         ..table.target.clone()
     };
     let target = ctx.target()?;
     let mut found = ctx
         .meter
-        .timed(WaitOn::Target, target.sample_target(made, parts))
+        .timed(WaitOn::Target, target.sample_target(schema, parts))
         .await?;
     while found.bounds.len() >= limits::VERIFY_PARTS_MAX as usize
         || found.bounds.bytes() > limits::VERIFY_BOUNDS_BYTES_MAX

@@ -72,9 +72,9 @@ impl LatestMeasurements {
 }
 
 impl LoadMonitor {
-    pub fn new(asks: WorkerPermissions) -> LoadMonitor {
+    pub fn new(permissions: WorkerPermissions) -> LoadMonitor {
         LoadMonitor {
-            permissions: asks,
+            permissions,
             jobs: Mutex::default(),
             first_probe: Arc::default(),
         }
@@ -97,15 +97,16 @@ impl LoadMonitor {
         });
         for watch in watches {
             jobs.entry(watch.job).or_insert_with(|| {
-                let answers = Arc::new(LatestMeasurements {
+                let measurements = Arc::new(LatestMeasurements {
                     first_probe: Arc::clone(&self.first_probe),
                     ..LatestMeasurements::default()
                 });
-                let asking = pollers::spawn_pollers(&watch, self.permissions, secrets, &answers);
+                let tasks =
+                    pollers::spawn_pollers(&watch, self.permissions, secrets, &measurements);
                 MonitoredJob {
                     watch,
-                    measurements: answers,
-                    _pollers: asking,
+                    measurements,
+                    _pollers: tasks,
                 }
             });
         }
@@ -114,8 +115,8 @@ impl LoadMonitor {
     pub fn measurements(&self) -> Vec<LoadMeasurements> {
         let jobs = lock_unpoisoned(&self.jobs);
         let seen = jobs.iter().map(|(job, watched)| {
-            let said = lock_unpoisoned(&watched.measurements.values);
-            let answers = said.iter().map(|(subject, (answer, at))| {
+            let values = lock_unpoisoned(&watched.measurements.values);
+            let answers = values.iter().map(|(subject, (answer, at))| {
                 let answer = if at.elapsed() < MEASUREMENT_MAX_AGE {
                     answer.clone()
                 } else {

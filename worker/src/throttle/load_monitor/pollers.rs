@@ -44,65 +44,73 @@ const IDLE_READ_INTERVAL: Duration = Duration::from_millis(125);
 /// Starts the polling tasks for one job. Dropping the returned set stops them.
 pub fn spawn_pollers(
     watch: &MonitorAssignment,
-    asks: WorkerPermissions,
+    permissions: WorkerPermissions,
     secrets: &Secrets,
-    answers: &Arc<LatestMeasurements>,
+    measurements: &Arc<LatestMeasurements>,
 ) -> JoinSet<()> {
-    let mut asking = JoinSet::new();
+    let mut tasks = JoinSet::new();
     let server = |endpoint: &Endpoint| PolledServer {
         endpoint: endpoint.clone(),
         secrets: secrets.clone(),
     };
-    let of = |end: MonitoredSide| match end {
+    let endpoint_of = |end: MonitoredSide| match end {
         MonitoredSide::Source => &watch.source,
         MonitoredSide::Target => &watch.target,
     };
     for end in MonitoredSide::ALL {
-        let of_end = |subject: &&ThrottleCheck| matches!(subject, ThrottleCheck::Load { end: at, .. } if *at == end);
-        let loads: Vec<ThrottleCheck> = watch.subjects.iter().filter(of_end).cloned().collect();
+        let is_on_side = |subject: &&ThrottleCheck| matches!(subject, ThrottleCheck::Load { end: at, .. } if *at == end);
+        let loads: Vec<ThrottleCheck> = watch.subjects.iter().filter(is_on_side).cloned().collect();
         if !loads.is_empty() {
-            asking.spawn(poll_server(
-                server(of(end)),
+            tasks.spawn(poll_server(
+                server(endpoint_of(end)),
                 loads,
                 None,
-                Arc::clone(answers),
+                Arc::clone(measurements),
             ));
         }
     }
     for replica in &watch.replicas {
         let (endpoint, listed) = match replica {
             Replica::At(endpoint) => (endpoint, None),
-            Replica::Listed { end, name } => (of(*end), Some(name.clone())),
+            Replica::Listed { end, name } => (endpoint_of(*end), Some(name.clone())),
         };
         let subject = ThrottleCheck::Lag {
             replica: replica.to_string(),
         };
-        asking.spawn(poll_server(
+        tasks.spawn(poll_server(
             server(endpoint),
             vec![subject],
             listed,
-            Arc::clone(answers),
+            Arc::clone(measurements),
         ));
     }
     if let Some(address) = watch.http.clone() {
-        asking.spawn(poll_http(address, Arc::clone(answers)));
+        tasks.spawn(poll_http(address, Arc::clone(measurements)));
     }
     if let Some(command) = watch.command.clone() {
-        asking.spawn(poll_command(command, asks.commands, Arc::clone(answers)));
-    }
-    if watch.probe && asks.reads {
-        if watch.source.engine() == watch.target.engine() {
-            let (source, target) = (server(&watch.source), server(&watch.target));
-            asking.spawn(detect_shared_server(source, target, Arc::clone(answers)));
-        }
-        let table = watch.table.clone();
-        asking.spawn(poll_read_latency(
-            server(&watch.source),
-            table,
-            Arc::clone(answers),
+        tasks.spawn(poll_command(
+            command,
+            permissions.commands,
+            Arc::clone(measurements),
         ));
     }
-    asking
+    if watch.probe && permissions.reads {
+        if watch.source.engine() == watch.target.engine() {
+            let (source, target) = (server(&watch.source), server(&watch.target));
+            tasks.spawn(detect_shared_server(
+                source,
+                target,
+                Arc::clone(measurements),
+            ));
+        }
+        let table = watch.table.clone();
+        tasks.spawn(poll_read_latency(
+            server(&watch.source),
+            table,
+            Arc::clone(measurements),
+        ));
+    }
+    tasks
 }
 
 /// The connection settings of a server that is polled.
@@ -120,8 +128,8 @@ impl PolledServer {
 }
 
 /// Runs a measurement with a timeout. Returns its value, or the reason why it is unavailable.
-async fn measure(asking: impl Future<Output = Result<MetricValue>>) -> PollResult {
-    match timeout(POLL_TIMEOUT, asking).await {
+async fn measure(query: impl Future<Output = Result<MetricValue>>) -> PollResult {
+    match timeout(POLL_TIMEOUT, query).await {
         Ok(Ok(level)) => PollResult::Level(level),
         Ok(Err(error)) => PollResult::None(error.failure.what),
         Err(_) => PollResult::None("no response within 3 s".to_owned()),
@@ -134,13 +142,13 @@ async fn poll_server(
     server: PolledServer,
     subjects: Vec<ThrottleCheck>,
     listed: Option<String>,
-    answers: Arc<LatestMeasurements>,
+    measurements: Arc<LatestMeasurements>,
 ) {
-    let mut gauge: Option<Box<dyn LoadProbe>> = None;
+    let mut probe: Option<Box<dyn LoadProbe>> = None;
     loop {
         for subject in &subjects {
-            let said = measure(async {
-                let mut open = match gauge.take() {
+            let result = measure(async {
+                let mut open = match probe.take() {
                     Some(open) => open,
                     None => server.open_probe().await?,
                 };
@@ -148,17 +156,17 @@ async fn poll_server(
                     ThrottleCheck::Load { name, .. } => open.level(name).await?,
                     _ => open.lag(listed.as_deref()).await?,
                 };
-                gauge = Some(open);
+                probe = Some(open);
                 Ok(level)
             });
-            let said = said.await;
-            answers.record(subject, said);
+            let result = result.await;
+            measurements.record(subject, result);
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn poll_http(address: String, answers: Arc<LatestMeasurements>) {
+async fn poll_http(address: String, measurements: Arc<LatestMeasurements>) {
     // Use the same TLS provider as for databases. It may be installed already.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
     let client = { reqwest::Client::builder() }
@@ -166,34 +174,34 @@ async fn poll_http(address: String, answers: Arc<LatestMeasurements>) {
         .redirect(reqwest::redirect::Policy::none())
         .build();
     loop {
-        let asked = match &client {
+        let sent = match &client {
             Ok(client) => client.get(&address).send().await,
             Err(error) => {
-                answers.record(&ThrottleCheck::Http, PollResult::None(error.to_string()));
+                measurements.record(&ThrottleCheck::Http, PollResult::None(error.to_string()));
                 sleep(RECONNECT_DELAY).await;
                 continue;
             }
         };
-        let said = match asked {
+        let result = match sent {
             Ok(response) if response.status().is_success() => PollResult::Yes,
             Ok(response) => PollResult::No(response.status().to_string()),
             Err(error) => PollResult::None(error.without_url().to_string()),
         };
-        answers.record(&ThrottleCheck::Http, said);
+        measurements.record(&ThrottleCheck::Http, result);
         sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn poll_command(command: String, allowed: bool, answers: Arc<LatestMeasurements>) {
+async fn poll_command(command: String, allowed: bool, measurements: Arc<LatestMeasurements>) {
     loop {
-        let said = if allowed {
+        let result = if allowed {
             run_command(&command).await
         } else {
             let why = "this worker is not allowed to run throttle commands: start it with \
                  --allow-commands";
             PollResult::None(why.to_owned())
         };
-        answers.record(&ThrottleCheck::Command, said);
+        measurements.record(&ThrottleCheck::Command, result);
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -232,16 +240,17 @@ async fn detect_shared_server(
 
 /// Registers and returns the target's address if it is an alias of the source server.
 async fn find_server_alias(source: &PolledServer, target: &PolledServer) -> Result<Option<String>> {
-    let (mut one, mut other) = (source.open_probe().await?, target.open_probe().await?);
-    if one.server() == other.server() {
+    let (mut source_probe, mut target_probe) =
+        (source.open_probe().await?, target.open_probe().await?);
+    if source_probe.server() == target_probe.server() {
         return Ok(None);
     }
-    let mark = one.mark().await?;
-    if !other.has(&mark).await? {
+    let marker = source_probe.mark().await?;
+    if !target_probe.has(&marker).await? {
         return Ok(None);
     }
-    statement_counts::register_alias(one.server(), other.server());
-    Ok(Some(other.server().to_owned()))
+    statement_counts::register_alias(source_probe.server(), target_probe.server());
+    Ok(Some(target_probe.server().to_owned()))
 }
 
 /// Continuously measures the latency of small reads and the statement rate of other clients,
@@ -264,25 +273,28 @@ async fn poll_read_latency(
 }
 
 async fn run_latency_probes(
-    mut gauge: Box<dyn LoadProbe>,
+    mut probe: Box<dyn LoadProbe>,
     table: Option<&TableRef>,
-    answers: &LatestMeasurements,
+    measurements: &LatestMeasurements,
 ) -> Result<()> {
-    answers.set_probed_server(Some(gauge.server()));
-    let (mut counted, mut count) = (Instant::now(), gauge.others().await?);
-    let (mut others, mut lasts, mut count_every) = (0, FIRST_PROBE_WINDOW, FIRST_PROBE_WINDOW);
+    measurements.set_probed_server(Some(probe.server()));
+    let (mut counted, mut count) = (Instant::now(), probe.others().await?);
+    let (mut others, mut window, mut count_every) = (0, FIRST_PROBE_WINDOW, FIRST_PROBE_WINDOW);
     let mut last = None;
     loop {
-        let began = Instant::now();
+        let started = Instant::now();
         let (mut reads, mut spent) = (0_u32, Duration::ZERO);
-        while began.elapsed() < lasts {
-            let read = match (time_read(&mut *gauge, table, others, answers).await?, last) {
+        while started.elapsed() < window {
+            let read = match (
+                time_read(&mut *probe, table, others, measurements).await?,
+                last,
+            ) {
                 (Some(read), _) => read,
                 // The table is locked, which says nothing about load, so reuse the previous
                 // latency.
                 (None, Some(last)) => last,
                 (None, None) => {
-                    let read = time_read(&mut *gauge, None, others, answers).await?;
+                    let read = time_read(&mut *probe, None, others, measurements).await?;
                     read.unwrap_or_default()
                 }
             };
@@ -294,16 +306,16 @@ async fn run_latency_probes(
             } else {
                 IDLE_READ_INTERVAL
             };
-            sleep(pause.min(lasts)).await;
+            sleep(pause.min(window)).await;
         }
         let passed = counted.elapsed();
         if passed >= count_every {
-            let now = gauge.others().await?;
+            let now = probe.others().await?;
             others = now.saturating_sub(count) * 1_000 / (passed.as_millis() as u64).max(1);
             (counted, count) = (Instant::now(), now);
-            (lasts, count_every) = (PROBE_WINDOW, ACTIVITY_INTERVAL);
+            (window, count_every) = (PROBE_WINDOW, ACTIVITY_INTERVAL);
         }
-        answers.record_probe(probe_sample(spent / reads.max(1), others));
+        measurements.record_probe(probe_sample(spent / reads.max(1), others));
     }
 }
 
@@ -318,19 +330,19 @@ fn probe_sample(read: Duration, others: u64) -> LatencyProbe {
 /// Returns the duration of one read, or `None` if it timed out on a lock. While a read hangs on an
 /// overloaded server, its elapsed time is reported periodically.
 async fn time_read(
-    gauge: &mut dyn LoadProbe,
+    probe: &mut dyn LoadProbe,
     table: Option<&TableRef>,
     others: u64,
-    answers: &LatestMeasurements,
+    measurements: &LatestMeasurements,
 ) -> Result<Option<Duration>> {
-    let (asked, mut patience) = (Instant::now(), SLOW_READ_THRESHOLD);
-    let mut reading = gauge.read(table);
+    let (started, mut max_wait) = (Instant::now(), SLOW_READ_THRESHOLD);
+    let mut reading = probe.read(table);
     loop {
-        match timeout(patience, &mut reading).await {
-            Ok(read) => return read.map(|got| got.then(|| asked.elapsed())),
-            Err(_) => answers.record_probe(probe_sample(asked.elapsed(), others)),
+        match timeout(max_wait, &mut reading).await {
+            Ok(read) => return read.map(|got| got.then(|| started.elapsed())),
+            Err(_) => measurements.record_probe(probe_sample(started.elapsed(), others)),
         }
-        patience = PROBE_WINDOW;
+        max_wait = PROBE_WINDOW;
     }
 }
 

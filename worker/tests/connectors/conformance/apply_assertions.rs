@@ -56,10 +56,10 @@ pub async fn check_duplicate_deletes(
     (0..2).for_each(|_| push_row(&mut net.deletes, &row("x")));
     applier.apply(net.clone()).await.expect("applied");
     applier.commit(&[]).await.expect("committed");
-    let there = read_sorted(target, ReadRequest::target(plan))
+    let rows = read_sorted(target, ReadRequest::target(plan))
         .await
         .expect("read");
-    let left = there.into_iter().map(|row| row[1].clone());
+    let left = rows.into_iter().map(|row| row[1].clone());
     assert_eq!(left.collect::<Vec<Cell>>(), ["X", "x", "x "].map(text));
     let error = applier
         .apply(net)
@@ -99,15 +99,15 @@ pub async fn check_schema_additions(
     push_row(&mut net.inserts, &[text(2), text(2)]);
     applier.apply(net).await.expect("applied");
     applier.commit(&[]).await.expect("committed");
-    let there = async |plan: &TablePlan| {
-        let there = read_sorted(target, ReadRequest::target(plan)).await;
-        there.expect("read")
+    let target_rows = async |plan: &TablePlan| {
+        let target_rows = read_sorted(target, ReadRequest::target(plan)).await;
+        target_rows.expect("read")
     };
     let c = columns().position(|column| column.name == "c");
     let c = c.expect("the change should be applied");
-    let held = there(t).await.into_iter().map(|row| row[c].clone());
+    let held = target_rows(t).await.into_iter().map(|row| row[c].clone());
     assert_eq!(held.collect::<Vec<Cell>>(), [text(7), text(8)]);
-    assert_eq!(there(t2).await.len(), 1);
+    assert_eq!(target_rows(t2).await.len(), 1);
 }
 
 impl ApplyTableCase<'_> {
@@ -117,8 +117,8 @@ impl ApplyTableCase<'_> {
         names: impl Iterator<Item = &'n String>,
     ) -> Vec<usize> {
         let copied = || plan.source.copied_columns();
-        let place = |name: &String| copied().position(|column| column.name == *name);
-        names.filter_map(place).collect()
+        let index_of = |name: &String| copied().position(|column| column.name == *name);
+        names.filter_map(index_of).collect()
     }
 
     /// Inserts all rows in small and large batches, deletes them by key and applies partial
@@ -140,10 +140,10 @@ impl ApplyTableCase<'_> {
             let writable = self.target.writable().expect("a target");
             let mut applier = writable.applier(work).await.expect("opened");
             applier.begin().await.expect("begun");
-            let places = keyed.then_some(key.as_slice());
-            self.check_inserts_and_deletes(applier.as_mut(), places)
+            let key_columns = keyed.then_some(key.as_slice());
+            self.check_inserts_and_deletes(applier.as_mut(), key_columns)
                 .await;
-            if let (Some(key), Some(_)) = (places, &self.unique) {
+            if let (Some(key), Some(_)) = (key_columns, &self.unique) {
                 self.check_patches(applier.as_mut(), key).await;
             }
             assert_eq!(
@@ -160,13 +160,13 @@ impl ApplyTableCase<'_> {
     }
 
     async fn row_count(&self) -> usize {
-        let there = read_sorted(self.target, ReadRequest::target(self.plan)).await;
-        there.expect("read").len()
+        let rows = read_sorted(self.target, ReadRequest::target(self.plan)).await;
+        rows.expect("read").len()
     }
 
     async fn assert_rows(&self, rows: &[Row], what: &str) {
-        let there = read_sorted(self.target, ReadRequest::target(self.plan)).await;
-        assert!(there.expect("read") == rows, "{}: {what}", self.name());
+        let actual = read_sorted(self.target, ReadRequest::target(self.plan)).await;
+        assert!(actual.expect("read") == rows, "{}: {what}", self.name());
     }
 
     /// Returns an empty change set whose deletes hold the `key` columns, or whole rows if there is

@@ -78,16 +78,16 @@ pub async fn random_change_sets_match_the_model(backend: &dyn TestBackend) {
     let index = case.ddl_work(1, case.index_task());
     let indexed = job_steps::run_ddl(case.target.as_ref(), index).await;
     indexed.expect("indexed");
-    let (mut model, mut dice) = (ExpectedTable::default(), XorShiftRng(7));
+    let (mut model, mut rng) = (ExpectedTable::default(), XorShiftRng(7));
     let mut applier = start_applier(&case, 1, 0).await;
     for round in 0..30u64 {
         let size = if round % 3 == 0 { 400 } else { 5 };
-        let net = model.random_changes(&mut dice, size);
+        let net = model.random_changes(&mut rng, size);
         let missed = applier.apply(net).await.expect("applied");
         assert!(missed.is_empty());
         if round % 4 == 3 {
-            let mark = format!("mark '{round}\\");
-            applier.commit(&[(0, mark)]).await.expect("committed");
+            let checkpoint = format!("mark '{round}\\");
+            applier.commit(&[(0, checkpoint)]).await.expect("committed");
         }
     }
     let end = applier.commit(&[(0, "end".into())]).await;
@@ -96,9 +96,9 @@ pub async fn random_change_sets_match_the_model(backend: &dyn TestBackend) {
         target_rows(&case).await == model.sorted(),
         "the target rows differ"
     );
-    let marks = open_applier(&case, 2, 0).await.begin().await;
-    let marks = marks.expect("begun");
-    assert_eq!(marks.lanes.get(&0).map(String::as_str), Some("end"));
+    let checkpoints = open_applier(&case, 2, 0).await.begin().await;
+    let checkpoints = checkpoints.expect("begun");
+    assert_eq!(checkpoints.lanes.get(&0).map(String::as_str), Some("end"));
 }
 
 /// Asserts that applying `net` fails with a mismatch error that contains `named`, and that the
@@ -124,10 +124,10 @@ pub async fn strict_apply_reports_mismatched_rows(backend: &dyn TestBackend) {
     }
     applier.commit(&[(0, "1".into())]).await.expect("committed");
     drop(applier);
-    let mut gone = no_changes(0, 4, 1);
-    (100..110).for_each(|id| push_row(&mut gone.deletes, &[text(id * 2)]));
-    push_row(&mut gone.deletes, &[text(211)]);
-    assert_mismatch(&case, gone.clone(), "211").await;
+    let mut deletion = no_changes(0, 4, 1);
+    (100..110).for_each(|id| push_row(&mut deletion.deletes, &[text(id * 2)]));
+    push_row(&mut deletion.deletes, &[text(211)]);
+    assert_mismatch(&case, deletion.clone(), "211").await;
     assert_mismatch(&case, single_insert(4, true), "4").await;
     // Large batches use a different code path.
     let mut many = no_changes(0, 4, 1);
@@ -144,10 +144,10 @@ pub async fn strict_apply_reports_mismatched_rows(backend: &dyn TestBackend) {
     });
     assert_mismatch(&case, patch.clone(), "7").await;
     let mut applier = start_applier(&case, 1, 0).await;
-    (patch.strict, gone.strict) = (false, false);
+    (patch.strict, deletion.strict) = (false, false);
     let missed = applier.apply(patch).await.expect("returned");
     assert_eq!(missed, [[b"7".to_vec()]]);
-    assert!(applier.apply(gone).await.expect("applied").is_empty());
+    assert!(applier.apply(deletion).await.expect("applied").is_empty());
     applier.commit(&[(0, "2".into())]).await.expect("committed");
     assert_eq!(target_rows(&case).await.len(), 290);
 }
@@ -173,8 +173,8 @@ pub async fn stale_applier_cannot_commit_changes_or_checkpoint(backend: &dyn Tes
             first.apply(single_insert(2, true)).await.expect("applied");
         }
         let mut next = open_applier(&case, epoch, 0).await;
-        let marks = next.begin().await.expect("begun");
-        assert_eq!(marks.lanes[&0], "one");
+        let checkpoints = next.begin().await.expect("begun");
+        assert_eq!(checkpoints.lanes[&0], "one");
         let late = first.commit(&[(0, "two".into())]).await;
         let late = late.expect_err("a newer owner has taken over");
         assert_ne!(late.class, ErrorClass::Permanent, "{late}");
@@ -203,19 +203,19 @@ pub async fn interrupted_apply_commit_is_atomic(backend: &dyn TestBackend) {
         let mut owner = start_applier(&case, round, 0).await;
         let net = single_insert(u64::from(round), true);
         owner.apply(net).await.expect("applied");
-        let mark = [(0, round.to_string())];
-        let whole = poll_at_most(round as usize, owner.commit(&mark)).await;
+        let checkpoint = [(0, round.to_string())];
+        let completed = poll_at_most(round as usize, owner.commit(&checkpoint)).await;
         // Keep the old owner connected, except on single-writer engines, where it would block the
         // next owner.
         let owner = case.is_multi_writer().then_some(owner);
         let next = open_applier(&case, round + 1, 0).await.begin().await;
-        let is_in = next.expect("begun").lanes.get(&0) == Some(&mark[0].1);
+        let is_committed = next.expect("begun").lanes.get(&0) == Some(&checkpoint[0].1);
         drop(owner);
-        rows += usize::from(is_in);
+        rows += usize::from(is_committed);
         assert_eq!(target_rows(&case).await.len(), rows, "{round}");
-        if let Some(whole) = whole {
-            whole.expect("committed");
-            assert!(is_in, "{round}");
+        if let Some(completed) = completed {
+            completed.expect("committed");
+            assert!(is_committed, "{round}");
             return;
         }
     }
@@ -239,17 +239,20 @@ pub async fn lanes_have_separate_checkpoints(backend: &dyn TestBackend) {
     left.rollback().await.expect("rolled back");
     left.apply(single_insert(3, true)).await.expect("applied");
     left.commit(&[(0, "left".into())]).await.expect("committed");
-    let on = serde_json::to_string(&Checkpoint::default()).expect("text");
-    let alone = left.commit(&[(0, on.clone())]).await;
+    let checkpoint = serde_json::to_string(&Checkpoint::default()).expect("text");
+    let alone = left.commit(&[(0, checkpoint.clone())]).await;
     alone.expect("a checkpoint without changes");
     let seen = case.writable().follow_mark(&case.job).await;
     assert_eq!(seen.expect("read"), Some(Checkpoint::default()));
-    let marks = open_applier(&case, 2, 0)
+    let checkpoints = open_applier(&case, 2, 0)
         .await
         .begin()
         .await
         .expect("begun");
-    assert_eq!((&*marks.lanes[&0], &*marks.lanes[&1]), (&*on, "right"));
+    assert_eq!(
+        (&*checkpoints.lanes[&0], &*checkpoints.lanes[&1]),
+        (&*checkpoint, "right")
+    );
     let ids = target_rows(&case)
         .await
         .into_iter()
@@ -259,14 +262,14 @@ pub async fn lanes_have_separate_checkpoints(backend: &dyn TestBackend) {
 
 /// Alters a write detection baseline so that it appears to come from another server or from before
 /// a restart.
-fn with_other_server_identity(noted: &str) -> String {
-    let mut noted: serde_json::Value = serde_json::from_str(noted).expect("JSON");
+fn with_other_server_identity(baseline: &str) -> String {
+    let mut baseline: serde_json::Value = serde_json::from_str(baseline).expect("JSON");
     for key in ["identity", "run"] {
-        if let Some(whose) = noted.get_mut(key) {
-            *whose = "another".into();
+        if let Some(value) = baseline.get_mut(key) {
+            *value = "another".into();
         }
     }
-    noted.to_string()
+    baseline.to_string()
 }
 
 /// Writes by other sessions to a CDC target are distinguished from the job's own writes until the
@@ -276,7 +279,7 @@ pub async fn external_writes_are_distinguished_from_job_writes(backend: &dyn Tes
     let Some(case) = ConformanceFixture::with_tables(backend, "strangers", &tables).await else {
         return;
     };
-    let guard = case
+    let blocker = case
         .target
         .guardable()
         .expect("the engine should support write blocks");
@@ -289,33 +292,33 @@ pub async fn external_writes_are_distinguished_from_job_writes(backend: &dyn Tes
         tables: work.tables.clone(),
     };
     let mut applier = start_applier(&case, 1, 0).await;
-    let noted = guard.watch(&watched, None).await.expect("asked");
-    let others = async || guard.others(&work).await.expect("asked");
+    let baseline = blocker.watch(&watched, None).await.expect("asked");
+    let others = async || blocker.others(&work).await.expect("asked");
     // No baseline has been recorded yet.
     let before = others().await;
     assert!(matches!(before, ExternalWrites::Unknown(_)), "{before:?}");
-    if let Some(noted) = noted {
-        let again = guard.watch(&watched, Some(&noted)).await;
+    if let Some(baseline) = baseline {
+        let again = blocker.watch(&watched, Some(&baseline)).await;
         assert_eq!(again.expect("asked"), None, "that holds");
         applier
             .apply(single_insert(1, true))
             .await
             .expect("applied");
-        let mark = Checkpoint {
+        let checkpoint = Checkpoint {
             touched: [TableNo(0)].into(),
             ..Checkpoint::default()
         };
-        let mark = serde_json::to_string(&mark).expect("text");
-        let marks = [(0, mark), (WRITE_BASELINE_LANE, noted.clone())];
-        applier.commit(&marks).await.expect("committed");
+        let checkpoint = serde_json::to_string(&checkpoint).expect("text");
+        let checkpoints = [(0, checkpoint), (WRITE_BASELINE_LANE, baseline.clone())];
+        applier.commit(&checkpoints).await.expect("committed");
         let own = others().await;
         assert!(matches!(own, ExternalWrites::Nobody(_)), "{own:?}");
         // After a server resets its log or counters, earlier writes cannot be detected.
-        let anew = guard
-            .watch(&watched, Some(&with_other_server_identity(&noted)))
+        let renewed = blocker
+            .watch(&watched, Some(&with_other_server_identity(&baseline)))
             .await;
-        let anew = anew.expect("asked").expect("that doesn't hold");
-        let done = applier.commit(&[(WRITE_BASELINE_LANE, anew)]).await;
+        let renewed = renewed.expect("asked").expect("that doesn't hold");
+        let done = applier.commit(&[(WRITE_BASELINE_LANE, renewed)]).await;
         done.expect("committed");
         let lately = others().await;
         assert!(matches!(lately, ExternalWrites::Lately(..)), "{lately:?}");
@@ -331,7 +334,10 @@ pub async fn external_writes_are_distinguished_from_job_writes(backend: &dyn Tes
         .await;
     }
     drop(applier);
-    guard.arm(&work, true).await.expect("write block installed");
+    blocker
+        .arm(&work, true)
+        .await
+        .expect("write block installed");
     assert_eq!(others().await, ExternalWrites::Shut);
-    guard.disarm(&work).await.expect("write block removed");
+    blocker.disarm(&work).await.expect("write block removed");
 }

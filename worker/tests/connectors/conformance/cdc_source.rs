@@ -56,8 +56,8 @@ const ROWS: u64 = 9;
 
 async fn write_changes(case: &ConformanceFixture<'_>) {
     for transaction in CHANGES {
-        let whole = [&["BEGIN"][..], transaction, &["COMMIT"]].concat();
-        case.backend.run(&case.from, &whole).await;
+        let statements = [&["BEGIN"][..], transaction, &["COMMIT"]].concat();
+        case.backend.run(&case.from, &statements).await;
     }
     let undone = ["BEGIN", "INSERT INTO a VALUES (99, 'never')", "ROLLBACK"];
     case.backend.run(&case.from, &undone).await;
@@ -86,10 +86,10 @@ async fn cdc_fixture<'a>(
 async fn assert_equal(case: &ConformanceFixture<'_>) {
     let mut rows = 0;
     for table in &case.plan.tables {
-        let there = job_steps::target_digest(case.target.as_ref(), table).await;
-        let here = job_steps::source_digest(case.source.as_ref(), table).await;
-        assert_eq!(there, here, "table {}", table.source.name);
-        rows += here.rows;
+        let at_target = job_steps::target_digest(case.target.as_ref(), table).await;
+        let at_source = job_steps::source_digest(case.source.as_ref(), table).await;
+        assert_eq!(at_target, at_source, "table {}", table.source.name);
+        rows += at_source.rows;
     }
     // Check the count too, because two empty results would also match.
     assert_eq!(rows, ROWS);
@@ -100,8 +100,8 @@ async fn finish_job(pair: &CdcPair<'_>) {
     let case = &pair.case;
     pair.source().release(&case.job).await.expect("released");
     case.resolve(0, 9, None, true).await.expect("resolved");
-    for place in [&case.from, &case.to] {
-        let left = case.backend.leftovers(place, &case.job).await;
+    for database in [&case.from, &case.to] {
+        let left = case.backend.leftovers(database, &case.job).await;
         assert_eq!(left, Vec::<String>::new());
     }
 }
@@ -126,9 +126,11 @@ pub async fn concurrent_writes_are_replicated_exactly(backend: &dyn TestBackend)
     let end = pair.catch_up(2, true).await.expect("followed");
     assert_equal(&pair.case).await;
     // Read the checkpoint without opening an applier.
-    let mark = pair.case.writable().follow_mark(&pair.case.job).await;
-    let mark = mark.expect("read").map(|mark| mark.position);
-    assert!(mark.is_some_and(|position| position.order <= end.order));
+    let checkpoint = pair.case.writable().follow_mark(&pair.case.job).await;
+    let checkpoint = checkpoint
+        .expect("read")
+        .map(|checkpoint| checkpoint.position);
+    assert!(checkpoint.is_some_and(|position| position.order <= end.order));
     finish_job(&pair).await;
 }
 

@@ -55,16 +55,16 @@ pub async fn database_round_trip_preserves_rows(backend: &dyn TestBackend) {
     );
     let path = first.endpoint.url.trim_start_matches("sqlite:").to_owned();
     run_script(path.as_ref(), SHOP).await;
-    let (Some(one), Some(other)) = (
+    let (Some(second), Some(third)) = (
         backend.empty_database("one").await,
         backend.empty_database("other").await,
     ) else {
         return;
     };
-    let stations = [&first, &one, &other, &last];
-    for way in stations.windows(2) {
-        let ends = [way[0], way[1]].map(|place| place.endpoint.clone());
-        let [from, to] = ends;
+    let databases = [&first, &second, &third, &last];
+    for pair in databases.windows(2) {
+        let endpoints = [pair[0], pair[1]].map(|database| database.endpoint.clone());
+        let [from, to] = endpoints;
         let mut spec = JobSpec::new("travel", from, to);
         // Split every table that can be split.
         (

@@ -139,8 +139,8 @@ impl<'a> ConformanceFixture<'a> {
     /// Returns a writer that has loaded all rows but has not prepared its transaction.
     pub async fn loaded_writer(&self, epoch: u32) -> (Box<dyn TargetWriter>, LoadSummary) {
         let mut writer = self.writer(epoch).await;
-        let begun = writer.begin(None).await.expect("begun");
-        assert_eq!(begun, RecoveryOutcome::Absent);
+        let outcome = writer.begin(None).await.expect("begun");
+        assert_eq!(outcome, RecoveryOutcome::Absent);
         let loaded = self.load(writer.as_mut()).await.expect("loaded");
         (writer, loaded)
     }

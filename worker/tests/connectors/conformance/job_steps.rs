@@ -197,11 +197,11 @@ pub async fn copy(spec: &JobSpec) -> CopySummary {
     let job = unique_id();
     let create = ddl_work(&job, 0, TaskKind::Create, spec, &plan);
     run_ddl(target, create).await.expect("created");
-    let (mut partition, mut cut) = (0, 0);
+    let (mut partition, mut split_tables) = (0, 0);
     for (no, table) in (0..).zip(&plan.tables) {
         let classes = table.split.classes(no);
-        cut += usize::from(classes.len() > 1);
-        let mut whole = Digest::default();
+        split_tables += usize::from(classes.len() > 1);
+        let mut total = Digest::default();
         for (class, buckets) in classes {
             let spec = PartitionSpec {
                 partition: PartitionNo(partition),
@@ -214,18 +214,15 @@ pub async fn copy(spec: &JobSpec) -> CopySummary {
                 ranges: buckets.iter().map(|b| table.split.range(*b)).collect(),
                 left_out: false,
             };
-            whole += copy_partition(source, target, &job, table, &spec).await;
+            total += copy_partition(source, target, &job, table, &spec).await;
             partition += 1;
         }
         let back = target_digest(target, table).await;
-        assert_eq!(back, whole, "table {}", table.target.name);
+        assert_eq!(back, total, "table {}", table.target.name);
     }
     create_deferred_keys(target, &job, spec, &plan).await;
     finish(target, &job, spec, &plan).await;
-    CopySummary {
-        plan,
-        split_tables: cut,
-    }
+    CopySummary { plan, split_tables }
 }
 
 async fn copy_partition(

@@ -23,14 +23,14 @@ pub async fn interrupted_takeover_can_be_retried(backend: &dyn TestBackend) {
     };
     let (mut old, loaded) = case.loaded_writer(1).await;
     old.prepare(loaded).await.expect("prepared");
-    let (mut epoch, mut polls, mut cuts) = (1, 0, 0);
+    let (mut epoch, mut polls, mut interruptions) = (1, 0, 0);
     loop {
         polls += 1;
         assert_eq!(case.row_count().await, 0);
         // Alternate between a disconnected and a still connected previous owner.
         let alive = (case.is_multi_writer() && polls % 2 == 0).then_some(old);
         let mut middle = case.writer(epoch + 1).await;
-        let whole = poll_at_most(polls, middle.begin(None)).await;
+        let completed = poll_at_most(polls, middle.begin(None)).await;
         drop(middle);
         let mut next = case.writer(epoch + 2).await;
         assert_eq!(
@@ -47,12 +47,12 @@ pub async fn interrupted_takeover_can_be_retried(backend: &dyn TestBackend) {
         let loaded = case.load(next.as_mut()).await.expect("loaded");
         next.prepare(loaded).await.expect("prepared");
         (old, epoch) = (next, epoch + 2);
-        let Some(whole) = whole else {
-            cuts += 1;
+        let Some(completed) = completed else {
+            interruptions += 1;
             continue;
         };
-        assert_eq!(whole.expect("begun"), RecoveryOutcome::Absent);
-        if cuts >= MIN_INTERRUPTIONS {
+        assert_eq!(completed.expect("begun"), RecoveryOutcome::Absent);
+        if interruptions >= MIN_INTERRUPTIONS {
             break;
         }
         // The engine responded too quickly to yield enough interruption points, so start over.
@@ -72,15 +72,15 @@ pub async fn interrupted_commit_is_atomic(backend: &dyn TestBackend) {
     for polls in 1.. {
         let part = polls as u32;
         let mut owner = case.writer_for(part, 1).await;
-        let begun = owner.begin(None).await.expect("begun");
-        assert_eq!(begun, RecoveryOutcome::Absent);
+        let outcome = owner.begin(None).await.expect("begun");
+        assert_eq!(outcome, RecoveryOutcome::Absent);
         let loaded = case.load(owner.as_mut()).await.expect("loaded");
         owner.prepare(loaded).await.expect("complete");
-        let whole = poll_at_most(polls, owner.commit()).await;
+        let completed = poll_at_most(polls, owner.commit()).await;
         drop(owner);
         let mut next = case.writer_for(part, 2).await;
-        let begun = next.begin(Some(Epoch(1))).await.expect("begun");
-        match begun {
+        let outcome = next.begin(Some(Epoch(1))).await.expect("begun");
+        match outcome {
             RecoveryOutcome::Committed(epoch) => {
                 assert_eq!((epoch, case.row_count().await), (Epoch(1), ROWS), "{polls}");
             }
@@ -96,8 +96,8 @@ pub async fn interrupted_commit_is_atomic(backend: &dyn TestBackend) {
             }
         }
         assert_eq!(case.prepared().await, [], "{polls}");
-        if let Some(whole) = whole {
-            return whole.expect("committed");
+        if let Some(completed) = completed {
+            return completed.expect("committed");
         }
         truncate_target(&case).await;
     }
@@ -125,10 +125,10 @@ pub async fn interrupted_recovery_commit_can_be_retried(backend: &dyn TestBacken
         // cleanup instead.
         return check_interrupted_resolvers(&case).await;
     }
-    let mut whole = [false; 3];
+    let mut completed = [false; 3];
     for polls in 1.. {
-        let (way, part) = (polls % 3, polls as u32);
-        if whole[way] {
+        let (method, part) = (polls % 3, polls as u32);
+        if completed[method] {
             continue;
         }
         let mut old = case.writer_for(part, 1).await;
@@ -136,14 +136,14 @@ pub async fn interrupted_recovery_commit_can_be_retried(backend: &dyn TestBacken
         let loaded = case.load(old.as_mut()).await.expect("loaded");
         old.prepare(loaded).await.expect("prepared");
         drop(old);
-        whole[way] = commit_within_polls(&case, way, polls, part).await;
+        completed[method] = commit_within_polls(&case, method, polls, part).await;
         let mut next = case.writer_for(part, 3).await;
-        let begun = next.begin(Some(Epoch(1))).await.expect("begun");
-        assert_eq!(begun, RecoveryOutcome::Committed(Epoch(1)), "{polls}");
+        let outcome = next.begin(Some(Epoch(1))).await.expect("begun");
+        assert_eq!(outcome, RecoveryOutcome::Committed(Epoch(1)), "{polls}");
         assert_eq!(case.row_count().await, ROWS, "{polls}");
         assert_eq!(case.prepared().await, [], "{polls}");
         truncate_target(&case).await;
-        if whole == [true; 3] {
+        if completed == [true; 3] {
             break;
         }
     }
@@ -156,29 +156,29 @@ async fn check_interrupted_resolvers(case: &ConformanceFixture<'_>) {
         old.prepare(loaded).await.expect("complete");
         drop(old);
         let resolve = || case.resolve(0, epoch + 1, None, false);
-        let whole = poll_at_most(polls, resolve()).await;
+        let completed = poll_at_most(polls, resolve()).await;
         assert_eq!(resolve().await.expect("resolved"), (0, 0), "{polls}");
         let late = case.writer(epoch).await.begin(None).await;
         let late = late.expect_err("the fence has a higher epoch");
         assert_eq!(late.class, ErrorClass::Fenced, "{polls}");
         assert_eq!(case.row_count().await, 0, "{polls}");
-        if let Some(whole) = whole {
-            whole.expect("resolved");
+        if let Some(completed) = completed {
+            completed.expect("resolved");
             return;
         }
     }
 }
 
-/// Commits through the code path selected by `way`. Returns true if it finished within `polls`
+/// Commits through the code path selected by `method`. Returns true if it finished within `polls`
 /// polls.
 async fn commit_within_polls(
     case: &ConformanceFixture<'_>,
-    way: usize,
+    method: usize,
     polls: usize,
     part: u32,
 ) -> bool {
     let decided = Some(Epoch(1));
-    let done = match way {
+    let done = match method {
         0 => {
             let resolved = poll_at_most(polls, case.resolve(part, 2, decided, false)).await;
             resolved.map(|ended| ended.map(drop))
@@ -189,8 +189,8 @@ async fn commit_within_polls(
         }
         _ => {
             let mut next = case.writer_for(part, 2).await;
-            let begun = poll_at_most(polls, next.begin(decided)).await;
-            begun.map(|begun| begun.map(drop))
+            let outcome = poll_at_most(polls, next.begin(decided)).await;
+            outcome.map(|outcome| outcome.map(drop))
         }
     };
     done.map(|done| done.expect("done")).is_some()

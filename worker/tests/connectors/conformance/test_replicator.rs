@@ -34,7 +34,7 @@ impl<'a> CdcPair<'a> {
         mut meanwhile: impl AsyncFnMut(&ConformanceFixture<'a>),
     ) -> CdcPair<'a> {
         case.create_tables().await;
-        let p0 = establish_start(&case)
+        let start = establish_start(&case)
             .await
             .expect("the start position should be established");
         for (no, table) in (0u32..).zip(&case.plan.tables) {
@@ -56,7 +56,7 @@ impl<'a> CdcPair<'a> {
                 .expect("prepared");
             writer.commit().await.expect("committed");
         }
-        CdcPair { case, start: p0 }
+        CdcPair { case, start }
     }
 
     pub fn source(&self) -> &dyn CdcSource {
@@ -88,8 +88,8 @@ impl<'a> CdcPair<'a> {
         };
         let applier = self.case.writable().applier(work).await;
         let mut applier = applier.expect("an applier");
-        let marks = applier.begin().await.expect("begun");
-        (applier, marks)
+        let checkpoints = applier.begin().await.expect("begun");
+        (applier, checkpoints)
     }
 
     /// Applies changes from the target's checkpoint to the current end of the change log.
@@ -135,10 +135,10 @@ pub struct TestReplicator {
 
 impl TestReplicator {
     pub async fn new(pair: &CdcPair<'_>, epoch: u32) -> TestReplicator {
-        let (applier, marks) = pair.applier(epoch).await;
-        let position = match marks.lanes.get(&0) {
-            Some(mark) => {
-                serde_json::from_str::<Checkpoint>(mark)
+        let (applier, checkpoints) = pair.applier(epoch).await;
+        let position = match checkpoints.lanes.get(&0) {
+            Some(checkpoint) => {
+                serde_json::from_str::<Checkpoint>(checkpoint)
                     .expect("a mark")
                     .position
             }
@@ -148,7 +148,7 @@ impl TestReplicator {
             stream: pair.stream(&position).await,
             applier,
             position,
-            checkpoints: marks,
+            checkpoints,
             pending: Vec::new(),
             origin: Default::default(),
             transactions: 0,
@@ -171,12 +171,12 @@ impl TestReplicator {
                 {
                     self.applier.apply(changes).await?;
                 }
-                let mark = Checkpoint {
+                let checkpoint = Checkpoint {
                     position: position.clone(),
                     ..Checkpoint::default()
                 };
-                let mark = serde_json::to_string(&mark).expect("JSON");
-                self.applier.commit(&[(0, mark)]).await?;
+                let checkpoint = serde_json::to_string(&checkpoint).expect("JSON");
+                self.applier.commit(&[(0, checkpoint)]).await?;
                 self.stream.confirm(&position).await?;
                 assert!(position.order >= self.position.order, "positions grow");
                 self.position = position;
@@ -200,8 +200,8 @@ impl TestReplicator {
     /// Takes the pending batches, omitting changes already included in the snapshot from which
     /// their table was copied.
     fn take_unapplied(&mut self, pair: &CdcPair<'_>) -> Vec<ChangeBatch> {
-        let mut wanted = std::mem::take(&mut self.pending);
-        wanted.retain(|batch| {
+        let mut batches = std::mem::take(&mut self.pending);
+        batches.retain(|batch| {
             let snapshot = self.checkpoints.snapshots.get(&PartitionNo(batch.table.0));
             !snapshot.is_some_and(|snapshot| {
                 pair.source()
@@ -209,7 +209,7 @@ impl TestReplicator {
                     .expect("a snapshot")
             })
         });
-        wanted
+        batches
     }
 }
 
@@ -297,26 +297,26 @@ fn net_by_key(
 ) -> NetChanges {
     // For each key: whether the row existed before, and its final value.
     let mut keys: BTreeMap<Row, (bool, Option<Row>)> = BTreeMap::new();
-    let of = |row: &Row| -> Row { key.iter().map(|place| row[*place].clone()).collect() };
+    let key_of = |row: &Row| -> Row { key.iter().map(|index| row[*index].clone()).collect() };
     for (op, rows) in ops {
         let mut rows = rows.into_iter();
         if op != ChangeOp::Insert {
             let old = rows.next().expect("an old row");
-            keys.entry(of(&old)).or_insert((true, None)).1 = None;
+            keys.entry(key_of(&old)).or_insert((true, None)).1 = None;
         }
         if op != ChangeOp::Delete {
             let new = rows.next().expect("a new row");
-            let key = of(&new);
+            let key = key_of(&new);
             keys.entry(key).or_insert((false, None)).1 = Some(new);
         }
     }
-    let gone = keys.iter().filter(|(_, (before, _))| *before || !strict);
-    let come = keys.values().filter_map(|(_, now)| now.as_ref());
+    let deleted = keys.iter().filter(|(_, (before, _))| *before || !strict);
+    let inserted = keys.values().filter_map(|(_, now)| now.as_ref());
     NetChanges {
         table,
         truncate: false,
-        deletes: batch_of(key.len(), gone.map(|(key, _)| key)),
-        inserts: batch_of(width, come),
+        deletes: batch_of(key.len(), deleted.map(|(key, _)| key)),
+        inserts: batch_of(width, inserted),
         patches: Vec::new(),
         strict,
     }

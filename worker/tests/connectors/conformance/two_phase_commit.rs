@@ -33,8 +33,8 @@ pub async fn rows_and_ledger_commit_atomically(backend: &dyn TestBackend) {
         .await
         .expect("the ledger should record the commit");
     let mut next = case.writer(2).await;
-    let begun = next.begin(Some(Epoch(1))).await.expect("begun");
-    assert_eq!(begun, RecoveryOutcome::Committed(Epoch(1)));
+    let outcome = next.begin(Some(Epoch(1))).await.expect("begun");
+    assert_eq!(outcome, RecoveryOutcome::Committed(Epoch(1)));
     assert_eq!(case.row_count().await, ROWS);
 }
 
@@ -47,8 +47,8 @@ pub async fn orphaned_transaction_follows_the_recorded_decision(backend: &dyn Te
         writer.prepare(loaded).await.expect("prepared");
         drop(writer);
         // Without durable prepared transactions, the transaction ends with its session.
-        let kept = Vec::from_iter(case.is_durable().then(|| case.txn(1)));
-        assert_eq!(case.prepared().await, kept);
+        let prepared = Vec::from_iter(case.is_durable().then(|| case.txn(1)));
+        assert_eq!(case.prepared().await, prepared);
         assert_eq!(case.row_count().await, 0);
         let expected = match decided.filter(|_| case.is_durable()) {
             Some(epoch) => RecoveryOutcome::Committed(epoch),
@@ -113,13 +113,13 @@ pub async fn new_owner_takes_over_from_a_connected_owner(backend: &dyn TestBacke
         let early = timeout(Duration::from_millis(300), &mut waiting).await;
         early.expect_err("the engine allows only one writer");
         first.commit().await.expect("committed");
-        let begun = waiting.await.expect("the write lock should be free");
-        assert_eq!(begun, RecoveryOutcome::Committed(Epoch(1)));
+        let outcome = waiting.await.expect("the write lock should be free");
+        assert_eq!(outcome, RecoveryOutcome::Committed(Epoch(1)));
         return;
     }
-    let begun = timeout(Duration::from_secs(120), owner.begin(None)).await;
-    let begun = begun.expect("in time").expect("begun");
-    assert_eq!(begun, RecoveryOutcome::Absent);
+    let outcome = timeout(Duration::from_secs(120), owner.begin(None)).await;
+    let outcome = outcome.expect("in time").expect("begun");
+    assert_eq!(outcome, RecoveryOutcome::Absent);
     let late = first.prepare(loaded).await;
     late.expect_err("the old owner's session was terminated");
     first.rollback().await.expect("rolled back");

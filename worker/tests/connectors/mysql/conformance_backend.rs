@@ -44,9 +44,9 @@ impl TestBackend for MysqlBackend {
                       DATABASE() AND table_name LIKE 'sterna%'";
         let fences = format!("SELECT unit FROM sterna.fence WHERE job = '{job}'");
         let ledger = format!("SELECT CONCAT('p', part) FROM sterna.ledger WHERE job = '{job}'");
-        for ours in [tables, &fences, &ledger] {
+        for sql in [tables, &fences, &ledger] {
             // The shared metadata tables are dropped with the last job, so they may not exist.
-            found.extend(conn.query::<String, _>(ours).await.unwrap_or_default());
+            found.extend(conn.query::<String, _>(sql).await.unwrap_or_default());
         }
         conn.disconnect().await.expect("closed");
         found

@@ -19,37 +19,38 @@ async fn open_probe(host: &str) -> Box<dyn LoadProbe> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn probe_ignores_locks_and_recognizes_host_aliases() {
-    let make = [
+    let setup = [
         "CREATE DATABASE gauge",
         "CREATE TABLE gauge.t (id INT PRIMARY KEY)",
     ];
-    run("", &make).await;
+    run("", &setup).await;
     let table = TableRef {
         schema: None,
         name: "t".to_owned(),
     };
-    let mut one = open_probe("127.0.0.1").await;
+    let mut probe = open_probe("127.0.0.1").await;
     let mut other = connect("gauge").await;
     let lock = other.query_drop("LOCK TABLES t WRITE").await;
     lock.expect("locked");
     assert!(
-        !one.read(Some(&table))
+        !probe
+            .read(Some(&table))
             .await
             .expect("a locked table should not cause an error")
     );
-    assert!(one.read(None).await.expect("answered"));
+    assert!(probe.read(None).await.expect("answered"));
     let unlock = other.query_drop("UNLOCK TABLES").await;
     unlock.expect("unlocked");
-    assert!(one.read(Some(&table)).await.expect("answered"));
+    assert!(probe.read(Some(&table)).await.expect("answered"));
     other.disconnect().await.expect("closed");
 
     // The probe's own session counts as running.
-    let running = one.level("Threads_running").await;
+    let running = probe.level("Threads_running").await;
     assert!(running.expect("a status variable") >= MetricValue(1_000));
 
-    let mark = one.mark().await.expect("marked");
+    let marker = probe.mark().await.expect("marked");
     let mut same = open_probe("localhost").await;
-    assert_ne!(one.server(), same.server());
-    assert!(same.has(&mark).await.expect("answered"));
+    assert_ne!(probe.server(), same.server());
+    assert!(same.has(&marker).await.expect("answered"));
     assert!(!same.has("another").await.expect("answered"));
 }

@@ -95,19 +95,19 @@ impl MysqlCheckContext {
         let open =
             |endpoint| MysqlConnector::new(&endpoint, &Secrets::default()).expect("a valid URL");
         // Inspect as root, so that all objects are checked regardless of the account's privileges.
-        let there = open(root.clone()).inspect(Role::Source, &spec).await;
-        let there = there.expect("inspected");
+        let inspection = open(root.clone()).inspect(Role::Source, &spec).await;
+        let inspection = inspection.expect("inspected");
         spec.follow = self.follow;
         let request = CheckRequest {
             role: self.role,
             spec,
-            tables: there.tables,
-            objects: there.objects,
+            tables: inspection.tables,
+            objects: inspection.objects,
             other: None,
         };
-        let mut asked = root;
-        asked.url = asked.url.replace("//root@", &format!("//{}@", self.user));
-        open(asked).check(request).await
+        let mut as_user = root;
+        as_user.url = as_user.url.replace("//root@", &format!("//{}@", self.user));
+        open(as_user).check(request).await
     }
 
     async fn failing_checks(&self) -> Vec<Check> {

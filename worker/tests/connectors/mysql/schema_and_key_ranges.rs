@@ -39,8 +39,8 @@ async fn assert_ranges_cover_table(name: &str, statements: &[&str], rows: u64) {
         seed: 7,
         dealt: false,
     };
-    let whole = digest_ranges(&source, &table, &[], Vec::new()).await;
-    assert_eq!(whole.rows, rows, "{name}");
+    let total = digest_ranges(&source, &table, &[], Vec::new()).await;
+    assert_eq!(total.rows, rows, "{name}");
     let (mut sum, mut largest) = (Digest::default(), 0);
     for bucket in 0..split.buckets() {
         let ranges = vec![split.range(bucket)];
@@ -48,11 +48,11 @@ async fn assert_ranges_cover_table(name: &str, statements: &[&str], rows: u64) {
         largest = largest.max(part.rows);
         sum += part;
     }
-    assert_eq!(sum, whole, "{name}");
+    assert_eq!(sum, total, "{name}");
     assert!(largest < rows / 2, "{name}: one bucket has {largest} rows");
     let ranges = (0..split.buckets()).map(|bucket| split.range(bucket));
     let together = digest_ranges(&source, &table, &sampled.columns, ranges.collect()).await;
-    assert_eq!(together, whole, "{name}");
+    assert_eq!(together, total, "{name}");
 }
 
 #[tokio::test]
@@ -290,15 +290,15 @@ async fn connection_failures_have_specific_codes() {
         code(wrong).await,
         (ErrorClass::Permanent, Code::AccessDenied)
     );
-    let nobody = test_support::network::ports::free_port();
-    assert_ne!(nobody, shared_port());
-    let nobody = Endpoint {
-        url: format!("mysql://root@127.0.0.1:{nobody}/x"),
+    let unreachable = test_support::network::ports::free_port();
+    assert_ne!(unreachable, shared_port());
+    let unreachable = Endpoint {
+        url: format!("mysql://root@127.0.0.1:{unreachable}/x"),
         password: None,
     };
-    let nobody = MysqlConnector::new(&nobody, &Secrets::default()).expect("valid");
+    let unreachable = MysqlConnector::new(&unreachable, &Secrets::default()).expect("valid");
     assert_eq!(
-        code(nobody).await,
+        code(unreachable).await,
         (ErrorClass::Transient, Code::Unreachable)
     );
 }
@@ -345,7 +345,7 @@ async fn write_counters_change_only_on_writes() {
         "INSERT INTO u VALUES (2, 2)",
     ];
     run_at(port, database, &tables).await;
-    let mark = async || source.mark().await.expect("asked").expect("a mark");
+    let counters = async || source.mark().await.expect("asked").expect("a mark");
     for written in [
         "SET SESSION sql_log_bin = 0; INSERT INTO t VALUES (3, 1)",
         "SET SESSION sql_log_bin = 0; DELETE FROM t WHERE a = 3",
@@ -356,25 +356,25 @@ async fn write_counters_change_only_on_writes() {
         "RENAME TABLE t TO v, u TO t, v TO u",
         "TRUNCATE TABLE t",
     ] {
-        let before = mark().await;
+        let before = counters().await;
         assert_eq!(
-            mark().await,
+            counters().await,
             before,
             "the write counters changed before {written}"
         );
         let statements: Vec<&str> = written.split("; ").collect();
         run_at(port, database, &statements).await;
-        assert_ne!(mark().await, before, "{written}");
+        assert_ne!(counters().await, before, "{written}");
     }
     // Background purging advances the redo log without changing rows. Retry if it finished before
     // the first measurement.
     for round in 0..20 {
         let many = format!("INSERT INTO t (a) SELECT seq + {round} * 100000 FROM seq_1_to_100000");
         run_at(port, database, &[&many]).await;
-        let (before, end) = (mark().await, innodb_lsn(port).await);
+        let (before, end) = (counters().await, innodb_lsn(port).await);
         for _ in 0..250 {
             if innodb_lsn(port).await != end {
-                assert_eq!(mark().await, before);
+                assert_eq!(counters().await, before);
                 return;
             }
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;

@@ -49,13 +49,13 @@ impl TestBackend for PostgresBackend {
 
     async fn leftovers(&self, at: &ScratchDatabase, job: &JobUid) -> Vec<String> {
         let (server, name) = server_and_name(at);
-        let ours = format!(
+        let sql = format!(
             "SELECT nspname FROM pg_namespace WHERE nspname = 'sterna' \
              UNION ALL SELECT relname FROM pg_class WHERE relname LIKE 'sterna\\_%' \
              UNION ALL SELECT pubname FROM pg_publication \
              UNION ALL SELECT slot_name FROM pg_replication_slots WHERE slot_name = 'sterna_{job}'"
         );
-        let found = server.sql(name, &ours);
+        let found = server.sql(name, &sql);
         found.lines().map(str::to_owned).collect()
     }
 

@@ -29,7 +29,7 @@ async fn wait_for_result(name: &str, sql: &str) -> String {
 /// Holds a job's advisory lock while `meanwhile` runs, and passes it the PID of the session that
 /// holds the lock.
 async fn with_job_lock<T>(
-    of: &Postgres,
+    postgres: &Postgres,
     name: &str,
     meanwhile: impl AsyncFnOnce(String) -> T,
 ) -> T {
@@ -37,7 +37,7 @@ async fn with_job_lock<T>(
     let then =
         async { meanwhile(wait_for_result(name, &format!("SELECT pid {LOCKS}")).await).await };
     tokio::select! {
-        ended = of.attend(&job) => panic!("{ended:?}"),
+        ended = postgres.attend(&job) => panic!("{ended:?}"),
         done = then => done,
     }
 }
@@ -79,7 +79,7 @@ async fn pooled_session_holds_no_lock() {
 async fn session_recorded_in_a_fence_is_not_reused_by_other_jobs() {
     let target = database(server(), "lent");
     let (job, url) = (new_job_id(), server().url("lent"));
-    let made = target.define(DdlRequest {
+    let created = target.define(DdlRequest {
         job: job.clone(),
         task: TaskNo(1),
         epoch: Epoch(1),
@@ -89,12 +89,12 @@ async fn session_recorded_in_a_fence_is_not_reused_by_other_jobs() {
         objects: Vec::new(),
         current: LeaseCheck::always(),
     });
-    made.await.expect("created");
-    let rests = format!(
+    created.await.expect("created");
+    let idle_sql = format!(
         "SELECT 1 WHERE NOT EXISTS (SELECT {STERNA_SESSIONS} AND (state <> 'idle' OR query NOT LIKE \
          '%default_transaction_read_only%'))"
     );
-    wait_for_result("lent", &rests).await;
+    wait_for_result("lent", &idle_sql).await;
     with_job_lock(&target, "lent", async |pid| {
         let resolved = target.resolve(ResolveRequest {
             job,

@@ -86,9 +86,9 @@ async fn sampled_ranges_have_no_gaps_for_any_key_order() {
         let plan = plan(&schema, CellForm::Native);
         assert_eq!(plan.split, TableSplit::Whole);
         let request = |ranges| ReadRequest::source(&plan, key.columns.clone(), ranges);
-        let whole = digest(&source, request(Vec::new())).await;
+        let total = digest(&source, request(Vec::new())).await;
         let all = digest(&source, request(ranges(&key))).await;
-        assert_eq!(all, whole, "{name}");
+        assert_eq!(all, total, "{name}");
         for range in ranges(&key) {
             let rows = digest(&source, request(vec![range])).await.rows;
             assert!((1_000..6_000).contains(&rows), "{name}: a bucket of {rows}");
@@ -113,21 +113,21 @@ async fn write_counters_change_only_on_writes() {
     let server = server();
     let source = database(server, "marks");
     server.sql("marks", "CREATE TABLE t (i int); CHECKPOINT");
-    let mark = async || source.mark().await.expect("asked").expect("a mark");
-    let mut before = mark().await;
+    let counters = async || source.mark().await.expect("asked").expect("a mark");
+    let mut before = counters().await;
     // Other tests and background activity on the shared server also change the counters.
-    let mut still = false;
+    let mut is_stable = false;
     for _ in 0..10_000 {
-        let again = mark().await;
-        still = again == before;
+        let again = counters().await;
+        is_stable = again == before;
         before = again;
-        if still {
+        if is_stable {
             break;
         }
     }
-    assert!(still);
+    assert!(is_stable);
     server.sql("marks", "INSERT INTO t VALUES (1)");
-    assert_ne!(mark().await, before);
+    assert_ne!(counters().await, before);
 }
 
 #[tokio::test]
@@ -151,8 +151,8 @@ async fn write_detection_is_unavailable_with_foreign_partitions() {
 async fn reading_the_wal_position_does_not_count_as_a_write() {
     let source = database(server(), "own_marks");
     // Retry, because other tests also write to the shared server.
-    let began = std::time::Instant::now();
-    while began.elapsed().as_secs() < 120 {
+    let started = std::time::Instant::now();
+    while started.elapsed().as_secs() < 120 {
         let before = source.mark().await.expect("asked").expect("a mark");
         source.log_end().await.expect("a position");
         if source.mark().await.expect("asked") == Some(before) {

@@ -37,26 +37,27 @@ async fn probe_ignores_locks_and_recognizes_host_aliases() {
         name: "t".to_owned(),
     };
     let url = server.url("gauge");
-    let mut one = open_probe(&url).await;
+    let mut probe = open_probe(&url).await;
     assert!(
-        !one.read(Some(&table))
+        !probe
+            .read(Some(&table))
             .await
             .expect("a locked table should not cause an error")
     );
-    assert!(one.read(None).await.expect("answered"));
+    assert!(probe.read(None).await.expect("answered"));
     server.sql("gauge", "ROLLBACK PREPARED 'gauge'");
-    assert!(one.read(Some(&table)).await.expect("answered"));
+    assert!(probe.read(Some(&table)).await.expect("answered"));
 
     // Numbers in scientific notation are accepted.
-    let level = one.level("SELECT 0.00001::float8").await;
+    let level = probe.level("SELECT 0.00001::float8").await;
     assert_eq!(level.expect("a number"), MetricValue(0));
 
-    let mark = one.mark().await.expect("marked");
+    let marker = probe.mark().await.expect("marked");
     let mut same = open_probe(&url.replace("127.0.0.1", "localhost")).await;
-    assert_ne!(one.server(), same.server());
-    assert!(same.has(&mark).await.expect("answered"));
+    assert_ne!(probe.server(), same.server());
+    assert!(same.has(&marker).await.expect("answered"));
     let mut another = open_probe(&server_without_prepare().url("postgres")).await;
-    assert!(!another.has(&mark).await.expect("answered"));
+    assert!(!another.has(&marker).await.expect("answered"));
 }
 
 #[tokio::test]
@@ -65,9 +66,9 @@ async fn throttled_load_ends_copy_after_each_batch() {
     let target = database(server, "at_once");
     // A deferrable key keeps foreign key checks enabled, as they are for a role that may not
     // disable them.
-    let make = "CREATE TABLE plain (id text, up text); CREATE TABLE tree (id text PRIMARY KEY, \
+    let ddl = "CREATE TABLE plain (id text, up text); CREATE TABLE tree (id text PRIMARY KEY, \
                 up text REFERENCES tree, UNIQUE (up, id) DEFERRABLE)";
-    server.sql("at_once", make);
+    server.sql("at_once", ddl);
     let job = new_job_id();
     create_metadata(server, "at_once", &job);
     let is_open = "SELECT count(*) FROM pg_stat_activity WHERE datname = 'at_once' AND state = 'active' \
@@ -77,8 +78,8 @@ async fn throttled_load_ends_copy_after_each_batch() {
         let plan = plan(&table(name, columns.to_vec()), CellForm::Native);
         let mut writer = target.writer(txn(&job, no, 1), plan).await.expect("opened");
         writer.begin(None).await.expect("begun");
-        let portion = BatchSize::default();
-        writer.keep_to(portion.clone());
+        let batch_size = BatchSize::default();
+        writer.keep_to(batch_size.clone());
         let mut loaded = LoadSummary::default();
         // Throttling starts after the first row. Every row references the last one.
         for (id, open) in [("a", Some("1")), ("b", Some(open)), ("c", None)] {
@@ -90,7 +91,7 @@ async fn throttled_load_ends_copy_after_each_batch() {
             if let Some(open) = open {
                 assert_eq!(server.sql("at_once", is_open), open, "{name}, {id}");
             }
-            portion.set(1);
+            batch_size.set(1);
         }
         writer.prepare(loaded).await.expect("prepared");
         writer.commit().await.expect("committed");
@@ -114,19 +115,19 @@ async fn short_copy_does_not_wait_for_a_delayed_ack() {
     );
     let mut writer = target.writer(txn(&job, 0, 1), plan).await.expect("opened");
     writer.begin(None).await.expect("begun");
-    let portion = BatchSize::default();
-    portion.set(1);
-    writer.keep_to(portion);
+    let batch_size = BatchSize::default();
+    batch_size.set(1);
+    writer.keep_to(batch_size);
     // Take the minimum to tolerate machine load. Skip the first loads, because a new connection is
     // always acknowledged immediately.
     let mut quickest = Duration::MAX;
     for no in 0..60 {
         let mut batch = RowBatch::new(1);
         batch.push(b"a");
-        let began = Instant::now();
+        let started = Instant::now();
         writer.load(batch).await.expect("loaded");
         if no >= 20 {
-            quickest = quickest.min(began.elapsed());
+            quickest = quickest.min(started.elapsed());
         }
     }
     assert!(quickest < Duration::from_millis(39), "{quickest:?}");
@@ -141,7 +142,7 @@ impl FakeReplica {
         let wire = TcpStream::connect(("127.0.0.1", port)).await;
         let mut replica = FakeReplica(wire.expect("it listens"));
         let mut hello = (3_u32 << 16).to_be_bytes().to_vec();
-        let told = [
+        let parameters = [
             "user",
             "postgres",
             "replication",
@@ -150,7 +151,7 @@ impl FakeReplica {
             name,
             "",
         ];
-        for word in told {
+        for word in parameters {
             hello.extend(word.as_bytes());
             hello.push(0);
         }
@@ -190,8 +191,8 @@ impl FakeReplica {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let at = now.expect("after 1970") - secs(POSTGRES_EPOCH_SECS) - ago;
         let mut status = vec![b'r'];
-        for place in [applied, applied, applied, at.as_micros() as u64] {
-            status.extend(place.to_be_bytes());
+        for field in [applied, applied, applied, at.as_micros() as u64] {
+            status.extend(field.to_be_bytes());
         }
         status.push(0);
         self.send(Some(b'd'), &status).await;
@@ -203,7 +204,7 @@ impl FakeReplica {
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_replica_lags_since_its_last_status() {
     let server = server();
-    let mut gauge = open_probe(&server.url("postgres")).await;
+    let mut probe = open_probe(&server.url("postgres")).await;
     let lsn = server.sql("postgres", "SELECT pg_current_wal_flush_lsn()");
     let mut replica = FakeReplica::start(server.port, "silent", lsn.trim()).await;
     let (nothing, everything) = (1, u64::MAX);
@@ -219,7 +220,7 @@ async fn silent_replica_lags_since_its_last_status() {
         replica.send_status(applied, secs(ago)).await;
         let deadline = Instant::now() + secs(30);
         loop {
-            let lag = gauge.lag(Some("silent")).await;
+            let lag = probe.lag(Some("silent")).await;
             if matches!(&lag, Ok(MetricValue(lag)) if behind.contains(lag)) {
                 break;
             }

@@ -19,14 +19,14 @@ impl TestBackend for SqliteBackend {
     }
 
     async fn source(&self, name: &str) -> Option<ScratchDatabase> {
-        let place = ScratchDatabase::sqlite_file(name);
-        run_script(path(&place), "PRAGMA journal_mode = WAL").await;
-        Some(place)
+        let database = ScratchDatabase::sqlite_file(name);
+        run_script(path(&database), "PRAGMA journal_mode = WAL").await;
+        Some(database)
     }
 
     async fn leftovers(&self, at: &ScratchDatabase, _: &JobUid) -> Vec<String> {
-        let ours = "SELECT name FROM sqlite_master WHERE name LIKE 'sterna%'";
-        query_column(path(at), ours).await
+        let sql = "SELECT name FROM sqlite_master WHERE name LIKE 'sterna%'";
+        query_column(path(at), sql).await
     }
 
     async fn run(&self, at: &ScratchDatabase, statements: &[&str]) {

@@ -127,8 +127,8 @@ async fn valid_files_pass_and_checks_create_no_files() {
     source.assert_passing().await;
     source.follow = FollowMode::Live;
     source.assert_passing().await;
-    let there = SqliteCheckContext::target(source.path.clone(), source.tables.clone());
-    there.assert_passing().await;
+    let existing = SqliteCheckContext::target(source.path.clone(), source.tables.clone());
+    existing.assert_passing().await;
     let new = SqliteCheckContext::target(dir.path().join("new.db"), source.tables.clone());
     new.assert_passing().await;
     assert!(!new.path.exists(), "a check created the target file");
@@ -231,13 +231,13 @@ async fn foreign_key_violations_are_reported() {
 async fn read_only_target_is_reported() {
     let dir = tempfile::tempdir().expect("a directory");
     let source = SqliteCheckContext::source(dir.path(), "").await;
-    let there = SqliteCheckContext::target(source.path, source.tables.clone());
-    make_read_only(&there.path);
-    there
+    let existing = SqliteCheckContext::target(source.path, source.tables.clone());
+    make_read_only(&existing.path);
+    existing
         .assert_fix_works("read-only", CheckOutcome::Failed)
         .await;
     let new = SqliteCheckContext::target(dir.path().join("new.db"), source.tables);
-    for scenario in [&there, &new] {
+    for scenario in [&existing, &new] {
         make_read_only(dir.path());
         scenario
             .assert_fix_works("read-only", CheckOutcome::Failed)
@@ -251,8 +251,8 @@ async fn concurrent_target_writer_is_reported() {
     let source = SqliteCheckContext::source(dir.path(), "").await;
     let target = SqliteCheckContext::target(source.path, source.tables);
     let mut other = connect(&target.path).await;
-    let begun = sqlx::raw_sql("BEGIN IMMEDIATE").execute(&mut other).await;
-    begun.expect("the lock is free");
+    let locked = sqlx::raw_sql("BEGIN IMMEDIATE").execute(&mut other).await;
+    locked.expect("the lock is free");
     target
         .assert_only_failure("foreign-writers", CheckOutcome::Warning)
         .await;

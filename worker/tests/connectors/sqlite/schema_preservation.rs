@@ -77,15 +77,15 @@ async fn a_renamed_table_keeps_its_clauses() {
     let target = connector(&to);
     let create = ddl_work(TaskKind::Create, 0, &plans);
     target.define(create).await.expect("created");
-    let made = schema(&to).await.join("\n");
+    let ddl = schema(&to).await.join("\n");
     for part in [
         "\"people\" (id INTEGER PRIMARY KEY, \"title\" TEXT COLLATE NOCASE CHECK",
         "UNIQUE (\"title\")",
         "REFERENCES \"people\" (id) ON DELETE CASCADE) STRICT",
     ] {
-        assert!(made.contains(part), "{part}: {made}");
+        assert!(ddl.contains(part), "{part}: {ddl}");
     }
-    assert!(!made.contains("junk"), "{made}");
+    assert!(!ddl.contains("junk"), "{ddl}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,8 +104,12 @@ async fn rowids_and_triggers_are_copied_with_their_tables() {
         .map(|object| object.name.as_str())
         .collect();
     assert_eq!(names, ["both", "on_child on child"]);
-    let said = |note: &String| note.contains("trigger on_other");
-    assert!(inspected.notes.iter().any(said), "{:?}", inspected.notes);
+    let names_trigger = |note: &String| note.contains("trigger on_other");
+    assert!(
+        inspected.notes.iter().any(names_trigger),
+        "{:?}",
+        inspected.notes
+    );
 }
 
 /// Virtual tables that store rows are copied, external-content indexes are rebuilt, and unreadable

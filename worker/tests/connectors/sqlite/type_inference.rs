@@ -108,8 +108,11 @@ async fn date_columns_are_typed_by_their_stored_format() {
         ]
     );
     for column in ["zone", "t", "unix", "julian", "mixed", "word"] {
-        let said = format!("d.{column} has values ");
-        let found = inspection.notes.iter().any(|note| note.starts_with(&said));
+        let prefix = format!("d.{column} has values ");
+        let found = inspection
+            .notes
+            .iter()
+            .any(|note| note.starts_with(&prefix));
         assert!(found, "{column}: {:?}", inspection.notes);
     }
     let source = connector(&from);
@@ -140,13 +143,13 @@ async fn mismatched_value_is_rejected_unless_the_loss_is_accepted() {
     let inspection = inspect_for(&from, POSTGRES_TARGET).await;
     let source = connector(&from);
     let s = find_table(&inspection.tables, "s");
-    let said = read_error(&source, s, &[]).await;
+    let message = read_error(&source, s, &[]).await;
     for part in [
         "s.i contains a TEXT value (\"abc\") in the row k = \"x\"",
         "(INTEGER)",
         "--accept 'storage-class:s.i'",
     ] {
-        assert!(said.contains(part), "{said}");
+        assert!(message.contains(part), "{message}");
     }
     assert_eq!(
         read_rows(&source, s, &[Loss::StorageClass])
@@ -155,13 +158,16 @@ async fn mismatched_value_is_rejected_unless_the_loss_is_accepted() {
         ["it's|1|1.5|\0", "x|0|0.0|text"]
     );
     let keyless = find_table(&inspection.tables, "keyless");
-    let said = read_error(&source, keyless, &[]).await;
+    let message = read_error(&source, keyless, &[]).await;
     assert!(
-        said.contains("a BLOB value (x'c328') in the row rowid = 2"),
-        "{said}"
+        message.contains("a BLOB value (x'c328') in the row rowid = 2"),
+        "{message}"
     );
-    let said = read_error(&source, keyless, &[Loss::StorageClass]).await;
-    assert!(said.contains("--accept 'invalid-text:keyless.t'"), "{said}");
+    let message = read_error(&source, keyless, &[Loss::StorageClass]).await;
+    assert!(
+        message.contains("--accept 'invalid-text:keyless.t'"),
+        "{message}"
+    );
     let both = [Loss::StorageClass, Loss::InvalidText];
     assert_eq!(
         read_rows(&source, keyless, &both).await.expect("read"),
@@ -184,8 +190,11 @@ async fn mismatched_value_is_rejected_unless_the_loss_is_accepted() {
         ("at = '2024-01-01 23:59:60'", "23:59:60"),
     ] {
         run_script(&from, &format!("UPDATE late SET {set};")).await;
-        let said = read_error(&source, late, &[]).await;
-        assert!(said.contains(part) && said.contains("row id = 1"), "{said}");
+        let message = read_error(&source, late, &[]).await;
+        assert!(
+            message.contains(part) && message.contains("row id = 1"),
+            "{message}"
+        );
     }
 }
 
@@ -224,11 +233,11 @@ async fn declared_limits_are_widened_to_fit_the_values() {
     );
     let nokey = find_table(&inspection.tables, "nokey");
     assert!(nokey.primary_key.is_empty());
-    let made = nokey
+    let index = nokey
         .indexes
         .last()
         .expect("the primary key should become an index");
-    assert!(made.unique && made.columns[0].name == "k");
+    assert!(index.unique && index.columns[0].name == "k");
     assert!(read_rows(&source, nokey, &[]).await.is_ok());
     // For other engines, a generated column is read as an ordinary column.
     let mut plain = find_table(&inspection.tables, "gen").clone();
@@ -259,8 +268,8 @@ async fn edge_case_database_can_be_read_for_other_engines() {
         // Exclude the table with an empty column name and a quote in its own name, which other
         // engines cannot represent.
         job.exclude = vec!["we*".into()];
-        let wanted = |table: &&TableSchema| !table.name.starts_with("we");
-        let tables: Vec<&TableSchema> = inspection.tables.iter().filter(wanted).collect();
+        let is_selected = |table: &&TableSchema| !table.name.starts_with("we");
+        let tables: Vec<&TableSchema> = inspection.tables.iter().filter(is_selected).collect();
         let catalog = Catalog {
             source: inspection.facts.clone(),
             target: EndpointFacts {
@@ -290,7 +299,7 @@ async fn edge_case_database_can_be_read_for_other_engines() {
         let all = [Loss::StorageClass, Loss::InvalidText, Loss::NumberRange];
         for table in &plan.tables {
             let strict = read_rows(&source, &table.source, &[]).await;
-            let strays = matches!(
+            let has_mismatches = matches!(
                 table.source.name.as_str(),
                 "strict_t"
                     | "affinity"
@@ -301,7 +310,12 @@ async fn edge_case_database_can_be_read_for_other_engines() {
                     | "gen"
                     | "dates"
             );
-            assert_eq!(strict.is_err(), strays, "{}: {strict:?}", table.source.name);
+            assert_eq!(
+                strict.is_err(),
+                has_mismatches,
+                "{}: {strict:?}",
+                table.source.name
+            );
             let read = read_rows(&source, &table.source, &all).await;
             let count = format!("SELECT count(*) || '' FROM \"{}\"", table.source.name);
             let count = query_column(&from, &count).await.remove(0);

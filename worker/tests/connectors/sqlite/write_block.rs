@@ -47,14 +47,14 @@ async fn run_writer(path: PathBuf, writer: Arc<WriterState>) {
                 break;
             }
         }
-        if let Some(said) = &refused {
+        if let Some(message) = &refused {
             let _ = sqlx::raw_sql("ROLLBACK").execute(&mut conn).await;
-            if said.contains("locked") {
+            if message.contains("locked") {
                 continue;
             }
             assert!(
-                said.contains("read-only") && said.contains("shop"),
-                "{said}"
+                message.contains("read-only") && message.contains("shop"),
+                "{message}"
             );
         }
         writer.record_attempt(refused.is_none());
@@ -133,8 +133,8 @@ async fn write_block_stops_applications_but_not_cdc() {
     assert_equal(&from, &to, plans).await;
     let mut other = connect(&to).await;
     let other = sqlx::raw_sql("DELETE FROM a").execute(&mut other).await;
-    let said = other.expect_err("writes are blocked").to_string();
-    assert!(said.contains("read-only"), "{said}");
+    let message = other.expect_err("writes are blocked").to_string();
+    assert!(message.contains("read-only"), "{message}");
     source.open(&work).await.expect("opened");
     assert_counter_synchronized(&from, &to, &work, &new).await;
     writers.stop();

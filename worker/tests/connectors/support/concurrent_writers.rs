@@ -92,12 +92,12 @@ impl WriterGroup {
     }
 }
 
-pub fn write_block_work(job: &JobUid, turn: u64, tables: &[TableSchema]) -> WriteBlockRequest {
+pub fn write_block_work(job: &JobUid, token: u64, tables: &[TableSchema]) -> WriteBlockRequest {
     WriteBlockRequest {
         job: job.clone(),
         name: "shop".to_owned(),
         end: CheckScope::Source,
-        turn,
+        turn: token,
         tables: tables.to_vec(),
         stop: WriteBlockMethod::Triggers,
         current: LeaseCheck::always(),

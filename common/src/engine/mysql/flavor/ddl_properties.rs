@@ -29,8 +29,8 @@ pub fn extract_ddl_properties(table: &mut TableSchema) {
     let body = strip_quoted(table.native_ddl.as_deref().unwrap_or_default());
     // After the first line, the DDL has one line per column.
     for (column, line) in table.columns.iter_mut().zip(body.lines().skip(1)) {
-        let is_told = matches!(column.default, Some(ColumnDefault::CurrentTimestamp { .. }));
-        column.updates_itself = line.contains(" ON UPDATE ") && !is_told;
+        let in_default = matches!(column.default, Some(ColumnDefault::CurrentTimestamp { .. }));
+        column.updates_itself = line.contains(" ON UPDATE ") && !in_default;
     }
 }
 

@@ -35,7 +35,7 @@ pub fn translate_flavor(
     let to_mariadb = is_mariadb(&target.version);
     for table in tables
         .iter()
-        .filter(|one| one.copied_columns().next().is_none())
+        .filter(|candidate| candidate.copied_columns().next().is_none())
     {
         let what = "has only generated columns, so its rows cannot be inserted";
         mapping.refuse_table(&table.full_name(), what);
@@ -43,8 +43,8 @@ pub fn translate_flavor(
     if is_mariadb(&source.version) == to_mariadb {
         // An archive needs the primary key to identify changed rows, so the key is replaced only on
         // restore.
-        let made = tables.iter_mut().filter(|_| target.archive.is_none());
-        return made.for_each(|table| rebuild_keys(table, mapping));
+        let created = tables.iter_mut().filter(|_| target.archive.is_none());
+        return created.for_each(|table| rebuild_keys(table, mapping));
     }
     for table in &mut *tables {
         note_omitted_clauses(table, mapping);
@@ -62,15 +62,15 @@ pub fn translate_flavor(
         for column in &mut table.columns {
             translate_column(&name, column, target, mapping);
         }
-        let kept = |index: &Index| is_supported_index(index, to_mariadb);
-        for index in table.indexes.iter().filter(|index| !kept(index)) {
+        let is_supported = |index: &Index| is_supported_index(index, to_mariadb);
+        for index in table.indexes.iter().filter(|index| !is_supported(index)) {
             mapping.notes.push(format!(
                 "{name}: index {} is not created, because the target does not support this \
                  kind of index",
                 index.name
             ));
         }
-        table.indexes.retain(kept);
+        table.indexes.retain(is_supported);
         for index in &mut table.indexes {
             let plain = |word: &str| word.starts_with("FULLTEXT") || word.starts_with("SPATIAL");
             if !index.native.as_deref().is_some_and(plain) {

@@ -209,10 +209,10 @@ fn mysql_has_no_uuid_type_and_keeps_negative_zero() {
         column("f", "real", CanonicalType::Float32),
     ];
     let source = table("t", columns, &[]);
-    let ends = (facts(Engine::Postgres, "15"), facts(Engine::Mysql, "9.7.0"));
+    let sides = (facts(Engine::Postgres, "15"), facts(Engine::Mysql, "9.7.0"));
     let spec = job(Engine::Postgres, Engine::Mysql);
     let mapped =
-        crate::plan::mapping::map_tables(&[&source], &ends.0, &ends.1, &spec).expect("mappable");
+        crate::plan::mapping::map_tables(&[&source], &sides.0, &sides.1, &spec).expect("mappable");
     let (target, verdicts) = &mapped.tables[0];
     assert_eq!(natives(target), ["CHAR(36)", "FLOAT"]);
     assert_eq!(target.columns[0].charset.as_deref(), Some("ascii"));
@@ -309,7 +309,7 @@ fn unsupported_indexes_are_noted() {
         .collect();
     assert_eq!(names, ["uq"]);
     assert_eq!(target.indexes[0].columns[0].prefix, None);
-    for said in [
+    for expected in [
         "by_prefix",
         "words",
         "whole values",
@@ -318,8 +318,8 @@ fn unsupported_indexes_are_noted() {
         "NOT ENFORCED CHECK constraints",
     ] {
         assert!(
-            mapped.notes.iter().any(|note| note.contains(said)),
-            "{said}: {:?}",
+            mapped.notes.iter().any(|note| note.contains(expected)),
+            "{expected}: {:?}",
             mapped.notes
         );
     }

@@ -46,11 +46,11 @@ fn map_with(
 ) -> Result<super::MappedTables, Failure> {
     let mut spec = job(source, target);
     with(&mut spec);
-    let ends = (
+    let sides = (
         facts(source, version(source)),
         facts(target, version(target)),
     );
-    super::map_tables(sources, &ends.0, &ends.1, &spec)
+    super::map_tables(sources, &sides.0, &sides.1, &spec)
 }
 
 fn map_tables(
@@ -324,9 +324,9 @@ fn columns_exceeding_the_row_size_become_longtext() {
     let columns = names.map(|name| column(name, "VARCHAR(4000)", wide.clone()));
     let source = table("t", columns.into(), &[]);
     let (mapped, _) = to_mysql(&[&source]);
-    let kept = natives(&mapped[0]);
+    let types = natives(&mapped[0]);
     assert_eq!(
-        kept.iter().filter(|native| **native == "LONGTEXT").count(),
+        types.iter().filter(|native| **native == "LONGTEXT").count(),
         2
     );
 }

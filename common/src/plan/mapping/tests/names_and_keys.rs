@@ -80,9 +80,9 @@ fn foreign_keys_follow_mapped_schemas() {
     );
     assert_eq!((key.on_delete.as_str(), &key.native), ("NO ACTION", &None));
     assert_eq!(mapped.tables[1].0.full_name(), "people");
-    for said in ["SET DEFAULT becomes NO ACTION", "checked immediately"] {
+    for expected in ["SET DEFAULT becomes NO ACTION", "checked immediately"] {
         assert!(
-            mapped.notes.iter().any(|note| note.contains(said)),
+            mapped.notes.iter().any(|note| note.contains(expected)),
             "{:?}",
             mapped.notes
         );
@@ -135,13 +135,13 @@ fn names_are_kept_or_refused() {
     let columns = names.map(|name| column(name, "bigint", INT));
     let source = table("order", columns.to_vec(), &[]);
     let mapped = map_with(&[&source], Engine::Postgres, Engine::Mysql, |_| {}).expect("kept");
-    let kept: Vec<&str> = mapped.tables[0]
+    let actual: Vec<&str> = mapped.tables[0]
         .0
         .columns
         .iter()
         .map(|c| c.name.as_str())
         .collect();
-    assert_eq!(kept, names);
+    assert_eq!(actual, names);
     let failure = map_with(&[&source], Engine::Mysql, Engine::Postgres, |_| {}).expect_err("xmin");
     assert!(failure.what.contains("order.xmin"), "{failure}");
     let long = "x".repeat(64);
@@ -206,9 +206,9 @@ fn a_foreign_key_needs_a_unique_key_in_postgres() {
     assert_eq!(map(&parent), []);
     let mut keyed = parent;
     keyed.primary_key = vec!["ID".into()];
-    let kept = map(&keyed);
-    assert_eq!(kept[0].references_table, "parent");
-    assert_eq!(kept[0].references_columns, ["ID"]);
+    let keys = map(&keyed);
+    assert_eq!(keys[0].references_table, "parent");
+    assert_eq!(keys[0].references_columns, ["ID"]);
 }
 
 #[test]

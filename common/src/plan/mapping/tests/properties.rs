@@ -16,8 +16,8 @@ fn tables(from: Engine) -> impl Strategy<Value = Vec<TableSchema>> {
         prop::collection::vec(0usize..12, 0..3),
         any::<bool>(),
     );
-    let one = parts.prop_map(move |(columns, key, unique)| {
-        let mut made = table("t", Vec::new(), &[]);
+    let any_table = parts.prop_map(move |(columns, key, unique)| {
+        let mut schema = table("t", Vec::new(), &[]);
         for (no, (entry, generated, auto)) in columns.into_iter().enumerate() {
             let entry = &entries[entry];
             let mut column = column(&format!("c{no}"), entry.native, entry.canonical.clone());
@@ -26,9 +26,9 @@ fn tables(from: Engine) -> impl Strategy<Value = Vec<TableSchema>> {
                 expression: "1".into(),
                 stored: true,
             });
-            made.columns.push(column);
+            schema.columns.push(column);
         }
-        let names: Vec<String> = made.columns.iter().map(|c| c.name.clone()).collect();
+        let names: Vec<String> = schema.columns.iter().map(|c| c.name.clone()).collect();
         let mut key: Vec<&str> = key
             .iter()
             .filter_map(|no| names.get(*no))
@@ -37,13 +37,13 @@ fn tables(from: Engine) -> impl Strategy<Value = Vec<TableSchema>> {
         key.sort_unstable();
         key.dedup();
         if unique && !key.is_empty() {
-            made.indexes = vec![index("u", true, &key)];
+            schema.indexes = vec![index("u", true, &key)];
         } else {
-            made.primary_key = key.into_iter().map(str::to_owned).collect();
+            schema.primary_key = key.into_iter().map(str::to_owned).collect();
         }
-        made
+        schema
     });
-    prop::collection::vec(one, 1..4).prop_map(|mut tables| {
+    prop::collection::vec(any_table, 1..4).prop_map(|mut tables| {
         for (no, table) in tables.iter_mut().enumerate() {
             table.name = format!("t{no}");
         }

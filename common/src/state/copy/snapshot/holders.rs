@@ -45,9 +45,9 @@ impl State {
             if spare == 0 {
                 break;
             }
-            let was_asked =
+            let was_invited =
                 job.snapshot.members.contains_key(worker) || job.snapshot.declined.contains(worker);
-            if record.draining || was_asked {
+            if record.draining || was_invited {
                 continue;
             }
             let request = job.open_request(spare.min(record.hello.slots));

@@ -33,12 +33,12 @@ impl Job {
         SnapshotStep::Rechecking
     }
 
-    pub(super) fn add_rechecks(&mut self, is_wanted: impl Fn(TableNo) -> bool) {
+    pub(super) fn add_rechecks(&mut self, is_selected: impl Fn(TableNo) -> bool) {
         self.snapshot.changed.clear();
         for (_, copied) in self
             .copied_by_table()
             .into_iter()
-            .filter(|(table, _)| is_wanted(*table))
+            .filter(|(table, _)| is_selected(*table))
         {
             for (partition, _) in copied {
                 self.add_snapshot_task(SnapshotTask::Recheck {
@@ -154,7 +154,7 @@ fn outdated_groups(
     } else {
         stale
             .into_iter()
-            .map(|one| group(vec![one], key.clone()))
+            .map(|partition| group(vec![partition], key.clone()))
             .collect()
     }
 }

@@ -77,16 +77,16 @@ fn commit_path(no: u32) -> String {
     format!("{COMMITS_PREFIX}/{no:06}")
 }
 
-async fn read_commit(books: &BackupJobRecords, no: u32) -> Result<Option<ApplyCommitRecord>> {
-    books.get(&commit_path(no)).await
+async fn read_commit(records: &BackupJobRecords, no: u32) -> Result<Option<ApplyCommitRecord>> {
+    records.get(&commit_path(no)).await
 }
 
 /// Reads commit record `no`, and reports a damaged archive if it is missing.
-async fn require_commit(books: &BackupJobRecords, no: u32) -> Result<ApplyCommitRecord> {
-    read_commit(books, no).await?.ok_or_else(|| {
+async fn require_commit(records: &BackupJobRecords, no: u32) -> Result<ApplyCommitRecord> {
+    read_commit(records, no).await?.ok_or_else(|| {
         let what = format!(
             "commit record {}/{} is missing",
-            books.0.url(),
+            records.0.url(),
             commit_path(no)
         );
         Error::permanent(Code::ArchiveDamaged, what)
@@ -94,44 +94,45 @@ async fn require_commit(books: &BackupJobRecords, no: u32) -> Result<ApplyCommit
 }
 
 /// Returns all committed change files of an incremental backup.
-pub async fn committed_change_files(books: &BackupJobRecords) -> Result<ChangeFileSet> {
+pub async fn committed_change_files(records: &BackupJobRecords) -> Result<ChangeFileSet> {
     let mut all = ChangeFileSet::default();
-    for no in 0..count_commits(books).await? {
-        all.extend(require_commit(books, no).await?.journaled);
+    for no in 0..count_commits(records).await? {
+        all.extend(require_commit(records, no).await?.journaled);
     }
     Ok(all)
 }
 
 /// Returns the number of commit records.
-async fn count_commits(books: &BackupJobRecords) -> Result<u32> {
-    Ok(u32::try_from(books.0.list(COMMITS_PREFIX).await?.len()).unwrap_or(u32::MAX))
+async fn count_commits(records: &BackupJobRecords) -> Result<u32> {
+    Ok(u32::try_from(records.0.list(COMMITS_PREFIX).await?.len()).unwrap_or(u32::MAX))
 }
 
 /// Returns the last committed checkpoint, or `None` if no changes have been applied.
-pub async fn read_checkpoint(books: &BackupJobRecords) -> Result<Option<Checkpoint>> {
-    let last = match count_commits(books).await?.checked_sub(1) {
-        Some(last) => read_commit(books, last).await?,
+pub async fn read_checkpoint(records: &BackupJobRecords) -> Result<Option<Checkpoint>> {
+    let last = match count_commits(records).await?.checked_sub(1) {
+        Some(last) => read_commit(records, last).await?,
         None => None,
     };
-    let marked = last.filter(|last| !last.mark.is_empty());
-    marked.map(|last| parse_checkpoint(&last.mark)).transpose()
+    let record = last.filter(|last| !last.mark.is_empty());
+    record.map(|last| parse_checkpoint(&last.mark)).transpose()
 }
 
 /// Calls `take` with each staged change set of `table`, in apply order.
 pub async fn for_each_staged_change(
-    books: &BackupJobRecords,
+    records: &BackupJobRecords,
     table: TableNo,
     mut take: impl FnMut(NetChanges) + Send,
 ) -> Result<()> {
-    for no in 0..count_commits(books).await? {
-        let found = require_commit(books, no).await?;
-        let pieces = found.pieces.iter();
-        for piece in pieces.filter(|piece| piece.tables.contains(&table)) {
-            let data = books.0.read(&piece.stored).await?;
+    for no in 0..count_commits(records).await? {
+        let found = require_commit(records, no).await?;
+        let objects = found.pieces.iter();
+        for object in objects.filter(|object| object.tables.contains(&table)) {
+            let data = records.0.read(&object.stored).await?;
             let mut rest = &data[..];
             while !rest.is_empty() {
                 let found = staged_change_encoding::decode_changes(&mut rest).ok_or_else(|| {
-                    let what = format!("cannot decode the staged changes in {}", piece.stored.path);
+                    let what =
+                        format!("cannot decode the staged changes in {}", object.stored.path);
                     Error::permanent(Code::ArchiveDamaged, what)
                 })?;
                 if found.table == table {
@@ -144,9 +145,9 @@ pub async fn for_each_staged_change(
 }
 
 impl ArchiveApplier {
-    pub fn new(books: BackupJobRecords, work: ApplierRequest, engine: Engine) -> ArchiveApplier {
+    pub fn new(records: BackupJobRecords, work: ApplierRequest, engine: Engine) -> ArchiveApplier {
         ArchiveApplier {
-            records: books,
+            records,
             work,
             engine,
             change_writer: None,
@@ -182,26 +183,26 @@ impl ArchiveApplier {
     /// That applier may have read past the end position that a newer one reports. Returns the
     /// current checkpoint.
     async fn fence_older_appliers(&mut self, last: Option<ApplyCommitRecord>) -> Result<String> {
-        let own = self.work.fence();
+        let fence = self.work.fence();
         let next = last.as_ref().map_or(0, |last| last.journaled.next);
-        let (by, mark) = match last {
-            Some(last) if last.by > own => return Err(Error::fenced(last.by, own)),
+        let (owner, checkpoint) = match last {
+            Some(last) if last.by > fence => return Err(Error::fenced(last.by, fence)),
             Some(last) => (Some(last.by), last.mark),
             None => (None, String::new()),
         };
-        if by != Some(own) {
-            let taken = ApplyCommitRecord {
-                by: own,
-                mark: mark.clone(),
+        if owner != Some(fence) {
+            let record = ApplyCommitRecord {
+                by: fence,
+                mark: checkpoint.clone(),
                 pieces: Vec::new(),
                 journaled: ChangeFileSet {
                     next,
                     ..ChangeFileSet::default()
                 },
             };
-            self.append_commit(&taken).await?;
+            self.append_commit(&record).await?;
         }
-        Ok(mark)
+        Ok(checkpoint)
     }
 
     /// Creates the next commit record. Fails if another applier has already used its number.
@@ -248,17 +249,19 @@ impl ArchiveApplier {
 #[async_trait]
 impl TargetApplier for ArchiveApplier {
     async fn begin(&mut self) -> Result<StoredCheckpoints> {
-        let opened = self.records.require_in_progress().await?;
+        let start = self.records.require_in_progress().await?;
         fault_injection::point(Fault::TargetBeforeFence).await?;
         self.clear_buffers();
         self.next_commit = count_commits(&self.records).await?;
         let fence = self.work.fence();
-        let own = format!("{STAGED_CHANGES_PREFIX}/{}-", fence.0);
+        let prefix = format!("{STAGED_CHANGES_PREFIX}/{}-", fence.0);
         let written = self.records.0.list(STAGED_CHANGES_PREFIX).await?;
         // An interrupted attempt under the same epoch may have left staging objects.
-        let written = written.iter().filter(|entry| entry.path.starts_with(&own));
+        let written = written
+            .iter()
+            .filter(|entry| entry.path.starts_with(&prefix));
         self.objects_written = u32::try_from(written.count()).unwrap_or(u32::MAX);
-        let mut marks = StoredCheckpoints {
+        let mut checkpoints = StoredCheckpoints {
             lanes: BTreeMap::new(),
             snapshots: self.partition_snapshots().await?,
         };
@@ -266,16 +269,16 @@ impl TargetApplier for ArchiveApplier {
             Some(last) => read_commit(&self.records, last).await?,
             None => None,
         };
-        if opened.parent.is_some() {
+        if start.parent.is_some() {
             let next = last.as_ref().map_or(0, |last| last.journaled.next);
             let opening = ChangeFileWriter::open(&self.records, self.engine, &self.work, next);
             self.change_writer = Some(opening.await?);
         }
-        let mark = self.fence_older_appliers(last).await?;
-        if !mark.is_empty() {
-            marks.lanes.insert(0, mark);
+        let checkpoint = self.fence_older_appliers(last).await?;
+        if !checkpoint.is_empty() {
+            checkpoints.lanes.insert(0, checkpoint);
         }
-        Ok(marks)
+        Ok(checkpoints)
     }
 
     async fn apply(&mut self, net: NetChanges) -> Result<Vec<Vec<Vec<u8>>>> {
@@ -285,13 +288,13 @@ impl TargetApplier for ArchiveApplier {
         let mut net = net;
         let mut missing = Vec::new();
         if !net.strict {
-            let (came, patches) = net.patches.into_iter().partition(|patch| patch.came);
+            let (moved, patches) = net.patches.into_iter().partition(|patch| patch.came);
             net.patches = patches;
-            let came: Vec<common::cdc::net_changes::RowPatch> = came;
-            missing.extend(came.into_iter().map(|patch| patch.key));
+            let moved: Vec<common::cdc::net_changes::RowPatch> = moved;
+            missing.extend(moved.into_iter().map(|patch| patch.key));
         }
-        if let Some(journal) = &mut self.change_writer {
-            journal.push_changes(&net).await?;
+        if let Some(writer) = &mut self.change_writer {
+            writer.push_changes(&net).await?;
             return Ok(missing);
         }
         self.buffered_tables.insert(net.table);
@@ -309,26 +312,26 @@ impl TargetApplier for ArchiveApplier {
         Ok(())
     }
 
-    async fn commit(&mut self, marks: &[(u32, String)]) -> Result<()> {
+    async fn commit(&mut self, checkpoints: &[(u32, String)]) -> Result<()> {
         self.flush().await?;
         let journaled = match &mut self.change_writer {
-            Some(journal) => journal.commit().await?,
+            Some(writer) => writer.commit().await?,
             None => ChangeFileSet::default(),
         };
         fault_injection::point(Fault::TargetBeforeBooks).await?;
-        let Some((_, mark)) = marks.first() else {
+        let Some((_, checkpoint)) = checkpoints.first() else {
             return Err(Error::permanent(
                 Code::Internal,
                 "cannot commit changes without a checkpoint",
             ));
         };
-        let own = ApplyCommitRecord {
+        let record = ApplyCommitRecord {
             by: self.work.fence(),
-            mark: mark.clone(),
+            mark: checkpoint.clone(),
             pieces: std::mem::take(&mut self.staged_objects),
             journaled,
         };
-        self.append_commit(&own).await?;
+        self.append_commit(&record).await?;
         fault_injection::point(Fault::TargetAfterBooks).await
     }
 
@@ -365,7 +368,7 @@ mod tests {
     use crate::backup::job_records::BackupStartRecord;
     use crate::store::object_operations::StoreFolder;
 
-    fn applier(books: &BackupJobRecords, epoch: u32) -> ArchiveApplier {
+    fn applier(records: &BackupJobRecords, epoch: u32) -> ArchiveApplier {
         let work = ApplierRequest {
             job: JobUid("1".to_owned()),
             task: TaskNo(1),
@@ -374,33 +377,33 @@ mod tests {
             tables: Vec::new(),
             current: LeaseCheck::always(),
         };
-        ArchiveApplier::new(books.clone(), work, Engine::Sqlite)
+        ArchiveApplier::new(records.clone(), work, Engine::Sqlite)
     }
 
     #[tokio::test]
     async fn superseded_applier_cannot_commit() {
-        let place = tempfile::tempdir().expect("a folder");
-        let books = BackupJobRecords(StoreFolder::in_folder(place.path()));
-        let opened = BackupStartRecord {
+        let dir = tempfile::tempdir().expect("a folder");
+        let records = BackupJobRecords(StoreFolder::in_folder(dir.path()));
+        let start = BackupStartRecord {
             schema: StoredObject::of("schema.json", b""),
             began: ArchiveTimestamp::default(),
             parent: None,
             database: None,
             scope: None,
         };
-        books.record_start(&opened).await.expect("noted");
-        let (mut old, mut new) = (applier(&books, 1), applier(&books, 2));
-        let marks = old.begin().await.expect("the first applier starts");
-        assert!(marks.lanes.is_empty());
-        assert!(read_checkpoint(&books).await.expect("read").is_none());
+        records.record_start(&start).await.expect("noted");
+        let (mut old, mut new) = (applier(&records, 1), applier(&records, 2));
+        let stored = old.begin().await.expect("the first applier starts");
+        assert!(stored.lanes.is_empty());
+        assert!(read_checkpoint(&records).await.expect("read").is_none());
         let text = serde_json::to_string(&Checkpoint::default()).expect("a text");
-        let marked = [(0, text.clone())];
-        old.commit(&marked).await.expect("committed");
-        let marks = new.begin().await.expect("the newer applier takes over");
-        assert_eq!(marks.lanes.get(&0), Some(&text));
+        let checkpoints = [(0, text.clone())];
+        old.commit(&checkpoints).await.expect("committed");
+        let stored = new.begin().await.expect("the newer applier takes over");
+        assert_eq!(stored.lanes.get(&0), Some(&text));
         // The old applier resumes before the new one has committed any changes.
         let late = old
-            .commit(&marked)
+            .commit(&checkpoints)
             .await
             .expect_err("the old applier is fenced");
         assert_eq!(late.class, ErrorClass::Fenced);

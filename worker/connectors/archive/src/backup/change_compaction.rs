@@ -214,13 +214,15 @@ impl ChangeCompactor {
     }
 
     /// Replaces the state of `key`.
-    fn set_state(&mut self, key: u128, now: CompactedKeyState) {
+    fn set_state(&mut self, key: u128, state: CompactedKeyState) {
         self.bytes += 64;
-        if let Some(CompactedKeyState::Patched { origin: of, .. }) = self.states.insert(key, now) {
-            self.patched.remove(&of);
+        if let Some(CompactedKeyState::Patched { origin, .. }) = self.states.insert(key, state) {
+            self.patched.remove(&origin);
             // The copied row behind the replaced state must be deleted, even if its key had
             // changed.
-            self.states.entry(of).or_insert(CompactedKeyState::Deleted);
+            self.states
+                .entry(origin)
+                .or_insert(CompactedKeyState::Deleted);
         }
     }
 
@@ -233,8 +235,8 @@ impl ChangeCompactor {
                 .find(|(at, _)| *at as usize == column)
                 .map(|(_, cell)| cell.as_deref())
         };
-        let places = self.hasher.key.iter().zip(&patch.key);
-        let after: Vec<Option<&[u8]>> = places
+        let key_cells = self.hasher.key.iter().zip(&patch.key);
+        let after: Vec<Option<&[u8]>> = key_cells
             .map(|(column, before)| cell_of(*column).unwrap_or(Some(before.as_slice())))
             .collect();
         let to = self.hasher.hash_key(after.into_iter());
@@ -262,13 +264,10 @@ impl ChangeCompactor {
                 }
                 CompactedKeyState::Row(row)
             }
-            CompactedKeyState::Patched {
-                origin: of,
-                mut cells,
-            } => {
+            CompactedKeyState::Patched { origin, mut cells } => {
                 cells.extend(patch.cells.iter().cloned());
-                self.patched.insert(of, to);
-                CompactedKeyState::Patched { origin: of, cells }
+                self.patched.insert(origin, to);
+                CompactedKeyState::Patched { origin, cells }
             }
         };
         let bytes = patch
@@ -289,10 +288,10 @@ impl ChangeCompactor {
         if !self.shard.contains(hash) {
             return false;
         }
-        let goes = |(by, _): &(i64, OwnedRow)| *by < 0;
+        let is_deleted = |(delta, _): &(i64, OwnedRow)| *delta < 0;
         self.truncated
             || self.states.contains_key(&hash)
-            || self.row_deltas.get(&hash).is_some_and(goes)
+            || self.row_deltas.get(&hash).is_some_and(is_deleted)
     }
 
     /// Returns the action for a copied row. Call this once per row, because it counts the deletes
@@ -305,12 +304,16 @@ impl ChangeCompactor {
         if self.truncated {
             return CopiedRowAction::Delete;
         }
-        if let Some((by, _)) = self.row_deltas.get_mut(&hash).filter(|(by, _)| *by < 0) {
-            *by += 1;
+        if let Some((delta, _)) = self
+            .row_deltas
+            .get_mut(&hash)
+            .filter(|(delta, _)| *delta < 0)
+        {
+            *delta += 1;
             return CopiedRowAction::Delete;
         }
-        let heir = self.patched.get(&hash).and_then(|key| self.states.get(key));
-        match heir {
+        let successor = self.patched.get(&hash).and_then(|key| self.states.get(key));
+        match successor {
             Some(CompactedKeyState::Patched { cells, .. }) => {
                 let cells = cells.iter().map(|(column, cell)| (*column, cell.clone()));
                 CopiedRowAction::Update(cells.collect())
@@ -390,24 +393,24 @@ mod tests {
     }
 
     /// Applies `changes` to the rows (1, 10) to (4, 40) and returns the sorted result.
-    fn apply_to_copy(key: Vec<usize>, share: KeyShard, changes: &[NetChanges]) -> Vec<String> {
+    fn apply_to_copy(key: Vec<usize>, shard: KeyShard, changes: &[NetChanges]) -> Vec<String> {
         let key_is_first = !key.is_empty();
-        let mut fold = ChangeCompactor::new(columns(), key, share);
-        changes.iter().for_each(|net| fold.add_changes(net));
+        let mut compactor = ChangeCompactor::new(columns(), key, shard);
+        changes.iter().for_each(|net| compactor.add_changes(net));
         let mut found = Vec::new();
         let copy: [[&str; 2]; 4] = [["1", "10"], ["2", "20"], ["3", "30"], ["4", "40"]];
         for row in copy {
             let cells: Vec<Option<&[u8]>> = row.iter().map(|c| Some(c.as_bytes())).collect();
-            let own = if key_is_first {
+            let row_key = if key_is_first {
                 &cells[..1]
             } else {
                 &cells[..]
             };
-            let touched = fold.affects_key(own);
-            let fate = fold.action_for(&cells);
-            assert_eq!(touched, fate != CopiedRowAction::Keep);
+            let touched = compactor.affects_key(row_key);
+            let action = compactor.action_for(&cells);
+            assert_eq!(touched, action != CopiedRowAction::Keep);
             let mut row = row.map(str::to_owned);
-            match fate {
+            match action {
                 CopiedRowAction::Delete => continue,
                 CopiedRowAction::Keep => {}
                 CopiedRowAction::Update(cells) => {
@@ -423,7 +426,8 @@ mod tests {
             String::from_utf8(cell.expect("no NULL here").into()).expect("digits")
         };
         found.extend(
-            fold.into_inserted_rows()
+            compactor
+                .into_inserted_rows()
                 .map(|row| row.into_iter().map(text).collect::<Vec<_>>().join("=")),
         );
         found.sort();
@@ -449,27 +453,27 @@ mod tests {
             &[&["1"], &["2"], &["3"]],
             &[&["1", "11"], &["7", "70"]],
         )];
-        let mut whole: Vec<String> = Vec::new();
+        let mut merged: Vec<String> = Vec::new();
         for no in 0..3 {
-            let share = KeyShard {
+            let shard = KeyShard {
                 index: no,
                 count: 3,
             };
-            let others = apply_to_copy(vec![0], share, &[]);
-            whole.extend(
-                apply_to_copy(vec![0], share, &changes)
+            let others = apply_to_copy(vec![0], shard, &[]);
+            merged.extend(
+                apply_to_copy(vec![0], shard, &changes)
                     .into_iter()
                     .filter(|row| {
                         // Keep only the rows of this shard.
                         let key = row.split('=').next().expect("a key").to_owned();
-                        let mut hashes = ChangeCompactor::new(columns(), vec![0], share).hasher;
-                        share.contains(hashes.hash_key(std::iter::once(Some(key.as_bytes()))))
+                        let mut hashes = ChangeCompactor::new(columns(), vec![0], shard).hasher;
+                        shard.contains(hashes.hash_key(std::iter::once(Some(key.as_bytes()))))
                     }),
             );
             assert_eq!(others.len(), 4);
         }
-        whole.sort();
-        assert_eq!(whole, apply_to_copy(vec![0], KeyShard::ALL, &changes));
+        merged.sort();
+        assert_eq!(merged, apply_to_copy(vec![0], KeyShard::ALL, &changes));
         let mut halved = ChangeCompactor::new(columns(), vec![0], KeyShard::ALL);
         let mut half = ChangeCompactor::new(columns(), vec![0], KeyShard { index: 0, count: 2 });
         halved.add_changes(&changes[0]);
@@ -488,10 +492,10 @@ mod tests {
             apply_to_copy(vec![0], KeyShard::ALL, &moved),
             ["1=10", "3=30", "4=40", "9=99"]
         );
-        let mut gone = moved.to_vec();
-        gone.push(net_changes(1, &[&["9"]], &[&["2", "22"]]));
+        let mut deleted = moved.to_vec();
+        deleted.push(net_changes(1, &[&["9"]], &[&["2", "22"]]));
         assert_eq!(
-            apply_to_copy(vec![0], KeyShard::ALL, &gone),
+            apply_to_copy(vec![0], KeyShard::ALL, &deleted),
             ["1=10", "2=22", "3=30", "4=40"]
         );
         // Partial updates of a newly inserted row and of a deleted row.
@@ -531,14 +535,14 @@ mod tests {
     #[test]
     fn strict_keyless_delete_requires_a_matching_row() {
         let missing = |strict| {
-            let mut fold = ChangeCompactor::new(columns(), Vec::new(), KeyShard::ALL);
-            fold.add_changes(&NetChanges {
+            let mut compactor = ChangeCompactor::new(columns(), Vec::new(), KeyShard::ALL);
+            compactor.add_changes(&NetChanges {
                 strict,
                 ..net_changes(2, &[&["1", "10"], &["1", "10"]], &[&["6", "60"]])
             });
-            let there: [Option<&[u8]>; 2] = [Some(b"1"), Some(b"10")];
-            assert_eq!(fold.action_for(&there), CopiedRowAction::Delete);
-            fold.unmatched_deletes()
+            let row: [Option<&[u8]>; 2] = [Some(b"1"), Some(b"10")];
+            assert_eq!(compactor.action_for(&row), CopiedRowAction::Delete);
+            compactor.unmatched_deletes()
         };
         assert_eq!((missing(true), missing(false)), (1, 0));
     }

@@ -32,7 +32,7 @@ pub async fn finalize_backup(
     folder: StoreFolder,
     work: &ResolveRequest,
 ) -> Result<(u32, u32)> {
-    let books = BackupJobRecords(folder.clone());
+    let records = BackupJobRecords(folder.clone());
     // Once the manifest exists, the job records are being deleted, so the remaining ones are
     // unreliable.
     let mut finished = if work.completes {
@@ -41,8 +41,8 @@ pub async fn finalize_backup(
         None
     };
     let mut ended = (0, 0);
-    if finished.is_none() && books.start_record().await?.is_some() {
-        match end_open_epochs(&books, work).await {
+    if finished.is_none() && records.start_record().await?.is_some() {
+        match end_open_epochs(&records, work).await {
             Ok(closed) => ended = closed,
             // Another worker may have completed the backup and deleted the job records
             // concurrently.
@@ -68,7 +68,7 @@ pub async fn finalize_backup(
     }
     let manifest = match finished {
         Some(manifest) => manifest,
-        None => complete_backup(&books, work).await?,
+        None => complete_backup(&records, work).await?,
     };
     fault_injection::point(Fault::ResolveBeforeForget).await?;
     delete_orphan_files(&folder, &manifest).await?;
@@ -78,11 +78,11 @@ pub async fn finalize_backup(
 }
 
 /// Ends the open epochs of all partitions. Returns the numbers of committed and aborted partitions.
-async fn end_open_epochs(books: &BackupJobRecords, work: &ResolveRequest) -> Result<(u32, u32)> {
+async fn end_open_epochs(records: &BackupJobRecords, work: &ResolveRequest) -> Result<(u32, u32)> {
     let is_cancelled = work.drop_bookkeeping && !work.completes;
     let mut ended = (0, 0);
     for unit in &work.units {
-        let closing = books.end_epochs_before(unit.partition, unit.fence, unit.decided);
+        let closing = records.end_epochs_before(unit.partition, unit.fence, unit.decided);
         match closing.await {
             Ok(Some(_)) => ended.0 += 1,
             Ok(None) => ended.1 += 1,
@@ -98,26 +98,28 @@ async fn end_open_epochs(books: &BackupJobRecords, work: &ResolveRequest) -> Res
 
 /// Builds and publishes the manifest. Returns the stored manifest, which another worker may have
 /// published first.
-async fn complete_backup(books: &BackupJobRecords, work: &ResolveRequest) -> Result<Manifest> {
-    match build_manifest(books, work).await {
-        Ok(manifest) => backup_catalog::publish_manifest(&books.0, &manifest).await,
+async fn complete_backup(records: &BackupJobRecords, work: &ResolveRequest) -> Result<Manifest> {
+    match build_manifest(records, work).await {
+        Ok(manifest) => backup_catalog::publish_manifest(&records.0, &manifest).await,
         // Another worker may have published the manifest and deleted the job records concurrently.
-        Err(error) => backup_catalog::find_manifest(&books.0).await?.ok_or(error),
+        Err(error) => backup_catalog::find_manifest(&records.0)
+            .await?
+            .ok_or(error),
     }
 }
 
 /// Returns the initial schema, updated with the final auto-increment values and schema objects,
 /// which the change log does not carry.
-async fn final_schema(books: &BackupJobRecords, noted: &StoredObject) -> Result<BackupSchema> {
-    let text = books.0.read(noted).await?;
-    let mut schema = BackupSchema::parse(&noted.path, &text)?;
+async fn final_schema(records: &BackupJobRecords, stored: &StoredObject) -> Result<BackupSchema> {
+    let text = records.0.read(stored).await?;
+    let mut schema = BackupSchema::parse(&stored.path, &text)?;
     for table in &mut schema.tables {
         if table.schema.auto_increment.is_some() {
-            let next = books.next_value(&table.folder).await?;
+            let next = records.next_value(&table.folder).await?;
             table.schema.auto_increment = table.schema.auto_increment.max(next);
         }
     }
-    if let Some(objects) = books.get(SCHEMA_OBJECTS_PATH).await? {
+    if let Some(objects) = records.get(SCHEMA_OBJECTS_PATH).await? {
         schema.objects = objects;
     }
     Ok(schema)
@@ -125,40 +127,41 @@ async fn final_schema(books: &BackupJobRecords, noted: &StoredObject) -> Result<
 
 /// Builds the error for a missing job record. Ignoring the record would silently omit rows from the
 /// backup.
-fn missing_record_error(books: &BackupJobRecords, note: &str) -> Error {
+fn missing_record_error(records: &BackupJobRecords, note: &str) -> Error {
     let what = format!(
         "cannot complete the backup: job record {}/{note} is missing. Check the bucket for a \
          lifecycle rule that expires objects, then cancel this job and create a new backup",
-        books.0.url()
+        records.0.url()
     );
     Error::permanent(Code::ArchiveDamaged, what)
 }
 
 /// Returns the merged files of a table that changed during the copy. Fails if no merge is recorded.
 pub async fn require_merged_files(
-    books: &BackupJobRecords,
+    records: &BackupJobRecords,
     table: &str,
 ) -> Result<Vec<DataObject>> {
-    let noted = books.merged_files(table).await?;
-    noted
-        .ok_or_else(|| missing_record_error(books, &format!("{JOB_RECORDS_PREFIX}/merged/{table}")))
+    let files = records.merged_files(table).await?;
+    files.ok_or_else(|| {
+        missing_record_error(records, &format!("{JOB_RECORDS_PREFIX}/merged/{table}"))
+    })
 }
 
 /// Returns the commit records of all partitions. Fails if any is missing.
 async fn require_all_committed(
-    books: &BackupJobRecords,
+    records: &BackupJobRecords,
     partitions: u32,
 ) -> Result<Vec<(PartitionNo, PartitionFilesRecord)>> {
-    let committed = books.committed_partitions().await?;
+    let committed = records.committed_partitions().await?;
     // Partitions are numbered consecutively and are all committed by now. If the job gives no
     // count, the data files show the highest number.
     let numbers: BTreeSet<u32> = committed.iter().map(|(no, _)| no.0).collect();
-    let written = books.last_written_partition().await?.map(|no| no.0);
+    let written = records.last_written_partition().await?.map(|no| no.0);
     let last = numbers.last().copied().max(written);
     let end = last.map_or(0, |last| last + 1).max(partitions);
     match (0..end).find(|no| !numbers.contains(no)) {
         Some(missing) => Err(missing_record_error(
-            books,
+            records,
             &format!("job/{missing:05}-e*.ended"),
         )),
         None => Ok(committed),
@@ -168,24 +171,26 @@ async fn require_all_committed(
 /// Returns the data files of each table: the merged files if it changed during the copy, otherwise
 /// the copied files.
 async fn collect_data_files(
-    books: &BackupJobRecords,
+    records: &BackupJobRecords,
     schema: &BackupSchema,
-    mark: Option<&Checkpoint>,
+    checkpoint: Option<&Checkpoint>,
     partitions: u32,
 ) -> Result<Vec<Vec<DataObject>>> {
     let mut copied: BTreeMap<String, Vec<DataObject>> = BTreeMap::new();
-    for (_, record) in require_all_committed(books, partitions).await? {
+    for (_, record) in require_all_committed(records, partitions).await? {
         let objects = copied.entry(record.table).or_default();
         objects.extend(record.objects);
     }
     let mut rows = Vec::with_capacity(schema.tables.len());
     for (no, table) in (0u32..).map(TableNo).zip(&schema.tables) {
         let copied = copied.remove(&table.folder).unwrap_or_default();
-        rows.push(if mark.is_some_and(|mark| mark.touched.contains(&no)) {
-            require_merged_files(books, &table.folder).await?
-        } else {
-            copied
-        });
+        rows.push(
+            if checkpoint.is_some_and(|checkpoint| checkpoint.touched.contains(&no)) {
+                require_merged_files(records, &table.folder).await?
+            } else {
+                copied
+            },
+        );
     }
     Ok(rows)
 }
@@ -194,72 +199,76 @@ async fn collect_data_files(
 type BackupContents = (BackupKind, Vec<Vec<DataObject>>, Vec<DataObject>);
 
 async fn collect_contents(
-    books: &BackupJobRecords,
+    records: &BackupJobRecords,
     schema: &BackupSchema,
-    (opened, mark): (&BackupStartRecord, Option<&Checkpoint>),
+    (start, checkpoint): (&BackupStartRecord, Option<&Checkpoint>),
     partitions: u32,
 ) -> Result<BackupContents> {
-    if opened.parent.is_none() {
-        let rows = collect_data_files(books, schema, mark, partitions).await?;
+    if start.parent.is_none() {
+        let rows = collect_data_files(records, schema, checkpoint, partitions).await?;
         return Ok((BackupKind::Full, rows, Vec::new()));
     }
-    let mut journaled = change_applier::committed_change_files(books).await?;
+    let mut files = change_applier::committed_change_files(records).await?;
     let tables = (0..schema.tables.len() as u32).map(TableNo);
-    let objects = tables.map(|no| journaled.tables.remove(&no).unwrap_or_default());
+    let objects = tables.map(|no| files.tables.remove(&no).unwrap_or_default());
     let objects = objects.collect();
-    Ok((BackupKind::Incremental, objects, journaled.transactions))
+    Ok((BackupKind::Incremental, objects, files.transactions))
 }
 
 /// Returns the time, by the source's clock, up to which the backup contains all transactions.
-fn covered_until(kind: BackupKind, mark: &Checkpoint) -> Option<ArchiveTimestamp> {
-    let clock = mark.clock?;
+fn covered_until(kind: BackupKind, checkpoint: &Checkpoint) -> Option<ArchiveTimestamp> {
+    let clock = checkpoint.clock?;
     Some(ArchiveTimestamp(match kind {
         // No change in the backup is later than this.
-        BackupKind::Full => clock.max(mark.committed_at),
+        BackupKind::Full => clock.max(checkpoint.committed_at),
         // Some change logs have one-second timestamps, and more transactions may commit within the
         // last second.
         BackupKind::Incremental => Millis((clock.0 / 1_000 * 1_000).saturating_sub(1)),
     }))
 }
 
-async fn build_manifest(books: &BackupJobRecords, work: &ResolveRequest) -> Result<Manifest> {
-    let Some(opened) = books.start_record().await? else {
-        return Err(missing_record_error(books, "job/open"));
+async fn build_manifest(records: &BackupJobRecords, work: &ResolveRequest) -> Result<Manifest> {
+    let Some(start) = records.start_record().await? else {
+        return Err(missing_record_error(records, "job/open"));
     };
-    let schema = final_schema(books, &opened.schema).await?;
+    let schema = final_schema(records, &start.schema).await?;
     // Include the epoch: an interrupted attempt may have left a schema file with different
     // ciphertext.
     let path = match work.epoch.0 {
         0 | 1 => SCHEMA_FILE.to_owned(),
         epoch => format!("schema-{epoch}.json"),
     };
-    let mark = change_applier::read_checkpoint(books).await?;
-    let known = (&opened, mark.as_ref());
+    let checkpoint = change_applier::read_checkpoint(records).await?;
+    let known = (&start, checkpoint.as_ref());
     let (kind, objects, transactions) =
-        collect_contents(books, &schema, known, work.partitions).await?;
-    let stored = books.0.write(&path, schema.to_json()?.into()).await?;
+        collect_contents(records, &schema, known, work.partitions).await?;
+    let stored = records.0.write(&path, schema.to_json()?.into()).await?;
     let tables = schema.tables.iter().zip(objects);
     let tables = tables.map(|(table, objects)| archive::ManifestTable {
         name: table.schema.full_name(),
         rows: objects.iter().map(|object| object.rows).sum(),
         objects,
     });
-    let until = mark.as_ref().and_then(|mark| covered_until(kind, mark));
-    let (identity, to) = mark.map_or((None, None), |mark| (mark.identity, Some(mark.position)));
+    let until = checkpoint
+        .as_ref()
+        .and_then(|checkpoint| covered_until(kind, checkpoint));
+    let (identity, to) = checkpoint.map_or((None, None), |checkpoint| {
+        (checkpoint.identity, Some(checkpoint.position))
+    });
     let manifest = Manifest {
         format: kind.format(),
         sterna: env!("CARGO_PKG_VERSION").to_owned(),
         kind,
-        parent: opened.parent,
+        parent: start.parent,
         job: work.job.to_string(),
-        began: opened.began,
+        began: start.began,
         ended: current_time(),
         source: BackupSource {
             engine: schema.engine,
             version: schema.version.clone(),
             identity,
-            database: opened.database,
-            scope: opened.scope,
+            database: start.database,
+            scope: start.scope,
         },
         from: None,
         to,
@@ -269,7 +278,7 @@ async fn build_manifest(books: &BackupJobRecords, work: &ResolveRequest) -> Resu
         transactions,
         notes: Vec::new(),
     };
-    parent_backup::link_to_parent(&books.0, manifest).await
+    parent_backup::link_to_parent(&records.0, manifest).await
 }
 
 /// Deletes files that the manifest does not list, such as those of aborted epochs.
@@ -339,44 +348,44 @@ mod tests {
 
     #[test]
     fn covered_time_depends_on_backup_kind() {
-        let mark = Checkpoint {
+        let checkpoint = Checkpoint {
             clock: Some(Millis(7_100)),
             committed_at: Millis(7_200),
             ..Checkpoint::default()
         };
-        let full = covered_until(BackupKind::Full, &mark);
+        let full = covered_until(BackupKind::Full, &checkpoint);
         assert_eq!(full, Some(ArchiveTimestamp(Millis(7_200))));
-        let incremental = covered_until(BackupKind::Incremental, &mark);
+        let incremental = covered_until(BackupKind::Incremental, &checkpoint);
         assert_eq!(incremental, Some(ArchiveTimestamp(Millis(6_999))));
     }
 
     #[tokio::test]
     async fn completion_requires_a_record_for_every_partition() {
-        let place = tempfile::tempdir().expect("a folder");
-        let archive = StoreFolder::in_folder(place.path());
+        let dir = tempfile::tempdir().expect("a folder");
+        let archive = StoreFolder::in_folder(dir.path());
         let folder = archive.within("2026-12-18T170000Z-00000001");
         let lost = finalize_backup(&archive, folder.clone(), &work()).await;
         let lost = lost.expect_err("no job records exist");
         assert_eq!(lost.failure.code, Code::ArchiveDamaged);
 
-        let noted = BackupSchema {
+        let backup_schema = BackupSchema {
             engine: Engine::Sqlite,
             version: "3".to_owned(),
             default_schema: None,
             tables: Vec::new(),
             objects: Vec::new(),
         };
-        let text = Bytes::from(noted.to_json().expect("a text"));
+        let text = Bytes::from(backup_schema.to_json().expect("a text"));
         let schema = folder.write("job/schema-1.json", text).await;
-        let opened = BackupStartRecord {
+        let start = BackupStartRecord {
             schema: schema.expect("written"),
             began: ArchiveTimestamp::default(),
             parent: None,
             database: None,
             scope: None,
         };
-        let books = BackupJobRecords(folder.clone());
-        books.record_start(&opened).await.expect("noted");
+        let records = BackupJobRecords(folder.clone());
+        records.record_start(&start).await.expect("noted");
         let record = PartitionFilesRecord {
             table: "t".to_owned(),
             loaded: LoadSummary::default(),
@@ -386,9 +395,9 @@ mod tests {
         let rows = folder.write("data/t/00002-e1-0.parquet", Bytes::from_static(b"rows"));
         rows.await.expect("written");
         for partition in [1, 0, 2].map(PartitionNo) {
-            let prepared = books.prepare(partition, Epoch(1), &record).await;
+            let prepared = records.prepare(partition, Epoch(1), &record).await;
             prepared.expect("prepared");
-            let committed = books.commit(partition, Epoch(1)).await;
+            let committed = records.commit(partition, Epoch(1)).await;
             committed.expect("committed");
             let ended = finalize_backup(&archive, folder.clone(), &work()).await;
             assert_eq!(ended.is_ok(), partition == PartitionNo(2), "{ended:?}");
@@ -407,24 +416,24 @@ mod tests {
             }))
             .expect("a table"),
         };
-        let noted = BackupSchema {
+        let backup_schema = BackupSchema {
             engine: Engine::Sqlite,
             version: "3".to_owned(),
             default_schema: None,
             tables: vec![table],
             objects: Vec::new(),
         };
-        let text = Bytes::from(noted.to_json().expect("a text"));
+        let text = Bytes::from(backup_schema.to_json().expect("a text"));
         let schema = folder.write("job/schema-1.json", text).await;
-        let opened = BackupStartRecord {
+        let start = BackupStartRecord {
             schema: schema.expect("written"),
             began: ArchiveTimestamp::default(),
             parent: None,
             database: None,
             scope: None,
         };
-        let books = BackupJobRecords(folder.clone());
-        books.record_start(&opened).await.expect("noted");
+        let records = BackupJobRecords(folder.clone());
+        records.record_start(&start).await.expect("noted");
         let record = PartitionFilesRecord {
             table: "t".to_owned(),
             loaded: LoadSummary::default(),
@@ -432,34 +441,34 @@ mod tests {
             snapshot: None,
         };
         let (partition, epoch) = (PartitionNo(0), Epoch(1));
-        let prepared = books.prepare(partition, epoch, &record).await;
+        let prepared = records.prepare(partition, epoch, &record).await;
         prepared.expect("prepared");
-        books.commit(partition, epoch).await.expect("committed");
-        books
+        records.commit(partition, epoch).await.expect("committed");
+        records
     }
 
     #[tokio::test]
     async fn missing_partition_without_files_is_detected() {
-        let place = tempfile::tempdir().expect("a folder");
-        let archive = StoreFolder::in_folder(place.path());
+        let dir = tempfile::tempdir().expect("a folder");
+        let archive = StoreFolder::in_folder(dir.path());
         let folder = archive.within("2026-12-18T170000Z-00000001");
         committed_backup(&folder).await;
-        for (partitions, is_whole) in [(2, false), (1, true)] {
+        for (partitions, is_complete) in [(2, false), (1, true)] {
             let work = ResolveRequest {
                 partitions,
                 ..work()
             };
             let ended = finalize_backup(&archive, folder.clone(), &work).await;
-            assert_eq!(ended.is_ok(), is_whole, "{ended:?}");
+            assert_eq!(ended.is_ok(), is_complete, "{ended:?}");
         }
     }
 
     #[tokio::test]
     async fn changed_table_requires_a_merge_record() {
-        let place = tempfile::tempdir().expect("a folder");
-        let archive = StoreFolder::in_folder(place.path());
+        let dir = tempfile::tempdir().expect("a folder");
+        let archive = StoreFolder::in_folder(dir.path());
         let folder = archive.within("2026-12-18T170000Z-00000001");
-        let books = committed_backup(&folder).await;
+        let records = committed_backup(&folder).await;
         let replay = ApplierRequest {
             job: work().job,
             task: TaskNo(1),
@@ -468,18 +477,19 @@ mod tests {
             tables: Vec::new(),
             current: LeaseCheck::always(),
         };
-        let mut replay = change_applier::ArchiveApplier::new(books.clone(), replay, Engine::Sqlite);
+        let mut replay =
+            change_applier::ArchiveApplier::new(records.clone(), replay, Engine::Sqlite);
         replay.begin().await.expect("the first applier starts");
-        let mark = Checkpoint {
+        let checkpoint = Checkpoint {
             touched: BTreeSet::from([TableNo(0)]),
             ..Checkpoint::default()
         };
-        let mark = serde_json::to_string(&mark).expect("a text");
-        replay.commit(&[(0, mark)]).await.expect("committed");
+        let checkpoint = serde_json::to_string(&checkpoint).expect("a text");
+        replay.commit(&[(0, checkpoint)]).await.expect("committed");
         let lost = finalize_backup(&archive, folder.clone(), &work()).await;
         let lost = lost.expect_err("no merge is recorded").failure;
         assert!(lost.what.contains("job/merged/t"), "{lost}");
-        books.record_merged_files("t", &[]).await.expect("noted");
+        records.record_merged_files("t", &[]).await.expect("noted");
         finalize_backup(&archive, folder, &work())
             .await
             .expect("the backup completes");
@@ -489,17 +499,17 @@ mod tests {
     /// an empty backup.
     #[tokio::test]
     async fn complete_backup_ignores_leftover_job_records() {
-        let place = tempfile::tempdir().expect("a folder");
-        let archive = StoreFolder::in_folder(place.path());
+        let dir = tempfile::tempdir().expect("a folder");
+        let archive = StoreFolder::in_folder(dir.path());
         let folder = archive.within("2026-12-18T170000Z-00000001");
-        let noted = BackupSchema {
+        let backup_schema = BackupSchema {
             engine: Engine::Sqlite,
             version: "3".to_owned(),
             default_schema: None,
             tables: Vec::new(),
             objects: Vec::new(),
         };
-        let text = Bytes::from(noted.to_json().expect("a text"));
+        let text = Bytes::from(backup_schema.to_json().expect("a text"));
         let schema = folder
             .write(SCHEMA_FILE, text.clone())
             .await
@@ -512,11 +522,11 @@ mod tests {
             exact: 0,
         };
         let manifest = single_file_manifest(schema, object.clone());
-        let whole = backup_catalog::publish_manifest(&folder, &manifest)
+        let published = backup_catalog::publish_manifest(&folder, &manifest)
             .await
             .expect("whole");
-        let books = BackupJobRecords(folder.clone());
-        let opened = BackupStartRecord {
+        let records = BackupJobRecords(folder.clone());
+        let start = BackupStartRecord {
             schema: folder
                 .write("job/schema-1.json", text)
                 .await
@@ -526,16 +536,16 @@ mod tests {
             database: None,
             scope: None,
         };
-        books.record_start(&opened).await.expect("noted");
+        records.record_start(&start).await.expect("noted");
 
         // A stale worker that reads the leftover records receives the published manifest.
-        let late = complete_backup(&books, &work())
+        let late = complete_backup(&records, &work())
             .await
             .expect("the backup is complete");
-        assert_eq!(late, whole);
+        assert_eq!(late, published);
         let ended = finalize_backup(&archive, folder.clone(), &work()).await;
         assert_eq!(ended.expect("repeatable"), (0, 0));
         assert_eq!(folder.read(&object.stored).await.expect("there"), "rows");
-        assert_eq!(books.start_record().await.expect("asked"), None);
+        assert_eq!(records.start_record().await.expect("asked"), None);
     }
 }

@@ -424,8 +424,8 @@ mod tests {
 
     #[tokio::test]
     async fn decided_partition_with_missing_record_is_not_aborted() {
-        let place = tempfile::tempdir().expect("a folder");
-        let books = BackupJobRecords(StoreFolder::in_folder(place.path()));
+        let dir = tempfile::tempdir().expect("a folder");
+        let records = BackupJobRecords(StoreFolder::in_folder(dir.path()));
         let (no, first, next) = (PartitionNo(0), Epoch(1), Epoch(2));
         let record = PartitionFilesRecord {
             table: "t".to_owned(),
@@ -433,15 +433,15 @@ mod tests {
             objects: Vec::new(),
             snapshot: None,
         };
-        books.prepare(no, first, &record).await.expect("prepared");
-        let note = vec![prepared_path(no, first)];
-        books.0.remove(note).await.expect("removed");
-        let lost = books.end_epochs_before(no, next, Some(first)).await;
+        records.prepare(no, first, &record).await.expect("prepared");
+        let paths = vec![prepared_path(no, first)];
+        records.0.remove(paths).await.expect("removed");
+        let lost = records.end_epochs_before(no, next, Some(first)).await;
         let lost = lost.expect_err("the partition's rows would be lost");
         assert_eq!(lost.failure.code, Code::ArchiveDamaged);
-        let again = books.prepare(no, first, &record).await;
+        let again = records.prepare(no, first, &record).await;
         again.expect("no outcome was recorded");
-        let closed = books.end_epochs_before(no, next, Some(first)).await;
+        let closed = records.end_epochs_before(no, next, Some(first)).await;
         assert_eq!(
             closed.expect("the prepare record exists again"),
             Some(first)

@@ -50,7 +50,7 @@ struct DataFileMerger {
 /// Records the table's current auto-increment value and merges its staged changes, unless there are
 /// none or they are already merged.
 pub async fn merge_table(
-    books: BackupJobRecords,
+    records: BackupJobRecords,
     engine: Engine,
     no: TableNo,
     work: &DdlRequest,
@@ -60,36 +60,36 @@ pub async fn merge_table(
     let folder = schema_file::table_folder_name(&table.target.full_name());
     fault_injection::point(Fault::IndexMidway).await?;
     if let Some(next) = table.target.auto_increment {
-        books.record_next_value(&folder, next).await?;
+        records.record_next_value(&folder, next).await?;
     }
-    let is_touched = { change_applier::read_checkpoint(&books).await? }
-        .is_some_and(|mark| mark.touched.contains(&no));
-    if !is_touched || books.merged_files(&folder).await?.is_some() {
+    let is_touched = { change_applier::read_checkpoint(&records).await? }
+        .is_some_and(|checkpoint| checkpoint.touched.contains(&no));
+    if !is_touched || records.merged_files(&folder).await?.is_some() {
         return Ok(());
     }
     let rows = table.rows().copied_columns();
     let names: Vec<&str> = rows.map(|column| column.name.as_str()).collect();
-    let place = |name: &String| names.iter().position(|known| known == name);
-    let merging = DataFileMerger {
-        encoding: Arc::new(ParquetEncoding::for_table(&books, table, engine).await?),
-        key: table.change_key().iter().filter_map(place).collect(),
+    let index_of = |name: &String| names.iter().position(|known| known == name);
+    let merger = DataFileMerger {
+        encoding: Arc::new(ParquetEncoding::for_table(&records, table, engine).await?),
+        key: table.change_key().iter().filter_map(index_of).collect(),
         file_prefix: format!("m{}-e{}", work.task.0, work.epoch.0),
         table: no,
         table_name: table.source.full_name(),
-        records: books,
+        records,
         folder,
     };
-    merging.run().await
+    merger.run().await
 }
 
 impl DataFileMerger {
     async fn run(&self) -> Result<()> {
         let first = self.compact_first_shard().await?;
-        let of = first.shard().count;
+        let count = first.shard().count;
         let records = self.records.committed_for_table(&self.folder).await?;
         let records = records.into_iter().flat_map(|(_, record)| record.objects);
         let mut objects: Vec<DataObject> = records.collect();
-        if first.is_empty() && of == 1 {
+        if first.is_empty() && count == 1 {
             // Record the unchanged file list too, because a missing record is treated as damage.
             return self
                 .records
@@ -97,14 +97,9 @@ impl DataFileMerger {
                 .await;
         }
         objects = self.merge_shard(objects, first, 0).await?;
-        for no in 1..of {
-            let fold = self
-                .compact_shard(KeyShard {
-                    index: no,
-                    count: of,
-                })
-                .await?;
-            objects = self.merge_shard(objects, fold, no).await?;
+        for no in 1..count {
+            let compactor = self.compact_shard(KeyShard { index: no, count }).await?;
+            objects = self.merge_shard(objects, compactor, no).await?;
         }
         self.records
             .record_merged_files(&self.folder, &objects)
@@ -113,73 +108,74 @@ impl DataFileMerger {
 
     /// Compacts the first key shard, doubling the shard count until a shard fits in memory.
     async fn compact_first_shard(&self) -> Result<ChangeCompactor> {
-        let mut fold = ChangeCompactor::new(
+        let mut compactor = ChangeCompactor::new(
             self.encoding.digest.clone(),
             self.key.clone(),
             KeyShard::ALL,
         );
         change_applier::for_each_staged_change(&self.records, self.table, |net| {
-            fold.add_changes(&net);
-            let can_be_less = fold.is_shardable() && fold.shard().count < SHARDS_MAX;
-            if can_be_less && fold.bytes() > SHARD_BYTES_MAX {
-                fold.halve_shard();
+            compactor.add_changes(&net);
+            let can_split = compactor.is_shardable() && compactor.shard().count < SHARDS_MAX;
+            if can_split && compactor.bytes() > SHARD_BYTES_MAX {
+                compactor.halve_shard();
             }
         })
         .await?;
-        if fold.shard() == KeyShard::ALL || fold.is_shardable() {
-            Ok(fold)
+        if compactor.shard() == KeyShard::ALL || compactor.is_shardable() {
+            Ok(compactor)
         } else {
             self.compact_shard(KeyShard::ALL).await
         }
     }
 
-    async fn compact_shard(&self, share: KeyShard) -> Result<ChangeCompactor> {
-        let mut fold = ChangeCompactor::new(self.encoding.digest.clone(), self.key.clone(), share);
+    async fn compact_shard(&self, shard: KeyShard) -> Result<ChangeCompactor> {
+        let mut compactor =
+            ChangeCompactor::new(self.encoding.digest.clone(), self.key.clone(), shard);
         change_applier::for_each_staged_change(&self.records, self.table, |net| {
-            fold.add_changes(&net)
+            compactor.add_changes(&net)
         })
         .await?;
-        Ok(fold)
+        Ok(compactor)
     }
 
     /// Applies the changes of one key shard and returns the table's new file list.
     async fn merge_shard(
         &self,
         objects: Vec<DataObject>,
-        mut fold: ChangeCompactor,
+        mut compactor: ChangeCompactor,
         no: u32,
     ) -> Result<Vec<DataObject>> {
         let (sender, mut batches) = mpsc::channel(1);
-        let storing = FileUploader::new(
+        let uploader = FileUploader::new(
             &self.records,
             format!("data/{}/{}-{no}", self.folder, self.file_prefix),
         );
         let work = Arc::clone(&self.encoding);
         let encoding =
-            spawn_blocking(move || encode_and_store(&work, &storing, || batches.blocking_recv()));
-        let mut stay = Vec::new();
+            spawn_blocking(move || encode_and_store(&work, &uploader, || batches.blocking_recv()));
+        let mut files = Vec::new();
         for object in objects {
             let data = self.records.0.read(&object.stored).await?;
             let (work, path) = (Arc::clone(&self.encoding), object.stored.path.clone());
             let (key, sender) = (self.key.clone(), sender.clone());
             let merging = spawn_blocking(move || {
-                let merged = merge_file(&work.layout, &key, &path, data, &mut fold, &sender);
-                merged.map(|merged| (fold, merged))
+                let merged = merge_file(&work.layout, &key, &path, data, &mut compactor, &sender);
+                merged.map(|merged| (compactor, merged))
             });
             let merged = merging.await.map_err(join_error)??;
-            fold = merged.0;
+            compactor = merged.0;
             match merged.1 {
-                FileMergeOutcome::Unchanged => stay.push(object),
+                FileMergeOutcome::Unchanged => files.push(object),
                 FileMergeOutcome::Rewritten => {}
                 // The encoder stops early only on an error, which is returned below.
                 FileMergeOutcome::EncoderClosed => break,
             }
         }
         let columns = self.encoding.layout.columns.len();
-        let coming = spawn_blocking(move || {
-            let missing = fold.unmatched_deletes();
+        let inserting = spawn_blocking(move || {
+            let missing = compactor.unmatched_deletes();
             let mut rows = EncoderFeed::new(columns, &sender);
-            let all = fold
+            let all = compactor
                 .into_inserted_rows()
                 .all(|row| rows.push(row.iter().map(|cell| cell.as_deref())));
             if all {
@@ -187,10 +183,10 @@ impl DataFileMerger {
             }
             missing
         });
-        let missing = coming.await.map_err(join_error)?;
-        stay.extend(encoding.await.map_err(join_error)??);
+        let missing = inserting.await.map_err(join_error)?;
+        files.extend(encoding.await.map_err(join_error)??);
         match missing {
-            0 => Ok(stay),
+            0 => Ok(files),
             _ => Err(self.missing_rows_error(missing)),
         }
     }
@@ -230,40 +226,40 @@ fn merge_file(
     key: &[usize],
     path: &str,
     data: Bytes,
-    fold: &mut ChangeCompactor,
+    compactor: &mut ChangeCompactor,
     sender: &mpsc::Sender<RowBatch>,
 ) -> Result<FileMergeOutcome> {
     let all: Vec<usize> = (0..layout.columns.len()).collect();
-    let wanted = |columns: &[usize]| ParquetProjection {
+    let projection = |columns: &[usize]| ParquetProjection {
         form: layout.form,
         columns: columns.to_vec(),
     };
-    let keys = wanted(if key.is_empty() { &all } else { key });
+    let keys = projection(if key.is_empty() { &all } else { key });
     let mut touched = false;
     decode::decode_file(layout, &keys, path, data.clone(), &mut |batch| {
-        touched = iter_rows(&batch).any(|row| fold.affects_key(&row));
+        touched = iter_rows(&batch).any(|row| compactor.affects_key(&row));
         !touched
     })?;
     if !touched {
         return Ok(FileMergeOutcome::Unchanged);
     }
-    let mut kept = EncoderFeed::new(all.len(), sender);
-    let mut is_heard = true;
-    decode::decode_file(layout, &wanted(&all), path, data, &mut |batch| {
-        is_heard = iter_rows(&batch).all(|row| match fold.action_for(&row) {
+    let mut feed = EncoderFeed::new(all.len(), sender);
+    let mut is_open = true;
+    decode::decode_file(layout, &projection(&all), path, data, &mut |batch| {
+        is_open = iter_rows(&batch).all(|row| match compactor.action_for(&row) {
             CopiedRowAction::Delete => true,
-            CopiedRowAction::Keep => kept.push(row.into_iter()),
+            CopiedRowAction::Keep => feed.push(row.into_iter()),
             CopiedRowAction::Update(cells) => {
                 let mut row = row;
                 for (column, cell) in &cells {
                     row[*column as usize] = cell.as_deref();
                 }
-                kept.push(row.into_iter())
+                feed.push(row.into_iter())
             }
         });
-        is_heard
+        is_open
     })?;
-    Ok(if is_heard && kept.flush() {
+    Ok(if is_open && feed.flush() {
         FileMergeOutcome::Rewritten
     } else {
         FileMergeOutcome::EncoderClosed

@@ -65,11 +65,11 @@ impl ParquetEncoding {
     /// Builds the encoding for the data files of `table`, using the schema of the backup in
     /// progress.
     pub async fn for_table(
-        books: &BackupJobRecords,
+        records: &BackupJobRecords,
         table: &TablePlan,
         engine: Engine,
     ) -> Result<ParquetEncoding> {
-        let schema = schema_cache::in_progress_schema(&books.0).await?;
+        let schema = schema_cache::in_progress_schema(&records.0).await?;
         let objects = schema.as_ref().map_or(&[][..], |schema| &schema.objects);
         ParquetEncoding::new(table, engine, objects)
     }
@@ -94,11 +94,11 @@ impl ParquetEncoding {
 impl ParquetEncoding {
     /// Builds the encoding for the change files of `table`.
     pub async fn for_changes(
-        books: &BackupJobRecords,
+        records: &BackupJobRecords,
         table: &TablePlan,
         engine: Engine,
     ) -> Result<ParquetEncoding> {
-        let schema = schema_cache::in_progress_schema(&books.0).await?;
+        let schema = schema_cache::in_progress_schema(&records.0).await?;
         let objects = schema.as_ref().map_or(&[][..], |schema| &schema.objects);
         let layout = ParquetLayout::for_changes(&table.target, table.form, engine, objects)?;
         let rows = table.rows().copied_columns();
@@ -130,13 +130,13 @@ fn text_digest_columns(count: usize) -> Vec<DigestColumn> {
 impl ArchivePartitionWriter {
     /// Creates a writer for one partition without accessing the store.
     pub fn new(
-        books: BackupJobRecords,
+        records: BackupJobRecords,
         txn: TxnId,
         plan: TablePlan,
         engine: Engine,
     ) -> ArchivePartitionWriter {
         ArchivePartitionWriter {
-            records: books,
+            records,
             txn,
             table_folder: schema_file::table_folder_name(&plan.target.full_name()),
             plan,
@@ -204,7 +204,7 @@ impl ArchivePartitionWriter {
         if let Some((first, others)) = objects.split_first_mut() {
             let others = others
                 .iter()
-                .fold(Digest::default(), |sum, one| sum + one.digest);
+                .fold(Digest::default(), |sum, file| sum + file.digest);
             first.digest = loaded.digest - others;
         }
         let record = PartitionFilesRecord {
@@ -317,9 +317,9 @@ pub struct FileUploader {
 }
 
 impl FileUploader {
-    pub fn new(books: &BackupJobRecords, path: String) -> FileUploader {
+    pub fn new(records: &BackupJobRecords, path: String) -> FileUploader {
         FileUploader {
-            records: books.clone(),
+            records: records.clone(),
             path_prefix: path,
             skip_first_digest: false,
             runtime: Handle::current(),
@@ -343,8 +343,8 @@ impl FileUploader {
 
 /// Encodes and stores batches until `more` returns `None`. Returns the files written.
 pub fn encode_and_store(
-    work: &ParquetEncoding,
-    storing: &FileUploader,
+    encoding: &ParquetEncoding,
+    uploader: &FileUploader,
     mut more: impl FnMut() -> Option<RowBatch>,
 ) -> Result<Vec<DataObject>> {
     let mut objects = Vec::new();
@@ -352,19 +352,19 @@ pub fn encode_and_store(
     let mut next = more();
     while let Some(first) = next.take() {
         let mut digest = Digest::default();
-        let is_digested = !objects.is_empty() || !storing.skip_first_digest;
-        let mut look = |batch: &RowBatch| {
+        let is_digested = !objects.is_empty() || !uploader.skip_first_digest;
+        let mut add_digest = |batch: &RowBatch| {
             if is_digested {
-                batch.digest_into(&work.digest, &mut hasher, &mut digest);
+                batch.digest_into(&encoding.digest, &mut hasher, &mut digest);
             }
         };
-        look(&first);
-        let file = encode::encode_file(&work.layout, first, &mut || {
+        add_digest(&first);
+        let file = encode::encode_file(&encoding.layout, first, &mut || {
             let batch = more()?;
-            look(&batch);
+            add_digest(&batch);
             Some(batch)
         })?;
-        objects.push(storing.store(objects.len() as u32, file, digest)?);
+        objects.push(uploader.store(objects.len() as u32, file, digest)?);
         next = more();
     }
     Ok(objects)

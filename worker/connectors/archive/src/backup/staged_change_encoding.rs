@@ -118,8 +118,12 @@ fn take_patch(rest: &mut &[u8]) -> Option<RowPatch> {
         let column = take_u32(rest)?;
         cells.push((column, take_cell(rest)?.map(<[u8]>::to_vec)));
     }
-    let came = take_flag(rest)?;
-    Some(RowPatch { key, cells, came })
+    let key_changed = take_flag(rest)?;
+    Some(RowPatch {
+        key,
+        cells,
+        came: key_changed,
+    })
 }
 
 #[cfg(test)]

@@ -121,19 +121,19 @@ impl ChangeFileTable {
             bytes += self.push_row((no, "t", None), &vec![None; self.columns.len()]);
         }
         // An insert replaces any row with the same key, so a delete of that key is redundant.
-        let coming = iter_rows(&net.inserts).filter(|_| !self.key.is_empty());
-        let coming = coming.map(|row| self.key.iter().map(|place| row[*place]).collect());
-        let replaced: BTreeSet<Vec<Option<&[u8]>>> = coming.collect();
-        for gone in iter_rows(&net.deletes) {
-            if replaced.contains(&gone) {
+        let inserted = iter_rows(&net.inserts).filter(|_| !self.key.is_empty());
+        let inserted = inserted.map(|row| self.key.iter().map(|index| row[*index]).collect());
+        let replaced: BTreeSet<Vec<Option<&[u8]>>> = inserted.collect();
+        for deleted in iter_rows(&net.deletes) {
+            if replaced.contains(&deleted) {
                 continue;
             }
-            let gone = if self.key.is_empty() {
-                gone
+            let deleted = if self.key.is_empty() {
+                deleted
             } else {
-                self.key_to_row(gone.into_iter())
+                self.key_to_row(deleted.into_iter())
             };
-            bytes += self.push_row((no, "d", None), &gone);
+            bytes += self.push_row((no, "d", None), &deleted);
         }
         for row in iter_rows(&net.inserts) {
             bytes += self.push_row((no, "i", None), &row);
@@ -142,13 +142,13 @@ impl ChangeFileTable {
             let key = self.key_to_row(patch.key.iter().map(|cell| Some(cell.as_slice())));
             bytes += self.push_row((no, "k", None), &key);
             let mut row = vec![None; self.columns.len()];
-            let mut same: Vec<&str> = self.columns.iter().map(String::as_str).collect();
+            let mut unchanged: Vec<&str> = self.columns.iter().map(String::as_str).collect();
             for (column, cell) in &patch.cells {
                 row[*column as usize] = cell.as_deref();
-                same.retain(|name| *name != self.columns[*column as usize]);
+                unchanged.retain(|name| *name != self.columns[*column as usize]);
             }
-            let same = serde_json::Value::from(same).to_string();
-            bytes += self.push_row((no, "p", Some(same.as_str())), &row);
+            let unchanged = serde_json::Value::from(unchanged).to_string();
+            bytes += self.push_row((no, "p", Some(unchanged.as_str())), &row);
         }
         bytes
     }
@@ -156,8 +156,8 @@ impl ChangeFileTable {
     /// Expands key cells to a full row with NULL in all other columns.
     fn key_to_row<'c>(&self, key: impl Iterator<Item = Option<&'c [u8]>>) -> Vec<Option<&'c [u8]>> {
         let mut row = vec![None; self.columns.len()];
-        for (place, cell) in self.key.iter().zip(key) {
-            row[*place] = cell;
+        for (index, cell) in self.key.iter().zip(key) {
+            row[*index] = cell;
         }
         row
     }
@@ -176,14 +176,14 @@ impl ChangeFileTable {
 impl ChangeFileWriter {
     /// Opens a writer that continues after the committed transactions, at number `next`.
     pub async fn open(
-        books: &BackupJobRecords,
+        records: &BackupJobRecords,
         engine: Engine,
         work: &ApplierRequest,
         next: u64,
     ) -> Result<ChangeFileWriter> {
         let owner = work.fence().0.to_string();
         // An interrupted attempt under the same epoch may have left files.
-        let written = books
+        let written = records
             .0
             .list(CHANGES_PREFIX)
             .await?
@@ -193,7 +193,7 @@ impl ChangeFileWriter {
                 name.split('-').next() == Some(owner.as_str())
             });
         Ok(ChangeFileWriter {
-            records: books.clone(),
+            records: records.clone(),
             engine,
             plans: work.tables.clone(),
             files_written: written.count(),
@@ -213,16 +213,16 @@ impl ChangeFileWriter {
     async fn open_table(&self, no: TableNo) -> Result<ChangeFileTable> {
         let missing = || Error::permanent(Code::Internal, format!("table {no} is not in the plan"));
         let plan = self.plans.get(no.0 as usize).ok_or_else(missing)?;
-        let work = ParquetEncoding::for_changes(&self.records, plan, self.engine).await?;
+        let encoding = ParquetEncoding::for_changes(&self.records, plan, self.engine).await?;
         let names = plan.rows().copied_columns();
         let columns: Vec<String> = names.map(|column| column.name.clone()).collect();
         let key = plan.change_key();
-        let place = |name: &String| columns.iter().position(|known| known == name);
+        let index_of = |name: &String| columns.iter().position(|known| known == name);
         Ok(ChangeFileTable {
             folder: schema_file::table_folder_name(&plan.target.full_name()),
-            key: key.iter().filter_map(place).collect(),
-            buffer: UnflushedRows::new(work.layout.columns.len()),
-            encoding: Arc::new(work),
+            key: key.iter().filter_map(index_of).collect(),
+            buffer: UnflushedRows::new(encoding.layout.columns.len()),
+            encoding: Arc::new(encoding),
             columns,
         })
     }
@@ -321,15 +321,15 @@ impl ChangeFileWriter {
 }
 
 async fn write_batches(
-    books: &BackupJobRecords,
+    records: &BackupJobRecords,
     work: &Arc<ParquetEncoding>,
     path: String,
     batches: Vec<RowBatch>,
 ) -> Result<Vec<DataObject>> {
     let broken = |what: String| Error::transient(Code::Internal, format!("{path}: {what}"));
     let mut batches = batches.into_iter();
-    let (work, storing) = (Arc::clone(work), FileUploader::new(books, path.clone()));
-    let encoding = spawn_blocking(move || encode_and_store(&work, &storing, || batches.next()));
+    let (work, uploader) = (Arc::clone(work), FileUploader::new(records, path.clone()));
+    let encoding = spawn_blocking(move || encode_and_store(&work, &uploader, || batches.next()));
     encoding.await.map_err(|error| broken(error.to_string()))?
 }
 
@@ -415,18 +415,18 @@ mod tests {
     }
 
     async fn read_rows(
-        books: &BackupJobRecords,
+        records: &BackupJobRecords,
         layout: &ParquetLayout,
         objects: &[DataObject],
     ) -> Vec<String> {
         let mut found = Vec::new();
         for object in objects {
-            let data = books.0.read(&object.stored).await.expect("stored");
-            let wanted = ParquetProjection {
+            let data = records.0.read(&object.stored).await.expect("stored");
+            let projection = ParquetProjection {
                 form: CellForm::Canonical,
                 columns: (0..layout.columns.len()).collect(),
             };
-            decode::decode_file(layout, &wanted, "a file", data, &mut |batch| {
+            decode::decode_file(layout, &projection, "a file", data, &mut |batch| {
                 for row in iter_rows(&batch) {
                     let cells = row.into_iter().map(|cell| match cell {
                         Some(cell) => String::from_utf8_lossy(cell).into_owned(),
@@ -443,8 +443,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn transactions_are_stored_with_time_and_position() {
-        let place = tempfile::tempdir().expect("a folder");
-        let books = BackupJobRecords(StoreFolder::in_folder(place.path()));
+        let dir = tempfile::tempdir().expect("a folder");
+        let records = BackupJobRecords(StoreFolder::in_folder(dir.path()));
         let work = ApplierRequest {
             job: common::base::id::JobUid("1".to_owned()),
             task: common::base::id::TaskNo(1),
@@ -453,17 +453,17 @@ mod tests {
             tables: vec![plan()],
             current: connector_base::LeaseCheck::always(),
         };
-        let opening = ChangeFileWriter::open(&books, Engine::Postgres, &work, 7);
-        let mut journal = opening.await.expect("open");
+        let opening = ChangeFileWriter::open(&records, Engine::Postgres, &work, 7);
+        let mut writer = opening.await.expect("open");
         let position = Position {
             order: LogOrder(3, 4_711),
             text: "bin.000003:4711\tmore".to_owned(),
         };
-        journal.push_changes(&net_changes()).await.expect("taken");
-        journal.end_transaction(&position, Millis(1_797_613_200_007));
+        writer.push_changes(&net_changes()).await.expect("taken");
+        writer.end_transaction(&position, Millis(1_797_613_200_007));
         // A transaction that changed none of the job's tables.
-        journal.end_transaction(&position, Millis(1_797_613_200_008));
-        let stored = journal.commit().await.expect("stored");
+        writer.end_transaction(&position, Millis(1_797_613_200_008));
+        let stored = writer.commit().await.expect("stored");
         assert_eq!(stored.next, 8);
         let layout =
             ParquetLayout::for_changes(&plan().target, CellForm::Canonical, Engine::Postgres, &[]);
@@ -473,17 +473,17 @@ mod tests {
             layout.columns[1].name, "_op_",
             "the table already has a column named _op"
         );
-        let changes = read_rows(&books, &layout, &stored.tables[&TableNo(0)]).await;
-        let wanted = [
+        let changes = read_rows(&records, &layout, &stored.tables[&TableNo(0)]).await;
+        let expected = [
             "7 d - 1 - -",
             "7 i - 2 new x",
             "7 k - 3 - -",
             "7 p [\"body\"] 4 - -",
         ];
-        assert_eq!(changes, wanted);
+        assert_eq!(changes, expected);
         let layout = ParquetLayout::for_transactions().expect("the layout is valid");
-        let list = read_rows(&books, &layout, &stored.transactions).await;
+        let list = read_rows(&records, &layout, &stored.transactions).await;
         assert_eq!(list, ["7 2026-12-18 17:00:00.007 bin.000003:4711 3 4711"]);
-        assert!(journal.commit().await.expect("nothing").tables.is_empty());
+        assert!(writer.commit().await.expect("nothing").tables.is_empty());
     }
 }

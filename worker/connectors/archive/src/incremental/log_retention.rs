@@ -46,14 +46,14 @@ impl LogRetentionMarkers {
         self.0.remove(vec![marker_path(job)]).await
     }
 
-    /// Returns the jobs in `kept` whose change log can be released. All jobs in `kept` must belong
+    /// Returns the jobs in `retained` whose change log can be released. All jobs in `retained` must belong
     /// to one source.
     ///
     /// A log is still needed by a backup in progress, and by the next incremental backup, which
     /// continues from the latest backup. The latest may be an incremental backup taken while a full
     /// backup was finishing.
-    pub async fn past(&self, kept: &BTreeSet<JobUid>, now: Millis) -> Result<BTreeSet<JobUid>> {
-        let noted = self
+    pub async fn past(&self, retained: &BTreeSet<JobUid>, now: Millis) -> Result<BTreeSet<JobUid>> {
+        let marked = self
             .0
             .list(MARKERS_PREFIX)
             .await?
@@ -62,56 +62,59 @@ impl LogRetentionMarkers {
                 let (_, job) = entry.path.rsplit_once('/')?;
                 JobUid::parse(job)
             });
-        let mut jobs: BTreeSet<JobUid> = noted.collect();
+        let mut jobs: BTreeSet<JobUid> = marked.collect();
         // List the backups after the markers, because a job adds its marker before it completes its
         // backup.
         let found = backup_catalog::list_backups(&self.0).await?;
-        let whole: BTreeMap<&str, &BackupSummary> = { found.iter() }
+        let complete: BTreeMap<&str, &BackupSummary> = { found.iter() }
             .filter_map(|found| match &found.state {
                 BackupState::Whole(summary) => Some((found.name.as_str(), &**summary)),
                 _ => None,
             })
             .collect();
         // Markers may have been deleted externally.
-        let full = whole.values().filter(|one| one.kind == BackupKind::Full);
-        jobs.extend(full.map(|one| one.job.clone()));
-        jobs.retain(|job| kept.contains(job));
-        for one in &found {
-            let BackupState::Unfinished(rest) = &one.state else {
+        let full = complete
+            .values()
+            .filter(|backup| backup.kind == BackupKind::Full);
+        jobs.extend(full.map(|backup| backup.job.clone()));
+        jobs.retain(|job| retained.contains(job));
+        for backup in &found {
+            let BackupState::Unfinished(rest) = &backup.state else {
                 continue;
             };
-            jobs.retain(|job| !is_backup_of_job(&one.name, job));
+            jobs.retain(|job| !is_backup_of_job(&backup.name, job));
             // An abandoned backup must not make the source retain its log forever.
             let is_alive = rest.written.is_some_and(|at| now.since(at) < ABANDONED_MS);
             let parent = rest.parent.as_deref().filter(|_| is_alive);
-            if let Some(begin) = parent.and_then(|parent| find_base_backup(&whole, parent)) {
-                jobs.remove(&begin.job);
+            if let Some(base) = parent.and_then(|parent| find_base_backup(&complete, parent)) {
+                jobs.remove(&base.job);
             }
         }
-        let begin =
-            |name: &str| find_base_backup(&whole, name).filter(|begin| kept.contains(&begin.job));
-        let theirs = whole.iter().map(|(name, one)| (*name, *one));
-        let theirs = theirs.filter(|one| begin(one.0).is_some());
-        let newest = theirs
+        let base = |name: &str| {
+            find_base_backup(&complete, name).filter(|base| retained.contains(&base.job))
+        };
+        let chains = complete.iter().map(|(name, backup)| (*name, *backup));
+        let chains = chains.filter(|backup| base(backup.0).is_some());
+        let newest = chains
             .clone()
-            .map(|(_, one)| one.until)
+            .map(|(_, backup)| backup.until)
             .max()
             .unwrap_or_default();
         // Each table selection has its own chain. A discontinued one must not retain WAL forever.
-        let selections: BTreeSet<_> = theirs
+        let selections: BTreeSet<_> = chains
             .clone()
-            .map(|(_, one)| one.source.selection())
+            .map(|(_, backup)| backup.source.selection())
             .collect();
         for selection in selections {
             // A chain that records no selection is superseded by any backup that has all tables.
-            let series = theirs.clone().filter(|(_, one)| {
-                one.source.selection() == selection
-                    || (selection.is_none() && !one.source.is_partial())
+            let series = chains.clone().filter(|(_, backup)| {
+                backup.source.selection() == selection
+                    || (selection.is_none() && !backup.source.is_partial())
             });
             let latest = backup_catalog::latest_backup(series)
-                .filter(|name| newest.0.since(whole[name].until.0) <= STALE_MS);
-            if let Some(begin) = latest.and_then(begin) {
-                jobs.remove(&begin.job);
+                .filter(|name| newest.0.since(complete[name].until.0) <= STALE_MS);
+            if let Some(base) = latest.and_then(base) {
+                jobs.remove(&base.job);
             }
         }
         Ok(jobs)
@@ -133,69 +136,74 @@ mod tests {
 
     async fn releasable_jobs(
         archive: &StoreFolder,
-        kept: &BTreeSet<JobUid>,
+        retained: &BTreeSet<JobUid>,
         later_ms: u64,
     ) -> BTreeSet<JobUid> {
         let now = Millis(now_ms() + later_ms);
-        let past = LogRetentionMarkers(archive.clone()).past(kept, now).await;
+        let past = LogRetentionMarkers(archive.clone())
+            .past(retained, now)
+            .await;
         past.expect("read")
     }
 
     #[tokio::test]
     async fn log_needed_by_latest_backup_is_retained() {
-        let place = tempfile::tempdir().expect("a folder");
-        let archive = StoreFolder::in_folder(place.path());
+        let dir = tempfile::tempdir().expect("a folder");
+        let archive = StoreFolder::in_folder(dir.path());
         let names = [1, 2, 3, 4].map(|no| format!("2026-12-18T1{no}0000Z-0000000{no}"));
         let [old, other, next, away] = &names;
         create_backup(&archive, old, None, "2026-12-18 11:00").await;
         create_backup(&archive, other, None, "2026-12-18 12:00").await;
         // A backup of a different source.
         create_backup(&archive, away, None, "2026-12-18 14:00").await;
-        let kept = jobs(&[old, other]);
-        assert_eq!(releasable_jobs(&archive, &kept, 0).await, jobs(&[old]));
+        let retained = jobs(&[old, other]);
+        assert_eq!(releasable_jobs(&archive, &retained, 0).await, jobs(&[old]));
         // An incremental backup in progress retains the log of its parent until it is abandoned.
-        let opened = BackupStartRecord {
+        let start = BackupStartRecord {
             schema: StoredObject::of("schema.json", b""),
             began: ArchiveTimestamp::default(),
             parent: Some(old.clone()),
             database: None,
             scope: None,
         };
-        let books = BackupJobRecords(archive.within(next));
-        books.record_start(&opened).await.expect("noted");
-        assert_eq!(releasable_jobs(&archive, &kept, 0).await, jobs(&[]));
-        let abandoned = releasable_jobs(&archive, &kept, 2 * ABANDONED_MS).await;
+        let records = BackupJobRecords(archive.within(next));
+        records.record_start(&start).await.expect("noted");
+        assert_eq!(releasable_jobs(&archive, &retained, 0).await, jobs(&[]));
+        let abandoned = releasable_jobs(&archive, &retained, 2 * ABANDONED_MS).await;
         assert_eq!(abandoned, jobs(&[old]));
         // The incremental backup was taken while the other full backup was finishing.
         create_backup(&archive, next, Some(old), "2026-12-18 13:00").await;
-        assert_eq!(releasable_jobs(&archive, &kept, 0).await, jobs(&[other]));
+        assert_eq!(
+            releasable_jobs(&archive, &retained, 0).await,
+            jobs(&[other])
+        );
     }
 
     #[tokio::test]
     async fn retention_marker_outlives_its_backup() {
-        let place = tempfile::tempdir().expect("a folder");
-        let archive = StoreFolder::in_folder(place.path());
+        let dir = tempfile::tempdir().expect("a folder");
+        let archive = StoreFolder::in_folder(dir.path());
         let job = JobUid("01a2917590de73e886390d357f3a9c01".to_owned());
-        let kept = BTreeSet::from([job.clone()]);
+        let retained = BTreeSet::from([job.clone()]);
         assert!(
-            releasable_jobs(&archive, &kept, 0).await.is_empty(),
+            releasable_jobs(&archive, &retained, 0).await.is_empty(),
             "no marker exists yet"
         );
         let name = backup_name(Millis(1_797_613_200_999), &job);
         let rows = archive.within(&name);
         let rows = rows.write("data/t/0.parquet", Bytes::from_static(b"rows"));
         rows.await.expect("written");
-        let keepers = LogRetentionMarkers(archive.clone());
+        let markers = LogRetentionMarkers(archive.clone());
         for _ in 0..2 {
-            keepers.add(&job).await.expect("repeatable");
+            markers.add(&job).await.expect("repeatable");
         }
-        let open = releasable_jobs(&archive, &kept, 0).await;
+        let open = releasable_jobs(&archive, &retained, 0).await;
         assert!(open.is_empty(), "the backup is in progress");
         backup_catalog::delete_backup(&archive, &name)
             .await
             .expect("removed");
-        assert_eq!(releasable_jobs(&archive, &kept, 0).await, kept);
-        keepers.forget(&job).await.expect("removed");
-        assert!(releasable_jobs(&archive, &kept, 0).await.is_empty());
+        assert_eq!(releasable_jobs(&archive, &retained, 0).await, retained);
+        markers.forget(&job).await.expect("removed");
+        assert!(releasable_jobs(&archive, &retained, 0).await.is_empty());
     }
 }

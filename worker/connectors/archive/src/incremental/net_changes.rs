@@ -138,18 +138,25 @@ impl ArchivedRowIdentity {
         let digested = table.columns.iter();
         let digested = digested.map(|column| DigestColumn::new(&column.canonical, form));
         // An archive stores generated columns like any other, so they can be part of the key.
-        let mut kept = table.clone();
-        for column in &mut kept.columns {
+        let mut stored = table.clone();
+        for column in &mut stored.columns {
             column.generated = None;
         }
-        let names = kept.change_key();
-        let place = |name: &String| kept.columns.iter().position(|column| column.name == *name);
-        let mut key: Vec<usize> = names.iter().filter_map(place).collect();
+        let names = stored.change_key();
+        let index_of = |name: &String| {
+            stored
+                .columns
+                .iter()
+                .position(|column| column.name == *name)
+        };
+        let mut key: Vec<usize> = names.iter().filter_map(index_of).collect();
         let keyless = key.is_empty();
         if keyless {
             // Generated columns are determined by the other columns.
-            let made = |at: &usize| table.columns[*at].generated.is_some();
-            key = (0..table.columns.len()).filter(|at| !made(at)).collect();
+            let is_generated = |at: &usize| table.columns[*at].generated.is_some();
+            key = (0..table.columns.len())
+                .filter(|at| !is_generated(at))
+                .collect();
         }
         ArchivedRowIdentity {
             table: table.full_name(),
@@ -326,7 +333,7 @@ impl ChainNetChangesBuilder {
         &mut self,
         key: u128,
         copies: i64,
-        of: Option<u128>,
+        origin: Option<u128>,
         row: Option<&[CellOverride]>,
     ) -> std::result::Result<(), ChangeLoadError> {
         self.key_filter.add(key);
@@ -339,25 +346,25 @@ impl ChainNetChangesBuilder {
         put.execute(params![
             hash_bytes(key),
             copies,
-            of.map(hash_bytes),
+            origin.map(hash_bytes),
             row.map(pack_cells)
         ])?;
-        if let Some(of) = of {
-            let mut heir = self
+        if let Some(origin) = origin {
+            let mut link = self
                 .db
                 .prepare_cached("INSERT INTO heirs VALUES (?1, ?2)")?;
-            heir.execute([hash_bytes(of), hash_bytes(key)])?;
+            link.execute([hash_bytes(origin), hash_bytes(key)])?;
             self.has_patches = true;
         }
         Ok(())
     }
 
     /// Updates the row with the key in `before` to `cells`, except for the unchanged columns listed
-    /// in `same`.
+    /// in `unchanged`.
     fn patch(
         &mut self,
         before: &[Option<Vec<u8>>],
-        same: &[u8],
+        unchanged: &[u8],
         cells: &[Option<&[u8]>],
     ) -> std::result::Result<(), ChangeLoadError> {
         let wrong = |_| {
@@ -365,7 +372,7 @@ impl ChainNetChangesBuilder {
                 "contains an update record with an invalid list of unchanged columns",
             )
         };
-        let same: Vec<String> = serde_json::from_slice(same).map_err(wrong)?;
+        let unchanged: Vec<String> = serde_json::from_slice(unchanged).map_err(wrong)?;
         let borrowed: Vec<Option<&[u8]>> = before.iter().map(Option::as_deref).collect();
         let from = self.hasher.hash_row(&borrowed);
         let sql = "SELECT copies, of, row FROM now WHERE key = ?1";
@@ -374,11 +381,11 @@ impl ChainNetChangesBuilder {
                 Ok((row.get(0)?, row.get(1)?, row.get(2)?))
             })
             .optional()?;
-        let (copies, of, held) = match found {
+        let (copies, origin, held) = match found {
             None if self.truncated => return Ok(()),
             None => (0, Some(from), vec![None; cells.len()]),
-            Some((copies, of, Some(row))) => {
-                (copies, of.map(u128::from_be_bytes), unpack_cells(&row))
+            Some((copies, origin, Some(row))) => {
+                (copies, origin.map(u128::from_be_bytes), unpack_cells(&row))
             }
             // An earlier change deleted the row. This is not corruption: values omitted from the
             // change log are re-read from the source later, when another row may have this key.
@@ -387,7 +394,7 @@ impl ChainNetChangesBuilder {
         let now = self.column_names.iter().zip(cells).zip(held);
         let now: Vec<CellOverride> = now
             .map(|((name, cell), held)| {
-                if same.contains(name) {
+                if unchanged.contains(name) {
                     held
                 } else {
                     Some(cell.map(<[u8]>::to_vec))
@@ -403,7 +410,7 @@ impl ChainNetChangesBuilder {
         if to != from {
             self.set_state(from, 0, None, None)?;
         }
-        self.set_state(to, copies, of, Some(&now))
+        self.set_state(to, copies, origin, Some(&now))
     }
 
     pub fn finish(self) -> Result<ChainNetChanges> {
@@ -429,48 +436,48 @@ impl ChainNetChanges {
     pub fn row_actions(
         &self,
         keys: &[u128],
-        gone: &mut KeylessDeleteCounter,
+        deleted: &mut KeylessDeleteCounter,
     ) -> Result<Vec<(usize, BaseRowAction)>> {
-        let found = self.query_row_actions(keys, gone);
+        let found = self.query_row_actions(keys, deleted);
         found.map_err(|error| self.identity.to_error(error.into()))
     }
 
     fn query_row_actions(
         &self,
         keys: &[u128],
-        gone: &mut KeylessDeleteCounter,
+        deleted: &mut KeylessDeleteCounter,
     ) -> rusqlite::Result<Vec<(usize, BaseRowAction)>> {
         let db = self.db();
         let mut copies = db.prepare_cached("SELECT copies FROM now WHERE key = ?1")?;
-        let mut heir =
+        let mut successor =
             db.prepare_cached("SELECT row FROM heirs JOIN now USING (key) WHERE heirs.of = ?1")?;
-        let mut fates = Vec::new();
+        let mut actions = Vec::new();
         for (at, key) in keys
             .iter()
             .enumerate()
             .filter(|(_, key)| self.key_filter.may_contain(**key))
         {
             if self.has_patches {
-                let row: Option<Vec<u8>> = heir
+                let row: Option<Vec<u8>> = successor
                     .query_row([hash_bytes(*key)], |row| row.get(0))
                     .optional()?;
                 if let Some(row) = row {
-                    fates.push((at, BaseRowAction::Update(unpack_cells(&row))));
+                    actions.push((at, BaseRowAction::Update(unpack_cells(&row))));
                     continue;
                 }
             }
             let copies: Option<i64> = copies
                 .query_row([hash_bytes(*key)], |row| row.get(0))
                 .optional()?;
-            let goes = match (copies, self.identity.keyless) {
-                (Some(copies), true) => gone.try_delete(hash_bytes(*key), -copies)?,
+            let is_deleted = match (copies, self.identity.keyless) {
+                (Some(copies), true) => deleted.try_delete(hash_bytes(*key), -copies)?,
                 (copies, _) => copies.is_some(),
             };
-            if goes {
-                fates.push((at, BaseRowAction::Delete));
+            if is_deleted {
+                actions.push((at, BaseRowAction::Delete));
             }
         }
-        Ok(fates)
+        Ok(actions)
     }
 
     /// Returns one page of the inserted rows whose key hashes are in `from..=last`.
@@ -500,13 +507,13 @@ impl ChainNetChanges {
     }
 
     /// Checks that every delete in a keyless table matched a row of the full backup.
-    pub fn check_deletes_matched(&self, gone: &KeylessDeleteCounter) -> Result<()> {
+    pub fn check_deletes_matched(&self, deleted: &KeylessDeleteCounter) -> Result<()> {
         if !self.identity.keyless {
             return Ok(());
         }
         let sql = "SELECT coalesce(sum(-copies), 0) FROM now WHERE copies < 0";
-        let wanted: rusqlite::Result<i64> = self.db().query_row(sql, [], |row| row.get(0));
-        let counted = wanted.and_then(|wanted| Ok(wanted == gone.total()?));
+        let expected: rusqlite::Result<i64> = self.db().query_row(sql, [], |row| row.get(0));
+        let counted = expected.and_then(|expected| Ok(expected == deleted.total()?));
         if counted.map_err(|error| self.identity.to_error(error.into()))? {
             Ok(())
         } else {
@@ -532,10 +539,10 @@ const INCREMENT_COUNT_SQL: &str = "INSERT INTO gone VALUES (?1, 1) ON CONFLICT (
 pub struct KeylessDeleteCounter(Option<Connection>);
 
 impl KeylessDeleteCounter {
-    /// Counts one more deleted duplicate of `row` and returns `true`, unless `most` have already
+    /// Counts one more deleted duplicate of `row` and returns `true`, unless `limit` have already
     /// been deleted.
-    pub fn try_delete(&mut self, row: [u8; 16], most: i64) -> rusqlite::Result<bool> {
-        if most <= 0 {
+    pub fn try_delete(&mut self, row: [u8; 16], limit: i64) -> rusqlite::Result<bool> {
+        if limit <= 0 {
             return Ok(false);
         }
         if self.0.is_none() {
@@ -548,7 +555,7 @@ impl KeylessDeleteCounter {
         };
         let counted = db
             .prepare_cached(INCREMENT_COUNT_SQL)?
-            .execute(params![row, most])?;
+            .execute(params![row, limit])?;
         Ok(counted > 0)
     }
 
@@ -626,8 +633,8 @@ mod tests {
     }
 
     /// Returns the inserted rows as sorted strings.
-    fn sorted_inserts(upshot: &ChainNetChanges) -> Vec<String> {
-        let (found, rest) = upshot.inserted_rows(0, u128::MAX).expect("readable");
+    fn sorted_inserts(net: &ChainNetChanges) -> Vec<String> {
+        let (found, rest) = net.inserted_rows(0, u128::MAX).expect("readable");
         assert_eq!(rest, None);
         let mut rows: Vec<String> = Vec::new();
         for (copies, row) in found {
@@ -643,9 +650,9 @@ mod tests {
         rows
     }
 
-    fn hash_keys(upshot: &ChainNetChanges, rows: &[&str]) -> Vec<u128> {
-        let mut hashes = upshot.identity.hasher();
-        let columns = upshot.identity.key.len();
+    fn hash_keys(net: &ChainNetChanges, rows: &[&str]) -> Vec<u128> {
+        let mut hashes = net.identity.hasher();
+        let columns = net.identity.key.len();
         crate::backup::change_compaction::iter_rows(&batch(columns, rows))
             .map(|row| hashes.hash_key(row.into_iter()))
             .collect()
@@ -674,13 +681,10 @@ mod tests {
             "4 i - 9 nine q",
             "5 d - 9 - -",
         ];
-        let upshot = build_net_changes(&table(&["id"]), &changes, Some(5));
-        assert_eq!(
-            sorted_inserts(&upshot),
-            ["2 new v", "3 again z", "9 nine q"]
-        );
-        let keys = hash_keys(&upshot, &["1", "2", "3", "4", "9"]);
-        let fates = upshot
+        let net = build_net_changes(&table(&["id"]), &changes, Some(5));
+        assert_eq!(sorted_inserts(&net), ["2 new v", "3 again z", "9 nine q"]);
+        let keys = hash_keys(&net, &["1", "2", "3", "4", "9"]);
+        let actions = net
             .row_actions(&keys, &mut KeylessDeleteCounter::default())
             .expect("known");
         let moved = vec![text_cell("30"), None, text_cell("w")];
@@ -690,40 +694,39 @@ mod tests {
             (2, BaseRowAction::Update(moved)),
             (4, BaseRowAction::Delete),
         ];
-        assert_eq!(fates, expected);
-        let upshot = build_net_changes(&table(&["id"]), &changes, None);
-        assert_eq!(sorted_inserts(&upshot), ["2 new v", "3 again z"]);
+        assert_eq!(actions, expected);
+        let net = build_net_changes(&table(&["id"]), &changes, None);
+        assert_eq!(sorted_inserts(&net), ["2 new v", "3 again z"]);
         // Finally, delete the row whose key changed.
         let mut changes = changes.to_vec();
         changes.push("6 d - 30 - -");
-        let upshot = build_net_changes(&table(&["id"]), &changes, None);
-        let keys = hash_keys(&upshot, &["3"]);
-        let fates = upshot
+        let net = build_net_changes(&table(&["id"]), &changes, None);
+        let keys = hash_keys(&net, &["3"]);
+        let actions = net
             .row_actions(&keys, &mut KeylessDeleteCounter::default())
             .expect("known");
-        assert_eq!(fates, [(0, BaseRowAction::Delete)]);
+        assert_eq!(actions, [(0, BaseRowAction::Delete)]);
     }
 
     #[test]
     fn keyless_duplicates_are_counted() {
         let changes = ["0 d - a b -", "0 d - a b -", "1 i - c d -", "1 i - c d -"];
-        let upshot = build_net_changes(&table(&[]), &changes, None);
-        assert_eq!(sorted_inserts(&upshot), ["c d -", "c d -"]);
-        let mut gone = KeylessDeleteCounter::default();
-        let keys = hash_keys(&upshot, &["a b -", "x y -"]);
+        let net = build_net_changes(&table(&[]), &changes, None);
+        assert_eq!(sorted_inserts(&net), ["c d -", "c d -"]);
+        let mut deleted = KeylessDeleteCounter::default();
+        let keys = hash_keys(&net, &["a b -", "x y -"]);
         assert_eq!(
-            upshot.row_actions(&keys, &mut gone).expect("known").len(),
+            net.row_actions(&keys, &mut deleted).expect("known").len(),
             1
         );
-        upshot
-            .check_deletes_matched(&gone)
+        net.check_deletes_matched(&deleted)
             .expect_err("one delete is still unmatched");
-        let keys = hash_keys(&upshot, &["a b -", "a b -"]);
+        let keys = hash_keys(&net, &["a b -", "a b -"]);
         assert_eq!(
-            upshot.row_actions(&keys, &mut gone).expect("known").len(),
+            net.row_actions(&keys, &mut deleted).expect("known").len(),
             1
         );
-        upshot.check_deletes_matched(&gone).expect("both went");
+        net.check_deletes_matched(&deleted).expect("both went");
     }
 
     #[test]
@@ -735,8 +738,8 @@ mod tests {
             "2 k - 5 - -",
             r#"2 p ["body"] 6 - -"#,
         ];
-        let upshot = build_net_changes(&table(&["id"]), &changes, None);
-        assert!(upshot.truncated);
-        assert_eq!(sorted_inserts(&upshot), ["2 new -"]);
+        let net = build_net_changes(&table(&["id"]), &changes, None);
+        assert!(net.truncated);
+        assert_eq!(sorted_inserts(&net), ["2 new -"]);
     }
 }

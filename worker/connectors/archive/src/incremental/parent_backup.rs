@@ -16,30 +16,30 @@ use crate::store::schema_file::{ArchivedTable, BackupSchema};
 
 /// Opens a job's archive, ignoring the parts that the plan added to its URL.
 pub(super) fn open_archive(endpoint: &Endpoint, secrets: &Secrets) -> Result<StoreFolder> {
-    let place = Endpoint {
+    let location = Endpoint {
         url: archive::archive_location(&endpoint.url).to_owned(),
         password: endpoint.password.clone(),
     };
-    StoreFolder::open(&place, secrets)
+    StoreFolder::open(&location, secrets)
 }
 
 /// Fails if the archive holds backups of a different database. Mixing databases would make the
 /// latest backup, point-in-time restores and `prune` ambiguous.
 pub async fn check_database(archive: &StoreFolder, source: &str) -> Result<()> {
-    let (Some(own), Some(other)) = (
+    let (Some(database), Some(other)) = (
         archive::url_database_name(source),
         backup_catalog::source_database(archive).await?,
     ) else {
         return Ok(());
     };
-    if own == other {
+    if database == other {
         return Ok(());
     }
-    let place = archive.url();
+    let url = archive.url();
     let what = format!(
-        "archive {place} holds backups of database {other} and cannot also hold database {own}"
+        "archive {url} holds backups of database {other} and cannot also hold database {database}"
     );
-    let fix = format!("use a separate archive for each database, for example {place}/{own}");
+    let fix = format!("use a separate archive for each database, for example {url}/{database}");
     Err(Error {
         class: ErrorClass::Permanent,
         failure: Failure::new(Code::TargetRejected, what).fix(fix),
@@ -129,11 +129,11 @@ fn schema_differences(before: &BackupSchema, now: &BackupSchema) -> Vec<String> 
         tables.map(|table| table.schema.full_name()).collect()
     };
     let (old, new) = (names(before), names(now));
-    let gone = { old.iter() }.filter(|name| !new.contains(name));
-    let came = { new.iter() }.filter(|name| !old.contains(name));
-    let mut found: Vec<String> = gone
+    let removed = { old.iter() }.filter(|name| !new.contains(name));
+    let added = { new.iter() }.filter(|name| !old.contains(name));
+    let mut found: Vec<String> = removed
         .map(|name| format!("table {name} was removed"))
-        .chain(came.map(|name| format!("table {name} was added")))
+        .chain(added.map(|name| format!("table {name} was added")))
         .collect();
     if before.engine != now.engine {
         found.push("the database engine differs".to_owned());
@@ -153,17 +153,17 @@ fn schema_differences(before: &BackupSchema, now: &BackupSchema) -> Vec<String> 
 /// Describes a difference in columns, key or cell form between two versions of a table, if there is
 /// one.
 fn table_difference(before: &ArchivedTable, now: &ArchivedTable) -> Option<String> {
-    let alike = |(one, two): (&Column, &Column)| {
-        one.name == two.name
-            && one.native_type == two.native_type
-            && one.canonical == two.canonical
-            && one.charset == two.charset
-            && one.collation == two.collation
-            && one.generated.is_some() == two.generated.is_some()
+    let is_same = |(left, right): (&Column, &Column)| {
+        left.name == right.name
+            && left.native_type == right.native_type
+            && left.canonical == right.canonical
+            && left.charset == right.charset
+            && left.collation == right.collation
+            && left.generated.is_some() == right.generated.is_some()
     };
     let (old, new) = (&before.schema, &now.schema);
     let mut pairs = old.columns.iter().zip(&new.columns);
-    let changed = pairs.find(|pair| !alike(*pair)).map(|(column, _)| column);
+    let changed = pairs.find(|pair| !is_same(*pair)).map(|(column, _)| column);
     let added = new.columns.get(old.columns.len());
     let dropped = old.columns.get(new.columns.len());
     if let Some(column) = changed.or(added).or(dropped) {

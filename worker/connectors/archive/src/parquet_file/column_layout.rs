@@ -121,19 +121,19 @@ impl ParquetLayout {
     /// Builds the layout of the transaction list: number, source commit time, and end position both
     /// in the server's notation and as sortable numbers. All cells are canonical.
     pub fn for_transactions() -> Result<ParquetLayout> {
-        let moment = ParquetCodec::Timestamp {
+        let timestamp = ParquetCodec::Timestamp {
             fraction: 3,
             zoned: true,
         };
         let columns = [
             ("_tx", UINT64),
-            ("at", moment),
+            ("at", timestamp),
             ("position", ParquetCodec::Text),
             ("file", UINT64),
             ("offset", UINT64),
         ];
         let columns = columns
-            .map(|(name, shape)| metadata_column(name, shape))
+            .map(|(name, codec)| metadata_column(name, codec))
             .into();
         ParquetLayout::from_columns("transactions".to_owned(), columns, CellForm::Canonical)
     }
@@ -163,12 +163,12 @@ fn table_columns(
     engine: Engine,
     objects: &[SchemaObject],
 ) -> Vec<ParquetColumn> {
-    let kept = |column: &Column| {
-        let shape = ParquetCodec::for_column(column, engine.dialect());
-        let spelling = (engine_formats(engine).value_format)(column, objects);
-        ParquetColumn::new(column.name.clone(), shape, spelling)
+    let to_parquet = |column: &Column| {
+        let codec = ParquetCodec::for_column(column, engine.dialect());
+        let value_format = (engine_formats(engine).value_format)(column, objects);
+        ParquetColumn::new(column.name.clone(), codec, value_format)
     };
-    table.columns.iter().map(kept).collect()
+    table.columns.iter().map(to_parquet).collect()
 }
 
 /// Creates a metadata column, which does not come from the source table.

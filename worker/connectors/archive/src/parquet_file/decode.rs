@@ -46,12 +46,12 @@ impl From<ParquetError> for ParquetDecodeError {
 /// number of rows read.
 pub fn decode_file(
     layout: &ParquetLayout,
-    wanted: &ParquetProjection,
+    projection: &ParquetProjection,
     path: &str,
     data: Bytes,
     take: &mut dyn FnMut(RowBatch) -> bool,
 ) -> Result<u64> {
-    read_row_groups(layout, wanted, data, take).map_err(|broken| match broken {
+    read_row_groups(layout, projection, data, take).map_err(|broken| match broken {
         ParquetDecodeError::File(error) => {
             let what = format!("cannot read Parquet file {path}: {error}");
             Error::permanent(Code::ArchiveDamaged, what)
@@ -72,7 +72,8 @@ pub fn estimate_largest_row(data: &Bytes) -> usize {
     let longest = file.metadata().row_groups().iter().map(|group| {
         // Count only byte arrays: a small number can take several times more space than its text
         // form.
-        let texts = { group.columns().iter() }.filter(|one| one.column_type() == Type::BYTE_ARRAY);
+        let texts =
+            { group.columns().iter() }.filter(|column| column.column_type() == Type::BYTE_ARRAY);
         let bytes: i64 = texts.map(ColumnChunkMetaData::uncompressed_size).sum();
         let bytes = usize::try_from(bytes).unwrap_or_default();
         let rows = usize::try_from(group.num_rows()).unwrap_or_default();
@@ -82,35 +83,35 @@ pub fn estimate_largest_row(data: &Bytes) -> usize {
     longest.max().unwrap_or_default()
 }
 
-/// Converts a cell of the column at index `place` from its stored form to `form`.
+/// Converts a cell of the column at index `index` from its stored form to `form`.
 pub fn convert_cell(
     layout: &ParquetLayout,
-    (place, form): (usize, CellForm),
+    (index, form): (usize, CellForm),
     text: &[u8],
 ) -> Result<Vec<u8>> {
-    let (kept, mut cell) = (&layout.columns[place], Vec::new());
-    let turned = append_raw_cell(kept, (layout.form, form), text, &mut cell);
-    turned.map(|()| cell).map_err(|why| {
-        let what = format!("table {}: column {} {why}", layout.table, kept.name);
+    let (column, mut cell) = (&layout.columns[index], Vec::new());
+    let converted = append_raw_cell(column, (layout.form, form), text, &mut cell);
+    converted.map(|()| cell).map_err(|why| {
+        let what = format!("table {}: column {} {why}", layout.table, column.name);
         Error::permanent(Code::NotRepresentable, what)
     })
 }
 
 fn read_row_groups(
     layout: &ParquetLayout,
-    wanted: &ParquetProjection,
+    projection: &ParquetProjection,
     data: Bytes,
     take: &mut dyn FnMut(RowBatch) -> bool,
 ) -> std::result::Result<u64, ParquetDecodeError> {
     let file = SerializedFileReader::new(data)?;
-    let (mut rows, mut at_a_time) = (0, FIRST_READ_ROWS);
+    let (mut rows, mut chunk_rows) = (0, FIRST_READ_ROWS);
     // The last chunk of a row group may be one huge row. To limit peak memory, assemble it after
     // dropping the column readers (and, for the last group, the file), and pass it on after its
     // pages are freed.
     let mut last: Option<DecodedColumns> = None;
     for group in 0..file.num_row_groups() {
         if let Some(last) = last.take()
-            && !take(last.into_batch(layout, wanted)?)
+            && !take(last.into_batch(layout, projection)?)
         {
             return Ok(rows);
         }
@@ -128,25 +129,29 @@ fn read_row_groups(
             group.metadata().total_byte_size(),
             group.metadata().num_rows(),
         );
-        let each = usize::try_from(bytes / count.max(1)).unwrap_or_default();
-        at_a_time = at_a_time.min(BATCH_BYTES / each.max(1)).max(1);
-        let places = wanted.columns.iter().copied().chain([layout.columns.len()]);
-        let readers = places.map(|place| group.get_column_reader(place));
+        let row_bytes = usize::try_from(bytes / count.max(1)).unwrap_or_default();
+        chunk_rows = chunk_rows.min(BATCH_BYTES / row_bytes.max(1)).max(1);
+        let indexes = projection
+            .columns
+            .iter()
+            .copied()
+            .chain([layout.columns.len()]);
+        let readers = indexes.map(|index| group.get_column_reader(index));
         let mut readers = readers.collect::<Parquet<Vec<ColumnReader>>>()?;
         let mut chunk = DecodedColumns {
             columns: readers.iter().map(ColumnReadBuffer::new).collect(),
             rows: 0,
         };
         let end = rows + count.unsigned_abs();
-        while chunk.fill(&mut readers, at_a_time)? {
+        while chunk.fill(&mut readers, chunk_rows)? {
             rows += chunk.rows as u64;
             if rows >= end {
                 last = Some(chunk);
                 break;
             }
-            let batch = chunk.build_batch(layout, wanted)?;
-            let each = (batch.bytes() / chunk.rows).max(1);
-            at_a_time = (BATCH_BYTES / each).clamp(1, READ_ROWS_MAX);
+            let batch = chunk.build_batch(layout, projection)?;
+            let row_bytes = (batch.bytes() / chunk.rows).max(1);
+            chunk_rows = (BATCH_BYTES / row_bytes).clamp(1, READ_ROWS_MAX);
             if !take(batch) {
                 return Ok(rows);
             }
@@ -154,7 +159,7 @@ fn read_row_groups(
     }
     drop(file);
     if let Some(last) = last {
-        take(last.into_batch(layout, wanted)?);
+        take(last.into_batch(layout, projection)?);
     }
     Ok(rows)
 }
@@ -183,25 +188,25 @@ impl DecodedColumns {
     fn build_batch(
         &mut self,
         layout: &ParquetLayout,
-        wanted: &ParquetProjection,
+        projection: &ParquetProjection,
     ) -> std::result::Result<RowBatch, ParquetDecodeError> {
-        let (columns, exact) = self.columns.split_at_mut(wanted.columns.len());
-        assemble_rows(layout, wanted, columns, &mut exact[0], self.rows)
+        let (columns, exact) = self.columns.split_at_mut(projection.columns.len());
+        assemble_rows(layout, projection, columns, &mut exact[0], self.rows)
     }
 
     fn into_batch(
         mut self,
         layout: &ParquetLayout,
-        wanted: &ParquetProjection,
+        projection: &ParquetProjection,
     ) -> std::result::Result<RowBatch, ParquetDecodeError> {
-        self.build_batch(layout, wanted)
+        self.build_batch(layout, projection)
     }
 }
 
 /// Assembles a row batch from column buffers.
 fn assemble_rows(
     layout: &ParquetLayout,
-    wanted: &ParquetProjection,
+    projection: &ParquetProjection,
     columns: &mut [ColumnReadBuffer],
     exact: &mut ColumnReadBuffer,
     rows: usize,
@@ -209,7 +214,7 @@ fn assemble_rows(
     let mut batch = RowBatch::new(columns.len());
     let mut canonical = Vec::new();
     for _ in 0..rows {
-        let odd = match exact.next() {
+        let raw_cells = match exact.next() {
             Some(ParquetValue::Bytes(text)) => {
                 let damaged = || {
                     ParquetError::General(
@@ -220,23 +225,25 @@ fn assemble_rows(
             }
             _ => None,
         };
-        for (column, place) in columns.iter_mut().zip(&wanted.columns) {
-            let kept = &layout.columns[*place];
-            let mut turned = Ok(());
-            match (column.next(), &odd) {
+        for (column, index) in columns.iter_mut().zip(&projection.columns) {
+            let stored = &layout.columns[*index];
+            let mut result = Ok(());
+            match (column.next(), &raw_cells) {
                 (Some(value), _) => batch.push_with(|cell| {
-                    turned = append_typed_value(kept, wanted.form, value, &mut canonical, cell);
+                    result =
+                        append_typed_value(stored, projection.form, value, &mut canonical, cell);
                 }),
-                (None, Some(odd)) => match odd.cell(&kept.name) {
+                (None, Some(raw_cells)) => match raw_cells.cell(&stored.name) {
                     Some(text) => batch.push_with(|cell| {
-                        turned = append_raw_cell(kept, (layout.form, wanted.form), &text, cell);
+                        result =
+                            append_raw_cell(stored, (layout.form, projection.form), &text, cell);
                     }),
                     None => batch.push_null(),
                 },
                 (None, None) => batch.push_null(),
             }
-            turned
-                .map_err(|why| ParquetDecodeError::Cell(format!("column {} {why}", kept.name)))?;
+            result
+                .map_err(|why| ParquetDecodeError::Cell(format!("column {} {why}", stored.name)))?;
         }
         if columns.is_empty() {
             batch.push_bare_row();
@@ -248,37 +255,37 @@ fn assemble_rows(
 /// Formats a Parquet value in the requested form and appends it to `cell`.
 #[inline(always)]
 fn append_typed_value(
-    kept: &ParquetColumn,
+    column: &ParquetColumn,
     form: CellForm,
     value: ParquetValue<'_>,
     canonical: &mut Vec<u8>,
     cell: &mut Vec<u8>,
 ) -> std::result::Result<(), String> {
-    if kept.is_plain || form == CellForm::Canonical {
-        return kept.codec.format_value(kept.style, value, cell);
+    if column.is_plain || form == CellForm::Canonical {
+        return column.codec.format_value(column.style, value, cell);
     }
     if let (
         ParquetCodec::Text | ParquetCodec::Json | ParquetCodec::Bytes,
-        ParquetValue::Bytes(as_it_is),
-    ) = (&kept.codec, &value)
+        ParquetValue::Bytes(bytes),
+    ) = (&column.codec, &value)
     {
-        return kept.value_format.write_native(as_it_is, cell);
+        return column.value_format.write_native(bytes, cell);
     }
     canonical.clear();
-    kept.codec.format_value(kept.style, value, canonical)?;
-    kept.value_format.write_native(canonical, cell)
+    column.codec.format_value(column.style, value, canonical)?;
+    column.value_format.write_native(canonical, cell)
 }
 
 /// Converts `text` from the first of `forms` to the second and appends it to `cell`.
 fn append_raw_cell(
-    kept: &ParquetColumn,
+    column: &ParquetColumn,
     forms: (CellForm, CellForm),
     text: &[u8],
     cell: &mut Vec<u8>,
 ) -> std::result::Result<(), String> {
     match forms {
-        (CellForm::Native, CellForm::Canonical) => kept.value_format.write_canonical(text, cell),
-        (CellForm::Canonical, CellForm::Native) => kept.value_format.write_native(text, cell),
+        (CellForm::Native, CellForm::Canonical) => column.value_format.write_canonical(text, cell),
+        (CellForm::Canonical, CellForm::Native) => column.value_format.write_native(text, cell),
         _ => {
             cell.extend_from_slice(text);
             Ok(())

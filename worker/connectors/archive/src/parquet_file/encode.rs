@@ -203,7 +203,7 @@ impl ColumnarBatch {
     }
 
     fn push_batch(&mut self, layout: &ParquetLayout, batch: &RowBatch) {
-        let (mut spare, mut odd) = (ConversionScratch::default(), ExactCells::default());
+        let (mut scratch, mut exact) = (ConversionScratch::default(), ExactCells::default());
         let native = layout.form == CellForm::Native;
         let mut cells = batch.cells();
         let Some((last, columns)) = self.columns.split_last_mut() else {
@@ -215,19 +215,19 @@ impl ColumnarBatch {
                     buffer.levels.push(0);
                     continue;
                 };
-                if !buffer.try_push_cell(column, native, cell, &mut spare) {
+                if !buffer.try_push_cell(column, native, cell, &mut scratch) {
                     buffer.levels.push(0);
-                    odd.insert(&column.name, cell);
+                    exact.insert(&column.name, cell);
                     self.exact_cells += 1;
                 }
             }
-            if odd.is_empty() {
+            if exact.is_empty() {
                 last.levels.push(0);
                 continue;
             }
-            spare.text.clear();
-            odd.drain_into(&mut spare.text);
-            last.push(ParquetValue::Bytes(&spare.text));
+            scratch.text.clear();
+            exact.drain_into(&mut scratch.text);
+            last.push(ParquetValue::Bytes(&scratch.text));
         }
     }
 }
@@ -270,15 +270,15 @@ impl ColumnWriteBuffer {
         column: &ParquetColumn,
         native: bool,
         cell: &[u8],
-        spare: &mut ConversionScratch,
+        scratch: &mut ConversionScratch,
     ) -> bool {
         let ConversionScratch {
             canonical,
             text,
-            round_trip: back,
-        } = spare;
-        let (spelling, style) = (&column.value_format, column.style);
-        if !native || column.is_plain || spelling.is_identical(cell) {
+            round_trip,
+        } = scratch;
+        let (value_format, style) = (&column.value_format, column.style);
+        if !native || column.is_plain || value_format.is_identical(cell) {
             return match column.codec.parse_cell(style, cell, text) {
                 Some(value) => self.push(value),
                 None => false,
@@ -286,22 +286,24 @@ impl ColumnWriteBuffer {
         }
         if let (ParquetCodec::Bytes | ParquetCodec::Text, BufferedValues::Bytes(bytes, ends)) =
             (&column.codec, &mut self.values)
-            && spelling.unpack(cell, bytes)
+            && value_format.unpack(cell, bytes)
         {
             ends.push(bytes.len());
             self.levels.push(1);
             return true;
         }
         canonical.clear();
-        if spelling.write_canonical(cell, canonical).is_err() {
+        if value_format.write_canonical(cell, canonical).is_err() {
             return false;
         }
-        back.clear();
-        if spelling.write_native(canonical, back).is_err() || back.as_slice() != cell {
+        round_trip.clear();
+        if value_format.write_native(canonical, round_trip).is_err()
+            || round_trip.as_slice() != cell
+        {
             return false;
         }
-        if back.len() > HUGE_BATCH_BYTES {
-            *back = Vec::new();
+        if round_trip.len() > HUGE_BATCH_BYTES {
+            *round_trip = Vec::new();
         }
         match column.codec.parse_cell(style, canonical, text) {
             Some(value) => self.push(value),
@@ -385,7 +387,7 @@ impl ColumnWriteBuffer {
 
 /// Takes the buffer's contents so that values can be sliced from them without copying. Leaves an
 /// empty buffer of similar capacity, at most `BATCH_BYTES`.
-fn take_buffer(gathered: &mut Vec<u8>) -> Bytes {
-    let room = Vec::with_capacity(gathered.len().min(BATCH_BYTES));
-    Bytes::from(std::mem::replace(gathered, room))
+fn take_buffer(buffer: &mut Vec<u8>) -> Bytes {
+    let empty = Vec::with_capacity(buffer.len().min(BATCH_BYTES));
+    Bytes::from(std::mem::replace(buffer, empty))
 }

@@ -134,13 +134,13 @@ impl ParquetCodec {
     }
 
     /// Parses a canonical cell. Returns `None` if no value of this type reproduces the cell. The
-    /// result may borrow the scratch buffer `spare`.
+    /// result may borrow the scratch buffer `scratch`.
     #[inline(always)]
     pub fn parse_cell<'a>(
         &self,
         style: FormatStyle,
         cell: &'a [u8],
-        spare: &'a mut Vec<u8>,
+        scratch: &'a mut Vec<u8>,
     ) -> Option<ParquetValue<'a>> {
         Some(match self {
             ParquetCodec::Bool => match cell {
@@ -191,10 +191,10 @@ impl ParquetCodec {
             ParquetCodec::Uuid => parse_uuid(cell).map(|_| ParquetValue::Bytes(cell))?,
             ParquetCodec::Bits { width } => {
                 let number = u64::try_from(parse_i128(cell)?).ok()?;
-                spare.clear();
-                append(spare, format_args!("{number:0width$b}"));
-                if spare.len() == *width {
-                    ParquetValue::Bytes(spare)
+                scratch.clear();
+                append(scratch, format_args!("{number:0width$b}"));
+                if scratch.len() == *width {
+                    ParquetValue::Bytes(scratch)
                 } else {
                     return None;
                 }
@@ -309,19 +309,19 @@ fn parse_int(cell: &[u8], bits: u8, unsigned: bool) -> Option<i64> {
     };
     if text.len() > 18 {
         let number = parse_i128(cell)?;
-        let (least, most) = int_range(bits, unsigned);
-        return (least..=most).contains(&number).then_some(number as i64);
+        let (min, max) = int_range(bits, unsigned);
+        return (min..=max).contains(&number).then_some(number as i64);
     }
     if text.starts_with(b"0") && cell.len() > 1 {
         return None;
     }
     let number = parse_digits(text)?;
     let number = if is_negative { -number } else { number };
-    let spare = 64 - u32::from(bits);
+    let shift = 64 - u32::from(bits);
     let fits = if unsigned {
-        !is_negative && (number << spare) as u64 >> spare == number as u64
+        !is_negative && (number << shift) as u64 >> shift == number as u64
     } else {
-        (number << spare) >> spare == number
+        (number << shift) >> shift == number
     };
     fits.then_some(number)
 }
@@ -499,11 +499,11 @@ mod tests {
         trim_fractions: true,
     };
 
-    fn round_trip(shape: &ParquetCodec, style: FormatStyle, cell: &str) -> Option<String> {
-        let mut spare = Vec::new();
-        let value = shape.parse_cell(style, cell.as_bytes(), &mut spare)?;
+    fn round_trip(codec: &ParquetCodec, style: FormatStyle, cell: &str) -> Option<String> {
+        let mut scratch = Vec::new();
+        let value = codec.parse_cell(style, cell.as_bytes(), &mut scratch)?;
         let mut out = Vec::new();
-        shape
+        codec
             .format_value(style, value, &mut out)
             .expect("the value matches the column type");
         Some(String::from_utf8(out).expect("a text"))
@@ -519,11 +519,11 @@ mod tests {
 
     #[test]
     fn cells_round_trip_exactly() {
-        let moment = |fraction| ParquetCodec::Timestamp {
+        let timestamp = |fraction| ParquetCodec::Timestamp {
             fraction,
             zoned: true,
         };
-        for (shape, style, cells) in [
+        for (codec, style, cells) in [
             (ParquetCodec::Bool, FIXED, vec!["0", "1"]),
             (int(8, false), FIXED, vec!["0", "-128", "127"]),
             (int(32, true), FIXED, vec!["4294967295"]),
@@ -557,10 +557,10 @@ mod tests {
                 TRIMMED,
                 vec!["00:00:00", "01:02:03.05"],
             ),
-            (moment(0), FIXED, vec!["1969-12-31 23:59:59"]),
-            (moment(6), FIXED, vec!["0001-01-01 00:00:00.000001"]),
+            (timestamp(0), FIXED, vec!["1969-12-31 23:59:59"]),
+            (timestamp(6), FIXED, vec!["0001-01-01 00:00:00.000001"]),
             (
-                moment(6),
+                timestamp(6),
                 TRIMMED,
                 vec!["2024-02-29 12:00:00", "2024-02-29 12:00:00.1"],
             ),
@@ -580,9 +580,9 @@ mod tests {
         ] {
             for cell in cells {
                 assert_eq!(
-                    round_trip(&shape, style, cell).as_deref(),
+                    round_trip(&codec, style, cell).as_deref(),
                     Some(cell),
-                    "{shape:?}"
+                    "{codec:?}"
                 );
             }
         }
@@ -590,11 +590,11 @@ mod tests {
 
     #[test]
     fn cells_that_would_not_round_trip_are_rejected() {
-        let moment = ParquetCodec::Timestamp {
+        let timestamp = ParquetCodec::Timestamp {
             fraction: 6,
             zoned: false,
         };
-        for (shape, style, cells) in [
+        for (codec, style, cells) in [
             (ParquetCodec::Bool, FIXED, vec!["t", "2", ""]),
             (
                 int(8, false),
@@ -628,7 +628,7 @@ mod tests {
                 vec!["24:00:00", "-01:00:00", "1:00:00"],
             ),
             (
-                moment,
+                timestamp,
                 TRIMMED,
                 vec![
                     "2024-01-01",
@@ -645,7 +645,7 @@ mod tests {
             (ParquetCodec::Dynamic, TRIMMED, vec!["i5", "b"]),
         ] {
             for cell in cells {
-                assert_eq!(round_trip(&shape, style, cell), None, "{shape:?} {cell:?}");
+                assert_eq!(round_trip(&codec, style, cell), None, "{codec:?} {cell:?}");
             }
         }
     }
@@ -657,13 +657,13 @@ mod tests {
                 ParquetCodec::Date.format_value(FIXED, ParquetValue::Int32(day), &mut Vec::new());
             assert!(printed.is_err(), "{day}");
         }
-        let mut spare = Vec::new();
+        let mut scratch = Vec::new();
         assert_eq!(
-            ParquetCodec::Text.parse_cell(FIXED, b"\xff", &mut spare),
+            ParquetCodec::Text.parse_cell(FIXED, b"\xff", &mut scratch),
             None
         );
         assert_eq!(
-            ParquetCodec::Bytes.parse_cell(FIXED, b"\xff", &mut spare),
+            ParquetCodec::Bytes.parse_cell(FIXED, b"\xff", &mut scratch),
             Some(ParquetValue::Bytes(b"\xff"))
         );
     }
@@ -671,7 +671,7 @@ mod tests {
     #[test]
     fn times_and_uuids_are_written_as_text_and_read_from_either_type() {
         let id = "01010101-0101-0101-0101-010101010101";
-        for (shape, own, cell) in [
+        for (codec, native, cell) in [
             (
                 ParquetCodec::Time { fraction: 0 },
                 ParquetValue::Int64(3_723_000_000),
@@ -679,11 +679,11 @@ mod tests {
             ),
             (ParquetCodec::Uuid, ParquetValue::Fixed([1; 16]), id),
         ] {
-            let (mut spare, mut printed) = (Vec::new(), Vec::new());
-            let written = shape.parse_cell(FIXED, cell.as_bytes(), &mut spare);
+            let (mut scratch, mut printed) = (Vec::new(), Vec::new());
+            let written = codec.parse_cell(FIXED, cell.as_bytes(), &mut scratch);
             assert_eq!(written, Some(ParquetValue::Bytes(cell.as_bytes())));
-            shape
-                .format_value(FIXED, own, &mut printed)
+            codec
+                .format_value(FIXED, native, &mut printed)
                 .expect("the native Parquet type is supported");
             assert_eq!(printed, cell.as_bytes());
         }

@@ -104,26 +104,26 @@ impl IncrementalChanges {
         let (engine, objects) = (self.schema.engine, &self.schema.objects);
         let layout = Arc::new(ParquetLayout::for_changes(schema, *form, engine, objects)?);
         let changes = self.files.iter().map(|file| file.object.rows).sum();
-        let mut making = ChainNetChangesBuilder::new(schema, *form, changes)?;
+        let mut builder = ChainNetChangesBuilder::new(schema, *form, changes)?;
         for file in &self.files {
             let data = file.folder.read(&file.object.stored).await?;
             let (layout, path) = (Arc::clone(&layout), file.object.stored.path.clone());
             let until = file.transaction_limit;
-            making = run_blocking(move || {
-                let wanted = ParquetProjection {
+            builder = run_blocking(move || {
+                let projection = ParquetProjection {
                     form: layout.form,
                     columns: (0..layout.columns.len()).collect(),
                 };
                 let mut taken = Ok(true);
-                decode::decode_file(&layout, &wanted, &path, data, &mut |batch| {
-                    taken = making.add_batch(&batch, until);
+                decode::decode_file(&layout, &projection, &path, data, &mut |batch| {
+                    taken = builder.add_batch(&batch, until);
                     matches!(taken, Ok(true))
                 })?;
-                taken.map(|_| making)
+                taken.map(|_| builder)
             })
             .await?;
         }
-        run_blocking(move || making.finish().map(Arc::new)).await
+        run_blocking(move || builder.finish().map(Arc::new)).await
     }
 }
 
@@ -144,13 +144,13 @@ pub struct ChainMerger {
 }
 
 impl ChainMerger {
-    pub async fn begin(later: &IncrementalChanges) -> Result<ChainMerger> {
-        let upshot = later.net_changes().await?;
+    pub async fn begin(changes: &IncrementalChanges) -> Result<ChainMerger> {
+        let net_changes = changes.net_changes().await?;
         Ok(ChainMerger {
-            hasher: upshot.identity.hasher(),
-            net_changes: upshot,
+            hasher: net_changes.identity.hasher(),
+            net_changes,
             deleted: KeylessDeleteCounter::default(),
-            slice_count: slice_count(&later.files),
+            slice_count: slice_count(&changes.files),
         })
     }
 
@@ -163,30 +163,31 @@ impl ChainMerger {
     /// number of rows read from the file.
     pub fn merge_file(
         &mut self,
-        (layout, wanted): (&ParquetLayout, &ParquetProjection),
+        (layout, projection): (&ParquetLayout, &ParquetProjection),
         path: &str,
         data: Bytes,
         sink: &mut DecodedBatchSink,
     ) -> Result<u64> {
         let FileRowActions {
-            deleted: goes,
+            deleted,
             updates: changes,
         } = self.row_actions(layout, path, data.clone())?;
         let (mut at, mut refused) = (0, None);
-        let read = decode::decode_file(layout, wanted, path, data, &mut |batch| {
-            let these = at..at + batch.rows();
-            at = these.end;
-            let is_changed = changes.range(these.clone()).next().is_some();
-            if !is_changed && !goes[these.clone()].contains(&true) {
+        let read = decode::decode_file(layout, projection, path, data, &mut |batch| {
+            let range = at..at + batch.rows();
+            at = range.end;
+            let is_changed = changes.range(range.clone()).next().is_some();
+            if !is_changed && !deleted[range.clone()].contains(&true) {
                 return sink.send(batch);
             }
             let mut left = RowBatch::new(batch.columns());
-            for (no, row) in these.zip(iter_rows(&batch)) {
+            for (no, row) in range.zip(iter_rows(&batch)) {
                 match changes.get(&no) {
-                    _ if goes[no] => {}
+                    _ if deleted[no] => {}
                     None => push_row(&mut left, row.into_iter()),
                     Some(cells) => {
-                        let changed = push_updated_row(layout, wanted, (&row, cells), &mut left);
+                        let changed =
+                            push_updated_row(layout, projection, (&row, cells), &mut left);
                         refused = refused.take().or(changed.err());
                     }
                 }
@@ -207,35 +208,35 @@ impl ChainMerger {
             form: layout.form,
             columns: self.net_changes.identity.key.clone(),
         };
-        let (mut fates, mut asked) = (FileRowActions::default(), Ok(()));
+        let (mut actions, mut result) = (FileRowActions::default(), Ok(()));
         decode::decode_file(layout, &keys, path, data, &mut |batch| {
             let hashes = iter_rows(&batch).map(|key| self.hasher.hash_key(key.into_iter()));
             let hashes: Vec<u128> = hashes.collect();
-            let first = fates.deleted.len();
-            fates.deleted.resize(first + hashes.len(), false);
+            let first = actions.deleted.len();
+            actions.deleted.resize(first + hashes.len(), false);
             match self.net_changes.row_actions(&hashes, &mut self.deleted) {
-                Err(error) => asked = Err(error),
+                Err(error) => result = Err(error),
                 Ok(found) => {
-                    for (no, fate) in found {
-                        match fate {
-                            BaseRowAction::Delete => fates.deleted[first + no] = true,
+                    for (no, action) in found {
+                        match action {
+                            BaseRowAction::Delete => actions.deleted[first + no] = true,
                             BaseRowAction::Update(cells) => {
-                                drop(fates.updates.insert(first + no, cells))
+                                drop(actions.updates.insert(first + no, cells))
                             }
                         }
                     }
                 }
             }
-            asked.is_ok()
+            result.is_ok()
         })?;
-        asked.map(|()| fates)
+        result.map(|()| actions)
     }
 
     /// Sends the inserted rows of key hash slice `no` to `sink`.
     pub fn send_inserted_rows(
         &self,
         no: u32,
-        (layout, wanted): (&ParquetLayout, &ParquetProjection),
+        (layout, projection): (&ParquetLayout, &ParquetProjection),
         sink: &mut DecodedBatchSink,
     ) -> Result<()> {
         let width = u128::MAX / u128::from(self.slice_count);
@@ -248,12 +249,12 @@ impl ChainMerger {
         while let Some(from) = next {
             let (found, after) = self.net_changes.inserted_rows(from, last)?;
             next = after;
-            let mut batch = RowBatch::new(wanted.columns.len());
+            let mut batch = RowBatch::new(projection.columns.len());
             for (copies, cells) in found {
                 for _ in 0..copies {
-                    push_updated_row(layout, wanted, (&[], &cells), &mut batch)?;
+                    push_updated_row(layout, projection, (&[], &cells), &mut batch)?;
                     if batch.is_full() {
-                        let empty = RowBatch::new(wanted.columns.len());
+                        let empty = RowBatch::new(projection.columns.len());
                         if !sink.send(std::mem::replace(&mut batch, empty)) {
                             return Ok(());
                         }
@@ -289,20 +290,22 @@ fn push_row<'a>(batch: &mut RowBatch, cells: impl Iterator<Item = Option<&'a [u8
 /// unchanged values from `row`.
 fn push_updated_row(
     layout: &ParquetLayout,
-    wanted: &ParquetProjection,
+    projection: &ParquetProjection,
     (row, cells): (&[Option<&[u8]>], &[CellOverride]),
     batch: &mut RowBatch,
 ) -> Result<()> {
-    let mut made: Vec<Option<Vec<u8>>> = Vec::with_capacity(wanted.columns.len());
-    for (at, place) in wanted.columns.iter().enumerate() {
-        made.push(match cells.get(*place) {
-            Some(Some(Some(cell))) => {
-                Some(decode::convert_cell(layout, (*place, wanted.form), cell)?)
-            }
+    let mut updated: Vec<Option<Vec<u8>>> = Vec::with_capacity(projection.columns.len());
+    for (at, index) in projection.columns.iter().enumerate() {
+        updated.push(match cells.get(*index) {
+            Some(Some(Some(cell))) => Some(decode::convert_cell(
+                layout,
+                (*index, projection.form),
+                cell,
+            )?),
             Some(Some(None)) => None,
             _ => row.get(at).copied().flatten().map(<[u8]>::to_vec),
         });
     }
-    push_row(batch, made.iter().map(Option::as_deref));
+    push_row(batch, updated.iter().map(Option::as_deref));
     Ok(())
 }

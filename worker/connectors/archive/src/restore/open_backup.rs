@@ -207,18 +207,19 @@ impl OpenBackup {
                 .objects
                 .clone());
         }
-        let books = BackupJobRecords(self.folder.clone());
+        let records = BackupJobRecords(self.folder.clone());
         let is_this = |other: &ArchivedTable| other.folder == table.folder;
         let no = self.schema.tables.iter().position(is_this);
         let no = TableNo(no.unwrap_or_default() as u32);
-        let mark = change_applier::read_checkpoint(&books).await?;
-        if mark.is_some_and(|mark| mark.touched.contains(&no)) {
-            return finalize::require_merged_files(&books, &table.folder).await;
+        let checkpoint = change_applier::read_checkpoint(&records).await?;
+        if checkpoint.is_some_and(|checkpoint| checkpoint.touched.contains(&no)) {
+            return finalize::require_merged_files(&records, &table.folder).await;
         }
-        let wanted = |no: PartitionNo| part.is_none_or(|part| (part.first..part.end).contains(&no));
+        let is_requested =
+            |no: PartitionNo| part.is_none_or(|part| (part.first..part.end).contains(&no));
         let mut objects = Vec::new();
-        for (no, record) in books.committed_for_table(&table.folder).await? {
-            if wanted(no) {
+        for (no, record) in records.committed_for_table(&table.folder).await? {
+            if is_requested(no) {
                 objects.extend(record.objects);
             }
         }

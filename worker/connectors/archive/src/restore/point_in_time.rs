@@ -84,52 +84,51 @@ impl RestorePoint {
 pub async fn find_backup_as_of(
     archive: &StoreFolder,
     until: &RecoveryTarget,
-    wanted: &BackupSelection,
+    selection: &BackupSelection,
 ) -> Result<String> {
     if archive.name().is_some_and(is_backup_name) {
         let links = backup_catalog::load_chain(archive, "").await?;
-        let asked = RestorePoint::from_target(until, engine_of(&links))?;
-        let found = find_stop_point(&links, asked).await?;
+        let point = RestorePoint::from_target(until, engine_of(&links))?;
+        let found = find_stop_point(&links, point).await?;
         let spans = Some(format_recovery_window(&links)).filter(|_| links.len() > 1);
         return found.ok_or_else(|| not_covered_error(archive, until, spans.as_slice()));
     }
     let found = backup_catalog::list_backups(archive).await?;
-    let whole: BTreeMap<&str, &BackupSummary> = { found.iter() }
+    let complete: BTreeMap<&str, &BackupSummary> = { found.iter() }
         .filter_map(|found| match &found.state {
             BackupState::Whole(summary) => Some((found.name.as_str(), &**summary)),
             _ => None,
         })
         .collect();
-    let covering = latest_selection::covering_backups(archive, &whole, wanted).await?;
-    let skipped = whole
-        .iter()
-        .rev()
-        .find(|(name, one)| one.kind == BackupKind::Incremental && !covering.contains_key(*name));
+    let covering = latest_selection::covering_backups(archive, &complete, selection).await?;
+    let skipped = complete.iter().rev().find(|(name, backup)| {
+        backup.kind == BackupKind::Incremental && !covering.contains_key(*name)
+    });
     let skipped = skipped.map(|(name, _)| *name);
-    let whole = covering;
-    let Some((_, newest)) = whole.last_key_value() else {
+    let complete = covering;
+    let Some((_, newest)) = complete.last_key_value() else {
         // Fails with the reason why no backup qualifies.
-        latest_selection::select_for_restore(archive, wanted).await?;
+        latest_selection::select_for_restore(archive, selection).await?;
         return Err(not_covered_error(archive, until, &[]));
     };
-    let asked = RestorePoint::from_target(until, newest.source.engine)?;
+    let point = RestorePoint::from_target(until, newest.source.engine)?;
     let mut candidate = None;
-    for (name, summary) in &whole {
+    for (name, summary) in &complete {
         let fits = summary.kind == BackupKind::Incremental
             && (summary.source.identity == newest.source.identity
-                || matches!(asked, RestorePoint::Time(_)))
-            && find_base_backup(&whole, name)
-                .is_some_and(|full| asked.is_after(full.until, full.to.as_ref()));
+                || matches!(point, RestorePoint::Time(_)))
+            && find_base_backup(&complete, name)
+                .is_some_and(|full| point.is_after(full.until, full.to.as_ref()));
         if fits {
             candidate = Some(*name);
-            if asked.is_covered_by(summary.until, summary.to.as_ref()) {
+            if point.is_covered_by(summary.until, summary.to.as_ref()) {
                 break;
             }
         }
     }
     if let Some(name) = candidate
         && let Some(found) =
-            find_stop_point(&backup_catalog::load_chain(archive, name).await?, asked).await?
+            find_stop_point(&backup_catalog::load_chain(archive, name).await?, point).await?
     {
         return Ok(found);
     }
@@ -140,7 +139,7 @@ pub async fn find_backup_as_of(
         );
         return Err(Error::permanent(Code::AmbiguousBackup, what));
     }
-    let spans = list_recovery_windows(archive, &whole).await?;
+    let spans = list_recovery_windows(archive, &complete).await?;
     Err(not_covered_error(archive, until, &spans))
 }
 
@@ -165,14 +164,14 @@ async fn list_recovery_windows(
 
 /// Returns the full backup that starts the chain of `name`, or `None` if the chain is broken.
 pub fn find_base_backup<'a>(
-    whole: &BTreeMap<&str, &'a BackupSummary>,
+    complete: &BTreeMap<&str, &'a BackupSummary>,
     name: &str,
 ) -> Option<&'a BackupSummary> {
-    let mut found = *whole.get(name)?;
+    let mut found = *complete.get(name)?;
     // Bound the loop in case the parent links form a cycle.
-    for _ in 0..whole.len() {
+    for _ in 0..complete.len() {
         match &found.parent {
-            Some(parent) => found = *whole.get(parent.as_str())?,
+            Some(parent) => found = *complete.get(parent.as_str())?,
             None => return Some(found),
         }
     }
@@ -186,12 +185,12 @@ fn engine_of(links: &[ChainLink]) -> Engine {
 
 /// Formats the range of times and positions to which a chain can be restored.
 fn format_recovery_window(links: &[ChainLink]) -> String {
-    let place = |link: &ChainLink| match &link.manifest.to {
+    let describe = |link: &ChainLink| match &link.manifest.to {
         Some(to) => format!("{} ({})", link.manifest.until(), to.shown()),
         None => link.manifest.until().to_string(),
     };
-    let ends = [links.first(), links.last()].into_iter().flatten();
-    ends.map(place).collect::<Vec<_>>().join(" to ")
+    let bounds = [links.first(), links.last()].into_iter().flatten();
+    bounds.map(describe).collect::<Vec<_>>().join(" to ")
 }
 
 fn not_covered_error(archive: &StoreFolder, until: &RecoveryTarget, spans: &[String]) -> Error {
@@ -210,22 +209,22 @@ fn not_covered_error(archive: &StoreFolder, until: &RecoveryTarget, spans: &[Str
     Error::permanent(Code::NoSuchBackup, what)
 }
 
-/// Returns the backup and transaction at which a restore to `asked` must stop, or `None` if the
+/// Returns the backup and transaction at which a restore to `point` must stop, or `None` if the
 /// chain does not cover that point.
-async fn find_stop_point(links: &[ChainLink], asked: RestorePoint) -> Result<Option<String>> {
+async fn find_stop_point(links: &[ChainLink], point: RestorePoint) -> Result<Option<String>> {
     let [full, .., last] = links else {
         // A full backup alone covers no time range: transactions may have committed between its
         // last change and its completion.
         return Ok(None);
     };
-    if !asked.is_after(full.manifest.until(), full.manifest.to.as_ref()) {
+    if !point.is_after(full.manifest.until(), full.manifest.to.as_ref()) {
         return Ok(None);
     }
     let mut at = full.manifest.until();
     for link in &links[1..] {
-        for (transactions, one) in (0..).zip(read_transactions(link).await?) {
-            if asked.is_before(&one) {
-                if let RestorePoint::Time(time) = asked {
+        for (transactions, commit) in (0..).zip(read_transactions(link).await?) {
+            if point.is_before(&commit) {
+                if let RestorePoint::Time(time) = point {
                     at = time;
                 }
                 let at = at.to_string();
@@ -236,35 +235,35 @@ async fn find_stop_point(links: &[ChainLink], asked: RestorePoint) -> Result<Opt
                 let backup = &link.name;
                 return Ok(Some(BackupRef { backup, part }.to_string()));
             }
-            at = at.max(one.committed_at);
+            at = at.max(commit.committed_at);
         }
     }
-    let is_covered = asked.is_covered_by(last.manifest.until(), last.manifest.to.as_ref());
+    let is_covered = point.is_covered_by(last.manifest.until(), last.manifest.to.as_ref());
     Ok(is_covered.then(|| last.name.clone()))
 }
 
 /// Reads the transaction list of an incremental backup, in commit order.
 async fn read_transactions(link: &ChainLink) -> Result<Vec<ArchivedCommit>> {
     let layout = Arc::new(ParquetLayout::for_transactions()?);
-    let place = |name: &str| layout.columns.iter().position(|column| column.name == name);
+    let index_of = |name: &str| layout.columns.iter().position(|column| column.name == name);
     let columns: Vec<usize> = ["at", "file", "offset"]
         .into_iter()
-        .filter_map(place)
+        .filter_map(index_of)
         .collect();
     let mut all = Vec::new();
     for object in &link.manifest.transactions {
         let data = link.folder.read(&object.stored).await?;
         let (layout, path) = (Arc::clone(&layout), object.stored.path.clone());
-        let wanted = ParquetProjection {
+        let projection = ParquetProjection {
             form: CellForm::Canonical,
             columns: columns.clone(),
         };
-        let some = run_blocking(move || {
-            let (mut some, mut damaged) = (Vec::new(), false);
-            decode::decode_file(&layout, &wanted, &path, data, &mut |batch| {
+        let commits = run_blocking(move || {
+            let (mut commits, mut damaged) = (Vec::new(), false);
+            decode::decode_file(&layout, &projection, &path, data, &mut |batch| {
                 for row in iter_rows(&batch) {
                     match parse_transaction(&row) {
-                        Some(one) => some.push(one),
+                        Some(commit) => commits.push(commit),
                         None => damaged = true,
                     }
                 }
@@ -274,10 +273,10 @@ async fn read_transactions(link: &ChainLink) -> Result<Vec<ArchivedCommit>> {
                 let what = format!("{path} is not a valid transaction list");
                 Err(Error::permanent(Code::ArchiveDamaged, what))
             } else {
-                Ok(some)
+                Ok(commits)
             }
         });
-        all.extend(some.await?);
+        all.extend(commits.await?);
     }
     Ok(all)
 }
@@ -347,12 +346,12 @@ pub mod tests {
 
     #[tokio::test]
     async fn restore_times_use_the_source_clock() {
-        let place = tempfile::tempdir().expect("a folder");
-        let archive = StoreFolder::in_folder(place.path());
+        let dir = tempfile::tempdir().expect("a folder");
+        let archive = StoreFolder::in_folder(dir.path());
         create_backup(&archive, FULL, None, "2026-12-18 15:00").await;
         create_backup(&archive, INCREMENTAL, Some(FULL), "2026-12-18 16:00").await;
-        for (asked, is_known) in [("14:59", false), ("15:30", true), ("16:01", false)] {
-            let until = RecoveryTarget::Time(time(&format!("2026-12-18 {asked}")));
+        for (clock, is_known) in [("14:59", false), ("15:30", true), ("16:01", false)] {
+            let until = RecoveryTarget::Time(time(&format!("2026-12-18 {clock}")));
             let found = find_backup_as_of(&archive, &until, &BackupSelection::default()).await;
             let found = found.map_err(|error| error.failure.code);
             let expected = if is_known {
@@ -360,7 +359,7 @@ pub mod tests {
             } else {
                 Err(Code::NoSuchBackup)
             };
-            assert_eq!(found, expected, "{asked}");
+            assert_eq!(found, expected, "{clock}");
         }
     }
 }

@@ -11,17 +11,17 @@ use crate::parquet_file::column_layout::ParquetLayout;
 
 /// Returns the index in `layout` of each copied column of `table`.
 pub fn column_indexes(layout: &ParquetLayout, table: &TableSchema) -> Result<Vec<usize>> {
-    let place = |column: &Column| {
+    let index_of = |column: &Column| {
         let found = layout
             .columns
             .iter()
-            .position(|kept| kept.name == column.name);
+            .position(|stored| stored.name == column.name);
         found.ok_or_else(|| {
             let what = format!("the backup has no column {}.{}", layout.table, column.name);
             Error::permanent(Code::ArchiveDamaged, what)
         })
     };
-    table.copied_columns().map(place).collect()
+    table.copied_columns().map(index_of).collect()
 }
 
 /// Returns the key ranges of `request` as ranges of file or partition numbers.

@@ -55,11 +55,11 @@ impl ArchiveReader {
         backup: StoreFolder,
         files: Vec<TableFileSet>,
         reshape: Option<BatchConverter>,
-        room: MemoryReservation,
+        reservation: MemoryReservation,
     ) -> ArchiveReader {
         let (sender, batches) = batch_channel::channel();
         let sink = DecodedBatchSink::new(sender, reshape);
-        let task = tokio::spawn(read_files(backup, files, sink, room));
+        let task = tokio::spawn(read_files(backup, files, sink, reservation));
         ArchiveReader {
             batches,
             task: Some(AbortOnDropHandle::new(task)),
@@ -90,35 +90,38 @@ async fn read_files(
     backup: StoreFolder,
     files: Vec<TableFileSet>,
     mut sink: DecodedBatchSink,
-    room: MemoryReservation,
+    memory: MemoryReservation,
 ) -> Result<()> {
     // Skip tables with nothing to read, such as sibling table partitions, to avoid loading their
     // changes.
     for table in files.into_iter().filter(|table| table.part_count() > 0) {
-        let mut merging = match &table.changes {
-            Some(later) => Some(ChainMerger::begin(later).await?),
+        let mut merger = match &table.changes {
+            Some(changes) => Some(ChainMerger::begin(changes).await?),
             None => None,
         };
-        let is_emptied = merging.as_ref().is_some_and(ChainMerger::is_truncated);
+        let is_emptied = merger.as_ref().is_some_and(ChainMerger::is_truncated);
         for object in table.objects.iter().filter(|_| !is_emptied) {
             // Reserve memory by the compressed size first. Only the file itself gives the
             // uncompressed row size.
             let stored = object.stored.bytes / object.rows.max(1);
-            room.make(usize::try_from(stored).unwrap_or(usize::MAX))
+            memory
+                .make(usize::try_from(stored).unwrap_or(usize::MAX))
                 .await;
             let data = backup.read(&object.stored).await?;
-            room.make(decode::estimate_largest_row(&data)).await;
-            let (layout, wanted) = (Arc::clone(&table.layout), Arc::clone(&table.projection));
+            memory.make(decode::estimate_largest_row(&data)).await;
+            let (layout, projection) = (Arc::clone(&table.layout), Arc::clone(&table.projection));
             let path = object.stored.path.clone();
             let rows;
-            (rows, merging, sink) = run_blocking(move || {
-                let rows = match &mut merging {
-                    Some(merging) => merging.merge_file((&layout, &wanted), &path, data, &mut sink),
-                    None => decode::decode_file(&layout, &wanted, &path, data, &mut |batch| {
+            (rows, merger, sink) = run_blocking(move || {
+                let rows = match &mut merger {
+                    Some(merger) => {
+                        merger.merge_file((&layout, &projection), &path, data, &mut sink)
+                    }
+                    None => decode::decode_file(&layout, &projection, &path, data, &mut |batch| {
                         sink.send(batch)
                     }),
                 };
-                Ok((rows?, merging, sink))
+                Ok((rows?, merger, sink))
             })
             .await?;
             if !sink.check_open()? {
@@ -133,17 +136,17 @@ async fn read_files(
                 return Err(Error::permanent(Code::ArchiveDamaged, what));
             }
         }
-        let (Some(merging), Some(later)) = (merging, table.changes) else {
+        let (Some(merger), Some(changes)) = (merger, table.changes) else {
             continue;
         };
         sink = run_blocking(move || {
-            for no in later.slices {
-                merging.send_inserted_rows(no, (&table.layout, &table.projection), &mut sink)?;
+            for no in changes.slices {
+                merger.send_inserted_rows(no, (&table.layout, &table.projection), &mut sink)?;
                 if !sink.is_open() {
                     return Ok(sink);
                 }
             }
-            merging.finish().map(|()| sink)
+            merger.finish().map(|()| sink)
         })
         .await?;
         if !sink.check_open()? {

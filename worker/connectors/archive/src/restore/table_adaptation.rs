@@ -66,10 +66,10 @@ pub async fn adapt_tables(
 /// another engine receives it as one table.
 fn sum_partition_estimates(tables: &mut [TableSchema], engine: Engine) {
     let all = tables.to_vec();
-    let family = TableHierarchy::new(engine, &all);
+    let hierarchy = TableHierarchy::new(engine, &all);
     for (at, table) in tables.iter_mut().enumerate() {
         if table.member == Some(PartitionRole::Root) {
-            let leaves = family.partitions(at);
+            let leaves = hierarchy.partitions(at);
             let leaves = || leaves.iter().map(|at| &all[*at]);
             table.rows_estimate = leaves().map(|leaf| leaf.rows_estimate).sum();
             table.bytes_estimate = leaves().map(|leaf| leaf.bytes_estimate).sum();

@@ -8,14 +8,17 @@ use super::client_config::EnvVariables;
 /// The settings of an AWS profile. A nested setting has the key `outer.inner`.
 pub type AwsProfile = BTreeMap<String, String>;
 
-/// Loads the profile named by `wanted` or else by `AWS_PROFILE`, which must exist. If neither is
+/// Loads the profile named by `requested` or else by `AWS_PROFILE`, which must exist. If neither is
 /// set, loads `default`, which may be absent.
-pub fn load_profile(wanted: Option<&str>, variables: &EnvVariables) -> Result<AwsProfile, String> {
-    let named = wanted.or_else(|| variables.get("AWS_PROFILE").map(String::as_str));
+pub fn load_profile(
+    requested: Option<&str>,
+    variables: &EnvVariables,
+) -> Result<AwsProfile, String> {
+    let named = requested.or_else(|| variables.get("AWS_PROFILE").map(String::as_str));
     let name = named.unwrap_or("default");
-    let place = |variable: &str, file: &str| {
-        let said = variables.get(variable).map(PathBuf::from);
-        said.or_else(|| {
+    let locate = |variable: &str, file: &str| {
+        let configured = variables.get(variable).map(PathBuf::from);
+        configured.or_else(|| {
             Some(
                 PathBuf::from(variables.get("HOME")?)
                     .join(".aws")
@@ -24,10 +27,10 @@ pub fn load_profile(wanted: Option<&str>, variables: &EnvVariables) -> Result<Aw
         })
     };
     let mut found = AwsProfile::new();
-    let mut is_there = false;
+    let mut exists = false;
     let files = [
-        place("AWS_CONFIG_FILE", "config"),
-        place("AWS_SHARED_CREDENTIALS_FILE", "credentials"),
+        locate("AWS_CONFIG_FILE", "config"),
+        locate("AWS_SHARED_CREDENTIALS_FILE", "credentials"),
     ];
     // The credentials file overrides the config file.
     for path in files.iter().flatten() {
@@ -37,11 +40,11 @@ pub fn load_profile(wanted: Option<&str>, variables: &EnvVariables) -> Result<Aw
             Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
         };
         if let Some(section) = parse_section(&text, name) {
-            is_there = true;
+            exists = true;
             found.extend(section);
         }
     }
-    match (is_there, named) {
+    match (exists, named) {
         (false, Some(name)) => Err(format!(
             "AWS profile {name} was not found in the config or credentials file (by default \
              in ~/.aws)"

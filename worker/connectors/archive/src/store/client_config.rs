@@ -47,12 +47,12 @@ impl ArchiveUrlOptions {
                 "region" => options.region = Some(value),
                 "profile" => options.profile = Some(value),
                 "path-style" => {
-                    let said = value.parse().map_err(|_| {
+                    let parsed = value.parse().map_err(|_| {
                         invalid_url(format!(
                             "has an invalid path-style value {value:?}: use true or false"
                         ))
                     });
-                    options.path_style = Some(said?);
+                    options.path_style = Some(parsed?);
                 }
                 "age" => options.age = Some(parse_secret_ref(value)),
                 other => {
@@ -88,10 +88,10 @@ pub struct StoreClientConfig<'a> {
 }
 
 /// Builds the error for an object store client that could not be created.
-pub fn client_build_error(asked: &StoreClientConfig<'_>, error: &object_store::Error) -> Error {
+pub fn client_build_error(config: &StoreClientConfig<'_>, error: &object_store::Error) -> Error {
     let mut what = format!(
         "cannot create a client for bucket {}: {error}",
-        asked.bucket
+        config.bucket
     );
     // The innermost error holds the cause, such as missing CA certificates.
     let mut inner = std::error::Error::source(error);

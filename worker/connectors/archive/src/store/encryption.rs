@@ -201,14 +201,14 @@ mod tests {
 
     #[tokio::test]
     async fn encrypted_archive_requires_the_matching_key() {
-        let place = tempfile::tempdir().expect("a folder");
-        let file = place.path().join("backup.key");
+        let dir = tempfile::tempdir().expect("a folder");
+        let file = dir.path().join("backup.key");
         let archive = |key: &str| {
             std::fs::write(&file, key).expect("written");
             let endpoint = Endpoint {
                 url: format!(
                     "file://{}/shop?age={}",
-                    place.path().display(),
+                    dir.path().display(),
                     file.display()
                 ),
                 password: None,
@@ -216,20 +216,20 @@ mod tests {
             StoreFolder::open(&endpoint, &Secrets::default()).expect("a folder")
         };
         let key = classic().to_string();
-        let own = archive(key.expose_secret());
-        let rows = own.write("data/0.parquet", Bytes::from_static(b"rows of the shop"));
+        let keyed = archive(key.expose_secret());
+        let rows = keyed.write("data/0.parquet", Bytes::from_static(b"rows of the shop"));
         let stored = rows.await.expect("written");
-        let lies = own
+        let raw = keyed
             .get(&stored.path)
             .await
             .expect("read")
             .expect("the file exists");
         assert!(
-            stored.path.ends_with(ENCRYPTED_SUFFIX) && lies.starts_with(b"age-encryption.org/v1")
+            stored.path.ends_with(ENCRYPTED_SUFFIX) && raw.starts_with(b"age-encryption.org/v1")
         );
-        assert_eq!(own.read(&stored).await.expect("read"), "rows of the shop");
+        assert_eq!(keyed.read(&stored).await.expect("read"), "rows of the shop");
         let other = archive(classic().to_string().expose_secret());
-        let none = StoreFolder::in_folder(&place.path().join("shop"));
+        let none = StoreFolder::in_folder(&dir.path().join("shop"));
         for archive in [other, none] {
             let refused = archive
                 .read(&stored)

@@ -66,10 +66,10 @@ pub struct ListedObject {
 impl StoreFolder {
     /// Creates a handle for the archive at `endpoint` without contacting the store.
     pub fn open(endpoint: &Endpoint, secrets: &Secrets) -> Result<StoreFolder> {
-        let place = url_resolver::resolve_location(endpoint, secrets)?;
+        let location = url_resolver::resolve_location(endpoint, secrets)?;
         Ok(StoreFolder {
-            folder: place.prefix.clone(),
-            location: Arc::new(place),
+            folder: location.prefix.clone(),
+            location: Arc::new(location),
         })
     }
 
@@ -83,7 +83,7 @@ impl StoreFolder {
 
     /// Returns a handle for the sibling folder `name`.
     pub fn beside(&self, name: &str) -> StoreFolder {
-        let around = StoreFolder {
+        let parent = StoreFolder {
             folder: self.folder.parent().unwrap_or_default(),
             location: if self.folder == self.location.prefix {
                 Arc::new(self.location.parent())
@@ -91,7 +91,7 @@ impl StoreFolder {
                 Arc::clone(&self.location)
             },
         };
-        around.within(name)
+        parent.within(name)
     }
 
     /// Returns the folder's URL without credentials, for use in messages.
@@ -107,8 +107,8 @@ impl StoreFolder {
     fn display_path(&self, path: &Path) -> String {
         let below = path.prefix_match(&self.location.prefix);
         let below: Vec<String> = below.into_iter().flatten().map(part_to_string).collect();
-        let place = self.location.display_url.trim_end_matches('/');
-        std::iter::once(place.to_owned())
+        let base = self.location.display_url.trim_end_matches('/');
+        std::iter::once(base.to_owned())
             .chain(below)
             .collect::<Vec<_>>()
             .join("/")
@@ -143,10 +143,9 @@ impl StoreFolder {
         match created {
             ObjectCreateOutcome::New => Ok(stored),
             ObjectCreateOutcome::There(_) => {
-                let place = self.display_path(&self.resolve_path(path));
-                let what = format!(
-                    "cannot write {place}: an object with different content already exists"
-                );
+                let url = self.display_path(&self.resolve_path(path));
+                let what =
+                    format!("cannot write {url}: an object with different content already exists");
                 Err(Error::permanent(Code::TargetRejected, what))
             }
         }
@@ -154,32 +153,32 @@ impl StoreFolder {
 
     /// Reads and decrypts a file written by [`StoreFolder::write`]. Reports a damaged archive if
     /// the file is missing or its size or checksum differs.
-    pub async fn read(&self, wanted: &StoredObject) -> Result<Bytes> {
-        let data = self.read_raw(wanted).await?;
-        if wanted.path.ends_with(ENCRYPTED_SUFFIX) {
-            self.apply_cipher(&wanted.path, data, false).await
+    pub async fn read(&self, object: &StoredObject) -> Result<Bytes> {
+        let data = self.read_raw(object).await?;
+        if object.path.ends_with(ENCRYPTED_SUFFIX) {
+            self.apply_cipher(&object.path, data, false).await
         } else {
             Ok(data)
         }
     }
 
     /// Reads a file and verifies its size and checksum, without decrypting it.
-    pub(crate) async fn read_raw(&self, wanted: &StoredObject) -> Result<Bytes> {
+    pub(crate) async fn read_raw(&self, object: &StoredObject) -> Result<Bytes> {
         let damaged = |what: String| {
-            let place = self.display_path(&self.resolve_path(&wanted.path));
-            Error::permanent(Code::ArchiveDamaged, format!("{place} {what}"))
+            let url = self.display_path(&self.resolve_path(&object.path));
+            Error::permanent(Code::ArchiveDamaged, format!("{url} {what}"))
         };
         let Some(data) = self
-            .fetch(&self.resolve_path(&wanted.path), wanted.bytes)
+            .fetch(&self.resolve_path(&object.path), object.bytes)
             .await?
         else {
             return Err(damaged("is missing".to_owned()));
         };
-        if data.len() as u64 != wanted.bytes {
-            let what = format!("has {} bytes, expected {}", data.len(), wanted.bytes);
+        if data.len() as u64 != object.bytes {
+            let what = format!("has {} bytes, expected {}", data.len(), object.bytes);
             return Err(damaged(what));
         }
-        if describe_object(&wanted.path, data.clone()).await? != *wanted {
+        if describe_object(&object.path, data.clone()).await? != *object {
             return Err(damaged(
                 "is corrupt or was modified: its checksum does not match".to_owned(),
             ));
@@ -187,10 +186,10 @@ impl StoreFolder {
         Ok(data)
     }
 
-    /// Encrypts `data` if `seal` is true and decrypts it otherwise, on a blocking thread.
-    async fn apply_cipher(&self, path: &str, data: Bytes, seal: bool) -> Result<Bytes> {
-        let (place, path) = (Arc::clone(&self.location), path.to_owned());
-        let turning = tokio::task::spawn_blocking(move || match (&place.keys, seal) {
+    /// Encrypts `data` if `encrypt` is true and decrypts it otherwise, on a blocking thread.
+    async fn apply_cipher(&self, path: &str, data: Bytes, encrypt: bool) -> Result<Bytes> {
+        let (location, path) = (Arc::clone(&self.location), path.to_owned());
+        let task = tokio::task::spawn_blocking(move || match (&location.keys, encrypt) {
             (Some(keys), true) => keys.encrypt(&data),
             (Some(keys), false) => keys.decrypt(&path, &data),
             (None, _) => {
@@ -201,9 +200,9 @@ impl StoreFolder {
                 Err(Error::permanent(Code::ArchiveKey, what))
             }
         });
-        let turned = turning.await;
-        let turned = turned.map_err(|error| Error::transient(Code::Internal, error.to_string()))?;
-        turned.map(Bytes::from)
+        let result = task.await;
+        let result = result.map_err(|error| Error::transient(Code::Internal, error.to_string()))?;
+        result.map(Bytes::from)
     }
 
     /// Creates an object unless one already exists at `path`.
@@ -362,16 +361,16 @@ impl StoreFolder {
         let Some(folder) = &self.location.local_dir else {
             return self.folders().await.map(|_| ());
         };
-        let wanted = match role {
+        let dir = match role {
             Role::Source => folder,
             Role::Target => folder.parent().unwrap_or(folder),
         };
-        match tokio::fs::metadata(wanted).await {
+        match tokio::fs::metadata(dir).await {
             Ok(found) if found.is_dir() => Ok(()),
             _ => {
                 let what = format!(
                     "directory {} does not exist or is not accessible",
-                    wanted.display()
+                    dir.display()
                 );
                 Err(Error::permanent(Code::NoSuchDatabase, what))
             }

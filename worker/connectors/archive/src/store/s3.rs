@@ -15,33 +15,33 @@ use super::client_config::{
 };
 
 pub fn build_s3_store(
-    asked: &StoreClientConfig<'_>,
+    config: &StoreClientConfig<'_>,
     variables: &EnvVariables,
 ) -> Result<Arc<dyn ObjectStore>> {
-    let store = configure_builder(asked, variables)?.build();
+    let store = configure_builder(config, variables)?.build();
     Ok(Arc::new(
-        store.map_err(|error| client_build_error(asked, &error))?,
+        store.map_err(|error| client_build_error(config, &error))?,
     ))
 }
 
 fn configure_builder(
-    asked: &StoreClientConfig<'_>,
+    config: &StoreClientConfig<'_>,
     variables: &EnvVariables,
 ) -> Result<AmazonS3Builder> {
-    let options = asked.options;
-    let wanted = options.profile.as_deref();
-    let profile = aws_profile::load_profile(wanted, variables).map_err(access_denied)?;
-    let of_profile = |key: &str| profile.get(key).cloned();
+    let options = config.options;
+    let profile_name = options.profile.as_deref();
+    let profile = aws_profile::load_profile(profile_name, variables).map_err(access_denied)?;
+    let from_profile = |key: &str| profile.get(key).cloned();
     let variable = |name: &str| variables.get(name).cloned();
     let endpoint = { options.endpoint.clone() }
         .or_else(|| variable("AWS_ENDPOINT_URL_S3"))
         .or_else(|| variable("AWS_ENDPOINT_URL"))
         .or_else(|| variable("AWS_ENDPOINT"))
-        .or_else(|| of_profile("endpoint_url"));
+        .or_else(|| from_profile("endpoint_url"));
     let region = { options.region.clone() }
         .or_else(|| variable("AWS_REGION"))
         .or_else(|| variable("AWS_DEFAULT_REGION"))
-        .or_else(|| of_profile("region"));
+        .or_else(|| from_profile("region"));
 
     let mut builder = AmazonS3Builder::new()
         .with_client_options(client_options(endpoint.as_deref()))
@@ -54,24 +54,24 @@ fn configure_builder(
             builder = builder.with_config(key, value);
         }
     }
-    builder = builder.with_bucket_name(asked.bucket);
+    builder = builder.with_bucket_name(config.bucket);
     if let Some(region) = region {
         builder = builder.with_region(region);
     }
     // Default to path style for custom endpoints, which lack per-bucket host names, and for bucket
     // names with dots, which do not match the TLS certificate.
-    let dotted = asked.bucket.contains('.');
+    let dotted = config.bucket.contains('.');
     let by_path = options.path_style.unwrap_or(endpoint.is_some() || dotted);
     builder = builder.with_virtual_hosted_style_request(!by_path);
     if let Some(endpoint) = endpoint {
         let endpoint = if by_path {
             endpoint
         } else {
-            endpoint.replacen("://", &format!("://{}.", asked.bucket), 1)
+            endpoint.replacen("://", &format!("://{}.", config.bucket), 1)
         };
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
     }
-    Ok(match find_credentials(asked, variables, &profile)? {
+    Ok(match find_credentials(config, variables, &profile)? {
         Some(found) => builder.with_credentials(Arc::new(StaticCredentialProvider::new(found))),
         // `object_store` obtains role credentials itself.
         None => builder,
@@ -80,14 +80,14 @@ fn configure_builder(
 
 /// Returns the static credentials with the highest precedence, or `None` to use role credentials.
 fn find_credentials(
-    asked: &StoreClientConfig<'_>,
+    config: &StoreClientConfig<'_>,
     variables: &EnvVariables,
     profile: &AwsProfile,
 ) -> Result<Option<AwsCredential>> {
-    if let Some(user) = asked.user {
+    if let Some(user) = config.user {
         let missing = "the archive URL has an access key ID but no secret access key: supply the secret \
              as the password";
-        let secret = asked
+        let secret = config
             .secret
             .ok_or_else(|| access_denied(missing.to_owned()))?;
         return Ok(Some(AwsCredential {
@@ -96,7 +96,7 @@ fn find_credentials(
             token: None,
         }));
     }
-    let of = |key: &str, secret: &str, token: &str, all: &EnvVariables| {
+    let lookup = |key: &str, secret: &str, token: &str, all: &EnvVariables| {
         Some(AwsCredential {
             key_id: all.get(key)?.clone(),
             secret_key: all.get(secret)?.clone(),
@@ -108,28 +108,28 @@ fn find_credentials(
         "AWS_SECRET_ACCESS_KEY",
         "AWS_SESSION_TOKEN",
     );
-    let in_environment = of(names.0, names.1, names.2, variables);
+    let in_environment = lookup(names.0, names.1, names.2, variables);
     let names = (
         "aws_access_key_id",
         "aws_secret_access_key",
         "aws_session_token",
     );
-    let in_profile = of(names.0, names.1, names.2, profile);
+    let in_profile = lookup(names.0, names.1, names.2, profile);
     // A profile named in the URL overrides the environment.
-    let found = match asked.options.profile {
+    let found = match config.options.profile {
         Some(_) => in_profile,
         None => in_environment.or(in_profile),
     };
     if found.is_some() {
         return Ok(found);
     }
-    require_role_lookup(asked, variables, profile)?;
+    require_role_lookup(config, variables, profile)?;
     Ok(None)
 }
 
 /// Fails if a client without static credentials cannot fall back to a role or to unsigned requests.
 fn require_role_lookup(
-    asked: &StoreClientConfig<'_>,
+    config: &StoreClientConfig<'_>,
     variables: &EnvVariables,
     profile: &AwsProfile,
 ) -> Result<()> {
@@ -148,8 +148,8 @@ fn require_role_lookup(
         return Err(access_denied(what));
     }
     let is = |name: &str| {
-        let said = variables.get(name);
-        said.is_some_and(|value| value.eq_ignore_ascii_case("true"))
+        let setting = variables.get(name);
+        setting.is_some_and(|value| value.eq_ignore_ascii_case("true"))
     };
     if is("AWS_EC2_METADATA_DISABLED") && !is("AWS_SKIP_SIGNATURE") && !has_role_provider(variables)
     {
@@ -157,7 +157,7 @@ fn require_role_lookup(
             "no credentials for bucket {}: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, \
              or set AWS_PROFILE to a profile in ~/.aws that has them (instance role lookup is \
              disabled by AWS_EC2_METADATA_DISABLED)",
-            asked.bucket
+            config.bucket
         );
         return Err(access_denied(what));
     }
@@ -167,7 +167,7 @@ fn require_role_lookup(
 /// Returns whether the environment fully configures web identity or container credentials.
 /// `object_store` ignores an incomplete configuration and queries the instance metadata service.
 fn has_role_provider(variables: &EnvVariables) -> bool {
-    let given: [&[&str]; 3] = [
+    let providers: [&[&str]; 3] = [
         &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
         &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
         &[
@@ -175,8 +175,8 @@ fn has_role_provider(variables: &EnvVariables) -> bool {
             "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
         ],
     ];
-    let is_whole = |names: &&[&str]| names.iter().all(|name| variables.contains_key(*name));
-    given.iter().any(is_whole)
+    let is_complete = |names: &&[&str]| names.iter().all(|name| variables.contains_key(*name));
+    providers.iter().any(is_complete)
 }
 
 fn access_denied(what: String) -> Error {
@@ -202,22 +202,22 @@ mod tests {
     fn resolved_key_id(
         user: Option<&str>,
         profile: Option<&str>,
-        said: &[(&str, &str)],
+        env: &[(&str, &str)],
     ) -> Result<String> {
         let options = ArchiveUrlOptions {
             profile: profile.map(str::to_owned),
             ..ArchiveUrlOptions::default()
         };
         let secret = SecretString::from("s");
-        let asked = StoreClientConfig {
+        let config = StoreClientConfig {
             bucket: "b",
             user,
             secret: user.map(|_| &secret),
             options: &options,
         };
-        let variables = variables(said);
+        let variables = variables(env);
         let found = aws_profile::load_profile(profile, &variables).map_err(access_denied)?;
-        let credential = find_credentials(&asked, &variables, &found)?;
+        let credential = find_credentials(&config, &variables, &found)?;
         Ok(credential.map_or_else(String::new, |credential| credential.key_id))
     }
 
@@ -240,7 +240,7 @@ mod tests {
             ("AWS_SECRET_ACCESS_KEY", "s"),
         ];
         let key =
-            |user, profile, said| resolved_key_id(user, profile, said).map_err(|e| e.failure.code);
+            |user, profile, env| resolved_key_id(user, profile, env).map_err(|e| e.failure.code);
         assert_eq!(key(Some("u"), Some("other"), &both), Ok("u".to_owned()));
         assert_eq!(key(None, Some("other"), &both), Ok("o".to_owned()));
         assert_eq!(key(None, None, &both), Ok("e".to_owned()));
@@ -255,7 +255,7 @@ mod tests {
         let token = ("AWS_WEB_IDENTITY_TOKEN_FILE", "/none");
         let half = [nowhere[0], token];
         assert_eq!(key(None, None, &half), Err(Code::AccessDenied));
-        let whole = [nowhere[0], token, ("AWS_ROLE_ARN", "r")];
-        assert_eq!(key(None, None, &whole), Ok(String::new()));
+        let complete = [nowhere[0], token, ("AWS_ROLE_ARN", "r")];
+        assert_eq!(key(None, None, &complete), Ok(String::new()));
     }
 }

@@ -46,7 +46,7 @@ pub struct ArchivedTable {
 
 impl BackupSchema {
     pub fn from_work(engine: Engine, version: String, work: &DdlRequest) -> BackupSchema {
-        let kept = |table: &TablePlan| ArchivedTable {
+        let archived = |table: &TablePlan| ArchivedTable {
             folder: table_folder_name(&table.target.full_name()),
             form: table.form,
             schema: table.target.clone(),
@@ -55,7 +55,7 @@ impl BackupSchema {
             engine,
             version,
             default_schema: naming::default_schema(&work.spec.source),
-            tables: work.tables.iter().map(kept).collect(),
+            tables: work.tables.iter().map(archived).collect(),
             objects: archived_objects(work),
         }
     }
@@ -112,14 +112,14 @@ impl BackupSchema {
         }
     }
 
-    /// Returns the table with the same schema and name as `wanted`, or an error if the backup lacks
+    /// Returns the table with the same schema and name as `schema`, or an error if the backup lacks
     /// it.
-    pub fn table(&self, wanted: &TableSchema) -> Result<&ArchivedTable> {
+    pub fn table(&self, schema: &TableSchema) -> Result<&ArchivedTable> {
         let same = |table: &&ArchivedTable| {
-            table.schema.name == wanted.name && table.schema.schema == wanted.schema
+            table.schema.name == schema.name && table.schema.schema == schema.schema
         };
         self.tables.iter().find(same).ok_or_else(|| {
-            let what = format!("the backup has no table {}", wanted.full_name());
+            let what = format!("the backup has no table {}", schema.full_name());
             Error::permanent(Code::ArchiveDamaged, what)
         })
     }

@@ -48,7 +48,7 @@ impl ArchiveLocation {
             prefix: self.prefix.parent().unwrap_or_default(),
             display_url: shown
                 .rsplit_once('/')
-                .map_or(shown, |(around, _)| around)
+                .map_or(shown, |(parent, _)| parent)
                 .to_owned(),
             local_dir: { self.local_dir.as_deref() }
                 .and_then(std::path::Path::parent)
@@ -80,16 +80,19 @@ pub fn resolve_location(endpoint: &Endpoint, secrets: &Secrets) -> Result<Archiv
     // reqwest is built without a default crypto provider and panics if none is installed. An
     // already installed provider is fine.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-    let asked = StoreClientConfig {
+    let config = StoreClientConfig {
         bucket,
         user: Some(url.username()).filter(|user| !user.is_empty()),
         secret: secret.as_ref(),
         options: &options,
     };
     let store = match url.scheme() {
-        "s3" => s3::build_s3_store(&asked, &std::env::vars_os().filter_map(utf8_pair).collect()),
-        "gs" => build_gcs_store(&asked),
-        "az" => build_azure_store(&asked),
+        "s3" => s3::build_s3_store(
+            &config,
+            &std::env::vars_os().filter_map(utf8_pair).collect(),
+        ),
+        "gs" => build_gcs_store(&config),
+        "az" => build_azure_store(&config),
         other => return Err(invalid_url(format!("has an unknown scheme {other}"))),
     }?;
     let prefix = Path::from_url_path(url.path());
@@ -126,61 +129,61 @@ fn local_location(url: &Url, keys: Option<Arc<EncryptionKeys>>) -> Result<Archiv
     })
 }
 
-fn build_gcs_store(asked: &StoreClientConfig<'_>) -> Result<Arc<dyn ObjectStore>> {
+fn build_gcs_store(config: &StoreClientConfig<'_>) -> Result<Arc<dyn ObjectStore>> {
     let mut builder = GoogleCloudStorageBuilder::from_env()
-        .with_bucket_name(asked.bucket)
-        .with_client_options(client_options(asked.options.endpoint.as_deref()))
+        .with_bucket_name(config.bucket)
+        .with_client_options(client_options(config.options.endpoint.as_deref()))
         .with_retry(retry_config());
-    if let Some(endpoint) = &asked.options.endpoint {
+    if let Some(endpoint) = &config.options.endpoint {
         builder = builder.with_base_url(endpoint);
     }
-    if let Some(key) = asked.secret {
+    if let Some(key) = config.secret {
         builder = builder.with_service_account_key(key.expose_secret());
     }
     if !google_has_credentials(&builder) {
-        require_metadata_enabled(asked, "GOOGLE_APPLICATION_CREDENTIALS")?;
+        require_metadata_enabled(config, "GOOGLE_APPLICATION_CREDENTIALS")?;
     }
     let store = builder
         .build()
-        .map_err(|error| client_build_error(asked, &error))?;
+        .map_err(|error| client_build_error(config, &error))?;
     Ok(Arc::new(store))
 }
 
-fn build_azure_store(asked: &StoreClientConfig<'_>) -> Result<Arc<dyn ObjectStore>> {
+fn build_azure_store(config: &StoreClientConfig<'_>) -> Result<Arc<dyn ObjectStore>> {
     let mut builder = MicrosoftAzureBuilder::from_env()
-        .with_container_name(asked.bucket)
-        .with_client_options(client_options(asked.options.endpoint.as_deref()))
+        .with_container_name(config.bucket)
+        .with_client_options(client_options(config.options.endpoint.as_deref()))
         .with_retry(retry_config());
-    if let Some(endpoint) = &asked.options.endpoint {
+    if let Some(endpoint) = &config.options.endpoint {
         builder = builder.with_endpoint(endpoint.clone());
     }
-    if let Some(account) = asked.user {
+    if let Some(account) = config.user {
         builder = builder.with_account(account);
     }
-    if let Some(key) = asked.secret {
+    if let Some(key) = config.secret {
         builder = builder.with_access_key(key.expose_secret());
     }
     if !azure_has_credentials(&builder) {
         let names = "AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY";
-        require_metadata_enabled(asked, names)?;
+        require_metadata_enabled(config, names)?;
     }
     let store = builder
         .build()
-        .map_err(|error| client_build_error(asked, &error))?;
+        .map_err(|error| client_build_error(config, &error))?;
     Ok(Arc::new(store))
 }
 
 /// Fails if `AWS_EC2_METADATA_DISABLED` is true. Without explicit credentials, `object_store` would
 /// query the instance metadata service.
-fn require_metadata_enabled(asked: &StoreClientConfig<'_>, names: &str) -> Result<()> {
-    let said = std::env::var("AWS_EC2_METADATA_DISABLED");
-    if !said.is_ok_and(|said| said.eq_ignore_ascii_case("true")) {
+fn require_metadata_enabled(config: &StoreClientConfig<'_>, names: &str) -> Result<()> {
+    let disabled = std::env::var("AWS_EC2_METADATA_DISABLED");
+    if !disabled.is_ok_and(|disabled| disabled.eq_ignore_ascii_case("true")) {
         return Ok(());
     }
     let what = format!(
         "no credentials for bucket {}: set {names} (instance role lookup is disabled by \
          AWS_EC2_METADATA_DISABLED)",
-        asked.bucket
+        config.bucket
     );
     Err(Error::permanent(Code::AccessDenied, what))
 }
@@ -193,13 +196,13 @@ fn google_has_credentials(builder: &GoogleCloudStorageBuilder) -> bool {
         GoogleConfigKey::BearerToken,
     ];
     let unsigned = builder.get_config_value(&GoogleConfigKey::SkipSignature);
-    let usual = std::env::var_os("HOME").map(|home| {
+    let default_file = std::env::var_os("HOME").map(|home| {
         PathBuf::from(home).join(".config/gcloud/application_default_credentials.json")
     });
     let is_given = |key: &GoogleConfigKey| builder.get_config_value(key).is_some();
     given.iter().any(is_given)
-        || unsigned.is_some_and(|said| said.eq_ignore_ascii_case("true"))
-        || usual.is_some_and(|file| file.exists())
+        || unsigned.is_some_and(|value| value.eq_ignore_ascii_case("true"))
+        || default_file.is_some_and(|file| file.exists())
 }
 
 /// Returns whether a complete set of Azure credentials is configured. `object_store` ignores
@@ -207,7 +210,7 @@ fn google_has_credentials(builder: &GoogleCloudStorageBuilder) -> bool {
 fn azure_has_credentials(builder: &MicrosoftAzureBuilder) -> bool {
     use AzureConfigKey as Key;
     let value = |key: &Key| builder.get_config_value(key);
-    let is = |key: &Key| value(key).is_some_and(|said| said.eq_ignore_ascii_case("true"));
+    let is = |key: &Key| value(key).is_some_and(|text| text.eq_ignore_ascii_case("true"));
     if is(&Key::SkipSignature) || is(&Key::UseEmulator) || value(&Key::MsiEndpoint).is_some() {
         return true;
     }
@@ -226,8 +229,8 @@ fn azure_has_credentials(builder: &MicrosoftAzureBuilder) -> bool {
     ];
     match value(&Key::CredentialType).as_deref() {
         None | Some("auto") => {
-            let is_whole = |keys: &&[Key]| keys.iter().all(|key| value(key).is_some());
-            is(&Key::UseAzureCli) || given.iter().any(is_whole)
+            let is_complete = |keys: &&[Key]| keys.iter().all(|key| value(key).is_some());
+            is(&Key::UseAzureCli) || given.iter().any(is_complete)
         }
         Some(kind) => kind != "managed_identity",
     }
@@ -248,17 +251,17 @@ mod tests {
         assert!(!azure_has_credentials(&none));
         let half = none.clone().with_client_id("c");
         assert!(!azure_has_credentials(&half));
-        let whole = none.with_access_key("k");
-        assert!(azure_has_credentials(&whole));
-        let role = whole.with_config(AzureConfigKey::CredentialType, "managed_identity");
+        let complete = none.with_access_key("k");
+        assert!(azure_has_credentials(&complete));
+        let role = complete.with_config(AzureConfigKey::CredentialType, "managed_identity");
         assert!(!azure_has_credentials(&role));
     }
 
     #[test]
     fn local_paths_are_percent_decoded() {
-        let place = resolve_url("file:///srv/my%20back%C3%BCps/50%25").expect("a place");
-        assert_eq!(place.display_url, "/srv/my backüps/50%");
-        assert_eq!(place.prefix.as_ref(), "srv/my backüps/50%");
+        let location = resolve_url("file:///srv/my%20back%C3%BCps/50%25").expect("a place");
+        assert_eq!(location.display_url, "/srv/my backüps/50%");
+        assert_eq!(location.prefix.as_ref(), "srv/my backüps/50%");
     }
 
     #[test]

@@ -153,11 +153,11 @@ pub trait ChangeStream: Send {
     /// it in a dedicated task.
     async fn next(&mut self) -> Result<ChangeEvent>;
 
-    /// Requests an [`ChangeEvent::Idle`] as soon as the stream reaches position `place`, even while
+    /// Requests an [`ChangeEvent::Idle`] as soon as the stream reaches position `position`, even while
     /// unrelated writes continue. Needed only for streams that otherwise report progress
     /// infrequently.
-    fn tell_at(&mut self, place: LogOrder) {
-        let _ = place;
+    fn tell_at(&mut self, position: LogOrder) {
+        let _ = position;
     }
 
     /// Tells the source that all changes up to `position` are durable on the target and need not be
@@ -248,7 +248,7 @@ pub trait TargetApplier: Send {
 
     /// Verifies that this applier still holds the fence, writes the given lanes' checkpoints as the
     /// last statements, and commits.
-    async fn commit(&mut self, marks: &[(u32, String)]) -> Result<()>;
+    async fn commit(&mut self, checkpoints: &[(u32, String)]) -> Result<()>;
 
     async fn rollback(&mut self) -> Result<()>;
 

@@ -76,8 +76,8 @@ pub trait Connector: Send + Sync {
     /// Returns `None` if they are unavailable.
     async fn mark(&self) -> Result<Option<WriteCounters>>;
 
-    /// Counts the rows of a target table, up to the limit `most`.
-    async fn count(&self, table: &TableRef, most: u64) -> Result<u64>;
+    /// Counts the rows of a target table, up to the limit `limit`.
+    async fn count(&self, table: &TableRef, limit: u64) -> Result<u64>;
 
     /// Returns the server's `COUNT(*)` over the ranges of `request`, or `None` for an archive.
     async fn count_rows(&self, request: ReadRequest) -> Result<Option<u64>> {
@@ -163,7 +163,7 @@ pub trait Connector: Send + Sync {
 
     /// Returns whether an identity marker from another endpoint of the same engine also matches
     /// this database.
-    async fn sees(&self, sign: &IdentityMarker) -> Result<bool>;
+    async fn sees(&self, marker: &IdentityMarker) -> Result<bool>;
 
     /// Describes the sessions that block Sterna's sessions in this database. Returns `None` if
     /// there are none or they cannot be identified.

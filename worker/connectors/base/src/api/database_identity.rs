@@ -90,7 +90,7 @@ impl IdentityMarker {
         else {
             return false;
         };
-        let beside = |path: &Path, other: &Path| {
+        let is_sidecar = |path: &Path, other: &Path| {
             SIDECAR_SUFFIXES.iter().any(|suffix| {
                 let mut name = OsString::from(path);
                 name.push(suffix);
@@ -99,8 +99,8 @@ impl IdentityMarker {
         };
         (inode.is_some() && inode == other_inode)
             || path == other_path
-            || beside(path, other_path)
-            || beside(other_path, path)
+            || is_sidecar(path, other_path)
+            || is_sidecar(other_path, path)
     }
 }
 

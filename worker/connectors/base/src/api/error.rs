@@ -75,8 +75,8 @@ impl Error {
     /// database name.
     pub fn or_make(mut self, role: Role, name: &str) -> Error {
         if role == Role::Target && self.failure.code == Code::NoSuchDatabase {
-            let make = format!("CREATE DATABASE {name}; -- or correct the name in the URL");
-            self.failure.fixes.push(make);
+            let create = format!("CREATE DATABASE {name}; -- or correct the name in the URL");
+            self.failure.fixes.push(create);
         }
         self
     }

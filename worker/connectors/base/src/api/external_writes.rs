@@ -39,7 +39,7 @@ pub fn check_external_writes(
     end: CheckScope,
     job: &str,
     found: ExternalWrites,
-    proven: VerificationCoverage,
+    coverage: VerificationCoverage,
 ) -> Check {
     let name = "others-wrote";
     let warning = |what: String| Check::warning(name, end, Code::CheckFound, what);
@@ -55,7 +55,7 @@ pub fn check_external_writes(
         }
         ExternalWrites::Lately(by, ago_ms) => {
             let what = format!("only Sterna has written to the tables, {by}");
-            let is_seen = match proven {
+            let is_seen = match coverage {
                 VerificationCoverage::Never => false,
                 VerificationCoverage::Before(ms) => ms < ago_ms,
                 VerificationCoverage::Meanwhile => true,
@@ -63,11 +63,11 @@ pub fn check_external_writes(
             if is_seen {
                 return Check::passed(name, end, what);
             }
-            let means = "earlier writes by other clients can no longer be ruled out; only \
+            let impact = "earlier writes by other clients can no longer be ruled out; only \
                  verification would detect them";
-            warning(what).means(means).fix(compare)
+            warning(what).means(impact).fix(compare)
         }
-        ExternalWrites::Unknown(why) if proven == VerificationCoverage::Meanwhile => {
+        ExternalWrites::Unknown(why) if coverage == VerificationCoverage::Meanwhile => {
             let what = format!(
                 "cannot determine whether other clients wrote to the tables ({why}); all \
                  tables will be verified while writes are blocked"
@@ -76,11 +76,11 @@ pub fn check_external_writes(
         }
         ExternalWrites::Unknown(why) => {
             let what = format!("cannot determine whether other clients wrote to the tables: {why}");
-            let means = "only verification would detect rows that other clients wrote";
-            warning(what).means(means).fix(compare)
+            let impact = "only verification would detect rows that other clients wrote";
+            warning(what).means(impact).fix(compare)
         }
         ExternalWrites::Wrote { what, ago_ms, sure } => {
-            let is_seen = match (proven, ago_ms) {
+            let is_seen = match (coverage, ago_ms) {
                 (VerificationCoverage::Before(ms), Some(ago_ms)) => ms < ago_ms,
                 _ => false,
             };
@@ -88,19 +88,19 @@ pub fn check_external_writes(
                 let what = format!("{what}; all rows were verified after these writes");
                 return Check::passed(name, end, what);
             }
-            if proven == VerificationCoverage::Meanwhile {
-                let means = "all tables will be verified while writes are blocked, and any difference \
+            if coverage == VerificationCoverage::Meanwhile {
+                let impact = "all tables will be verified while writes are blocked, and any difference \
                      aborts the cutover";
-                return warning(what).means(means).fix(compare);
+                return warning(what).means(impact).fix(compare);
             }
-            let is_late = ago_ms.is_some() || proven == VerificationCoverage::Never;
+            let is_late = ago_ms.is_some() || coverage == VerificationCoverage::Never;
             let check = if sure && is_late {
                 Check::failed(name, end, Code::CheckFound, what)
             } else {
                 warning(what)
             };
-            let means = unverified_writes_consequence(is_late);
-            check.means(means).fix(compare)
+            let impact = unverified_writes_consequence(is_late);
+            check.means(impact).fix(compare)
         }
     }
 }
@@ -133,21 +133,21 @@ mod tests {
 
     use super::*;
 
-    fn grade(found: ExternalWrites, proven: VerificationCoverage) -> CheckOutcome {
-        check_external_writes(CheckScope::Target, "shop", found, proven).grade
+    fn grade(found: ExternalWrites, coverage: VerificationCoverage) -> CheckOutcome {
+        check_external_writes(CheckScope::Target, "shop", found, coverage).grade
     }
 
     #[test]
     fn only_unverified_external_writes_block_a_cutover() {
-        let wrote = |ago_ms, sure| ExternalWrites::Wrote {
+        let wrote = |ago_ms, certain| ExternalWrites::Wrote {
             what: String::new(),
             ago_ms,
-            sure,
+            sure: certain,
         };
         let unknown = || ExternalWrites::Unknown(String::new());
         let lately = |ago_ms| ExternalWrites::Lately(String::new(), ago_ms);
         let before = VerificationCoverage::Before(5);
-        for (found, proven, wanted) in [
+        for (found, coverage, expected) in [
             (ExternalWrites::Shut, VerificationCoverage::Never, Passed),
             (
                 ExternalWrites::Nobody(String::new()),
@@ -172,8 +172,8 @@ mod tests {
             (wrote(None, true), VerificationCoverage::Never, Failed),
             (wrote(None, false), VerificationCoverage::Never, Warning),
         ] {
-            let shown = format!("{found:?}, {proven:?}");
-            assert_eq!(grade(found, proven), wanted, "{shown}");
+            let shown = format!("{found:?}, {coverage:?}");
+            assert_eq!(grade(found, coverage), expected, "{shown}");
         }
     }
 }

@@ -41,7 +41,7 @@ pub trait LoadProbe: Send {
     async fn mark(&mut self) -> Result<String>;
 
     /// Returns whether a token from [`LoadProbe::mark`] of another session identifies this server.
-    async fn has(&mut self, mark: &str) -> Result<bool>;
+    async fn has(&mut self, marker: &str) -> Result<bool>;
 }
 
 /// Returns whether `name` is an SQL query rather than a metric name, which never contains

@@ -51,16 +51,16 @@ impl BatchSize {
     }
 
     /// Records network latency, which does not count as server work for throttling.
-    pub fn on_the_way(&self, way: Duration) {
-        let way = way.as_micros() as u64;
-        self.0.latency_us.fetch_add(way, Ordering::Relaxed);
+    pub fn on_the_way(&self, latency: Duration) {
+        let latency = latency.as_micros() as u64;
+        self.0.latency_us.fetch_add(latency, Ordering::Relaxed);
     }
 
     /// Returns the working time within `took`, the time since the previous call, by subtracting and
     /// resetting the recorded network latency.
     pub fn worked(&self, took: Duration) -> Duration {
-        let way = self.0.latency_us.swap(0, Ordering::Relaxed);
-        took.saturating_sub(Duration::from_micros(way))
+        let latency_us = self.0.latency_us.swap(0, Ordering::Relaxed);
+        took.saturating_sub(Duration::from_micros(latency_us))
     }
 }
 
@@ -142,11 +142,11 @@ fn losses_by_column(table: &TablePlan) -> Vec<Vec<PossibleLoss>> {
     };
     let of = |name: &str| -> Option<Vec<PossibleLoss>> {
         let name = renamed(name)?;
-        let place = table
+        let index = table
             .rows()
             .copied_columns()
             .position(|column| column.name == name)?;
-        Some(table.columns.get(place)?.losses.clone())
+        Some(table.columns.get(index)?.losses.clone())
     };
     table
         .source

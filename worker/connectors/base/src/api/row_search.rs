@@ -50,9 +50,9 @@ pub fn find_table_plan(tables: &[TablePlan], no: TableNo) -> Result<&TablePlan> 
 }
 
 /// Returns the copied columns at the given indexes.
-pub fn columns_at<'a>(table: &'a TableSchema, places: &[usize]) -> Vec<&'a Column> {
+pub fn columns_at<'a>(table: &'a TableSchema, indexes: &[usize]) -> Vec<&'a Column> {
     let columns: Vec<&Column> = table.copied_columns().collect();
-    let found = places.iter().filter_map(|place| columns.get(*place));
+    let found = indexes.iter().filter_map(|index| columns.get(*index));
     found.copied().collect()
 }
 
@@ -73,8 +73,8 @@ impl RowSearch {
     pub fn request(&self, plan: &TablePlan) -> ReadRequest {
         let mut request = ReadRequest::target(plan);
         for table in [&mut request.table, &mut request.canonical] {
-            let wanted = columns_at(table, &self.wanted);
-            table.columns = wanted.into_iter().cloned().collect();
+            let columns = columns_at(table, &self.wanted);
+            table.columns = columns.into_iter().cloned().collect();
         }
         request
     }

@@ -43,8 +43,8 @@ pub trait TargetConnector: Send + Sync {
 
     /// Writes the large object chunks that are missing or different on the target. Returns whether
     /// any were written.
-    async fn put_pieces(&self, work: &DdlRequest, pieces: &[LargeObjectChunk]) -> Result<bool> {
-        let _ = (work, pieces);
+    async fn put_pieces(&self, work: &DdlRequest, chunks: &[LargeObjectChunk]) -> Result<bool> {
+        let _ = (work, chunks);
         let what = "this target cannot store large objects: omit --large-objects";
         Err(Error::permanent(Code::Usage, what))
     }
@@ -83,8 +83,8 @@ pub trait TargetConnector: Send + Sync {
     /// committed and rolled-back transactions.
     async fn resolve(&self, work: ResolveRequest) -> Result<(u32, u32)>;
 
-    /// Drops a reload's leftover staging tables, whose names or schemas start with `place`.
-    async fn discard(&self, place: &str) -> Result<()>;
+    /// Drops a reload's leftover staging tables, whose names or schemas start with `staging`.
+    async fn discard(&self, staging: &str) -> Result<()>;
 
     async fn applier(&self, work: ApplierRequest) -> Result<Box<dyn TargetApplier>>;
 
@@ -124,13 +124,13 @@ impl RejectedDefinition {
     /// repeat in every entry.
     pub fn new(name: String, part: &str, error: Error) -> RejectedDefinition {
         let failure = error.failure;
-        let said = failure
+        let message = failure
             .server_error()
             .map_or(&failure.what, |server| &server.message);
-        let said = Vec::from_iter(said.split_whitespace()).join(" ");
+        let message = Vec::from_iter(message.split_whitespace()).join(" ");
         RejectedDefinition {
             name,
-            what: format!("{part}: {said}"),
+            what: format!("{part}: {message}"),
             fixes: failure.fixes,
         }
     }

@@ -42,7 +42,7 @@ pub const BLOCK_TRIGGER_PREFIX: &str = "sterna_guard_";
 pub trait WriteBlocker: Send + Sync {
     /// Runs this database's pre-cutover checks, for blocking writes and for the subsequent steps.
     /// Modifies nothing. A check that cannot run is reported as failed.
-    async fn findings(&self, work: &WriteBlockRequest, place: CutoverRole) -> Vec<Check>;
+    async fn findings(&self, work: &WriteBlockRequest, role: CutoverRole) -> Vec<Check>;
 
     /// Lists the write blocks that cutovers of any job have installed in this database. Modifies
     /// nothing.
@@ -116,14 +116,14 @@ pub trait WriteBlocker: Send + Sync {
     }
 
     /// Returns a new baseline from which [`WriteBlocker::others`] detects external writes to the
-    /// target's tables. `noted` is the stored baseline. Returns `None` if that baseline is still
+    /// target's tables. `baseline` is the stored baseline. Returns `None` if that baseline is still
     /// valid or the engine cannot detect such writes.
     async fn watch(
         &self,
         work: &WriteBaselineRequest,
-        noted: Option<&str>,
+        baseline: Option<&str>,
     ) -> Result<Option<String>> {
-        let _ = (work, noted);
+        let _ = (work, baseline);
         Ok(None)
     }
 
@@ -200,11 +200,11 @@ pub enum CutoverRole {
 impl WriteBlockRequest {
     /// Returns the error message for blocked writes, truncated to MySQL's limit of 128 characters.
     pub fn refusal(&self) -> String {
-        let said = format!(
+        let message = format!(
             "read-only: Sterna moves this database to another server (job {})",
             self.name
         );
-        said.chars().take(128).collect()
+        message.chars().take(128).collect()
     }
 
     /// Describes what can bypass the write block. `triggers` and `read_only` are the engine's
@@ -223,11 +223,11 @@ impl WriteBlockRequest {
     }
 
     /// Returns the failed check for a database on which `stop = "read-only"` cannot be used.
-    pub fn never_read_only(&self, why: &str, means: &str) -> Check {
+    pub fn never_read_only(&self, why: &str, impact: &str) -> Check {
         let fix = "set stop = \"triggers\", or configure a hook, under [cutover] in the job file; \
              then apply the file with `sterna apply -f`";
         Check::failed("write-stop-rights", self.end, Code::CutoverRefused, why)
-            .means(format!("with stop = \"read-only\", {means}"))
+            .means(format!("with stop = \"read-only\", {impact}"))
             .fix(fix)
     }
 
@@ -255,16 +255,16 @@ impl WriteBlockRequest {
         Error::permanent(Code::CheckFound, what)
     }
 
-    /// Returns the error for a timeout of the operation `doing`. `who` lists the blocking sessions,
+    /// Returns the error for a timeout of the operation `action`. `blockers` lists the blocking sessions,
     /// if known.
-    pub fn in_the_way(&self, doing: &str, who: &[String]) -> Error {
-        let who = if who.is_empty() {
+    pub fn in_the_way(&self, action: &str, blockers: &[String]) -> Error {
+        let blockers = if blockers.is_empty() {
             "unidentified write transactions".to_owned()
         } else {
-            crate::shared::preflight::check_results::format_name_list(who)
+            crate::shared::preflight::check_results::format_name_list(blockers)
         };
         let what = format!(
-            "{doing} on the {} timed out waiting for {who}",
+            "{action} on the {} timed out waiting for {blockers}",
             self.end.word()
         );
         Error::transient(Code::OpenTransaction, what)

@@ -41,12 +41,12 @@ pub fn parse_ymd(cell: &[u8]) -> Option<(u16, u8, u8)> {
         return None;
     };
     let year = parse_two_digits(*y1, *y2)? * 100 + parse_two_digits(*y3, *y4)?;
-    let (month, of_month) = (parse_two_digits(*m1, *m2)?, parse_two_digits(*d1, *d2)?);
+    let (month, day) = (parse_two_digits(*m1, *m2)?, parse_two_digits(*d1, *d2)?);
     let is_leap = || year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
     // A table lookup avoids an unpredictable branch on the month.
     let days = *DAYS_IN_MONTH.get(month as usize)?;
-    let is_there = of_month <= i64::from(days) || ((month, of_month) == (2, 29) && is_leap());
-    (year > 0 && of_month > 0 && is_there).then_some((year as u16, month as u8, of_month as u8))
+    let is_valid = day <= i64::from(days) || ((month, day) == (2, 29) && is_leap());
+    (year > 0 && day > 0 && is_valid).then_some((year as u16, month as u8, day as u8))
 }
 
 /// Parses `YYYY-MM-DD` into days since 1970-01-01.

@@ -155,8 +155,8 @@ impl LeaseValidity {
 
     /// Returns whether the leader has acknowledged a report that was sent within the last `time`.
     pub fn acknowledged_within(&self, time: Duration) -> bool {
-        let heard = |proof: LeaseWindow| BootInstant::now().since(&proof.sent) < time;
-        self.0.borrow().is_some_and(heard)
+        let is_recent = |window: LeaseWindow| BootInstant::now().since(&window.sent) < time;
+        self.0.borrow().is_some_and(is_recent)
     }
 
     /// Creates the lease check of one work unit, given the signal that can revoke its lease.
@@ -191,19 +191,20 @@ impl LeaseCheck {
     ///
     /// On error, the caller must not send the protected statement. The error is transient.
     pub async fn still_ours(&self) -> Result<()> {
-        let Some(mut at) = self.0.clone() else {
+        let Some(mut lease) = self.0.clone() else {
             return Ok(());
         };
-        let holds =
-            |proof: &Option<LeaseWindow>| proof.is_some_and(|p| p.is_valid_at(BootInstant::now()));
-        let waited = timeout(at.max_wait, at.window.wait_for(holds)).await;
-        let is_ours = waited.is_ok_and(|found| found.is_ok());
+        let holds = |window: &Option<LeaseWindow>| {
+            window.is_some_and(|p| p.is_valid_at(BootInstant::now()))
+        };
+        let waited = timeout(lease.max_wait, lease.window.wait_for(holds)).await;
+        let is_valid = waited.is_ok_and(|found| found.is_ok());
         // Check for revocation last: the stop signal is sent before validity is extended.
-        if at.signal.borrow().stop.is_some() || at.signal.has_changed().is_err() {
+        if lease.signal.borrow().stop.is_some() || lease.signal.has_changed().is_err() {
             let what = "this worker's lease on the work unit was revoked";
             return Err(Error::transient(Code::Internal, what));
         }
-        if !is_ours {
+        if !is_valid {
             let what = "timed out waiting for the leader to confirm this worker's lease on the work \
                  unit";
             return Err(Error::transient(Code::NoLeader, what));
@@ -261,8 +262,8 @@ mod tests {
         }
 
         fn is_valid_at(&self, ms: u64) -> bool {
-            let proof = *self.validity.0.borrow();
-            proof.is_some_and(|proof| proof.is_valid_at(self.moment(ms)))
+            let window = *self.validity.0.borrow();
+            window.is_some_and(|window| window.is_valid_at(self.moment(ms)))
         }
     }
 
@@ -291,16 +292,16 @@ mod tests {
     #[test]
     fn suspended_time_counts_toward_expiry() {
         let at = Instant::now();
-        let moment = |s| BootInstant {
+        let instant = |s| BootInstant {
             at,
             uptime: Some(Duration::from_secs(s)),
         };
-        let proof = LeaseWindow {
-            sent: moment(10),
+        let window = LeaseWindow {
+            sent: instant(10),
             valid_for: Duration::from_secs(2),
         };
-        assert!(proof.is_valid_at(moment(11)));
-        assert!(!proof.is_valid_at(moment(13)));
+        assert!(window.is_valid_at(instant(11)));
+        assert!(!window.is_valid_at(instant(13)));
         assert!(uptime().is_none_or(|uptime| uptime > Duration::ZERO));
     }
 

@@ -21,32 +21,33 @@ use crate::ddl::sql_builder;
 /// Alters a target table from the definition `before` to the definition in `plan`. Creates the
 /// table if it is new or missing.
 pub async fn alter_table(
-    at: &mut MysqlDdlSession,
+    ddl: &mut MysqlDdlSession,
     database: &str,
     before: Option<&TablePlan>,
     plan: &TablePlan,
 ) -> Result<()> {
     let table = &plan.target;
     inspection::require_supported_types(table)?;
-    let home = database_of(database, table);
-    let found = schema_tasks::table_occupancy(&mut at.session, home, &table.name).await?;
+    let schema = database_of(database, table);
+    let found = schema_tasks::table_occupancy(&mut ddl.session, schema, &table.name).await?;
     let Some(before) = before.filter(|_| found != TargetTableState::Absent) else {
-        if home != database {
-            at.run_ddl(&sql_builder::create_database_sql(home)).await?;
+        if schema != database {
+            ddl.run_ddl(&sql_builder::create_database_sql(schema))
+                .await?;
         }
-        schema_tasks::create_table(at, database, plan, TargetMode::Append).await?;
-        schema_tasks::create_indexes(at, database, table).await?;
-        return schema_tasks::create_foreign_keys(at, database, table).await;
+        schema_tasks::create_table(ddl, database, plan, TargetMode::Append).await?;
+        schema_tasks::create_indexes(ddl, database, table).await?;
+        return schema_tasks::create_foreign_keys(ddl, database, table).await;
     };
-    let there = inspection::existing_columns(&mut at.session, database, table).await?;
+    let existing = inspection::existing_columns(&mut ddl.session, database, table).await?;
     let mut changes = Vec::new();
-    let mut place = "FIRST".to_owned();
+    let mut position = "FIRST".to_owned();
     for column in &table.columns {
         let text = column_definition_sql(column, plan);
-        match there.iter().find(|found| found.name == column.name) {
+        match existing.iter().find(|found| found.name == column.name) {
             None => {
                 require_constant_default(column, plan)?;
-                changes.push(format!("ADD COLUMN {text} {place}"));
+                changes.push(format!("ADD COLUMN {text} {position}"));
             }
             Some(found)
                 if normalize_type(&found.native_type) != normalize_type(&column.native_type) =>
@@ -55,26 +56,29 @@ pub async fn alter_table(
             }
             Some(_) => {}
         }
-        place = format!("AFTER {}", quote_ident(&column.name));
+        position = format!("AFTER {}", quote_ident(&column.name));
     }
     for (was, column) in changed_defaults(before, plan) {
         changes.push(alter_default_clause(was, column, plan));
     }
-    let (there, kept) = (
-        schema_tasks::foreign_key_names(&mut at.session, database, table).await?,
+    let (existing, retained) = (
+        schema_tasks::foreign_key_names(&mut ddl.session, database, table).await?,
         sql_builder::named_foreign_keys(table),
     );
     for key in sql_builder::named_foreign_keys(&before.target)
         .iter()
-        .filter(|key| !kept.contains(key))
+        .filter(|key| !retained.contains(key))
     {
-        if there.iter().any(|name| name.eq_ignore_ascii_case(&key.0)) {
+        if existing
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(&key.0))
+        {
             changes.push(format!("DROP FOREIGN KEY {}", quote_ident(&key.0)));
         }
     }
-    let there = schema_tasks::index_names(&mut at.session, database, table).await?;
+    let existing = schema_tasks::index_names(&mut ddl.session, database, table).await?;
     for index in obsolete_indexes(before, plan) {
-        if there
+        if existing
             .iter()
             .any(|name| name.eq_ignore_ascii_case(&index.name))
         {
@@ -86,14 +90,18 @@ pub async fn alter_table(
     }
     let name = table_name(database, table);
     let alter = format!("ALTER TABLE {name} {}", changes.join(", "));
-    let altered = at.run_ddl(&alter).await;
+    let altered = ddl.run_ddl(&alter).await;
     altered.map_err(|failed| with_table_context(failed, table))
 }
 
 /// Returns the `ALTER TABLE` clause that sets or drops the default of a column.
 fn alter_default_clause(was: &Column, column: &Column, plan: &TablePlan) -> String {
-    let is_clock = |one: &Column| {
-        one.updates_itself || matches!(one.default, Some(ColumnDefault::CurrentTimestamp { .. }))
+    let uses_clock = |candidate: &Column| {
+        candidate.updates_itself
+            || matches!(
+                candidate.default,
+                Some(ColumnDefault::CurrentTimestamp { .. })
+            )
     };
     let (name, text) = (
         quote_ident(&column.name),
@@ -101,7 +109,7 @@ fn alter_default_clause(was: &Column, column: &Column, plan: &TablePlan) -> Stri
     );
     // ALTER COLUMN cannot express ON UPDATE. MODIFY is avoided for other columns, because a text
     // column would inherit the character set of the target table.
-    if is_clock(was) || is_clock(column) {
+    if uses_clock(was) || uses_clock(column) {
         return format!("MODIFY COLUMN {text}");
     }
     // After DROP DEFAULT, MySQL rejects inserts that omit the column, even if it is nullable.
@@ -132,11 +140,11 @@ fn column_definition_sql(column: &Column, plan: &TablePlan) -> String {
 /// Rejects a new column whose values in existing rows cannot be reproduced on the target:
 /// `AUTO_INCREMENT` or a non-constant default.
 fn require_constant_default(column: &Column, plan: &TablePlan) -> Result<()> {
-    let moment = matches!(
+    let is_volatile = matches!(
         column.default,
         Some(ColumnDefault::CurrentTimestamp { .. } | ColumnDefault::Expression(_))
     );
-    let unknown = column.generated.is_none() && (column.auto_increment || moment);
+    let unknown = column.generated.is_none() && (column.auto_increment || is_volatile);
     if !unknown {
         return Ok(());
     }

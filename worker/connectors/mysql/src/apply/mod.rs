@@ -135,8 +135,8 @@ impl MysqlTableApplier {
             );
             begin.clear();
             let done = session.run_all(&sql, limits::TRANSFER_DEADLINE_MS).await?;
-            let gone = done.last().map_or(0, |done| done.affected);
-            if changes.strict && gone != chunk.len() as u64 {
+            let deleted = done.last().map_or(0, |done| done.affected);
+            if changes.strict && deleted != chunk.len() as u64 {
                 return Err(self.missing_key_error(session, &keys).await);
             }
             at += chunk.len();
@@ -233,10 +233,10 @@ impl MysqlTableApplier {
             let done = done.get(before..).unwrap_or(&[]);
             for ((row, n), done) in all[first..at].iter().zip(done) {
                 if changes.strict && done.affected != *n {
-                    let (title, gone) = (&self.display_name, done.affected);
+                    let (title, deleted) = (&self.display_name, done.affected);
                     let row = self.matcher.describe_row(row);
                     return Err(replay_mismatch(format!(
-                        "table {title}: cannot apply a change: {gone} target rows match \
+                        "table {title}: cannot apply a change: {deleted} target rows match \
                          {row}, expected {n}"
                     )));
                 }
@@ -439,16 +439,17 @@ impl ApplyBackend for MysqlApplyEngine {
         before: Option<&TablePlan>,
         table: &TablePlan,
     ) -> Result<MysqlSession> {
-        let mut at = MysqlDdlSession::from_load_session(session, self.work.current.clone()).await?;
-        alter_table::alter_table(&mut at, &self.host.database, before, table).await?;
+        let mut ddl =
+            MysqlDdlSession::from_load_session(session, self.work.current.clone()).await?;
+        alter_table::alter_table(&mut ddl, &self.host.database, before, table).await?;
         let name = before.unwrap_or(table).target.full_name();
         let known = |plan: &TablePlan| plan.target.full_name() == name;
         match self.work.tables.iter().position(known) {
-            Some(place) => self.work.tables[place] = table.clone(),
+            Some(index) => self.work.tables[index] = table.clone(),
             None => self.work.tables.push(table.clone()),
         }
         self.tables.clear();
-        Ok(at.session)
+        Ok(ddl.session)
     }
 
     async fn swap_tables(

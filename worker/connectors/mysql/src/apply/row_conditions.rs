@@ -60,13 +60,13 @@ impl RowMatcher {
         let key = plan.change_key();
         let rows: Vec<&Column> = plan.rows().copied_columns().collect();
         let columns: Vec<&Column> = plan.target.copied_columns().collect();
-        let place = |name: &String| rows.iter().position(|column| column.name == *name);
-        let places: Vec<usize> = if key.is_empty() {
+        let index_of = |name: &String| rows.iter().position(|column| column.name == *name);
+        let indexes: Vec<usize> = if key.is_empty() {
             (0..columns.len()).collect()
         } else {
-            key.iter().filter_map(place).collect()
+            key.iter().filter_map(index_of).collect()
         };
-        let found = places.into_iter().filter_map(|at| columns.get(at));
+        let found = indexes.into_iter().filter_map(|at| columns.get(at));
         RowMatcher {
             fields: found
                 .map(|column| match_column(column, plan.form))

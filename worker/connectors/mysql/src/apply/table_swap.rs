@@ -30,43 +30,43 @@ pub fn redirect_to_staging(tables: &mut [TablePlan], reload: &ReloadSpec) {
     }
 }
 
-/// Swaps the staging tables into place and drops the replaced tables. `own` lists all tables of the
+/// Swaps the staging tables into place and drops the replaced tables. `plans` lists all tables of the
 /// job.
 pub async fn swap_tables(
-    at: &mut MysqlDdlSession,
+    ddl: &mut MysqlDdlSession,
     database: &str,
     tables: &[TableSwap],
-    own: &[TablePlan],
+    plans: &[TablePlan],
 ) -> Result<()> {
     let mut moves = Vec::new();
-    for (place, exchange) in tables.iter().enumerate() {
-        let make = sql_builder::create_database_sql(&old_database_name(database, exchange));
-        at.run_ddl(&make).await?;
-        let beside = table_name(database, &exchange.beside.target);
-        if !table_exists(&mut at.session, database, &exchange.beside).await? {
+    for (index, swap) in tables.iter().enumerate() {
+        let create = sql_builder::create_database_sql(&old_database_name(database, swap));
+        ddl.run_ddl(&create).await?;
+        let staging = table_name(database, &swap.beside.target);
+        if !table_exists(&mut ddl.session, database, &swap.beside).await? {
             continue;
         }
-        drop_conflicting_constraints(at, database, exchange).await?;
-        let table = table_name(database, &exchange.table.target);
-        if table_exists(&mut at.session, database, &exchange.table).await? {
-            let home = database_of(database, &exchange.table.target);
-            let name = &exchange.table.target.name;
-            for drop in cutover::drop_trigger_statements(&mut at.session, home, name).await? {
-                at.run_ddl(&drop).await?;
+        drop_conflicting_constraints(ddl, database, swap).await?;
+        let table = table_name(database, &swap.table.target);
+        if table_exists(&mut ddl.session, database, &swap.table).await? {
+            let schema = database_of(database, &swap.table.target);
+            let name = &swap.table.target.name;
+            for drop in cutover::drop_trigger_statements(&mut ddl.session, schema, name).await? {
+                ddl.run_ddl(&drop).await?;
             }
             moves.push(format!(
                 "{table} TO {}",
-                qualified_old_name(database, place, exchange)
+                qualified_old_name(database, index, swap)
             ));
         }
-        moves.push(format!("{beside} TO {table}"));
+        moves.push(format!("{staging} TO {table}"));
     }
     if !moves.is_empty() {
-        at.run_ddl(&format!("RENAME TABLE {}", moves.join(", ")))
+        ddl.run_ddl(&format!("RENAME TABLE {}", moves.join(", ")))
             .await?;
     }
     fault_injection::point(Fault::JoinMidway).await?;
-    drop_replaced_tables(at, database, tables, own)
+    drop_replaced_tables(ddl, database, tables, plans)
         .await
         .map_err(|error| Error {
             // The swap has already happened, so only a retry can finish the cleanup.
@@ -78,20 +78,20 @@ pub async fn swap_tables(
 /// Drops constraints of the job's leftover tables whose names would collide with those of the
 /// staging table.
 async fn drop_conflicting_constraints(
-    at: &mut MysqlDdlSession,
+    ddl: &mut MysqlDdlSession,
     database: &str,
-    exchange: &TableSwap,
+    swap: &TableSwap,
 ) -> Result<()> {
-    let (new, table) = (&exchange.beside.target, &exchange.table.target);
-    let home = database_of(database, table);
+    let (new, table) = (&swap.beside.target, &swap.table.target);
+    let schema = database_of(database, table);
     // In MariaDB, CHECK names are scoped to the table and may equal a column name.
-    let kinds = if at.session.info.mariadb {
+    let kinds = if ddl.session.info.mariadb {
         "'FOREIGN KEY'"
     } else {
         "'FOREIGN KEY', 'CHECK'"
     };
-    for old in exchange.left.iter() {
-        if database_of(database, old) != home || old.name == table.name {
+    for old in swap.left.iter() {
+        if database_of(database, old) != schema || old.name == table.name {
             continue;
         }
         let sql = format!(
@@ -99,18 +99,18 @@ async fn drop_conflicting_constraints(
              information_schema.table_constraints n ON n.constraint_type = o.constraint_type AND \
              n.constraint_name = o.constraint_name WHERE o.table_schema = {} AND o.table_name = {} AND \
              n.table_schema = {} AND n.table_name = {} AND o.constraint_type IN ({kinds})",
-            text_literal(home),
+            text_literal(schema),
             text_literal(&old.name),
             text_literal(database_of(database, new)),
             text_literal(&new.name)
         );
-        for row in at.session.query_rows(&sql).await? {
+        for row in ddl.session.query_rows(&sql).await? {
             let cells: Vec<String> = row.into_iter().flatten().collect();
             let [kind, name] = cells.as_slice() else {
                 continue;
             };
             let (old, name) = (table_name(database, old), quote_ident(name));
-            at.run_ddl(&format!("ALTER TABLE {old} DROP {kind} {name}"))
+            ddl.run_ddl(&format!("ALTER TABLE {old} DROP {kind} {name}"))
                 .await?;
         }
     }
@@ -119,29 +119,30 @@ async fn drop_conflicting_constraints(
 
 /// Drops the replaced tables and redirects the foreign keys that referenced them to the new tables.
 async fn drop_replaced_tables(
-    at: &mut MysqlDdlSession,
+    ddl: &mut MysqlDdlSession,
     database: &str,
     tables: &[TableSwap],
-    own: &[TablePlan],
+    plans: &[TablePlan],
 ) -> Result<()> {
-    for (place, exchange) in tables.iter().enumerate() {
-        let old = qualified_old_name(database, place, exchange);
-        at.run_ddl(&format!("DROP TABLE IF EXISTS {old}")).await?;
+    for (index, swap) in tables.iter().enumerate() {
+        let old = qualified_old_name(database, index, swap);
+        ddl.run_ddl(&format!("DROP TABLE IF EXISTS {old}")).await?;
         // Referencing foreign keys followed the rename of the old table. Renaming the new table to
         // that name and back, in one statement, moves them to the new table.
-        let table = table_name(database, &exchange.table.target);
+        let table = table_name(database, &swap.table.target);
         let adopt = format!("RENAME TABLE {table} TO {old}, {old} TO {table}");
-        while let Err(failed) = at.run_ddl(&adopt).await {
+        while let Err(failed) = ddl.run_ddl(&adopt).await {
             let mut drops = Vec::new();
             if INVALID_FK_REFERENCE.contains(&failed.number) {
-                drops = obsolete_foreign_key_drops(&mut at.session, database, (place, tables), own)
-                    .await?;
+                drops =
+                    obsolete_foreign_key_drops(&mut ddl.session, database, (index, tables), plans)
+                        .await?;
             }
             if drops.is_empty() {
                 return Err(failed.into());
             }
             for drop in drops {
-                at.run_ddl(&drop).await?;
+                ddl.run_ddl(&drop).await?;
             }
         }
     }
@@ -149,7 +150,7 @@ async fn drop_replaced_tables(
 }
 
 /// Returns statements that drop possibly obsolete foreign keys to the replaced table at index
-/// `place`: those of tables that are no longer replicated (dropped or awaiting a reload) and of
+/// `index`: those of tables that are no longer replicated (dropped or awaiting a reload) and of
 /// tables that no longer reference it.
 ///
 /// Used only when some foreign key is incompatible with the new table, for example after a key type
@@ -157,10 +158,10 @@ async fn drop_replaced_tables(
 async fn obsolete_foreign_key_drops(
     session: &mut MysqlSession,
     database: &str,
-    (place, tables): (usize, &[TableSwap]),
-    own: &[TablePlan],
+    (index, tables): (usize, &[TableSwap]),
+    plans: &[TablePlan],
 ) -> Result<Vec<String>> {
-    let exchange = &tables[place];
+    let swap = &tables[index];
     let is_new = |table: &&TableSchema| {
         tables
             .iter()
@@ -170,18 +171,18 @@ async fn obsolete_foreign_key_drops(
         let mut keys = table.foreign_keys.iter();
         keys.all(|key| {
             !key.references_table
-                .eq_ignore_ascii_case(&exchange.table.target.name)
+                .eq_ignore_ascii_case(&swap.table.target.name)
         })
     };
-    let loose = own.iter().map(|plan| &plan.target).filter(is_loose);
-    let outdated: Vec<&TableSchema> = { exchange.left.iter().chain(loose) }
+    let loose = plans.iter().map(|plan| &plan.target).filter(is_loose);
+    let outdated: Vec<&TableSchema> = { swap.left.iter().chain(loose) }
         .filter(|table| !is_new(table))
         .collect();
     let sql = format!(
         "SELECT constraint_schema, table_name, constraint_name FROM information_schema.referential_constraints \
          WHERE unique_constraint_schema = {} AND referenced_table_name = {}",
-        text_literal(&old_database_name(database, exchange)),
-        text_literal(&old_table_name(place))
+        text_literal(&old_database_name(database, swap)),
+        text_literal(&old_table_name(index))
     );
     let drop = |row: Vec<Option<String>>| {
         let [Some(schema), Some(name), Some(key)] = row.as_slice() else {
@@ -214,17 +215,17 @@ fn old_database_name(database: &str, exchange: &TableSwap) -> String {
 }
 
 /// Returns the quoted, qualified name that a replaced table has until it is dropped.
-fn qualified_old_name(database: &str, place: usize, exchange: &TableSwap) -> String {
-    let away = old_database_name(database, exchange);
+fn qualified_old_name(database: &str, index: usize, swap: &TableSwap) -> String {
+    let schema = old_database_name(database, swap);
     format!(
         "{}.{}",
-        quote_ident(&away),
-        quote_ident(&old_table_name(place))
+        quote_ident(&schema),
+        quote_ident(&old_table_name(index))
     )
 }
 
-fn old_table_name(place: usize) -> String {
-    format!("sterna_old_{place}")
+fn old_table_name(index: usize) -> String {
+    format!("sterna_old_{index}")
 }
 
 async fn table_exists(
@@ -240,12 +241,12 @@ async fn table_exists(
     Ok(session.query_row(&sql).await?.is_some())
 }
 
-/// Drops all staging databases whose names start with the prefix `place`.
-pub async fn drop_staging_databases(session: &mut MysqlSession, place: &str) -> Result<()> {
+/// Drops all staging databases whose names start with the prefix `prefix`.
+pub async fn drop_staging_databases(session: &mut MysqlSession, prefix: &str) -> Result<()> {
     let sql = format!(
         "SELECT schema_name FROM information_schema.schemata WHERE LEFT(schema_name, {}) = {}",
-        place.len(),
-        text_literal(place)
+        prefix.len(),
+        text_literal(prefix)
     );
     for row in session.query_rows(&sql).await? {
         for name in row.into_iter().flatten() {

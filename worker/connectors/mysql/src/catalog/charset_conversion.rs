@@ -114,9 +114,9 @@ impl Charset {
 
     /// Converts `raw` to UTF-8, replacing each byte that starts no valid character with U+FFFD.
     pub fn lossy(&self, raw: &[u8]) -> String {
-        let mut whole = Vec::with_capacity(raw.len());
-        if self.utf8(raw, &mut whole).is_some() {
-            return String::from_utf8_lossy(&whole).into_owned();
+        let mut converted = Vec::with_capacity(raw.len());
+        if self.utf8(raw, &mut converted).is_some() {
+            return String::from_utf8_lossy(&converted).into_owned();
         }
         let mut text = String::with_capacity(raw.len());
         let mut rest = raw;
@@ -209,13 +209,13 @@ impl MultibyteCharset {
     }
 
     fn set(&mut self, bytes: &[u8], point: u16) -> Option<()> {
-        let place = match bytes {
-            [one] => self.one_byte.get_mut(usize::from(*one)),
+        let slot = match bytes {
+            [byte] => self.one_byte.get_mut(usize::from(*byte)),
             [first, second] => self.two_byte.get_mut(pair_index(*first, *second)),
             [_, first, second] => self.three_byte.get_mut(pair_index(*first, *second)),
             _ => None,
         };
-        *place? = point;
+        *slot? = point;
         Some(())
     }
 
@@ -224,8 +224,8 @@ impl MultibyteCharset {
         let (point, length) = match **rest {
             [] => return None,
             [0, ..] => (0, 1),
-            [one, ..] if self.one_byte[usize::from(one)] != 0 => {
-                (self.one_byte[usize::from(one)], 1)
+            [byte, ..] if self.one_byte[usize::from(byte)] != 0 => {
+                (self.one_byte[usize::from(byte)], 1)
             }
             [0x8f, first, second, ..] if !self.three_byte.is_empty() => {
                 (nonzero(self.three_byte[pair_index(first, second)])?, 3)
@@ -273,7 +273,7 @@ fn single_byte_table(name: &str) -> Option<Box<[Option<char>; 256]>> {
     let (_, points) = sets.find(|(found, _)| *found == name)?;
     let mut table = Box::new([None; 256]);
     let first = 256 - points.len() / 4;
-    for (byte, place) in table.iter_mut().enumerate() {
+    for (byte, slot) in table.iter_mut().enumerate() {
         let point = match byte.checked_sub(first) {
             None => byte as u32,
             Some(at) => match points.get(4 * at..4 * at + 4)? {
@@ -281,7 +281,7 @@ fn single_byte_table(name: &str) -> Option<Box<[Option<char>; 256]>> {
                 point => u32::from_str_radix(point, 16).ok()?,
             },
         };
-        *place = char::from_u32(point);
+        *slot = char::from_u32(point);
     }
     Some(table)
 }
@@ -295,8 +295,8 @@ mod tests {
         let text = |name: &str, raw: &[u8]| {
             let charset = Charset::of(Some(name)).flatten().expect("known");
             let mut out = Vec::new();
-            let whole = charset.utf8(raw, &mut out);
-            whole.map(|()| String::from_utf8(out).expect("UTF-8"))
+            let converted = charset.utf8(raw, &mut out);
+            converted.map(|()| String::from_utf8(out).expect("UTF-8"))
         };
         let some = |text: &str| Some(text.to_owned());
         assert_eq!(text("latin1", b"\x80\x81\xe9a"), some("€\u{81}éa"));

@@ -16,7 +16,7 @@ use crate::connection::quote::{parse_quoted, push_hex, quote_ident};
 /// Parses `SHOW CREATE TABLE` into `table`: the primary key, indexes, checks, options, and native
 /// DDL without secondary indexes and foreign keys.
 pub fn parse_create_table(create: &str, table: &mut TableSchema) {
-    let mut kept: Vec<String> = Vec::new();
+    let mut items: Vec<String> = Vec::new();
     let mut lines = definition_lines(create).into_iter().skip(1);
     let mut options: Vec<&str> = Vec::new();
     let mut index_lines: Vec<String> = Vec::new();
@@ -31,11 +31,11 @@ pub fn parse_create_table(create: &str, table: &mut TableSchema) {
                 .into_iter()
                 .map(|part| part.name)
                 .collect();
-            kept.push(item.to_owned());
+            items.push(item.to_owned());
         } else if is_index(item) {
             index_lines.push(item.to_owned());
         } else if !is_foreign_key(item) {
-            kept.push(item.to_owned());
+            items.push(item.to_owned());
         }
     }
     options.extend(lines.filter(|line| !line.is_empty()));
@@ -46,18 +46,18 @@ pub fn parse_create_table(create: &str, table: &mut TableSchema) {
     // An auto-increment column must have a key from the start.
     let auto = table.columns.iter().find(|column| column.auto_increment);
     if let Some(auto) = auto.filter(|auto| table.primary_key.first() != Some(&auto.name)) {
-        let wanted = format!("({}", quote_ident(&auto.name));
-        let key = index_lines.iter().find(|line| line.contains(&wanted));
+        let prefix = format!("({}", quote_ident(&auto.name));
+        let key = index_lines.iter().find(|line| line.contains(&prefix));
         // MyISAM needs no index that starts with the column: it can count per value of the
         // preceding key columns.
-        kept.push(match key {
+        items.push(match key {
             Some(key) => key.clone(),
             None => format!("KEY ({})", quote_ident(&auto.name)),
         });
     }
-    detect_json_columns(&kept, table);
-    read_binary_defaults(&kept, table);
-    let body = format!("(\n  {}\n)", kept.join(",\n  "));
+    detect_json_columns(&items, table);
+    read_binary_defaults(&items, table);
+    let body = format!("(\n  {}\n)", items.join(",\n  "));
     table.checks = condition::extract_checks(&body, Engine::Mysql);
     // The JSON type already implies a `json_valid` check.
     let is_json = |check: &CheckConstraint| {
@@ -293,22 +293,22 @@ fn without_auto_increment(options: &str) -> (String, Option<u64>) {
 /// Removes `TABLESPACE` and `DATA DIRECTORY`, which may not exist on the target, from table
 /// options. Returns `None` if neither is present.
 pub fn without_storage_location(options: &str) -> Option<String> {
-    let mut kept = options.to_owned();
+    let mut stripped = options.to_owned();
     if let Some(after) = options.strip_prefix("/*!50100 TABLESPACE ") {
         let (_, after) = after.split_once("*/")?;
-        after.trim_start().clone_into(&mut kept);
+        after.trim_start().clone_into(&mut stripped);
     }
     // DATA DIRECTORY follows the table comment, which can contain the same words.
     let folder = " DATA DIRECTORY=";
     let clause = Engine::Mysql
         .syntax()
-        .strings(&kept)
-        .find(|path| kept[..path.start].ends_with(folder))
+        .strings(&stripped)
+        .find(|path| stripped[..path.start].ends_with(folder))
         .map(|path| path.start - folder.len()..path.end());
     if let Some(clause) = clause {
-        kept.replace_range(clause, "");
+        stripped.replace_range(clause, "");
     }
-    (kept != options).then_some(kept)
+    (stripped != options).then_some(stripped)
 }
 
 #[cfg(test)]

@@ -39,50 +39,49 @@ pub fn fill_placeholder(definition: &str, database: &str) -> String {
     if !definition.contains(DATABASE_PLACEHOLDER) {
         return definition.to_owned();
     }
-    let own = quote_ident(database);
-    let mut whole = String::with_capacity(definition.len());
-    for piece in split_segments(definition) {
-        match piece.before.strip_suffix(DATABASE_PLACEHOLDER) {
-            Some(before) => whole.extend([before, own.as_str(), "."]),
-            None => whole.push_str(piece.before),
+    let quoted = quote_ident(database);
+    let mut result = String::with_capacity(definition.len());
+    for segment in split_segments(definition) {
+        match segment.before.strip_suffix(DATABASE_PLACEHOLDER) {
+            Some(before) => result.extend([before, quoted.as_str(), "."]),
+            None => result.push_str(segment.before),
         }
-        whole.push_str(&piece.parts.join("."));
+        result.push_str(&segment.parts.join("."));
     }
-    whole
+    result
 }
 
-fn replace_qualifier(definition: &str, database: &str, by: &str) -> String {
-    let own = quote_ident(database);
-    if !definition.contains(&own) {
+fn replace_qualifier(definition: &str, database: &str, replacement: &str) -> String {
+    let quoted = quote_ident(database);
+    if !definition.contains(&quoted) {
         return definition.to_owned();
     }
-    let pieces = split_segments(definition);
-    let is_own = |piece: &NameSegment<'_>| piece.parts.first() == Some(&own.as_str());
+    let segments = split_segments(definition);
+    let is_own = |segment: &NameSegment<'_>| segment.parts.first() == Some(&quoted.as_str());
     let is_own_table =
-        |piece: &NameSegment<'_>| piece.is_table && piece.parts.len() == 2 && is_own(piece);
+        |segment: &NameSegment<'_>| segment.is_table && segment.parts.len() == 2 && is_own(segment);
     // If no table is qualified, a column is qualified only because the definer cannot read it, so
     // drop the qualifier.
-    let of_column = if pieces.iter().any(is_own_table) {
-        by
+    let column_qualifier = if segments.iter().any(is_own_table) {
+        replacement
     } else {
         ""
     };
-    let mut open = String::with_capacity(definition.len());
-    for (at, piece) in pieces.iter().enumerate() {
-        open.push_str(piece.before);
-        let in_place = match piece.parts.len() {
-            3 => Some(of_column),
+    let mut result = String::with_capacity(definition.len());
+    for (at, segment) in segments.iter().enumerate() {
+        result.push_str(segment.before);
+        let qualifier = match segment.parts.len() {
+            3 => Some(column_qualifier),
             // Any other two-part name is `table.column`.
-            2 => {
-                (piece.is_table || is_call(pieces.get(at + 1)) || is_sequence(piece)).then_some(by)
-            }
+            2 => (segment.is_table || is_call(segments.get(at + 1)) || is_sequence(segment))
+                .then_some(replacement),
             _ => None,
         };
-        let in_place = in_place.filter(|_| is_own(piece));
-        open.push_str(in_place.unwrap_or_default());
-        open.push_str(&piece.parts[usize::from(in_place.is_some())..].join("."));
+        let qualifier = qualifier.filter(|_| is_own(segment));
+        result.push_str(qualifier.unwrap_or_default());
+        result.push_str(&segment.parts[usize::from(qualifier.is_some())..].join("."));
     }
-    open
+    result
 }
 
 fn is_call(next: Option<&NameSegment<'_>>) -> bool {
@@ -90,13 +89,13 @@ fn is_call(next: Option<&NameSegment<'_>>) -> bool {
 }
 
 /// Returns whether the name is the sequence argument of MariaDB's `nextval`, `lastval` or `setval`.
-fn is_sequence(piece: &NameSegment<'_>) -> bool {
+fn is_sequence(segment: &NameSegment<'_>) -> bool {
     let mut functions = ["nextval(", "lastval(", "setval("].into_iter();
-    functions.any(|function| piece.before.ends_with(function))
+    functions.any(|function| segment.before.ends_with(function))
 }
 
 fn split_segments(view: &str) -> Vec<NameSegment<'_>> {
-    let mut pieces = Vec::new();
+    let mut segments = Vec::new();
     let mut reader = TablePositionTracker::default();
     let mut tokens = Engine::Mysql
         .syntax()
@@ -115,19 +114,19 @@ fn split_segments(view: &str) -> Vec<NameSegment<'_>> {
             parts.push(part.text);
             end = part.end();
         }
-        pieces.push(NameSegment {
+        segments.push(NameSegment {
             before: &view[begin..token.start],
             parts,
             is_table: std::mem::take(&mut reader.is_table),
         });
         begin = end;
     }
-    pieces.push(NameSegment {
+    segments.push(NameSegment {
         before: &view[begin..],
         parts: Vec::new(),
         is_table: false,
     });
-    pieces
+    segments
 }
 
 /// A scanner that tracks keywords between quoted names to recognize table positions.
@@ -220,7 +219,7 @@ mod tests {
 
     #[test]
     fn rewrites_view_references_to_the_target_database() {
-        for (view, there) in [
+        for (view, expected) in [
             // MariaDB's form for columns that the definer cannot read. `a` is also a table name.
             (
                 "select `a`.`a`.`id` AS `x`,`a`.`id`,'`a`.`t`.`c`' from (`a` join `b`.`t`) where `b`.`t`.`a` > 'é'",
@@ -243,9 +242,9 @@ mod tests {
                  `b`.`t` FOR SYSTEM_TIME ALL `t` join `new`.`t` PARTITION (`p`) `u`",
             ),
         ] {
-            let open = insert_placeholder(view, "a");
-            assert_eq!(fill_placeholder(&open, "new"), there);
-            assert_eq!(insert_placeholder(there, "new"), open);
+            let template = insert_placeholder(view, "a");
+            assert_eq!(fill_placeholder(&template, "new"), expected);
+            assert_eq!(insert_placeholder(expected, "new"), template);
         }
     }
 

@@ -46,15 +46,15 @@ pub async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Ins
     };
     let mut notes = Vec::new();
     let mut objects = Vec::new();
-    let mark = write_detection::read_write_marker(&mut session).await?;
+    let marker = write_detection::read_write_marker(&mut session).await?;
     let tables = match role {
         Role::Source => {
             let database = current_database(&mut session, &host.database).await?;
             let tables = read_tables(&mut session, &database, Some(spec), &mut notes).await?;
-            let carried =
+            let collected =
                 schema_objects::read_objects(&mut session, &database, spec, &tables).await?;
-            objects = carried.objects;
-            notes.extend(carried.notes);
+            objects = collected.objects;
+            notes.extend(collected.notes);
             let left = if spec.grants {
                 "global privileges and privileges granted through roles"
             } else {
@@ -71,7 +71,7 @@ pub async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Ins
     Ok(Inspection {
         facts,
         tables,
-        mark,
+        mark: marker,
         objects,
         notes,
     })
@@ -91,9 +91,9 @@ async fn check_target(
     host: &MysqlHost,
     notes: &mut Vec<String>,
 ) -> Result<()> {
-    let asked = "SELECT @@read_only, @@innodb_read_only, @@innodb_flush_log_at_trx_commit, \
+    let sql = "SELECT @@read_only, @@innodb_read_only, @@innodb_flush_log_at_trx_commit, \
                  @@local_infile";
-    let row = session.query_row(asked).await?.unwrap_or_default();
+    let row = session.query_row(sql).await?.unwrap_or_default();
     let is = |at: usize, value: &str| row.get(at).is_some_and(|c| c.as_deref() == Some(value));
     let is_off = |at: usize| is(at, "0") || is(at, "OFF");
     if !is_off(1) || (!is_off(0) && !can_bypass_read_only(session).await?) {
@@ -313,11 +313,12 @@ pub async fn existing_columns(
     table: &TableSchema,
 ) -> Result<Vec<Column>> {
     let name = table_name(database, table);
-    let mut there = read_table_columns(session, database_of(database, table), &table.name).await?;
-    for column in &mut there {
+    let mut existing =
+        read_table_columns(session, database_of(database, table), &table.name).await?;
+    for column in &mut existing {
         unicode_repair::repair_enum_labels(session, &name, column).await?;
     }
-    Ok(there)
+    Ok(existing)
 }
 
 /// Fails if a copied column of the table has an unsupported type.

@@ -25,7 +25,7 @@ pub async fn read_accounts(host: &MysqlHost, plan: &Plan) -> Result<Vec<SchemaOb
         .await;
     let same = plan.tables.iter();
     let same = same.filter(|table| table.source.name == table.target.name);
-    let there: BTreeSet<&str> = same
+    let migrated: BTreeSet<&str> = same
         .map(|table| table.source.name.as_str())
         .chain(plan.objects.iter().map(|object| object.name.as_str()))
         .collect();
@@ -46,7 +46,7 @@ pub async fn read_accounts(host: &MysqlHost, plan: &Plan) -> Result<Vec<SchemaOb
             .await?
         {
             let grant = row.into_iter().next().flatten().unwrap_or_default();
-            statements.extend(rewrite_grant(&grant, &database, &there));
+            statements.extend(rewrite_grant(&grant, &database, &migrated));
         }
         accounts.push(SchemaObject {
             kind: "user".to_owned(),
@@ -86,20 +86,20 @@ async fn list_grantees(
 /// Rewrites a line of `SHOW GRANTS` to refer to the current database: ``GRANT SELECT ON `shop`.* TO
 /// …`` becomes `GRANT SELECT ON * TO …`. Returns `None` if the grant is outside `database` or names
 /// an object that the target lacks.
-fn rewrite_grant(grant: &str, database: &str, there: &BTreeSet<&str>) -> Option<String> {
-    let (rights, rest) = grant.split_once(" ON ")?;
+fn rewrite_grant(grant: &str, database: &str, migrated: &BTreeSet<&str>) -> Option<String> {
+    let (privileges, rest) = grant.split_once(" ON ")?;
     let kind = ["PROCEDURE ", "FUNCTION "].iter();
     let kind = kind.copied().find(|kind| rest.starts_with(kind));
     let rest = &rest[kind.map_or(0, str::len)..];
     let pattern = database.replace('_', "\\_").replace('%', "\\%");
     let names = [quote_ident(database), quote_ident(&pattern)];
-    let of = names
+    let tail = names
         .iter()
         .find_map(|name| rest.strip_prefix(&format!("{name}.")))?;
-    let (what, to) = of.split_once(" TO ")?;
+    let (what, to) = tail.split_once(" TO ")?;
     let name = what.trim_matches('`').replace("``", "`");
-    let is_there = what == "*" || there.contains(name.as_str());
-    is_there.then(|| format!("{rights} ON {}{what} TO {to}", kind.unwrap_or_default()))
+    let is_migrated = what == "*" || migrated.contains(name.as_str());
+    is_migrated.then(|| format!("{privileges} ON {}{what} TO {to}", kind.unwrap_or_default()))
 }
 
 #[cfg(test)]
@@ -108,8 +108,8 @@ mod tests {
 
     #[test]
     fn migrates_only_grants_within_the_database() {
-        let there = BTreeSet::from(["t", "p"]);
-        for (grant, wanted) in [
+        let migrated = BTreeSet::from(["t", "p"]);
+        for (grant, expected) in [
             (
                 "GRANT SELECT, INSERT ON `my\\_shop`.* TO `app`@`%`",
                 Some("GRANT SELECT, INSERT ON * TO `app`@`%`"),
@@ -128,8 +128,8 @@ mod tests {
             ("GRANT `role` TO `app`@`%`", None),
         ] {
             assert_eq!(
-                rewrite_grant(grant, "my_shop", &there).as_deref(),
-                wanted,
+                rewrite_grant(grant, "my_shop", &migrated).as_deref(),
+                expected,
                 "{grant}"
             );
         }

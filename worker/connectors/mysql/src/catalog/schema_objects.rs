@@ -42,10 +42,10 @@ pub async fn read_objects(
 ) -> Result<CollectedObjects> {
     let mut found = CollectedObjects::default();
     // These objects are not migrated to other engines.
-    let carried = { spec.target.engine() }.is_none_or(|engine| engine == Engine::Mysql);
-    let there =
-        archive::url_database_name(&spec.target.url).filter(|there| carried && there != database);
-    found.renamed = there.map(|_| database.to_owned());
+    let is_migrated = { spec.target.engine() }.is_none_or(|engine| engine == Engine::Mysql);
+    let target_name = archive::url_database_name(&spec.target.url)
+        .filter(|target_name| is_migrated && target_name != database);
+    found.renamed = target_name.map(|_| database.to_owned());
     let missing = excluded_or_transformed(spec, tables);
     collect_sequences(session, database, &mut found).await?;
     collect_libraries(session, database, &mut found).await?;
@@ -54,7 +54,7 @@ pub async fn read_objects(
     collect_triggers(session, database, &missing, &mut found).await?;
     collect_events(session, database, &mut found).await?;
     note_unsupported_objects(session, database, &mut found).await?;
-    if carried && !found.definers.is_empty() {
+    if is_migrated && !found.definers.is_empty() {
         let definers: Vec<&str> = found.definers.iter().map(String::as_str).collect();
         found.notes.push(format!(
             "if a definer ({}) does not exist on the target or the target user cannot assign \
@@ -79,10 +79,10 @@ fn excluded_or_transformed(spec: &JobSpec, tables: &[TableSchema]) -> BTreeSet<S
             rule.rename.is_some() || columns.any(|c| c.rename.is_some() || c.drop)
         })
     };
-    let gone = names
+    let missing = names
         .iter()
         .filter(|name| !chosen.contains(*name) || changed(name));
-    gone.map(|name| (*name).to_owned()).collect()
+    missing.map(|name| (*name).to_owned()).collect()
 }
 
 /// ER_VIEW_INVALID: a view references an object that is missing or inaccessible.

@@ -41,8 +41,8 @@ pub async fn show_create(
         "EVENT" => 3,
         _ => 2,
     };
-    let told = shown.cell(at).zip(shown.cell(at + 1));
-    if !told.is_some_and(|(definition, charset)| needs_conversion(definition, charset)) {
+    let cells = shown.cell(at).zip(shown.cell(at + 1));
+    if !cells.is_some_and(|(definition, charset)| needs_conversion(definition, charset)) {
         return Ok(Some(shown));
     }
     session.run("SET character_set_results = utf8mb4").await?;
@@ -50,8 +50,8 @@ pub async fn show_create(
     session.run("SET character_set_results = NULL").await?;
     // A routine's name is already UTF-8 and is corrupted by the conversion. Keep the original in
     // that case.
-    let has_name = |one: &ShowCreateRow| {
-        one.cell(at)
+    let has_name = |row: &ShowCreateRow| {
+        row.cell(at)
             .is_some_and(|text| name.is_ascii() || text.contains(name))
     };
     Ok(converted?.filter(has_name).or(Some(shown)))

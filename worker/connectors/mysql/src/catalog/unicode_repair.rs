@@ -43,12 +43,12 @@ pub async fn repair_definition(
 }
 
 fn may_be_garbled(column: &Column) -> bool {
-    let said = match (&column.generated, &column.default) {
+    let expression = match (&column.generated, &column.default) {
         (Some(generated), _) => generated.expression.as_str(),
         (_, Some(ColumnDefault::Literal(text) | ColumnDefault::Expression(text))) => text,
         _ => "",
     };
-    column.native_type.contains('?') || said.contains('?') || !said.is_ascii()
+    column.native_type.contains('?') || expression.contains('?') || !expression.is_ascii()
 }
 
 /// Returns whether the column's character set may contain characters that utf8mb3 lacks.
@@ -103,37 +103,37 @@ struct RecoveredLabel {
 impl RecoveredLabel {
     /// Returns whether the catalog could display this label as `shown`.
     fn may_display_as(&self, shown: &str) -> bool {
-        let sure = |text: &str| text.replace(|c: char| c == '?' || !c.is_ascii(), "");
+        let ascii_part = |text: &str| text.replace(|c: char| c == '?' || !c.is_ascii(), "");
         self.text
             .as_deref()
-            .is_none_or(|text| sure(text) == sure(shown))
+            .is_none_or(|text| ascii_part(text) == ascii_part(shown))
     }
 }
 
-/// Fetches the actual labels at the indexes `places`, using the cheapest method that the server and
+/// Fetches the actual labels at the indexes `indexes`, using the cheapest method that the server and
 /// the user's privileges allow.
 async fn fetch_labels(
     session: &mut MysqlSession,
     table: &str,
     column: &Column,
     shown: &[String],
-    places: &[usize],
+    indexes: &[usize],
 ) -> Result<Vec<RecoveredLabel>, MysqlError> {
     let fits = |label: &RecoveredLabel| {
         shown
             .get(label.index)
             .is_some_and(|shown| label.may_display_as(shown))
     };
-    let are_all = |found: &[RecoveredLabel]| found.len() == places.len() && found.iter().all(fits);
-    match labels_from_cte(session, table, column, places).await {
+    let are_all = |found: &[RecoveredLabel]| found.len() == indexes.len() && found.iter().all(fits);
+    match labels_from_cte(session, table, column, indexes).await {
         Ok(found) if are_all(&found) => return Ok(found),
         Err(failed) if failed.number != SYNTAX_ERROR => return Err(failed),
         _ => {}
     }
-    match labels_from_temp_table(session, table, column, places).await {
+    match labels_from_temp_table(session, table, column, indexes).await {
         Ok(found) if are_all(&found) => Ok(found),
         Err(failed) if failed.number == 0 => Err(failed),
-        _ => labels_in_use(session, table, column, places).await,
+        _ => labels_in_use(session, table, column, indexes).await,
     }
 }
 
@@ -151,16 +151,16 @@ async fn labels_from_cte(
     session: &mut MysqlSession,
     table: &str,
     column: &Column,
-    places: &[usize],
+    indexes: &[usize],
 ) -> Result<Vec<RecoveredLabel>, MysqlError> {
-    let (name, number, places) = (
+    let (name, number, indexes) = (
         quote_ident(&column.name),
         label_number_sql(column),
-        indexes_as_table(places),
+        indexes_as_table(indexes),
     );
     let rows = format!(
         "WITH RECURSIVE l (place, label) AS (SELECT -65536, t.{name} FROM (SELECT 1) one LEFT JOIN (SELECT {name} FROM \
-         {table} LIMIT 0) t ON TRUE UNION ALL SELECT p.place, {number} FROM l, {places} p WHERE l.place < 0) SELECT * \
+         {table} LIMIT 0) t ON TRUE UNION ALL SELECT p.place, {number} FROM l, {indexes} p WHERE l.place < 0) SELECT * \
          FROM l WHERE place >= 0"
     );
     read_labels(session, column, &rows).await
@@ -172,12 +172,12 @@ async fn labels_from_temp_table(
     session: &mut MysqlSession,
     table: &str,
     column: &Column,
-    places: &[usize],
+    indexes: &[usize],
 ) -> Result<Vec<RecoveredLabel>, MysqlError> {
-    let (name, number, places) = (
+    let (name, number, indexes) = (
         quote_ident(&column.name),
         label_number_sql(column),
-        indexes_as_table(places),
+        indexes_as_table(indexes),
     );
     let create = format!(
         "CREATE TEMPORARY TABLE sterna_labels (place int PRIMARY KEY) SELECT 0 AS place, {name} AS label FROM {table} \
@@ -185,7 +185,7 @@ async fn labels_from_temp_table(
     );
     session.run(&create).await?;
     let fill = format!(
-        "INSERT INTO sterna_labels (place, label) SELECT p.place, {number} FROM {places} p"
+        "INSERT INTO sterna_labels (place, label) SELECT p.place, {number} FROM {indexes} p"
     );
     let found = match session.run(&fill).await {
         Ok(_) => read_labels(session, column, "SELECT * FROM sterna_labels").await,
@@ -200,7 +200,7 @@ async fn labels_in_use(
     session: &mut MysqlSession,
     table: &str,
     column: &Column,
-    places: &[usize],
+    indexes: &[usize],
 ) -> Result<Vec<RecoveredLabel>, MysqlError> {
     let name = format!("t.{}", quote_ident(&column.name));
     let (label, is_used) = match column.canonical {
@@ -215,17 +215,17 @@ async fn labels_in_use(
     };
     let rows = format!(
         "SELECT p.place, MIN({label}) AS label FROM {table} t STRAIGHT_JOIN {} p WHERE {is_used} GROUP BY p.place",
-        indexes_as_table(places)
+        indexes_as_table(indexes)
     );
     read_labels(session, column, &rows).await
 }
 
-fn indexes_as_table(places: &[usize]) -> String {
-    let rows = Vec::from_iter(places.iter().map(|at| format!("SELECT {at} AS place")));
+fn indexes_as_table(indexes: &[usize]) -> String {
+    let rows = Vec::from_iter(indexes.iter().map(|at| format!("SELECT {at} AS place")));
     format!("({})", rows.join(" UNION ALL "))
 }
 
-/// Reads labels from the query `rows`, which must return the columns `place` and `label`.
+/// Reads labels from the query `rows`, which must return the columns `index` and `label`.
 async fn read_labels(
     session: &mut MysqlSession,
     column: &Column,
@@ -239,8 +239,8 @@ async fn read_labels(
     let sql = format!("SELECT place, HEX({text}), HEX(label) FROM ({rows}) found");
     let rows = session.query_rows(&sql).await?;
     let labels = rows.iter().filter_map(|row| match row.as_slice() {
-        [Some(place), Some(text), Some(digits)] => Some(RecoveredLabel {
-            index: place.parse().ok()?,
+        [Some(index), Some(text), Some(digits)] => Some(RecoveredLabel {
+            index: index.parse().ok()?,
             text: unhex(text).and_then(|bytes| String::from_utf8(bytes).ok()),
             digits: digits.to_ascii_lowercase(),
         }),
@@ -284,8 +284,8 @@ async fn repair_default(
     } else if is_text && shown.starts_with('\'') {
         let mut value = String::from_utf8_lossy(&parse_quoted(shown.as_bytes()).0).into_owned();
         // The default of a TEXT column is stored as an expression and needs no repair.
-        let is_whole = matches!(column.canonical, CanonicalType::Text { max_chars: None });
-        if is_mariadb && !is_whole && value.contains('?') && exceeds_utf8mb3(column) {
+        let is_unbounded = matches!(column.canonical, CanonicalType::Text { max_chars: None });
+        if is_mariadb && !is_unbounded && value.contains('?') && exceeds_utf8mb3(column) {
             // Use a derived table. On the base table, DEFAULT() of a NOT NULL column yields no
             // value for an unmatched outer join row.
             let sql = format!(

@@ -90,7 +90,7 @@ impl ValueFormat for MysqlValueFormat {
             MysqlValueFormat::Enum(texts) => match parse_member_number(native)? {
                 // Index 0 marks an invalid value, whose text is empty.
                 0 => {}
-                place => out.extend_from_slice(label_at(texts, place - 1)?),
+                number => out.extend_from_slice(label_at(texts, number - 1)?),
             },
             MysqlValueFormat::Set(texts) => {
                 let bits = parse_member_number(native)?;
@@ -104,8 +104,8 @@ impl ValueFormat for MysqlValueFormat {
             }
             MysqlValueFormat::Text(text) => {
                 let name = &text.name;
-                let whole = text.charset.utf8(native, out);
-                whole.ok_or_else(|| {
+                let converted = text.charset.utf8(native, out);
+                converted.ok_or_else(|| {
                     format!(
                         "contains text that cannot be converted from character set {name} to \
                          Unicode"
@@ -120,8 +120,8 @@ impl ValueFormat for MysqlValueFormat {
     }
 
     fn write_native(&self, canonical: &[u8], out: &mut Vec<u8>) -> Result<(), String> {
-        let place = |texts: &[String], wanted: &[u8]| {
-            let found = texts.iter().position(|text| text.as_bytes() == wanted);
+        let index = |texts: &[String], label: &[u8]| {
+            let found = texts.iter().position(|text| text.as_bytes() == label);
             found.ok_or_else(|| {
                 "contains a value that is not a member of its ENUM or SET".to_owned()
             })
@@ -135,8 +135,8 @@ impl ValueFormat for MysqlValueFormat {
                 out.extend_from_slice(canonical);
             }
             MysqlValueFormat::Enum(texts) => {
-                let place = place(texts, canonical)? + 1;
-                out.extend_from_slice(place.to_string().as_bytes());
+                let index = index(texts, canonical)? + 1;
+                out.extend_from_slice(index.to_string().as_bytes());
             }
             MysqlValueFormat::Set(texts) => {
                 let mut bits = 0_u64;
@@ -144,7 +144,7 @@ impl ValueFormat for MysqlValueFormat {
                     .split(|byte| *byte == b',')
                     .filter(|_| !canonical.is_empty())
                 {
-                    bits |= 1 << place(texts, text)?;
+                    bits |= 1 << index(texts, text)?;
                 }
                 out.extend_from_slice(bits.to_string().as_bytes());
             }
@@ -182,16 +182,16 @@ impl CharsetCodec {
         let mut decoded = Vec::new();
         let mut learn = |raw: &[u8]| {
             decoded.clear();
-            let whole = charset.utf8(raw, &mut decoded).is_some();
+            let is_valid = charset.utf8(raw, &mut decoded).is_some();
             let mut characters = std::str::from_utf8(&decoded).unwrap_or_default().chars();
-            if let (true, Some(one), None) = (whole, characters.next(), characters.next()) {
+            if let (true, Some(single), None) = (is_valid, characters.next(), characters.next()) {
                 let packed = raw
                     .iter()
                     .fold(0, |packed, byte| packed << 8 | u32::from(*byte));
-                bytes.entry(one).or_insert(packed);
+                bytes.entry(single).or_insert(packed);
             }
         };
-        (0..=255).for_each(|one| learn(&[one]));
+        (0..=255).for_each(|single| learn(&[single]));
         if let Charset::Wide(_) = &charset {
             for first in 0x81..=0xfe {
                 (0x40..=0xfe).for_each(|second| learn(&[first, second]));
@@ -262,7 +262,7 @@ mod tests {
             bits: 32,
             unsigned: true,
         };
-        let (one, many) = (
+        let (enum_type, set_type) = (
             CanonicalType::Enum {
                 values: values.clone(),
             },
@@ -270,8 +270,8 @@ mod tests {
         );
         let cases: [(_, _, Option<&str>, &[u8], _); 8] = [
             ("int(5) unsigned zerofill", int, None, b"00042", "42"),
-            ("enum('a','b')", one, Some("utf8mb4"), b"2", "b"),
-            ("set('a','b')", many, Some("utf8mb4"), b"3", "a,b"),
+            ("enum('a','b')", enum_type, Some("utf8mb4"), b"2", "b"),
+            ("set('a','b')", set_type, Some("utf8mb4"), b"3", "a,b"),
             ("text", text.clone(), Some("utf8mb4"), "é".as_bytes(), "é"),
             ("text", text.clone(), Some("latin1"), b"\x80\xe9a", "€éa"),
             ("text", text.clone(), Some("sjis"), b"\x95\x5c\xb1", "表ｱ"),
@@ -280,17 +280,17 @@ mod tests {
         ];
         for (native_type, canonical, charset, native, expected) in cases {
             let cells = column_value_format(&column(native_type, canonical, charset), &[]);
-            let (mut there, mut back) = (Vec::new(), Vec::new());
+            let (mut converted, mut back) = (Vec::new(), Vec::new());
             cells
-                .write_canonical(native, &mut there)
+                .write_canonical(native, &mut converted)
                 .expect("the value has a canonical form");
             assert_eq!(
-                String::from_utf8_lossy(&there),
+                String::from_utf8_lossy(&converted),
                 expected,
                 "{native_type} {charset:?}"
             );
             cells
-                .write_native(&there, &mut back)
+                .write_native(&converted, &mut back)
                 .expect("the value has a native form");
             assert_eq!(back, native, "{native_type} {charset:?}");
         }

@@ -129,21 +129,21 @@ pub async fn scan_external_writes(
     // sessions.
     let reader = JobUid(job.0.chars().rev().collect());
     let mut source = BinlogReceiver::open(host, session, &reader, &start).await?;
-    let (began, mut here, mut is_open) = (Instant::now(), start, false);
-    while here.order() < end.order() {
+    let (started, mut cursor, mut is_open) = (Instant::now(), start, false);
+    while cursor.order() < end.order() {
         let event = source.next().await?;
         let number = event.header().event_type_raw();
         match number {
             // A heartbeat means that the end of the binlog was reached.
             HEARTBEAT => break,
             // The first rotate event only repeats the requested file name.
-            ROTATE if is_open => here = next_file(&event, here),
+            ROTATE if is_open => cursor = next_file(&event, cursor),
             ROTATE => {}
-            _ => advance_position(&mut here, &event),
+            _ => advance_position(&mut cursor, &event),
         }
         is_open |= number == FORMAT;
         scan.handle_event(&event);
-        if began.elapsed() > SCAN_TIMEOUT {
+        if started.elapsed() > SCAN_TIMEOUT {
             let what = format!("scanning the binlog from {from} to {end} timed out");
             return Err(Error::permanent(Code::LogUnusable, what));
         }
@@ -176,29 +176,29 @@ fn choose_scan_start(files: &[BinlogFile], from: &BinlogCoordinates) -> (BinlogC
     (from.clone(), true)
 }
 
-fn next_file(event: &Event, here: BinlogCoordinates) -> BinlogCoordinates {
+fn next_file(event: &Event, cursor: BinlogCoordinates) -> BinlogCoordinates {
     match event.read_event::<RotateEvent<'_>>() {
-        Ok(next) if next.name() != here.file => {
+        Ok(next) if next.name() != cursor.file => {
             BinlogCoordinates::new(next.name(), next.position())
         }
-        _ => here,
+        _ => cursor,
     }
 }
 
-/// Advances `here` to the start of the next event. The header holds only the low 32 bits of the
+/// Advances `cursor` to the start of the next event. The header holds only the low 32 bits of the
 /// offset, and events inside a compressed transaction have no offset.
-fn advance_position(here: &mut BinlogCoordinates, event: &Event) {
+fn advance_position(cursor: &mut BinlogCoordinates, event: &Event) {
     let header = event.header();
-    let made_up = header.flags().contains(EventFlags::LOG_EVENT_ARTIFICIAL_F);
+    let is_artificial = header.flags().contains(EventFlags::LOG_EVENT_ARTIFICIAL_F);
     let end = u64::from(header.log_pos());
-    if made_up || end == 0 || !event.footer().get_checksum_enabled() {
+    if is_artificial || end == 0 || !event.footer().get_checksum_enabled() {
         return;
     }
-    let offset = (here.offset & !0xffff_ffff) | end;
-    here.offset = if offset < here.offset && here.offset & 0xffff_ffff > 0xf000_0000 {
+    let offset = (cursor.offset & !0xffff_ffff) | end;
+    cursor.offset = if offset < cursor.offset && cursor.offset & 0xffff_ffff > 0xf000_0000 {
         offset + (1 << 32)
     } else {
-        offset.max(here.offset)
+        offset.max(cursor.offset)
     };
 }
 
@@ -237,13 +237,13 @@ impl<'a> WriteScanner<'a> {
         match change_batches::row_event_kind(number) {
             RowEventKind::Map => {
                 if let Some((database, table)) = change_batches::table_map_names(data) {
-                    let whose = self.tables.classify(database, table);
-                    self.maps.insert(change_batches::table_id(data), whose);
+                    let scanned = self.tables.classify(database, table);
+                    self.maps.insert(change_batches::table_id(data), scanned);
                 }
             }
             RowEventKind::Rows | RowEventKind::Partial => {
-                let whose = self.maps.get(&change_batches::table_id(data)).cloned();
-                self.record_write(whose);
+                let scanned = self.maps.get(&change_batches::table_id(data)).cloned();
+                self.record_write(scanned);
             }
             RowEventKind::Other => match number {
                 FORMAT => {
@@ -267,8 +267,8 @@ impl<'a> WriteScanner<'a> {
         (self.changed, self.updates_fence) = (None, false);
     }
 
-    fn record_write(&mut self, whose: Option<ScannedTable>) {
-        match whose {
+    fn record_write(&mut self, scanned: Option<ScannedTable>) {
+        match scanned {
             Some(ScannedTable::Fence) => self.updates_fence = true,
             Some(ScannedTable::Watched(table)) => {
                 self.changed.get_or_insert(table);

@@ -49,16 +49,16 @@ impl StoredPrograms {
         let mut programs = Vec::new();
         for row in session.query_rows(sql).await? {
             let cell = |at: usize| row.get(at).cloned().flatten();
-            let whole = |at: usize| cell(at).unwrap_or_default();
-            let modes = whole(4);
+            let text = |at: usize| cell(at).unwrap_or_default();
+            let modes = text(4);
             let dialect = LexerMode {
                 ansi_quotes: modes.contains("ANSI_QUOTES"),
                 no_backslash_escapes: modes.contains("NO_BACKSLASH_ESCAPES"),
                 mariadb,
             };
             programs.push(StoredProgram {
-                invoked_by: lowercase_name(&whole(0), &whole(1)),
-                uses: cell(3).map(|body| referenced_names(&body, &whole(2), dialect)),
+                invoked_by: lowercase_name(&text(0), &text(1)),
+                uses: cell(3).map(|body| referenced_names(&body, &text(2), dialect)),
             });
         }
         programs.extend(read_cascades(&mut session).await?);
@@ -90,8 +90,8 @@ impl StoredPrograms {
         let Some(to) = &written.to else {
             return Ok(names.all());
         };
-        let ours = |(schema, name): &DatabaseObjectName| names.find(schema, name);
-        let mut tables: BTreeSet<TableNo> = to.iter().filter_map(ours).collect();
+        let job_table = |(schema, name): &DatabaseObjectName| names.find(schema, name);
+        let mut tables: BTreeSet<TableNo> = to.iter().filter_map(job_table).collect();
         let mut known: BTreeSet<DatabaseObjectName> = BTreeSet::new();
         let begin = to.iter().chain(&written.calls);
         let mut next: Vec<DatabaseObjectName> = begin
@@ -178,9 +178,9 @@ mod tests {
     use crate::cdc::binlog::query_event::BinlogStatement;
     use crate::cdc::statement_classifier::{StatementClass, classify_statement};
 
-    fn program(of: &str, schema: &str, body: &str) -> StoredProgram {
+    fn program(invoked_by: &str, schema: &str, body: &str) -> StoredProgram {
         StoredProgram {
-            invoked_by: lowercase_name(schema, of),
+            invoked_by: lowercase_name(schema, invoked_by),
             uses: Some(referenced_names(body, schema, LexerMode::default())),
         }
     }

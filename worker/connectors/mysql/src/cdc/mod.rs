@@ -88,9 +88,9 @@ pub async fn position_state(
 
 pub async fn resolve_position(host: &MysqlHost, text: &str) -> Result<StartPosition> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    let place = status_queries::resolve_user_position(&mut session, text).await?;
+    let start = status_queries::resolve_user_position(&mut session, text).await?;
     Ok(StartPosition {
-        position: place.position(),
+        position: start.position(),
         identity: status_queries::server_identity(&mut session).await?,
     })
 }
@@ -105,13 +105,13 @@ pub async fn open_change_stream(
     if after.executed.is_none() && session.info.mariadb {
         after.executed = status_queries::gtids_at(&mut session, &after.point).await?;
     }
-    let folded = session
+    let ignores_case = session
         .query_value("SELECT @@lower_case_table_names")
         .await?;
-    let folded = folded.as_deref() != Some("0");
+    let ignores_case = ignores_case.as_deref() != Some("0");
     let mariadb = session.info.mariadb;
     let database = &host.database;
-    let mut names = TableResolver::new(&request.tables, database, folded, request.choice);
+    let mut names = TableResolver::new(&request.tables, database, ignores_case, request.choice);
     names.strangers = request.strangers;
     let names = Arc::new(names);
     let rows = ChangeBatchDecoder::new(Arc::new(request.tables), Arc::clone(&names), mariadb);

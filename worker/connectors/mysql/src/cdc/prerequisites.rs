@@ -63,7 +63,7 @@ async fn check_binlog_settings(session: &mut MysqlSession) -> Result<Option<Fail
             "start the server with --log-bin --server-id=1 --binlog-format=ROW",
         )));
     }
-    let wanted = [
+    let required = [
         (
             "binlog_format",
             "ROW",
@@ -80,8 +80,8 @@ async fn check_binlog_settings(session: &mut MysqlSession) -> Result<Option<Fail
             "CDC requires complete JSON values in the binlog",
         ),
     ];
-    let mut wrong = CdcBlockers::default();
-    for (name, value, what) in wanted {
+    let mut blockers = CdcBlockers::default();
+    for (name, value, what) in required {
         let found = global_variable(session, name).await?;
         if found
             .as_ref()
@@ -92,11 +92,11 @@ async fn check_binlog_settings(session: &mut MysqlSession) -> Result<Option<Fail
                 "SET GLOBAL {name} = '{value}' -- existing sessions keep the old value until \
              they reconnect"
             );
-            wrong.add(what, Some(fix));
+            blockers.add(what, Some(fix));
         }
     }
-    if !wrong.is_empty() {
-        return Ok(wrong.into_failure());
+    if !blockers.is_empty() {
+        return Ok(blockers.into_failure());
     }
     check_replicated_changes_logged(session).await
 }
@@ -155,7 +155,7 @@ pub async fn check_cdc_privileges(
     } else {
         "REPLICATION CLIENT"
     };
-    let (mut rights, mut denied) = (BTreeSet::new(), Vec::new());
+    let (mut privileges, mut denied) = (BTreeSet::new(), Vec::new());
     match status_queries::binlog_status(session).await {
         Ok(None) => return Ok(Some(status_queries::binlog_disabled_error().failure)),
         Ok(Some(status)) if status.filtered => {
@@ -170,24 +170,24 @@ pub async fn check_cdc_privileges(
             Ok(()) => {}
             // The server reports a missing replication privilege as an authentication failure.
             Err(error) if [Code::Privileges, Code::AccessDenied].contains(&error.failure.code) => {
-                rights.insert(BINLOG_PRIVILEGE);
+                privileges.insert(BINLOG_PRIVILEGE);
                 denied.push("read the binlog");
             }
             Err(error) => return Err(error),
         },
         Err(failed) if is_privilege_error(&failed) => {
             // Streaming cannot be tested without a position, so request both privileges.
-            rights.extend([monitor, BINLOG_PRIVILEGE]);
+            privileges.extend([monitor, BINLOG_PRIVILEGE]);
             denied.push("query the binlog position");
         }
         Err(failed) => return Err(failed.into()),
     }
-    for (sql, right, what) in privilege_probes(monitor) {
+    for (sql, privilege, what) in privilege_probes(monitor) {
         match session.query_rows(sql).await {
             Ok(_) => {}
             // MySQL reports the missing privilege as XAER_RMERR.
             Err(failed) if is_privilege_error(&failed) || failed.number == 1401 => {
-                rights.insert(right);
+                privileges.insert(privilege);
                 denied.push(what);
             }
             Err(failed) => return Err(failed.into()),
@@ -196,14 +196,14 @@ pub async fn check_cdc_privileges(
     if denied.is_empty() {
         return snapshot_position::check_lock_privilege(session, host, tables).await;
     }
-    let rights = Vec::from_iter(rights).join(", ");
+    let privileges = Vec::from_iter(privileges).join(", ");
     Ok(Some(cdc_failure(
         format!(
             "the user lacks the privileges to {}",
             denied.join(" and to ")
         ),
         format!(
-            "GRANT {rights} ON *.* TO {}",
+            "GRANT {privileges} ON *.* TO {}",
             current_account(session).await?
         ),
     )))

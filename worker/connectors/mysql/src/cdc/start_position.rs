@@ -37,7 +37,7 @@ pub async fn establish_start_position(
 ) -> Result<StartPosition> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let identity = status_queries::server_identity(&mut session).await?;
-    let place = if session.info.mariadb {
+    let start = if session.info.mariadb {
         snapshot_position(&mut session).await?
     } else {
         status_queries::binlog_end_position(&mut session).await?
@@ -50,7 +50,7 @@ pub async fn establish_start_position(
     }
     wait_for_transactions(&mut session, open).await?;
     Ok(StartPosition {
-        position: place.position(),
+        position: start.position(),
         identity,
     })
 }
@@ -80,9 +80,9 @@ async fn snapshot_position(session: &mut MysqlSession) -> Result<BinlogPosition>
     let (Some(file), Some(offset)) = (file, offset) else {
         return Err(status_queries::binlog_disabled_error());
     };
-    let mut place = BinlogPosition::at(BinlogCoordinates::new(file, offset));
-    place.executed = status_queries::gtids_at(session, &place.point).await?;
-    Ok(place)
+    let mut position = BinlogPosition::at(BinlogCoordinates::new(file, offset));
+    position.executed = status_queries::gtids_at(session, &position.point).await?;
+    Ok(position)
 }
 
 /// A source transaction that must end before copying can start.
@@ -166,13 +166,13 @@ fn open_transaction_error(open: &BlockingTransaction, count: usize) -> Error {
 pub async fn probe_binlog_access(host: &MysqlHost) -> Result<()> {
     // Use a unique replica ID. With a reused ID, the server would terminate the earlier session,
     // which takes 0.1 s.
-    let nobody = Uuid::now_v7().simple().to_string();
+    let probe_id = Uuid::now_v7().simple().to_string();
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let end = status_queries::binlog_status(&mut session)
         .await?
         .ok_or_else(status_queries::binlog_disabled_error)?
         .end;
-    let mut source = BinlogReceiver::open(host, session, &JobUid(nobody), &end).await?;
+    let mut source = BinlogReceiver::open(host, session, &JobUid(probe_id), &end).await?;
     source.next().await.map(drop)
 }
 
@@ -183,10 +183,12 @@ pub async fn release_dump_session(host: &MysqlHost, job: &JobUid) -> Result<()> 
     let replicas =
         status_queries::query_with_fallback(&mut session, "SHOW SLAVE HOSTS", "SHOW REPLICAS")
             .await;
-    let ours = replica_id(job).to_string();
-    let is_ours =
-        |row: &Vec<Option<String>>| row.first().is_some_and(|id| id.as_ref() == Some(&ours));
-    if !replicas.is_ok_and(|rows| rows.iter().any(is_ours)) {
+    let server_id = replica_id(job).to_string();
+    let has_id = |row: &Vec<Option<String>>| {
+        row.first()
+            .is_some_and(|id| id.as_ref() == Some(&server_id))
+    };
+    if !replicas.is_ok_and(|rows| rows.iter().any(has_id)) {
         return Ok(());
     }
     let end = status_queries::binlog_status(&mut session)
@@ -202,40 +204,40 @@ pub async fn release_dump_session(host: &MysqlHost, job: &JobUid) -> Result<()> 
 /// Returns how many bytes `position` lags behind the end of the binlog, and how much time and space
 /// remain before it is purged.
 pub async fn binlog_state(host: &MysqlHost, position: &Position) -> Result<LogState> {
-    let place = BinlogPosition::parse(&position.text)?;
+    let parsed = BinlogPosition::parse(&position.text)?;
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let files = status_queries::list_binlog_files(&mut session).await?;
-    let order = place.point.order();
+    let order = parsed.point.order();
     let number = |file: &str| super::binlog::position::file_number(file).unwrap_or(0);
     let mut state = LogState::default();
-    let (mut kept, mut is_last) = (0, true);
+    let (mut retained, mut is_last) = (0, true);
     for file in &files {
         if number(&file.name) > order.0 {
             state.behind_bytes += file.bytes;
         } else if number(&file.name) == order.0 {
             state.behind_bytes += file.bytes.saturating_sub(order.1);
         }
-        if number(&file.name) >= place.start().order().0 {
-            kept += file.bytes;
+        if number(&file.name) >= parsed.start().order().0 {
+            retained += file.bytes;
         }
-        is_last &= number(&file.name) <= place.start().order().0;
+        is_last &= number(&file.name) <= parsed.start().order().0;
         state.end = state.end.max(LogOrder(number(&file.name), file.bytes));
     }
-    if let Some(most) = global_variable(&mut session, "max_binlog_total_size").await?
-        && let Ok(most) = most.parse::<u64>()
-        && most > 0
+    if let Some(limit) = global_variable(&mut session, "max_binlog_total_size").await?
+        && let Ok(limit) = limit.parse::<u64>()
+        && limit > 0
     {
-        state.headroom_bytes = Some(most.saturating_sub(kept));
+        state.headroom_bytes = Some(limit.saturating_sub(retained));
     }
     state.headroom_ms = super::binlog::retention::read_retention(&mut session)
         .await?
         .seconds
         .map(|seconds| {
             // The retention period of a binlog file starts only when the file is rotated.
-            let age = if is_last || place.at == 0 {
+            let age = if is_last || parsed.at == 0 {
                 0
             } else {
-                now_ms().saturating_sub(place.at * 1_000)
+                now_ms().saturating_sub(parsed.at * 1_000)
             };
             (seconds * 1_000).saturating_sub(age)
         });

@@ -7,8 +7,8 @@ use super::session::MysqlSession;
 const RDS_BASEDIR: &str = "/rdsdbbin/";
 
 pub async fn is_rds(session: &mut MysqlSession) -> bool {
-    let home = session.query_value("SELECT @@basedir").await;
-    home.is_ok_and(|home| home.is_some_and(|home| home.starts_with(RDS_BASEDIR)))
+    let basedir = session.query_value("SELECT @@basedir").await;
+    basedir.is_ok_and(|basedir| basedir.is_some_and(|basedir| basedir.starts_with(RDS_BASEDIR)))
 }
 
 /// Rewrites `SET GLOBAL` and `KILL` remedies into their Amazon RDS equivalents.

@@ -231,10 +231,10 @@ impl MysqlConnectOptions {
         ]
         .concat();
         nonce.resize(20, 0);
-        let proof = plugin.gen_data(password, &nonce);
+        let auth_data = plugin.gen_data(password, &nonce);
         let mut response = Vec::new();
         HandshakeResponse::new(
-            proof.as_deref(),
+            auth_data.as_deref(),
             (5, 5, 5),
             Some(self.user.as_bytes()),
             Some(self.database.as_bytes()),

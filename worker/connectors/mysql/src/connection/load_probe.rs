@@ -33,12 +33,12 @@ struct StatementCounts {
 }
 
 impl StatementCounts {
-    fn add(&mut self, all: u64, ours: u64) -> u64 {
+    fn add(&mut self, all: u64, sterna: u64) -> u64 {
         // Ignore an interval in which the server's counter was reset (FLUSH GLOBAL STATUS).
         if self.all > 0 && all >= self.all {
-            self.others += (all - self.all) as i64 - (ours - self.sterna) as i64;
+            self.others += (all - self.all) as i64 - (sterna - self.sterna) as i64;
         }
-        (self.all, self.sterna) = (all, ours);
+        (self.all, self.sterna) = (all, sterna);
         self.others.max(0) as u64
     }
 }
@@ -149,9 +149,9 @@ impl LoadProbe for MysqlLoadProbe {
         Ok(name)
     }
 
-    async fn has(&mut self, mark: &str) -> Result<bool> {
-        let asked = format!("SELECT IS_USED_LOCK({})", text_literal(mark));
-        Ok(self.session.query_value(&asked).await?.is_some())
+    async fn has(&mut self, marker: &str) -> Result<bool> {
+        let sql = format!("SELECT IS_USED_LOCK({})", text_literal(marker));
+        Ok(self.session.query_value(&sql).await?.is_some())
     }
 }
 

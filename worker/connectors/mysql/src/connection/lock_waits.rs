@@ -14,7 +14,7 @@ const MAX_LISTED_SESSIONS: usize = 3;
 pub async fn describe_blockers(host: &MysqlHost, waiting: WaitCondition) -> Result<Option<String>> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let (database, mariadb) = (text_literal(&host.database), session.info.mariadb);
-    let ours = format!(
+    let job_sessions = format!(
         "SELECT id FROM information_schema.processlist WHERE user = SUBSTRING_INDEX(USER(), '@', \
          1) AND db = {database} AND id <> CONNECTION_ID()"
     );
@@ -33,7 +33,7 @@ pub async fn describe_blockers(host: &MysqlHost, waiting: WaitCondition) -> Resu
                 "SELECT DISTINCT b.trx_mysql_thread_id FROM information_schema.innodb_lock_waits w \
                  JOIN information_schema.innodb_trx b ON b.trx_id = w.blocking_trx_id JOIN \
                  information_schema.innodb_trx r ON r.trx_id = w.requesting_trx_id WHERE \
-                 r.trx_mysql_thread_id IN ({ours})"
+                 r.trx_mysql_thread_id IN ({job_sessions})"
             );
             query_session_ids(&mut session, &sql).await?
         }
@@ -47,7 +47,7 @@ pub async fn describe_blockers(host: &MysqlHost, waiting: WaitCondition) -> Resu
                  h.object_name <=> w.object_name AND h.owner_thread_id <> w.owner_thread_id WHERE \
                  w.lock_status = 'PENDING') waits JOIN performance_schema.threads r ON r.thread_id \
                  = waits.wants JOIN performance_schema.threads b ON b.thread_id = waits.holds WHERE \
-                 r.processlist_id IN ({ours})"
+                 r.processlist_id IN ({job_sessions})"
             );
             query_session_ids(&mut session, &sql).await?
         }
@@ -60,7 +60,7 @@ pub async fn describe_blockers(host: &MysqlHost, waiting: WaitCondition) -> Resu
     if named.is_empty() {
         named.extend(match waiting {
             WaitCondition::Open => describe_first_prepared(&mut session).await?,
-            WaitCondition::Lock => describe_table_lock_wait(&mut session, &ours).await?,
+            WaitCondition::Lock => describe_table_lock_wait(&mut session, &job_sessions).await?,
         });
     }
     Ok((!named.is_empty()).then(|| named.join("; ")))
@@ -92,18 +92,18 @@ async fn describe_first_prepared(session: &mut MysqlSession) -> Result<Option<St
 /// transaction is named instead.
 async fn describe_table_lock_wait(
     session: &mut MysqlSession,
-    ours: &str,
+    job_sessions: &str,
 ) -> Result<Option<String>> {
     let sql = format!(
         "SELECT 1 FROM information_schema.processlist WHERE state LIKE 'Waiting for table%' AND id \
-         IN ({ours})"
+         IN ({job_sessions})"
     );
     if session.query_value(&sql).await?.is_none() {
         return Ok(None);
     }
     let sql = format!(
         "SELECT trx_mysql_thread_id FROM information_schema.innodb_trx WHERE trx_mysql_thread_id \
-         NOT IN (0, CONNECTION_ID()) AND trx_mysql_thread_id NOT IN ({ours}) ORDER BY trx_started \
+         NOT IN (0, CONNECTION_ID()) AND trx_mysql_thread_id NOT IN ({job_sessions}) ORDER BY trx_started \
          LIMIT 1"
     );
     let oldest = query_session_ids(session, &sql).await?.first().copied();

@@ -46,13 +46,13 @@ pub async fn list_fresh(session: &mut MysqlSession) -> Result<Vec<InnodbTransact
     session
         .run("START TRANSACTION WITH CONSISTENT SNAPSHOT")
         .await?;
-    let ours = session.info.connection_id;
+    let session_id = session.info.connection_id;
     let deadline = Instant::now() + Duration::from_millis(limits::STATEMENT_DEADLINE_MS);
     let mut wait = TRX_CACHE_IDLE_TIME;
     loop {
         let mut found = list_cached(session).await?;
         let count = found.len();
-        found.retain(|open| open.session != ours);
+        found.retain(|open| open.session != session_id);
         if found.len() < count {
             session.run("COMMIT").await?;
             return Ok(found);
@@ -62,7 +62,7 @@ pub async fn list_fresh(session: &mut MysqlSession) -> Result<Vec<InnodbTransact
                  list this session's own transaction";
             return Err(Error::transient(Code::OpenTransaction, what));
         }
-        wait = back_off(ours, wait, Duration::from_secs(2)).await;
+        wait = back_off(session_id, wait, Duration::from_secs(2)).await;
     }
 }
 

@@ -42,22 +42,22 @@ pub async fn send_packet(
 
 /// Reads the next payload, reassembling it if it spans several packets.
 pub async fn read_packet(wire: &mut BufferedSocket) -> io::Result<Vec<u8>> {
-    let mut whole = Vec::new();
+    let mut packet = Vec::new();
     loop {
         wire.fill_to(HEADER).await?;
         let length = payload_length(wire.buffered());
         wire.consume(HEADER);
-        whole.reserve_exact(length);
+        packet.reserve_exact(length);
         let mut left = length;
         while left > 0 {
             wire.fill_to(1).await?;
-            let piece = left.min(wire.buffered().len());
-            whole.extend_from_slice(&wire.buffered()[..piece]);
-            wire.consume(piece);
-            left -= piece;
+            let count = left.min(wire.buffered().len());
+            packet.extend_from_slice(&wire.buffered()[..count]);
+            wire.consume(count);
+            left -= count;
         }
         if length < PACKET_MAX {
-            return Ok(whole);
+            return Ok(packet);
         }
     }
 }

@@ -117,16 +117,16 @@ impl Grants {
 
     /// Returns whether the privilege is held on all of `database`.
     pub fn on_database(&self, privilege: &str, database: &str) -> bool {
-        let whole = format!("{}.*", quote_ident(database)).to_lowercase();
+        let db_scope = format!("{}.*", quote_ident(database)).to_lowercase();
         // MySQL lists a role's wildcard grant as the user's own, but does not apply it (9.7).
         let trusts_wildcards = self.mariadb || !self.has_roles;
         let covers = |scope: &str| {
             scope == "*.*"
-                || scope.replace('\\', "") == whole
-                || (trusts_wildcards && matches_like(scope, &whole))
+                || scope.replace('\\', "") == db_scope
+                || (trusts_wildcards && matches_like(scope, &db_scope))
         };
         scopes(&self.granted, privilege).any(covers)
-            && !scopes(&self.revoked, privilege).any(|scope| scope == whole)
+            && !scopes(&self.revoked, privilege).any(|scope| scope == db_scope)
     }
 
     /// Returns whether the privilege is held on one table or view.
@@ -153,23 +153,23 @@ impl Grants {
 
 /// Matches `name` against a `LIKE` pattern, as used for database names in grants.
 fn matches_like(pattern: &str, name: &str) -> bool {
-    let (mut signs, mut letters) = (pattern.chars(), name.chars());
-    match (signs.next(), letters.next()) {
+    let (mut symbols, mut letters) = (pattern.chars(), name.chars());
+    match (symbols.next(), letters.next()) {
         // A backslash escapes the next character. MariaDB displays it doubled.
         (Some('\\'), letter) => {
-            let mut signs = signs.as_str().trim_start_matches('\\').chars();
+            let mut symbols = symbols.as_str().trim_start_matches('\\').chars();
             letter.is_some()
-                && signs.next() == letter
-                && matches_like(signs.as_str(), letters.as_str())
+                && symbols.next() == letter
+                && matches_like(symbols.as_str(), letters.as_str())
         }
         (Some('%'), letter) => {
-            matches_like(signs.as_str(), name)
+            matches_like(symbols.as_str(), name)
                 || (letter.is_some() && matches_like(pattern, letters.as_str()))
         }
-        (Some(sign), Some(letter)) => {
-            (sign == '_' || sign == letter) && matches_like(signs.as_str(), letters.as_str())
+        (Some(symbol), Some(letter)) => {
+            (symbol == '_' || symbol == letter) && matches_like(symbols.as_str(), letters.as_str())
         }
-        (sign, letter) => sign.is_none() && letter.is_none(),
+        (symbol, letter) => symbol.is_none() && letter.is_none(),
     }
 }
 

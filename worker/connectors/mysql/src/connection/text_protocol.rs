@@ -70,8 +70,8 @@ impl TextProtocolClient {
     }
 
     /// Sets the memory budget from which long rows reserve space.
-    pub fn with_budget(mut self, room: MemoryReservation) -> TextProtocolClient {
-        self.wire.reservation = room;
+    pub fn with_budget(mut self, reservation: MemoryReservation) -> TextProtocolClient {
+        self.wire.reservation = reservation;
         self
     }
 
@@ -129,12 +129,12 @@ impl TextProtocolClient {
         Ok(row.cells().map(|cell| cell.map(text)).collect())
     }
 
-    /// Appends rows to `batch` until it is full, and returns true if the result has ended. `look`
+    /// Appends rows to `batch` until it is full, and returns true if the result has ended. `validate`
     /// validates each value, given its column index and bytes.
     pub async fn fill(
         &mut self,
         batch: &mut RowBatch,
-        look: impl Fn(usize, &[u8]) -> Result<()>,
+        validate: impl Fn(usize, &[u8]) -> Result<()>,
     ) -> Result<bool> {
         while !batch.is_full() {
             let mut taken = 0;
@@ -143,7 +143,7 @@ impl TextProtocolClient {
                 match row.first() {
                     Some(&END) if is_eof(row) => ended = Some(Ok(())),
                     Some(&ERROR) => ended = Some(Err(self.server_error(row))),
-                    _ => decode_row(row, batch, &look)?,
+                    _ => decode_row(row, batch, &validate)?,
                 }
                 taken += HEADER + row.len();
                 if ended.is_some() || batch.is_full() {
@@ -155,7 +155,7 @@ impl TextProtocolClient {
                 Some(Ok(())) => return Ok(true),
                 Some(Err(error)) => return Err(self.classify_error(&error).into()),
                 None if taken > 0 => {}
-                None => self.wait_for_packet(batch, &look).await?,
+                None => self.wait_for_packet(batch, &validate).await?,
             }
         }
         Ok(false)
@@ -166,7 +166,7 @@ impl TextProtocolClient {
     async fn wait_for_packet(
         &mut self,
         batch: &mut RowBatch,
-        look: &impl Fn(usize, &[u8]) -> Result<()>,
+        validate: &impl Fn(usize, &[u8]) -> Result<()>,
     ) -> Result<()> {
         let waited = async {
             self.wire.fill_to(HEADER).await?;
@@ -181,7 +181,7 @@ impl TextProtocolClient {
         };
         let waited = waited.await;
         match waited.map_err(|error: io::Error| self.classify_error(&error.into()))? {
-            Some(row) => decode_row(&row, batch, look),
+            Some(row) => decode_row(&row, batch, validate),
             None => Ok(()),
         }
     }
@@ -229,7 +229,7 @@ fn is_eof(packet: &[u8]) -> bool {
 fn decode_row(
     mut row: &[u8],
     batch: &mut RowBatch,
-    look: &impl Fn(usize, &[u8]) -> Result<()>,
+    validate: &impl Fn(usize, &[u8]) -> Result<()>,
 ) -> Result<()> {
     let broken = || {
         let what =
@@ -260,7 +260,7 @@ fn decode_row(
                 .fold(0, |sum, byte| sum << 8 | usize::from(*byte)),
         };
         let (cell, after) = after.split_at_checked(length).ok_or_else(broken)?;
-        look(at, cell)?;
+        validate(at, cell)?;
         batch.push(cell);
         row = after;
     }

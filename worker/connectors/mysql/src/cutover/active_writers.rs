@@ -62,12 +62,12 @@ pub async fn wait_for_writers(session: &mut MysqlSession, work: &WriteBlockReque
     let mut open = open_transactions::list_fresh(session).await?;
     // Transactions without a session are prepared, and are awaited separately.
     open.retain(|open| open.has_written && open.session != 0);
-    let patience = Duration::from_millis(limits::WRITE_BLOCK_WAIT_MS);
-    if open_transactions::wait_until_ended(session, open, patience).await? {
+    let max_wait = Duration::from_millis(limits::WRITE_BLOCK_WAIT_MS);
+    if open_transactions::wait_until_ended(session, open, max_wait).await? {
         return Ok(());
     }
-    let who = describe_writers(session, 0).await?;
-    Err(work.in_the_way("blocking writes", &who))
+    let writers = describe_writers(session, 0).await?;
+    Err(work.in_the_way("blocking writes", &writers))
 }
 
 /// Waits a limited time for the currently open transactions to end. A snapshot older than the

@@ -49,19 +49,21 @@ impl BlockedTables {
     /// Returns every (event, table) pair that has no write-blocking trigger.
     pub(super) fn missing_triggers(
         &self,
-        there: &[InstalledTrigger],
+        installed: &[InstalledTrigger],
     ) -> Vec<(&'static str, &BlockedTableName)> {
-        let duty = |guard: &InstalledTrigger| (guard.event.clone(), self.key(&guard.table));
-        let duties: BTreeSet<(String, BlockedTableName)> = there.iter().map(duty).collect();
-        let mut bare = Vec::new();
+        let trigger_key =
+            |trigger: &InstalledTrigger| (trigger.event.clone(), self.key(&trigger.table));
+        let covered: BTreeSet<(String, BlockedTableName)> =
+            installed.iter().map(trigger_key).collect();
+        let mut missing = Vec::new();
         for (key, table) in &self.tables {
             for event in TRIGGER_EVENTS {
-                if !duties.contains(&(event.to_owned(), key.clone())) {
-                    bare.push((event, table));
+                if !covered.contains(&(event.to_owned(), key.clone())) {
+                    missing.push((event, table));
                 }
             }
         }
-        bare
+        missing
     }
 }
 
@@ -81,27 +83,27 @@ pub(super) async fn tables_to_block(
         let database = database_of(&host.database, table).to_owned();
         all.add((database, table.name.clone()));
     }
-    let mut asked: BTreeSet<String> = BTreeSet::new();
-    let mut sought: BTreeSet<BlockedTableName> = BTreeSet::new();
+    let mut scanned: BTreeSet<String> = BTreeSet::new();
+    let mut resolved: BTreeSet<BlockedTableName> = BTreeSet::new();
     let mut keys: Vec<(BlockedTableName, BlockedTableName)> = Vec::new();
     loop {
         for database in all.databases() {
-            if !asked.contains(&database) {
+            if !scanned.contains(&database) {
                 keys.extend(cascading_foreign_keys(session, &database).await?);
-                asked.insert(database);
+                scanned.insert(database);
             }
         }
-        let above = keys.iter().filter(|(child, _)| all.contains(child));
-        let above = above.map(|(_, parent)| parent);
-        let above = above.filter(|parent| !all.contains(parent) && !sought.contains(*parent));
-        let above: BTreeSet<BlockedTableName> = above.cloned().collect();
-        if above.is_empty() {
+        let parents = keys.iter().filter(|(child, _)| all.contains(child));
+        let parents = parents.map(|(_, parent)| parent);
+        let parents = parents.filter(|parent| !all.contains(parent) && !resolved.contains(*parent));
+        let parents: BTreeSet<BlockedTableName> = parents.cloned().collect();
+        if parents.is_empty() {
             return Ok(all);
         }
-        for parent in resolve_parents(session, &above).await? {
+        for parent in resolve_parents(session, &parents).await? {
             all.add(parent);
         }
-        sought.extend(above);
+        resolved.extend(parents);
     }
 }
 
@@ -134,7 +136,7 @@ async fn resolve_parents(
     parents: &BTreeSet<BlockedTableName>,
 ) -> Result<Vec<BlockedTableName>> {
     let databases: BTreeSet<&String> = parents.iter().map(|(database, _)| database).collect();
-    let mut there: Vec<BlockedTableName> = Vec::new();
+    let mut existing: Vec<BlockedTableName> = Vec::new();
     for database in databases {
         // Selecting only names avoids opening the tables.
         let sql = format!(
@@ -145,28 +147,28 @@ async fn resolve_parents(
             .query_with_timeout(&sql, limits::CATALOG_DEADLINE_MS)
             .await?;
         let tables = rows.into_iter().flatten().flatten();
-        there.extend(tables.map(|table| (database.clone(), table)));
+        existing.extend(tables.map(|table| (database.clone(), table)));
     }
-    let meant = parents
+    let resolved = parents
         .iter()
-        .flat_map(|parent| match_parent(parent, &there));
-    Ok(meant.collect())
+        .flat_map(|parent| match_parent(parent, &existing));
+    Ok(resolved.collect())
 }
 
 /// Matches a parent table name against the catalog, ignoring case if there is no exact match. An
 /// unlisted name is kept, so that creating its triggers reports the problem.
-fn match_parent(parent: &BlockedTableName, there: &[BlockedTableName]) -> Vec<BlockedTableName> {
-    if there.contains(parent) {
+fn match_parent(parent: &BlockedTableName, existing: &[BlockedTableName]) -> Vec<BlockedTableName> {
+    if existing.contains(parent) {
         return vec![parent.clone()];
     }
-    let alike = there
+    let matching = existing
         .iter()
-        .filter(|one| lowercase_name(one) == lowercase_name(parent));
-    let alike: Vec<BlockedTableName> = alike.cloned().collect();
-    if alike.is_empty() {
+        .filter(|table| lowercase_name(table) == lowercase_name(parent));
+    let matching: Vec<BlockedTableName> = matching.cloned().collect();
+    if matching.is_empty() {
         vec![parent.clone()]
     } else {
-        alike
+        matching
     }
 }
 
@@ -180,21 +182,21 @@ mod tests {
 
     #[test]
     fn matches_triggers_with_server_case_sensitivity() {
-        let there = TRIGGER_EVENTS.map(|event| InstalledTrigger {
+        let installed = TRIGGER_EVENTS.map(|event| InstalledTrigger {
             name: String::new(),
             table: name("a"),
             event: event.to_owned(),
         });
-        for (folds, bare) in [(false, TRIGGER_EVENTS.len()), (true, 0)] {
-            let mut guarded = BlockedTables {
+        for (folds, missing) in [(false, TRIGGER_EVENTS.len()), (true, 0)] {
+            let mut tables = BlockedTables {
                 ignores_case: folds,
                 tables: BTreeMap::new(),
             };
-            guarded.add(name("A"));
-            guarded.add(name("a"));
+            tables.add(name("A"));
+            tables.add(name("a"));
             assert_eq!(
-                guarded.missing_triggers(&there).len(),
-                bare,
+                tables.missing_triggers(&installed).len(),
+                missing,
                 "folds: {folds}"
             );
         }
@@ -202,9 +204,9 @@ mod tests {
 
     #[test]
     fn resolves_parent_to_its_catalog_name() {
-        let there = [name("Users"), name("users"), name("Orders")];
-        for (said, meant_by_it) in [("users", "users"), ("orders", "Orders"), ("gone", "gone")] {
-            assert_eq!(match_parent(&name(said), &there), [name(meant_by_it)]);
+        let existing = [name("Users"), name("users"), name("Orders")];
+        for (parent, expected) in [("users", "users"), ("orders", "Orders"), ("gone", "gone")] {
+            assert_eq!(match_parent(&name(parent), &existing), [name(expected)]);
         }
     }
 }

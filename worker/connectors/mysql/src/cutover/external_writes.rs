@@ -31,23 +31,23 @@ struct BinlogBaseline {
 }
 
 impl BinlogBaseline {
-    fn parse(noted: Option<&str>) -> Option<(BinlogBaseline, BinlogCoordinates)> {
-        let noted: BinlogBaseline = serde_json::from_str(noted?).ok()?;
-        let place = BinlogCoordinates::parse(&noted.place)?;
-        Some((noted, place))
+    fn parse(baseline: Option<&str>) -> Option<(BinlogBaseline, BinlogCoordinates)> {
+        let baseline: BinlogBaseline = serde_json::from_str(baseline?).ok()?;
+        let position = BinlogCoordinates::parse(&baseline.place)?;
+        Some((baseline, position))
     }
 }
 
 /// Returns a new baseline position to store, or `None` if the stored one is still valid or the
 /// binlog is disabled. A purged position is replaced by the oldest available one.
-pub async fn update_baseline(host: &MysqlHost, noted: Option<&str>) -> Result<Option<String>> {
+pub async fn update_baseline(host: &MysqlHost, baseline: Option<&str>) -> Result<Option<String>> {
     let mut session = host.open(Role::Target, SessionUse::Read).await?;
-    let before = BinlogBaseline::parse(noted);
-    if let Some((noted, place)) = &before
+    let before = BinlogBaseline::parse(baseline);
+    if let Some((baseline, position)) = &before
         && status_queries::validate_position(
             &mut session,
-            &BinlogPosition::at(place.clone()),
-            &noted.identity,
+            &BinlogPosition::at(position.clone()),
+            &baseline.identity,
         )
         .await
         .is_ok()
@@ -60,20 +60,20 @@ pub async fn update_baseline(host: &MysqlHost, noted: Option<&str>) -> Result<Op
     let identity = status_queries::server_identity(&mut session).await?;
     let files = status_queries::list_binlog_files(&mut session).await?;
     // Skip the file's four-byte magic number.
-    let left = { files.into_iter().next() }.map(|file| BinlogCoordinates::new(file.name, 4));
-    let left = left.filter(|left| {
-        let is_later = |(noted, place): &(BinlogBaseline, BinlogCoordinates)| {
-            noted.identity == identity && place.order() < left.order()
+    let oldest = { files.into_iter().next() }.map(|file| BinlogCoordinates::new(file.name, 4));
+    let oldest = oldest.filter(|oldest| {
+        let is_later = |(baseline, position): &(BinlogBaseline, BinlogCoordinates)| {
+            baseline.identity == identity && position.order() < oldest.order()
         };
         before.as_ref().is_some_and(is_later)
     });
-    let noted = BinlogBaseline {
+    let baseline = BinlogBaseline {
         since: server_time(&mut session).await?,
-        place: left.unwrap_or(status.end).to_string(),
+        place: oldest.unwrap_or(status.end).to_string(),
         identity,
         forgot: before.is_some(),
     };
-    Ok(serde_json::to_string(&noted).ok())
+    Ok(serde_json::to_string(&baseline).ok())
 }
 
 /// Returns the current time by the server's clock, which binlog timestamps also use.
@@ -89,7 +89,7 @@ pub async fn detect_external_writes(
     work: &WriteBlockRequest,
 ) -> Result<ExternalWrites> {
     let mut session = super::open_session(host, work).await?;
-    let began = server_time(&mut session).await?;
+    let started = server_time(&mut session).await?;
     let closed = format!(
         "SELECT 1 FROM {} WHERE job = '{}' AND closed = 1",
         control_table(host),
@@ -103,8 +103,8 @@ pub async fn detect_external_writes(
             }
         }
     }
-    let noted = load_baseline(&mut session, host, &work.job).await?;
-    let Some((noted, place)) = BinlogBaseline::parse(noted.as_deref()) else {
+    let baseline = load_baseline(&mut session, host, &work.job).await?;
+    let Some((baseline, position)) = BinlogBaseline::parse(baseline.as_deref()) else {
         let why = "this server's binlog position was not recorded when CDC started: binary logging \
              was off, the user lacks the REPLICATION CLIENT privilege, or no changes have \
              been applied since";
@@ -118,14 +118,14 @@ pub async fn detect_external_writes(
         .iter()
         .map(|table| database_and_table(host, table));
     let tables = WatchedTables::new(folds.as_deref() != Some("0"), names);
-    let heard = external_write_scan::scan_external_writes(
+    let scan = external_write_scan::scan_external_writes(
         host,
         &work.job,
-        (&place, &noted.identity),
+        (&position, &baseline.identity),
         &tables,
     )
     .await?;
-    Ok(summarize_scan(heard, &noted, began))
+    Ok(summarize_scan(scan, &baseline, started))
 }
 
 fn database_and_table(host: &MysqlHost, table: &TableSchema) -> (String, String) {
@@ -139,36 +139,36 @@ async fn load_baseline(
     job: &JobUid,
 ) -> Result<Option<String>> {
     match metadata_tables::find_metadata(session, &host.database).await? {
-        Some(books) => {
-            let noted = books.read_lane(session, job, WRITE_BASELINE_LANE).await;
-            noted.map_err(Error::from)
+        Some(metadata) => {
+            let baseline = metadata.read_lane(session, job, WRITE_BASELINE_LANE).await;
+            baseline.map_err(Error::from)
         }
         None => Ok(None),
     }
 }
 
 fn summarize_scan(
-    heard: WriteScanResult,
-    noted: &BinlogBaseline,
+    scan: WriteScanResult,
+    baseline: &BinlogBaseline,
     Millis(now): Millis,
 ) -> ExternalWrites {
     // Binlog timestamps have a resolution of one second.
     let at_least = |then: Millis| now.saturating_sub(then.0 + 1_000);
-    let forgot = { heard.only_since }.or(noted.forgot.then_some(noted.since));
-    let read = match heard.only_since {
+    let scan_start = { scan.only_since }.or(baseline.forgot.then_some(baseline.since));
+    let read = match scan.only_since {
         None => format!(
             "since Sterna started monitoring it {}",
-            format_time_ago(now, noted.since)
+            format_time_ago(now, baseline.since)
         ),
         Some(since) => format!(
             "since {} (the earlier part is too large to scan)",
             format_time_ago(now, since)
         ),
     };
-    match heard.last {
+    match scan.last {
         None => {
             let by = format!("according to the server's binlog {read}");
-            match forgot {
+            match scan_start {
                 None => ExternalWrites::Nobody(by),
                 Some(then) => ExternalWrites::Lately(by, at_least(then)),
             }
@@ -178,7 +178,7 @@ fn summarize_scan(
                 "other clients have written to the job's tables, most recently to {table} \
              {}; they wrote {}, according to the server's binlog {read}",
                 format_time_ago(now, at),
-                format_times(heard.transactions)
+                format_times(scan.transactions)
             ),
             ago_ms: Some(at_least(at)),
             sure: true,

@@ -150,28 +150,28 @@ fn missing_trigger_sql(
     host: &MysqlHost,
     work: &WriteBlockRequest,
     tables: &BlockedTables,
-    there: &[InstalledTrigger],
+    installed: &[InstalledTrigger],
 ) -> Vec<String> {
-    let number = |guard: &InstalledTrigger| -> Option<usize> {
-        let digits = guard.name.trim_end_matches('`').rsplit('_').next()?;
+    let number = |trigger: &InstalledTrigger| -> Option<usize> {
+        let digits = trigger.name.trim_end_matches('`').rsplit('_').next()?;
         digits.parse().ok()
     };
-    let mut next = there.iter().filter_map(number).max().unwrap_or(0);
-    let (gates, job) = (control_table(host), &work.job);
+    let mut next = installed.iter().filter_map(number).max().unwrap_or(0);
+    let (control, job) = (control_table(host), &work.job);
     let refusal = text_literal(&work.refusal());
-    let mut make = Vec::new();
-    for (event, table) in tables.missing_triggers(there) {
+    let mut statements = Vec::new();
+    for (event, table) in tables.missing_triggers(installed) {
         next += 1;
         let (database, name) = (quote_ident(&table.0), quote_ident(&table.1));
-        let guard = quote_ident(&format!("{BLOCK_TRIGGER_PREFIX}{job}_{next}"));
-        make.push(format!(
-            "CREATE TRIGGER {database}.{guard} BEFORE {event} ON {database}.{name} FOR EACH ROW BEGIN \
+        let trigger = quote_ident(&format!("{BLOCK_TRIGGER_PREFIX}{job}_{next}"));
+        statements.push(format!(
+            "CREATE TRIGGER {database}.{trigger} BEFORE {event} ON {database}.{name} FOR EACH ROW BEGIN \
              DECLARE shut INT DEFAULT 0; IF @sterna_pass IS NULL THEN SELECT closed INTO shut FROM \
-             {gates} WHERE job = '{job}' LOCK IN SHARE MODE; IF shut = 1 THEN SIGNAL SQLSTATE 'HY000' \
+             {control} WHERE job = '{job}' LOCK IN SHARE MODE; IF shut = 1 THEN SIGNAL SQLSTATE 'HY000' \
              SET MYSQL_ERRNO = 1290, MESSAGE_TEXT = {refusal}; END IF; END IF; END"
         ));
     }
-    make
+    statements
 }
 
 /// Runs statements that each lock one table, retrying those that hit a lock timeout. Fails if none
@@ -179,30 +179,30 @@ fn missing_trigger_sql(
 async fn run_with_lock_retries(
     host: &MysqlHost,
     work: &WriteBlockRequest,
-    doing: &str,
+    action: &str,
     all: Vec<String>,
 ) -> Result<()> {
-    let patience = Duration::from_millis(limits::TRIGGER_LOCK_TIMEOUT_MS);
-    let mut deadline = Instant::now() + patience;
+    let max_wait = Duration::from_millis(limits::TRIGGER_LOCK_TIMEOUT_MS);
+    let mut deadline = Instant::now() + max_wait;
     let mut left = all;
     while !left.is_empty() {
         let count = left.len();
-        let share = count.div_ceil(DDL_SESSIONS);
+        let chunk_size = count.div_ceil(DDL_SESSIONS);
         let each = left
-            .chunks(share)
-            .map(|some| try_statements(host, work, some));
+            .chunks(chunk_size)
+            .map(|chunk| try_statements(host, work, chunk));
         let again = try_join_all(each).await?;
         left = again.into_iter().flatten().collect();
         if left.is_empty() {
             return Ok(());
         }
         if left.len() < count {
-            deadline = Instant::now() + patience;
+            deadline = Instant::now() + max_wait;
         }
         if Instant::now() >= deadline {
             let mut session = open_session(host, work).await?;
-            let who = active_writers::describe_writers(&mut session, 0).await?;
-            return Err(work.in_the_way(doing, &who));
+            let writers = active_writers::describe_writers(&mut session, 0).await?;
+            return Err(work.in_the_way(action, &writers));
         }
         sleep(TABLE_LOCK_RETRY_DELAY).await;
     }
@@ -242,28 +242,28 @@ async fn ensure_control_row(
     work: &WriteBlockRequest,
     closed: u8,
 ) -> Result<bool> {
-    let gates = control_table(host);
+    let control = control_table(host);
     work.current.still_ours().await?;
     let create = format!(
-        "CREATE TABLE IF NOT EXISTS {gates} (job CHAR(32) NOT NULL PRIMARY KEY, closed TINYINT NOT NULL, \
+        "CREATE TABLE IF NOT EXISTS {control} (job CHAR(32) NOT NULL PRIMARY KEY, closed TINYINT NOT NULL, \
          turn BIGINT UNSIGNED NOT NULL) ENGINE=InnoDB DEFAULT CHARACTER SET ascii COLLATE ascii_bin"
     );
     session.run(&create).await?;
     work.current.still_ours().await?;
     let row = format!(
-        "INSERT INTO {gates} (job, closed, turn) VALUES ('{}', {closed}, {})",
+        "INSERT INTO {control} (job, closed, turn) VALUES ('{}', {closed}, {})",
         work.job, work.turn
     );
     match session.run(&row).await {
         Err(failed) if failed.number == DUPLICATE_KEY => {
-            let is_so = format!(
-                "SELECT 1 FROM {gates} WHERE job = '{}' AND closed = {closed} AND turn <= {}",
+            let state_sql = format!(
+                "SELECT 1 FROM {control} WHERE job = '{}' AND closed = {closed} AND turn <= {}",
                 work.job, work.turn
             );
-            Ok(session.query_row(&is_so).await?.is_some())
+            Ok(session.query_row(&state_sql).await?.is_some())
         }
-        made => {
-            made?;
+        inserted => {
+            inserted?;
             Ok(true)
         }
     }
@@ -282,15 +282,15 @@ async fn install_write_block(
         set_block_state(&mut session, host, work, state).await?;
     }
     let tables = tables_to_block(&mut session, host, work).await?;
-    let there = list_triggers(&mut session, host, work, Some(&tables)).await?;
-    let make = missing_trigger_sql(host, work, &tables, &there);
-    if !make.is_empty() {
+    let installed = list_triggers(&mut session, host, work, Some(&tables)).await?;
+    let statements = missing_trigger_sql(host, work, &tables, &installed);
+    if !statements.is_empty() {
         if !closed {
             active_writers::wait_for_old_snapshots(&mut session).await?;
         }
-        run_with_lock_retries(host, work, "creating write-blocking triggers", make).await?;
-        let there = list_triggers(&mut session, host, work, Some(&tables)).await?;
-        if let Some(names) = tables_without_triggers(&tables, &there) {
+        run_with_lock_retries(host, work, "creating write-blocking triggers", statements).await?;
+        let installed = list_triggers(&mut session, host, work, Some(&tables)).await?;
+        if let Some(names) = tables_without_triggers(&tables, &installed) {
             let what = format!(
                 "write-blocking triggers are still missing on {names}: tables were created \
              or dropped concurrently, or the user lacks the TRIGGER privilege"
@@ -316,9 +316,9 @@ async fn set_block_state(
     closed: u8,
 ) -> Result<()> {
     let deadline = Instant::now() + Duration::from_millis(limits::WRITE_BLOCK_WAIT_MS);
-    let (gates, job, turn) = (control_table(host), &work.job, work.turn);
+    let (control, job, token) = (control_table(host), &work.job, work.turn);
     let update = format!(
-        "UPDATE {gates} SET closed = {closed}, turn = {turn} WHERE job = '{job}' AND turn <= {turn}"
+        "UPDATE {control} SET closed = {closed}, turn = {token} WHERE job = '{job}' AND turn <= {token}"
     );
     loop {
         work.current.still_ours().await?;
@@ -329,13 +329,13 @@ async fn set_block_state(
                 sleep(BLOCK_RETRY_DELAY).await
             }
             Err(failed) if is_lock_conflict(&failed) => {
-                let who = active_writers::describe_writers(session, 0).await?;
-                return Err(work.in_the_way("changing the write block state", &who));
+                let writers = active_writers::describe_writers(session, 0).await?;
+                return Err(work.in_the_way("changing the write block state", &writers));
             }
             Err(failed) => return Err(failed.into()),
         }
     }
-    let held = format!("SELECT turn FROM {gates} WHERE job = '{job}'");
+    let held = format!("SELECT turn FROM {control} WHERE job = '{job}'");
     match session.query_value(&held).await? {
         Some(held) => Err(work.passed(&held)),
         None => Err(work.unguarded()),
@@ -345,14 +345,14 @@ async fn set_block_state(
 async fn verify_triggers(host: &MysqlHost, work: &WriteBlockRequest) -> Result<()> {
     let mut session = open_session(host, work).await?;
     let tables = tables_to_block(&mut session, host, work).await?;
-    let there = list_triggers(&mut session, host, work, Some(&tables)).await?;
-    let Some(names) = tables_without_triggers(&tables, &there) else {
+    let installed = list_triggers(&mut session, host, work, Some(&tables)).await?;
+    let Some(names) = tables_without_triggers(&tables, &installed) else {
         return Ok(());
     };
     let mut error = work.unguarded();
-    let end = work.end.word();
+    let side = work.end.word();
     error.failure.what = format!(
-        "write-blocking triggers of job {} are missing on the {end} for {names}",
+        "write-blocking triggers of job {} are missing on the {side} for {names}",
         work.name
     );
     Err(error)
@@ -478,9 +478,9 @@ async fn remove_write_block(host: &MysqlHost, work: &WriteBlockRequest) -> Resul
     let mut session = open_session(host, work).await?;
     unblock_writes(&mut session, host, work).await?;
     // Drop the triggers first. Without the control table, they would fail every write.
-    let there = list_triggers(&mut session, host, work, None).await?;
-    let drops = there.iter();
-    let drops = drops.map(|guard| format!("DROP TRIGGER IF EXISTS {}", guard.name));
+    let installed = list_triggers(&mut session, host, work, None).await?;
+    let drops = installed.iter();
+    let drops = drops.map(|trigger| format!("DROP TRIGGER IF EXISTS {}", trigger.name));
     run_with_lock_retries(
         host,
         work,
@@ -488,15 +488,15 @@ async fn remove_write_block(host: &MysqlHost, work: &WriteBlockRequest) -> Resul
         drops.collect(),
     )
     .await?;
-    let gates = control_table(host);
+    let control = control_table(host);
     if has_control_row(&mut session, host, work).await? {
         work.current.still_ours().await?;
-        let forget = format!("DELETE FROM {gates} WHERE job = '{}'", work.job);
-        session.run(&forget).await?;
+        let delete = format!("DELETE FROM {control} WHERE job = '{}'", work.job);
+        session.run(&delete).await?;
     }
     // Drop an empty control table even if another worker emptied it, since that worker may have
     // crashed.
-    let left = format!("SELECT COUNT(*) FROM {gates}");
+    let left = format!("SELECT COUNT(*) FROM {control}");
     let left = match session.query_value(&left).await {
         Err(failed) if failed.number == NO_SUCH_TABLE => None,
         left => left?,
@@ -505,8 +505,8 @@ async fn remove_write_block(host: &MysqlHost, work: &WriteBlockRequest) -> Resul
         return Ok(());
     }
     // Lock the table, because another job may be installing its write block.
-    session.run(&format!("LOCK TABLES {gates} WRITE")).await?;
-    let dropped = metadata_tables::drop_if_empty(&mut session, &[&gates]).await;
+    session.run(&format!("LOCK TABLES {control} WRITE")).await?;
+    let dropped = metadata_tables::drop_if_empty(&mut session, &[&control]).await;
     session.run("UNLOCK TABLES").await?;
     dropped?;
     Ok(())
@@ -582,8 +582,8 @@ async fn list_write_blocks(host: &MysqlHost, role: Role) -> Result<WriteBlockLis
 
 #[async_trait]
 impl WriteBlocker for MysqlConnector {
-    async fn findings(&self, work: &WriteBlockRequest, place: CutoverRole) -> Vec<Check> {
-        readiness_checks::run_cutover_checks(&self.host, work, place).await
+    async fn findings(&self, work: &WriteBlockRequest, role: CutoverRole) -> Vec<Check> {
+        readiness_checks::run_cutover_checks(&self.host, work, role).await
     }
 
     async fn gates(&self, role: Role) -> Result<WriteBlockListing> {
@@ -622,9 +622,9 @@ impl WriteBlocker for MysqlConnector {
     async fn watch(
         &self,
         _work: &WriteBaselineRequest,
-        noted: Option<&str>,
+        baseline: Option<&str>,
     ) -> Result<Option<String>> {
-        external_writes::update_baseline(&self.host, noted).await
+        external_writes::update_baseline(&self.host, baseline).await
     }
 
     async fn others(&self, work: &WriteBlockRequest) -> Result<ExternalWrites> {

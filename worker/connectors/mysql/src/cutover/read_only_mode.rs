@@ -38,8 +38,8 @@ pub async fn enable_read_only(
     host: &MysqlHost,
     work: &WriteBlockRequest,
 ) -> Result<()> {
-    let (_, stands) = read_control_row(session, host, work).await?;
-    if ![READ_ONLY, OPENING].contains(&stands) {
+    let (_, state) = read_control_row(session, host, work).await?;
+    if ![READ_ONLY, OPENING].contains(&state) {
         claim_server(session, host, work).await?;
     }
     // Update the row even if the state is unchanged, to record this fencing token.
@@ -75,10 +75,10 @@ async fn find_conflicting_claim(
     work: &WriteBlockRequest,
 ) -> Result<Option<Check>> {
     let check = |found: String, fix: String| {
-        let means = "read_only applies to the whole server, so this job would later turn off a \
+        let impact = "read_only applies to the whole server, so this job would later turn off a \
              setting that an administrator or another job's cutover still relies on";
         let check = Check::failed("write-stop-rights", work.end, Code::CheckFound, found);
-        check.means(means).fix(fix)
+        check.means(impact).fix(fix)
     };
     let sql = format!(
         "SELECT table_schema FROM information_schema.tables WHERE table_name = {}",
@@ -86,9 +86,9 @@ async fn find_conflicting_claim(
     );
     let databases = session.query_rows(&sql).await?;
     for database in databases.into_iter().flatten().flatten() {
-        let gates = format!("{}.{}", quote_ident(&database), quote_ident(CONTROL_TABLE));
+        let control = format!("{}.{}", quote_ident(&database), quote_ident(CONTROL_TABLE));
         let sql = format!(
-            "SELECT job FROM {gates} WHERE job <> '{}' AND closed IN ({READ_ONLY}, {OPENING}, {CLAIMED}) LIMIT 1",
+            "SELECT job FROM {control} WHERE job <> '{}' AND closed IN ({READ_ONLY}, {OPENING}, {CLAIMED}) LIMIT 1",
             work.job
         );
         let job = match session.query_value(&sql).await {
@@ -100,10 +100,10 @@ async fn find_conflicting_claim(
         };
         if let Some(job) = job {
             let found = format!(
-                "job {job} already controls read_only on this server, according to {gates}"
+                "job {job} already controls read_only on this server, according to {control}"
             );
             let fix = format!(
-                "DELETE FROM {gates} WHERE job = '{job}' -- only if that job no longer \
+                "DELETE FROM {control} WHERE job = '{job}' -- only if that job no longer \
                      exists"
             );
             return Ok(Some(check(found, fix)));
@@ -123,8 +123,8 @@ pub async fn disable_read_only(
     host: &MysqlHost,
     work: &WriteBlockRequest,
 ) -> Result<bool> {
-    let (_, stands) = read_control_row(session, host, work).await?;
-    if ![READ_ONLY, OPENING].contains(&stands) {
+    let (_, state) = read_control_row(session, host, work).await?;
+    if ![READ_ONLY, OPENING].contains(&state) {
         return Ok(false);
     }
     set_block_state(session, host, work, OPENING).await?;
@@ -140,16 +140,16 @@ async fn read_control_row(
     host: &MysqlHost,
     work: &WriteBlockRequest,
 ) -> Result<(u64, u8)> {
-    let (gates, job) = (control_table(host), &work.job);
-    let sql = format!("SELECT turn, closed FROM {gates} WHERE job = '{job}'");
+    let (control, job) = (control_table(host), &work.job);
+    let sql = format!("SELECT turn, closed FROM {control} WHERE job = '{job}'");
     let row = match session.query_row(&sql).await {
         Err(failed) if failed.number == NO_SUCH_TABLE => None,
         row => row?,
     };
     let row = row.unwrap_or_default();
     let cell = |at: usize| row.get(at).and_then(Option::as_deref).unwrap_or_default();
-    let (turn, closed) = (cell(0).parse(), cell(1).parse());
-    Ok((turn.unwrap_or(0), closed.unwrap_or(OPEN)))
+    let (token, closed) = (cell(0).parse(), cell(1).parse());
+    Ok((token.unwrap_or(0), closed.unwrap_or(OPEN)))
 }
 
 /// Sets `read_only` to match the control row, repeating if the row changes concurrently.
@@ -159,29 +159,29 @@ async fn sync_read_only(
     work: &WriteBlockRequest,
 ) -> Result<()> {
     work.current.still_ours().await?;
-    let mut stands = read_control_row(session, host, work).await?;
-    if stands.0 != work.turn {
+    let mut row = read_control_row(session, host, work).await?;
+    if row.0 != work.turn {
         // This worker is stale and has changed nothing yet. Another job may control the server by
         // now.
-        return Err(work.passed(&stands.0.to_string()));
+        return Err(work.passed(&row.0.to_string()));
     }
     loop {
-        if stands.1 == READ_ONLY {
+        if row.1 == READ_ONLY {
             session.run("SET PERSIST read_only = ON").await?;
         } else {
             session.run("SET GLOBAL read_only = OFF").await?;
             session.run("RESET PERSIST IF EXISTS read_only").await?;
         }
         let now = read_control_row(session, host, work).await?;
-        if now == stands {
+        if now == row {
             break;
         }
-        stands = now;
+        row = now;
     }
-    if stands.0 == work.turn {
+    if row.0 == work.turn {
         Ok(())
     } else {
-        Err(work.passed(&stands.0.to_string()))
+        Err(work.passed(&row.0.to_string()))
     }
 }
 
@@ -192,14 +192,14 @@ pub async fn check_read_only_method(
     host: &MysqlHost,
     work: &WriteBlockRequest,
 ) -> Result<Check> {
-    let forgets = if session.info.mariadb {
+    let volatile = if session.info.mariadb {
         Some("MariaDB does not persist read_only across a restart")
     } else {
-        let keeps = global_variable(session, "persisted_globals_load").await?;
+        let persists = global_variable(session, "persisted_globals_load").await?;
         let why = "persisted_globals_load is OFF, so read_only does not persist across a restart";
-        (keeps.as_deref() == Some("OFF")).then_some(why)
+        (persists.as_deref() == Some("OFF")).then_some(why)
     };
-    if let Some(why) = forgets {
+    if let Some(why) = volatile {
         return Ok(work.never_read_only(
             why,
             "applications could write to both sides after a restart",
@@ -213,8 +213,8 @@ pub async fn check_read_only_method(
     let grants = session.query_rows("SHOW GRANTS").await?;
     let mut grants = grants.into_iter().flatten().flatten();
     let may_set = grants.any(|grant| {
-        let rights = ["SYSTEM_VARIABLES_ADMIN", " SUPER", "ALL PRIVILEGES"];
-        grant.contains(" ON *.* ") && rights.iter().any(|right| grant.contains(right))
+        let privileges = ["SYSTEM_VARIABLES_ADMIN", " SUPER", "ALL PRIVILEGES"];
+        grant.contains(" ON *.* ") && privileges.iter().any(|privilege| grant.contains(privilege))
     });
     if !may_set || !can_bypass_read_only(session).await? {
         let grantee = current_account(session).await?;
@@ -231,14 +231,14 @@ pub async fn check_read_only_method(
     {
         let subject = "which accounts have SUPER or CONNECTION_ADMIN";
         let unknown = needs_privilege(session, subject, "SELECT ON mysql.*").await?;
-        let means = "such accounts can write to a read-only server, and their changes would not reach \
+        let impact = "such accounts can write to a read-only server, and their changes would not reach \
              the new side";
-        return Ok(unknown.warning(name, work.end, means));
+        return Ok(unknown.warning(name, work.end, impact));
     }
-    let (mut who, fixes) = connected_exempt_accounts(session, host).await?;
-    who.dedup();
-    if !who.is_empty() {
-        let check = failed(Code::CheckFound, format_name_list(&who)).means(
+    let (mut accounts, fixes) = connected_exempt_accounts(session, host).await?;
+    accounts.dedup();
+    if !accounts.is_empty() {
+        let check = failed(Code::CheckFound, format_name_list(&accounts)).means(
             "these accounts are connected to the database and can bypass read_only with SUPER \
              or CONNECTION_ADMIN",
         );

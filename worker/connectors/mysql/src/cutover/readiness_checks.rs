@@ -37,53 +37,53 @@ const PREPARED_GRACE_PERIOD: Duration = Duration::from_millis(300);
 pub async fn run_cutover_checks(
     host: &MysqlHost,
     work: &WriteBlockRequest,
-    place: CutoverRole,
+    role: CutoverRole,
 ) -> Vec<Check> {
     let session = match super::open_session(host, work).await {
         Ok(session) => session,
         Err(error) => return vec![check_not_run("write-stop", work.end, error)],
     };
-    let mut ask = MysqlCutoverChecker {
+    let mut checker = MysqlCutoverChecker {
         host,
         work,
         session,
     };
     let mut checks = Vec::new();
     let answer = match work.stop {
-        WriteBlockMethod::Triggers => ask.check_privileges().await,
-        WriteBlockMethod::ReadOnly if place == CutoverRole::Old => {
-            read_only_mode::check_read_only_method(&mut ask.session, host, work).await
+        WriteBlockMethod::Triggers => checker.check_privileges().await,
+        WriteBlockMethod::ReadOnly if role == CutoverRole::Old => {
+            read_only_mode::check_read_only_method(&mut checker.session, host, work).await
         }
         // Writes are blocked externally, or were blocked when this side became inactive.
-        _ => Ok(ask.passed(
+        _ => Ok(checker.passed(
             "write-stop-rights",
             "writes on this side are blocked without triggers",
         )),
     };
-    checks.push(ask.finish_check("write-stop-rights", answer));
-    let answer = ask.check_long_transactions().await;
-    checks.push(ask.finish_check("write-stop-transactions", answer));
-    let answer = ask.check_prepared().await;
-    checks.push(ask.finish_check("write-stop-prepared", answer));
-    let answer = ask.check_durability().await;
-    checks.push(ask.finish_check("write-stop-durability", answer));
-    match place {
+    checks.push(checker.finish_check("write-stop-rights", answer));
+    let answer = checker.check_long_transactions().await;
+    checks.push(checker.finish_check("write-stop-transactions", answer));
+    let answer = checker.check_prepared().await;
+    checks.push(checker.finish_check("write-stop-prepared", answer));
+    let answer = checker.check_durability().await;
+    checks.push(checker.finish_check("write-stop-durability", answer));
+    match role {
         CutoverRole::Old => {
             if work.stop.is_triggers() {
-                checks.push(ask.passed(
+                checks.push(checker.passed(
                     "write-stop-cost",
                     "the write-blocking triggers add about 0.05 ms per changed row until they \
                      are removed",
                 ));
             }
-            let answer = ask.check_replicated_writes().await;
-            checks.push(ask.finish_check("write-stop-gaps", answer));
-            let answer = ask.check_reverse_triggers().await;
-            checks.push(ask.finish_check("way-back-triggers", answer));
+            let answer = checker.check_replicated_writes().await;
+            checks.push(checker.finish_check("write-stop-gaps", answer));
+            let answer = checker.check_reverse_triggers().await;
+            checks.push(checker.finish_check("way-back-triggers", answer));
         }
         CutoverRole::New => {
-            let answer = ask.check_other_writers().await;
-            checks.push(ask.finish_check("other-writers", answer));
+            let answer = checker.check_other_writers().await;
+            checks.push(checker.finish_check("other-writers", answer));
         }
     }
     checks
@@ -116,19 +116,19 @@ impl MysqlCutoverChecker<'_> {
         let grantee = current_account(&mut self.session).await?;
         let mut lacking = Vec::new();
         let mut fixes = Vec::new();
-        for right in ["CREATE", "DROP", "TRIGGER"] {
+        for privilege in ["CREATE", "DROP", "TRIGGER"] {
             // Roles are assumed to grant the privilege. If they do not, creating the triggers
             // fails.
-            if !grants.might_allow(right, database) {
-                lacking.push(right.to_owned());
+            if !grants.might_allow(privilege, database) {
+                lacking.push(privilege.to_owned());
                 let database = quote_ident(database);
-                fixes.push(format!("GRANT {right} ON {database}.* TO {grantee}"));
+                fixes.push(format!("GRANT {privilege} ON {database}.* TO {grantee}"));
             }
         }
         // With binary logging, creating and dropping triggers requires SUPER.
         let trusted = global_variable(&mut self.session, "log_bin_trust_function_creators").await?;
         let logged = global_variable(&mut self.session, "log_bin").await?;
-        let is = |value: &Option<String>, wanted: &str| value.as_deref() == Some(wanted);
+        let is = |value: &Option<String>, expected: &str| value.as_deref() == Some(expected);
         let is_super = grants.might_allow_globally("SUPER");
         if is(&logged, "ON") && !is(&trusted, "ON") && !is_super {
             lacking.push("SUPER (required for triggers when binary logging is enabled)".to_owned());
@@ -157,12 +157,12 @@ impl MysqlCutoverChecker<'_> {
                 format!("no write transaction has been open for more than {LONG_SECONDS} s");
             return Ok(self.passed(name, found));
         }
-        let (fixes, who): (Vec<String>, Vec<String>) = writers
+        let (fixes, sessions): (Vec<String>, Vec<String>) = writers
             .into_iter()
             .map(|writer| (kill_remedy(&writer.session_id), writer.description))
             .unzip();
         let check = self
-            .failed(name, Code::OpenTransaction, format_name_list(&who))
+            .failed(name, Code::OpenTransaction, format_name_list(&sessions))
             .means(
                 "writes would be blocked until these transactions end; wait for them or kill \
                  them, then retry the cutover",
@@ -181,7 +181,7 @@ impl MysqlCutoverChecker<'_> {
         if left.is_empty() {
             return Ok(self.passed(name, "there are no unresolved prepared transactions"));
         }
-        let means = if self.session.info.mariadb {
+        let impact = if self.session.info.mariadb {
             "a prepared transaction can commit despite the write block, and its changes would \
              be missing on the new side"
         } else {
@@ -190,7 +190,7 @@ impl MysqlCutoverChecker<'_> {
         };
         Ok(self
             .failed(name, Code::OpenTransaction, format_name_list(&left))
-            .means(means)
+            .means(impact)
             .fix(
                 "find the transaction with XA RECOVER, then end it with XA COMMIT or XA \
                  ROLLBACK as its application requires",
@@ -229,9 +229,9 @@ impl MysqlCutoverChecker<'_> {
         let replicates = match is_replica(&mut self.session).await? {
             Probed::Known(replicates) => replicates,
             Probed::Unknown(unknown) => {
-                let means = "replicated changes bypass the write block and would be missing on the \
+                let impact = "replicated changes bypass the write block and would be missing on the \
                      new side";
-                return Ok(unknown.failed(name, self.work.end, means));
+                return Ok(unknown.failed(name, self.work.end, impact));
             }
         };
         if !replicates {
@@ -290,11 +290,11 @@ impl MysqlCutoverChecker<'_> {
             text_literal(&self.host.database)
         );
         let rows = self.session.query_rows(&sql).await?;
-        let who: Vec<String> = rows.into_iter().flatten().flatten().collect();
-        if who.is_empty() {
+        let writers: Vec<String> = rows.into_iter().flatten().flatten().collect();
+        if writers.is_empty() {
             return Ok(self.passed(name, "no other user is currently writing to the database"));
         }
-        let check = self.failed(name, Code::CheckFound, format_name_list(&who));
+        let check = self.failed(name, Code::CheckFound, format_name_list(&writers));
         Ok(check.means(
             "writes by other sessions make the source and target differ; allow only Sterna to \
              write to this side until the cutover is complete",
@@ -318,8 +318,8 @@ pub async fn list_external_prepared(session: &mut MysqlSession) -> Result<Vec<St
     let name = |row: Vec<Option<String>>| {
         let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
         let (length, data) = (cell(1).parse().unwrap_or(0), cell(3));
-        let is_ours = data.get(..length).and_then(TxnId::parse).is_some();
-        (!is_ours).then(|| format!("the prepared XA transaction {data} (format {})", cell(0)))
+        let is_sterna = data.get(..length).and_then(TxnId::parse).is_some();
+        (!is_sterna).then(|| format!("the prepared XA transaction {data} (format {})", cell(0)))
     };
     Ok(rows.into_iter().filter_map(name).collect())
 }

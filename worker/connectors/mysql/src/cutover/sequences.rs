@@ -147,18 +147,18 @@ pub async fn read_next_values(
     Ok(numbers)
 }
 
-/// Advances `AUTO_INCREMENT` counters and sequences to `numbers`, never backwards. InnoDB itself
+/// Advances `AUTO_INCREMENT` counters and sequences to `values`, never backwards. InnoDB itself
 /// keeps counters above the existing rows.
 pub async fn advance_next_values(
     host: &MysqlHost,
     work: &WriteBlockRequest,
-    numbers: &[SequenceValue],
+    values: &[SequenceValue],
 ) -> Result<()> {
     let mut session = super::open_session(host, work).await?;
-    let wanted = numbers.iter();
-    let wanted = wanted.filter_map(|number| Some((number.table?, number.next)));
-    let wanted: BTreeMap<TableNo, u64> = wanted.collect();
-    let behind = lagging_counters(&mut session, host, work, &wanted).await?;
+    let counters = values.iter();
+    let counters = counters.filter_map(|value| Some((value.table?, value.next)));
+    let counters: BTreeMap<TableNo, u64> = counters.collect();
+    let behind = lagging_counters(&mut session, host, work, &counters).await?;
     if !behind.is_empty() {
         advance_by_insert(&mut session, host, work, &behind).await?;
         // Fall back to ALTER TABLE where the dummy row was rejected, for example by a CHECK
@@ -172,48 +172,50 @@ pub async fn advance_next_values(
                 .await?;
         }
     }
-    if !wanted.is_empty() {
+    if !counters.is_empty() {
         // A rolled-back insert is flushed only with the next commit, which may not happen before a
         // crash. This also flushes counters advanced by a worker that failed.
         flush_engine_logs(&mut session).await?;
     }
-    let loose = numbers.iter().filter(|number| number.table.is_none());
-    let loose: Vec<&SequenceValue> = loose.collect();
-    if loose.is_empty() {
+    let sequences = values.iter().filter(|value| value.table.is_none());
+    let sequences: Vec<&SequenceValue> = sequences.collect();
+    if sequences.is_empty() {
         return Ok(());
     }
-    let there = list_sequences(&mut session, host).await?;
+    let existing = list_sequences(&mut session, host).await?;
     let database = quote_ident(&host.database);
-    let moves = loose.iter().filter(|number| there.contains(&number.name));
-    let moves = moves.map(|number| {
-        let (name, next) = (quote_ident(&number.name), number.next.cast_signed());
+    let moves = sequences
+        .iter()
+        .filter(|value| existing.contains(&value.name));
+    let moves = moves.map(|value| {
+        let (name, next) = (quote_ident(&value.name), value.next.cast_signed());
         format!("SETVAL({database}.{name}, {next}, 0)")
     });
     let moves: Vec<String> = moves.collect();
-    for some in moves.chunks(OBJECTS_PER_STATEMENT) {
+    for chunk in moves.chunks(OBJECTS_PER_STATEMENT) {
         work.current.still_ours().await?;
         // SETVAL never moves a sequence backwards.
-        session.run(&format!("DO {}", some.join(", "))).await?;
+        session.run(&format!("DO {}", chunk.join(", "))).await?;
     }
     Ok(())
 }
 
-/// Returns the entries of `wanted` whose `AUTO_INCREMENT` counter is still too low.
+/// Returns the entries of `counters` whose `AUTO_INCREMENT` counter is still too low.
 async fn lagging_counters(
     session: &mut MysqlSession,
     host: &MysqlHost,
     work: &WriteBlockRequest,
-    wanted: &BTreeMap<TableNo, u64>,
+    counters: &BTreeMap<TableNo, u64>,
 ) -> Result<BTreeMap<TableNo, u64>> {
-    let these: Vec<TableNo> = wanted.keys().copied().collect();
-    let now = read_auto_increments(session, host, work, &these).await?;
+    let tables: Vec<TableNo> = counters.keys().copied().collect();
+    let now = read_auto_increments(session, host, work, &tables).await?;
     let is_behind = |no: &TableNo, next: u64| {
         let table = work.tables.get(no.0 as usize);
         // A counter that has never been used may not be reported.
         table.is_some_and(|table| auto_increment_column(table).is_some())
             && now.get(no).copied().unwrap_or(1) < next
     };
-    let behind = wanted.iter().filter(|(no, next)| is_behind(no, **next));
+    let behind = counters.iter().filter(|(no, next)| is_behind(no, **next));
     Ok(behind.map(|(no, next)| (*no, *next)).collect())
 }
 

@@ -30,7 +30,7 @@ use crate::load::metadata_tables::METADATA_TABLES;
 /// Creates the objects of `stage` in `database`. Existing objects are replaced only in recreate
 /// mode.
 pub async fn create_objects(
-    at: &mut MysqlDdlSession,
+    ddl: &mut MysqlDdlSession,
     database: &str,
     work: &DdlRequest,
     stage: ObjectStage,
@@ -40,33 +40,34 @@ pub async fn create_objects(
     if waiting.is_empty() {
         return Ok(());
     }
-    let there = existing_objects(&mut at.session, database, work).await?;
-    at.session
+    let existing = existing_objects(&mut ddl.session, database, work).await?;
+    ddl.session
         .run(&format!("USE {}", quote_ident(database)))
         .await?;
     // A recreated sequence would reissue values that tables outside the job already use.
-    let is_kept = |one: &SchemaObject| {
-        one.kind == "sequence"
-            && find_existing(one, &there).is_some_and(|found| is_same_definition(found, one))
+    let is_reusable = |item: &SchemaObject| {
+        item.kind == "sequence"
+            && find_existing(item, &existing).is_some_and(|found| is_same_definition(found, item))
     };
-    if waiting.iter().any(|one| is_kept(one)) && has_unrelated_tables(&mut at.session, work).await?
+    if waiting.iter().any(|item| is_reusable(item))
+        && has_unrelated_tables(&mut ddl.session, work).await?
     {
-        waiting.retain(|one| !is_kept(one));
+        waiting.retain(|item| !is_reusable(item));
     }
     loop {
         let mut left = Vec::new();
         let mut last: Option<(MysqlError, &SchemaObject)> = None;
         for object in &waiting {
-            let made = match object_state(object, &there, work, at.is_retry)? {
+            let created = match object_state(object, &existing, work, ddl.is_retry)? {
                 TargetObjectState::Done => Ok(()),
-                TargetObjectState::Absent => create_object(at, database, object, 0).await,
+                TargetObjectState::Absent => create_object(ddl, database, object, 0).await,
                 TargetObjectState::Defined => {
-                    create_object(at, database, object, definition_statement_count(object)).await
+                    create_object(ddl, database, object, definition_statement_count(object)).await
                 }
-                TargetObjectState::Replaceable => replace_object(at, database, object).await,
+                TargetObjectState::Replaceable => replace_object(ddl, database, object).await,
             };
-            restore_session_settings(&mut at.session).await?;
-            match made {
+            restore_session_settings(&mut ddl.session).await?;
+            match created {
                 Ok(()) => fault_injection::point(Fault::ObjectsMidway).await?,
                 Err(failed) if object.optional && failed.error.class == ErrorClass::Permanent => {
                     left.push(*object);
@@ -116,18 +117,18 @@ pub async fn reject_conflicting_objects(
     if work.objects.is_empty() || work.spec.target_mode == TargetMode::Recreate {
         return Ok(());
     }
-    let there = existing_objects(session, database, work).await?;
+    let existing = existing_objects(session, database, work).await?;
     let is_other = |object: &&SchemaObject| {
-        find_existing(object, &there).is_some_and(|found| !is_same_definition(found, object))
+        find_existing(object, &existing).is_some_and(|found| !is_same_definition(found, object))
     };
     // Sequence values cannot conflict: they are not definitions, and the server never lowers them.
-    let is_made = |one: &&SchemaObject| !one.is_value() && !work.spec.leaves_alone(one);
-    let made = work.objects.iter().filter(is_made);
-    let others: Vec<&SchemaObject> = made.filter(is_other).collect();
-    if others.is_empty() {
+    let is_planned = |item: &&SchemaObject| !item.is_value() && !work.spec.leaves_alone(item);
+    let planned = work.objects.iter().filter(is_planned);
+    let conflicts: Vec<&SchemaObject> = planned.filter(is_other).collect();
+    if conflicts.is_empty() {
         Ok(())
     } else {
-        Err(object_conflicts::object_conflict_error(&others))
+        Err(object_conflicts::object_conflict_error(&conflicts))
     }
 }
 
@@ -143,13 +144,13 @@ enum TargetObjectState {
 
 fn object_state(
     object: &SchemaObject,
-    there: &[SchemaObject],
+    existing: &[SchemaObject],
     work: &DdlRequest,
-    again: bool,
+    is_retry: bool,
 ) -> Result<TargetObjectState> {
     let recreate = work.spec.target_mode == TargetMode::Recreate;
     // A sequence value always exists and is always set again.
-    match find_existing(object, there).filter(|_| !object.is_value()) {
+    match find_existing(object, existing).filter(|_| !object.is_value()) {
         None => Ok(TargetObjectState::Absent),
         // A reload keeps the object from the initial copy, even if the source has changed it.
         Some(_) if work.spec.reload.is_some() => Ok(TargetObjectState::Done),
@@ -158,7 +159,7 @@ fn object_state(
         Some(found) if is_same_definition(found, object) => Ok(TargetObjectState::Defined),
         // An earlier attempt created the object, and this server formats its definition
         // differently.
-        Some(_) if again => Ok(TargetObjectState::Done),
+        Some(_) if is_retry => Ok(TargetObjectState::Done),
         Some(_) => Err(object_conflicts::object_conflict_error(&[object])),
     }
 }
@@ -213,15 +214,18 @@ pub async fn list_name_conflicts<'a>(
     ))
 }
 
-fn find_existing<'a>(object: &SchemaObject, there: &'a [SchemaObject]) -> Option<&'a SchemaObject> {
-    let is_it = |found: &&SchemaObject| {
+fn find_existing<'a>(
+    object: &SchemaObject,
+    existing: &'a [SchemaObject],
+) -> Option<&'a SchemaObject> {
+    let is_match = |found: &&SchemaObject| {
         let same_name = match object.kind.as_str() {
             "procedure" | "function" | "event" => found.name.eq_ignore_ascii_case(&object.name),
             _ => found.name == object.name,
         };
         found.kind == object.kind && same_name
     };
-    there.iter().find(is_it)
+    existing.iter().find(is_match)
 }
 
 /// Returns whether two definitions are equal apart from `DEFINER` and `SQL SECURITY`, which
@@ -283,20 +287,20 @@ async fn replace_object(
 
 /// Runs the statements of an object, skipping the first `done`.
 async fn create_object(
-    at: &mut MysqlDdlSession,
+    ddl: &mut MysqlDdlSession,
     database: &str,
     object: &SchemaObject,
     done: usize,
 ) -> std::result::Result<(), MysqlError> {
     for statement in object.statements.iter().skip(done) {
         let statement = database_qualifiers::fill_placeholder(statement, database);
-        let statement = with_known_definer(&mut at.session, &statement).await?;
-        match (at.run_ddl(&statement).await, parse_definer(&statement)) {
+        let statement = with_known_definer(&mut ddl.session, &statement).await?;
+        match (ddl.run_ddl(&statement).await, parse_definer(&statement)) {
             // Managed services do not grant the privilege to set another account as the definer.
             (Err(failed), Some((_, clause))) if failed.number == SPECIFIC_ACCESS_DENIED => {
-                at.run_ddl(&without_definer(&statement, clause)).await?;
+                ddl.run_ddl(&without_definer(&statement, clause)).await?;
             }
-            (made, _) => made?,
+            (created, _) => created?,
         }
     }
     Ok(())

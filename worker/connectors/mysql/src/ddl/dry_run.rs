@@ -103,14 +103,14 @@ async fn check_syntax(
     database: &str,
     object: &SchemaObject,
 ) -> std::result::Result<(), MysqlError> {
-    let ours = format!("SET SESSION sql_mode = '{SQL_MODE}'");
-    session.run(&ours).await?;
+    let set_mode = format!("SET SESSION sql_mode = '{SQL_MODE}'");
+    session.run(&set_mode).await?;
     for statement in &object.statements {
         if statement.starts_with("SET SESSION sql_mode") {
             session.run(statement).await?;
         } else if statement.starts_with("CREATE ") {
-            let words = text_literal(&database_qualifiers::fill_placeholder(statement, database));
-            session.run(&format!("SET @tried = {words}")).await?;
+            let literal = text_literal(&database_qualifiers::fill_placeholder(statement, database));
+            session.run(&format!("SET @tried = {literal}")).await?;
             session.run("PREPARE tried FROM @tried").await?;
         }
     }

@@ -48,8 +48,8 @@ impl MysqlDdlSession {
     }
 
     async fn run_with_lease(&mut self, sql: &str) -> Result<(), MysqlError> {
-        let ours = self.lease.still_ours().await;
-        ours.map_err(|error| MysqlError { number: 0, error })?;
+        let checked = self.lease.still_ours().await;
+        checked.map_err(|error| MysqlError { number: 0, error })?;
         let deadline_ms = limits::DDL_DEADLINE_MS;
         self.session
             .run_with_timeout(sql, deadline_ms)

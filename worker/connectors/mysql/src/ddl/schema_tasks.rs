@@ -32,41 +32,42 @@ pub async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<()> {
     for table in &work.tables {
         inspection::require_supported_types(&table.target)?;
     }
-    let mut at = MysqlDdlSession {
+    let mut ddl = MysqlDdlSession {
         session: host.open(Role::Target, SessionUse::Ddl).await?,
         lease: work.current.clone(),
         is_retry: false,
     };
     // Schema inspection has already reported if the user cannot set this variable.
-    let _ = at.session.run(sql_builder::EXPLICIT_DEFAULTS).await;
-    let home = sql_builder::objects_database(host.database.as_str(), &work.tables);
+    let _ = ddl.session.run(sql_builder::EXPLICIT_DEFAULTS).await;
+    let objects_db = sql_builder::objects_database(host.database.as_str(), &work.tables);
     match &work.kind {
-        TaskKind::Create => create_all(&mut at, host, &work, home).await?,
+        TaskKind::Create => create_all(&mut ddl, host, &work, objects_db).await?,
         TaskKind::Index { table } => {
-            at.is_retry = register_session(&mut at, host, &work).await?;
+            ddl.is_retry = register_session(&mut ddl, host, &work).await?;
             let table = task_table(&work, table.0)?;
-            create_indexes(&mut at, &host.database, &table.target).await?;
+            create_indexes(&mut ddl, &host.database, &table.target).await?;
         }
         TaskKind::ForeignKeys { table } => {
-            at.is_retry = register_session(&mut at, host, &work).await?;
+            ddl.is_retry = register_session(&mut ddl, host, &work).await?;
             let table = task_table(&work, table.0)?;
             match work.spec.reload {
                 Some(_) => {
-                    create_compatible_foreign_keys(&mut at, &host.database, &table.target).await?
+                    create_compatible_foreign_keys(&mut ddl, &host.database, &table.target).await?
                 }
-                None => create_foreign_keys(&mut at, &host.database, &table.target).await?,
+                None => create_foreign_keys(&mut ddl, &host.database, &table.target).await?,
             }
         }
         TaskKind::Drop { table } => {
-            register_session(&mut at, host, &work).await?;
+            register_session(&mut ddl, host, &work).await?;
             let table = task_table(&work, table.0)?;
-            replicate_table_drop(&mut at, &host.database, &table.target, &work.tables).await?;
+            replicate_table_drop(&mut ddl, &host.database, &table.target, &work.tables).await?;
         }
         TaskKind::Objects => {
             // A task of an aborted cutover may have created the objects already.
-            let may_be_ours = work.spec.follow == FollowMode::Live;
-            at.is_retry = register_session(&mut at, host, &work).await? || may_be_ours;
-            create_objects::create_objects(&mut at, home, &work, ObjectStage::AfterData).await?;
+            let may_exist = work.spec.follow == FollowMode::Live;
+            ddl.is_retry = register_session(&mut ddl, host, &work).await? || may_exist;
+            create_objects::create_objects(&mut ddl, objects_db, &work, ObjectStage::AfterData)
+                .await?;
         }
         other => {
             let what = format!("task {} is not a DDL task for the target", other.name());
@@ -77,35 +78,35 @@ pub async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<()> {
 }
 
 async fn create_all(
-    at: &mut MysqlDdlSession,
+    ddl: &mut MysqlDdlSession,
     host: &MysqlHost,
     work: &DdlRequest,
-    home: &str,
+    objects_db: &str,
 ) -> Result<()> {
     fault_injection::point(Fault::CreateBeforeBooks).await?;
-    job_lock::acquire(&mut at.session, &work.job, &at.lease).await?;
-    let books = metadata_tables::find_metadata(&mut at.session, &host.database).await?;
-    let is_known = match &books {
-        Some(books) => books.contains_job(&mut at.session, &work.job).await?,
+    job_lock::acquire(&mut ddl.session, &work.job, &ddl.lease).await?;
+    let metadata = metadata_tables::find_metadata(&mut ddl.session, &host.database).await?;
+    let is_known = match &metadata {
+        Some(metadata) => metadata.contains_job(&mut ddl.session, &work.job).await?,
         None => false,
     };
     // If the job has already started on this target, it may have created the existing objects.
     if !is_known {
-        create_objects::reject_conflicting_objects(&mut at.session, home, work).await?;
+        create_objects::reject_conflicting_objects(&mut ddl.session, objects_db, work).await?;
     }
-    register_session(at, host, work).await?;
-    at.is_retry = is_known;
+    register_session(ddl, host, work).await?;
+    ddl.is_retry = is_known;
     fault_injection::point(Fault::CreateAfterBooks).await?;
     let database = host.database.as_str();
     for name in additional_databases(database, &work.tables) {
-        at.run_ddl(&sql_builder::create_database_sql(name)).await?;
+        ddl.run_ddl(&sql_builder::create_database_sql(name)).await?;
     }
     // The staging database of a reload is dropped later, so its tables must use the sequences in
     // the permanent database.
-    let home = work.spec.reload.as_ref().map_or(home, |_| database);
-    create_objects::create_objects(at, home, work, ObjectStage::BeforeTables).await?;
+    let objects_db = work.spec.reload.as_ref().map_or(objects_db, |_| database);
+    create_objects::create_objects(ddl, objects_db, work, ObjectStage::BeforeTables).await?;
     for table in &work.tables {
-        create_table(at, database, table, work.spec.target_mode).await?;
+        create_table(ddl, database, table, work.spec.target_mode).await?;
         fault_injection::point(Fault::CreateMidway).await?;
     }
     Ok(())
@@ -136,19 +137,19 @@ fn task_table(work: &DdlRequest, table: u32) -> Result<&TablePlan> {
 /// needed. Other tasks fail if those tables or the job's rows are missing, which means that the job
 /// has ended.
 async fn register_session(
-    at: &mut MysqlDdlSession,
+    ddl: &mut MysqlDdlSession,
     host: &MysqlHost,
     work: &DdlRequest,
 ) -> Result<bool> {
     let creates = matches!(work.kind, TaskKind::Create);
-    let books = if creates {
-        metadata_tables::ensure_metadata(&mut at.session, &host.database, &at.lease).await?
+    let metadata = if creates {
+        metadata_tables::ensure_metadata(&mut ddl.session, &host.database, &ddl.lease).await?
     } else {
-        metadata_tables::find_metadata(&mut at.session, &host.database)
+        metadata_tables::find_metadata(&mut ddl.session, &host.database)
             .await?
             .ok_or_else(metadata_missing_error)?
     };
-    recovery::register_ddl_session(&mut at.session, &books, work).await
+    recovery::register_ddl_session(&mut ddl.session, &metadata, work).await
 }
 
 /// Returns whether a table is absent, is empty or contains rows.
@@ -165,12 +166,12 @@ pub async fn table_occupancy(
     if session.query_row(&exists).await?.is_none() {
         return Ok(TargetTableState::Absent);
     }
-    let look = format!(
+    let probe = format!(
         "SELECT 1 FROM {}.{} LIMIT 1",
         quote_ident(database),
         quote_ident(table)
     );
-    Ok(match session.query_row(&look).await? {
+    Ok(match session.query_row(&probe).await? {
         Some(_) => TargetTableState::HoldsRows,
         None => TargetTableState::Empty,
     })
@@ -178,26 +179,26 @@ pub async fn table_occupancy(
 
 /// Creates a table, or validates, truncates or recreates an existing one according to `mode`.
 pub async fn create_table(
-    at: &mut MysqlDdlSession,
+    ddl: &mut MysqlDdlSession,
     database: &str,
     plan: &TablePlan,
     mode: TargetMode,
 ) -> Result<()> {
     let table = &plan.target;
     let name = table_name(database, table);
-    let home = database_of(database, table);
+    let schema = database_of(database, table);
     let found = if mode == TargetMode::Recreate {
-        drop_table_or_view(at, home, &table.name).await?;
+        drop_table_or_view(ddl, schema, &table.name).await?;
         TargetTableState::Absent
     } else {
-        table_occupancy(&mut at.session, home, &table.name).await?
+        table_occupancy(&mut ddl.session, schema, &table.name).await?
     };
     if found == TargetTableState::Absent {
-        let created = at
+        let created = ddl
             .run_ddl(&sql_builder::create_table_sql(database, table))
             .await;
         created.map_err(|failed| with_table_context(failed, table))?;
-        return verify_enum_definitions(&mut at.session, database, plan).await;
+        return verify_enum_definitions(&mut ddl.session, database, plan).await;
     }
     match mode {
         // An empty table with matching columns is accepted, because an earlier attempt may have
@@ -208,11 +209,11 @@ pub async fn create_table(
         }
         TargetMode::RequireEmpty | TargetMode::Append | TargetMode::Recreate => {}
         TargetMode::Truncate => {
-            validate_existing_table(&mut at.session, database, table).await?;
-            at.run_ddl(&format!("TRUNCATE TABLE {name}")).await?;
+            validate_existing_table(&mut ddl.session, database, table).await?;
+            ddl.run_ddl(&format!("TRUNCATE TABLE {name}")).await?;
         }
     }
-    validate_existing_table(&mut at.session, database, table).await
+    validate_existing_table(&mut ddl.session, database, table).await
 }
 
 /// Fails if the target changed the members of an `ENUM` or `SET` column on creation. Native rows
@@ -229,14 +230,14 @@ async fn verify_enum_definitions(
     if !is_native || !table.columns.iter().any(is_listed) {
         return Ok(());
     }
-    for made in inspection::existing_columns(session, database, table).await? {
-        let planned = table.column(&made.name).filter(|one| is_listed(one));
-        if let Some(planned) = planned
-            .filter(|one| normalize_type(&one.native_type) != normalize_type(&made.native_type))
-        {
+    for created in inspection::existing_columns(session, database, table).await? {
+        let planned = table.column(&created.name).filter(|other| is_listed(other));
+        if let Some(planned) = planned.filter(|other| {
+            normalize_type(&other.native_type) != normalize_type(&created.native_type)
+        }) {
             let what = format!(
                 "column {}.{}: the target created type {} instead of {}",
-                table.name, made.name, made.native_type, planned.native_type
+                table.name, created.name, created.native_type, planned.native_type
             );
             return Err(Error::permanent(Code::UnsupportedType, what));
         }
@@ -286,13 +287,13 @@ async fn validate_existing_table(
         error.failure.fixes.push(fix);
         return Err(error);
     }
-    let there = inspection::existing_columns(session, database, table).await?;
+    let existing = inspection::existing_columns(session, database, table).await?;
     let differs = |what: String| {
         let what = format!("table {}: {what}", table.name);
         Err(Error::permanent(Code::TargetDiffers, what))
     };
     for column in &table.columns {
-        let Some(found) = there.iter().find(|found| found.name == column.name) else {
+        let Some(found) = existing.iter().find(|found| found.name == column.name) else {
             return differs(format!("column {} is missing", column.name));
         };
         if let Some(difference) = column_difference(column, found) {
@@ -305,7 +306,7 @@ async fn validate_existing_table(
             found.default.is_some() || found.auto_increment || found.generated.is_some();
         !found.nullable && !fills_itself && table.column(&found.name).is_none()
     };
-    match there.iter().find(needed) {
+    match existing.iter().find(needed) {
         None => Ok(()),
         Some(found) => differs(format!(
             "column {} exists only on the target and is NOT NULL without a default",
@@ -316,13 +317,13 @@ async fn validate_existing_table(
 
 /// Describes the first difference between a planned column and the column `found` on the target.
 fn column_difference(column: &Column, found: &Column) -> Option<String> {
-    let (wanted, has) = (
+    let (expected, actual) = (
         normalize_type(&column.native_type),
         normalize_type(&found.native_type),
     );
-    if wanted != has {
+    if expected != actual {
         return Some(format!(
-            "column {} has type {has}, expected {wanted}",
+            "column {} has type {actual}, expected {expected}",
             column.name
         ));
     }
@@ -348,14 +349,14 @@ fn column_difference(column: &Column, found: &Column) -> Option<String> {
 
 /// Builds a table's missing indexes in one pass, then sets its `AUTO_INCREMENT` value.
 pub async fn create_indexes(
-    at: &mut MysqlDdlSession,
+    ddl: &mut MysqlDdlSession,
     database: &str,
     table: &TableSchema,
 ) -> Result<()> {
     let name = table_name(database, table);
-    let there = index_names(&mut at.session, database, table).await?;
+    let existing = index_names(&mut ddl.session, database, table).await?;
     let missing = |item: &&common::schema::Index| {
-        !there
+        !existing
             .iter()
             .any(|name| name.eq_ignore_ascii_case(&item.name))
     };
@@ -366,12 +367,12 @@ pub async fn create_indexes(
         .map(sql_builder::index_sql);
     let mut counted = table.clone();
     // Inserted rows may already have advanced the counter far enough.
-    if next_auto_increment(&mut at.session, database, table).await? >= counted.auto_increment {
+    if next_auto_increment(&mut ddl.session, database, table).await? >= counted.auto_increment {
         counted.auto_increment = None;
     }
     for statement in sql_builder::add_index_clauses(&counted, items.collect()) {
         let alter = format!("ALTER TABLE {name} {statement}");
-        let altered = at.run_ddl(&alter).await;
+        let altered = ddl.run_ddl(&alter).await;
         altered.map_err(|failed| with_table_context(failed, table))?;
         fault_injection::point(Fault::IndexMidway).await?;
     }
@@ -485,10 +486,13 @@ async fn missing_foreign_key_clauses(
     database: &str,
     table: &TableSchema,
 ) -> Result<Vec<String>> {
-    let there = foreign_key_names(session, database, table).await?;
+    let existing = foreign_key_names(session, database, table).await?;
     let keys = sql_builder::named_foreign_keys(table).into_iter();
-    let missing =
-        keys.filter(|(name, _)| !there.iter().any(|there| there.eq_ignore_ascii_case(name)));
+    let missing = keys.filter(|(name, _)| {
+        !existing
+            .iter()
+            .any(|existing| existing.eq_ignore_ascii_case(name))
+    });
     let added = missing
         .map(|(name, key)| format!("ADD {}", sql_builder::foreign_key_sql(database, &name, key)));
     Ok(added.collect())
@@ -498,7 +502,7 @@ async fn missing_foreign_key_clauses(
 /// reference it from the job's other tables. Foreign keys from tables outside the job make the drop
 /// fail if the server enforces them.
 async fn replicate_table_drop(
-    at: &mut MysqlDdlSession,
+    ddl: &mut MysqlDdlSession,
     database: &str,
     table: &TableSchema,
     tables: &[TablePlan],
@@ -510,20 +514,22 @@ async fn replicate_table_drop(
         text_literal(&table.name)
     );
     let name = table_name(database, table);
-    for row in at.session.query_rows(&sql).await? {
+    for row in ddl.session.query_rows(&sql).await? {
         let cells: Vec<String> = row.into_iter().flatten().collect();
-        let [home, of, key] = cells.as_slice() else {
+        let [schema, child, key] = cells.as_slice() else {
             continue;
         };
-        let of = format!("{}.{}", quote_ident(home), quote_ident(of));
-        let mut own = tables.iter().map(|plan| table_name(database, &plan.target));
-        if of != name && own.any(|own| own.eq_ignore_ascii_case(&of)) {
-            let drop = format!("ALTER TABLE {of} DROP FOREIGN KEY {}", quote_ident(key));
-            at.run_ddl(&drop).await?;
+        let child = format!("{}.{}", quote_ident(schema), quote_ident(child));
+        let mut planned = tables.iter().map(|plan| table_name(database, &plan.target));
+        if child != name && planned.any(|planned| planned.eq_ignore_ascii_case(&child)) {
+            let drop = format!("ALTER TABLE {child} DROP FOREIGN KEY {}", quote_ident(key));
+            ddl.run_ddl(&drop).await?;
         }
     }
-    at.session.run("SET SESSION foreign_key_checks = 1").await?;
-    let dropped = at.run_ddl(&format!("DROP TABLE IF EXISTS {name}")).await;
+    ddl.session
+        .run("SET SESSION foreign_key_checks = 1")
+        .await?;
+    let dropped = ddl.run_ddl(&format!("DROP TABLE IF EXISTS {name}")).await;
     dropped.map_err(|failed| with_table_context(failed, table))
 }
 

@@ -45,11 +45,11 @@ pub fn innodb_options(own: &str, collation: &str, comment: &str) -> String {
 
 /// Returns all DDL statements that the plan runs on an empty target, in execution order.
 pub fn plan_statements(database: &str, plan: &Plan) -> Vec<String> {
-    let made_in = objects_database(database, &plan.tables);
+    let objects_db = objects_database(database, &plan.tables);
     let staged = |stage: ObjectStage| {
         let objects = plan.objects.iter().filter(move |o| o.stage == stage);
         let statements = objects.flat_map(|object| &object.statements);
-        statements.map(move |statement| fill_placeholder(statement, made_in))
+        statements.map(move |statement| fill_placeholder(statement, objects_db))
     };
     let mut sql: Vec<String> = Vec::new();
     for table in &plan.tables {
@@ -69,9 +69,9 @@ pub fn plan_statements(database: &str, plan: &Plan) -> Vec<String> {
         format!("ALTER TABLE {} {what}", table_name(database, table))
     };
     for table in plan.tables.iter().map(|table| &table.target) {
-        let made = table.native_ddl.as_deref().unwrap_or_default();
+        let native_ddl = table.native_ddl.as_deref().unwrap_or_default();
         let items = table.indexes.iter().map(index_sql);
-        let items = items.filter(|item| !made.contains(item.as_str()));
+        let items = items.filter(|item| !native_ddl.contains(item.as_str()));
         let changes = add_index_clauses(table, items.collect());
         sql.extend(changes.iter().map(|change| alter(table, change)));
     }
@@ -149,10 +149,10 @@ fn matches_columns(body: &str, table: &TableSchema) -> bool {
         .into_iter()
         .filter(|line| line.starts_with("  `"));
     let all = table.columns.iter().all(|column| {
-        let wanted = format!("  {} {}", quote_ident(&column.name), column.native_type);
+        let expected = format!("  {} {}", quote_ident(&column.name), column.native_type);
         lines.next().is_some_and(|line| {
-            let start = line.get(..wanted.len()).unwrap_or_default();
-            start.eq_ignore_ascii_case(&wanted)
+            let start = line.get(..expected.len()).unwrap_or_default();
+            start.eq_ignore_ascii_case(&expected)
         })
     });
     all && lines.next().is_none()

@@ -18,9 +18,9 @@ pub async fn discard_partitions(
     outdated: &OutdatedPartitions,
     rows: &ReadRequest,
 ) -> Result<()> {
-    let (mut session, books) = partition_writer::connect_target(host).await?;
-    let books = books.ok_or_else(metadata_missing_error)?;
-    recovery::register_ddl_session(&mut session, &books, work).await?;
+    let (mut session, metadata) = partition_writer::connect_target(host).await?;
+    let metadata = metadata.ok_or_else(metadata_missing_error)?;
+    recovery::register_ddl_session(&mut session, &metadata, work).await?;
     let triggers = format!(
         "SELECT 1 FROM information_schema.triggers WHERE event_object_schema = {} AND event_object_table = {} AND \
          event_manipulation = 'DELETE'",
@@ -31,7 +31,7 @@ pub async fn discard_partitions(
         return Err(discard_partitions::would_fire_triggers(rows));
     }
     session.run("START TRANSACTION").await?;
-    if discard_partitions::delete_ledger_rows(&mut session, &books, &work.job, outdated).await? {
+    if discard_partitions::delete_ledger_rows(&mut session, &metadata, &work.job, outdated).await? {
         for sql in discard_partitions::row_delete_sql(
             &table_name(&host.database, &rows.table),
             rows,

@@ -49,8 +49,8 @@ impl Iterator for InfileChunks {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        let wanted = CHUNK_BYTES.min(self.batch.bytes() + 1_024);
-        let mut slice = Vec::with_capacity(wanted + 64);
+        let capacity = CHUNK_BYTES.min(self.batch.bytes() + 1_024);
+        let mut slice = Vec::with_capacity(capacity + 64);
         while slice.len() < CHUNK_BYTES {
             let mut after = self.cursor;
             let Some(cell) = self.batch.next_cell(&mut after) else {
@@ -85,8 +85,8 @@ impl Iterator for InfileChunks {
 fn escape(cell: &[u8], until: usize, out: &mut Vec<u8>) -> usize {
     let mut taken = 0;
     while taken < cell.len() && out.len() < until {
-        let room = until - out.len();
-        let span = &cell[taken..cell.len().min(taken + room)];
+        let remaining = until - out.len();
+        let span = &cell[taken..cell.len().min(taken + remaining)];
         let is_special =
             |byte: u8| (byte == 0) | (byte == b'\t') | (byte == b'\n') | (byte == b'\\');
         let clean = byte_search::position(span, is_special).unwrap_or(span.len());

@@ -50,7 +50,7 @@ pub async fn find_metadata(
     database: &str,
 ) -> Result<Option<MetadataTables>, MysqlError> {
     // Query one database at a time. With two in one condition, the server scans all databases.
-    for (place, names, books) in [
+    for (schema, names, metadata) in [
         (DATABASE, "'fence', 'ledger'", in_sterna_database()),
         (
             database,
@@ -60,10 +60,10 @@ pub async fn find_metadata(
     ] {
         let sql = format!(
             "SELECT 1 FROM information_schema.tables WHERE table_schema = {} AND table_name IN ({names})",
-            text_literal(place)
+            text_literal(schema)
         );
         if session.query_rows(&sql).await?.len() == 2 {
-            return Ok(Some(books));
+            return Ok(Some(metadata));
         }
     }
     Ok(None)
@@ -75,18 +75,18 @@ pub async fn ensure_metadata(
     database: &str,
     current: &LeaseCheck,
 ) -> Result<MetadataTables, MysqlError> {
-    if let Some(books) = find_metadata(session, database).await? {
-        upgrade_metadata(&books, session, current).await?;
-        return Ok(books);
+    if let Some(metadata) = find_metadata(session, database).await? {
+        upgrade_metadata(&metadata, session, current).await?;
+        return Ok(metadata);
     }
     let sql = format!("CREATE DATABASE IF NOT EXISTS {}", quote_ident(DATABASE));
     require_lease(current).await?;
-    let apart = match session.run(&sql).await {
+    let dedicated = match session.run(&sql).await {
         Ok(_) => create_metadata(in_sterna_database(), session, current).await,
         Err(failed) => Err(failed),
     };
-    match apart {
-        Ok(books) => Ok(books),
+    match dedicated {
+        Ok(metadata) => Ok(metadata),
         Err(failed) if failed.error.failure.code == Code::Privileges => {
             create_metadata(in_user_database(database), session, current).await
         }
@@ -95,7 +95,7 @@ pub async fn ensure_metadata(
 }
 
 async fn create_metadata(
-    books: MetadataTables,
+    metadata: MetadataTables,
     session: &mut MysqlSession,
     current: &LeaseCheck,
 ) -> Result<MetadataTables, MysqlError> {
@@ -106,7 +106,7 @@ async fn create_metadata(
             "CREATE TABLE IF NOT EXISTS {} (job CHAR(32) NOT NULL, unit VARCHAR(24) NOT NULL, \
              epoch INT UNSIGNED NOT NULL, n BIGINT NOT NULL, session BIGINT UNSIGNED NOT NULL, \
              session_start BIGINT UNSIGNED NOT NULL, PRIMARY KEY (job, unit)) {options}",
-            books.fence
+            metadata.fence
         ))
         .await?;
     require_lease(current).await?;
@@ -116,35 +116,35 @@ async fn create_metadata(
              epoch INT UNSIGNED NOT NULL, row_count BIGINT UNSIGNED NOT NULL, \
              byte_count BIGINT UNSIGNED NOT NULL, digest CHAR(32) NOT NULL, \
              {SNAPSHOT}, PRIMARY KEY (job, part)) {options}",
-            books.ledger
+            metadata.ledger
         ))
         .await?;
-    upgrade_metadata(&books, session, current).await?;
-    Ok(books)
+    upgrade_metadata(&metadata, session, current).await?;
+    Ok(metadata)
 }
 
 /// Adds the checkpoint table and the ledger's `snapshot` column if an older version did not create
 /// them.
 async fn upgrade_metadata(
-    books: &MetadataTables,
+    metadata: &MetadataTables,
     session: &mut MysqlSession,
     current: &LeaseCheck,
 ) -> Result<(), MysqlError> {
-    if !has_checkpoint_table(session, books).await? {
+    if !has_checkpoint_table(session, metadata).await? {
         require_lease(current).await?;
         session
             .run(&format!(
                 "CREATE TABLE IF NOT EXISTS {} (job CHAR(32) CHARACTER SET ascii NOT NULL, \
                  lane INT UNSIGNED NOT NULL, mark LONGTEXT NOT NULL, PRIMARY KEY (job, lane)) \
                  ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE utf8mb4_bin",
-                books.checkpoints
+                metadata.checkpoints
             ))
             .await?;
     }
-    let snapshot = format!("SHOW COLUMNS FROM {} LIKE 'snapshot'", books.ledger);
+    let snapshot = format!("SHOW COLUMNS FROM {} LIKE 'snapshot'", metadata.ledger);
     if session.query_row(&snapshot).await?.is_none() {
         require_lease(current).await?;
-        let add = format!("ALTER TABLE {} ADD COLUMN {SNAPSHOT}", books.ledger);
+        let add = format!("ALTER TABLE {} ADD COLUMN {SNAPSHOT}", metadata.ledger);
         match session.run(&add).await {
             // Another job may have added the column concurrently.
             Err(failed) if failed.number != DUPLICATE_COLUMN => return Err(failed),
@@ -156,15 +156,15 @@ async fn upgrade_metadata(
 
 async fn has_checkpoint_table(
     session: &mut MysqlSession,
-    books: &MetadataTables,
+    metadata: &MetadataTables,
 ) -> Result<bool, MysqlError> {
-    let (place, name) = if books.in_own_schema {
+    let (schema, name) = if metadata.in_own_schema {
         (text_literal(DATABASE), text_literal("follow"))
     } else {
         ("DATABASE()".to_owned(), text_literal("sterna_follow"))
     };
     let sql = format!(
-        "SELECT 1 FROM information_schema.tables WHERE table_schema = {place} AND \
+        "SELECT 1 FROM information_schema.tables WHERE table_schema = {schema} AND \
          table_name = {name}"
     );
     Ok(session.query_row(&sql).await?.is_some())
@@ -173,15 +173,15 @@ async fn has_checkpoint_table(
 /// Drops the metadata tables and the `sterna` database unless another job uses them.
 pub async fn drop_metadata(
     session: &mut MysqlSession,
-    books: &MetadataTables,
+    metadata: &MetadataTables,
 ) -> Result<(), MysqlError> {
     // Check before locking, because a pending table lock would stall running jobs.
-    if !is_empty(session, &books.fence).await.unwrap_or(false) {
+    if !is_empty(session, &metadata.fence).await.unwrap_or(false) {
         return Ok(());
     }
-    let mut tables = vec![&books.fence, &books.ledger];
-    if has_checkpoint_table(session, books).await? {
-        tables.push(&books.checkpoints);
+    let mut tables = vec![&metadata.fence, &metadata.ledger];
+    if has_checkpoint_table(session, metadata).await? {
+        tables.push(&metadata.checkpoints);
     }
     let locks: Vec<String> = tables.iter().map(|name| format!("{name} WRITE")).collect();
     let lock = format!("LOCK TABLES {}", locks.join(", "));
@@ -191,7 +191,7 @@ pub async fn drop_metadata(
     }
     let dropped = drop_if_empty(session, &tables).await;
     session.run("UNLOCK TABLES").await?;
-    if !dropped? || !books.in_own_schema {
+    if !dropped? || !metadata.in_own_schema {
         return Ok(());
     }
     let count = format!(
@@ -230,6 +230,6 @@ async fn is_empty(session: &mut MysqlSession, table: &str) -> Result<bool, Mysql
 }
 
 async fn require_lease(current: &LeaseCheck) -> Result<(), MysqlError> {
-    let ours = current.still_ours().await;
-    ours.map_err(|error| MysqlError { number: 0, error })
+    let checked = current.still_ours().await;
+    checked.map_err(|error| MysqlError { number: 0, error })
 }

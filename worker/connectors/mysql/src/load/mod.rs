@@ -177,9 +177,9 @@ impl MysqlTableLoader {
             return Err(Error::permanent(Code::Internal, what));
         }
         self.check_values(&batch)?;
-        let strangers = self.count_invalid_enums(&batch, 0, batch.rows());
+        let invalid_enums = self.count_invalid_enums(&batch, 0, batch.rows());
         let packet = session.info.max_allowed_packet;
-        let inserts = strangers == 0 && prefers_insert(&batch, packet);
+        let inserts = invalid_enums == 0 && prefers_insert(&batch, packet);
         if session.info.local_infile && !inserts {
             let batch = Arc::new(batch);
             session.set_infile(infile_encoder::stream(Arc::clone(&batch)))?;
@@ -188,10 +188,10 @@ impl MysqlTableLoader {
                 .await;
             let sent = (0, batch.rows());
             return self
-                .verify_result(session, done, strangers, &batch, sent)
+                .verify_result(session, done, invalid_enums, &batch, sent)
                 .await;
         }
-        if strangers == 0 {
+        if invalid_enums == 0 {
             return self.run_insert(session, &batch).await;
         }
         set_non_strict(session, true).await?;
@@ -251,10 +251,10 @@ impl MysqlTableLoader {
                 cell.and_then(|cell| self.fields[column].value_check.rejection_reason(cell));
             if let Some(why) = objection {
                 let value = self.describe_cell(batch, row, Some(column));
-                let place = format!("table {}: {value}", self.table);
+                let location = format!("table {}: {value}", self.table);
                 return Err(Error::permanent(
                     Code::ValueChanged,
-                    format!("{place}: {why}"),
+                    format!("{location}: {why}"),
                 ));
             }
         }
@@ -284,7 +284,7 @@ impl MysqlTableLoader {
     }
 
     async fn run_insert(&self, session: &mut MysqlSession, batch: &RowBatch) -> Result<()> {
-        let room = session.info.max_allowed_packet.saturating_sub(1_024);
+        let max_bytes = session.info.max_allowed_packet.saturating_sub(1_024);
         let mut cells = batch.cells();
         let mut sql = self.insert.clone().into_bytes();
         let (mut first, mut rows) = (0, 0);
@@ -298,14 +298,14 @@ impl MysqlTableLoader {
             }
             sql.push(b')');
             rows += 1;
-            if sql.len() > room {
+            if sql.len() > max_bytes {
                 return Err(self.row_too_large_error(sql.len(), session.info.max_allowed_packet));
             }
-            if sql.len() >= INSERT_BYTES.min(room / 4) || left == 0 {
+            if sql.len() >= INSERT_BYTES.min(max_bytes / 4) || left == 0 {
                 let deadline = limits::TRANSFER_DEADLINE_MS;
                 let done = session.run_bytes(&sql, &self.insert, deadline).await;
-                let strangers = self.count_invalid_enums(batch, first, rows);
-                self.verify_result(session, done, strangers, batch, (first, rows))
+                let invalid_enums = self.count_invalid_enums(batch, first, rows);
+                self.verify_result(session, done, invalid_enums, batch, (first, rows))
                     .await?;
                 sql.truncate(self.insert.len());
                 first += rows;
@@ -335,7 +335,7 @@ impl MysqlTableLoader {
         &self,
         session: &mut MysqlSession,
         done: std::result::Result<StatementOutcome, MysqlError>,
-        strangers: u64,
+        invalid_enums: u64,
         batch: &RowBatch,
         sent: (usize, usize),
     ) -> Result<()> {
@@ -344,19 +344,22 @@ impl MysqlTableLoader {
             Ok(done) => done,
             Err(failed) => return Err(self.rejection_error(failed, batch, first)),
         };
-        let expected = strangers.min(WARNINGS_MAX);
-        if done.affected == rows as u64 && u64::from(done.warnings) == expected && strangers == 0 {
+        let expected = invalid_enums.min(WARNINGS_MAX);
+        if done.affected == rows as u64
+            && u64::from(done.warnings) == expected
+            && invalid_enums == 0
+        {
             return Ok(());
         }
         let warnings = session.query_rows("SHOW WARNINGS").await?;
-        let mut said: Vec<(u16, String)> = warnings
+        let mut messages: Vec<(u16, String)> = warnings
             .into_iter()
             .filter_map(|row| match row.as_slice() {
                 [_, Some(number), Some(message)] => Some((number.parse().ok()?, message.clone())),
                 _ => None,
             })
             .collect();
-        let of_a_stranger = |(number, message): &(u16, String)| {
+        let is_enum_warning = |(number, message): &(u16, String)| {
             let (column, row) = parse_error_location(message);
             let cell = self
                 .column_index(column)
@@ -369,29 +372,29 @@ impl MysqlTableLoader {
                 && cell
                     .is_some_and(|(column, cell)| self.fields[column].numbered_enum && cell == b"0")
         };
-        said.retain(|warning| !of_a_stranger(warning));
+        messages.retain(|warning| !is_enum_warning(warning));
         let all = done.affected == rows as u64 && u64::from(done.warnings) == expected;
-        if all && said.is_empty() && strangers < WARNINGS_MAX {
+        if all && messages.is_empty() && invalid_enums < WARNINGS_MAX {
             return Ok(());
         }
-        Err(self.warnings_error(&said, done, batch, sent))
+        Err(self.warnings_error(&messages, done, batch, sent))
     }
 
     /// Builds the error for values that the server changed or rows that it skipped.
     fn warnings_error(
         &self,
-        said: &[(u16, String)],
+        warnings: &[(u16, String)],
         done: StatementOutcome,
         batch: &RowBatch,
         (first, rows): (usize, usize),
     ) -> Error {
-        let duplicate = said.iter().find(|(number, _)| *number == DUPLICATE_KEY);
+        let duplicate = warnings.iter().find(|(number, _)| *number == DUPLICATE_KEY);
         let code = if duplicate.is_some() {
             Code::TargetRejected
         } else {
             Code::ValueChanged
         };
-        let words: Vec<String> = said
+        let details: Vec<String> = warnings
             .iter()
             .take(3)
             .map(|(number, message)| {
@@ -406,7 +409,7 @@ impl MysqlTableLoader {
             self.table,
             done.affected,
             done.warnings,
-            words.join("; ")
+            details.join("; ")
         );
         let mut failure = Failure::new(code, what);
         if let Some((number, message)) = duplicate {
@@ -432,11 +435,11 @@ impl MysqlTableLoader {
         let Some(row) = row.and_then(|row| row.checked_sub(1)) else {
             return message.to_owned();
         };
-        let place = self.describe_cell(batch, first + row, self.column_index(column));
-        if place.is_empty() {
+        let location = self.describe_cell(batch, first + row, self.column_index(column));
+        if location.is_empty() {
             return message.to_owned();
         }
-        format!("{place}: {message}")
+        format!("{location}: {message}")
     }
 
     fn column_index(&self, column: Option<&str>) -> Option<usize> {
@@ -578,10 +581,10 @@ mod tests {
 
     #[test]
     fn extracts_column_and_row_from_server_message() {
-        let told = "Incorrect integer value: 'it's' for column `d`.`t`.`c` at row 12";
-        assert_eq!(parse_error_location(told), (Some("c"), Some(12)));
-        let told = "Data truncated for column 'e' at row 1";
-        assert_eq!(parse_error_location(told), (Some("e"), Some(1)));
+        let message = "Incorrect integer value: 'it's' for column `d`.`t`.`c` at row 12";
+        assert_eq!(parse_error_location(message), (Some("c"), Some(12)));
+        let message = "Data truncated for column 'e' at row 1";
+        assert_eq!(parse_error_location(message), (Some("e"), Some(1)));
         assert_eq!(parse_error_location("Duplicate entry"), (None, None));
     }
 }

@@ -46,8 +46,8 @@ pub fn open_writer(
 /// Opens a load session on the target and locates the metadata tables, if they exist.
 pub async fn connect_target(host: &MysqlHost) -> Result<(MysqlSession, Option<MetadataTables>)> {
     let mut session = host.open(Role::Target, SessionUse::Load).await?;
-    let books = metadata_tables::find_metadata(&mut session, &host.database).await?;
-    Ok((session, books))
+    let metadata = metadata_tables::find_metadata(&mut session, &host.database).await?;
+    Ok((session, metadata))
 }
 
 #[async_trait]
@@ -100,7 +100,7 @@ impl LoadBackend for XaPartitionLoader {
     async fn commit(
         &mut self,
         session: &mut MysqlSession,
-        books: &MetadataTables,
+        metadata: &MetadataTables,
         txn: &TxnId,
     ) -> bool {
         if !session.info.galera {
@@ -110,7 +110,7 @@ impl LoadBackend for XaPartitionLoader {
         if commit.await.is_err() {
             return false;
         }
-        matches!(books.committed_epoch(session, txn).await, Ok(Some(epoch)) if epoch == txn.epoch)
+        matches!(metadata.committed_epoch(session, txn).await, Ok(Some(epoch)) if epoch == txn.epoch)
     }
 
     async fn rollback(&mut self, session: &mut MysqlSession, txn: &TxnId) -> bool {

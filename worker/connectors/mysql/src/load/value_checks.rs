@@ -70,7 +70,10 @@ impl CoercionCheck {
                 "the value is not a member of the ENUM",
             ),
             CoercionCheck::Set(values) => (
-                cell.is_empty() || cell.split(|b| *b == b',').all(|one| is_member(values, one)),
+                cell.is_empty()
+                    || cell
+                        .split(|b| *b == b',')
+                        .all(|member| is_member(values, member)),
                 "the value contains an element that is not a member of the SET",
             ),
             CoercionCheck::Year => (
@@ -138,15 +141,18 @@ mod tests {
 
     #[test]
     fn detects_values_that_the_server_would_change_silently() {
-        let moment = CoercionCheck::DateTime(3);
-        assert_eq!(moment.rejection_reason(b"2024-01-02 03:04:05.120000"), None);
+        let datetime = CoercionCheck::DateTime(3);
+        assert_eq!(
+            datetime.rejection_reason(b"2024-01-02 03:04:05.120000"),
+            None
+        );
         assert!(
-            moment
+            datetime
                 .rejection_reason(b"2024-01-02 03:04:05.1234")
                 .is_some()
         );
-        assert!(moment.rejection_reason(b"0044-03-15 BC").is_some());
-        assert!(moment.rejection_reason(b"infinity").is_some());
+        assert!(datetime.rejection_reason(b"0044-03-15 BC").is_some());
+        assert!(datetime.rejection_reason(b"infinity").is_some());
         assert_eq!(
             CoercionCheck::Time(0).rejection_reason(b"-838:59:59.000"),
             None

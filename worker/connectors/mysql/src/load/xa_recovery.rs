@@ -204,8 +204,8 @@ impl RecoverySession for MysqlSession {
 
     async fn drop_metadata_tables(
         &mut self,
-        books: &MetadataTables,
+        metadata: &MetadataTables,
     ) -> Result<(), recovery::StatementError> {
-        Ok(metadata_tables::drop_metadata(self, books).await?)
+        Ok(metadata_tables::drop_metadata(self, metadata).await?)
     }
 }

@@ -19,18 +19,18 @@ const RETENTION_MIN_SECONDS: u64 = 86_400;
 /// A pessimistic copy rate in bytes per second, used to estimate the required binlog retention.
 const SLOW_COPY_BYTES_PER_SECOND: u64 = 10 << 20;
 
-pub async fn run_binlog_checks(ask: &mut MysqlCheckContext<'_>) -> Vec<Check> {
-    if !ask.wants_cdc() {
-        return vec![ask.passed("binary-log", "the job does not read the binlog")];
+pub async fn run_binlog_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
+    if !ctx.wants_cdc() {
+        return vec![ctx.passed("binary-log", "the job does not read the binlog")];
     }
     let mut checks = Vec::new();
-    let answer = check_binlog_enabled(ask).await;
-    let is_there = matches!(&answer, Ok(check) if check.code.is_none());
-    checks.push(ask.finish_check("binary-log", answer).await);
-    if !is_there {
+    let answer = check_binlog_enabled(ctx).await;
+    let is_enabled = matches!(&answer, Ok(check) if check.code.is_none());
+    checks.push(ctx.finish_check("binary-log", answer).await);
+    if !is_enabled {
         return checks;
     }
-    for (name, variable, wanted, holds) in [
+    for (name, variable, required, contents) in [
         (
             "binlog-format",
             "binlog_format",
@@ -50,27 +50,27 @@ pub async fn run_binlog_checks(ask: &mut MysqlCheckContext<'_>) -> Vec<Check> {
             "partial JSON updates",
         ),
     ] {
-        let answer = check_binlog_variable(ask, name, (variable, wanted), holds).await;
-        checks.push(ask.finish_check(name, answer).await);
+        let answer = check_binlog_variable(ctx, name, (variable, required), contents).await;
+        checks.push(ctx.finish_check(name, answer).await);
     }
-    let answer = check_binlog_privileges(ask).await;
-    checks.push(ask.finish_check("log-rights", answer).await);
-    let answer = check_binlog_tables(ask).await;
-    checks.push(ask.finish_check("log-tables", answer).await);
-    let answer = check_replica_logging(ask).await;
-    checks.push(ask.finish_check("replica", answer).await);
-    let answer = check_retention(ask).await;
-    checks.push(ask.finish_check("log-retention", answer).await);
+    let answer = check_binlog_privileges(ctx).await;
+    checks.push(ctx.finish_check("log-rights", answer).await);
+    let answer = check_binlog_tables(ctx).await;
+    checks.push(ctx.finish_check("log-tables", answer).await);
+    let answer = check_replica_logging(ctx).await;
+    checks.push(ctx.finish_check("replica", answer).await);
+    let answer = check_retention(ctx).await;
+    checks.push(ctx.finish_check("log-retention", answer).await);
     checks
 }
 
-async fn check_binlog_enabled(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_binlog_enabled(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "binary-log";
-    let row = ask.query_row("SELECT @@log_bin").await?;
+    let row = ctx.query_row("SELECT @@log_bin").await?;
     if column_text(&row, 0) == "1" {
-        return Ok(ask.passed(name, "binary logging is enabled"));
+        return Ok(ctx.passed(name, "binary logging is enabled"));
     }
-    let check = ask.cdc_unavailable(
+    let check = ctx.cdc_unavailable(
         name,
         "log_bin is OFF",
         "CDC is not possible without a binlog",
@@ -80,41 +80,42 @@ async fn check_binlog_enabled(ask: &mut MysqlCheckContext<'_>) -> Result<Check> 
 }
 
 async fn check_binlog_variable(
-    ask: &mut MysqlCheckContext<'_>,
+    ctx: &mut MysqlCheckContext<'_>,
     name: &str,
-    (variable, wanted): (&str, &str),
-    holds: &str,
+    (variable, required): (&str, &str),
+    contents: &str,
 ) -> Result<Check> {
-    let found = match global_variable(&mut ask.session, variable).await? {
+    let found = match global_variable(&mut ctx.session, variable).await? {
         None => {
-            return Ok(ask.passed(
+            return Ok(ctx.passed(
                 name,
                 format!("this server does not have the variable {variable}"),
             ));
         }
         Some(found) => found,
     };
-    let said = match found.as_str() {
+    let message = match found.as_str() {
         "" => format!("{variable} is empty"),
         found => format!("{variable} is {found}"),
     };
-    if found.eq_ignore_ascii_case(wanted) {
-        return Ok(ask.passed(name, said));
+    if found.eq_ignore_ascii_case(required) {
+        return Ok(ctx.passed(name, message));
     }
-    let why = format!("the binlog contains {holds} (a new setting applies only to new sessions)");
-    let check = ask.cdc_unavailable(name, said, &why);
-    Ok(check.fix(format!("SET GLOBAL {variable} = '{wanted}'")))
+    let why =
+        format!("the binlog contains {contents} (a new setting applies only to new sessions)");
+    let check = ctx.cdc_unavailable(name, message, &why);
+    Ok(check.fix(format!("SET GLOBAL {variable} = '{required}'")))
 }
 
-async fn check_binlog_privileges(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_binlog_privileges(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "log-rights";
     let refused =
-        prerequisites::check_cdc_privileges(&mut ask.session, ask.host, &ask.request.tables)
+        prerequisites::check_cdc_privileges(&mut ctx.session, ctx.host, &ctx.request.tables)
             .await?;
     Ok(match refused {
-        None => ask.passed(name, "the user can read the binlog (tested)"),
+        None => ctx.passed(name, "the user can read the binlog (tested)"),
         Some(failure) => failure_to_check(
-            ask,
+            ctx,
             name,
             failure,
             "Sterna cannot read all changes from the binlog",
@@ -122,17 +123,17 @@ async fn check_binlog_privileges(ask: &mut MysqlCheckContext<'_>) -> Result<Chec
     })
 }
 
-async fn check_binlog_tables(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_binlog_tables(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "log-tables";
-    let (tables, spec) = (&ask.request.tables, &ask.request.spec);
-    let found = prerequisites::check_cdc_tables(&mut ask.session, ask.host, tables, spec).await?;
+    let (tables, spec) = (&ctx.request.tables, &ctx.request.spec);
+    let found = prerequisites::check_cdc_tables(&mut ctx.session, ctx.host, tables, spec).await?;
     Ok(match found {
-        None => ask.passed(
+        None => ctx.passed(
             name,
             "all changes to the selected tables are in the binlog or can be derived from it",
         ),
         Some(failure) => failure_to_check(
-            ask,
+            ctx,
             name,
             failure,
             "changes to these tables cannot be replicated from the binlog",
@@ -140,40 +141,40 @@ async fn check_binlog_tables(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
     })
 }
 
-fn failure_to_check(ask: &MysqlCheckContext<'_>, name: &str, failure: Failure, why: &str) -> Check {
+fn failure_to_check(ctx: &MysqlCheckContext<'_>, name: &str, failure: Failure, why: &str) -> Check {
     let Failure { what, fixes, .. } = failure;
-    with_fixes(ask.cdc_unavailable(name, what, why), fixes)
+    with_fixes(ctx.cdc_unavailable(name, what, why), fixes)
 }
 
-async fn check_replica_logging(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_replica_logging(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "replica";
-    let galera = ask.session.info.galera;
+    let galera = ctx.session.info.galera;
     let status = if galera {
         Probed::Known(true)
     } else {
-        is_replica(&mut ask.session).await?
+        is_replica(&mut ctx.session).await?
     };
     let what = match status {
-        Probed::Known(false) => return Ok(ask.passed(name, "the server is not a replica")),
+        Probed::Known(false) => return Ok(ctx.passed(name, "the server is not a replica")),
         Probed::Known(true) if galera => "a member of a Galera cluster",
         Probed::Known(true) => "a replica",
         Probed::Unknown(_) => "possibly a replica",
     };
-    let passes_on = match global_variable(&mut ask.session, "log_replica_updates").await? {
-        None => global_variable(&mut ask.session, "log_slave_updates").await?,
+    let logs_updates = match global_variable(&mut ctx.session, "log_replica_updates").await? {
+        None => global_variable(&mut ctx.session, "log_slave_updates").await?,
         known => known,
     };
-    if passes_on.as_deref() != Some("OFF") {
+    if logs_updates.as_deref() != Some("OFF") {
         let found = format!("the server is {what} and writes replicated changes to its binlog");
-        return Ok(ask.passed(name, found));
+        return Ok(ctx.passed(name, found));
     }
     if let Probed::Unknown(unknown) = status {
         let why = "log_slave_updates is OFF, so the binlog would lack replicated changes";
         let found = format!("cannot see {}", unknown.subject);
-        let check = ask.cdc_unavailable(name, found, why);
+        let check = ctx.cdc_unavailable(name, found, why);
         return Ok(match check.grade {
             CheckOutcome::Failed => check.fix(unknown.fix),
-            _ => unknown.warning(name, ask.side, &check.means),
+            _ => unknown.warning(name, ctx.side, &check.means),
         });
     }
     let found = format!("the server is {what} and log_slave_updates is OFF");
@@ -188,19 +189,19 @@ async fn check_replica_logging(ask: &mut MysqlCheckContext<'_>) -> Result<Check>
             "its primary",
         )
     };
-    let check = ask.cdc_unavailable(name, found, why);
+    let check = ctx.cdc_unavailable(name, found, why);
     Ok(check.fix(format!(
         "-- restart the server with --log-slave-updates, or use {other} as the source"
     )))
 }
 
-async fn check_retention(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_retention(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "log-retention";
-    let rule = read_retention(&mut ask.session).await?;
-    if rule.by != RetentionSetting::Service && amazon_rds::is_rds(&mut ask.session).await {
-        let grantee = current_account(&mut ask.session).await?;
+    let rule = read_retention(&mut ctx.session).await?;
+    if rule.by != RetentionSetting::Service && amazon_rds::is_rds(&mut ctx.session).await {
+        let grantee = current_account(&mut ctx.session).await?;
         let found = "the user cannot read the binlog retention setting of Amazon RDS";
-        return Ok(ask
+        return Ok(ctx
             .warning(name, Code::LogLost, found)
             .means(
                 "if retention is short, the binlog may be purged during the copy or a pause, \
@@ -210,28 +211,28 @@ async fn check_retention(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
                 "GRANT SELECT ON mysql.rds_configuration TO {grantee}"
             )));
     }
-    let Some(kept) = rule.seconds else {
-        return Ok(ask.passed(
+    let Some(retention) = rule.seconds else {
+        return Ok(ctx.passed(
             name,
             "binlog files are retained until they are purged manually",
         ));
     };
-    let bytes: u64 = { ask.request.tables.iter() }
+    let bytes: u64 = { ctx.request.tables.iter() }
         .map(|table| table.bytes_estimate)
         .sum();
-    let wanted = RETENTION_MIN_SECONDS.max(bytes / SLOW_COPY_BYTES_PER_SECOND * 2);
-    let found = match kept {
+    let required = RETENTION_MIN_SECONDS.max(bytes / SLOW_COPY_BYTES_PER_SECOND * 2);
+    let found = match retention {
         0 => "Amazon RDS purges binlog files as soon as it has backed them up".to_owned(),
-        _ => format!("binlog retention is {} h", kept / 3_600),
+        _ => format!("binlog retention is {} h", retention / 3_600),
     };
-    if kept >= wanted {
-        return Ok(ask.passed(name, found));
+    if retention >= required {
+        return Ok(ctx.passed(name, found));
     }
-    Ok(ask
+    Ok(ctx
         .warning(name, Code::LogLost, found)
         .means(
             "if the copy or a pause exceeds binlog retention, required files are purged and \
              the job must start over",
         )
-        .fix(rule.set(wanted)))
+        .fix(rule.set(required)))
 }

@@ -34,21 +34,21 @@ pub async fn run_checks(host: &MysqlHost, request: &CheckRequest) -> Vec<Check> 
         // The caller reports the same connection failure in the `reachable` check.
         Err(error) => return vec![check_not_run("version", end, error)],
     };
-    let mut ask = MysqlCheckContext {
+    let mut ctx = MysqlCheckContext {
         host,
         request,
         side: end,
         session,
     };
-    let mut checks = server::run_server_checks(&mut ask).await;
+    let mut checks = server::run_server_checks(&mut ctx).await;
     match request.role {
         Role::Source => {
-            checks.extend(source::run_source_checks(&mut ask).await);
-            checks.extend(binlog_checks::run_binlog_checks(&mut ask).await);
+            checks.extend(source::run_source_checks(&mut ctx).await);
+            checks.extend(binlog_checks::run_binlog_checks(&mut ctx).await);
         }
-        Role::Target => checks.extend(target::run_target_checks(&mut ask).await),
+        Role::Target => checks.extend(target::run_target_checks(&mut ctx).await),
     }
-    if amazon_rds::is_rds(&mut ask.session).await {
+    if amazon_rds::is_rds(&mut ctx.session).await {
         for check in &mut checks {
             amazon_rds::adapt_remedies(&mut check.fixes);
         }

@@ -24,69 +24,69 @@ pub const TRUST_FUNCTION_CREATORS: &str = "SET GLOBAL log_bin_trust_function_cre
 /// Characteristics that declare a stored function safe for replication.
 const SAFE_CHARACTERISTICS: [&str; 3] = ["DETERMINISTIC", "NO SQL", "READS SQL DATA"];
 
-pub async fn check_objects(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+pub async fn check_objects(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "objects";
     let found =
-        list_name_conflicts(&mut ask.session, &ask.host.database, &ask.request.objects).await?;
+        list_name_conflicts(&mut ctx.session, &ctx.host.database, &ctx.request.objects).await?;
     if let Err(error) = reject_kind_conflicts(&found) {
         return object_conflict_check(error);
     }
-    let missing = objects_to_create(ask).await?;
+    let missing = objects_to_create(ctx).await?;
     if missing.is_empty() {
-        return Ok(ask.passed(name, "no objects other than tables need to be created"));
+        return Ok(ctx.passed(name, "no objects other than tables need to be created"));
     }
-    let grants = Grants::current(&mut ask.session).await?;
-    let rights: BTreeSet<&str> = { missing.iter() }
+    let grants = Grants::current(&mut ctx.session).await?;
+    let privileges: BTreeSet<&str> = { missing.iter() }
         .filter_map(|object| required_privilege(&object.kind))
         .collect();
-    let database = &ask.host.database;
-    let lacks = |right: &&str| !grants.might_allow(right, database);
-    let lacking: Vec<&str> = rights.into_iter().filter(lacks).collect();
+    let database = &ctx.host.database;
+    let lacks = |privilege: &&str| !grants.might_allow(privilege, database);
+    let lacking: Vec<&str> = privileges.into_iter().filter(lacks).collect();
     if !lacking.is_empty() {
-        let (rights, database) = (lacking.join(", "), quote_ident(database));
-        let grantee = current_account(&mut ask.session).await?;
-        return Ok(ask
+        let (privileges, database) = (lacking.join(", "), quote_ident(database));
+        let grantee = current_account(&mut ctx.session).await?;
+        return Ok(ctx
             .failed(
                 name,
                 Code::Privileges,
-                format!("the user lacks these privileges: {rights}"),
+                format!("the user lacks these privileges: {privileges}"),
             )
             .means(
                 "the job creates the source's views, triggers, routines and events after \
                  copying the data",
             )
-            .fix(format!("GRANT {rights} ON {database}.* TO {grantee}")));
+            .fix(format!("GRANT {privileges} ON {database}.* TO {grantee}")));
     }
-    let refused = rejected_by_binlog_rules(ask, &missing).await?;
+    let refused = rejected_by_binlog_rules(ctx, &missing).await?;
     if refused.is_empty() {
-        return check_definers(ask, name, &missing).await;
+        return check_definers(ctx, name, &missing).await;
     }
     let found = format!(
         "log_bin_trust_function_creators is OFF, so the server will refuse to create {}",
         format_name_list(&refused)
     );
-    let means = "with binary logging enabled, creating triggers and functions requires SUPER, and \
+    let impact = "with binary logging enabled, creating triggers and functions requires SUPER, and \
          functions must be declared DETERMINISTIC, NO SQL or READS SQL DATA";
-    let check = ask.failed(name, Code::CheckFound, found);
-    Ok(check.means(means).fix(TRUST_FUNCTION_CREATORS))
+    let check = ctx.failed(name, Code::CheckFound, found);
+    Ok(check.means(impact).fix(TRUST_FUNCTION_CREATORS))
 }
 
 /// Warns about definers that exist on the target but cannot read the target database, as is common
 /// when both databases share a server. This is not a failure, because the privileges can be granted
 /// after the job.
 async fn check_definers(
-    ask: &mut MysqlCheckContext<'_>,
+    ctx: &mut MysqlCheckContext<'_>,
     name: &str,
     missing: &[SchemaObject],
 ) -> Result<Check> {
-    let made = missing.iter().filter(|_| !ask.request.spec.grants);
-    let made = made.filter_map(|object| object.statements.last());
-    let as_definer = made.filter(|sql| !sql.contains("SQL SECURITY INVOKER"));
+    let planned = missing.iter().filter(|_| !ctx.request.spec.grants);
+    let planned = planned.filter_map(|object| object.statements.last());
+    let as_definer = planned.filter(|sql| !sql.contains("SQL SECURITY INVOKER"));
     let accounts = BTreeSet::from_iter(as_definer.filter_map(|sql| Some(parse_definer(sql)?.0)));
-    let (database, mut powerless) = (&ask.host.database, Vec::new());
+    let (database, mut lacking) = (&ctx.host.database, Vec::new());
     let mut hidden = None;
     for account in accounts {
-        let shown = match ask.query_rows(&format!("SHOW GRANTS FOR {account}")).await {
+        let shown = match ctx.query_rows(&format!("SHOW GRANTS FOR {account}")).await {
             // A definer that the target lacks is replaced.
             Err(failed)
                 if failed.error.class == ErrorClass::Permanent && !is_privilege_error(&failed) =>
@@ -96,28 +96,28 @@ async fn check_definers(
             shown => shown,
         };
         let subject = "the privileges of definers";
-        match classify_probe(&mut ask.session, shown, subject, "SELECT ON mysql.*").await? {
+        match classify_probe(&mut ctx.session, shown, subject, "SELECT ON mysql.*").await? {
             Probed::Unknown(unknown) => hidden = Some(unknown),
             Probed::Known(rows) => {
-                let grants = Grants::parse(&rows.concat(), ask.session.info.mariadb);
+                let grants = Grants::parse(&rows.concat(), ctx.session.info.mariadb);
                 if !grants.might_allow("SELECT", database) {
-                    powerless.push(account.to_owned());
+                    lacking.push(account.to_owned());
                 }
             }
         }
     }
-    if powerless.is_empty() {
-        let means = "views, triggers and routines that keep their definer may fail on the target";
+    if lacking.is_empty() {
+        let impact = "views, triggers and routines that keep their definer may fail on the target";
         return Ok(match hidden {
-            Some(unknown) => unknown.warning(name, ask.side, means),
-            None => ask.passed(name, "views, triggers and routines can be created"),
+            Some(unknown) => unknown.warning(name, ctx.side, impact),
+            None => ctx.passed(name, "views, triggers and routines can be created"),
         });
     }
-    let (accounts, database) = (powerless.join(", "), quote_ident(database));
+    let (accounts, database) = (lacking.join(", "), quote_ident(database));
     let found = format!(
         "views, triggers or routines have definers without SELECT on {database}: {accounts}"
     );
-    Ok(ask
+    Ok(ctx
         .warning(name, Code::Privileges, found)
         .means(
             "these objects will fail on the target, and a view that uses another view or a \
@@ -144,13 +144,13 @@ fn required_privilege(kind: &str) -> Option<&'static str> {
 
 /// Returns the objects that the job must create: all of them in recreate mode, otherwise those
 /// missing on the target.
-async fn objects_to_create(ask: &mut MysqlCheckContext<'_>) -> Result<Vec<SchemaObject>> {
-    let mut objects = ask.request.objects.clone();
-    if objects.is_empty() || ask.request.replaces() {
+async fn objects_to_create(ctx: &mut MysqlCheckContext<'_>) -> Result<Vec<SchemaObject>> {
+    let mut objects = ctx.request.objects.clone();
+    if objects.is_empty() || ctx.request.replaces() {
         return Ok(objects);
     }
-    let mut there = Vec::new();
-    for (kind, catalogue, name, schema) in [
+    let mut existing = Vec::new();
+    for (kind, catalog, name, schema) in [
         ("'view'", "views", "table_name", "table_schema"),
         ("'trigger'", "triggers", "trigger_name", "trigger_schema"),
         (
@@ -161,32 +161,32 @@ async fn objects_to_create(ask: &mut MysqlCheckContext<'_>) -> Result<Vec<Schema
         ),
         ("'event'", "events", "event_name", "event_schema"),
     ] {
-        let database = text_literal(&ask.host.database);
+        let database = text_literal(&ctx.host.database);
         let sql = format!(
-            "SELECT {kind}, {name} FROM information_schema.{catalogue} WHERE {schema} = {database}"
+            "SELECT {kind}, {name} FROM information_schema.{catalog} WHERE {schema} = {database}"
         );
-        there.extend(ask.query_rows(&sql).await?);
+        existing.extend(ctx.query_rows(&sql).await?);
     }
-    let is_there = |object: &SchemaObject| {
-        let mut there = there.iter();
-        there.any(|row| column_text(row, 0) == object.kind && column_text(row, 1) == object.name)
+    let exists = |object: &SchemaObject| {
+        let mut existing = existing.iter();
+        existing.any(|row| column_text(row, 0) == object.kind && column_text(row, 1) == object.name)
     };
-    objects.retain(|object| !is_there(object));
+    objects.retain(|object| !exists(object));
     Ok(objects)
 }
 
 /// Returns the triggers and functions that the server would reject because of its binary logging
 /// restrictions.
 async fn rejected_by_binlog_rules(
-    ask: &mut MysqlCheckContext<'_>,
+    ctx: &mut MysqlCheckContext<'_>,
     missing: &[SchemaObject],
 ) -> Result<Vec<String>> {
     let logged = missing
         .iter()
         .filter(|object| ["trigger", "function"].contains(&object.kind.as_str()));
     let logged: Vec<&SchemaObject> = logged.collect();
-    let trusted = global_variable(&mut ask.session, "log_bin_trust_function_creators").await?;
-    let writes = global_variable(&mut ask.session, "log_bin").await?;
+    let trusted = global_variable(&mut ctx.session, "log_bin_trust_function_creators").await?;
+    let writes = global_variable(&mut ctx.session, "log_bin").await?;
     if logged.is_empty() || trusted.as_deref() != Some("OFF") || writes.as_deref() != Some("ON") {
         return Ok(Vec::new());
     }
@@ -194,22 +194,22 @@ async fn rejected_by_binlog_rules(
     // error.
     let probe = format!(
         "{}.{}",
-        quote_ident(&ask.host.database),
+        quote_ident(&ctx.host.database),
         quote_ident(PROBE_NAME)
     );
     let sql = format!("CREATE TRIGGER {probe} BEFORE INSERT ON {probe} FOR EACH ROW SET @x = 1");
-    let takes_none = if ask.session.info.galera {
+    let rejects_all = if ctx.session.info.galera {
         false
     } else {
-        match ask.session.run(&sql).await {
+        match ctx.session.run(&sql).await {
             Err(failed) if failed.number == 0 => return Err(failed.into()),
             Err(failed) => failed.number == BINLOG_REQUIRES_SUPER,
             Ok(_) => false,
         }
     };
-    let refused = logged
-        .into_iter()
-        .filter(|object| takes_none || (object.kind == "function" && !is_replication_safe(object)));
+    let refused = logged.into_iter().filter(|object| {
+        rejects_all || (object.kind == "function" && !is_replication_safe(object))
+    });
     Ok(refused
         .map(|object| format!("{} {}", object.kind, object.name))
         .collect())

@@ -55,12 +55,12 @@ pub async fn read_identity_markers(host: &MysqlHost) -> Result<DatabaseIdentity>
     })
 }
 
-pub async fn matches_identity_marker(host: &MysqlHost, sign: &IdentityMarker) -> Result<bool> {
+pub async fn matches_identity_marker(host: &MysqlHost, marker: &IdentityMarker) -> Result<bool> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    Ok(match sign {
+    Ok(match marker {
         IdentityMarker::Lock(name) => {
-            let asked = format!("SELECT IS_USED_LOCK('sterna-{name}')");
-            session.query_value(&asked).await?.is_some()
+            let sql = format!("SELECT IS_USED_LOCK('sterna-{name}')");
+            session.query_value(&sql).await?.is_some()
         }
         IdentityMarker::Cluster(name) => cluster_id(&mut session).await?.as_ref() == Some(name),
         IdentityMarker::Server(uuid) if !session.info.mariadb => {
@@ -72,15 +72,15 @@ pub async fn matches_identity_marker(host: &MysqlHost, sign: &IdentityMarker) ->
             offset,
             gtids,
         } if session.info.mariadb => {
-            let asked = format!("SELECT BINLOG_GTID_POS({}, {offset})", text_literal(file));
-            let here = query_if_available(&mut session, &asked).await?;
-            let Some(here) = here else {
+            let sql = format!("SELECT BINLOG_GTID_POS({}, {offset})", text_literal(file));
+            let local = query_if_available(&mut session, &sql).await?;
+            let Some(local) = local else {
                 return is_origin(&mut session, &gtids.join(",")).await;
             };
-            let here = here.into_iter().flatten().flatten().next();
-            here.is_some_and(|here| {
-                let mut here = here.split(',').filter(|gtid| !gtid.is_empty()).peekable();
-                here.peek().is_some() && here.all(|gtid| gtids.iter().any(|known| known == gtid))
+            let local = local.into_iter().flatten().flatten().next();
+            local.is_some_and(|local| {
+                let mut local = local.split(',').filter(|gtid| !gtid.is_empty()).peekable();
+                local.peek().is_some() && local.all(|gtid| gtids.iter().any(|known| known == gtid))
             })
         }
         _ => false,
@@ -116,9 +116,9 @@ async fn cluster_id(session: &mut MysqlSession) -> Result<Option<String>> {
 
 /// Returns the UUIDs of the servers that a MySQL server replicates from, directly or indirectly.
 async fn mysql_upstream_servers(session: &mut MysqlSession) -> Result<Vec<IdentityMarker>> {
-    let asked = "SELECT source_uuid, received_transaction_set FROM \
+    let sql = "SELECT source_uuid, received_transaction_set FROM \
                  performance_schema.replication_connection_status WHERE service_state <> 'OFF'";
-    let rows = match query_if_available(session, asked).await? {
+    let rows = match query_if_available(session, sql).await? {
         Some(rows) => rows,
         None => sources_without_performance_schema(session).await?,
     };
@@ -154,12 +154,12 @@ async fn mariadb_upstream_positions(session: &mut MysqlSession) -> Result<Vec<Id
     let gtids: Vec<String> = gtids.split(',').map(str::to_owned).collect();
     let cell = |row: &TextRow, at: usize| row.get(at).cloned().flatten().unwrap_or_default();
     let runs = |row: &&TextRow| THREAD_STATE_COLUMNS.iter().any(|at| cell(row, *at) != "No");
-    let sign = |row: &TextRow| IdentityMarker::Logged {
+    let marker = |row: &TextRow| IdentityMarker::Logged {
         file: cell(row, LOG_FILE_COLUMN),
         offset: cell(row, LOG_OFFSET_COLUMN),
         gtids: gtids.clone(),
     };
-    Ok(rows.iter().filter(runs).map(sign).collect())
+    Ok(rows.iter().filter(runs).map(marker).collect())
 }
 
 /// Returns UUIDs or GTID sets of a MySQL server's primaries when `performance_schema` is

@@ -22,30 +22,30 @@ const PACKET_MIN: u64 = 64 << 20;
 const PACKET_MAX: u64 = 1 << 30;
 const RECOMMENDED_FREE_CONNECTIONS: i64 = 50;
 
-pub async fn run_server_checks(ask: &mut MysqlCheckContext<'_>) -> Vec<Check> {
-    let mut checks = vec![check_version(ask)];
-    let answer = check_charset(ask).await;
-    checks.push(ask.finish_check("charset", answer).await);
-    let answer = check_sql_mode(ask).await;
-    checks.push(ask.finish_check("sql-mode", answer).await);
-    let answer = check_time_zone(ask).await;
-    checks.push(ask.finish_check("time-zone", answer).await);
-    let answer = check_connections(ask).await;
-    checks.push(ask.finish_check("connections", answer).await);
-    checks.push(check_max_allowed_packet(ask));
-    let answer = check_prepared_transactions(ask).await;
-    let prepared = ask.finish_check("prepared-transactions", answer).await;
+pub async fn run_server_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
+    let mut checks = vec![check_version(ctx)];
+    let answer = check_charset(ctx).await;
+    checks.push(ctx.finish_check("charset", answer).await);
+    let answer = check_sql_mode(ctx).await;
+    checks.push(ctx.finish_check("sql-mode", answer).await);
+    let answer = check_time_zone(ctx).await;
+    checks.push(ctx.finish_check("time-zone", answer).await);
+    let answer = check_connections(ctx).await;
+    checks.push(ctx.finish_check("connections", answer).await);
+    checks.push(check_max_allowed_packet(ctx));
+    let answer = check_prepared_transactions(ctx).await;
+    let prepared = ctx.finish_check("prepared-transactions", answer).await;
     // At a target, `two-phase` fails for the same missing privilege.
-    if ask.side == CheckScope::Source || prepared.code != Some(Code::NotVisible) {
+    if ctx.side == CheckScope::Source || prepared.code != Some(Code::NotVisible) {
         checks.push(prepared);
     }
-    let answer = check_long_transactions(ask).await;
-    checks.push(ask.finish_check("long-transactions", answer).await);
+    let answer = check_long_transactions(ctx).await;
+    checks.push(ctx.finish_check("long-transactions", answer).await);
     checks
 }
 
-fn check_version(ask: &MysqlCheckContext<'_>) -> Check {
-    let facts = &ask.session.info;
+fn check_version(ctx: &MysqlCheckContext<'_>) -> Check {
+    let facts = &ctx.session.info;
     let (oldest, title) = if facts.mariadb {
         (OLDEST_MARIADB, "MariaDB")
     } else {
@@ -57,9 +57,9 @@ fn check_version(ask: &MysqlCheckContext<'_>) -> Check {
     let mut number = || numbers.next().and_then(|n| n.parse().ok()).unwrap_or(0);
     let found = format!("{title} {plain}");
     if (number(), number()) >= oldest {
-        return ask.passed("version", found);
+        return ctx.passed("version", found);
     }
-    let check = ask.warning("version", Code::CheckFound, found);
+    let check = ctx.warning("version", Code::CheckFound, found);
     check
         .means("this server version is older than any that Sterna is tested with")
         .fix(format!("-- use {title} {}.{} or newer", oldest.0, oldest.1))
@@ -67,18 +67,18 @@ fn check_version(ask: &MysqlCheckContext<'_>) -> Check {
 
 /// Warns if the target database's default character set is not utf8mb4. The job's own tables are
 /// unaffected, because they declare their character set.
-async fn check_charset(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_charset(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "charset";
     let sql = "SELECT default_character_set_name, default_collation_name FROM \
                information_schema.schemata WHERE schema_name = DATABASE()";
-    let row = ask.query_row(sql).await?;
+    let row = ctx.query_row(sql).await?;
     let (charset, collation) = (column_text(&row, 0).to_owned(), column_text(&row, 1));
     let found = format!("the database default is character set {charset}, collation {collation}");
-    if ask.side == CheckScope::Source || charset == "utf8mb4" {
-        return Ok(ask.passed(name, found));
+    if ctx.side == CheckScope::Source || charset == "utf8mb4" {
+        return Ok(ctx.passed(name, found));
     }
-    let database = quote_ident(&ask.host.database);
-    Ok(ask
+    let database = quote_ident(&ctx.host.database);
+    Ok(ctx
         .warning(name, Code::CheckFound, found)
         .means(
             "tables created later with this default cannot store all Unicode characters; the \
@@ -87,42 +87,42 @@ async fn check_charset(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
         .fix(format!("ALTER DATABASE {database} CHARACTER SET utf8mb4")))
 }
 
-async fn check_sql_mode(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
-    let row = ask.query_row("SELECT @@GLOBAL.sql_mode").await?;
+async fn check_sql_mode(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
+    let row = ctx.query_row("SELECT @@GLOBAL.sql_mode").await?;
     let mode = match column_text(&row, 0) {
         "" => "empty",
         mode => mode,
     };
     let found =
         format!("the global sql_mode is {mode}; Sterna's sessions set their own strict mode");
-    Ok(ask.passed("sql-mode", found))
+    Ok(ctx.passed("sql-mode", found))
 }
 
-async fn check_time_zone(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
-    let row = ask
+async fn check_time_zone(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
+    let row = ctx
         .query_row("SELECT @@GLOBAL.time_zone, @@system_time_zone")
         .await?;
     let (zone, system) = (column_text(&row, 0), column_text(&row, 1));
     let found = format!(
         "the global time_zone is {zone} (system time zone: {system}); Sterna's sessions use UTC"
     );
-    Ok(ask.passed("time-zone", found))
+    Ok(ctx.passed("time-zone", found))
 }
 
-async fn check_connections(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_connections(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "connections";
-    let row = ask.query_row("SELECT @@GLOBAL.max_connections").await?;
-    let most: i64 = column_text(&row, 0).parse().unwrap_or(0);
-    let row = ask
+    let row = ctx.query_row("SELECT @@GLOBAL.max_connections").await?;
+    let limit: i64 = column_text(&row, 0).parse().unwrap_or(0);
+    let row = ctx
         .query_row("SHOW GLOBAL STATUS LIKE 'Threads_connected'")
         .await?;
     let open: i64 = column_text(&row, 1).parse().unwrap_or(0);
-    let found = format!("{open} of {most} connections are in use");
-    if most - open >= MIN_FREE_CONNECTIONS {
-        return Ok(ask.passed(name, found));
+    let found = format!("{open} of {limit} connections are in use");
+    if limit - open >= MIN_FREE_CONNECTIONS {
+        return Ok(ctx.passed(name, found));
     }
     let more = open + RECOMMENDED_FREE_CONNECTIONS;
-    Ok(ask
+    Ok(ctx
         .warning(name, Code::CheckFound, found)
         .means(
             "workers need a few connections per active partition, and wait and retry when \
@@ -131,12 +131,12 @@ async fn check_connections(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
         .fix(format!("SET GLOBAL max_connections = {more}")))
 }
 
-fn check_max_allowed_packet(ask: &MysqlCheckContext<'_>) -> Check {
+fn check_max_allowed_packet(ctx: &MysqlCheckContext<'_>) -> Check {
     let name = "max-allowed-packet";
-    let packet = ask.session.info.max_allowed_packet as u64;
+    let packet = ctx.session.info.max_allowed_packet as u64;
     let found = format!("{} MiB", packet >> 20);
     // The limit matters only if some column has a type for large values.
-    let tables = ask.request.tables.iter();
+    let tables = ctx.request.tables.iter();
     let long = |native: &str| {
         let native = native.to_ascii_lowercase();
         ["long", "medium", "json", "text", "bytea", "blob", "xml"]
@@ -147,29 +147,29 @@ fn check_max_allowed_packet(ask: &MysqlCheckContext<'_>) -> Check {
         .flat_map(|table| &table.columns)
         .any(|column| long(&column.native_type));
     if packet >= PACKET_MIN || !has_long {
-        return ask.passed(name, found);
+        return ctx.passed(name, found);
     }
-    ask.warning(name, Code::CheckFound, found)
+    ctx.warning(name, Code::CheckFound, found)
         .means("a row larger than max_allowed_packet cannot be copied and would stop the job")
         .fix(format!("SET GLOBAL max_allowed_packet = {PACKET_MAX}"))
 }
 
-async fn check_prepared_transactions(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_prepared_transactions(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "prepared-transactions";
-    let sql = if ask.session.info.mariadb {
+    let sql = if ctx.session.info.mariadb {
         "XA RECOVER FORMAT='SQL'"
     } else {
         "XA RECOVER CONVERT XID"
     };
-    let listing = ask.probe(sql, "prepared transactions", "XA_RECOVER_ADMIN ON *.*");
+    let listing = ctx.probe(sql, "prepared transactions", "XA_RECOVER_ADMIN ON *.*");
     let rows = match listing.await? {
         Probed::Known(rows) => rows,
         Probed::Unknown(unknown) => {
-            let means = "the job may be blocked by the locks of a prepared transaction";
-            return Ok(unknown.warning(name, ask.side, means));
+            let impact = "the job may be blocked by the locks of a prepared transaction";
+            return Ok(unknown.warning(name, ctx.side, impact));
         }
     };
-    let xids: Vec<String> = if ask.session.info.mariadb {
+    let xids: Vec<String> = if ctx.session.info.mariadb {
         rows.iter()
             .map(|row| column_text(row, 3).to_owned())
             .collect()
@@ -177,7 +177,7 @@ async fn check_prepared_transactions(ask: &mut MysqlCheckContext<'_>) -> Result<
         rows.iter().filter_map(|row| format_xid(row)).collect()
     };
     if xids.is_empty() {
-        return Ok(ask.passed(name, "there are no prepared transactions"));
+        return Ok(ctx.passed(name, "there are no prepared transactions"));
     }
     let fixes = xids.iter().map(|xid| {
         if is_sterna_xid(xid) {
@@ -189,7 +189,7 @@ async fn check_prepared_transactions(ask: &mut MysqlCheckContext<'_>) -> Result<
             format!("XA ROLLBACK {xid} -- only if its changes may be discarded")
         }
     });
-    let check = ask
+    let check = ctx
         .warning(name, Code::OpenTransaction, format_name_list(&xids))
         .means(
             "a prepared transaction holds its locks until it is resolved, even across \
@@ -213,7 +213,7 @@ fn is_sterna_xid(xid: &str) -> bool {
     xid.to_ascii_lowercase().contains("737465726e612f") || xid.contains("sterna/")
 }
 
-async fn check_long_transactions(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_long_transactions(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "long-transactions";
     let sql = format!(
         "SELECT trx_mysql_thread_id, trx_started FROM information_schema.innodb_trx WHERE \
@@ -221,23 +221,23 @@ async fn check_long_transactions(ask: &mut MysqlCheckContext<'_>) -> Result<Chec
          trx_started < NOW() - INTERVAL {LONG_TRANSACTION_SECONDS} SECOND ORDER BY trx_started"
     );
     // `trx_started` is in the system time zone, so NOW() must be too.
-    ask.session.run("SET time_zone = 'SYSTEM'").await?;
-    let rows = ask.probe(&sql, "open transactions", "PROCESS ON *.*").await;
-    ask.session.run("SET time_zone = '+00:00'").await?;
+    ctx.session.run("SET time_zone = 'SYSTEM'").await?;
+    let rows = ctx.probe(&sql, "open transactions", "PROCESS ON *.*").await;
+    ctx.session.run("SET time_zone = '+00:00'").await?;
     let rows = match rows? {
         Probed::Known(rows) => rows,
         Probed::Unknown(unknown) => {
-            let means = "the job may be blocked by the locks of a long-running transaction";
-            return Ok(unknown.warning(name, ask.side, means));
+            let impact = "the job may be blocked by the locks of a long-running transaction";
+            return Ok(unknown.warning(name, ctx.side, impact));
         }
     };
     if rows.is_empty() {
-        return Ok(ask.passed(
+        return Ok(ctx.passed(
             name,
             "no transaction has been open for more than five minutes",
         ));
     }
-    let said = rows.iter().map(|row| {
+    let messages = rows.iter().map(|row| {
         format!(
             "session {} has had a transaction open since {}",
             column_text(row, 0),
@@ -245,11 +245,11 @@ async fn check_long_transactions(ask: &mut MysqlCheckContext<'_>) -> Result<Chec
         )
     });
     let fixes = rows.iter().map(|row| kill_remedy(column_text(row, 0)));
-    let check = ask
+    let check = ctx
         .warning(
             name,
             Code::OpenTransaction,
-            format_name_list(&said.collect::<Vec<_>>()),
+            format_name_list(&messages.collect::<Vec<_>>()),
         )
         .means(
             "a long-running transaction can block creating or altering tables; CDC waits for \
@@ -259,6 +259,6 @@ async fn check_long_transactions(ask: &mut MysqlCheckContext<'_>) -> Result<Chec
 }
 
 /// Returns the database name as an SQL string literal.
-pub fn database_literal(ask: &MysqlCheckContext<'_>) -> String {
-    text_literal(&ask.host.database)
+pub fn database_literal(ctx: &MysqlCheckContext<'_>) -> String {
+    text_literal(&ctx.host.database)
 }

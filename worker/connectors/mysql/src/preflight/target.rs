@@ -21,47 +21,47 @@ const DDL_PRIVILEGES: [&str; 4] = ["CREATE", "DROP", "ALTER", "INDEX"];
 /// different versions.
 const READ_ONLY_FOR_ALL: [&str; 3] = ["innodb_read_only", "tx_read_only", "transaction_read_only"];
 
-pub async fn run_target_checks(ask: &mut MysqlCheckContext<'_>) -> Vec<Check> {
+pub async fn run_target_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
     let mut checks = Vec::new();
-    let answer = check_read_only(ask).await;
+    let answer = check_read_only(ctx).await;
     let writable = matches!(&answer, Ok(check) if check.code.is_none());
-    checks.push(ask.finish_check("read-only", answer).await);
-    if writable && ask.request.writes() {
-        let answer = check_write_privileges(ask).await;
-        checks.push(ask.finish_check("privileges", answer).await);
-        let answer = object_privileges::check_objects(ask).await;
-        checks.push(ask.finish_check("objects", answer).await);
-        if let Some(answer) = check_enforced_engine(ask).await.transpose() {
-            checks.push(ask.finish_check("storage-engines", answer).await);
+    checks.push(ctx.finish_check("read-only", answer).await);
+    if writable && ctx.request.writes() {
+        let answer = check_write_privileges(ctx).await;
+        checks.push(ctx.finish_check("privileges", answer).await);
+        let answer = object_privileges::check_objects(ctx).await;
+        checks.push(ctx.finish_check("objects", answer).await);
+        if let Some(answer) = check_enforced_engine(ctx).await.transpose() {
+            checks.push(ctx.finish_check("storage-engines", answer).await);
         }
-        let answer = check_two_phase_commit(ask).await;
-        checks.push(ask.finish_check("two-phase", answer).await);
+        let answer = check_two_phase_commit(ctx).await;
+        checks.push(ctx.finish_check("two-phase", answer).await);
     }
-    let answer = check_local_infile(ask).await;
-    checks.push(ask.finish_check("local-infile", answer).await);
-    let answer = check_replication_role(ask).await;
-    checks.push(ask.finish_check("replication-role", answer).await);
-    let answer = target_triggers::check_triggers(ask).await;
-    checks.push(ask.finish_check("triggers", answer).await);
-    let answer = check_other_writers(ask).await;
-    checks.push(ask.finish_check("foreign-writers", answer).await);
-    let answer = check_durability(ask).await;
-    checks.push(ask.finish_check("durability", answer).await);
-    let answer = check_primary_keys(ask).await;
-    checks.push(ask.finish_check("primary-keys", answer).await);
-    let answer = check_table_name_case(ask).await;
-    checks.push(ask.finish_check("table-names", answer).await);
+    let answer = check_local_infile(ctx).await;
+    checks.push(ctx.finish_check("local-infile", answer).await);
+    let answer = check_replication_role(ctx).await;
+    checks.push(ctx.finish_check("replication-role", answer).await);
+    let answer = target_triggers::check_triggers(ctx).await;
+    checks.push(ctx.finish_check("triggers", answer).await);
+    let answer = check_other_writers(ctx).await;
+    checks.push(ctx.finish_check("foreign-writers", answer).await);
+    let answer = check_durability(ctx).await;
+    checks.push(ctx.finish_check("durability", answer).await);
+    let answer = check_primary_keys(ctx).await;
+    checks.push(ctx.finish_check("primary-keys", answer).await);
+    let answer = check_table_name_case(ctx).await;
+    checks.push(ctx.finish_check("table-names", answer).await);
     checks
 }
 
 /// Fails if MariaDB's `enforce_storage_engine` forbids InnoDB. Only `SUPER` can override the
 /// variable for a session.
-async fn check_enforced_engine(ask: &mut MysqlCheckContext<'_>) -> Result<Option<Check>> {
-    let engine = global_variable(&mut ask.session, "enforce_storage_engine").await?;
+async fn check_enforced_engine(ctx: &mut MysqlCheckContext<'_>) -> Result<Option<Check>> {
+    let engine = global_variable(&mut ctx.session, "enforce_storage_engine").await?;
     let engine = engine.filter(|engine| !["", "InnoDB"].contains(&engine.as_str()));
     Ok(engine.map(|engine| {
         let found = format!("enforce_storage_engine is {engine}");
-        ask.failed("storage-engines", Code::CheckFound, found)
+        ctx.failed("storage-engines", Code::CheckFound, found)
             .means("the job needs InnoDB tables, which the server refuses to create")
             .fix("SET GLOBAL enforce_storage_engine = NULL")
     }))
@@ -69,26 +69,26 @@ async fn check_enforced_engine(ask: &mut MysqlCheckContext<'_>) -> Result<Option
 
 /// Checks that the target accepts the job's tables that have no primary key. Like the job's
 /// sessions, the check first tries to turn off `sql_require_primary_key`.
-async fn check_primary_keys(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_primary_keys(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "primary-keys";
     // This fails without the privilege, and on older servers that lack the variable.
-    let _ = ask
+    let _ = ctx
         .session
         .run("SET SESSION sql_require_primary_key = 0")
         .await;
     let sql = "SHOW SESSION VARIABLES LIKE 'sql_require_primary_key'";
-    let required = ask.query_rows(sql).await?;
-    let tables = ask.request.tables.iter();
+    let required = ctx.query_rows(sql).await?;
+    let tables = ctx.request.tables.iter();
     let without = tables.filter(|table| table.primary_key.is_empty());
     let names: Vec<String> = without.map(|table| table.full_name()).collect();
-    let strict = galera::find_restriction(&mut ask.session).await?;
+    let strict = galera::find_restriction(&mut ctx.session).await?;
     if let Some(strict) = strict.filter(|strict| strict.keyless_only && !names.is_empty()) {
         let found = format!(
             "{}, and these tables have no primary key: {}",
             strict.found,
             format_name_list(&names)
         );
-        return Ok(ask
+        return Ok(ctx
             .failed(name, Code::CheckFound, found)
             .means("the cluster rejects writes to tables without a primary key")
             .fix(format!("{} -- on every cluster node", strict.fix))
@@ -99,37 +99,37 @@ async fn check_primary_keys(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
             .first()
             .is_none_or(|row| column_text(row, 1) != "ON")
     {
-        return Ok(ask.passed(name, "no table is rejected for lacking a primary key"));
+        return Ok(ctx.passed(name, "no table is rejected for lacking a primary key"));
     }
     let found = format!(
         "sql_require_primary_key is ON, and these tables have no primary key: {}",
         format_name_list(&names)
     );
-    let grantee = current_account(&mut ask.session).await?;
-    Ok(ask
+    let grantee = current_account(&mut ctx.session).await?;
+    Ok(ctx
         .failed(name, Code::CheckFound, found)
         .means("the server refuses to create tables without a primary key")
         .fix(format!("GRANT SESSION_VARIABLES_ADMIN ON *.* TO {grantee}"))
         .fix("-- or add a primary key to these tables, or exclude them with -x"))
 }
 
-async fn check_read_only(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_read_only(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "read-only";
     let mut set = Vec::new();
     for variable in ["super_read_only", "read_only"]
         .into_iter()
         .chain(READ_ONLY_FOR_ALL)
     {
-        let value = global_variable(&mut ask.session, variable).await?;
+        let value = global_variable(&mut ctx.session, variable).await?;
         if value.is_some_and(|value| !["OFF", "0"].contains(&value.as_str())) {
             set.push(variable.to_owned());
         }
     }
-    if !ask.request.writes() {
-        return Ok(ask.passed(name, "the job does not write to the target"));
+    if !ctx.request.writes() {
+        return Ok(ctx.passed(name, "the job does not write to the target"));
     }
     if set.is_empty() {
-        return Ok(ask.passed(name, "the server accepts writes"));
+        return Ok(ctx.passed(name, "the server accepts writes"));
     }
     let fixes = set.iter().map(|variable| match variable.as_str() {
         "innodb_read_only" => "-- start the server without --innodb-read-only".to_owned(),
@@ -138,18 +138,18 @@ async fn check_read_only(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let verb = if set.len() == 1 { "is" } else { "are" };
     let found = format!("{} {verb} on", set.join(" and "));
     // Privileged accounts can write despite read_only.
-    let may = crate::catalog::inspection::can_bypass_read_only(&mut ask.session).await?;
-    let check = if may
+    let can_bypass = crate::catalog::inspection::can_bypass_read_only(&mut ctx.session).await?;
+    let check = if can_bypass
         && !set
             .iter()
-            .any(|one| READ_ONLY_FOR_ALL.contains(&one.as_str()))
+            .any(|flag| READ_ONLY_FOR_ALL.contains(&flag.as_str()))
     {
-        ask.warning(name, Code::TargetReadOnly, found).means(
+        ctx.warning(name, Code::TargetReadOnly, found).means(
             "this user's privileges override read-only mode, so the job will write to the \
                  target anyway",
         )
     } else {
-        ask.failed(name, Code::TargetReadOnly, found)
+        ctx.failed(name, Code::TargetReadOnly, found)
             .means("the target is read-only, so the job cannot write to it")
     };
     Ok(with_fixes(check, fixes.collect::<Vec<_>>()))
@@ -157,9 +157,9 @@ async fn check_read_only(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
 
 /// Tests each required privilege with a statement on a nonexistent or invalid table. The server
 /// checks privileges first, so the error shows whether the privilege is missing.
-async fn check_write_privileges(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_write_privileges(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "privileges";
-    let database = quote_ident(&ask.host.database);
+    let database = quote_ident(&ctx.host.database);
     let probe = format!("{database}.{}", quote_ident(PROBE_NAME));
     let statements = [
         // The duplicate column name guarantees that no table is created.
@@ -172,63 +172,66 @@ async fn check_write_privileges(ask: &mut MysqlCheckContext<'_>) -> Result<Check
         ("UPDATE", format!("UPDATE {probe} SET x = 1")),
         ("DELETE", format!("DELETE FROM {probe}")),
     ];
-    let granted = galera_ddl_privileges(ask).await?;
+    let granted = galera_ddl_privileges(ctx).await?;
     let mut lacking = Vec::new();
-    for (right, sql) in statements {
-        if let Some(granted) = granted.as_ref().filter(|_| DDL_PRIVILEGES.contains(&right)) {
-            if !granted.contains(&right) {
-                lacking.push(right.to_owned());
+    for (privilege, sql) in statements {
+        if let Some(granted) = granted
+            .as_ref()
+            .filter(|_| DDL_PRIVILEGES.contains(&privilege))
+        {
+            if !granted.contains(&privilege) {
+                lacking.push(privilege.to_owned());
             }
             continue;
         }
-        match ask.session.run(&sql).await {
-            Err(failed) if is_privilege_error(&failed) => lacking.push(right.to_owned()),
+        match ctx.session.run(&sql).await {
+            Err(failed) if is_privilege_error(&failed) => lacking.push(privilege.to_owned()),
             // A connection error proves nothing about the privilege.
             Err(failed) if failed.number == 0 => return Err(failed.into()),
             _ => {}
         }
     }
     if lacking.is_empty() {
-        return Ok(ask.passed(
+        return Ok(ctx.passed(
             name,
             "the user can create, write to and drop tables (tested)",
         ));
     }
-    let grantee = current_account(&mut ask.session).await?;
-    let rights = lacking.join(", ");
-    Ok(ask
+    let grantee = current_account(&mut ctx.session).await?;
+    let privileges = lacking.join(", ");
+    Ok(ctx
         .failed(
             name,
             Code::Privileges,
-            format!("the user lacks these privileges: {rights}"),
+            format!("the user lacks these privileges: {privileges}"),
         )
         .means("the job needs these privileges to create and load tables on the target")
-        .fix(format!("GRANT {rights} ON {database}.* TO {grantee}")))
+        .fix(format!("GRANT {privileges} ON {database}.* TO {grantee}")))
 }
 
 /// Returns the user's DDL privileges on a Galera node according to its grants, or `None` on other
 /// servers. A failing test statement would run on every node and log an error on each.
 async fn galera_ddl_privileges(
-    ask: &mut MysqlCheckContext<'_>,
+    ctx: &mut MysqlCheckContext<'_>,
 ) -> Result<Option<Vec<&'static str>>> {
-    if !ask.session.info.galera {
+    if !ctx.session.info.galera {
         return Ok(None);
     }
-    let grants = Grants::current(&mut ask.session).await?;
-    let database = &ask.host.database;
-    let has = |right: &&str| grants.might_allow(right, database);
+    let grants = Grants::current(&mut ctx.session).await?;
+    let database = &ctx.host.database;
+    let has = |privilege: &&str| grants.might_allow(privilege, database);
     Ok(Some(DDL_PRIVILEGES.into_iter().filter(has).collect()))
 }
 
 /// Checks two-phase commit support by starting and rolling back an empty XA transaction, then
 /// running `XA RECOVER`.
-async fn check_two_phase_commit(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_two_phase_commit(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "two-phase";
-    if let Some(strict) = galera::find_restriction(&mut ask.session)
+    if let Some(strict) = galera::find_restriction(&mut ctx.session)
         .await?
         .filter(|strict| !strict.keyless_only)
     {
-        return Ok(ask
+        return Ok(ctx
             .failed(name, Code::CheckFound, strict.found)
             .means(
                 "the cluster rejects the named locks (GET_LOCK) that workers use for mutual \
@@ -236,26 +239,26 @@ async fn check_two_phase_commit(ask: &mut MysqlCheckContext<'_>) -> Result<Check
             )
             .fix(format!("{} -- on every cluster node", strict.fix)));
     }
-    if ask.session.info.galera {
+    if ctx.session.info.galera {
         let found = "Galera does not support XA: each partition's transaction stays open until the \
              commit decision, and the partition is copied again if its worker fails before \
              then";
-        return Ok(ask.passed(name, found));
+        return Ok(ctx.passed(name, found));
     }
-    let xid = format!("'{PROBE_NAME}-{}'", ask.session.info.connection_id);
+    let xid = format!("'{PROBE_NAME}-{}'", ctx.session.info.connection_id);
     for sql in [
         format!("XA START {xid}"),
         format!("XA END {xid}"),
         format!("XA ROLLBACK {xid}"),
     ] {
-        ask.session.run(&sql).await?;
+        ctx.session.run(&sql).await?;
     }
-    match ask.query_rows("XA RECOVER").await {
-        Ok(_) => Ok(ask.passed(name, "the user can start and list XA transactions (tested)")),
+    match ctx.query_rows("XA RECOVER").await {
+        Ok(_) => Ok(ctx.passed(name, "the user can start and list XA transactions (tested)")),
         Err(failed) if is_privilege_error(&failed) || failed.number == 1401 => {
-            let grantee = current_account(&mut ask.session).await?;
+            let grantee = current_account(&mut ctx.session).await?;
             let found = "the user lacks the privilege to list prepared transactions (XA RECOVER)";
-            Ok(ask
+            Ok(ctx
                 .failed(name, Code::Privileges, found)
                 .means(
                     "Sterna could not find and resolve its prepared transactions after a \
@@ -267,16 +270,16 @@ async fn check_two_phase_commit(ask: &mut MysqlCheckContext<'_>) -> Result<Check
     }
 }
 
-async fn check_local_infile(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_local_infile(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "local-infile";
-    let row = ask.query_row("SELECT @@GLOBAL.local_infile").await?;
-    if !ask.request.writes() {
-        return Ok(ask.passed(name, "the job does not write to the target"));
+    let row = ctx.query_row("SELECT @@GLOBAL.local_infile").await?;
+    if !ctx.request.writes() {
+        return Ok(ctx.passed(name, "the job does not write to the target"));
     }
     if column_text(&row, 0) == "1" {
-        return Ok(ask.passed(name, "LOAD DATA LOCAL is allowed"));
+        return Ok(ctx.passed(name, "LOAD DATA LOCAL is allowed"));
     }
-    Ok(ask
+    Ok(ctx
         .warning(name, Code::CheckFound, "local_infile is OFF")
         .means(
             "rows are loaded with INSERT at about half the speed, unless MariaDB's bulk \
@@ -285,22 +288,22 @@ async fn check_local_infile(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
         .fix("SET GLOBAL local_infile = 1"))
 }
 
-async fn check_replication_role(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_replication_role(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "replication-role";
-    match is_replica(&mut ask.session).await? {
+    match is_replica(&mut ctx.session).await? {
         Probed::Known(true) => {}
-        Probed::Known(false) => return Ok(ask.passed(name, "the server is not a replica")),
+        Probed::Known(false) => return Ok(ctx.passed(name, "the server is not a replica")),
         Probed::Unknown(unknown) => {
-            let means = "writing to a replica makes it diverge from its primary";
-            return Ok(unknown.warning(name, ask.side, means));
+            let impact = "writing to a replica makes it diverge from its primary";
+            return Ok(unknown.warning(name, ctx.side, impact));
         }
     }
-    let words = if ask.session.info.mariadb {
+    let statements = if ctx.session.info.mariadb {
         ["STOP ALL SLAVES", "RESET SLAVE ALL"]
     } else {
         ["STOP REPLICA", "RESET REPLICA ALL"]
     };
-    let check = ask
+    let check = ctx
         .warning(name, Code::CheckFound, "the server is a replica")
         .means(
             "the target also receives writes from its primary, and the copied data will not \
@@ -308,32 +311,32 @@ async fn check_replication_role(ask: &mut MysqlCheckContext<'_>) -> Result<Check
         );
     Ok(with_fixes(
         check,
-        words.map(|sql| format!("{sql} -- only if the target should stop being a replica")),
+        statements.map(|sql| format!("{sql} -- only if the target should stop being a replica")),
     ))
 }
 
-async fn check_other_writers(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_other_writers(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "foreign-writers";
     let sql = format!(
         "SELECT p.id, p.user FROM information_schema.innodb_trx t JOIN \
          information_schema.processlist p ON p.id = t.trx_mysql_thread_id WHERE p.db = {} AND \
          p.id <> CONNECTION_ID() AND t.trx_rows_modified > 0 ORDER BY 1",
-        database_literal(ask)
+        database_literal(ctx)
     );
-    let rows = match ask.probe(&sql, "other writers", "PROCESS ON *.*").await? {
+    let rows = match ctx.probe(&sql, "other writers", "PROCESS ON *.*").await? {
         Probed::Known(rows) => rows,
         Probed::Unknown(unknown) => {
-            let means = "changes by other sessions would be detected only by verification";
-            return Ok(unknown.warning(name, ask.side, means));
+            let impact = "changes by other sessions would be detected only by verification";
+            return Ok(unknown.warning(name, ctx.side, impact));
         }
     };
     if rows.is_empty() {
-        return Ok(ask.passed(
+        return Ok(ctx.passed(
             name,
             "no other session is currently writing to this database",
         ));
     }
-    let said = rows.iter().map(|row| {
+    let messages = rows.iter().map(|row| {
         format!(
             "session {} of user {} has uncommitted writes",
             column_text(row, 0),
@@ -343,11 +346,11 @@ async fn check_other_writers(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let fixes = rows
         .iter()
         .map(|row| format!("KILL {}", column_text(row, 0)));
-    let check = ask
+    let check = ctx
         .warning(
             name,
             Code::CheckFound,
-            format_name_list(&said.collect::<Vec<_>>()),
+            format_name_list(&messages.collect::<Vec<_>>()),
         )
         .means(
             "writes by other sessions to the job's tables make the target differ from the \
@@ -356,9 +359,9 @@ async fn check_other_writers(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
     Ok(with_fixes(check, fixes.collect::<Vec<_>>()))
 }
 
-async fn check_durability(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_durability(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "durability";
-    let row = ask
+    let row = ctx
         .query_row(
             "SELECT @@GLOBAL.innodb_flush_log_at_trx_commit, @@log_bin, @@GLOBAL.sync_binlog",
         )
@@ -374,33 +377,33 @@ async fn check_durability(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
         off.push(("sync_binlog", column_text(&row, 2).to_owned()));
     }
     if off.is_empty() {
-        return Ok(ask.passed(
+        return Ok(ctx.passed(
             name,
             "commits are flushed to disk before they are acknowledged",
         ));
     }
-    let said = off.iter().map(|(name, value)| format!("{name} is {value}"));
+    let messages = off.iter().map(|(name, value)| format!("{name} is {value}"));
     let fixes = off.iter().map(|(name, _)| format!("SET GLOBAL {name} = 1"));
-    let check = ask
+    let check = ctx
         .warning(
             name,
             Code::CheckFound,
-            format_name_list(&said.collect::<Vec<_>>()),
+            format_name_list(&messages.collect::<Vec<_>>()),
         )
         .means("the server may lose committed transactions if its host crashes");
     Ok(with_fixes(check, fixes.collect::<Vec<_>>()))
 }
 
-async fn check_table_name_case(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_table_name_case(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "table-names";
-    let row = ask.query_row("SELECT @@lower_case_table_names").await?;
-    let tables = ask.request.tables.iter();
+    let row = ctx.query_row("SELECT @@lower_case_table_names").await?;
+    let tables = ctx.request.tables.iter();
     let upper = tables.filter(|table| table.name.to_lowercase() != table.name);
     let upper: Vec<String> = upper.map(|table| table.full_name()).collect();
     if column_text(&row, 0) != "1" || upper.is_empty() {
-        return Ok(ask.passed(name, "the case of table names is preserved"));
+        return Ok(ctx.passed(name, "the case of table names is preserved"));
     }
-    Ok(ask
+    Ok(ctx
         .warning(name, Code::CheckFound, format_name_list(&upper))
         .means(
             "lower_case_table_names is 1, so the server converts these table names to lower \

@@ -27,32 +27,32 @@ struct FiringTriggers {
     fixes: Vec<String>,
 }
 
-pub(super) async fn check_triggers(ask: &mut MysqlCheckContext<'_>) -> Result<Check> {
+pub(super) async fn check_triggers(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "triggers";
-    if !ask.request.writes() || ask.request.replaces() {
-        return Ok(ask.passed(name, "no trigger fires on the job's writes"));
+    if !ctx.request.writes() || ctx.request.replaces() {
+        return Ok(ctx.passed(name, "no trigger fires on the job's writes"));
     }
-    let (host, tables) = (ask.host, &ask.request.tables);
+    let (host, tables) = (ctx.host, &ctx.request.tables);
     let names = tables.iter().map(|table| {
         let database = table.schema.as_deref().unwrap_or(&host.database);
         (database, table.name.as_str())
     });
     let names: Vec<DatabaseAndTable<'_>> = names.collect();
-    let Some(acting) = possible_triggers(&mut ask.session, &names).await? else {
-        return Ok(ask.passed(name, "no trigger fires on the job's writes"));
+    let Some(firing) = possible_triggers(&mut ctx.session, &names).await? else {
+        return Ok(ctx.passed(name, "no trigger fires on the job's writes"));
     };
     let found = format!(
         "{} would fire on the job's writes",
-        format_name_list(&acting.triggers)
+        format_name_list(&firing.triggers)
     );
-    let check = if ask.request.fills() {
-        ask.failed(name, Code::CheckFound, found)
+    let check = if ctx.request.fills() {
+        ctx.failed(name, Code::CheckFound, found)
     } else {
-        ask.warning(name, Code::CheckFound, found)
+        ctx.warning(name, Code::CheckFound, found)
     };
-    let means = "copied rows already include the effects of the source's triggers, so target triggers \
+    let impact = "copied rows already include the effects of the source's triggers, so target triggers \
          would apply those effects twice";
-    Ok(with_fixes(check.means(means), acting.fixes))
+    Ok(with_fixes(check.means(impact), firing.fixes))
 }
 
 /// Fails if a visible trigger exists on any of `tables`. Writing sessions call this because a
@@ -116,7 +116,7 @@ async fn visible_triggers(
          information_schema.triggers WHERE event_object_schema IN ({}) ORDER BY 1, 2, 3",
         list.join(", ")
     );
-    let same = |one: &str, two: &str| one.to_lowercase() == two.to_lowercase();
+    let same = |left: &str, right: &str| left.to_lowercase() == right.to_lowercase();
     let mut triggers = Vec::new();
     let mut fixes = Vec::new();
     let mut dumped = BTreeSet::new();
@@ -130,7 +130,7 @@ async fn visible_triggers(
         if trigger.starts_with(BLOCK_TRIGGER_PREFIX) {
             continue;
         }
-        if !{ tables.iter() }.any(|(home, name)| same(home, database) && same(name, table)) {
+        if !{ tables.iter() }.any(|(schema, name)| same(schema, database) && same(name, table)) {
             continue;
         }
         triggers.push(format!("trigger {trigger} on {table}"));
@@ -163,28 +163,28 @@ async fn hidden_triggers(
     let mut hidden = tables.to_vec();
     hidden.retain(|(database, table)| !grants.on_table("TRIGGER", database, table));
     let lacking = BTreeSet::from_iter(hidden.iter().map(|(database, _)| *database));
-    let mut there = Vec::new();
+    let mut triggers = Vec::new();
     for (database, table) in hidden {
-        let asked = format!(
+        let sql = format!(
             "SELECT 1 FROM information_schema.tables WHERE table_schema = {} AND table_name = {}",
             text_literal(database),
             text_literal(table)
         );
-        if session.query_row(&asked).await?.is_some() {
-            there.push(format!(
+        if session.query_row(&sql).await?.is_some() {
+            triggers.push(format!(
                 "any triggers on {table}, which the user lacks the privilege to see,"
             ));
             break;
         }
     }
-    if there.is_empty() {
+    if triggers.is_empty() {
         return Ok(None);
     }
     let grantee = current_account(session).await?;
     let fix =
         |database: &&str| format!("GRANT TRIGGER ON {}.* TO {grantee}", quote_ident(database));
     Ok(Some(FiringTriggers {
-        triggers: there,
+        triggers,
         fixes: lacking.iter().map(fix).collect(),
     }))
 }

@@ -77,16 +77,16 @@ fn checksum_queries(database: &str, request: &ReadRequest, mariadb: bool) -> Vec
         half(17),
         table_name(database, &request.table)
     );
-    let of = |condition: Option<String>| match condition {
+    let query = |condition: Option<String>| match condition {
         None => format!("{select}) AS hashed"),
         Some(condition) => format!("{select} WHERE {condition}) AS hashed"),
     };
     if request.ranges.is_empty() {
-        vec![of(None)]
+        vec![query(None)]
     } else {
         let ranges = request.ranges.iter();
         ranges
-            .map(|range| of(range_condition(&request.key, range)))
+            .map(|range| query(range_condition(&request.key, range)))
             .collect()
     }
 }

@@ -46,25 +46,25 @@ pub struct MysqlSnapshot {
 }
 
 pub async fn open_snapshot(host: &MysqlHost, request: &SnapshotRequest) -> Result<MysqlSnapshot> {
-    let mut links = vec![connect(host).await?];
+    let mut conns = vec![connect(host).await?];
     // Continue with fewer sessions if the account has a connection limit.
     let more = join_all((1..request.sessions).map(|_| connect(host))).await;
-    links.extend(more.into_iter().flatten());
-    let began_under_lock = links.len() > 1 && !request.lockable.is_empty();
+    conns.extend(more.into_iter().flatten());
+    let began_under_lock = conns.len() > 1 && !request.lockable.is_empty();
     if began_under_lock {
-        begin_under_lock(host, &request.lockable, &mut links).await?;
+        begin_under_lock(host, &request.lockable, &mut conns).await?;
     } else {
-        begin(&mut links).await?;
+        begin(&mut conns).await?;
     }
-    for link in &mut links {
+    for conn in &mut conns {
         for table in &request.protected {
-            lock_definition(link, host, table).await?;
+            lock_definition(conn, host, table).await?;
         }
-        link.run("SAVEPOINT sterna").await?;
+        conn.run("SAVEPOINT sterna").await?;
     }
     Ok(MysqlSnapshot {
         host: host.clone(),
-        pool: SnapshotPool::new(links.into_iter().map(Some).collect(), Option::is_some),
+        pool: SnapshotPool::new(conns.into_iter().map(Some).collect(), Option::is_some),
         began_under_lock,
         reads: Mutex::default(),
     })
@@ -94,7 +94,7 @@ async fn begin(links: &mut [ReadConnection]) -> Result<()> {
 async fn begin_under_lock(
     host: &MysqlHost,
     tables: &[TableSchema],
-    links: &mut [ReadConnection],
+    conns: &mut [ReadConnection],
 ) -> Result<()> {
     let mut locker = host.open(Role::Source, SessionUse::Read).await?;
     let locks: Vec<String> = tables
@@ -110,10 +110,10 @@ async fn begin_under_lock(
     locker
         .run_with_timeout(&format!("LOCK TABLES {}", locks.join(", ")), LOCK_MS)
         .await?;
-    let begun = timeout(Duration::from_millis(LOCK_MS), begin(links)).await;
+    let started = timeout(Duration::from_millis(LOCK_MS), begin(conns)).await;
     // A successful UNLOCK proves that the locks were held until now.
     locker.run("UNLOCK TABLES").await?;
-    begun.map_err(|_| {
+    started.map_err(|_| {
         Error::transient(
             Code::SourceFailed,
             "timed out starting the snapshot transactions while the tables were locked",
@@ -170,14 +170,14 @@ async fn serve_reads(
         Ok(reader) => reader,
         Err(error) => return drop(opened.send(Err(error))),
     };
-    let (requests, mut asked) = mpsc::channel(1);
+    let (requests, mut receiver) = mpsc::channel(1);
     let server_count = reader.server_count();
     // A send fails only if the read was cancelled, which also ends the loop.
     drop(opened.send(Ok(SnapshotReadHandle {
         requests,
         server_count,
     })));
-    while let Some(reply) = asked.recv().await {
+    while let Some(reply) = receiver.recv().await {
         let batch = reader.next().await;
         let is_broken = batch.is_err();
         drop(reply.send(batch));
@@ -185,8 +185,8 @@ async fn serve_reads(
             return;
         }
     }
-    if let Some(link) = reader.into_connection().await {
-        return_connection(&mut slot, link).await;
+    if let Some(conn) = reader.into_connection().await {
+        return_connection(&mut slot, conn).await;
     }
 }
 

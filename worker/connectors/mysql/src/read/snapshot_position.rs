@@ -113,8 +113,8 @@ pub async fn begin_table_snapshot(
         return mariadb_snapshot_position(session).await;
     }
     for attempt in 0..LOCK_FREE_ATTEMPTS {
-        if let Some(place) = try_lock_free_snapshot(session).await? {
-            return Ok(place);
+        if let Some(position) = try_lock_free_snapshot(session).await? {
+            return Ok(position);
         }
         session.run("ROLLBACK").await?;
         sleep(Duration::from_millis(1 << attempt.min(5))).await;
@@ -122,9 +122,9 @@ pub async fn begin_table_snapshot(
     let mut locker = host.open(Role::Source, SessionUse::Read).await?;
     lock_table(&mut locker, database, &table.name).await?;
     session.run(BEGIN_SNAPSHOT).await?;
-    let place = binlog_end(session).await?;
+    let position = binlog_end(session).await?;
     locker.run("UNLOCK TABLES").await?;
-    Ok(place)
+    Ok(position)
 }
 
 async fn is_transactional(session: &mut MysqlSession, database: &str, table: &str) -> Result<bool> {

@@ -29,15 +29,15 @@ const MIN_READ_ONLY_TRX_ID: u64 = 1 << 48;
 pub async fn read_write_marker(session: &mut MysqlSession) -> Result<Option<WriteCounters>> {
     let status = none_if_rejected(session.query_row("SHOW ENGINE INNODB STATUS").await)?;
     let status = status.and_then(|row| row.into_iter().next_back().flatten());
-    let stands = match status.as_deref().and_then(next_transaction_id) {
+    let counter = match status.as_deref().and_then(next_transaction_id) {
         Some(next) => Some(format!("before {next}")),
         None => redo_log_lsn(session).await?,
     };
     let started = server_start_time(session).await?;
-    let (Some(stands), Some(started)) = (stands, started) else {
+    let (Some(counter), Some(started)) = (counter, started) else {
         return Ok(None);
     };
-    Ok(Some(WriteCounters(format!("{stands} since {started}"))))
+    Ok(Some(WriteCounters(format!("{counter} since {started}"))))
 }
 
 /// Extracts the next transaction ID from `SHOW ENGINE INNODB STATUS`, or returns `None` if a write
@@ -47,21 +47,21 @@ fn next_transaction_id(status: &str) -> Option<&str> {
     let (_, rest) = status.split_once("\nTRANSACTIONS\n------------\nTrx id counter ")?;
     let (next, list) = rest.split_once('\n')?;
     // The server truncates a long transaction list.
-    let is_whole = !list.contains("truncated...") && list.contains("\nFILE I/O\n");
+    let is_complete = !list.contains("truncated...") && list.contains("\nFILE I/O\n");
     let is_open = |line: &str| {
-        let of = line.strip_prefix("---TRANSACTION ");
+        let trx = line.strip_prefix("---TRANSACTION ");
         // MariaDB shows a transaction without an ID as an address in parentheses.
-        let only_reads = |of: &str| {
-            let number = of
+        let only_reads = |trx: &str| {
+            let number = trx
                 .split(',')
                 .next()
                 .and_then(|number| number.parse::<u64>().ok());
-            of.starts_with('(') || number.is_some_and(|number| number >= MIN_READ_ONLY_TRX_ID)
+            trx.starts_with('(') || number.is_some_and(|number| number >= MIN_READ_ONLY_TRX_ID)
         };
-        of.is_some_and(|of| !only_reads(of) && !of.contains(", not started"))
+        trx.is_some_and(|trx| !only_reads(trx) && !trx.contains(", not started"))
     };
     let is_number = !next.is_empty() && next.bytes().all(|byte| byte.is_ascii_digit());
-    (is_number && is_whole && !list.lines().any(is_open)).then_some(next)
+    (is_number && is_complete && !list.lines().any(is_open)).then_some(next)
 }
 
 /// Returns InnoDB's current redo log LSN, or `None` on older servers that do not report it.
@@ -69,9 +69,9 @@ async fn redo_log_lsn(session: &mut MysqlSession) -> Result<Option<String>> {
     if !session.info.mariadb {
         sleep(LSN_REFRESH_DELAY).await;
     }
-    let asked = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Innodb_lsn_current', \
+    let sql = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Innodb_lsn_current', \
                  'Innodb_redo_log_current_lsn')";
-    let row = session.query_row(asked).await?;
+    let row = session.query_row(sql).await?;
     Ok(row.and_then(|row| row.into_iter().nth(1).flatten()))
 }
 
@@ -83,19 +83,19 @@ async fn server_start_time(session: &mut MysqlSession) -> Result<Option<String>>
     } else {
         "performance_schema"
     };
-    let asked = format!(
+    let sql = format!(
         "SELECT UNIX_TIMESTAMP() - CAST(VARIABLE_VALUE AS SIGNED) FROM {status}.global_status WHERE \
          VARIABLE_NAME = 'Uptime' AND NOT @@innodb_read_only"
     );
-    let row = none_if_rejected(session.query_row(&asked).await)?;
+    let row = none_if_rejected(session.query_row(&sql).await)?;
     Ok(row.and_then(|row| row.into_iter().next().flatten()))
 }
 
 /// Converts a server error into `None`, but propagates connection errors.
-fn none_if_rejected<T>(asked: std::result::Result<Option<T>, MysqlError>) -> Result<Option<T>> {
-    match asked {
+fn none_if_rejected<T>(result: std::result::Result<Option<T>, MysqlError>) -> Result<Option<T>> {
+    match result {
         Err(failed) if failed.number != 0 => Ok(None),
-        asked => Ok(asked?),
+        result => Ok(result?),
     }
 }
 

@@ -19,31 +19,31 @@ use crate::ddl::{self, CreateOutcome, DdlSession, normalize_type_name, sql_build
 
 /// Creates the target table, or alters it to match `plan`. Implements `TargetApplier::alter`.
 pub async fn alter_table(
-    at: &mut DdlSession,
+    ddl: &mut DdlSession,
     before: Option<&TablePlan>,
     plan: &TablePlan,
     tables: &[TablePlan],
 ) -> Result<()> {
     let table = &plan.target;
-    let name = sql_builder::qualified_table_name(table, &at.schema);
-    let there = format!("SELECT to_regclass({})::text", quote_literal(&name));
-    if at.session.scalar(&there).await?.is_none() {
+    let name = sql_builder::qualified_table_name(table, &ddl.schema);
+    let existing = format!("SELECT to_regclass({})::text", quote_literal(&name));
+    if ddl.session.scalar(&existing).await?.is_none() {
         if let Some(schema) = &table.schema {
             let sql = format!("CREATE SCHEMA IF NOT EXISTS {}", ident(schema));
-            at.execute(&sql).await?;
+            ddl.execute(&sql).await?;
         }
         if let CreateOutcome::MissingDependency(error) =
-            ddl::create_table(at, plan, TargetMode::Append).await?
+            ddl::create_table(ddl, plan, TargetMode::Append).await?
         {
             return Err(error);
         }
-        ddl::create_indexes(at, plan, tables).await?;
-        return create_foreign_keys(at, plan).await;
+        ddl::create_indexes(ddl, plan, tables).await?;
+        return create_foreign_keys(ddl, plan).await;
     }
-    let there = tables::read_columns(&mut at.session, &name).await?;
+    let existing = tables::read_columns(&mut ddl.session, &name).await?;
     let mut changes = Vec::new();
     for column in &table.columns {
-        match there.iter().find(|found| found.name == column.name) {
+        match existing.iter().find(|found| found.name == column.name) {
             None => {
                 ensure_reproducible_default(column, plan)?;
                 changes.push(format!(
@@ -68,20 +68,21 @@ pub async fn alter_table(
     if let Some(before) = before {
         let defaults = changed_defaults(before, plan).into_iter();
         statements.extend(defaults.map(|(_, column)| sql_builder::set_default_sql(&name, column)));
-        let keys = |of| sql_builder::foreign_key_statements(of, at.same_engine, &at.schema);
-        let kept = keys(plan);
-        for (key, _) in keys(before).iter().filter(|key| !kept.contains(key)) {
+        let keys =
+            |version| sql_builder::foreign_key_statements(version, ddl.same_engine, &ddl.schema);
+        let retained = keys(plan);
+        for (key, _) in keys(before).iter().filter(|key| !retained.contains(key)) {
             statements.push(format!(
                 "ALTER TABLE {name} DROP CONSTRAINT IF EXISTS {}",
                 ident(key)
             ));
         }
         for index in obsolete_indexes(before, plan) {
-            statements.extend(drop_index_sql(at, &name, &index.name).await?);
+            statements.extend(drop_index_sql(ddl, &name, &index.name).await?);
         }
     }
     for statement in statements {
-        let altered = at.execute(&statement).await;
+        let altered = ddl.execute(&statement).await;
         altered.map_err(|failed| failed.context(&format!("table {}", table.full_name())))?;
     }
     Ok(())
@@ -91,22 +92,25 @@ pub async fn alter_table(
 pub async fn detach_from_parents(
     session: &mut PgSession,
     partition: &TableSchema,
-    home: &str,
+    default_schema: &str,
 ) -> Result<()> {
     let sql = format!(
         "SELECT string_agg(format(CASE WHEN relispartition THEN 'ALTER TABLE %1$s DETACH PARTITION %2$s' ELSE \
          'ALTER TABLE %2$s NO INHERIT %1$s' END, inhparent::regclass, inhrelid::regclass), '; ') FROM \
          pg_catalog.pg_inherits JOIN pg_catalog.pg_class c ON c.oid = inhrelid WHERE inhrelid = to_regclass({})",
-        quote_literal(&sql_builder::qualified_table_name(partition, home))
+        quote_literal(&sql_builder::qualified_table_name(
+            partition,
+            default_schema
+        ))
     );
     if let Some(detach) = session.scalar(&sql).await? {
-        let about = format!(
+        let context = format!(
             "cannot detach {} from its parent table on the target after its removal from the \
              source",
             partition.full_name()
         );
         let detached = session.run_within(&detach, limits::DDL_DEADLINE_MS).await;
-        detached.map_err(|failed| failed.context(&about))?;
+        detached.map_err(|failed| failed.context(&context))?;
     }
     Ok(())
 }
@@ -129,12 +133,12 @@ async fn drop_index_sql(at: &mut DdlSession, table: &str, index: &str) -> Result
 /// Fails if a new column is an identity or has a non-constant default, because the target cannot
 /// reproduce its values for existing rows.
 fn ensure_reproducible_default(column: &Column, plan: &TablePlan) -> Result<()> {
-    let moment = match &column.default {
+    let is_volatile = match &column.default {
         Some(ColumnDefault::CurrentTimestamp { .. }) => true,
         Some(ColumnDefault::Expression(expression)) => !is_constant(expression),
         Some(ColumnDefault::Literal(_) | ColumnDefault::Bytes(_)) | None => false,
     };
-    if column.generated.is_some() || !(moment || column.auto_increment) {
+    if column.generated.is_some() || !(is_volatile || column.auto_increment) {
         return Ok(());
     }
     let what = format!(

@@ -179,18 +179,18 @@ impl ApplyBackend for PostgresApplier {
         let name = before.unwrap_or(table).target.full_name();
         let known = |plan: &TablePlan| plan.target.full_name() == name;
         match self.work.tables.iter().position(known) {
-            Some(place) => self.work.tables[place] = table.clone(),
+            Some(index) => self.work.tables[index] = table.clone(),
             None => self.work.tables.push(table.clone()),
         }
         self.tables.clear();
-        let mut at = DdlSession {
+        let mut ddl = DdlSession {
             session,
             lease: self.work.current.clone(),
             schema: self.host.schema.clone(),
             same_engine: has_postgres_ddl(table),
         };
-        alter_table::alter_table(&mut at, before, table, &self.work.tables).await?;
-        Ok(at.session)
+        alter_table::alter_table(&mut ddl, before, table, &self.work.tables).await?;
+        Ok(ddl.session)
     }
 
     async fn swap_tables(&mut self, session: PgSession, tables: &[TableSwap]) -> Result<PgSession> {

@@ -203,21 +203,21 @@ impl TableApplier {
             copies.insert(&[], changes.deletes.rows() as u64);
         }
         // Rows with NULL in the same columns share one table scan.
-        let mut alike: BTreeMap<Vec<bool>, Vec<(RowCells, u64)>> = BTreeMap::new();
+        let mut by_nulls: BTreeMap<Vec<bool>, Vec<(RowCells, u64)>> = BTreeMap::new();
         for (row, n) in copies {
             let nulls = row.iter().map(Option::is_none).collect();
-            alike.entry(nulls).or_default().push((row, n));
+            by_nulls.entry(nulls).or_default().push((row, n));
         }
         if changes.strict {
             begin.push_str(SAVEPOINT);
         }
-        for rows in alike.values() {
+        for rows in by_nulls.values() {
             for chunk in statement_chunks(rows, |(row, _)| row) {
                 let sql = format!("{begin}{}", self.delete_keyless_sql(chunk)?);
                 begin.clear();
                 let done = session.run_all(&sql, limits::TRANSFER_DEADLINE_MS).await?;
-                let wanted: u64 = chunk.iter().map(|(_, n)| n).sum();
-                if changes.strict && done.last() != Some(&wanted) {
+                let expected: u64 = chunk.iter().map(|(_, n)| n).sum();
+                if changes.strict && done.last() != Some(&expected) {
                     return Err(match self.describe_missing_rows(session, chunk).await {
                         Ok(what) => replay_mismatch(what),
                         Err(error) => error,
@@ -268,13 +268,13 @@ impl TableApplier {
             .await?;
         let mut cells = found.into_iter().flatten().flatten();
         let no = cells.next().and_then(|no| no.parse::<usize>().ok());
-        let there = cells.next().unwrap_or_default();
+        let actual = cells.next().unwrap_or_default();
         let title = self.display_name();
         Ok(match no.and_then(|no| rows.get(no)) {
             Some((row, n)) => {
                 let row = self.matcher.describe_row(row);
                 format!(
-                    "table {title}: cannot apply a change: the number of target rows that match {row} is {there}, \
+                    "table {title}: cannot apply a change: the number of target rows that match {row} is {actual}, \
                      expected at least {n}"
                 )
             }
@@ -323,9 +323,9 @@ impl TableApplier {
     ) -> Result<()> {
         let (fields, title) = (&self.load.fields, self.display_name());
         if rows.columns() != fields.len() {
-            let (given, wanted) = (rows.columns(), fields.len());
+            let (given, expected) = (rows.columns(), fields.len());
             let what =
-                format!("table {title}: an inserted row has {given} values, expected {wanted}");
+                format!("table {title}: an inserted row has {given} values, expected {expected}");
             return Err(Error::permanent(Code::Internal, what));
         }
         let names = idents(fields.iter().map(|field| field.name.as_str()));
@@ -364,11 +364,11 @@ impl TableApplier {
             .collect();
         let keys: Vec<RowCells> = keys.iter().map(Vec::as_slice).collect();
         for chunk in statement_chunks(&keys, |key| key) {
-            let there = self.count_rows(session, chunk).await?;
-            if there != chunk.len() as u64 {
-                let (title, came) = (self.display_name(), chunk.len());
+            let actual = self.count_rows(session, chunk).await?;
+            if actual != chunk.len() as u64 {
+                let (title, inserted) = (self.display_name(), chunk.len());
                 let what = format!(
-                    "table {title}: {came} rows were inserted, but {there} target rows have \
+                    "table {title}: {inserted} rows were inserted, but {actual} target rows have \
                      their keys"
                 );
                 return Err(replay_mismatch(what));

@@ -95,15 +95,15 @@ impl RowMatcher {
     pub fn from_plan(plan: &TablePlan, fields: &[CopyField], indexed: &[String]) -> RowMatcher {
         let key = plan.change_key();
         let rows: Vec<&Column> = plan.rows().copied_columns().collect();
-        let place = |name: &String| rows.iter().position(|column| column.name == *name);
-        let places: Vec<usize> = if key.is_empty() {
+        let index_of = |name: &String| rows.iter().position(|column| column.name == *name);
+        let positions: Vec<usize> = if key.is_empty() {
             (0..plan.target.copied_columns().count()).collect()
         } else {
-            key.iter().filter_map(place).collect()
+            key.iter().filter_map(index_of).collect()
         };
         RowMatcher {
             has_key: !key.is_empty(),
-            ..RowMatcher::from_columns(plan, fields, indexed, places)
+            ..RowMatcher::from_columns(plan, fields, indexed, positions)
         }
     }
 
@@ -112,7 +112,7 @@ impl RowMatcher {
         plan: &TablePlan,
         fields: &[CopyField],
         indexed: &[String],
-        places: Vec<usize>,
+        positions: Vec<usize>,
     ) -> RowMatcher {
         let columns: Vec<&Column> = plan.target.copied_columns().collect();
         let part = |at: &usize| {
@@ -124,9 +124,9 @@ impl RowMatcher {
         };
         RowMatcher {
             table: plan.target.full_name(),
-            columns: places.iter().filter_map(part).collect(),
+            columns: positions.iter().filter_map(part).collect(),
             has_key: true,
-            positions: places,
+            positions,
         }
     }
 
@@ -218,8 +218,8 @@ impl RowMatcher {
                 all.push(format!("t.{name} = {}", part.typed_value(at)));
             }
             let text = |value: &str| format!("{value}::text COLLATE \"C\"");
-            let (there, given) = (text(&format!("t.{name}")), text(&part.typed_value(at)));
-            all.push(format!("{there} = {given}"));
+            let (stored, given) = (text(&format!("t.{name}")), text(&part.typed_value(at)));
+            all.push(format!("{stored} = {given}"));
         }
         all.join(" AND ")
     }

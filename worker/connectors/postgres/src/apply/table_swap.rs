@@ -49,54 +49,55 @@ struct PostSwapStatements {
     new_table_keys: Vec<String>,
 }
 
-/// Replaces target tables with their staging tables. `own` lists all tables of the job. Implements
+/// Replaces target tables with their staging tables. `plans` lists all tables of the job. Implements
 /// `TargetApplier::exchange`.
 pub async fn swap_tables(
-    at: &mut DdlSession,
+    ddl: &mut DdlSession,
     tables: &[TableSwap],
-    own: &[TablePlan],
+    plans: &[TablePlan],
 ) -> Result<()> {
-    let mut left = Vec::new();
-    for exchange in tables {
-        let beside = sql_builder::qualified_table_name(&exchange.beside.target, &at.schema);
-        if relation_oid(&mut at.session, &beside).await?.is_some() {
-            left.push(exchange);
+    let mut pending = Vec::new();
+    for swap in tables {
+        let staging = sql_builder::qualified_table_name(&swap.beside.target, &ddl.schema);
+        if relation_oid(&mut ddl.session, &staging).await?.is_some() {
+            pending.push(swap);
         }
     }
     fault_injection::point(Fault::JoinMidway).await?;
-    if left.is_empty() {
+    if pending.is_empty() {
         return Ok(());
     }
-    begin_and_cancel_autovacuum(at, &left).await?;
-    let mut then = PostSwapStatements::default();
-    let copied: Vec<String> = { left.iter() }
-        .map(|exchange| quote_literal(&exchange.table.target.name))
+    begin_and_cancel_autovacuum(ddl, &pending).await?;
+    let mut post_swap = PostSwapStatements::default();
+    let copied: Vec<String> = { pending.iter() }
+        .map(|swap| quote_literal(&swap.table.target.name))
         .collect();
     let copied = copied.join(", ");
     // Other engines allow foreign key references that PostgreSQL rejects. Such keys are reported
     // when the job ends.
-    let own = if at.same_engine { &[] } else { own };
+    let plans = if ddl.same_engine { &[] } else { plans };
     // Read the dependent objects before any table moves, so that definitions that span several
     // tables use the final names.
-    for exchange in &left {
-        rename_conflicting_relations(at, exchange).await?;
-        detach_dependents(at, exchange, (&copied, own), &mut then).await?;
+    for swap in &pending {
+        rename_conflicting_relations(ddl, swap).await?;
+        detach_dependents(ddl, swap, (&copied, plans), &mut post_swap).await?;
     }
     // Recreate routines unchanged, even if their bodies no longer match the tables.
-    at.execute("SET LOCAL check_function_bodies = off").await?;
-    for exchange in &left {
-        swap_table(at, exchange, &mut then).await?;
-        then.attachments
-            .extend(reattach_statements(exchange, &at.schema));
-        let is_root = exchange.table.target.member == Some(PartitionRole::Root);
+    ddl.execute("SET LOCAL check_function_bodies = off").await?;
+    for swap in &pending {
+        swap_table(ddl, swap, &mut post_swap).await?;
+        post_swap
+            .attachments
+            .extend(reattach_statements(swap, &ddl.schema));
+        let is_root = swap.table.target.member == Some(PartitionRole::Root);
         for (_, key) in
-            sql_builder::foreign_key_statements(&exchange.table, at.same_engine, &at.schema)
+            sql_builder::foreign_key_statements(&swap.table, ddl.same_engine, &ddl.schema)
         {
-            then.new_table_keys.push(with_not_valid(&key, is_root));
+            post_swap.new_table_keys.push(with_not_valid(&key, is_root));
         }
     }
-    run_post_swap_statements(at, &then).await?;
-    at.execute("COMMIT").await?;
+    run_post_swap_statements(ddl, &post_swap).await?;
+    ddl.execute("COMMIT").await?;
     Ok(())
 }
 
@@ -160,18 +161,15 @@ async fn begin_and_cancel_autovacuum(at: &mut DdlSession, exchanges: &[&TableSwa
 
 /// Returns the statements that make a swapped-in table a table partition or child table, as it is
 /// on the source.
-fn reattach_statements(exchange: &TableSwap, home: &str) -> Vec<String> {
-    let (table, stand_ins) = (
-        &exchange.table.target,
-        inheritance_parents(&exchange.beside.target),
-    );
+fn reattach_statements(swap: &TableSwap, default_schema: &str) -> Vec<String> {
+    let (table, staging_parents) = (&swap.table.target, inheritance_parents(&swap.beside.target));
     let alter = |what: String| {
         format!(
             "ALTER TABLE {} {what}",
-            sql_builder::qualified_table_name(table, home)
+            sql_builder::qualified_table_name(table, default_schema)
         )
     };
-    if let Some(attach) = attach_statement(&exchange.table) {
+    if let Some(attach) = attach_statement(&swap.table) {
         let unbound = alter(format!("DROP CONSTRAINT IF EXISTS {BOUNDS_CONSTRAINT}"));
         return vec![attach.to_owned(), unbound];
     }
@@ -179,8 +177,10 @@ fn reattach_statements(exchange: &TableSwap, home: &str) -> Vec<String> {
     // become local to the table.
     let joined = inheritance_parents(table)
         .into_iter()
-        .map(|of| format!("INHERIT {of}"));
-    let left = stand_ins.into_iter().map(|of| format!("NO INHERIT {of}"));
+        .map(|parent| format!("INHERIT {parent}"));
+    let left = staging_parents
+        .into_iter()
+        .map(|parent| format!("NO INHERIT {parent}"));
     joined.chain(left).map(alter).collect()
 }
 
@@ -222,13 +222,13 @@ async fn relation_oid(session: &mut PgSession, name: &str) -> Result<Option<Stri
 /// Renames indexes and sequences whose names the new table needs; such names are unique per schema.
 /// Only objects of the job's suspended tables, and sequences that the old table leaves behind (see
 /// [`owned_sequences_query`]), are renamed.
-async fn rename_conflicting_relations(at: &mut DdlSession, exchange: &TableSwap) -> Result<()> {
-    let (new, table) = (&exchange.beside.target, &exchange.table.target);
-    let (place, name) = (
-        sql_builder::qualified_table_name(new, &at.schema),
-        sql_builder::qualified_table_name(table, &at.schema),
+async fn rename_conflicting_relations(ddl: &mut DdlSession, swap: &TableSwap) -> Result<()> {
+    let (new, table) = (&swap.beside.target, &swap.table.target);
+    let (staging, name) = (
+        sql_builder::qualified_table_name(new, &ddl.schema),
+        sql_builder::qualified_table_name(table, &ddl.schema),
     );
-    let home = table.schema.as_deref().unwrap_or(&at.schema);
+    let namespace = table.schema.as_deref().unwrap_or(&ddl.schema);
     let sql = format!(
         "WITH part AS (SELECT indexrelid AS oid, indrelid AS holder, true AS goes FROM pg_index UNION ALL \
          SELECT s.seqrelid, d.refobjid, d.deptype = 'i' FROM pg_sequence s JOIN pg_depend d ON d.objid = \
@@ -240,60 +240,61 @@ async fn rename_conflicting_relations(at: &mut DdlSession, exchange: &TableSwap)
          c.relnamespace = {}::regnamespace AND (NOT p.goes OR p.holder IS DISTINCT FROM to_regclass({})) \
          AND c.relname IN (SELECT m.relname FROM part q JOIN pg_class m ON m.oid = q.oid WHERE q.holder = \
          to_regclass({}))",
-        quote_literal(&ident(home)),
+        quote_literal(&ident(namespace)),
         quote_literal(&name),
-        quote_literal(&place)
+        quote_literal(&staging)
     );
     let mut renames = Vec::new();
-    for row in at.session.rows(&sql).await? {
+    for row in ddl.session.rows(&sql).await? {
         let cells: Vec<String> = row.into_iter().flatten().collect();
         let [schema, holder, rename] = cells.as_slice() else {
             continue;
         };
-        let mut left = exchange.left.iter().chain([table]);
+        let mut left = swap.left.iter().chain([table]);
         let is_own = left.any(|old| {
-            let home = old.schema.as_deref().unwrap_or(&at.schema);
-            old.name == *holder && home == schema
+            let namespace = old.schema.as_deref().unwrap_or(&ddl.schema);
+            old.name == *holder && namespace == schema
         });
         // Objects outside the job are not renamed; the server reports the name conflict.
         renames.extend(is_own.then(|| rename.clone()));
     }
     for rename in renames {
-        at.execute(&rename).await?;
+        ddl.execute(&rename).await?;
     }
     Ok(())
 }
 
-/// Detaches dependent objects from the old table, if that table exists. Foreign keys of the `own`
+/// Detaches dependent objects from the old table, if that table exists. Foreign keys of the `plans`
 /// tables are restored only if they are still compatible.
 async fn detach_dependents(
-    at: &mut DdlSession,
-    exchange: &TableSwap,
-    (copied, own): (&str, &[TablePlan]),
-    then: &mut PostSwapStatements,
+    ddl: &mut DdlSession,
+    swap: &TableSwap,
+    (copied, plans): (&str, &[TablePlan]),
+    post_swap: &mut PostSwapStatements,
 ) -> Result<()> {
-    let (new, table) = (&exchange.beside.target, &exchange.table.target);
-    let (place, name) = (
-        sql_builder::qualified_table_name(new, &at.schema),
-        sql_builder::qualified_table_name(table, &at.schema),
+    let (new, table) = (&swap.beside.target, &swap.table.target);
+    let (staging, name) = (
+        sql_builder::qualified_table_name(new, &ddl.schema),
+        sql_builder::qualified_table_name(table, &ddl.schema),
     );
     // Attach the sequences before the table's owner is restored, so that they change owner with the
     // table.
-    if sql_builder::uses_native_ddl(&exchange.table) {
-        then.dependents
-            .extend(sequence_ownership_statements(&exchange.table));
+    if sql_builder::uses_native_ddl(&swap.table) {
+        post_swap
+            .dependents
+            .extend(sequence_ownership_statements(&swap.table));
     }
-    let Some(old) = relation_oid(&mut at.session, &name).await? else {
+    let Some(old) = relation_oid(&mut ddl.session, &name).await? else {
         return Ok(());
     };
-    remove_inheritance(at, &old, &exchange.left).await?;
-    ensure_swappable(&mut at.session, &old, &name).await?;
-    let loose = { exchange.left.iter() }.chain(own.iter().map(|plan| &plan.target));
-    let loose = sql_builder::oid_array(loose, &at.schema);
+    remove_inheritance(ddl, &old, &swap.left).await?;
+    ensure_swappable(&mut ddl.session, &old, &name).await?;
+    let loose = { swap.left.iter() }.chain(plans.iter().map(|plan| &plan.target));
+    let loose = sql_builder::oid_array(loose, &ddl.schema);
     for statement in
-        plan_dependent_transfer(at, (&old, &name, &place), (copied, &loose), then).await?
+        plan_dependent_transfer(ddl, (&old, &name, &staging), (copied, &loose), post_swap).await?
     {
-        let changed = at.execute(&statement).await;
+        let changed = ddl.execute(&statement).await;
         changed.map_err(|failed| failed.context(DEPENDENTS_ERROR_PREFIX))?;
     }
     Ok(())
@@ -301,31 +302,31 @@ async fn detach_dependents(
 
 /// Moves the old table out of the target schema and the staging table into it.
 async fn swap_table(
-    at: &mut DdlSession,
-    exchange: &TableSwap,
-    then: &mut PostSwapStatements,
+    ddl: &mut DdlSession,
+    swap: &TableSwap,
+    post_swap: &mut PostSwapStatements,
 ) -> Result<()> {
-    let (new, table) = (&exchange.beside.target, &exchange.table.target);
-    let (place, name) = (
-        sql_builder::qualified_table_name(new, &at.schema),
-        sql_builder::qualified_table_name(table, &at.schema),
+    let (new, table) = (&swap.beside.target, &swap.table.target);
+    let (staging, name) = (
+        sql_builder::qualified_table_name(new, &ddl.schema),
+        sql_builder::qualified_table_name(table, &ddl.schema),
     );
-    let schema = table.schema.clone().unwrap_or_else(|| at.schema.clone());
-    if let Some(old) = relation_oid(&mut at.session, &name).await? {
-        let lingers = table.member.is_none() && prepare_deferred_drop(at, &old, &name).await?;
-        let away = format!(
+    let schema = table.schema.clone().unwrap_or_else(|| ddl.schema.clone());
+    if let Some(old) = relation_oid(&mut ddl.session, &name).await? {
+        let is_deferred = table.member.is_none() && prepare_deferred_drop(ddl, &old, &name).await?;
+        let old_schema = format!(
             "{}{OLD_SCHEMA_SUFFIX}",
             new.schema.as_deref().unwrap_or_default()
         );
-        let away = ident(&away);
-        at.execute(&format!("CREATE SCHEMA IF NOT EXISTS {away}"))
+        let old_schema = ident(&old_schema);
+        ddl.execute(&format!("CREATE SCHEMA IF NOT EXISTS {old_schema}"))
             .await?;
-        at.execute(&format!("ALTER TABLE {name} SET SCHEMA {away}"))
+        ddl.execute(&format!("ALTER TABLE {name} SET SCHEMA {old_schema}"))
             .await?;
         // A table partition may already have been dropped with its partitioned table.
-        let old = format!("{away}.{}", ident(&table.name));
+        let old = format!("{old_schema}.{}", ident(&table.name));
         let drop = format!("DROP TABLE IF EXISTS {old}");
-        then.drops.push(if lingers {
+        post_swap.drops.push(if is_deferred {
             // The trial drop proves that no dependent object remains, because
             // `drop_staging_schemas` later drops with CASCADE.
             format!("SAVEPOINT tried; {drop}; ROLLBACK TO tried")
@@ -333,8 +334,8 @@ async fn swap_table(
             drop
         });
     }
-    at.execute(&format!(
-        "ALTER TABLE {place} SET SCHEMA {}",
+    ddl.execute(&format!(
+        "ALTER TABLE {staging} SET SCHEMA {}",
         ident(&schema)
     ))
     .await?;
@@ -420,16 +421,16 @@ async fn ensure_swappable(session: &mut PgSession, old: &str, name: &str) -> Res
 }
 
 /// Returns the statements that detach dependent objects before the old table moves, and adds the
-/// statements that restore them to `then`. `copied` is an SQL list of the names of all swapped
+/// statements that restore them to `post_swap`. `copied` is an SQL list of the names of all swapped
 /// tables. `loose` is an OID array of the tables whose foreign keys are restored only if possible.
 async fn plan_dependent_transfer(
-    at: &mut DdlSession,
+    ddl: &mut DdlSession,
     (old, name, new): (&str, &str, &str),
     (copied, loose): (&str, &str),
-    then: &mut PostSwapStatements,
+    post_swap: &mut PostSwapStatements,
 ) -> Result<Vec<String>> {
     // Make the server print schema-qualified names.
-    at.execute("SET LOCAL search_path = pg_catalog").await?;
+    ddl.execute("SET LOCAL search_path = pg_catalog").await?;
     // A foreign key that references a partitioned table also references each of its partitions.
     let keys = format!(
         "SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', c.conrelid::regclass, c.conname), \
@@ -440,41 +441,44 @@ async fn plan_dependent_transfer(
          c.conrelid <> {old} AND c.conparentid = 0"
     );
     let mut before = Vec::new();
-    for row in at.session.rows(&keys).await? {
+    for row in ddl.session.rows(&keys).await? {
         let mut cells = row.into_iter().flatten();
         before.extend(cells.next());
-        let (key, of) = (cells.next(), cells.next().unwrap_or_default());
+        let (key, kind) = (cells.next(), cells.next().unwrap_or_default());
         // A table that was also reloaded has its own foreign keys.
-        let key = key.filter(|_| of != "own");
-        let is_loose = cells.next().is_some_and(|said| said == "true");
+        let key = key.filter(|_| kind != "own");
+        let is_loose = cells.next().is_some_and(|cell| cell == "true");
         let keys = if is_loose {
-            &mut then.optional_keys
+            &mut post_swap.optional_keys
         } else {
-            &mut then.referencing_keys
+            &mut post_swap.referencing_keys
         };
-        keys.extend(key.map(|key| with_not_valid(&key, of == "p")));
+        keys.extend(key.map(|key| with_not_valid(&key, kind == "p")));
     }
     // Restore the owner first: a sequence must have the same owner as its table.
-    for row in at.session.rows(&other_dependents_query(old, name)).await? {
-        then.dependents.extend(row.into_iter().flatten());
+    for row in ddl.session.rows(&other_dependents_query(old, name)).await? {
+        post_swap.dependents.extend(row.into_iter().flatten());
     }
-    for (sql, place) in [
-        (owned_sequences_query(old, name, new), &mut then.dependents),
-        (dependent_routines_query(old), &mut then.routines),
+    for (sql, list) in [
+        (
+            owned_sequences_query(old, name, new),
+            &mut post_swap.dependents,
+        ),
+        (dependent_routines_query(old), &mut post_swap.routines),
         (
             retained_partitions_query(old, name, copied),
-            &mut then.attachments,
+            &mut post_swap.attachments,
         ),
     ] {
-        for row in at.session.rows(&sql).await? {
+        for row in ddl.session.rows(&sql).await? {
             let mut cells = row.into_iter().flatten();
             before.extend(cells.next());
-            place.extend(cells.next());
+            list.extend(cells.next());
         }
     }
-    at.execute(&format!(
+    ddl.execute(&format!(
         "SET LOCAL search_path = {}",
-        ident(&at.schema.clone())
+        ident(&ddl.schema.clone())
     ))
     .await?;
     Ok(before)
@@ -547,12 +551,12 @@ fn other_dependents_query(old: &str, name: &str) -> String {
     )
 }
 
-/// Drops the staging schemas whose names start with `place`, and outdated types that are no longer
+/// Drops the staging schemas whose names start with `prefix`, and outdated types that are no longer
 /// used. Implements `TargetConnector::discard`.
-pub async fn drop_staging_schemas(session: &mut PgSession, place: &str) -> Result<()> {
+pub async fn drop_staging_schemas(session: &mut PgSession, prefix: &str) -> Result<()> {
     let sql = format!(
         "SELECT nspname::text FROM pg_catalog.pg_namespace WHERE starts_with(nspname::text, {})",
-        quote_literal(place)
+        quote_literal(prefix)
     );
     for row in session.rows(&sql).await? {
         for name in row.into_iter().flatten() {

@@ -66,7 +66,7 @@ async fn inspect_source(
         check_schema(session, host).await?;
     }
     // Take the write detection marker before reading anything else.
-    let mark = write_detection::read_write_marker(session).await?;
+    let marker = write_detection::read_write_marker(session).await?;
     let mut notes = Vec::new();
     let same_engine = spec.target.engine() == Some(Engine::Postgres);
     let mut found = tables::read_tables(session, &host.schema, !same_engine, &mut notes).await?;
@@ -81,23 +81,23 @@ async fn inspect_source(
         }
         false => {}
     }
-    let mut left_out = excluded_table_oids(spec, &found);
+    let mut excluded = excluded_table_oids(spec, &found);
     if session.server.in_recovery {
-        unlogged_tables::exclude_unlogged(&mut found, &mut left_out, spec, same_engine)?;
+        unlogged_tables::exclude_unlogged(&mut found, &mut excluded, spec, same_engine)?;
     }
-    check_unreadable_sequences(session, &found, &left_out, same_engine, &mut notes).await?;
+    check_unreadable_sequences(session, &found, &excluded, same_engine, &mut notes).await?;
     let mut all = objects::read_objects(session).await?;
     if spec.target.is_archive() {
         objects::record_dependencies(session, &mut all, &found).await?;
     }
-    let wanting = if same_engine {
-        missing_deps::find_missing_dependencies(session, &left_out).await?
+    let missing = if same_engine {
+        missing_deps::find_missing_dependencies(session, &excluded).await?
     } else {
         MissingDependencies::new()
     };
-    let objects = objects::filter_by_dependencies(all, &left_out, &wanting, &mut notes);
+    let objects = objects::filter_by_dependencies(all, &excluded, &missing, &mut notes);
     for found in &found {
-        if let Some(needs) = wanting.get(&found.oid) {
+        if let Some(needs) = missing.get(&found.oid) {
             let table = found.table.full_name();
             notes.push(format!(
                 "table {table} depends on {needs}, which is not migrated: create the \
@@ -109,29 +109,32 @@ async fn inspect_source(
     Ok(Inspection {
         facts: endpoint_facts(session, WRITERS_MAX),
         tables: found.into_iter().map(|found| found.table).collect(),
-        mark,
+        mark: marker,
         objects,
         notes,
     })
 }
 
-/// Fails if the job needs the value of a sequence that the user cannot read. If `carried` is set,
+/// Fails if the job needs the value of a sequence that the user cannot read. If `same_engine` is set,
 /// meaning that standalone sequences are migrated, adds a note about the other unreadable
 /// sequences.
 async fn check_unreadable_sequences(
     session: &mut PgSession,
     found: &[CatalogTable],
-    left_out: &[u32],
-    carried: bool,
+    excluded: &[u32],
+    same_engine: bool,
     notes: &mut Vec<String>,
 ) -> Result<()> {
     let mut chosen: BTreeSet<u32> = found.iter().map(|found| found.oid).collect();
-    left_out.iter().for_each(|oid| _ = chosen.remove(oid));
+    excluded.iter().for_each(|oid| _ = chosen.remove(oid));
     let unreadable = sequence_privileges::find_unreadable(session)
         .await?
         .into_iter();
-    let (absent, denied): (Vec<_>, _) = unreadable.partition(|one| one.is_absent);
-    for sequence in absent.iter().filter(|one| one.is_needed(&chosen, carried)) {
+    let (absent, denied): (Vec<_>, _) = unreadable.partition(|item| item.is_absent);
+    for sequence in absent
+        .iter()
+        .filter(|item| item.is_needed(&chosen, same_engine))
+    {
         let name = &sequence.name;
         notes.push(format!(
             "not migrated: value of unlogged sequence {name}, which is not available on a \
@@ -140,9 +143,9 @@ async fn check_unreadable_sequences(
     }
     let (needed, others): (Vec<_>, _) = denied
         .into_iter()
-        .partition(|one| one.is_needed(&chosen, carried));
-    if carried && !others.is_empty() {
-        let names: Vec<String> = others.into_iter().map(|one| one.name).collect();
+        .partition(|item| item.is_needed(&chosen, same_engine));
+    if same_engine && !others.is_empty() {
+        let names: Vec<String> = others.into_iter().map(|item| item.name).collect();
         notes.push(format!(
             "not migrated: value of sequence {}, which the user cannot read and no table of \
              the job uses",
@@ -156,8 +159,8 @@ async fn check_unreadable_sequences(
 /// empty database.
 async fn check_schema(session: &mut PgSession, host: &PgEndpoint) -> Result<()> {
     let name = quote_literal(&host.schema);
-    let there = format!("SELECT nspname::text FROM pg_catalog.pg_namespace WHERE nspname = {name}");
-    match session.scalar(&there).await? {
+    let sql = format!("SELECT nspname::text FROM pg_catalog.pg_namespace WHERE nspname = {name}");
+    match session.scalar(&sql).await? {
         Some(_) => Ok(()),
         None => {
             let what = format!("{} has no schema {}", host.name, host.schema);
@@ -225,12 +228,12 @@ async fn check_writable(session: &mut PgSession, host: &PgEndpoint) -> Result<()
         return Err(Error::permanent(Code::TargetReadOnly, what));
     }
     let schema = quote_literal(&host.schema);
-    let rights = format!(
+    let sql = format!(
         "SELECT has_database_privilege(current_database(), 'CREATE')::text, (SELECT \
          has_schema_privilege(oid, 'CREATE')::text FROM pg_namespace WHERE nspname = {schema}), \
          current_user::text"
     );
-    let row = session.row(&rights).await?.unwrap_or_default();
+    let row = session.row(&sql).await?.unwrap_or_default();
     let cell = |at: usize| row.get(at).cloned().flatten();
     let (database, schema, user) = (cell(0), cell(1), cell(2).unwrap_or_default());
     let (what, fix) = match (database.as_deref(), schema.as_deref()) {

@@ -182,10 +182,10 @@ pub fn index_definition(i: &str, x: &str, t: &str, n: &str) -> String {
         "format('CREATE %sINDEX %I ON %s', CASE WHEN {i}.indisunique THEN 'UNIQUE ' ELSE '' END, \
          {x}.relname, CASE WHEN {t}.relkind = 'p' THEN 'ONLY ' ELSE '' END)"
     );
-    let whole = format!("{start} || format('%I.%I ', {n}.nspname, {t}.relname)");
+    let prefix = format!("{start} || format('%I.%I ', {n}.nspname, {t}.relname)");
     format!(
-        "CASE WHEN starts_with({definition}, {whole}) THEN {start} || {t}.oid::regclass || ' ' || \
-         substr({definition}, length({whole}) + 1) ELSE {definition} END"
+        "CASE WHEN starts_with({definition}, {prefix}) THEN {start} || {t}.oid::regclass || ' ' || \
+         substr({definition}, length({prefix}) + 1) ELSE {definition} END"
     )
 }
 

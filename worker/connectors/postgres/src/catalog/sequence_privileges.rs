@@ -37,12 +37,12 @@ pub struct UnreadableSequence {
 }
 
 impl UnreadableSequence {
-    /// Returns whether a job that copies `tables` needs this sequence's value. `carried` is true if
+    /// Returns whether a job that copies `tables` needs this sequence's value. `same_engine` is true if
     /// standalone sequences are migrated.
-    pub fn is_needed(&self, tables: &BTreeSet<u32>, carried: bool) -> bool {
+    pub fn is_needed(&self, tables: &BTreeSet<u32>, same_engine: bool) -> bool {
         let others = self.askers.iter().chain(&self.neighbours);
-        let mut about = self.owner.iter().chain(others.filter(|_| carried));
-        about.any(|table| tables.contains(table))
+        let mut related = self.owner.iter().chain(others.filter(|_| same_engine));
+        related.any(|table| tables.contains(table))
     }
 }
 
@@ -69,14 +69,17 @@ pub fn require_readable(needed: &[UnreadableSequence]) -> Result<()> {
         return Ok(());
     };
     let user = ident(&first.user);
-    let names: Vec<String> = needed.iter().map(|one| one.name.clone()).collect();
+    let names: Vec<String> = needed
+        .iter()
+        .map(|sequence| sequence.name.clone())
+        .collect();
     let what = format!(
         "role {user} cannot read sequence {}, so its next value cannot be set on the target",
         format_name_list(&names)
     );
     let mut error = Error::permanent(Code::Privileges, what);
-    let closed = needed.iter().filter(|one| !one.schema_is_open);
-    let closed: BTreeSet<String> = closed.map(|one| ident(&one.schema)).collect();
+    let closed = needed.iter().filter(|sequence| !sequence.schema_is_open);
+    let closed: BTreeSet<String> = closed.map(|sequence| ident(&sequence.schema)).collect();
     let open = |schema| format!("GRANT USAGE ON SCHEMA {schema} TO {user}");
     error.failure.fixes.extend(closed.iter().map(open));
     let grant = format!("GRANT SELECT ON SEQUENCE {} TO {user}", names.join(", "));

@@ -173,12 +173,12 @@ mod tests {
 
     #[test]
     fn decodes_numeric_typmod() {
-        let of = |p: i64, s: i64| ((p << 16) | (s & 0x7ff)) + 4;
+        let typmod = |p: i64, s: i64| ((p << 16) | (s & 0x7ff)) + 4;
         let decimal = |precision, scale| CanonicalType::Decimal { precision, scale };
-        assert_eq!(numeric_type(of(1000, 500)), decimal(1000, 500));
-        assert_eq!(numeric_type(of(20, 0)), decimal(20, 0));
-        assert_eq!(numeric_type(of(5, -2)), CanonicalType::Numeric);
-        assert_eq!(numeric_type(of(3, 5)), CanonicalType::Numeric);
+        assert_eq!(numeric_type(typmod(1000, 500)), decimal(1000, 500));
+        assert_eq!(numeric_type(typmod(20, 0)), decimal(20, 0));
+        assert_eq!(numeric_type(typmod(5, -2)), CanonicalType::Numeric);
+        assert_eq!(numeric_type(typmod(3, 5)), CanonicalType::Numeric);
         assert_eq!(numeric_type(-1), CanonicalType::Numeric);
     }
 

@@ -23,13 +23,13 @@ use crate::connection::session::{PgEndpoint, PgPurpose};
 /// it is a table partition that is read through its parent for another engine.
 pub fn exclude_unlogged(
     tables: &mut Vec<CatalogTable>,
-    left_out: &mut Vec<u32>,
+    excluded: &mut Vec<u32>,
     spec: &JobSpec,
     same_engine: bool,
 ) -> Result<()> {
-    let is_selected = |one: &mut CatalogTable| one.unlogged && !left_out.contains(&one.oid);
+    let is_selected = |entry: &mut CatalogTable| entry.unlogged && !excluded.contains(&entry.oid);
     let unlogged: Vec<CatalogTable> = tables.extract_if(.., is_selected).collect();
-    let nothing_else = tables.len() == left_out.len();
+    let nothing_else = tables.len() == excluded.len();
     for CatalogTable { oid, table, .. } in unlogged {
         let name = table.full_name();
         let through_parent = table.member.is_some() && !same_engine;
@@ -50,7 +50,7 @@ pub fn exclude_unlogged(
                 .remedy(Remedy::new(StepKind::ExcludeTable, exclude));
             return Err(error);
         }
-        left_out.push(oid);
+        excluded.push(oid);
     }
     Ok(())
 }
@@ -74,7 +74,7 @@ pub async fn unreadable_on_standby(host: &PgEndpoint, spec: &JobSpec) -> Result<
     );
     let rows = session.rows(&sql).await?;
     let mut names = Vec::new();
-    for rows in rows.chunk_by(|one, other| one.first() == other.first()) {
+    for rows in rows.chunk_by(|a, b| a.first() == b.first()) {
         let lineage: Vec<String> = rows.iter().filter_map(|row| row.get(1)?.clone()).collect();
         if lineage.iter().any(|name| spec.chooses(name))
             && !lineage.iter().any(|name| spec.excludes(name))

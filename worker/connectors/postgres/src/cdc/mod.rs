@@ -113,12 +113,12 @@ pub async fn open_stream(
     host: &PgEndpoint,
     request: StreamRequest,
 ) -> Result<Box<dyn ChangeStream>> {
-    let wanted = SlotIdentity::parse(&request.identity)?;
+    let expected = SlotIdentity::parse(&request.identity)?;
     let mut session = catalog_lookup::open_catalog_session(host).await?;
-    let found = replication_slot::read_identity(&mut session, host, &wanted.slot).await?;
-    wanted.ensure_same_server(&found, &host.name)?;
+    let found = replication_slot::read_identity(&mut session, host, &expected.slot).await?;
+    expected.ensure_same_server(&found, &host.name)?;
     let LogOrder(_, after) = request.after.order;
-    replication_slot::check_slot(&mut session, &wanted.slot, after).await?;
+    replication_slot::check_slot(&mut session, &expected.slot, after).await?;
     let numbered = (0u32..).map(TableNo).zip(&request.tables);
     let followed = numbered.filter(|(no, _)| request.since.get(no) != Some(&SKIP_ALL_CHANGES));
     let names = followed.map(|(_, plan)| {
@@ -127,37 +127,37 @@ pub async fn open_stream(
     });
     let names: Vec<String> = names.collect();
     // The job's own publication tracks tables by OID, and schema polling checks its membership.
-    let is_own = wanted.slot == replication_slot::slot_name(&request.job);
+    let is_own = expected.slot == replication_slot::slot_name(&request.job);
     let names: &[String] = if is_own { &[] } else { &names };
-    replication_slot::check_publication(&mut session, &wanted.slot, names).await?;
-    let publication = is_own.then(|| wanted.slot.clone());
-    let mut looks =
+    replication_slot::check_publication(&mut session, &expected.slot, names).await?;
+    let publication = is_own.then(|| expected.slot.clone());
+    let mut poller =
         SchemaPoller::new(host, publication, &request.after).skip_suspended(&request.since);
     let native = |plan: &TablePlan| plan.form == CellForm::Native;
     let start = ReplicationStart {
         host,
-        identity: &wanted,
-        publication: &wanted.slot,
+        identity: &expected,
+        publication: &expected.slot,
         from: after,
         retain_from: request.kept_from.map(|LogOrder(_, lsn)| lsn),
     };
-    let feed = SlotReceiver::open(start, &mut session).await?;
+    let receiver = SlotReceiver::open(start, &mut session).await?;
     let mut catalog = StreamCatalog::new(host, session);
     let money_digits = if request.tables.iter().all(native) {
         2
     } else {
         catalog.money_digits().await?
     };
-    looks.poll(&mut catalog, &request.tables).await?;
+    poller.poll(&mut catalog, &request.tables).await?;
     Ok(Box::new(PgChangeStream {
-        receiver: feed,
+        receiver,
         catalog,
-        poller: looks,
+        poller,
         default_schema: host.schema.clone(),
         tables: request.tables,
         since: request.since,
         ignored_tables: request.strangers,
-        slot: wanted.slot,
+        slot: expected.slot,
         keeps_history: request.kept_from.is_some(),
         money_digits,
         relations: BTreeMap::new(),
@@ -488,18 +488,18 @@ impl PgChangeStream {
         })
     }
 
-    /// Returns the index of the job table among the ancestors `above` that is copied together with
+    /// Returns the index of the job table among the ancestors `ancestors` that is copied together with
     /// all its partitions.
-    fn find_planned_root(&self, above: &[RelationName]) -> Option<usize> {
+    fn find_planned_root(&self, ancestors: &[RelationName]) -> Option<usize> {
         self.tables.iter().position(|plan| {
             let schema = plan.source.schema.as_ref();
             let name = RelationName {
                 schema: schema.unwrap_or(&self.default_schema).clone(),
                 name: plan.source.name.clone(),
             };
-            let whole =
+            let is_flattened =
                 plan.form == CellForm::Canonical && plan.source.member == Some(PartitionRole::Root);
-            whole && above.contains(&name)
+            is_flattened && ancestors.contains(&name)
         })
     }
 
@@ -535,8 +535,8 @@ impl PgChangeStream {
     /// was dropped, renamed or detached, a catalog poll finds that a job table has changed.
     async fn resolve_unplanned(&mut self, relation: &RelationMessage) -> Result<RelationMapping> {
         let name = format!("{}.{}", relation.schema, relation.name);
-        let is_gone = self.is_dropped(relation.oid).await?;
-        if is_gone || !self.is_outside_job(&name) {
+        let dropped = self.is_dropped(relation.oid).await?;
+        if dropped || !self.is_outside_job(&name) {
             let changed = self
                 .poller
                 .first_changed_table(&mut self.catalog, &self.tables);
@@ -551,7 +551,7 @@ impl PgChangeStream {
         // The relation was created and dropped since the last poll, or its table is already
         // suspended, so its rows can be skipped. An incremental backup still needs them for
         // point-in-time restore.
-        if is_gone && !self.keeps_history {
+        if dropped && !self.keeps_history {
             return Ok(RelationMapping::Dropped);
         }
         Ok(RelationMapping::Drifted {

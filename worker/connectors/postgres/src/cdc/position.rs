@@ -131,17 +131,17 @@ impl SlotIdentity {
     /// Fails unless `found` has the same system identifier, timeline and database. The slot is not
     /// compared.
     pub fn ensure_same_server(&self, found: &SlotIdentity, name: &str) -> Result<()> {
-        let server = |of: &SlotIdentity| {
+        let server = |identity: &SlotIdentity| {
             format!(
                 "system {} on timeline {}, database {}",
-                of.system, of.timeline, of.database
+                identity.system, identity.timeline, identity.database
             )
         };
-        let (wanted, found) = (server(self), server(found));
-        if wanted == found {
+        let (expected, found) = (server(self), server(found));
+        if expected == found {
             return Ok(());
         }
-        let what = format!("{name} is now {found}, but the data was copied from {wanted}");
+        let what = format!("{name} is now {found}, but the data was copied from {expected}");
         Err(Error::permanent(Code::SourceOther, what))
     }
 }

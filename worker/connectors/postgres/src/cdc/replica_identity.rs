@@ -33,7 +33,7 @@ pub async fn set_identity_lock(session: &mut PgSession, take: bool) -> Result<()
     Ok(())
 }
 
-/// Returns the statements that save the current replica identities and, if `may` is set, switch
+/// Returns the statements that save the current replica identities and, if `may_change` is set, switch
 /// insufficient ones to FULL. They must run in the transaction that publishes the tables, because a
 /// published table without a replica identity rejects updates.
 pub async fn set_identity_statements(
@@ -41,26 +41,29 @@ pub async fn set_identity_statements(
     host: &PgEndpoint,
     publication: &str,
     tables: &[TableSchema],
-    may: bool,
+    may_change: bool,
 ) -> Result<Vec<String>> {
     let (mut lacking, mut all) = (BTreeSet::new(), BTreeSet::new());
     for relation in prerequisites::leaf_relations(session, host, tables).await? {
         let lacks = |table| prerequisites::identity_problem(table, &relation).is_some();
-        if may && tables.get(relation.at).is_some_and(lacks) && relation.can_set_full_identity() {
+        if may_change
+            && tables.get(relation.at).is_some_and(lacks)
+            && relation.can_set_full_identity()
+        {
             lacking.insert(relation.name.clone());
         }
         all.insert(relation.name);
     }
     let mut entries = saved_by_other_jobs(session, publication, &all).await?;
-    if !may && entries.is_empty() {
+    if !may_change && entries.is_empty() {
         return Ok(Vec::new());
     }
     entries.extend(current_identities(session, &lacking).await?);
-    let begun = if may { MAY_CHANGE } else { RESTORE_ONLY };
+    let header = if may_change { MAY_CHANGE } else { RESTORE_ONLY };
     let note = saved_identities(session, publication).await?;
     let mut note = note.map_or_else(
-        || format!("[{begun}]"),
-        |note| note.replacen(RESTORE_ONLY, begun, 1),
+        || format!("[{header}]"),
+        |note| note.replacen(RESTORE_ONLY, header, 1),
     );
     for entry in entries {
         note.truncate(note.len() - 1);
@@ -152,15 +155,15 @@ pub async fn add_to_publication(
     host: &PgEndpoint,
     job: &JobUid,
     tables: &[TablePlan],
-    may: bool,
+    may_change: bool,
 ) -> Result<()> {
     let mut session = host.open(Role::Source, PgPurpose::Ddl).await?;
     let name = position::slot_name(job);
-    let there = format!(
+    let oid_query = format!(
         "SELECT oid::text FROM pg_catalog.pg_publication WHERE pubname = {}",
         quote_literal(&name)
     );
-    let Some(publication) = session.scalar(&there).await? else {
+    let Some(publication) = session.scalar(&oid_query).await? else {
         // The job uses a replication slot and publication that the user manages.
         return Ok(());
     };
@@ -170,15 +173,16 @@ pub async fn add_to_publication(
             host.schema_of(plan.source.schema.as_deref()),
             &plan.source.name,
         );
-        let has = format!(
+        let member_query = format!(
             "SELECT 1::text FROM pg_catalog.pg_publication_rel WHERE prpubid = {publication} AND prrelid \
              = {}::regclass",
             quote_literal(&table)
         );
         // An already published table may have lost its key, so its replica identity is checked too.
-        let one = std::slice::from_ref(&plan.source);
-        let mut add = set_identity_statements(&mut session, host, &name, one, may).await?;
-        if session.scalar(&has).await?.is_none() {
+        let schemas = std::slice::from_ref(&plan.source);
+        let mut add =
+            set_identity_statements(&mut session, host, &name, schemas, may_change).await?;
+        if session.scalar(&member_query).await?.is_none() {
             add.push(format!(
                 "ALTER PUBLICATION {} ADD TABLE ONLY {table}",
                 ident(&name)

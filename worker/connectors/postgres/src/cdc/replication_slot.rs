@@ -53,9 +53,9 @@ pub async fn set_up_replication(
             failure,
         });
     }
-    let made = create_publication_and_slot(host, &mut session, &name, &work).await;
-    match made {
-        Ok(secured) => Ok(secured),
+    let result = create_publication_and_slot(host, &mut session, &name, &work).await;
+    match result {
+        Ok(start) => Ok(start),
         Err(error) => {
             // An abandoned slot would retain WAL indefinitely.
             let mut other = host.open(Role::Source, PgPurpose::Ddl).await?;
@@ -75,18 +75,18 @@ async fn create_publication_and_slot(
     replica_identity::set_identity_lock(session, true).await?;
     let published = create_publication(host, session, name, work).await;
     // Release the lock even after a failure, because cleanup needs it.
-    let ended = replica_identity::set_identity_lock(session, false).await;
-    published.and(ended)?;
+    let unlocked = replica_identity::set_identity_lock(session, false).await;
+    published.and(unlocked)?;
     // Poll the catalog before the start position, so that every later schema change is detected.
-    let mut looks = SchemaPoller::new(host, Some(name.to_owned()), &Position::default());
+    let mut poller = SchemaPoller::new(host, Some(name.to_owned()), &Position::default());
     let mut catalog = StreamCatalog::new(host, catalog_lookup::open_catalog_session(host).await?);
-    looks.poll(&mut catalog, &work.tables).await?;
+    poller.poll(&mut catalog, &work.tables).await?;
     drop(catalog);
     work.current.still_ours().await?;
     let lsn = create_slot(host, session, name, deadline).await?;
     wait_for_open_transactions(session, deadline).await?;
     Ok(StartPosition {
-        position: looks.position(lsn),
+        position: poller.position(lsn),
         identity: read_identity(session, host, name).await?.encode(),
     })
 }
@@ -212,15 +212,15 @@ async fn timeout_at<T>(deadline: Instant, future: impl Future<Output = T>) -> Op
 }
 
 async fn wait_for_backend_exit(session: &mut PgSession, pid: u64) -> Result<()> {
-    let there = format!("SELECT pid::text FROM pg_catalog.pg_stat_activity WHERE pid = {pid}");
-    let gone = async {
-        while session.scalar(&there).await?.is_some() {
+    let exists_sql = format!("SELECT pid::text FROM pg_catalog.pg_stat_activity WHERE pid = {pid}");
+    let exited = async {
+        while session.scalar(&exists_sql).await?.is_some() {
             sleep(POLL_INTERVAL).await;
         }
         Ok::<(), PgError>(())
     };
-    match timeout(Duration::from_millis(limits::BEGIN_DEADLINE_MS), gone).await {
-        Ok(gone) => Ok(gone?),
+    match timeout(Duration::from_millis(limits::BEGIN_DEADLINE_MS), exited).await {
+        Ok(exited) => Ok(exited?),
         Err(_) => {
             let what = format!("source session {pid} was terminated but has not exited");
             Err(Error::transient(Code::SourceFailed, what))
@@ -250,14 +250,14 @@ async fn wait_for_open_transactions(session: &mut PgSession, deadline: Instant) 
 /// Returns the timeout error that lists the open transactions, restricted to `xids` if given, with
 /// statements that end them.
 async fn open_transactions_error(session: &mut PgSession, xids: Option<&[u64]>) -> Result<Error> {
-    let wanted = |xid: &str| match xids {
+    let is_selected = |xid: &str| match xids {
         None => true,
         Some(xids) => xids.iter().any(|full| (*full as u32).to_string() == xid),
     };
     let mut named = Vec::new();
     let mut fixes = Vec::new();
     for open in lock_waits::open_transactions(session).await? {
-        if wanted(&open.xid) && named.len() < LISTED_MAX {
+        if is_selected(&open.xid) && named.len() < LISTED_MAX {
             named.push(format!("{}, transaction {}", open.description, open.xid));
             fixes.push(open.fix);
         }
@@ -324,7 +324,7 @@ pub async fn list_slots(host: &PgEndpoint) -> Result<Vec<CdcResource>> {
         has_running_job_sql("name")
     );
     let rows = session.rows(&sql).await?;
-    let kept = |row: Vec<Option<String>>| {
+    let to_resource = |row: Vec<Option<String>>| {
         let mut cells = row.into_iter().map(Option::unwrap_or_default);
         let name = cells.next()?;
         Some(CdcResource {
@@ -334,7 +334,7 @@ pub async fn list_slots(host: &PgEndpoint) -> Result<Vec<CdcResource>> {
             name,
         })
     };
-    Ok(rows.into_iter().filter_map(kept).collect())
+    Ok(rows.into_iter().filter_map(to_resource).collect())
 }
 
 /// Terminates the session that uses the slot, drops the slot and publication, and restores changed
@@ -344,7 +344,7 @@ async fn drop_slot_and_publication(
     name: &str,
     current: &LeaseCheck,
 ) -> Result<()> {
-    let there = format!(
+    let exists_sql = format!(
         "SELECT 1::text FROM pg_catalog.pg_replication_slots WHERE slot_name = {}",
         quote_literal(name)
     );
@@ -353,7 +353,7 @@ async fn drop_slot_and_publication(
         quote_literal(name)
     );
     let deadline = Instant::now() + Duration::from_millis(limits::BEGIN_DEADLINE_MS);
-    while session.scalar(&there).await?.is_some() {
+    while session.scalar(&exists_sql).await?.is_some() {
         current.still_ours().await?;
         terminate_slot_user(session, name).await?;
         match session.run(&drop).await {
@@ -369,11 +369,11 @@ async fn drop_slot_and_publication(
             }
         }
     }
-    let there = format!(
+    let exists_sql = format!(
         "SELECT 1::text FROM pg_catalog.pg_publication WHERE pubname = {}",
         quote_literal(name)
     );
-    if session.scalar(&there).await?.is_some() {
+    if session.scalar(&exists_sql).await?.is_some() {
         replica_identity::set_identity_lock(session, true).await?;
         let mut drop = vec![format!("DROP PUBLICATION IF EXISTS {}", ident(name))];
         drop.extend(replica_identity::restore_identity_statements(session, name).await?);

@@ -58,23 +58,23 @@ impl SlotReceiver {
         start: ReplicationStart<'_>,
         session: &mut PgSession,
     ) -> Result<SlotReceiver> {
-        let began = Instant::now();
-        let deadline = began + Duration::from_millis(limits::BEGIN_DEADLINE_MS);
+        let started = Instant::now();
+        let deadline = started + Duration::from_millis(limits::BEGIN_DEADLINE_MS);
         let slot = &start.identity.slot;
         loop {
-            let mut ending = false;
+            let mut terminating = false;
             while replication_slot::is_slot_active(session, slot).await?
                 && Instant::now() < deadline
             {
-                if !ending && began.elapsed() >= SLOT_GRACE_PERIOD {
+                if !terminating && started.elapsed() >= SLOT_GRACE_PERIOD {
                     replication_slot::terminate_slot_user(session, slot).await?;
-                    ending = true;
+                    terminating = true;
                 }
                 sleep(POLL_INTERVAL).await;
             }
             let within = Duration::from_millis(limits::STATEMENT_DEADLINE_MS);
             let error = match timeout(within, try_open(&start, session)).await {
-                Ok(Ok(feed)) => return Ok(feed),
+                Ok(Ok(receiver)) => return Ok(receiver),
                 Ok(Err(StartReplicationError::SlotInUse(error))) => error,
                 Ok(Err(StartReplicationError::Other(error))) => return Err(error),
                 Err(_) => {
@@ -171,8 +171,8 @@ async fn try_open(
             retains_wal: start.retain_from.is_some(),
             _relay: relay,
         }),
-        Err(PgWireError::Server(said)) if said.contains("55006") => {
-            let what = format!("{name}: {said}");
+        Err(PgWireError::Server(message)) if message.contains("55006") => {
+            let what = format!("{name}: {message}");
             Err(StartReplicationError::SlotInUse(Error::transient(
                 Code::SourceFailed,
                 what,
@@ -221,14 +221,14 @@ async fn confirm_instance(host: &PgEndpoint, client: &mut ReplicationClient) -> 
 /// Maps a replication client error to a retry class and error code, keeping the server's message.
 fn classify_stream_error(error: &PgWireError, name: &str) -> Error {
     let what = format!("{name}: {error}");
-    let PgWireError::Server(said) = error else {
+    let PgWireError::Server(message) = error else {
         return match error {
             PgWireError::MessageTooLarge { .. } => Error::permanent(Code::UnsupportedType, what),
             PgWireError::Protocol(_) => Error::permanent(Code::SourceFailed, what),
             _ => Error::transient(Code::Unreachable, what),
         };
     };
-    let is = |states: &[&str]| states.iter().any(|state| said.contains(state));
+    let is = |states: &[&str]| states.iter().any(|state| message.contains(state));
     if is(&["SQLSTATE 28"]) {
         Error::permanent(Code::AccessDenied, what)
     } else if is(&["SQLSTATE 42501"]) {

@@ -89,14 +89,14 @@ pub async fn read_wal_state(
 
 /// Parses a `--from` position of the form `slot@LSN`, and verifies that the replication slot and a
 /// publication with the same name exist.
-pub async fn resolve_start_position(host: &PgEndpoint, wanted: &str) -> Result<StartPosition> {
+pub async fn resolve_start_position(host: &PgEndpoint, requested: &str) -> Result<StartPosition> {
     let usage = |why: String| {
-        let mut error = Error::permanent(Code::Usage, format!("--from {wanted:?}: {why}"));
+        let mut error = Error::permanent(Code::Usage, format!("--from {requested:?}: {why}"));
         let fix = "SELECT slot_name || '@' || confirmed_flush_lsn FROM pg_replication_slots";
         error.failure.fixes.push(fix.to_owned());
         error
     };
-    let Some((slot, lsn)) = wanted.rsplit_once('@') else {
+    let Some((slot, lsn)) = requested.rsplit_once('@') else {
         let why = "a PostgreSQL position must have the form SLOT@LSN, for example \
              `orders@16/B374D848`";
         return Err(usage(why.to_owned()));
@@ -115,11 +115,11 @@ pub async fn resolve_start_position(host: &PgEndpoint, wanted: &str) -> Result<S
     }
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     replication_slot::check_slot(&mut session, slot, lsn).await?;
-    let there = format!(
+    let exists_sql = format!(
         "SELECT 1::text FROM pg_catalog.pg_publication WHERE pubname = {}",
         quote_literal(slot)
     );
-    if session.scalar(&there).await?.is_none() {
+    if session.scalar(&exists_sql).await?.is_none() {
         let why = format!(
             "publication {slot} does not exist; the replication slot needs a publication with \
              the same name"

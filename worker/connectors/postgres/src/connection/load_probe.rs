@@ -76,12 +76,15 @@ impl StandbyStatus {
     /// must wait for the next page. That wait grows as the job slows down, and must not count as
     /// lag.
     fn effective_replay_lsn(&self) -> u64 {
-        let is_cut = |place: &u64| {
-            place.is_multiple_of(WAL_PAGE_BYTES)
-                && place.saturating_sub(self.replayed) <= WAL_RECORD_BYTES
+        let is_mid_record = |lsn: &u64| {
+            lsn.is_multiple_of(WAL_PAGE_BYTES)
+                && lsn.saturating_sub(self.replayed) <= WAL_RECORD_BYTES
         };
-        let cut = self.received.filter(is_cut).filter(|_| !self.is_paused);
-        cut.unwrap_or(0).max(self.replayed)
+        let boundary = self
+            .received
+            .filter(is_mid_record)
+            .filter(|_| !self.is_paused);
+        boundary.unwrap_or(0).max(self.replayed)
     }
 }
 
@@ -100,11 +103,12 @@ struct StandbyLagTracker {
 impl StandbyLagTracker {
     fn lag_ms(&mut self, seen: &StandbyStatus) -> u64 {
         // The first sample counts as a new commit, so existing lag is reported immediately.
-        let is_news = self.committed_ms.replace(seen.committed_ms) != Some(seen.committed_ms);
+        let has_new_commit =
+            self.committed_ms.replace(seen.committed_ms) != Some(seen.committed_ms);
         let Some(received) = seen.received else {
             return seen.now_ms.saturating_sub(seen.committed_ms);
         };
-        let mut since = if is_news {
+        let mut since = if has_new_commit {
             seen.committed_ms
         } else {
             seen.now_ms
@@ -114,7 +118,7 @@ impl StandbyLagTracker {
         }
         self.unreplayed.push_back((received, since));
         self.unreplayed
-            .retain(|(place, _)| *place > seen.effective_replay_lsn());
+            .retain(|(lsn, _)| *lsn > seen.effective_replay_lsn());
         let oldest = self.unreplayed.front();
         oldest.map_or(0, |(_, since)| {
             seen.now_ms.saturating_sub(seen.committed_ms.max(*since))
@@ -141,29 +145,29 @@ impl TransactionCounter {
     /// Adds a sample and returns the cumulative number of transactions by other sessions. The last
     /// two arguments count Sterna's transactions and their savepoints; each savepoint that writes
     /// consumes a transaction ID.
-    fn add_sample(&mut self, told: u64, written: u64, ours: u64, savepoints: u64) -> u64 {
-        let numbered = ours + savepoints;
-        let all = told as i64;
-        let others = all - ours as i64;
+    fn add_sample(&mut self, reported: u64, written: u64, own: u64, savepoints: u64) -> u64 {
+        let own_xids = own + savepoints;
+        let all = reported as i64;
+        let others = all - own as i64;
         self.reported_others = match self.next_xid {
             0 => others,
             // A database was dropped, or its statistics were reset.
             _ => self.reported_others - (self.reported_total - all).max(0),
         };
-        let by_told = (others - self.reported_others).max(0) as u64;
+        let by_reported = (others - self.reported_others).max(0) as u64;
         let by_written = written.saturating_sub(self.next_xid);
-        let by_written = by_written.saturating_sub(numbered.saturating_sub(self.own_xids));
+        let by_written = by_written.saturating_sub(own_xids.saturating_sub(self.own_xids));
         if self.next_xid > 0 {
             // Statistics arrive in bursts, so transaction IDs are the better measure if most other
             // transactions write.
-            self.others += if by_written >= by_told / 2 {
+            self.others += if by_written >= by_reported / 2 {
                 by_written
             } else {
-                by_told
+                by_reported
             };
         }
         (self.reported_total, self.reported_others) = (all, self.reported_others.max(others));
-        (self.next_xid, self.own_xids) = (written, numbered);
+        (self.next_xid, self.own_xids) = (written, own_xids);
         self.others
     }
 }
@@ -273,12 +277,12 @@ impl LoadProbe for PostgresLoadProbe {
             .unwrap_or_default();
         let mut cells = row.into_iter().map(|cell| cell?.parse().ok());
         let mut next = || cells.next().flatten().unwrap_or(0);
-        let (told, written) = (next(), next());
-        let ours = statement_counts::statement_count(&self.host.name);
+        let (reported, written) = (next(), next());
+        let own = statement_counts::statement_count(&self.host.name);
         let savepoints = statement_counts::savepoint_count(&self.host.name);
         Ok(self
             .transactions
-            .add_sample(told, written, ours, savepoints))
+            .add_sample(reported, written, own, savepoints))
     }
 
     fn server(&self) -> &str {
@@ -293,8 +297,8 @@ impl LoadProbe for PostgresLoadProbe {
             .unwrap_or_default())
     }
 
-    async fn has(&mut self, mark: &str) -> Result<bool> {
-        Ok(self.mark().await? == mark)
+    async fn has(&mut self, marker: &str) -> Result<bool> {
+        Ok(self.mark().await? == marker)
     }
 }
 
@@ -331,17 +335,17 @@ mod tests {
         for second in 0..=10 {
             // Per second: 100 Sterna transactions with one savepoint each, and 50 other
             // transactions.
-            let (told, written) = (1_000 + second * 150, 500 + second * 200);
-            others = counted.add_sample(told, written, second * 100, second * 100);
+            let (reported, written) = (1_000 + second * 150, 500 + second * 200);
+            others = counted.add_sample(reported, written, second * 100, second * 100);
         }
         assert_eq!(others, 500);
     }
 
     /// Returns the lag in seconds for samples taken once a second from second 100. Each sample is
     /// (received LSN, replayed LSN, second of the last commit).
-    fn lag_seconds<const N: usize>(looks: [(Option<u64>, u64, u64); N]) -> [u64; N] {
+    fn lag_seconds<const N: usize>(samples: [(Option<u64>, u64, u64); N]) -> [u64; N] {
         let (mut replay, mut now_ms) = (StandbyLagTracker::default(), 99_000);
-        looks.map(|(received, replayed, committed)| {
+        samples.map(|(received, replayed, committed)| {
             now_ms += 1_000;
             let seen = StandbyStatus {
                 received,
@@ -367,12 +371,12 @@ mod tests {
     #[test]
     fn standby_keeping_up_with_long_transaction_has_no_lag() {
         let keeps_up = [(1, 1), (3, 2), (5, 4), (7, 6)];
-        let looks = keeps_up.map(|(received, replayed)| (Some(received), replayed, 40));
-        assert_eq!(lag_seconds(looks), [0; 4]);
+        let samples = keeps_up.map(|(received, replayed)| (Some(received), replayed, 40));
+        assert_eq!(lag_seconds(samples), [0; 4]);
         let waits_for_a_page = [(Some(WAL_PAGE_BYTES), WAL_PAGE_BYTES - 40, 40); 3];
         assert_eq!(lag_seconds(waits_for_a_page), [0; 3]);
         let stops = [(1, 1), (3, 2), (5, 2), (7, 2), (9, 4)];
-        let looks = stops.map(|(received, replayed)| (Some(received), replayed, 40));
-        assert_eq!(lag_seconds(looks), [0, 0, 1, 2, 2]);
+        let samples = stops.map(|(received, replayed)| (Some(received), replayed, 40));
+        assert_eq!(lag_seconds(samples), [0, 0, 1, 2, 2]);
     }
 }

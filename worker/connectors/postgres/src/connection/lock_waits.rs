@@ -70,7 +70,7 @@ pub async fn describe_blockers(
 /// Describes the non-Sterna sessions and the prepared transactions that hold a lock for which a
 /// Sterna session is waiting.
 async fn lock_holders(session: &mut PgSession) -> Result<Vec<String>> {
-    let ours = "FROM pg_catalog.pg_stat_activity WHERE application_name = 'sterna' AND \
+    let own_waiters = "FROM pg_catalog.pg_stat_activity WHERE application_name = 'sterna' AND \
          wait_event_type = 'Lock'";
     // A prepared transaction has no session, so it is identified by the lock on its own transaction
     // ID.
@@ -80,11 +80,11 @@ async fn lock_holders(session: &mut PgSession) -> Result<Vec<String>> {
          (holds.database, holds.relation, holds.transactionid) IS NOT DISTINCT FROM \
          (wants.database, wants.relation, wants.transactionid) JOIN pg_catalog.pg_locks own ON \
          own.pid IS NULL AND own.locktype = 'transactionid' AND own.virtualtransaction = \
-         holds.virtualtransaction WHERE NOT wants.granted AND wants.pid IN (SELECT pid {ours})"
+         holds.virtualtransaction WHERE NOT wants.granted AND wants.pid IN (SELECT pid {own_waiters})"
     );
     let sql = format!(
         "SELECT {DESCRIBE_SESSION} FROM pg_catalog.pg_stat_activity WHERE application_name IS DISTINCT FROM \
-         'sterna' AND pid IN (SELECT unnest(pg_catalog.pg_blocking_pids(pid)) {ours}) UNION ALL \
+         'sterna' AND pid IN (SELECT unnest(pg_catalog.pg_blocking_pids(pid)) {own_waiters}) UNION ALL \
          SELECT {DESCRIBE_PREPARED} FROM pg_catalog.pg_prepared_xacts WHERE transaction IN ({prepared})"
     );
     let rows = session.rows(&sql).await?;

@@ -28,12 +28,12 @@ pub fn adapt_remedies(fixes: &mut [String], role: &str) {
 
 fn adapt_remedy(fix: &str, role: &str) -> String {
     let logical = SERVICES.iter().find(|(service, _)| *service == role);
-    let place = "-- set in the managed service's server parameters:";
+    let prefix = "-- set in the managed service's server parameters:";
     if let (true, Some((_, logical))) = (fix.starts_with("ALTER SYSTEM SET wal_level"), logical) {
-        return format!("{place} {logical}, then restart the server");
+        return format!("{prefix} {logical}, then restart the server");
     }
     if let Some(setting) = fix.strip_prefix("ALTER SYSTEM SET ") {
-        return format!("{place} {}", setting.replace("; --", ","));
+        return format!("{prefix} {}", setting.replace("; --", ","));
     }
     // RDS uses the `rds_replication` role instead of the REPLICATION attribute.
     let attribute = fix

@@ -67,11 +67,11 @@ struct TableWriteCount {
     rows: i64,
 }
 
-/// Returns an SQL expression for the rows inserted, updated and deleted in a table. `of` is empty
+/// Returns an SQL expression for the rows inserted, updated and deleted in a table. `scope` is empty
 /// for the cumulative count, or `_xact` for the open transaction.
-fn written_rows_sql(of: &str, table: &str) -> String {
+fn written_rows_sql(scope: &str, table: &str) -> String {
     let each = ["inserted", "updated", "deleted"];
-    let each = each.map(|what| format!("pg_catalog.pg_stat_get{of}_tuples_{what}({table})"));
+    let each = each.map(|what| format!("pg_catalog.pg_stat_get{scope}_tuples_{what}({table})"));
     each.join(" + ")
 }
 
@@ -132,13 +132,13 @@ async fn stats_reset_time(session: &mut PgSession) -> Result<String> {
 /// Returns the number of rows that the job has written, from its fence row.
 async fn own_write_count(
     session: &mut PgSession,
-    books: &MetadataTables,
+    metadata: &MetadataTables,
     job: &str,
     unit: &str,
 ) -> Result<i64> {
     let sql = format!(
         "SELECT n::text FROM {} WHERE job = {} AND unit = {}",
-        books.fence,
+        metadata.fence,
         quote_literal(job),
         quote_literal(unit)
     );
@@ -152,34 +152,34 @@ async fn own_write_count(
 pub async fn take_baseline(
     host: &PgEndpoint,
     work: &WriteBaselineRequest,
-    noted: Option<&str>,
+    baseline: Option<&str>,
 ) -> Result<Option<String>> {
     let mut session = host.open(Role::Target, PgPurpose::Read).await?;
     if session.server.version_num < XACT_STATS_VERSION_MIN {
         return Ok(None);
     }
-    let Some(books) = metadata_tables::find(&mut session, host).await? else {
+    let Some(metadata) = metadata_tables::find(&mut session, host).await? else {
         return Ok(None);
     };
     let run = stats_reset_time(&mut session).await?;
     let tables = read_write_counts(&mut session, host, &work.tables).await?;
     let tables: BTreeMap<u32, i64> = tables.iter().map(|table| (table.oid, table.rows)).collect();
-    if let Some(noted) =
-        noted.and_then(|noted| serde_json::from_str::<WriteCountBaseline>(noted).ok())
-        && noted.run == run
-        && noted.tables.keys().eq(tables.keys())
+    if let Some(baseline) =
+        baseline.and_then(|baseline| serde_json::from_str::<WriteCountBaseline>(baseline).ok())
+        && baseline.run == run
+        && baseline.tables.keys().eq(tables.keys())
     {
         return Ok(None);
     }
-    let noted = WriteCountBaseline {
+    let baseline = WriteCountBaseline {
         since: server_time(&mut session).await?,
-        forgot: noted.is_some(),
+        forgot: baseline.is_some(),
         run,
-        ours: own_write_count(&mut session, &books, &work.job.0, &work.unit).await?,
+        ours: own_write_count(&mut session, &metadata, &work.job.0, &work.unit).await?,
         unit: work.unit.clone(),
         tables,
     };
-    Ok(serde_json::to_string(&noted).ok())
+    Ok(serde_json::to_string(&baseline).ok())
 }
 
 /// Reports whether other sessions have written to the job's tables since the baseline. Implements
@@ -189,7 +189,7 @@ pub async fn detect_external_writes(
     work: &WriteBlockRequest,
 ) -> Result<ExternalWrites> {
     let mut session = super::open_session(host, work).await?;
-    let began = server_time(&mut session).await?;
+    let started = server_time(&mut session).await?;
     let closed = format!(
         "SELECT 1::text FROM pg_catalog.pg_proc WHERE proname = {} AND prosrc LIKE '-- closed %'",
         quote_literal(&block_function_name(work))
@@ -205,39 +205,45 @@ pub async fn detect_external_writes(
         let why = "track_counts is off, so the server does not count written rows";
         return Ok(ExternalWrites::Unknown(why.to_owned()));
     }
-    let not_noted = || {
+    let no_baseline = || {
         let why =
             "no baseline was recorded when CDC started, or no changes have been applied since";
         Ok(ExternalWrites::Unknown(why.to_owned()))
     };
-    let Some(books) = metadata_tables::find(&mut session, host).await? else {
-        return not_noted();
+    let Some(metadata) = metadata_tables::find(&mut session, host).await? else {
+        return no_baseline();
     };
-    let noted = books
+    let baseline = metadata
         .read_lane(&mut session, &work.job, WRITE_BASELINE_LANE)
         .await;
-    let noted = noted.map_err(Error::from)?;
-    let Some(noted) =
-        noted.and_then(|noted| serde_json::from_str::<WriteCountBaseline>(&noted).ok())
+    let baseline = baseline.map_err(Error::from)?;
+    let Some(baseline) =
+        baseline.and_then(|baseline| serde_json::from_str::<WriteCountBaseline>(&baseline).ok())
     else {
-        return not_noted();
+        return no_baseline();
     };
-    let mut most = ExcessWrites::default();
+    let mut largest = ExcessWrites::default();
     for _ in 0..SAMPLES {
-        if stats_reset_time(&mut session).await? != noted.run {
+        if stats_reset_time(&mut session).await? != baseline.run {
             let why = "the server's statistics were reset by a crash or by pg_stat_reset";
             return Ok(ExternalWrites::Unknown(why.to_owned()));
         }
         let now = read_write_counts(&mut session, host, &work.tables).await?;
-        let ours =
-            own_write_count(&mut session, &books, &work.job.0, &noted.unit).await? - noted.ours;
-        let mark = books.read_checkpoint(&mut session, &work.job).await?;
-        let told = ExcessWrites::since_baseline(&noted, &now, ours, &mark.unwrap_or_default());
-        if told.rows > most.rows {
-            most = told;
+        let own_rows = own_write_count(&mut session, &metadata, &work.job.0, &baseline.unit)
+            .await?
+            - baseline.ours;
+        let checkpoint = metadata.read_checkpoint(&mut session, &work.job).await?;
+        let excess = ExcessWrites::since_baseline(
+            &baseline,
+            &now,
+            own_rows,
+            &checkpoint.unwrap_or_default(),
+        );
+        if excess.rows > largest.rows {
+            largest = excess;
         }
     }
-    Ok(most.to_report(&noted, began, &work.tables))
+    Ok(largest.to_report(&baseline, started, &work.tables))
 }
 
 /// The rows that the server has counted beyond the job's own writes.
@@ -250,41 +256,41 @@ struct ExcessWrites {
 
 impl ExcessWrites {
     fn since_baseline(
-        noted: &WriteCountBaseline,
+        baseline: &WriteCountBaseline,
         now: &[TableWriteCount],
-        ours: i64,
-        mark: &Checkpoint,
+        own_rows: i64,
+        checkpoint: &Checkpoint,
     ) -> ExcessWrites {
-        let mut told = ExcessWrites {
-            rows: -ours,
+        let mut excess = ExcessWrites {
+            rows: -own_rows,
             unexpected_tables: Vec::new(),
         };
         for table in now {
-            let Some(before) = noted.tables.get(&table.oid) else {
+            let Some(before) = baseline.tables.get(&table.oid) else {
                 continue;
             };
             let (no, more) = (TableNo(table.no.saturating_sub(1)), table.rows - before);
-            told.rows += more;
-            if more > 0 && !mark.touched.contains(&no) {
-                told.unexpected_tables.push(no);
+            excess.rows += more;
+            if more > 0 && !checkpoint.touched.contains(&no) {
+                excess.unexpected_tables.push(no);
             }
         }
-        told
+        excess
     }
 
     fn to_report(
         &self,
-        noted: &WriteCountBaseline,
+        baseline: &WriteCountBaseline,
         now: Millis,
         tables: &[TableSchema],
     ) -> ExternalWrites {
-        let since = format_time_ago(now.0, noted.since);
+        let since = format_time_ago(now.0, baseline.since);
         if self.rows <= 0 {
             let by = format!(
                 "according to the server's row statistics since monitoring started {since}"
             );
-            return if noted.forgot {
-                ExternalWrites::Lately(by, now.since(noted.since))
+            return if baseline.forgot {
+                ExternalWrites::Lately(by, now.since(baseline.since))
             } else {
                 ExternalWrites::Nobody(by)
             };
@@ -292,7 +298,7 @@ impl ExcessWrites {
         let named = self.unexpected_tables.iter();
         let named = named.filter_map(|no| tables.get(no.0 as usize));
         let named: Vec<String> = named.map(TableSchema::full_name).collect();
-        let who = if named.is_empty() {
+        let cause = if named.is_empty() {
             "another session or `sterna repair` has written to tables that the job also \
              writes to, or one of the job's own transactions was rolled back"
                 .to_owned()
@@ -304,7 +310,7 @@ impl ExcessWrites {
         };
         ExternalWrites::Wrote {
             what: format!(
-                "{who}: the server has counted {} more written rows than the job since \
+                "{cause}: the server has counted {} more written rows than the job since \
                  monitoring started {since}",
                 self.rows
             ),
@@ -320,7 +326,7 @@ mod tests {
 
     #[test]
     fn write_to_untouched_table_is_attributed_to_another_session() {
-        let noted = WriteCountBaseline {
+        let baseline = WriteCountBaseline {
             since: Millis(0),
             forgot: false,
             run: String::new(),
@@ -328,12 +334,12 @@ mod tests {
             ours: 0,
             tables: BTreeMap::from([(10, 100), (11, 5)]),
         };
-        let mark = Checkpoint {
+        let checkpoint = Checkpoint {
             touched: [TableNo(0)].into(),
             ..Checkpoint::default()
         };
         let table = |no, oid, rows| TableWriteCount { no, oid, rows };
-        for (rows, ours, wanted) in [
+        for (rows, own_rows, expected) in [
             ([107, 5], 7, (0, 0)),
             // The job has counted a row that the server's statistics do not include yet.
             ([106, 5], 7, (-1, 0)),
@@ -346,10 +352,10 @@ mod tests {
                 table(2, 11, rows[1]),
                 table(3, 12, 9),
             ];
-            let told = ExcessWrites::since_baseline(&noted, &now, ours, &mark);
+            let excess = ExcessWrites::since_baseline(&baseline, &now, own_rows, &checkpoint);
             assert_eq!(
-                (told.rows, told.unexpected_tables.len()),
-                wanted,
+                (excess.rows, excess.unexpected_tables.len()),
+                expected,
                 "{rows:?}"
             );
         }

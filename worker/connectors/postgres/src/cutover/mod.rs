@@ -160,22 +160,22 @@ fn function_body_parts(work: &WriteBlockRequest, closed: bool) -> (&'static str,
 /// Returns a DO block that checks the fencing token and replaces the write block function. Both
 /// happen in one statement, so that a worker cannot stall between them.
 ///
-/// `also` runs in the same transaction, and only if the function still exists: after a newer
+/// `extra_sql` runs in the same transaction, and only if the function still exists: after a newer
 /// attempt has removed it, nothing would undo that statement.
 fn replace_function_sql(
     function: &str,
     work: &WriteBlockRequest,
     (state, refuse): (&str, &str),
-    also: &str,
+    extra_sql: &str,
 ) -> String {
-    let turn = work.turn;
-    let body = format!("-- {state} by turn {turn}\nBEGIN {refuse}RETURN NULL; END");
+    let token = work.turn;
+    let body = format!("-- {state} by turn {token}\nBEGIN {refuse}RETURN NULL; END");
     let create = format!(
         "CREATE OR REPLACE FUNCTION {function}() RETURNS trigger LANGUAGE plpgsql AS {}",
         quote_literal(&body)
     );
     let name = quote_literal(&block_function_name(work));
-    let gone = if also.is_empty() {
+    let or_missing = if extra_sql.is_empty() {
         ""
     } else {
         " OR held IS NULL"
@@ -183,9 +183,9 @@ fn replace_function_sql(
     let block = format!(
         "DECLARE held numeric; BEGIN PERFORM pg_catalog.pg_advisory_xact_lock(\
          pg_catalog.hashtextextended({name}, 0)); SELECT max(substring(prosrc, 'by turn \
-         ([0-9]+)')::numeric) INTO held FROM pg_catalog.pg_proc WHERE proname = {name}; IF held > {turn}{gone} \
+         ([0-9]+)')::numeric) INTO held FROM pg_catalog.pg_proc WHERE proname = {name}; IF held > {token}{or_missing} \
          THEN RAISE EXCEPTION USING ERRCODE = '{STALE_TOKEN}', MESSAGE = coalesce(held::text, '?'); END IF; EXECUTE \
-         {}; {also} END",
+         {}; {extra_sql} END",
         quote_literal(&create)
     );
     format!("DO {}", quote_literal(&block))
@@ -201,22 +201,22 @@ async fn set_blocked(
     replace_function(session, function, work, (state, &refuse), "").await
 }
 
-/// Replaces the write block function, and runs the optional statement `also` in the same
+/// Replaces the write block function, and runs the optional statement `extra_sql` in the same
 /// transaction. Fails if the function already has a newer fencing token.
 async fn replace_function(
     session: &mut PgSession,
     function: &str,
     work: &WriteBlockRequest,
-    stands: (&str, &str),
-    also: &str,
+    state: (&str, &str),
+    extra_sql: &str,
 ) -> Result<()> {
-    let also = match also {
+    let extra_sql = match extra_sql {
         "" => String::new(),
         sql => format!("EXECUTE {};", quote_literal(sql)),
     };
     work.current.still_ours().await?;
     match session
-        .run(&replace_function_sql(function, work, stands, &also))
+        .run(&replace_function_sql(function, work, state, &extra_sql))
         .await
     {
         Ok(_) => Ok(()),
@@ -262,35 +262,35 @@ async fn function_location(
 async fn run_with_lock_retries(
     session: &mut PgSession,
     work: &WriteBlockRequest,
-    doing: &str,
+    action: &str,
     mut left: Vec<String>,
 ) -> Result<()> {
-    let patience = Duration::from_millis(limits::TRIGGER_LOCK_TIMEOUT_MS);
-    let mut deadline = Instant::now() + patience;
+    let max_wait = Duration::from_millis(limits::TRIGGER_LOCK_TIMEOUT_MS);
+    let mut deadline = Instant::now() + max_wait;
     let timeout = format!("SET lock_timeout = {LOCK_WAIT_MS}");
     session.run(&timeout).await?;
     while !left.is_empty() {
-        let mut again = Vec::new();
+        let mut retries = Vec::new();
         for sql in std::mem::take(&mut left) {
             work.current.still_ours().await?;
             match session.run(&sql).await {
-                Err(failed) if failed.sqlstate == LOCK_NOT_AVAILABLE => again.push(sql),
+                Err(failed) if failed.sqlstate == LOCK_NOT_AVAILABLE => retries.push(sql),
                 // The table was dropped concurrently.
                 Err(failed) if failed.sqlstate == UNDEFINED_TABLE => {}
                 done => {
                     done?;
-                    deadline = Instant::now() + patience;
+                    deadline = Instant::now() + max_wait;
                 }
             }
         }
-        left = again;
+        left = retries;
         if left.is_empty() {
             break;
         }
         if Instant::now() >= deadline {
             let open = lock_waits::open_transactions(session).await?;
-            let who: Vec<String> = open.into_iter().map(|open| open.description).collect();
-            return Err(work.in_the_way(doing, &who));
+            let blockers: Vec<String> = open.into_iter().map(|open| open.description).collect();
+            return Err(work.in_the_way(action, &blockers));
         }
         sleep(LOCK_RETRY_DELAY).await;
     }
@@ -321,8 +321,8 @@ async fn wait_for_writers(
     let mut left = writing_transactions(session, &oids).await?;
     while !left.is_empty() {
         if Instant::now() >= deadline {
-            let who = readiness_checks::describe_writers(session, &left).await?;
-            return Err(work.in_the_way("blocking writes", &who));
+            let blockers = readiness_checks::describe_writers(session, &left).await?;
+            return Err(work.in_the_way("blocking writes", &blockers));
         }
         sleep(POLL_INTERVAL).await;
         let now = writing_transactions(session, &oids).await?;
@@ -334,24 +334,30 @@ async fn wait_for_writers(
 async fn install_write_block(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
-    closed: bool,
+    blocked: bool,
 ) -> Result<()> {
     let mut session = open_session(host, work).await?;
     let function = function_location(&mut session, host, work).await?;
-    set_blocked(&mut session, &function, work, closed).await?;
+    set_blocked(&mut session, &function, work, blocked).await?;
     let tables = tables_to_block(&mut session, host, work).await?;
     let name = ident(&block_trigger_name(work));
     let missing = tables.iter().filter(|table| !table.has_guard);
-    let make = missing.map(|table| {
+    let creates = missing.map(|table| {
         format!(
             "CREATE OR REPLACE TRIGGER {name} BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON {} FOR EACH \
              STATEMENT EXECUTE FUNCTION {function}()",
             table.name
         )
     });
-    let make = make.collect();
-    run_with_lock_retries(&mut session, work, "creating write-blocking triggers", make).await?;
-    if closed {
+    let creates = creates.collect();
+    run_with_lock_retries(
+        &mut session,
+        work,
+        "creating write-blocking triggers",
+        creates,
+    )
+    .await?;
+    if blocked {
         wait_for_writers(&mut session, work, &tables).await
     } else {
         Ok(())
@@ -465,8 +471,8 @@ async fn list_write_blocks(host: &PgEndpoint, role: Role) -> Result<WriteBlockLi
 
 #[async_trait]
 impl WriteBlocker for Postgres {
-    async fn findings(&self, work: &WriteBlockRequest, place: CutoverRole) -> Vec<Check> {
-        readiness_checks::run_cutover_checks(&self.host, work, place).await
+    async fn findings(&self, work: &WriteBlockRequest, role: CutoverRole) -> Vec<Check> {
+        readiness_checks::run_cutover_checks(&self.host, work, role).await
     }
 
     async fn gates(&self, role: Role) -> Result<WriteBlockListing> {
@@ -522,9 +528,9 @@ impl WriteBlocker for Postgres {
     async fn watch(
         &self,
         work: &WriteBaselineRequest,
-        noted: Option<&str>,
+        baseline: Option<&str>,
     ) -> Result<Option<String>> {
-        external_writes::take_baseline(&self.host, work, noted).await
+        external_writes::take_baseline(&self.host, work, baseline).await
     }
 
     async fn others(&self, work: &WriteBlockRequest) -> Result<ExternalWrites> {

@@ -126,12 +126,12 @@ fn alter_database_sql(host: &PgEndpoint, what: &str) -> String {
 async fn terminate_sessions(session: &mut PgSession, work: &WriteBlockRequest) -> Result<()> {
     let now = "SELECT extract(epoch FROM clock_timestamp())::text";
     let now = session.scalar(now).await?.unwrap_or_default();
-    let began = Instant::now();
-    let mut free = 0;
+    let started = Instant::now();
+    let mut empty_polls = 0;
     // Require two consecutive empty results, because a starting session is listed with a short
     // delay.
-    while free < 2 {
-        let idle = if began.elapsed() < GRACE_PERIOD {
+    while empty_polls < 2 {
+        let idle = if started.elapsed() < GRACE_PERIOD {
             "state = 'idle'"
         } else {
             "true"
@@ -143,11 +143,11 @@ async fn terminate_sessions(session: &mut PgSession, work: &WriteBlockRequest) -
              <= {now} AND ({IS_SUPERUSER} OR NOT (SELECT rolsuper FROM pg_catalog.pg_roles WHERE oid = usesysid))"
         );
         let left = session.rows(&sql).await?;
-        free = if left.is_empty() { free + 1 } else { 0 };
-        if began.elapsed() > Duration::from_millis(limits::WRITE_BLOCK_WAIT_MS) {
-            let who = left.into_iter().filter_map(|row| row.into_iter().next()?);
-            let who: Vec<String> = who.collect();
-            return Err(work.in_the_way("terminating sessions", &who));
+        empty_polls = if left.is_empty() { empty_polls + 1 } else { 0 };
+        if started.elapsed() > Duration::from_millis(limits::WRITE_BLOCK_WAIT_MS) {
+            let blockers = left.into_iter().filter_map(|row| row.into_iter().next()?);
+            let blockers: Vec<String> = blockers.collect();
+            return Err(work.in_the_way("terminating sessions", &blockers));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -203,12 +203,12 @@ pub async fn check_read_only_mode(
             cells.next().unwrap_or_default(),
         )
     };
-    let (who, fixes): (Vec<String>, Vec<String>) = rows.into_iter().map(pair).unzip();
-    if who.is_empty() {
+    let (scopes, fixes): (Vec<String>, Vec<String>) = rows.into_iter().map(pair).unzip();
+    if scopes.is_empty() {
         let found = "the user can make the database read-only and terminate its sessions";
         return Ok(Check::passed(name, work.end, found));
     }
-    let check = Check::failed(name, work.end, Code::CheckFound, format_name_list(&who)).means(
+    let check = Check::failed(name, work.end, Code::CheckFound, format_name_list(&scopes)).means(
         "an existing default_transaction_read_only setting of a role or the database \
              conflicts with the write block; keep the database's setting if another job was \
              cut over from this database and still runs reverse replication",

@@ -27,7 +27,7 @@ const LONG_TRANSACTION_SECONDS: u32 = 10;
 pub async fn run_cutover_checks(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
-    place: CutoverRole,
+    role: CutoverRole,
 ) -> Vec<Check> {
     let opened = async {
         let mut session = super::open_session(host, work).await?;
@@ -38,46 +38,46 @@ pub async fn run_cutover_checks(
         Ok(opened) => opened,
         Err(error) => return vec![check_not_run("write-stop", work.end, error)],
     };
-    let mut ask = PgCutoverChecker {
+    let mut checker = PgCutoverChecker {
         host,
         work,
         session,
         oids: oid_array_literal(&tables),
     };
     let mut checks = Vec::new();
-    let answer = match work.stop {
-        WriteBlockMethod::Triggers => ask.check_privileges().await,
-        WriteBlockMethod::ReadOnly if place == CutoverRole::Old => {
-            read_only_mode::check_read_only_mode(&mut ask.session, host, work).await
+    let result = match work.stop {
+        WriteBlockMethod::Triggers => checker.check_privileges().await,
+        WriteBlockMethod::ReadOnly if role == CutoverRole::Old => {
+            read_only_mode::check_read_only_mode(&mut checker.session, host, work).await
         }
         // A hook or the operator blocks writes, or an earlier cutover already did.
-        _ => Ok(ask.passed(
+        _ => Ok(checker.passed(
             "write-stop-rights",
             "writes to this database are blocked without triggers",
         )),
     };
-    checks.push(ask.finish_check("write-stop-rights", answer));
-    let answer = ask.check_transactions().await;
-    checks.push(ask.finish_check("write-stop-transactions", answer));
-    let answer = ask.check_prepared().await;
-    checks.push(ask.finish_check("write-stop-prepared", answer));
-    match place {
+    checks.push(checker.finish_check("write-stop-rights", result));
+    let result = checker.check_transactions().await;
+    checks.push(checker.finish_check("write-stop-transactions", result));
+    let result = checker.check_prepared().await;
+    checks.push(checker.finish_check("write-stop-prepared", result));
+    match role {
         CutoverRole::Old => {
             if work.stop.is_triggers() {
-                checks.push(ask.passed(
+                checks.push(checker.passed(
                     "write-stop-cost",
                     "while the write-blocking triggers are installed, each write statement \
                      calls one function; the overhead is negligible",
                 ));
             }
-            let answer = ask.check_bypasses().await;
-            checks.push(ask.finish_check("write-stop-gaps", answer));
-            let answer = ask.check_reverse_triggers().await;
-            checks.push(ask.finish_check("way-back-triggers", answer));
+            let result = checker.check_bypasses().await;
+            checks.push(checker.finish_check("write-stop-gaps", result));
+            let result = checker.check_reverse_triggers().await;
+            checks.push(checker.finish_check("way-back-triggers", result));
         }
         CutoverRole::New => {
-            let answer = ask.check_other_writers().await;
-            checks.push(ask.finish_check("other-writers", answer));
+            let result = checker.check_other_writers().await;
+            checks.push(checker.finish_check("other-writers", result));
         }
     }
     checks
@@ -182,8 +182,8 @@ impl PgCutoverChecker<'_> {
              pg_catalog.pg_locks l WHERE {IS_WRITE_LOCK} AND l.relation = ANY ({})) ORDER BY xact_start",
             self.oids
         );
-        let (who, fixes) = self.query_pairs(&sql).await?;
-        if who.is_empty() {
+        let (sessions, fixes) = self.query_pairs(&sql).await?;
+        if sessions.is_empty() {
             let writing = format!(
                 "application_name <> 'sterna' AND datname = current_database() AND pid IN (SELECT l.pid \
                  FROM pg_catalog.pg_locks l WHERE {IS_WRITE_LOCK} AND l.relation = ANY ({}))",
@@ -197,9 +197,9 @@ impl PgCutoverChecker<'_> {
                 subject,
             );
             if let Probed::Unknown(unknown) = ages.await? {
-                let means = "a long-running transaction would keep writes blocked until the cutover \
+                let impact = "a long-running transaction would keep writes blocked until the cutover \
                      times out and is rolled back";
-                return Ok(unknown.warning(name, self.work.end, means));
+                return Ok(unknown.warning(name, self.work.end, impact));
             }
             let found = format!(
                 "no transaction that has written to the tables is older than {LONG_TRANSACTION_SECONDS} s"
@@ -207,7 +207,7 @@ impl PgCutoverChecker<'_> {
             return Ok(self.passed(name, found));
         }
         let check = self
-            .failed(name, Code::OpenTransaction, format_name_list(&who))
+            .failed(name, Code::OpenTransaction, format_name_list(&sessions))
             .means(
                 "application writes would stay blocked until these transactions end; wait for \
                  them or terminate them, then retry the cutover",
@@ -223,12 +223,12 @@ impl PgCutoverChecker<'_> {
              FROM pg_catalog.pg_prepared_xacts WHERE database = current_database() AND gid NOT LIKE \
              'sterna/%' AND prepared < clock_timestamp() - interval '{LONG_TRANSACTION_SECONDS} s' ORDER BY prepared"
         );
-        let (who, fixes) = self.query_pairs(&sql).await?;
-        if who.is_empty() {
+        let (prepared, fixes) = self.query_pairs(&sql).await?;
+        if prepared.is_empty() {
             return Ok(self.passed(name, "no old prepared transactions are pending"));
         }
         let check = self
-            .failed(name, Code::OpenTransaction, format_name_list(&who))
+            .failed(name, Code::OpenTransaction, format_name_list(&prepared))
             .means(
                 "a prepared transaction holds its locks until it is committed or rolled back, and \
              the cutover cannot finish blocking writes before then",
@@ -255,8 +255,8 @@ impl PgCutoverChecker<'_> {
         let sql = "SELECT format('subscription %I', subname), format('ALTER SUBSCRIPTION %I DISABLE', \
                    subname) FROM pg_catalog.pg_subscription WHERE subenabled AND subdbid = (SELECT oid \
                    FROM pg_catalog.pg_database WHERE datname = current_database())";
-        let (who, fixes) = self.query_pairs(sql).await?;
-        if who.is_empty() {
+        let (subscriptions, fixes) = self.query_pairs(sql).await?;
+        if subscriptions.is_empty() {
             let found = self.work.gaps(
                 "DDL run by a table owner",
                 "sessions that set default_transaction_read_only = off or use BEGIN READ WRITE",
@@ -264,7 +264,7 @@ impl PgCutoverChecker<'_> {
             return Ok(self.passed(name, found));
         }
         let check = self
-            .failed(name, Code::CheckFound, format_name_list(&who))
+            .failed(name, Code::CheckFound, format_name_list(&subscriptions))
             .means(
                 "a subscription bypasses write-blocking triggers, so it could write rows after \
              the last change has been replicated",
@@ -277,7 +277,7 @@ impl PgCutoverChecker<'_> {
     async fn check_reverse_triggers(&mut self) -> Result<Check> {
         let name = "way-back-triggers";
         let tried = self.session.run("SET session_replication_role = replica");
-        let quiet = match tried.await {
+        let can_disable = match tried.await {
             Ok(_) => {
                 self.session
                     .run("SET session_replication_role = origin")
@@ -289,7 +289,7 @@ impl PgCutoverChecker<'_> {
         };
         // ENABLE ALWAYS and ENABLE REPLICA triggers fire even under
         // `session_replication_role = replica`.
-        let acting = if quiet {
+        let firing = if can_disable {
             "g.tgenabled IN ('A', 'R') AND NOT g.tgisinternal"
         } else {
             "g.tgenabled <> 'D' AND p.proname <> 'unique_key_recheck'"
@@ -297,19 +297,19 @@ impl PgCutoverChecker<'_> {
         let sql = format!(
             "SELECT format('%I of %s', g.tgname, g.tgrelid::regclass), CASE WHEN g.tgisinternal THEN '' \
              ELSE format('ALTER TABLE %s ENABLE TRIGGER %I', g.tgrelid::regclass, g.tgname) END FROM \
-             pg_catalog.pg_trigger g JOIN pg_catalog.pg_proc p ON p.oid = g.tgfoid WHERE {acting} AND \
+             pg_catalog.pg_trigger g JOIN pg_catalog.pg_proc p ON p.oid = g.tgfoid WHERE {firing} AND \
              g.tgname NOT LIKE {} AND g.tgrelid = ANY ({}) ORDER BY 1",
             quote_literal(&format!("{}%", BLOCK_TRIGGER_PREFIX.replace('_', "\\_"))),
             self.oids
         );
-        let (who, mut fixes) = self.query_pairs(&sql).await?;
-        if who.is_empty() {
+        let (triggers, mut fixes) = self.query_pairs(&sql).await?;
+        if triggers.is_empty() {
             return Ok(self.passed(
                 name,
                 "no triggers fire on changes applied by reverse replication",
             ));
         }
-        if !quiet {
+        if !can_disable {
             let user = ident(&self.host.options.user);
             fixes = vec![if self.session.server.version_num >= 150_000 {
                 format!("GRANT SET ON PARAMETER session_replication_role TO {user}")
@@ -318,7 +318,7 @@ impl PgCutoverChecker<'_> {
             }];
         }
         let check = self
-            .failed(name, Code::CheckFound, format_name_list(&who))
+            .failed(name, Code::CheckFound, format_name_list(&triggers))
             .means(
                 "these triggers and foreign keys would fire a second time for changes that \
              reverse replication applies to this database",
@@ -339,12 +339,12 @@ impl PgCutoverChecker<'_> {
              pg_catalog.pg_locks l WHERE {IS_WRITE_LOCK} AND l.relation = ANY ({})) ORDER BY xact_start",
             self.oids
         );
-        let (who, fixes) = self.query_pairs(&sql).await?;
-        if who.is_empty() {
+        let (writers, fixes) = self.query_pairs(&sql).await?;
+        if writers.is_empty() {
             return Ok(self.passed(name, "no other session is currently writing to the tables"));
         }
         let check = self
-            .failed(name, Code::CheckFound, format_name_list(&who))
+            .failed(name, Code::CheckFound, format_name_list(&writers))
             .means(
                 "writes by other sessions make source and target differ; only Sterna may write to \
              this database until the cutover completes",

@@ -122,20 +122,23 @@ pub enum ValueOrigin {
 pub async fn advance_to_values(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
-    numbers: &[SequenceValue],
+    values: &[SequenceValue],
     origin: ValueOrigin,
 ) -> Result<()> {
     let mut session = super::open_session(host, work).await?;
     let sequences = list_sequences(&mut session, host, work).await?;
-    let (mut of_columns, mut by_name) = (BTreeMap::new(), BTreeMap::new());
-    for number in numbers {
-        match number.table {
-            Some(table) => of_columns.insert((table, number.name.clone()), number.next),
-            None => by_name.insert(number.name.as_str(), number.next),
+    let (mut by_column, mut by_name) = (BTreeMap::new(), BTreeMap::new());
+    for value in values {
+        match value.table {
+            Some(table) => by_column.insert((table, value.name.clone()), value.next),
+            None => by_name.insert(value.name.as_str(), value.next),
         };
     }
     let columns = sequence_columns(&mut session, &table_names_array(host, &work.tables)).await?;
-    let eligible: BTreeSet<&str> = sequences.iter().map(|one| one.name.as_str()).collect();
+    let eligible: BTreeSet<&str> = sequences
+        .iter()
+        .map(|sequence| sequence.name.as_str())
+        .collect();
     by_name.retain(|name, _| eligible.contains(name));
     let (mut cycling, mut counters) = (BTreeSet::new(), Vec::new());
     for column in columns
@@ -143,7 +146,7 @@ pub async fn advance_to_values(
         .filter(|column| eligible.contains(column.sequence.as_str()))
     {
         let key = (TableNo(column.table_index), column.column.clone());
-        match of_columns.get(&key).copied() {
+        match by_column.get(&key).copied() {
             Some(next) if origin == ValueOrigin::Sequences => {
                 by_name.entry(column.sequence.as_str()).or_insert(next);
             }
@@ -153,9 +156,9 @@ pub async fn advance_to_values(
             cycling.insert(column.sequence.as_str());
         }
     }
-    let mut moves = Vec::new();
+    let mut statements = Vec::new();
     for (name, next) in &by_name {
-        moves.push(continue_at(
+        statements.push(continue_at(
             name,
             next.cast_signed().into(),
             cycling.contains(name),
@@ -164,12 +167,12 @@ pub async fn advance_to_values(
     for (column, counter) in counters {
         if !by_name.contains_key(column.sequence.as_str()) {
             // Writes are blocked, so the maximum is read only if an index avoids a table scan.
-            moves.extend(column.advance(counter, column.is_indexed));
+            statements.extend(column.advance(counter, column.is_indexed));
         }
     }
-    for some in moves.chunks(SEQUENCES_PER_QUERY) {
+    for chunk in statements.chunks(SEQUENCES_PER_QUERY) {
         work.current.still_ours().await?;
-        let sql = some.join("; ");
+        let sql = chunk.join("; ");
         session.run_all(&sql, limits::STATEMENT_DEADLINE_MS).await?;
     }
     Ok(())

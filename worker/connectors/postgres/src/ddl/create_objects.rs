@@ -35,18 +35,19 @@ enum CreateItem<'a> {
 pub type ExistingObjects = BTreeMap<(String, String), Vec<String>>;
 
 /// Creates the tables and the objects on which they depend.
-pub async fn create_tables_and_dependencies(at: &mut DdlSession, work: &DdlRequest) -> Result<()> {
-    let mut there = existing_objects_for_job(&mut at.session, &work.spec, &work.objects).await?;
+pub async fn create_tables_and_dependencies(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
+    let mut existing =
+        existing_objects_for_job(&mut ddl.session, &work.spec, &work.objects).await?;
     if work.spec.reload.is_some() {
-        sync_enum_values(at, work, &mut there).await?;
-        accept_changed_objects(at, work, &mut there).await?;
+        sync_enum_values(ddl, work, &mut existing).await?;
+        accept_changed_objects(ddl, work, &mut existing).await?;
     }
     let before = objects_in_stage(work, ObjectStage::BeforeTables).map(CreateItem::Object);
     let items = before
         .chain(work.tables.iter().map(CreateItem::Table))
         .collect();
     let mode = Some(work.spec.target_mode);
-    let left = create_with_retries(at, mode, items, &there).await?;
+    let left = create_with_retries(ddl, mode, items, &existing).await?;
     // Failed objects are retried only if an objects task follows. For a reload, the parent job
     // creates them.
     let has_later = objects_in_stage(work, ObjectStage::AfterData)
@@ -63,7 +64,7 @@ pub async fn create_tables_and_dependencies(at: &mut DdlSession, work: &DdlReque
     }
     if work.spec.reload.is_some() {
         for copy in &work.tables {
-            add_bounds_constraint(at, copy).await;
+            add_bounds_constraint(ddl, copy).await;
         }
     }
     Ok(())
@@ -73,18 +74,18 @@ pub async fn create_tables_and_dependencies(at: &mut DdlSession, work: &DdlReque
 /// copy. An outdated type is renamed so that the new one can be created; other objects are updated
 /// or reported when the job ends.
 async fn accept_changed_objects(
-    at: &mut DdlSession,
+    ddl: &mut DdlSession,
     work: &DdlRequest,
-    there: &mut ExistingObjects,
+    existing: &mut ExistingObjects,
 ) -> Result<()> {
     for object in objects_in_stage(work, ObjectStage::BeforeTables) {
-        let Some(found) = there.get_mut(&object_key(object)) else {
+        let Some(found) = existing.get_mut(&object_key(object)) else {
             continue;
         };
         let is_replaced = object.kind == "type" && found.first() != object.statements.first();
         found.clone_from(&object.statements);
-        if is_replaced && outdated_types::rename_outdated_type(at, object, &work.tables).await? {
-            there.remove(&object_key(object));
+        if is_replaced && outdated_types::rename_outdated_type(ddl, object, &work.tables).await? {
+            existing.remove(&object_key(object));
         }
     }
     Ok(())
@@ -93,12 +94,12 @@ async fn accept_changed_objects(
 /// Updates existing enum types with the values that were added or renamed on the source since the
 /// initial copy.
 async fn sync_enum_values(
-    at: &mut DdlSession,
+    ddl: &mut DdlSession,
     work: &DdlRequest,
-    there: &mut ExistingObjects,
+    existing: &mut ExistingObjects,
 ) -> Result<()> {
     for object in work.objects.iter().filter(|object| object.kind == "type") {
-        let Some(found) = there.get_mut(&object_key(object)) else {
+        let Some(found) = existing.get_mut(&object_key(object)) else {
             continue;
         };
         let (Some(before), Some(now)) = (found.first(), object.statements.first()) else {
@@ -109,7 +110,7 @@ async fn sync_enum_values(
         }
         if let Some(statements) = enum_values::alter_enum_statements(before, now) {
             for statement in &statements {
-                at.execute(statement).await?;
+                ddl.execute(statement).await?;
             }
             found[0].clone_from(now);
         }
@@ -131,14 +132,14 @@ pub async fn ensure_no_conflicts(
     if spec.reload.is_none() {
         reject_kind_conflicts(&find_name_conflicts(session, objects).await?)?;
     }
-    let there = existing_objects_for_job(session, spec, objects).await?;
+    let existing = existing_objects_for_job(session, spec, objects).await?;
     // During a reload, enum types may have gained values since the parent job created them.
-    let is_asked =
+    let needs_check =
         |object: &&SchemaObject| spec.reload.is_none() || object.stage == ObjectStage::AfterData;
-    for object in objects.iter().filter(is_asked) {
-        target_object_state(object, &there, Some(spec.target_mode))?;
+    for object in objects.iter().filter(needs_check) {
+        target_object_state(object, &existing, Some(spec.target_mode))?;
     }
-    Ok(there)
+    Ok(existing)
 }
 
 /// Returns the target relations that have the name of a planned object of a different kind. Tables,
@@ -170,11 +171,11 @@ async fn ensure_policy_roles_exist(
     let named: BTreeSet<&str> = policies.flat_map(policy_roles).collect();
     let mut missing = Vec::new();
     for role in named {
-        let there = format!(
+        let exists_sql = format!(
             "SELECT pg_catalog.to_regrole({})::text",
             quote_literal(role)
         );
-        if session.scalar(&there).await?.is_none() {
+        if session.scalar(&exists_sql).await?.is_none() {
             missing.push(role);
         }
     }
@@ -200,27 +201,27 @@ fn policy_roles(policy: &SchemaObject) -> Vec<&str> {
     let Some((_, list)) = rest.and_then(|(_, rest)| rest.split_once(" TO ")) else {
         return Vec::new();
     };
-    let ends = [" USING (", " WITH CHECK ("];
-    let end = ends.iter().filter_map(|end| list.find(end)).min();
+    let terminators = [" USING (", " WITH CHECK ("];
+    let end = terminators.iter().filter_map(|end| list.find(end)).min();
     let list = &list[..end.unwrap_or(list.len())];
     list.split(", ").filter(|role| *role != "PUBLIC").collect()
 }
 
 /// Creates the post-data objects, and any earlier objects that were postponed because they depend
 /// on them.
-pub async fn create_post_data_objects(at: &mut DdlSession, work: &DdlRequest) -> Result<()> {
-    let mut there = read_existing_objects(&mut at.session, &work.objects).await?;
-    sync_enum_values(at, work, &mut there).await?;
+pub async fn create_post_data_objects(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
+    let mut existing = read_existing_objects(&mut ddl.session, &work.objects).await?;
+    sync_enum_values(ddl, work, &mut existing).await?;
     let late =
         objects_in_stage(work, ObjectStage::BeforeTables).filter(|object| can_be_postponed(object));
-    let suited = sequence_values::with_safe_sequence_values(at, work).await?;
+    let adjusted = sequence_values::with_safe_sequence_values(ddl, work).await?;
     let all = late.chain(
-        suited
+        adjusted
             .iter()
             .filter(|object| object.stage == ObjectStage::AfterData),
     );
     let items = all.map(CreateItem::Object).collect();
-    let left = create_with_retries(at, None, items, &there).await?;
+    let left = create_with_retries(ddl, None, items, &existing).await?;
     let is_needed = |(item, _): &(CreateItem<'_>, Error)| !matches!(item, CreateItem::Object(object) if object.optional);
     match left.into_iter().find(is_needed) {
         Some((_, error)) => Err(error),
@@ -230,7 +231,7 @@ pub async fn create_post_data_objects(at: &mut DdlSession, work: &DdlRequest) ->
 
 /// Creates objects that an index may depend on, such as extensions, and that were added to the
 /// source after the tables were created. Returns `false` if there are none.
-pub async fn create_index_dependencies(at: &mut DdlSession, work: &DdlRequest) -> Result<bool> {
+pub async fn create_index_dependencies(ddl: &mut DdlSession, work: &DdlRequest) -> Result<bool> {
     const INDEX_DEPENDENCY_KINDS: [&str; 10] = [
         "schema",
         "extension",
@@ -243,20 +244,20 @@ pub async fn create_index_dependencies(at: &mut DdlSession, work: &DdlRequest) -
         "operator",
         "cast",
     ];
-    let came = |object: &&SchemaObject| {
+    let is_dependency = |object: &&SchemaObject| {
         object.optional && INDEX_DEPENDENCY_KINDS.contains(&object.kind.as_str())
     };
     let items: Vec<CreateItem<'_>> = work
         .objects
         .iter()
-        .filter(came)
+        .filter(is_dependency)
         .map(CreateItem::Object)
         .collect();
     if items.is_empty() {
         return Ok(false);
     }
-    let there = read_existing_objects(&mut at.session, &work.objects).await?;
-    create_with_retries(at, None, items, &there).await?;
+    let existing = read_existing_objects(&mut ddl.session, &work.objects).await?;
+    create_with_retries(ddl, None, items, &existing).await?;
     Ok(true)
 }
 
@@ -278,9 +279,9 @@ pub fn object_key(object: &SchemaObject) -> (String, String) {
 
 pub async fn read_existing_objects(
     session: &mut PgSession,
-    wanted: &[SchemaObject],
+    planned: &[SchemaObject],
 ) -> Result<ExistingObjects> {
-    if wanted.is_empty() {
+    if planned.is_empty() {
         return Ok(ExistingObjects::new());
     }
     let found = objects::read_objects(session).await?;
@@ -293,15 +294,15 @@ pub async fn read_existing_objects(
 async fn existing_objects_for_job(
     session: &mut PgSession,
     spec: &JobSpec,
-    wanted: &[SchemaObject],
+    planned: &[SchemaObject],
 ) -> Result<ExistingObjects> {
-    let mut there = read_existing_objects(session, wanted).await?;
-    for object in wanted.iter().filter(|object| spec.leaves_alone(object)) {
-        if let Some(found) = there.get_mut(&object_key(object)) {
+    let mut existing = read_existing_objects(session, planned).await?;
+    for object in planned.iter().filter(|object| spec.leaves_alone(object)) {
+        if let Some(found) = existing.get_mut(&object_key(object)) {
             found.clone_from(&object.statements);
         }
     }
-    Ok(there)
+    Ok(existing)
 }
 
 /// The state of a planned object on the target.
@@ -318,11 +319,11 @@ enum TargetObjectState {
 /// version may format its DDL differently.
 fn target_object_state(
     object: &SchemaObject,
-    there: &ExistingObjects,
+    existing: &ExistingObjects,
     mode: Option<TargetMode>,
 ) -> Result<TargetObjectState> {
     // An object without undo statements is a setting, and is always applied again.
-    let found = there
+    let found = existing
         .get(&object_key(object))
         .filter(|_| !object.undo.is_empty());
     match (found, mode) {
@@ -353,10 +354,10 @@ pub fn is_same_definition(one: &[String], two: &[String]) -> bool {
 }
 
 async fn create_with_retries<'a>(
-    at: &mut DdlSession,
+    ddl: &mut DdlSession,
     mode: Option<TargetMode>,
     items: Vec<CreateItem<'a>>,
-    there: &ExistingObjects,
+    existing: &ExistingObjects,
 ) -> Result<Vec<(CreateItem<'a>, Error)>> {
     // Select the fault point by task rather than by object, because functions are created in both
     // stages.
@@ -369,14 +370,16 @@ async fn create_with_retries<'a>(
         let before = pending.len();
         let mut left = Vec::new();
         for item in pending {
-            let made = match &item {
-                CreateItem::Table(table) => create_table(at, table, mode.unwrap_or_default()).await,
+            let outcome = match &item {
+                CreateItem::Table(table) => {
+                    create_table(ddl, table, mode.unwrap_or_default()).await
+                }
                 CreateItem::Object(object) => {
-                    let stands = target_object_state(object, there, mode)?;
-                    create_object(at, object, stands).await
+                    let state = target_object_state(object, existing, mode)?;
+                    create_object(ddl, object, state).await
                 }
             };
-            match made? {
+            match outcome? {
                 CreateOutcome::Done => fault_injection::point(midway).await?,
                 CreateOutcome::MissingDependency(error) => left.push((item, error)),
             }
@@ -389,22 +392,22 @@ async fn create_with_retries<'a>(
 }
 
 async fn create_object(
-    at: &mut DdlSession,
+    ddl: &mut DdlSession,
     object: &SchemaObject,
-    stands: TargetObjectState,
+    state: TargetObjectState,
 ) -> Result<CreateOutcome> {
-    match stands {
+    match state {
         TargetObjectState::AsPlanned => return Ok(CreateOutcome::Done),
-        TargetObjectState::Different => drop_object(at, object).await?,
+        TargetObjectState::Different => drop_object(ddl, object).await?,
         TargetObjectState::Absent => {}
     }
-    let made = try_create(at, &sql_builder::object_script(object)).await;
+    let outcome = try_create(ddl, &sql_builder::object_script(object)).await;
     let named = |mut error: Error| {
         let what = &mut error.failure.what;
         *what = format!("{} {}: {what}", object.kind, object.name);
         error
     };
-    match made {
+    match outcome {
         Ok(CreateOutcome::MissingDependency(error)) => {
             Ok(CreateOutcome::MissingDependency(named(error)))
         }
@@ -447,10 +450,10 @@ pub fn is_missing_dependency(sqlstate: &str) -> bool {
 /// Adds the partition bounds as a CHECK constraint to an empty staging table, so that ATTACH
 /// PARTITION can skip its table scan during the swap. A failure is ignored, because it only brings
 /// back that scan.
-async fn add_bounds_constraint(at: &mut DdlSession, copy: &TablePlan) {
-    let place = partition_bounds(copy);
+async fn add_bounds_constraint(ddl: &mut DdlSession, copy: &TablePlan) {
+    let attachment = partition_bounds(copy);
     // The bounds of a default partition depend on all other partitions.
-    let Some((partition, bounds)) = place.filter(|(_, bounds)| *bounds != "DEFAULT") else {
+    let Some((partition, bounds)) = attachment.filter(|(_, bounds)| *bounds != "DEFAULT") else {
         return;
     };
     let sql = format!(
@@ -459,10 +462,10 @@ async fn add_bounds_constraint(at: &mut DdlSession, copy: &TablePlan) {
         quote_literal(partition),
         quote_literal(bounds)
     );
-    if let Ok(Some(check)) = at.session.scalar(&sql).await {
-        let copy = sql_builder::qualified_table_name(&copy.target, &at.schema);
+    if let Ok(Some(check)) = ddl.session.scalar(&sql).await {
+        let copy = sql_builder::qualified_table_name(&copy.target, &ddl.schema);
         let add = format!("ALTER TABLE {copy} ADD CONSTRAINT {BOUNDS_CONSTRAINT} CHECK ({check})");
-        if let Err(failed) = at.execute(&add).await {
+        if let Err(failed) = ddl.execute(&add).await {
             tracing::debug!(%copy, error = %failed.error, "cannot add the bounds constraint to the staging table; ATTACH PARTITION will \
                  scan it instead");
         }

@@ -40,23 +40,26 @@ struct CascadedObject {
 }
 
 /// Drops the job's tables and objects. Drops nothing if an object outside the job depends on them.
-pub async fn drop_for_recreate(at: &mut DdlSession, work: &DdlRequest) -> Result<()> {
+pub async fn drop_for_recreate(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
     let tables = work.tables.iter().map(|plan| &plan.target);
-    let numbers = sql_builder::oid_array(tables.clone(), &at.schema);
-    let doomed = objects_to_drop(&mut at.session, &work.spec, &numbers, &work.objects).await?;
+    let oids = sql_builder::oid_array(tables.clone(), &ddl.schema);
+    let to_drop = objects_to_drop(&mut ddl.session, &work.spec, &oids, &work.objects).await?;
     let undo = |stage| {
-        let objects = doomed.iter().rev().filter(move |one| one.stage == stage);
-        objects.flat_map(|one| one.undo.clone())
+        let objects = to_drop
+            .iter()
+            .rev()
+            .filter(move |object| object.stage == stage);
+        objects.flat_map(|object| object.undo.clone())
     };
     // A relation that is now a table on the source may still be a view on the target.
     let views = format!(
         "SELECT format('DROP %sVIEW IF EXISTS %s', CASE relkind WHEN 'm' THEN 'MATERIALIZED ' END, oid::regclass) FROM \
-         pg_catalog.pg_class WHERE oid = ANY ({numbers}) AND relkind IN ('v', 'm')"
+         pg_catalog.pg_class WHERE oid = ANY ({oids}) AND relkind IN ('v', 'm')"
     );
-    let views = query_first_column(&mut at.session, &views).await?;
+    let views = query_first_column(&mut ddl.session, &views).await?;
     // Drop all tables in one statement, because they may reference each other.
     let names: Vec<String> = tables
-        .map(|table| sql_builder::qualified_table_name(table, &at.schema))
+        .map(|table| sql_builder::qualified_table_name(table, &ddl.schema))
         .collect();
     let tables = (!names.is_empty()).then(|| format!("DROP TABLE IF EXISTS {}", names.join(", ")));
     let all = undo(ObjectStage::AfterData).chain(views).chain(tables);
@@ -64,7 +67,7 @@ pub async fn drop_for_recreate(at: &mut DdlSession, work: &DdlRequest) -> Result
     // CASCADE is required because no order always works: a column default may call a function that
     // takes another table's row type.
     for statement in all {
-        at.execute(&format!("{statement} CASCADE")).await?;
+        ddl.execute(&format!("{statement} CASCADE")).await?;
     }
     Ok(())
 }
@@ -81,30 +84,36 @@ pub async fn objects_to_drop(
     tables: &str,
     planned: &[SchemaObject],
 ) -> Result<Vec<SchemaObject>> {
-    let planned: BTreeMap<_, _> = planned.iter().map(|one| (object_key(one), one)).collect();
+    let planned: BTreeMap<_, _> = planned
+        .iter()
+        .map(|entry| (object_key(entry), entry))
+        .collect();
     let mut own = match planned.len() {
         0 => Vec::new(),
         _ => objects::read_objects(session).await?,
     };
-    own.retain(|one| !one.object.undo.is_empty() && planned.contains_key(&object_key(&one.object)));
+    own.retain(|entry| {
+        !entry.object.undo.is_empty() && planned.contains_key(&object_key(&entry.object))
+    });
     let is_replaced = |CatalogObject { object, .. }: &CatalogObject| {
         let planned = planned[&object_key(object)];
         let is_due = object.stage == ObjectStage::AfterData
             || !is_same_definition(&object.statements, &planned.statements);
         is_due && !spec.leaves_alone(planned)
     };
-    let replaced = own.iter().filter(|one| is_replaced(one));
-    let replaced: Vec<String> = replaced.map(|one| one.oid().to_string()).collect();
+    let replaced = own.iter().filter(|entry| is_replaced(entry));
+    let replaced: Vec<String> = replaced.map(|entry| entry.oid().to_string()).collect();
     let roots = format!("({tables} || '{{{}}}'::oid[])", replaced.join(","));
-    let taken: Vec<CascadedObject> = query_as(session, &cascaded_objects_query(&roots)).await?;
-    let numbers: BTreeSet<u32> = own.iter().map(CatalogObject::oid).collect();
-    let (ours, others): (Vec<_>, Vec<_>) = taken.iter().partition(|one| numbers.contains(&one.id));
+    let cascaded: Vec<CascadedObject> = query_as(session, &cascaded_objects_query(&roots)).await?;
+    let oids: BTreeSet<u32> = own.iter().map(CatalogObject::oid).collect();
+    let (in_job, others): (Vec<_>, Vec<_>) =
+        cascaded.iter().partition(|entry| oids.contains(&entry.id));
     if !others.is_empty() {
         return Err(dependents_error(session, spec, &roots, &others).await?);
     }
-    let ours: BTreeSet<u32> = ours.iter().map(|one| one.id).collect();
-    own.retain(|one| is_replaced(one) || ours.contains(&one.oid()));
-    Ok(own.into_iter().map(|one| one.object).collect())
+    let in_job: BTreeSet<u32> = in_job.iter().map(|entry| entry.id).collect();
+    own.retain(|entry| is_replaced(entry) || in_job.contains(&entry.oid()));
+    Ok(own.into_iter().map(|entry| entry.object).collect())
 }
 
 /// Returns the recursive CTE `goes`: the `roots`, their dependents, and the objects reached from
@@ -141,9 +150,12 @@ async fn dependents_error(
     session: &mut PgSession,
     spec: &JobSpec,
     roots: &str,
-    others: &[&CascadedObject],
+    dependents: &[&CascadedObject],
 ) -> Result<Error> {
-    let titles: Vec<String> = others.iter().map(|one| one.title.clone()).collect();
+    let titles: Vec<String> = dependents
+        .iter()
+        .map(|object| object.title.clone())
+        .collect();
     let what = format!(
         "cannot drop the job's tables and objects, because objects outside the job depend on \
          them: {}",
@@ -168,7 +180,7 @@ async fn dependents_error(
             .add_remedies(steps.map(|step| Remedy::new(StepKind::RecreateTables, step)));
     }
     let fixes = &mut error.failure.fixes;
-    let removals = others.iter().map(|one| one.removal.as_deref());
+    let removals = dependents.iter().map(|object| object.removal.as_deref());
     fixes.push(match removals.collect::<Option<Vec<&str>>>() {
         Some(all) => format!(
             "-- if the dependent objects are not needed, run at the target: {}",

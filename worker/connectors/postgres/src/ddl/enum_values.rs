@@ -13,7 +13,7 @@ pub fn alter_enum_statements(before: &str, now: &str) -> Option<Vec<String>> {
     }
     let mut left = new.iter();
     if old.iter().all(|label| left.any(|other| other == label)) {
-        let came = new
+        let added = new
             .iter()
             .enumerate()
             .filter(|(_, label)| !old.contains(label));
@@ -21,7 +21,7 @@ pub fn alter_enum_statements(before: &str, now: &str) -> Option<Vec<String>> {
             0 => format!("ALTER TYPE {name} ADD VALUE {label} BEFORE {}", old[0]),
             _ => format!("ALTER TYPE {name} ADD VALUE {label} AFTER {}", new[at - 1]),
         };
-        return Some(came.map(add).collect());
+        return Some(added.map(add).collect());
     }
     let renamed = old.iter().zip(&new).filter(|(old, new)| old != new);
     let mut statements = Vec::new();
@@ -60,19 +60,19 @@ mod tests {
         let create = |labels: &str| format!("CREATE TYPE s.mood AS ENUM ({labels})");
         let changed =
             |now: &str| alter_enum_statements(&create("'sad', 'it''s, ok'"), &create(now));
-        let said = |now: &str| {
+        let alterations = |now: &str| {
             changed(now)
                 .expect(now)
                 .join("; ")
                 .replace("ALTER TYPE s.mood ", "")
         };
-        assert_eq!(said("'sad', 'it''s, ok'"), "");
+        assert_eq!(alterations("'sad', 'it''s, ok'"), "");
         assert_eq!(
-            said("'new', 'sad', 'x', 'it''s, ok', 'y'"),
+            alterations("'new', 'sad', 'x', 'it''s, ok', 'y'"),
             "ADD VALUE 'new' BEFORE 'sad'; ADD VALUE 'x' AFTER 'sad'; ADD VALUE 'y' AFTER 'it''s, ok'"
         );
         assert_eq!(
-            said("'bad', 'it''s, ok', 'y'"),
+            alterations("'bad', 'it''s, ok', 'y'"),
             "RENAME VALUE 'sad' TO 'bad'; ADD VALUE 'y' AFTER 'it''s, ok'"
         );
         for other in ["'it''s, ok', 'sad'", "'sad'"] {

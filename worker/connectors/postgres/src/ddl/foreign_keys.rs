@@ -19,31 +19,31 @@ const NOT_VALID: &str = " NOT VALID";
 /// Adds a table's missing foreign keys. Each is added as NOT VALID and then validated, so that
 /// other tasks can use the referenced table meanwhile; a single step would lock both tables for the
 /// whole scan.
-pub async fn create_foreign_keys(at: &mut DdlSession, plan: &TablePlan) -> Result<()> {
-    let name = sql_builder::qualified_table_name(&plan.target, &at.schema);
-    let (there, unchecked) = existing_foreign_keys(&mut at.session, &name).await?;
+pub async fn create_foreign_keys(ddl: &mut DdlSession, plan: &TablePlan) -> Result<()> {
+    let name = sql_builder::qualified_table_name(&plan.target, &ddl.schema);
+    let (existing, unchecked) = existing_foreign_keys(&mut ddl.session, &name).await?;
     // Partitioned tables do not support NOT VALID foreign keys before PostgreSQL 18.
-    let apart = plan.target.member != Some(PartitionRole::Root);
-    let statements = sql_builder::foreign_key_statements(plan, at.same_engine, &at.schema);
+    let validate_later = plan.target.member != Some(PartitionRole::Root);
+    let statements = sql_builder::foreign_key_statements(plan, ddl.same_engine, &ddl.schema);
     for ((key, sql), planned) in statements.into_iter().zip(&plan.target.foreign_keys) {
         let stays_unchecked = skips_validation(&sql);
-        let missing = !there.contains(&key);
-        if missing && references_missing_table(&mut at.session, planned, &at.schema).await? {
+        let missing = !existing.contains(&key);
+        if missing && references_missing_table(&mut ddl.session, planned, &ddl.schema).await? {
             continue;
         }
-        match apart && !stays_unchecked {
-            true if missing => at.execute(&format!("{sql}{NOT_VALID}")).await?,
-            false if missing => match at.execute(&sql).await {
+        match validate_later && !stays_unchecked {
+            true if missing => ddl.execute(&format!("{sql}{NOT_VALID}")).await?,
+            false if missing => match ddl.execute(&sql).await {
                 Err(failed) if failed.sqlstate == FOREIGN_KEY_VIOLATION => {}
-                made => made?,
+                result => result?,
             },
             _ => {}
         }
         if missing {
             fault_injection::point(Fault::ForeignKeysMidway).await?;
         }
-        if apart && !stays_unchecked && (missing || unchecked.contains(&key)) {
-            match at.execute(&validate_constraint_sql(&name, &key)).await {
+        if validate_later && !stays_unchecked && (missing || unchecked.contains(&key)) {
+            match ddl.execute(&validate_constraint_sql(&name, &key)).await {
                 // The source has the same violating rows, so the key is kept as NOT VALID.
                 Err(failed) if failed.sqlstate == FOREIGN_KEY_VIOLATION => {}
                 checked => checked?,
@@ -58,9 +58,9 @@ pub async fn create_foreign_keys(at: &mut DdlSession, plan: &TablePlan) -> Resul
 async fn references_missing_table(
     session: &mut PgSession,
     key: &ForeignKey,
-    home: &str,
+    default_schema: &str,
 ) -> Result<bool> {
-    let schema = key.references_schema.as_deref().unwrap_or(home);
+    let schema = key.references_schema.as_deref().unwrap_or(default_schema);
     let table = quote_literal(&qualified(schema, &key.references_table));
     let found = session
         .scalar(&format!("SELECT to_regclass({table})::text"))
@@ -86,9 +86,9 @@ async fn existing_foreign_keys(
          {}::regclass",
         quote_literal(table)
     );
-    let there = query_first_column(session, &sql).await?;
+    let existing = query_first_column(session, &sql).await?;
     let unchecked = query_first_column(session, &format!("{sql} AND NOT convalidated")).await?;
-    Ok((there, unchecked))
+    Ok((existing, unchecked))
 }
 
 /// Describes each planned foreign key that could not be created or validated. Implements
@@ -99,7 +99,7 @@ pub async fn describe_broken_keys(host: &PgEndpoint, plan: &TablePlan) -> Result
     }
     let mut session = host.open(Role::Target, PgPurpose::Read).await?;
     let name = sql_builder::qualified_table_name(&plan.target, &host.schema);
-    let (there, unchecked) = existing_foreign_keys(&mut session, &name).await?;
+    let (existing, unchecked) = existing_foreign_keys(&mut session, &name).await?;
     let table = plan.target.full_name();
     let mut broken = Vec::new();
     let statements =
@@ -108,7 +108,7 @@ pub async fn describe_broken_keys(host: &PgEndpoint, plan: &TablePlan) -> Result
         let what = format!(
             "foreign key {key} of table {table} is violated by rows copied from the source"
         );
-        if !there.contains(&key)
+        if !existing.contains(&key)
             && references_missing_table(&mut session, planned, &host.schema).await?
         {
             broken.push(format!(
@@ -116,7 +116,7 @@ pub async fn describe_broken_keys(host: &PgEndpoint, plan: &TablePlan) -> Result
                  {}, which is not copied",
                 planned.references_table
             ));
-        } else if !there.contains(&key) {
+        } else if !existing.contains(&key) {
             broken.push(format!(
                 "{what}, so it was not created. After fixing the rows, run: {sql}"
             ));

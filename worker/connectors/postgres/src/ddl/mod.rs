@@ -48,40 +48,40 @@ pub async fn run_ddl_task(host: &PgEndpoint, work: DdlRequest) -> Result<()> {
     let mut session = host.open_for_job(&work.job, PgPurpose::Ddl).await?;
     register_in_fence(&mut session, host, &work).await?;
     session.run(DDL_SETTINGS).await?;
-    let mut at = DdlSession {
+    let mut ddl = DdlSession {
         session,
         lease: work.current.clone(),
         schema: host.schema.clone(),
         same_engine: work.spec.source.engine() == Some(Engine::Postgres),
     };
     match &work.kind {
-        TaskKind::Create => run_create_task(&mut at, &work).await,
-        TaskKind::Key { table } => create_primary_key(&mut at, task_table(&work, table.0)?).await,
+        TaskKind::Create => run_create_task(&mut ddl, &work).await,
+        TaskKind::Key { table } => create_primary_key(&mut ddl, task_table(&work, table.0)?).await,
         TaskKind::Index { table } => {
             let table = task_table(&work, table.0)?;
             // Jobs started by an older Sterna version have no separate primary key task.
             if work.spec.target_mode != TargetMode::Append {
-                create_primary_key(&mut at, table).await?;
+                create_primary_key(&mut ddl, table).await?;
             }
-            match create_indexes(&mut at, table, &work.tables).await {
+            match create_indexes(&mut ddl, table, &work.tables).await {
                 Err(error) if error.class == ErrorClass::Permanent => {
-                    if !create_objects::create_index_dependencies(&mut at, &work).await? {
+                    if !create_objects::create_index_dependencies(&mut ddl, &work).await? {
                         return Err(error);
                     }
-                    create_indexes(&mut at, table, &work.tables).await
+                    create_indexes(&mut ddl, table, &work.tables).await
                 }
-                made => made,
+                result => result,
             }?;
-            sequence_values::advance_sequences(&mut at, &work, table).await
+            sequence_values::advance_sequences(&mut ddl, &work, table).await
         }
         TaskKind::ForeignKeys { table } => {
-            create_foreign_keys(&mut at, task_table(&work, table.0)?).await
+            create_foreign_keys(&mut ddl, task_table(&work, table.0)?).await
         }
         TaskKind::Drop { table } => {
             let table = task_table(&work, table.0)?;
-            drop_removed_table(&mut at, table, &work.tables).await
+            drop_removed_table(&mut ddl, table, &work.tables).await
         }
-        TaskKind::Objects => create_objects::create_post_data_objects(&mut at, &work).await,
+        TaskKind::Objects => create_objects::create_post_data_objects(&mut ddl, &work).await,
         other => {
             let what = format!("task {} is not a DDL task", other.name());
             Err(Error::permanent(Code::Internal, what))
@@ -102,8 +102,8 @@ pub struct DdlSession {
 impl DdlSession {
     /// Runs a DDL statement after confirming that this worker still holds the task's lease.
     pub async fn execute(&mut self, sql: &str) -> std::result::Result<(), PgError> {
-        let ours = self.lease.still_ours().await;
-        ours.map_err(|error| PgError {
+        let confirmed = self.lease.still_ours().await;
+        confirmed.map_err(|error| PgError {
             sqlstate: String::new(),
             error,
         })?;
@@ -149,35 +149,35 @@ async fn occupancy_by_name(
     };
     // The rows of child tables do not count.
     let only = if kind == "r" { "ONLY " } else { "" };
-    let look = format!(
+    let row_probe = format!(
         "SELECT 1::text FROM {only}{} LIMIT 1",
         qualified(schema, name)
     );
-    Ok(match session.scalar(&look).await? {
+    Ok(match session.scalar(&row_probe).await? {
         Some(_) => TargetTableState::HoldsRows,
         None => TargetTableState::Empty,
     })
 }
 
-async fn run_create_task(at: &mut DdlSession, work: &DdlRequest) -> Result<()> {
-    ensure_indexes_supported(at, &work.tables)?;
-    create_objects::ensure_no_conflicts(&mut at.session, &work.spec, &work.objects).await?;
-    for schema in sql_builder::target_schemas(&work.tables, &at.schema) {
-        let there = format!(
+async fn run_create_task(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
+    ensure_indexes_supported(ddl, &work.tables)?;
+    create_objects::ensure_no_conflicts(&mut ddl.session, &work.spec, &work.objects).await?;
+    for schema in sql_builder::target_schemas(&work.tables, &ddl.schema) {
+        let exists_sql = format!(
             "SELECT 1::text FROM pg_catalog.pg_namespace WHERE nspname = {}",
             quote_literal(&schema)
         );
-        if at.session.scalar(&there).await?.is_none() {
+        if ddl.session.scalar(&exists_sql).await?.is_none() {
             let sql = format!("CREATE SCHEMA IF NOT EXISTS {}", ident(&schema));
-            at.execute(&sql).await?;
+            ddl.execute(&sql).await?;
         }
     }
     match work.spec.target_mode {
-        TargetMode::Recreate => drop_existing::drop_for_recreate(at, work).await?,
-        TargetMode::Truncate => truncate_existing(at, &work.tables).await?,
+        TargetMode::Recreate => drop_existing::drop_for_recreate(ddl, work).await?,
+        TargetMode::Truncate => truncate_existing(ddl, &work.tables).await?,
         TargetMode::RequireEmpty | TargetMode::Append => {}
     }
-    create_objects::create_tables_and_dependencies(at, work).await
+    create_objects::create_tables_and_dependencies(ddl, work).await
 }
 
 /// Fails if an index requires native DDL that cannot be used. Runs before any table is created.
@@ -251,28 +251,28 @@ pub async fn create_table(
 }
 
 /// Truncates the job's existing tables after verifying their columns.
-async fn truncate_existing(at: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {
+async fn truncate_existing(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {
     let mut names = Vec::new();
     for plan in tables {
         let table = &plan.target;
-        let schema = table.schema.clone().unwrap_or_else(|| at.schema.clone());
-        let found = occupancy_by_name(&mut at.session, &schema, &table.name).await?;
+        let schema = table.schema.clone().unwrap_or_else(|| ddl.schema.clone());
+        let found = occupancy_by_name(&mut ddl.session, &schema, &table.name).await?;
         if found == TargetTableState::Absent {
             continue;
         }
-        verify_columns(at, table).await?;
+        verify_columns(ddl, table).await?;
         // Table partitions are either separate job tables or are truncated through the partitioned
         // table.
         let only = match plan.source.member {
             Some(PartitionRole::Root) if sql_builder::uses_native_ddl(plan) => continue,
-            _ if is_partitioned(at, table).await? => "",
+            _ if is_partitioned(ddl, table).await? => "",
             _ => "ONLY ",
         };
-        let name = sql_builder::qualified_table_name(table, &at.schema);
-        let how = format!("{only}{name}");
-        names.push(TruncateItem { name, clause: how });
+        let name = sql_builder::qualified_table_name(table, &ddl.schema);
+        let clause = format!("{only}{name}");
+        names.push(TruncateItem { name, clause });
     }
-    truncate::truncate_tables(at, &names).await
+    truncate::truncate_tables(ddl, &names).await
 }
 
 async fn is_partitioned(at: &mut DdlSession, table: &TableSchema) -> Result<bool> {
@@ -292,24 +292,24 @@ pub enum CreateOutcome {
 }
 
 /// Fails if the columns of an existing target table do not match the plan.
-async fn verify_columns(at: &mut DdlSession, table: &TableSchema) -> Result<()> {
-    let name = sql_builder::qualified_table_name(table, &at.schema);
-    let there = tables::read_columns(&mut at.session, &name).await?;
+async fn verify_columns(ddl: &mut DdlSession, table: &TableSchema) -> Result<()> {
+    let name = sql_builder::qualified_table_name(table, &ddl.schema);
+    let existing = tables::read_columns(&mut ddl.session, &name).await?;
     let differs = |what: String| {
         let what = format!("table {}: {what}", table.full_name());
         Err(Error::permanent(Code::TargetDiffers, what))
     };
     for column in &table.columns {
-        let Some(found) = there.iter().find(|found| found.name == column.name) else {
+        let Some(found) = existing.iter().find(|found| found.name == column.name) else {
             return differs(format!("column {} is missing on the target", column.name));
         };
-        let (wanted, has) = (
+        let (expected, actual) = (
             normalize_type_name(&column.native_type),
             normalize_type_name(&found.r#type),
         );
-        if wanted != has {
+        if expected != actual {
             return differs(format!(
-                "column {} has type {has} on the target, expected {wanted}",
+                "column {} has type {actual} on the target, expected {expected}",
                 column.name
             ));
         }
@@ -328,10 +328,10 @@ async fn verify_columns(at: &mut DdlSession, table: &TableSchema) -> Result<()> 
     }
     // An extra column is acceptable if it is nullable or gets a value automatically.
     let needed = |found: &&ColumnRow| {
-        let fills_itself = found.expression.is_some() || !found.identity.is_empty();
-        found.not_null && !fills_itself && table.column(&found.name).is_none()
+        let has_default = found.expression.is_some() || !found.identity.is_empty();
+        found.not_null && !has_default && table.column(&found.name).is_none()
     };
-    match there.iter().find(needed) {
+    match existing.iter().find(needed) {
         None => Ok(()),
         Some(found) => differs(format!(
             "target column {} is NOT NULL without a default, and the job has no values for it",
@@ -380,18 +380,21 @@ pub fn normalize_type_name(native_type: &str) -> String {
 }
 
 /// Creates the primary key if the table does not have one yet.
-async fn create_primary_key(at: &mut DdlSession, plan: &TablePlan) -> Result<()> {
-    let Some(make) = sql_builder::add_primary_key_sql(plan, &at.schema) else {
+async fn create_primary_key(ddl: &mut DdlSession, plan: &TablePlan) -> Result<()> {
+    let Some(add_key) = sql_builder::add_primary_key_sql(plan, &ddl.schema) else {
         return Ok(());
     };
-    let there = format!(
+    let exists_sql = format!(
         "SELECT 1::text FROM pg_catalog.pg_index WHERE indisprimary AND indrelid = {}::regclass",
-        quote_literal(&sql_builder::qualified_table_name(&plan.target, &at.schema))
+        quote_literal(&sql_builder::qualified_table_name(
+            &plan.target,
+            &ddl.schema
+        ))
     );
-    if at.session.scalar(&there).await?.is_none() {
+    if ddl.session.scalar(&exists_sql).await?.is_none() {
         let shorten = "shorten the long keys on the source or exclude the table with -x";
-        let made = at.execute(&make).await;
-        made.map_err(|failed| {
+        let result = ddl.execute(&add_key).await;
+        result.map_err(|failed| {
             with_key_size_remedy(failed, Remedy::step(shorten).then(Action::Recreate))
         })?;
     }
@@ -401,42 +404,42 @@ async fn create_primary_key(at: &mut DdlSession, plan: &TablePlan) -> Result<()>
 /// Creates a table's missing indexes, and attaches the indexes of table partitions to those of
 /// their parents.
 pub async fn create_indexes(
-    at: &mut DdlSession,
+    ddl: &mut DdlSession,
     plan: &TablePlan,
     tables: &[TablePlan],
 ) -> Result<()> {
     let table = &plan.target;
-    let name = sql_builder::qualified_table_name(table, &at.schema);
+    let name = sql_builder::qualified_table_name(table, &ddl.schema);
     let sql = format!(
         "SELECT c.relname::text FROM pg_catalog.pg_index i JOIN pg_catalog.pg_class c ON c.oid = \
          i.indexrelid WHERE i.indrelid = {}::regclass",
         quote_literal(&name)
     );
-    let there = query_first_column(&mut at.session, &sql).await?;
-    for made in sql_builder::index_statements(plan, at.same_engine, &at.schema) {
-        if !there.contains(&made.name) {
-            let created = at.execute(&made.create).await;
-            let by_hand = format!(
+    let existing = query_first_column(&mut ddl.session, &sql).await?;
+    for index in sql_builder::index_statements(plan, ddl.same_engine, &ddl.schema) {
+        if !existing.contains(&index.name) {
+            let created = ddl.execute(&index.create).await;
+            let manual_step = format!(
                 "create index {} manually on the target, using md5() of the long columns",
-                ident(&made.name)
+                ident(&index.name)
             );
-            let remedy = Remedy::on_target(by_hand).then(Action::Resume);
+            let remedy = Remedy::on_target(manual_step).then(Action::Resume);
             created.map_err(|failed| with_key_size_remedy(failed, remedy))?;
             fault_injection::point(Fault::IndexMidway).await?;
         }
     }
     // Parent and partition tasks all try to attach; the last one to finish finds both indexes.
-    let family = match &table.member {
+    let hierarchy = match &table.member {
         Some(_) => tables,
         None => &[],
     };
-    let attached: Vec<String> = family
+    let attached: Vec<String> = hierarchy
         .iter()
-        .flat_map(|table| sql_builder::index_statements(table, at.same_engine, &at.schema))
-        .filter_map(|made| made.attach)
+        .flat_map(|table| sql_builder::index_statements(table, ddl.same_engine, &ddl.schema))
+        .filter_map(|index| index.attach)
         .collect();
     for attach in &attached {
-        attach_index(at, attach).await?;
+        attach_index(ddl, attach).await?;
     }
     Ok(())
 }
@@ -476,16 +479,16 @@ pub async fn register_in_fence(
     work: &DdlRequest,
 ) -> Result<()> {
     if !matches!(work.kind, TaskKind::Create) {
-        let books = metadata_tables::find(session, host)
+        let metadata = metadata_tables::find(session, host)
             .await?
             .ok_or_else(metadata_missing_error)?;
-        recovery::register_ddl_session(session, &books, work).await?;
+        recovery::register_ddl_session(session, &metadata, work).await?;
         return Ok(());
     }
     fault_injection::point(Fault::CreateBeforeBooks).await?;
     job_lock::acquire(session, &work.job, &work.current).await?;
-    let books = metadata_tables::ensure(session, host, &work.current).await?;
-    recovery::register_ddl_session(session, &books, work).await?;
+    let metadata = metadata_tables::ensure(session, host, &work.current).await?;
+    recovery::register_ddl_session(session, &metadata, work).await?;
     fault_injection::point(Fault::CreateAfterBooks).await
 }
 

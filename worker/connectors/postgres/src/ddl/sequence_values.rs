@@ -33,22 +33,23 @@ struct TargetSequence {
 /// sequences that serve only other tables are omitted, and possibly shared sequences only move
 /// forward.
 pub async fn with_safe_sequence_values(
-    at: &mut DdlSession,
+    ddl: &mut DdlSession,
     work: &DdlRequest,
 ) -> Result<Vec<SchemaObject>> {
     let mut objects = work.objects.clone();
     if !objects.iter().any(SchemaObject::is_value) {
         return Ok(objects);
     }
-    let tables = sql_builder::oid_array(work.tables.iter().map(|plan| &plan.target), &at.schema);
-    let there = read_target_sequences(at, &tables).await?;
+    let tables = sql_builder::oid_array(work.tables.iter().map(|plan| &plan.target), &ddl.schema);
+    let existing = read_target_sequences(ddl, &tables).await?;
     let others = format!(
         "SELECT 1::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind IN ('r', 'p') AND \
          {USER_SCHEMAS} AND {} AND c.oid <> ALL ({tables}) LIMIT 1",
         not_in_extension("pg_class", "c.oid")
     );
-    let is_alone = at.session.scalar(&others).await?.is_none();
-    let sequence_of = |object: &SchemaObject| there.get(&object.name).filter(|_| object.is_value());
+    let is_alone = ddl.session.scalar(&others).await?.is_none();
+    let sequence_of =
+        |object: &SchemaObject| existing.get(&object.name).filter(|_| object.is_value());
     objects.retain(|object| {
         sequence_of(object)
             .is_none_or(|sequence| sequence.is_own != Some(false) || sequence.is_asked)
@@ -76,7 +77,7 @@ pub async fn with_safe_sequence_values(
 /// Reads all target sequences, keyed by name. `tables` is an SQL array of the OIDs of the job's
 /// tables.
 async fn read_target_sequences(
-    at: &mut DdlSession,
+    ddl: &mut DdlSession,
     tables: &str,
 ) -> Result<BTreeMap<String, TargetSequence>> {
     let sql = format!(
@@ -88,10 +89,10 @@ async fn read_target_sequences(
          'pg_class'::regclass AND d.objid = q.seqrelid AND d.refclassid = 'pg_class'::regclass AND d.refobjsubid > 0 \
          AND d.deptype IN ('a', 'i')"
     );
-    let found: Vec<TargetSequence> = query_as(&mut at.session, &sql).await?;
+    let found: Vec<TargetSequence> = query_as(&mut ddl.session, &sql).await?;
     Ok(found
         .into_iter()
-        .map(|one| (one.name.clone(), one))
+        .map(|sequence| (sequence.name.clone(), sequence))
         .collect())
 }
 

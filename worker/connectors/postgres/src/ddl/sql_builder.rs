@@ -13,7 +13,7 @@ use crate::connection::quote::{ident, idents, qualified, quote_literal};
 
 /// Returns all DDL statements of a plan in execution order. Implements `TargetConnector::ddl`.
 pub fn plan_statements(plan: &Plan, default_schema: &str) -> Vec<String> {
-    let same = plan.source.engine == Engine::Postgres;
+    let same_engine = plan.source.engine == Engine::Postgres;
     let tables = &plan.tables;
     let of_stage = |stage: ObjectStage| {
         let objects = plan.objects.iter().filter(move |o| o.stage == stage);
@@ -41,14 +41,14 @@ pub fn plan_statements(plan: &Plan, default_schema: &str) -> Vec<String> {
     );
     let mut attached = Vec::new();
     for table in tables {
-        for made in index_statements(table, same, default_schema) {
-            statements.push(made.create);
-            attached.extend(made.attach);
+        for index in index_statements(table, same_engine, default_schema) {
+            statements.push(index.create);
+            attached.extend(index.attach);
         }
     }
     statements.extend(attached);
     for table in tables {
-        let keys = foreign_key_statements(table, same, default_schema);
+        let keys = foreign_key_statements(table, same_engine, default_schema);
         statements.extend(keys.into_iter().map(|(_, sql)| sql));
     }
     statements.extend(of_stage(ObjectStage::AfterData));
@@ -257,7 +257,7 @@ pub fn index_statements(
 ) -> Vec<IndexDdl> {
     let natives = uses_native_indexes(table, same_engine);
     let target = &table.target;
-    let made = target.indexes.iter().filter_map(|index| {
+    let statements = target.indexes.iter().filter_map(|index| {
         if let Some(native) = index.native.as_ref().filter(|_| natives) {
             let (create, attach) = match native.rsplit_once(ATTACH_SEPARATOR) {
                 Some((create, attach)) => (create, Some(attach.to_owned())),
@@ -276,7 +276,7 @@ pub fn index_statements(
             attach: None,
         })
     });
-    made.collect()
+    statements.collect()
 }
 
 /// Builds CREATE INDEX from the index's column list. Returns `None` if the index cannot be

@@ -51,8 +51,8 @@ pub fn plan_staging_tables(tables: &mut [TablePlan], reload: &ReloadSpec) {
 
 /// Returns the SQL names of the tables from which `table` inherits.
 pub fn inheritance_parents(table: &TableSchema) -> Vec<&str> {
-    let kin = Engine::Postgres.dialect().kin(table);
-    kin.map(|kin| kin.parents).unwrap_or_default()
+    let lineage = Engine::Postgres.dialect().kin(table);
+    lineage.map(|lineage| lineage.parents).unwrap_or_default()
 }
 
 /// Rewrites a child table's DDL so that its staging table inherits from empty placeholders of the
@@ -64,31 +64,32 @@ fn with_placeholder_parents(
     copied: &[TableRef],
     reload: &ReloadSpec,
 ) -> String {
-    let (mut made, mut stand_ins) = (String::new(), Vec::new());
+    let (mut sql, mut placeholders) = (String::new(), Vec::new());
     for parent in parents {
         let name = last_name_part(parent);
         let schema = parent[..parent.len() - name.len()].strip_suffix('.');
-        let place = TableRef {
+        let table = TableRef {
             schema: schema.map(|schema| Syntax::STANDARD.unquote(schema)),
             name: Syntax::STANDARD.unquote(name),
         };
-        let beside = reload.schema(place.schema.as_deref());
-        let model = if copied.contains(&place) {
-            with_schema(parent, &beside)
+        let staging = reload.schema(table.schema.as_deref());
+        let model = if copied.contains(&table) {
+            with_schema(parent, &staging)
         } else {
             parent.clone()
         };
-        let home = format!("{beside}_like");
-        let stand_in = with_schema(parent, &home);
-        made.push_str(&format!(
-            "CREATE SCHEMA IF NOT EXISTS {};\nCREATE TABLE IF NOT EXISTS {stand_in} (LIKE {model} INCLUDING \
+        let like_schema = format!("{staging}_like");
+        let placeholder = with_schema(parent, &like_schema);
+        sql.push_str(&format!(
+            "CREATE SCHEMA IF NOT EXISTS {};\nCREATE TABLE IF NOT EXISTS {placeholder} (LIKE {model} INCLUDING \
              CONSTRAINTS INCLUDING GENERATED INCLUDING STORAGE INCLUDING COMPRESSION);\n",
-            ident(&home)
+            ident(&like_schema)
         ));
-        stand_ins.push(stand_in);
+        placeholders.push(placeholder);
     }
-    let [from, to] = [parents, &stand_ins].map(|of| format!(") INHERITS ({})", of.join(", ")));
-    made + &native.replacen(&from, &to, 1)
+    let [from, to] =
+        [parents, &placeholders].map(|names| format!(") INHERITS ({})", names.join(", ")));
+    sql + &native.replacen(&from, &to, 1)
 }
 
 fn move_to_staging_schema(target: &mut TableSchema, reload: &ReloadSpec) {
@@ -155,10 +156,10 @@ fn is_attach_statement(statement: &str) -> bool {
 /// table cannot own a sequence in another schema.
 fn rewrite_for_staging(text: &str, schema: &str, table: &str) -> String {
     let statements = split_statements(text);
-    let kept = { statements.iter() }
-        .filter(|one| !one.starts_with(ALTER_SEQUENCE) && !is_attach_statement(one));
-    let moved: Vec<String> = kept
-        .map(|one| rewrite_statement(one, schema, table))
+    let retained = { statements.iter() }
+        .filter(|sql| !sql.starts_with(ALTER_SEQUENCE) && !is_attach_statement(sql));
+    let moved: Vec<String> = retained
+        .map(|sql| rewrite_statement(sql, schema, table))
         .collect();
     moved.join(";\n")
 }
@@ -237,13 +238,13 @@ mod tests {
                       orders_id_seq START WITH 1) NOT NULL,\n  note text DEFAULT ';\nALTER TABLE \
                       orders '\n);\nALTER SEQUENCE s OWNED BY orders.n;\nCOMMENT ON COLUMN \
                       orders.\"a b\" IS 'x';\nALTER TABLE ONLY orders REPLICA IDENTITY FULL";
-        let wanted = "CREATE TABLE \"p\".\"orders\" (\n  id integer GENERATED ALWAYS AS IDENTITY \
+        let expected = "CREATE TABLE \"p\".\"orders\" (\n  id integer GENERATED ALWAYS AS IDENTITY \
                       (SEQUENCE NAME \"p\".orders_id_seq START WITH 1) NOT NULL,\n  note text DEFAULT \
                       ';\nALTER TABLE orders '\n);\nCOMMENT ON COLUMN \"p\".\"orders\".\"a b\" IS \
                       'x';\nALTER TABLE ONLY \"p\".\"orders\" REPLICA IDENTITY FULL";
         let table = qualified("p", "orders");
-        assert_eq!(rewrite_for_staging(native, "p", &table), wanted);
-        for (native, wanted) in [
+        assert_eq!(rewrite_for_staging(native, "p", &table), expected);
+        for (native, expected) in [
             (
                 "CREATE UNIQUE INDEX \"i x\" ON sales.orders USING btree (a)",
                 "CREATE UNIQUE INDEX \"i x\" ON \"p\".\"orders\" USING btree (a)",
@@ -254,7 +255,7 @@ mod tests {
                  SET (f)",
             ),
         ] {
-            assert_eq!(rewrite_for_staging(native, "p", &table), wanted);
+            assert_eq!(rewrite_for_staging(native, "p", &table), expected);
         }
     }
 }

@@ -15,28 +15,28 @@ pub struct TruncateItem {
     pub clause: String,
 }
 
-pub async fn truncate_tables(at: &mut DdlSession, tables: &[TruncateItem]) -> Result<()> {
+pub async fn truncate_tables(ddl: &mut DdlSession, tables: &[TruncateItem]) -> Result<()> {
     if tables.is_empty() {
         return Ok(());
     }
     let all = tables.iter();
     let all = all.map(|table| format!("{}::regclass", quote_literal(&table.name)));
     let all = format!("ARRAY[{}]::oid[]", all.collect::<Vec<_>>().join(", "));
-    let others = find_referencing_tables(&mut at.session, &all).await?;
+    let others = find_referencing_tables(&mut ddl.session, &all).await?;
     let own = tables.iter().map(|table| table.clause.as_str());
-    let how: Vec<&str> = own.chain(others.iter().map(|other| &*other.name)).collect();
-    let truncate = format!("TRUNCATE TABLE {}", how.join(", "));
+    let clauses: Vec<&str> = own.chain(others.iter().map(|other| &*other.name)).collect();
+    let truncate = format!("TRUNCATE TABLE {}", clauses.join(", "));
     // Disable TRUNCATE triggers. If the role lacks that privilege, preflight has confirmed that
     // there are none.
-    let quiet = at
+    let triggers_off = ddl
         .session
         .run("SET session_replication_role = replica")
         .await;
-    at.execute(&with_emptiness_check(&truncate, &others))
+    ddl.execute(&with_emptiness_check(&truncate, &others))
         .await?;
-    if quiet.is_ok() {
-        let again = "SET session_replication_role = origin";
-        at.session.run(again).await?;
+    if triggers_off.is_ok() {
+        let restore = "SET session_replication_role = origin";
+        ddl.session.run(restore).await?;
     }
     Ok(())
 }
@@ -107,7 +107,7 @@ fn with_emptiness_check(truncate: &str, others: &[ReferencingTable]) -> String {
     if others.is_empty() {
         return truncate.to_owned();
     }
-    let looks: String = { others.iter() }
+    let checks: String = { others.iter() }
         .filter(|other| !other.is_partitioned)
         .map(|ReferencingTable { name, .. }| {
             let what = quote_literal(&format!("cannot truncate: referencing table {name} is no longer empty"));
@@ -117,6 +117,6 @@ fn with_emptiness_check(truncate: &str, others: &[ReferencingTable]) -> String {
             )
         })
         .collect();
-    let body = format!("BEGIN {looks}{truncate}; END");
+    let body = format!("BEGIN {checks}{truncate}; END");
     format!("DO {}", quote_literal(&body))
 }

@@ -78,11 +78,11 @@ pub struct ShortCopyPolicy {
 
 impl ShortCopyPolicy {
     /// Returns whether the statement should end after the batch just sent. For the first batch of a
-    /// statement, `begun_in` is the time that sending it took.
-    pub fn should_end(&mut self, begun_in: Option<Duration>) -> bool {
+    /// statement, `start_latency` is the time that sending it took.
+    pub fn should_end(&mut self, start_latency: Option<Duration>) -> bool {
         let more = self.min_latency.unwrap_or_default().as_micros() / LATENCY_STEP.as_micros();
-        if let Some(took) = begun_in {
-            self.min_latency = Some(self.min_latency.map_or(took, |way| way.min(took)));
+        if let Some(took) = start_latency {
+            self.min_latency = Some(self.min_latency.map_or(took, |lowest| lowest.min(took)));
             self.batches = 0;
         }
         self.batches += 1;
@@ -209,34 +209,34 @@ async fn send_batches(
 ) -> std::result::Result<u64, CopyInError> {
     let copy = conn.copy_in_raw(&load.statement).await;
     let mut copy = copy.map_err(CopyInError::Driver)?;
-    let mut piece = Vec::with_capacity(MESSAGE_BYTES * 2);
+    let mut chunk = Vec::with_capacity(MESSAGE_BYTES * 2);
     if load.binary {
-        binary_copy::write_header(&mut piece);
+        binary_copy::write_header(&mut chunk);
     }
     while let Some(batch) = batches.recv().await {
         let mut rows = load.encoder(&batch);
         loop {
-            rows(&mut piece, MESSAGE_BYTES).map_err(CopyInError::Encoding)?;
+            rows(&mut chunk, MESSAGE_BYTES).map_err(CopyInError::Encoding)?;
             // A partial buffer marks the end of the batch. The next batch continues to fill it.
-            if piece.len() < MESSAGE_BYTES {
+            if chunk.len() < MESSAGE_BYTES {
                 break;
             }
-            copy.send(&piece[..]).await.map_err(CopyInError::Driver)?;
-            piece.clear();
+            copy.send(&chunk[..]).await.map_err(CopyInError::Driver)?;
+            chunk.clear();
         }
-        if batch.bytes() < MESSAGE_BYTES && !piece.is_empty() {
+        if batch.bytes() < MESSAGE_BYTES && !chunk.is_empty() {
             // Flush small batches immediately, so that the server also receives the load in small
             // steps.
-            copy.send(&piece[..]).await.map_err(CopyInError::Driver)?;
-            piece.clear();
+            copy.send(&chunk[..]).await.map_err(CopyInError::Driver)?;
+            chunk.clear();
         }
         // The receiver is gone only if the statement was abandoned, which also drops this future.
         let _ = sent.send(()).await;
     }
     if load.binary {
-        binary_copy::write_trailer(&mut piece);
+        binary_copy::write_trailer(&mut chunk);
     }
-    copy.send(&piece[..]).await.map_err(CopyInError::Driver)?;
+    copy.send(&chunk[..]).await.map_err(CopyInError::Driver)?;
     copy.finish().await.map_err(CopyInError::Driver)
 }
 
@@ -247,9 +247,9 @@ mod tests {
     #[test]
     fn throttled_copy_spans_batches_only_at_high_latency() {
         let mut short = ShortCopyPolicy::default();
-        let mut batches = |way: Duration| {
-            let mut begun_in = Some(way);
-            (1..100).find(|_| short.should_end(begun_in.take()))
+        let mut batches = |latency: Duration| {
+            let mut start_latency = Some(latency);
+            (1..100).find(|_| short.should_end(start_latency.take()))
         };
         // A single slow response does not raise the latency estimate.
         let seen = [

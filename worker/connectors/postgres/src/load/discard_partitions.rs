@@ -19,10 +19,10 @@ pub async fn delete_partitions(
     rows: &ReadRequest,
 ) -> Result<()> {
     let mut session = host.open(Role::Target, PgPurpose::Load).await?;
-    let books = metadata_tables::find(&mut session, host)
+    let metadata = metadata_tables::find(&mut session, host)
         .await?
         .ok_or_else(metadata_missing_error)?;
-    recovery::register_ddl_session(&mut session, &books, work).await?;
+    recovery::register_ddl_session(&mut session, &metadata, work).await?;
     let name = qualified(
         host.schema_of(rows.table.schema.as_deref()),
         &rows.table.name,
@@ -52,7 +52,7 @@ pub async fn delete_partitions(
         discard_partitions::row_delete_sql(&format!("{only}{name}"), rows, range_condition)
     };
     session.run("BEGIN").await?;
-    if discard_partitions::delete_ledger_rows(&mut session, &books, &work.job, outdated).await? {
+    if discard_partitions::delete_ledger_rows(&mut session, &metadata, &work.job, outdated).await? {
         for sql in statements {
             session.run_within(&sql, limits::DDL_DEADLINE_MS).await?;
         }

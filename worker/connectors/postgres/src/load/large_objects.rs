@@ -22,7 +22,7 @@ pub async fn read_chunks(
     from: LargeObjectCursor,
 ) -> Result<Vec<LargeObjectChunk>> {
     let LargeObjectCursor { number, bytes } = from;
-    let (sql, asked) = match bytes {
+    let (sql, requested) = match bytes {
         // Read the first chunks of as many objects as fit in one response.
         0 => {
             let all = format!(
@@ -48,7 +48,7 @@ pub async fn read_chunks(
     let rows = session
         .rows_within(&sql, limits::TRANSFER_DEADLINE_MS)
         .await?;
-    let mut pieces = Vec::with_capacity(rows.len());
+    let mut chunks = Vec::with_capacity(rows.len());
     for row in rows {
         let mut cells = row.into_iter().map(Option::unwrap_or_default);
         let found = cells.next().and_then(|number| number.parse().ok());
@@ -57,27 +57,27 @@ pub async fn read_chunks(
             let what = "cannot parse the OID or data of a large object returned by the source";
             return Err(Error::permanent(Code::Internal, what));
         };
-        pieces.push(LargeObjectChunk {
+        chunks.push(LargeObjectChunk {
             number,
             offset: from.bytes,
-            last: bytes.len() < asked,
+            last: bytes.len() < requested,
             bytes,
         });
     }
     // Finish an incomplete object before returning the objects that follow it.
-    if let Some(long) = pieces.iter().position(|piece| !piece.last) {
-        pieces.truncate(long + 1);
+    if let Some(long) = chunks.iter().position(|chunk| !chunk.last) {
+        chunks.truncate(long + 1);
     }
-    if pieces.is_empty() && from.bytes > 0 {
+    if chunks.is_empty() && from.bytes > 0 {
         // The object was deleted while it was read. The target keeps the part already copied.
-        pieces.push(LargeObjectChunk {
+        chunks.push(LargeObjectChunk {
             number,
             offset: from.bytes,
             bytes: Vec::new(),
             last: true,
         });
     }
-    Ok(pieces)
+    Ok(chunks)
 }
 
 /// Writes the large object chunks that differ on the target in one transaction, and returns whether
@@ -85,11 +85,11 @@ pub async fn read_chunks(
 pub async fn write_chunks(
     host: &PgEndpoint,
     work: &DdlRequest,
-    pieces: &[LargeObjectChunk],
+    chunks: &[LargeObjectChunk],
 ) -> Result<bool> {
     let mut session = host.open(Role::Target, PgPurpose::Ddl).await?;
     ddl::register_in_fence(&mut session, host, work).await?;
-    let statements: Vec<String> = pieces.iter().flat_map(chunk_statements).collect();
+    let statements: Vec<String> = chunks.iter().flat_map(chunk_statements).collect();
     work.current.still_ours().await?;
     let deadline_ms = limits::TRANSFER_DEADLINE_MS;
     let changed = session
@@ -101,14 +101,14 @@ pub async fn write_chunks(
 
 /// Returns the statements that store one chunk. Each statement returns a row only if it changed
 /// something.
-fn chunk_statements(piece: &LargeObjectChunk) -> Vec<String> {
+fn chunk_statements(chunk: &LargeObjectChunk) -> Vec<String> {
     let LargeObjectChunk {
         number,
         offset,
         bytes,
         ..
-    } = piece;
-    let (length, end) = (bytes.len(), piece.end());
+    } = chunk;
+    let (length, end) = (bytes.len(), chunk.end());
     let mut statements = Vec::new();
     if *offset == 0 {
         statements.push(format!(
@@ -123,7 +123,7 @@ fn chunk_statements(piece: &LargeObjectChunk) -> Vec<String> {
             to_hex(bytes)
         ));
     }
-    if piece.last {
+    if chunk.last {
         // 393216 is the open mode INV_READ | INV_WRITE (0x60000).
         statements.push(format!(
             "SELECT pg_catalog.lo_truncate64(pg_catalog.lo_open({number}, 393216), {end}) WHERE \

@@ -60,8 +60,8 @@ pub async fn find(
     );
     let rows = session.rows(&sql).await?;
     let found = |flag: &str| {
-        let here = |row: &&Vec<Option<String>>| row.first() == Some(&Some(flag.to_owned()));
-        rows.iter().filter(here).count() == 2
+        let has_flag = |row: &&Vec<Option<String>>| row.first() == Some(&Some(flag.to_owned()));
+        rows.iter().filter(has_flag).count() == 2
     };
     Ok(if found("true") {
         Some(in_own_schema())
@@ -78,33 +78,33 @@ pub async fn ensure(
     host: &PgEndpoint,
     current: &LeaseCheck,
 ) -> Result<MetadataTables, PgError> {
-    if let Some(books) = find(session, host).await? {
-        upgrade_tables(&books, session, current).await?;
-        return Ok(books);
+    if let Some(metadata) = find(session, host).await? {
+        upgrade_tables(&metadata, session, current).await?;
+        return Ok(metadata);
     }
     let sql = format!("CREATE SCHEMA IF NOT EXISTS {}", ident(METADATA_SCHEMA));
     confirm_lease(current).await?;
-    let apart = match session.run(&sql).await {
+    let dedicated = match session.run(&sql).await {
         Ok(_) => create_tables(in_own_schema(), session, current).await,
         Err(failed) => Err(failed),
     };
-    let made = match apart {
+    let result = match dedicated {
         Err(failed) if failed.error.failure.code == Code::Privileges => {
             create_tables(in_default_schema(&host.schema), session, current).await
         }
-        made => made,
+        result => result,
     };
-    match made {
+    match result {
         // Another job created the tables concurrently, which IF NOT EXISTS does not guard against.
         Err(failed) if failed.sqlstate == UNIQUE_VIOLATION => {
             find(session, host).await?.ok_or(failed)
         }
-        made => made,
+        result => result,
     }
 }
 
 async fn create_tables(
-    books: MetadataTables,
+    metadata: MetadataTables,
     session: &mut PgSession,
     current: &LeaseCheck,
 ) -> Result<MetadataTables, PgError> {
@@ -114,7 +114,7 @@ async fn create_tables(
             "CREATE TABLE IF NOT EXISTS {} (job text NOT NULL, unit text NOT NULL, \
              epoch bigint NOT NULL, n bigint NOT NULL, session bigint NOT NULL, \
              session_start bigint NOT NULL, PRIMARY KEY (job, unit))",
-            books.fence
+            metadata.fence
         ))
         .await?;
     confirm_lease(current).await?;
@@ -123,25 +123,25 @@ async fn create_tables(
             "CREATE TABLE IF NOT EXISTS {} (job text NOT NULL, part bigint NOT NULL, \
              epoch bigint NOT NULL, row_count bigint NOT NULL, byte_count bigint NOT NULL, \
              digest text NOT NULL, snapshot text, PRIMARY KEY (job, part))",
-            books.ledger
+            metadata.ledger
         ))
         .await?;
-    upgrade_tables(&books, session, current).await?;
-    Ok(books)
+    upgrade_tables(&metadata, session, current).await?;
+    Ok(metadata)
 }
 
 /// Adds the checkpoint table and the ledger's `snapshot` column if they are missing, as in metadata
 /// from older Sterna versions.
 async fn upgrade_tables(
-    books: &MetadataTables,
+    metadata: &MetadataTables,
     session: &mut PgSession,
     current: &LeaseCheck,
 ) -> Result<(), PgError> {
     let lacks = format!(
         "SELECT (to_regclass({}) IS NULL)::text, (NOT EXISTS (SELECT FROM pg_catalog.pg_attribute \
          WHERE attrelid = to_regclass({}) AND attname = 'snapshot' AND NOT attisdropped))::text",
-        quote_literal(&books.checkpoints),
-        quote_literal(&books.ledger)
+        quote_literal(&metadata.checkpoints),
+        quote_literal(&metadata.ledger)
     );
     let lacks = session.row(&lacks).await?.unwrap_or_default();
     let is_true = |at: usize| lacks.get(at) == Some(&Some("true".to_owned()));
@@ -150,7 +150,7 @@ async fn upgrade_tables(
         let create = format!(
             "CREATE TABLE IF NOT EXISTS {} (job text NOT NULL, lane bigint NOT NULL, \
              mark text NOT NULL, PRIMARY KEY (job, lane))",
-            books.checkpoints
+            metadata.checkpoints
         );
         session.run(&create).await?;
     }
@@ -158,7 +158,7 @@ async fn upgrade_tables(
         confirm_lease(current).await?;
         let add = format!(
             "ALTER TABLE {} ADD COLUMN IF NOT EXISTS snapshot text",
-            books.ledger
+            metadata.ledger
         );
         session.run(&add).await?;
     }
@@ -168,19 +168,19 @@ async fn upgrade_tables(
 /// Drops the metadata tables and the `sterna` schema, unless another job uses them.
 pub async fn drop_if_unused(
     session: &mut PgSession,
-    books: &MetadataTables,
+    metadata: &MetadataTables,
 ) -> Result<(), PgError> {
     // Check before locking: a waiting exclusive lock would block all running jobs behind it.
-    if !is_empty(session, &books.fence).await.unwrap_or(false) {
+    if !is_empty(session, &metadata.fence).await.unwrap_or(false) {
         return Ok(());
     }
     let follow = format!(
         "SELECT to_regclass({})::text",
-        quote_literal(&books.checkpoints)
+        quote_literal(&metadata.checkpoints)
     );
-    let mut tables = vec![books.fence.as_str(), books.ledger.as_str()];
+    let mut tables = vec![metadata.fence.as_str(), metadata.ledger.as_str()];
     if session.scalar(&follow).await?.is_some() {
-        tables.push(&books.checkpoints);
+        tables.push(&metadata.checkpoints);
     }
     let lock = format!(
         "BEGIN; LOCK TABLE {} IN ACCESS EXCLUSIVE MODE",
@@ -195,7 +195,7 @@ pub async fn drop_if_unused(
         Ok(true) => session.run("COMMIT").await?,
         _ => session.run("ROLLBACK").await?,
     };
-    if dropped.is_ok_and(|dropped| dropped) && books.in_own_schema {
+    if dropped.is_ok_and(|dropped| dropped) && metadata.in_own_schema {
         // A failure is harmless: the schema stays if it contains other objects or has another
         // owner.
         let drop = format!("DROP SCHEMA IF EXISTS {}", ident(METADATA_SCHEMA));
@@ -224,8 +224,8 @@ async fn is_empty(session: &mut PgSession, table: &str) -> Result<bool, PgError>
 }
 
 async fn confirm_lease(current: &LeaseCheck) -> Result<(), PgError> {
-    let ours = current.still_ours().await;
-    ours.map_err(|error| PgError {
+    let confirmed = current.still_ours().await;
+    confirmed.map_err(|error| PgError {
         sqlstate: String::new(),
         error,
     })

@@ -112,9 +112,9 @@ impl CopyInSpec {
         batch: RowBatch,
     ) -> Result<Option<CopyIn>> {
         if batch.columns() != self.fields.len() {
-            let (given, wanted) = (batch.columns(), self.fields.len());
+            let (actual, expected) = (batch.columns(), self.fields.len());
             let what = format!(
-                "table {}: a row has {given} values, expected {wanted}",
+                "table {}: a row has {actual} values, expected {expected}",
                 self.table
             );
             return Err(Error::permanent(Code::Internal, what));
@@ -190,8 +190,8 @@ pub fn open_writer(
 /// Opens a target session for writing, and locates the metadata tables if they exist.
 pub async fn connect_target(host: &PgEndpoint) -> Result<(PgSession, Option<MetadataTables>)> {
     let mut session = host.open(Role::Target, PgPurpose::Load).await?;
-    let books = metadata_tables::find(&mut session, host).await?;
-    Ok((session, books))
+    let metadata = metadata_tables::find(&mut session, host).await?;
+    Ok((session, metadata))
 }
 
 /// Returns whether the server allows prepared transactions.
@@ -208,8 +208,8 @@ impl LoadBackend for PostgresLoader {
         // Do not pool this session: the partition's next owner terminates the session recorded in
         // the fence, whatever it is doing by then.
         session.may_be_killed = true;
-        let books = metadata_tables::find(&mut session, &self.host).await?;
-        Ok((session, books))
+        let metadata = metadata_tables::find(&mut session, &self.host).await?;
+        Ok((session, metadata))
     }
 
     async fn open(&mut self, session: &mut PgSession, _txn: &TxnId) -> Result<()> {
@@ -238,13 +238,13 @@ impl LoadBackend for PostgresLoader {
         if let Some(other) = self.copy.take_if(|copy| !copy.uses_spec(&load)) {
             other.finish(session).await?;
         }
-        let began = self.copy.is_none().then(Instant::now);
+        let started = self.copy.is_none().then(Instant::now);
         self.copy = load.send_batch(session, self.copy.take(), batch).await?;
         if let Some(short) = self
             .short_copies
             .as_mut()
             .filter(|_| self.portion.is_small())
-            && short.should_end(began.map(|began| began.elapsed()))
+            && short.should_end(started.map(|started| started.elapsed()))
             && let Some(copy) = self.copy.take()
         {
             copy.finish(session).await?;
@@ -286,7 +286,7 @@ impl LoadBackend for PostgresLoader {
     async fn commit(
         &mut self,
         session: &mut PgSession,
-        books: &MetadataTables,
+        metadata: &MetadataTables,
         txn: &TxnId,
     ) -> bool {
         let is_committed = if supports_prepare(session) {
@@ -294,7 +294,7 @@ impl LoadBackend for PostgresLoader {
         } else {
             let commit = session.run_within("COMMIT", limits::BEGIN_DEADLINE_MS);
             commit.await.is_ok()
-                && matches!(books.committed_epoch(session, txn).await, Ok(Some(epoch)) if epoch == txn.epoch)
+                && matches!(metadata.committed_epoch(session, txn).await, Ok(Some(epoch)) if epoch == txn.epoch)
         };
         session.may_be_killed = !is_committed;
         is_committed

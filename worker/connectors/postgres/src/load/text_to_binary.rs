@@ -156,8 +156,8 @@ fn encode_numeric(cell: &[u8], out: &mut Vec<u8>) -> Option<()> {
     if before.is_empty() || unsigned.len() > NUMERIC_DIGITS_MAX || !digits.all(u8::is_ascii_digit) {
         return None;
     }
-    let (whole, part) = (before.len().div_ceil(4), after.len().div_ceil(4));
-    for number in [whole + part, whole - 1, sign, after.len()] {
+    let (int_groups, frac_groups) = (before.len().div_ceil(4), after.len().div_ceil(4));
+    for number in [int_groups + frac_groups, int_groups - 1, sign, after.len()] {
         out.extend_from_slice(&(number as u16).to_be_bytes());
     }
     let group = |digits: &[u8]| {
@@ -229,9 +229,9 @@ impl BinaryConverter {
     /// Converts a batch to binary values. Returns `None` if the batch must be sent as text.
     pub fn convert(&self, batch: &RowBatch) -> Option<RowBatch> {
         let mut packed = RowBatch::new(batch.columns());
-        let (mut cells, mut spare) = (batch.cells(), Vec::new());
+        let (mut cells, mut scratch) = (batch.cells(), Vec::new());
         for _ in 0..batch.rows() {
-            for (r#type, shape) in &self.columns {
+            for (r#type, codec) in &self.columns {
                 let Some(mut cell) = cells.next()? else {
                     packed.push_null();
                     continue;
@@ -242,15 +242,15 @@ impl BinaryConverter {
                     r#type,
                     BinaryType::Text | BinaryType::Jsonb | BinaryType::Bytes
                 );
-                if is_free && *shape == CopyCodec::Escaped && memchr::memchr(b'\\', cell).is_some()
+                if is_free && *codec == CopyCodec::Escaped && memchr::memchr(b'\\', cell).is_some()
                 {
-                    spare.clear();
-                    unescape(cell, &mut spare);
-                    cell = &spare;
+                    scratch.clear();
+                    unescape(cell, &mut scratch);
+                    cell = &scratch;
                 }
                 let mut written = None;
                 packed.push_with(|out| {
-                    written = match (r#type, shape) {
+                    written = match (r#type, codec) {
                         (BinaryType::Bytes, CopyCodec::Escaped) => decode_bytea(cell, out),
                         _ => r#type.encode(cell, out),
                     };
@@ -294,14 +294,14 @@ mod tests {
         assert_eq!(encode_value(BinaryType::Date, "2000-01-01"), day(0));
         assert_eq!(encode_value(BinaryType::Date, "1999-12-31"), day(-1));
         assert_eq!(encode_value(BinaryType::Date, "0001-01-01"), day(-730_119));
-        let moment = Some((DAY_US + 1_500_000).to_be_bytes().to_vec());
+        let timestamp = Some((DAY_US + 1_500_000).to_be_bytes().to_vec());
         assert_eq!(
             encode_value(BinaryType::Timestamp, "2000-01-02 00:00:01.5"),
-            moment
+            timestamp
         );
         assert_eq!(
             encode_value(BinaryType::TimestampTz, "2000-01-02 00:00:01.500+00"),
-            moment
+            timestamp
         );
     }
 

@@ -187,8 +187,8 @@ impl RecoverySession for PgSession {
 
     async fn drop_metadata_tables(
         &mut self,
-        books: &MetadataTables,
+        metadata: &MetadataTables,
     ) -> Result<(), recovery::StatementError> {
-        Ok(metadata_tables::drop_if_unused(self, books).await?)
+        Ok(metadata_tables::drop_if_unused(self, metadata).await?)
     }
 }

@@ -11,13 +11,13 @@ use crate::cdc::replica_identity;
 use crate::cdc::replication_slot::has_running_job_sql;
 use crate::connection::quote::{ident, quote_literal};
 
-pub async fn check_leftovers(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+pub async fn check_leftovers(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "left-behind";
-    if ask.session.server.in_recovery {
-        return Ok(ask.passed(name, "not applicable: CDC is not used on a standby"));
+    if checker.session.server.in_recovery {
+        return Ok(checker.passed(name, "not applicable: CDC is not used on a standby"));
     }
-    if ask.request.spec.chain.is_some() {
-        return Ok(ask.passed(
+    if checker.request.spec.chain.is_some() {
+        return Ok(checker.passed(
             name,
             "not applicable: incremental backups continue from the replication slot kept on \
              the source",
@@ -36,7 +36,7 @@ pub async fn check_leftovers(ask: &mut PostgresChecker<'_>) -> Result<Check> {
         has_running_job_sql("pubname::text")
     );
     let (mut found, mut fixes) = (Vec::new(), Vec::new());
-    for row in ask.query_rows(&slots).await? {
+    for row in checker.query_rows(&slots).await? {
         let cell = |at: usize| row.get(at).map_or("", String::as_str);
         found.push(format!(
             "replication slot {} retains {} of WAL",
@@ -49,21 +49,22 @@ pub async fn check_leftovers(ask: &mut PostgresChecker<'_>) -> Result<Check> {
             slot.trim_start()
         ));
     }
-    let publications = ask.query_rows(&publications).await?;
+    let publications = checker.query_rows(&publications).await?;
     for publication in publications.into_iter().flatten() {
         if found.is_empty() {
             found.push(format!("publication {publication}"));
         }
         // The publication records the previous replica identities of its tables.
         let before =
-            replica_identity::restore_identity_statements(&mut ask.session, &publication).await?;
+            replica_identity::restore_identity_statements(&mut checker.session, &publication)
+                .await?;
         fixes.push(format!("DROP PUBLICATION {}", ident(&publication)));
         fixes.extend(before);
     }
     if found.is_empty() {
-        return Ok(ask.passed(name, "no leftover Sterna replication slots or publications"));
+        return Ok(checker.passed(name, "no leftover Sterna replication slots or publications"));
     }
-    let check = ask
+    let check = checker
         .warning(name, Code::CheckFound, format_name_list(&found))
         .means(
             "these belong to a stopped CDC job or to incremental backups; keep them if the job or \

@@ -18,41 +18,41 @@ const WAL_KEEP_MIN_MB: i64 = 1024;
 /// Number of replication slots, and of WAL senders, that a job needs.
 const SLOTS_MIN: i64 = 1;
 
-pub async fn run_cdc_checks(ask: &mut PostgresChecker<'_>) -> Vec<Check> {
+pub async fn run_cdc_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
     let mut checks = Vec::new();
     // CDC does not run on a standby, which the `read-only` check reports. Most of these queries
     // would fail there.
-    if ask.wal_requirement() == WalRequirement::Unused || ask.session.server.in_recovery {
-        let found = if ask.session.server.in_recovery {
+    if checker.wal_requirement() == WalRequirement::Unused || checker.session.server.in_recovery {
+        let found = if checker.session.server.in_recovery {
             "not applicable: CDC is not used on a standby"
         } else {
             "not applicable: the job does not use CDC"
         };
         let names = ["log", "log-slots", "log-retention", "log-privileges"];
         let names = names.into_iter().chain(["storage", "keyless-tables"]);
-        return names.map(|name| ask.passed(name, found)).collect();
+        return names.map(|name| checker.passed(name, found)).collect();
     }
-    let answer = check_wal_level(ask).await;
-    checks.push(ask.finish_check("log", answer).await);
-    let answer = check_slots(ask).await;
-    checks.push(ask.finish_check("log-slots", answer).await);
-    let answer = check_retention(ask).await;
-    checks.push(ask.finish_check("log-retention", answer).await);
-    let answer = check_privileges(ask).await;
-    checks.push(ask.finish_check("log-privileges", answer).await);
-    let answer = check_unlogged_tables(ask).await;
-    checks.push(ask.finish_check("storage", answer).await);
-    let answer = check_replica_identities(ask).await;
-    checks.push(ask.finish_check("keyless-tables", answer).await);
+    let result = check_wal_level(checker).await;
+    checks.push(checker.finish_check("log", result).await);
+    let result = check_slots(checker).await;
+    checks.push(checker.finish_check("log-slots", result).await);
+    let result = check_retention(checker).await;
+    checks.push(checker.finish_check("log-retention", result).await);
+    let result = check_privileges(checker).await;
+    checks.push(checker.finish_check("log-privileges", result).await);
+    let result = check_unlogged_tables(checker).await;
+    checks.push(checker.finish_check("storage", result).await);
+    let result = check_replica_identities(checker).await;
+    checks.push(checker.finish_check("keyless-tables", result).await);
     checks
 }
 
-async fn check_wal_level(ask: &mut PostgresChecker<'_>) -> Result<Check> {
-    let level = ask.setting("wal_level").await?;
+async fn check_wal_level(checker: &mut PostgresChecker<'_>) -> Result<Check> {
+    let level = checker.setting("wal_level").await?;
     if level == "logical"
-        && let Some(found) = replication::detect_pooler_rejection(ask.host).await
+        && let Some(found) = replication::detect_pooler_rejection(checker.host).await
     {
-        let check = ask.cdc_unavailable(
+        let check = checker.cdc_unavailable(
             "log",
             found,
             "CDC reads the WAL through a replication connection",
@@ -61,8 +61,8 @@ async fn check_wal_level(ask: &mut PostgresChecker<'_>) -> Result<Check> {
     }
     let found = format!("wal_level is {level}");
     Ok(match level.as_str() {
-        "logical" => ask.passed("log", found),
-        _ => ask
+        "logical" => checker.passed("log", found),
+        _ => checker
             .cdc_unavailable(
                 "log",
                 found,
@@ -72,12 +72,12 @@ async fn check_wal_level(ask: &mut PostgresChecker<'_>) -> Result<Check> {
     })
 }
 
-async fn check_slots(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_slots(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "log-slots";
     let sql = "SELECT (SELECT count(*) FROM pg_catalog.pg_replication_slots)::text, \
          current_setting('max_replication_slots'), (SELECT count(*) FROM \
          pg_catalog.pg_stat_replication)::text, current_setting('max_wal_senders')";
-    let line = ask.query_row(sql).await?;
+    let line = checker.query_row(sql).await?;
     let mut found = Vec::new();
     let mut fixes = Vec::new();
     for (at, setting) in [(0, "max_replication_slots"), (2, "max_wal_senders")] {
@@ -98,9 +98,9 @@ async fn check_slots(ask: &mut PostgresChecker<'_>) -> Result<Check> {
             line.number(3) - line.number(2),
         );
         let found = format!("free replication slots: {slots}; free WAL senders: {senders}");
-        return Ok(ask.passed(name, found));
+        return Ok(checker.passed(name, found));
     }
-    let check = ask.cdc_unavailable(
+    let check = checker.cdc_unavailable(
         name,
         found.join("; "),
         "CDC needs a free replication slot and a free WAL sender",
@@ -110,9 +110,9 @@ async fn check_slots(ask: &mut PostgresChecker<'_>) -> Result<Check> {
 
 /// Returns the name and retained WAL size of each inactive replication slot that no running job
 /// uses.
-async fn inactive_slots(ask: &mut PostgresChecker<'_>) -> Result<Vec<Vec<String>>> {
+async fn inactive_slots(checker: &mut PostgresChecker<'_>) -> Result<Vec<Vec<String>>> {
     // Sterna's slots are expected to be inactive between incremental backups.
-    let others = match ask.request.spec.chain {
+    let others = match checker.request.spec.chain {
         Some(_) => " AND slot_name !~ '^sterna_[0-9a-f]{32}$'",
         None => "",
     };
@@ -122,19 +122,19 @@ async fn inactive_slots(ask: &mut PostgresChecker<'_>) -> Result<Vec<Vec<String>
          AND NOT {}{others} ORDER BY 1",
         has_running_job_sql("slot_name::text")
     );
-    ask.query_rows(&sql).await
+    checker.query_rows(&sql).await
 }
 
 /// Warns about inactive replication slots, which retain WAL indefinitely, and about limits that
 /// could invalidate the job's slot.
-async fn check_retention(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_retention(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "log-retention";
-    let idle = inactive_slots(ask).await?;
-    let keep = ask.setting("max_slot_wal_keep_size").await?;
+    let idle = inactive_slots(checker).await?;
+    let keep = checker.setting("max_slot_wal_keep_size").await?;
     let keep_mb: i64 = keep.parse().unwrap_or(-1);
     let mut found = Vec::new();
     let mut fixes = Vec::new();
-    let mut means = Vec::new();
+    let mut impacts = Vec::new();
     for slot in &idle {
         let (slot, held) = (
             slot.first().map_or("", String::as_str),
@@ -143,38 +143,38 @@ async fn check_retention(ask: &mut PostgresChecker<'_>) -> Result<Check> {
         found.push(format!(
             "replication slot {slot} is inactive and retains {held} of WAL"
         ));
-        fixes.push(drop_slot_remedy(slot, &ask.request.spec.source.url));
+        fixes.push(drop_slot_remedy(slot, &checker.request.spec.source.url));
     }
 
     if !idle.is_empty() {
-        means.push(
+        impacts.push(
             "an inactive replication slot retains WAL and can fill the source's disk; drop it \
              only if no replica or other consumer will reconnect",
         );
     }
-    let bytes: u64 = ask
+    let bytes: u64 = checker
         .request
         .tables
         .iter()
         .map(|table| table.bytes_estimate)
         .sum();
-    let wanted_mb = WAL_KEEP_MIN_MB.max(i64::try_from(bytes >> 22).unwrap_or(WAL_KEEP_MIN_MB));
-    if (0..wanted_mb).contains(&keep_mb) {
+    let needed_mb = WAL_KEEP_MIN_MB.max(i64::try_from(bytes >> 22).unwrap_or(WAL_KEEP_MIN_MB));
+    if (0..needed_mb).contains(&keep_mb) {
         found.push(format!("max_slot_wal_keep_size is {keep_mb} MB"));
-        means.push(
+        impacts.push(
             "if the source writes more WAL than this limit during the copy, the server \
              removes WAL that the job still needs, and all tables must be copied again",
         );
         fixes.push(format!(
-            "ALTER SYSTEM SET max_slot_wal_keep_size = '{wanted_mb}MB'"
+            "ALTER SYSTEM SET max_slot_wal_keep_size = '{needed_mb}MB'"
         ));
         fixes.push("SELECT pg_reload_conf()".to_owned());
     }
     // New in PostgreSQL 18. The job's slot is inactive until the copy finishes.
-    let timeout = ask.setting("idle_replication_slot_timeout").await?;
+    let timeout = checker.setting("idle_replication_slot_timeout").await?;
     if !["", "0"].contains(&timeout.as_str()) {
         found.push(format!("idle_replication_slot_timeout is {timeout} s"));
-        means.push(
+        impacts.push(
             "if the copy or a pause lasts longer than this timeout, the job loses its \
              replication slot, and all tables must be copied again",
         );
@@ -187,11 +187,11 @@ async fn check_retention(ask: &mut PostgresChecker<'_>) -> Result<Check> {
                 .to_owned(),
             some => format!("max_slot_wal_keep_size is {some} MB"),
         };
-        return Ok(ask.passed(name, found));
+        return Ok(checker.passed(name, found));
     }
-    let check = ask
+    let check = checker
         .warning(name, Code::LogLost, format_name_list(&found))
-        .means(means.join("; "));
+        .means(impacts.join("; "));
     Ok(with_fixes(check, fixes))
 }
 
@@ -211,13 +211,13 @@ fn drop_slot_remedy(slot: &str, source_url: &str) -> String {
     }
 }
 
-async fn check_privileges(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_privileges(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "log-privileges";
     let sql = "SELECT (r.rolsuper OR r.rolreplication OR EXISTS (SELECT FROM pg_catalog.pg_roles x \
          WHERE x.rolname = 'rds_replication' AND pg_has_role(x.oid, 'MEMBER')))::text, \
          has_database_privilege(current_database(), 'CREATE')::text, r.rolname::text FROM \
          pg_catalog.pg_roles r WHERE r.rolname = current_user";
-    let line = ask.query_row(sql).await?;
+    let line = checker.query_row(sql).await?;
     let user = ident(line.text(2));
     let mut found = Vec::new();
     let mut fixes = Vec::new();
@@ -226,15 +226,15 @@ async fn check_privileges(ask: &mut PostgresChecker<'_>) -> Result<Check> {
         fixes.push(format!("ALTER ROLE {user} REPLICATION"));
     }
     if !line.is_true(1) {
-        let database = ident(&ask.host.database);
+        let database = ident(&checker.host.database);
         found.push(format!(
             "role {user} lacks the CREATE privilege on database {database}, which is needed \
              to create a publication"
         ));
         fixes.push(format!("GRANT CREATE ON DATABASE {database} TO {user}"));
     }
-    let (host, tables) = (ask.host, &ask.request.tables);
-    for relation in prerequisites::leaf_relations(&mut ask.session, host, tables).await? {
+    let (host, tables) = (checker.host, &checker.request.tables);
+    for relation in prerequisites::leaf_relations(&mut checker.session, host, tables).await? {
         if relation.is_owner {
             continue;
         }
@@ -247,25 +247,27 @@ async fn check_privileges(ask: &mut PostgresChecker<'_>) -> Result<Check> {
     }
     if found.is_empty() {
         let found = "the user can create a replication slot and a publication";
-        return Ok(ask.passed(name, found));
+        return Ok(checker.passed(name, found));
     }
     let why = "creating a replication slot requires REPLICATION, and creating a publication \
          requires CREATE on the database and ownership of the tables";
-    let check = ask.cdc_unavailable(name, format_name_list(&found), why);
+    let check = checker.cdc_unavailable(name, format_name_list(&found), why);
     Ok(with_fixes(check, fixes))
 }
 
-async fn check_unlogged_tables(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_unlogged_tables(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "storage";
-    let (host, tables) = (ask.host, &ask.request.tables);
-    let relations = prerequisites::leaf_relations(&mut ask.session, host, tables).await?;
-    let unlogged = relations.iter().filter(|one| one.persistence != "p");
-    let unlogged: Vec<String> = unlogged.map(|one| one.name.clone()).collect();
+    let (host, tables) = (checker.host, &checker.request.tables);
+    let relations = prerequisites::leaf_relations(&mut checker.session, host, tables).await?;
+    let unlogged = relations
+        .iter()
+        .filter(|relation| relation.persistence != "p");
+    let unlogged: Vec<String> = unlogged.map(|relation| relation.name.clone()).collect();
     if unlogged.is_empty() {
-        return Ok(ask.passed(name, "no table is unlogged"));
+        return Ok(checker.passed(name, "no table is unlogged"));
     }
     let found = format!("unlogged tables: {}", format_name_list(&unlogged));
-    let check = ask.cdc_unavailable(
+    let check = checker.cdc_unavailable(
         name,
         found,
         "changes to unlogged tables are not written to the WAL",
@@ -278,27 +280,27 @@ async fn check_unlogged_tables(ask: &mut PostgresChecker<'_>) -> Result<Check> {
 
 /// Checks that each table has a replica identity that identifies the rows of updates and deletes in
 /// the WAL.
-async fn check_replica_identities(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_replica_identities(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "keyless-tables";
-    let (host, tables) = (ask.host, &ask.request.tables);
+    let (host, tables) = (checker.host, &checker.request.tables);
     let mut found = Vec::new();
     let mut fixes = Vec::new();
-    for relation in prerequisites::leaf_relations(&mut ask.session, host, tables).await? {
+    for relation in prerequisites::leaf_relations(&mut checker.session, host, tables).await? {
         let Some(table) = tables.get(relation.at) else {
             continue;
         };
         // Unlogged tables write no WAL regardless of their replica identity; a separate check
         // reports them.
         if relation.persistence == "p"
-            && let Some(lacks) = prerequisites::identity_problem(table, &relation)
+            && let Some(problem) = prerequisites::identity_problem(table, &relation)
         {
-            found.push(lacks);
+            found.push(problem);
             fixes.push(prerequisites::identity_remedy(&relation));
         }
     }
     if !found.is_empty() {
         let why = "CDC needs a replica identity to identify updated and deleted rows";
-        let check = ask.cdc_unavailable(name, format_name_list(&found), why);
+        let check = checker.cdc_unavailable(name, format_name_list(&found), why);
         return Ok(with_fixes(check, fixes));
     }
     let keyless = tables.iter().filter(|table| table.primary_key.is_empty());
@@ -306,5 +308,5 @@ async fn check_replica_identities(ask: &mut PostgresChecker<'_>) -> Result<Check
         0 => "every table has a primary key and a usable replica identity".to_owned(),
         some => format!("all tables without a primary key ({some}) have a usable replica identity"),
     };
-    Ok(ask.passed(name, found))
+    Ok(checker.passed(name, found))
 }

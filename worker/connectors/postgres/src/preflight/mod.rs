@@ -26,32 +26,32 @@ use crate::connection::session::PgEndpoint;
 
 /// Runs all preflight checks for the server's role in the job. Implements `Connector::check`.
 pub async fn run_preflight(host: &PgEndpoint, request: &CheckRequest) -> Vec<Check> {
-    let end = match request.role {
+    let scope = match request.role {
         Role::Source => CheckScope::Source,
         Role::Target => CheckScope::Target,
     };
     let session = match open_check_session(host, request.role).await {
         Ok(session) => session,
         // The caller has already reported the connection failure in the `reachable` check.
-        Err(error) => return vec![check_not_run("version", end, error)],
+        Err(error) => return vec![check_not_run("version", scope, error)],
     };
-    let mut ask = PostgresChecker {
+    let mut checker = PostgresChecker {
         host,
         request,
-        end,
+        end: scope,
         session,
     };
-    let mut checks = server::run_server_checks(&mut ask).await;
+    let mut checks = server::run_server_checks(&mut checker).await;
     match request.role {
         Role::Source => {
-            checks.extend(source::run_source_checks(&mut ask).await);
-            checks.extend(logical_replication::run_cdc_checks(&mut ask).await);
-            let answer = leftover_slots::check_leftovers(&mut ask).await;
-            checks.push(ask.finish_check("left-behind", answer).await);
+            checks.extend(source::run_source_checks(&mut checker).await);
+            checks.extend(logical_replication::run_cdc_checks(&mut checker).await);
+            let result = leftover_slots::check_leftovers(&mut checker).await;
+            checks.push(checker.finish_check("left-behind", result).await);
         }
-        Role::Target => checks.extend(target::run_target_checks(&mut ask).await),
+        Role::Target => checks.extend(target::run_target_checks(&mut checker).await),
     }
-    if let Some(role) = managed_services::detect_service_role(&mut ask.session).await {
+    if let Some(role) = managed_services::detect_service_role(&mut checker.session).await {
         for check in &mut checks {
             managed_services::adapt_remedies(&mut check.fixes, &role);
         }

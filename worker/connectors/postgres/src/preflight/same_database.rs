@@ -47,9 +47,9 @@ async fn read_lineage(session: &mut PgSession) -> Result<IdentityMarker> {
     })
 }
 
-pub async fn matches_marker(host: &PgEndpoint, sign: &IdentityMarker) -> Result<bool> {
+pub async fn matches_marker(host: &PgEndpoint, marker: &IdentityMarker) -> Result<bool> {
     let mut session = host.open(Role::Target, PgPurpose::Read).await?;
-    match sign {
+    match marker {
         IdentityMarker::Lock(name) => {
             let sql = format!(
                 "SELECT count(*)::text FROM pg_catalog.pg_locks WHERE locktype = 'advisory' AND \
@@ -65,7 +65,7 @@ pub async fn matches_marker(host: &PgEndpoint, sign: &IdentityMarker) -> Result<
         }
         // Only a primary can match: two standbys of one primary do not replicate to each other.
         IdentityMarker::Primary { .. } if !session.server.in_recovery => {
-            Ok(read_lineage(&mut session).await? == *sign)
+            Ok(read_lineage(&mut session).await? == *marker)
         }
         _ => Ok(false),
     }

@@ -21,19 +21,20 @@ const TESTABLE_KINDS: [&str; 4] = ["schema", "extension", "collation", "text sea
 /// SQLSTATEs that indicate that an object with the same name already exists.
 const DUPLICATE_SQLSTATES: [&str; 2] = ["42710", "23505"];
 
-pub async fn check_objects(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+pub async fn check_objects(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "objects";
-    let request = ask.request;
-    if request.objects.is_empty() || ask.session.server.in_recovery {
-        return Ok(ask.passed(name, "the job creates no objects other than tables"));
+    let request = checker.request;
+    if request.objects.is_empty() || checker.session.server.in_recovery {
+        return Ok(checker.passed(name, "the job creates no objects other than tables"));
     }
-    let there = match ensure_no_conflicts(&mut ask.session, &request.spec, &request.objects).await {
-        Ok(there) => there,
-        Err(error) => return object_conflict_check(error),
-    };
-    let refused = try_create_objects(ask, &there).await?;
+    let existing =
+        match ensure_no_conflicts(&mut checker.session, &request.spec, &request.objects).await {
+            Ok(existing) => existing,
+            Err(error) => return object_conflict_check(error),
+        };
+    let refused = try_create_objects(checker, &existing).await?;
     let Some((_, code, _)) = refused.first() else {
-        return Ok(ask.passed(
+        return Ok(checker.passed(
             name,
             "the target has the prerequisites of the source's schema objects (tested and \
              rolled back)",
@@ -42,7 +43,7 @@ pub async fn check_objects(ask: &mut PostgresChecker<'_>) -> Result<Check> {
     let found: Vec<String> = { refused.iter() }
         .map(|(object, _, why)| format!("{} {}: {why}", object.kind, object.name))
         .collect();
-    let check = ask.failed(name, *code, format_name_list(&found));
+    let check = checker.failed(name, *code, format_name_list(&found));
     let check = check.means(
         "these objects cannot be created on the target, and migrated tables, views or \
          functions may depend on them",
@@ -51,39 +52,47 @@ pub async fn check_objects(ask: &mut PostgresChecker<'_>) -> Result<Check> {
         check,
         refused
             .iter()
-            .map(|(object, code, _)| remedy_for(object, *code, &ask.host.database)),
+            .map(|(object, code, _)| remedy_for(object, *code, &checker.host.database)),
     ))
 }
 
 /// Creates the missing objects in a transaction that is rolled back. Returns the objects that the
 /// server rejected, with error code and message.
 async fn try_create_objects<'a>(
-    ask: &mut PostgresChecker<'a>,
-    there: &ExistingObjects,
+    checker: &mut PostgresChecker<'a>,
+    existing: &ExistingObjects,
 ) -> Result<Vec<(&'a SchemaObject, Code, String)>> {
-    let objects = ask.request.objects.iter();
+    let objects = checker.request.objects.iter();
     let objects: Vec<&SchemaObject> = objects
-        .filter(|one| {
-            TESTABLE_KINDS.contains(&one.kind.as_str()) && !there.contains_key(&object_key(one))
+        .filter(|planned| {
+            TESTABLE_KINDS.contains(&planned.kind.as_str())
+                && !existing.contains_key(&object_key(planned))
         })
         .collect();
     let mut refused = Vec::new();
     if objects.iter().all(|object| object.kind == "schema") {
         return Ok(refused);
     }
-    let schema = format!("CREATE SCHEMA IF NOT EXISTS {}", ident(&ask.host.schema));
-    ask.session.run("BEGIN READ WRITE").await?;
+    let schema = format!(
+        "CREATE SCHEMA IF NOT EXISTS {}",
+        ident(&checker.host.schema)
+    );
+    checker.session.run("BEGIN READ WRITE").await?;
     let statements = objects
         .into_iter()
         .map(|object| (Some(object), sql_builder::object_script(object)));
     for (object, sql) in [(None, schema)].into_iter().chain(statements) {
-        let Err(failed) = ask.session.run(&format!("SAVEPOINT tried; {sql}")).await else {
+        let Err(failed) = checker
+            .session
+            .run(&format!("SAVEPOINT tried; {sql}"))
+            .await
+        else {
             continue;
         };
-        if !ask.session.is_alive() {
+        if !checker.session.is_alive() {
             return Err(failed.into());
         }
-        ask.session.run("ROLLBACK TO tried").await?;
+        checker.session.run("ROLLBACK TO tried").await?;
         // A separate check reports missing schema privileges.
         let object = object.filter(|object| object.kind != "schema");
         if let Some(object) =
@@ -97,7 +106,7 @@ async fn try_create_objects<'a>(
             refused.push((object, code, failure.what));
         }
     }
-    ask.session.run("ROLLBACK").await?;
+    checker.session.run("ROLLBACK").await?;
     Ok(refused)
 }
 

@@ -20,79 +20,79 @@ const IDLE_TRANSACTION_SECONDS: u32 = 5;
 /// Number of free connections that a job with a few workers needs.
 const CONNECTIONS_MIN: i64 = 12;
 
-pub async fn run_server_checks(ask: &mut PostgresChecker<'_>) -> Vec<Check> {
-    let mut checks = vec![check_version(ask), check_encoding(ask)];
-    let answer = check_collations(ask).await;
-    checks.push(ask.finish_check("collations", answer).await);
-    let answer = check_time_zone(ask).await;
-    checks.push(ask.finish_check("time-zone", answer).await);
-    let answer = check_timeouts(ask).await;
-    checks.push(ask.finish_check("timeouts", answer).await);
-    let answer = check_prepared_transactions(ask).await;
-    checks.push(ask.finish_check("prepared-transactions", answer).await);
-    let answer = check_long_transactions(ask).await;
-    checks.push(ask.finish_check("long-transactions", answer).await);
-    let answer = check_connections(ask).await;
-    checks.push(ask.finish_check("connections", answer).await);
-    if let Some(answer) = check_throttle_statistics(ask).await.transpose() {
-        checks.push(ask.finish_check("throttle", answer).await);
+pub async fn run_server_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
+    let mut checks = vec![check_version(checker), check_encoding(checker)];
+    let result = check_collations(checker).await;
+    checks.push(checker.finish_check("collations", result).await);
+    let result = check_time_zone(checker).await;
+    checks.push(checker.finish_check("time-zone", result).await);
+    let result = check_timeouts(checker).await;
+    checks.push(checker.finish_check("timeouts", result).await);
+    let result = check_prepared_transactions(checker).await;
+    checks.push(checker.finish_check("prepared-transactions", result).await);
+    let result = check_long_transactions(checker).await;
+    checks.push(checker.finish_check("long-transactions", result).await);
+    let result = check_connections(checker).await;
+    checks.push(checker.finish_check("connections", result).await);
+    if let Some(result) = check_throttle_statistics(checker).await.transpose() {
+        checks.push(checker.finish_check("throttle", result).await);
     }
-    if let Some(answer) = check_damaged_pages(ask).await.transpose() {
-        checks.push(ask.finish_check("damaged-pages", answer).await);
+    if let Some(result) = check_damaged_pages(checker).await.transpose() {
+        checks.push(checker.finish_check("damaged-pages", result).await);
     }
     checks
 }
 
 /// Warns if the job has a load or lag limit for this server that the role lacks the privileges to
 /// measure.
-async fn check_throttle_statistics(ask: &mut PostgresChecker<'_>) -> Result<Option<Check>> {
-    let here = match ask.end {
+async fn check_throttle_statistics(checker: &mut PostgresChecker<'_>) -> Result<Option<Check>> {
+    let side = match checker.end {
         CheckScope::Target => throttle::MonitoredSide::Target,
         CheckScope::Source | CheckScope::Both => throttle::MonitoredSide::Source,
     };
-    let limits = &ask.request.spec.throttle;
+    let limits = &checker.request.spec.throttle;
     let is_listed =
-        |replica: &Replica| matches!(replica, Replica::Listed { end, .. } if *end == here);
-    let is_limited = !limits.max_load.of(here).is_empty()
-        || !limits.critical_load.of(here).is_empty()
+        |replica: &Replica| matches!(replica, Replica::Listed { end, .. } if *end == side);
+    let is_limited = !limits.max_load.of(side).is_empty()
+        || !limits.critical_load.of(side).is_empty()
         || limits.replicas.iter().any(is_listed);
     let sql = "SELECT pg_has_role('pg_read_all_stats', 'USAGE')::text";
-    if !is_limited || ask.query_row(sql).await?.is_true(0) {
+    if !is_limited || checker.query_row(sql).await?.is_true(0) {
         return Ok(None);
     }
     let unknown = stats_visibility::missing_stats_privilege(
-        ask.host,
+        checker.host,
         "the load of other roles or replica lag",
     );
-    let means =
+    let impact =
         "the job runs at a tenth of its speed while active_sessions or lag cannot be measured";
-    Ok(Some(unknown.warning("throttle", ask.end, means)))
+    Ok(Some(unknown.warning("throttle", checker.end, impact)))
 }
 
 /// Warns of settings that turn read errors into missing or wrong rows. Only a superuser can set them,
 /// usually to salvage data, so sessions keep them.
-async fn check_damaged_pages(ask: &mut PostgresChecker<'_>) -> Result<Option<Check>> {
+async fn check_damaged_pages(checker: &mut PostgresChecker<'_>) -> Result<Option<Check>> {
     let sql = "SELECT name FROM unnest(ARRAY['zero_damaged_pages', 'ignore_checksum_failure']) name \
                WHERE current_setting(name) = 'on'";
-    Ok(ask.session.scalar(sql).await?.map(|setting| {
+    Ok(checker.session.scalar(sql).await?.map(|setting| {
         let subject = format!("whether pages are damaged, because {setting} is on");
         let fix = format!("ALTER SYSTEM SET {setting} = off; -- then reload the server");
-        let means = "rows of a damaged page would be missing or wrong without an error";
-        NotVisible::new(subject, fix).warning("damaged-pages", ask.end, means)
+        let impact = "rows of a damaged page would be missing or wrong without an error";
+        NotVisible::new(subject, fix).warning("damaged-pages", checker.end, impact)
     }))
 }
 
 /// Fails if a definition of a SQL_ASCII source is not UTF-8: sessions decode such bytes as U+FFFD.
-fn check_definition_encoding(ask: &PostgresChecker<'_>) -> Option<Check> {
+fn check_definition_encoding(checker: &PostgresChecker<'_>) -> Option<Check> {
     let is_damaged = |text: &String| text.contains(char::REPLACEMENT_CHARACTER);
     let mut names = Vec::new();
-    if ask.request.spec.purpose.is_migration() && ask.request.spec.makes_tables() {
-        let tables = ask.request.tables.iter();
+    if checker.request.spec.purpose.is_migration() && checker.request.spec.makes_tables() {
+        let tables = checker.request.tables.iter();
         let tables =
             tables.filter(|table| serde_json::to_string(table).is_ok_and(|all| is_damaged(&all)));
         names.extend(tables.map(|table| format!("table {}", table.full_name())));
     }
-    let objects = ask.request.objects.iter();
+    let objects = checker.request.objects.iter();
     let objects = objects.filter(|object| object.statements.iter().any(is_damaged));
     names.extend(objects.map(|object| object.title()));
     if names.is_empty() {
@@ -102,7 +102,7 @@ fn check_definition_encoding(ask: &PostgresChecker<'_>) -> Option<Check> {
         "server_encoding is SQL_ASCII, and these definitions contain bytes that are not UTF-8: {}",
         format_name_list(&names)
     );
-    let check = ask
+    let check = checker
         .failed("encoding", Code::UnsupportedTable, found)
         .means(
             "these bytes would be replaced at the target, which changes what the definitions mean",
@@ -111,43 +111,45 @@ fn check_definition_encoding(ask: &PostgresChecker<'_>) -> Option<Check> {
     Some(check)
 }
 
-fn check_version(ask: &PostgresChecker<'_>) -> Check {
-    let found = format!("PostgreSQL {}", ask.session.server.version);
-    if ask.session.server.version_num >= VERSION_MIN {
-        ask.passed("version", found)
+fn check_version(checker: &PostgresChecker<'_>) -> Check {
+    let found = format!("PostgreSQL {}", checker.session.server.version);
+    if checker.session.server.version_num >= VERSION_MIN {
+        checker.passed("version", found)
     } else {
-        ask.failed("version", Code::NotBuilt, found)
+        checker
+            .failed("version", Code::NotBuilt, found)
             .means("PostgreSQL versions before 14 are not supported")
             .fix("upgrade the server to PostgreSQL 14 or newer")
     }
 }
 
-fn check_encoding(ask: &PostgresChecker<'_>) -> Check {
-    let encoding = ask.session.server.server_encoding.clone();
+fn check_encoding(checker: &PostgresChecker<'_>) -> Check {
+    let encoding = checker.session.server.server_encoding.clone();
     if encoding == "SQL_ASCII"
-        && ask.end == CheckScope::Source
-        && let Some(failed) = check_definition_encoding(ask)
+        && checker.end == CheckScope::Source
+        && let Some(failed) = check_definition_encoding(checker)
     {
         return failed;
     }
     let found = format!("server_encoding is {encoding}");
-    match (encoding.as_str(), ask.end) {
-        ("UTF8", _) => ask.passed("encoding", found),
-        ("SQL_ASCII", CheckScope::Source) => ask
+    match (encoding.as_str(), checker.end) {
+        ("UTF8", _) => checker.passed("encoding", found),
+        ("SQL_ASCII", CheckScope::Source) => checker
             .warning("encoding", Code::CheckFound, found)
             .means(
                 "SQL_ASCII does not define an encoding, so text is copied byte for byte; a \
                  value that is not valid UTF-8 stops the job if the target requires UTF-8",
             )
             .fix("dump the database and restore it into one with ENCODING 'UTF8'"),
-        (_, CheckScope::Source) => ask.passed(
+        (_, CheckScope::Source) => checker.passed(
             "encoding",
             format!("{found}; the server converts text to UTF8 when it is read"),
         ),
         _ => {
-            let new = format!("{}_utf8", ask.host.database);
+            let new = format!("{}_utf8", checker.host.database);
             let name = ident(&new);
-            ask.warning("encoding", Code::CheckFound, found)
+            checker
+                .warning("encoding", Code::CheckFound, found)
                 .means(
                     "the job fails if a row contains a character that the target's encoding \
                      cannot represent",
@@ -162,7 +164,7 @@ fn check_encoding(ask: &PostgresChecker<'_>) -> Check {
 
 /// Warns about collation version mismatches. After a collation library upgrade, existing indexes
 /// may be in the wrong order, so queries can miss rows.
-async fn check_collations(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_collations(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "collations";
     // Looking up the actual version of every collation is slow, so only user-defined collations and
     // those in use are checked.
@@ -173,7 +175,7 @@ async fn check_collations(ask: &mut PostgresChecker<'_>) -> Result<Check> {
          SELECT name, collversion, pg_collation_actual_version(oid), 'ALTER COLLATION ' || name || \
          ' REFRESH VERSION' FROM used WHERE collversion <> pg_collation_actual_version(oid)"
         .to_owned();
-    if ask.session.server.version_num >= 150_000 {
+    if checker.session.server.version_num >= 150_000 {
         sql.push_str(
             " UNION ALL SELECT format('database %I', datname), datcollversion, \
              pg_database_collation_actual_version(oid), format('ALTER DATABASE %I REFRESH \
@@ -182,9 +184,9 @@ async fn check_collations(ask: &mut PostgresChecker<'_>) -> Result<Check> {
              pg_database_collation_actual_version(oid)",
         );
     }
-    let rows = ask.query_rows(&sql).await?;
+    let rows = checker.query_rows(&sql).await?;
     if rows.is_empty() {
-        return Ok(ask.passed(
+        return Ok(checker.passed(
             name,
             "all recorded collation versions match the installed versions",
         ));
@@ -193,15 +195,15 @@ async fn check_collations(ask: &mut PostgresChecker<'_>) -> Result<Check> {
     let other: Vec<String> = rows
         .iter()
         .map(|row| {
-            let (made, now) = (cell(row, 1), cell(row, 2));
+            let (recorded, installed) = (cell(row, 1), cell(row, 2));
             format!(
-                "{} was created with collation version {made}, but version {now} is installed",
+                "{} was created with collation version {recorded}, but version {installed} is installed",
                 cell(row, 0)
             )
         })
         .collect();
-    let reindex = format!("REINDEX DATABASE {}", ident(&ask.host.database));
-    let check = ask
+    let reindex = format!("REINDEX DATABASE {}", ident(&checker.host.database));
+    let check = checker
         .warning(name, Code::CheckFound, format_name_list(&other))
         .means(
             "text indexes may not match the server's current sort order, so rows can be \
@@ -211,21 +213,26 @@ async fn check_collations(ask: &mut PostgresChecker<'_>) -> Result<Check> {
     Ok(with_fixes(check, rows.iter().map(|row| cell(row, 3))))
 }
 
-async fn check_time_zone(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_time_zone(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     // The startup message sets TimeZone, which hides the server's default from this session.
-    let zone = ask.setting("TimeZone").await?;
+    let zone = checker.setting("TimeZone").await?;
     let found =
         format!("Sterna's sessions use TimeZone {zone}, regardless of the server's default");
-    Ok(ask.passed("time-zone", found))
+    Ok(checker.passed("time-zone", found))
 }
 
 /// Lists the timeouts configured for the role or database. The check is informational, because
 /// Sterna's sessions override them.
-async fn check_timeouts(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_timeouts(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let sql = "SELECT name || ' = ' || reset_val FROM pg_catalog.pg_settings WHERE name IN \
          ('statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout', \
          'idle_session_timeout', 'transaction_timeout') AND reset_val <> '0' ORDER BY 1";
-    let set: Vec<String> = ask.query_rows(sql).await?.into_iter().flatten().collect();
+    let set: Vec<String> = checker
+        .query_rows(sql)
+        .await?
+        .into_iter()
+        .flatten()
+        .collect();
     let found = if set.is_empty() {
         "no timeout is set for this role".to_owned()
     } else {
@@ -234,30 +241,30 @@ async fn check_timeouts(ask: &mut PostgresChecker<'_>) -> Result<Check> {
             set.join(", ")
         )
     };
-    Ok(ask.passed("timeouts", found))
+    Ok(checker.passed("timeouts", found))
 }
 
-async fn check_prepared_transactions(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_prepared_transactions(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "prepared-transactions";
     let sql = "SELECT gid, database::text, owner::text, date_trunc('second', prepared)::text, \
          (database = current_database())::text, 'ROLLBACK PREPARED ' || quote_literal(gid) FROM \
          pg_catalog.pg_prepared_xacts ORDER BY prepared";
-    let rows = ask.query_rows(sql).await?;
+    let rows = checker.query_rows(sql).await?;
     let mut found = Vec::new();
     let mut fixes = Vec::new();
     for row in &rows {
         let cell = |at: usize| row.get(at).map_or("", String::as_str);
-        let (gid, here) = (cell(0), cell(4) == "true");
+        let (gid, is_local) = (cell(0), cell(4) == "true");
         // A prepared transaction in another database blocks only the creation of a replication
         // slot.
-        if !here && ask.end == CheckScope::Target {
+        if !is_local && checker.end == CheckScope::Target {
             continue;
         }
         let (database, owner, since) = (cell(1), cell(2), cell(3));
         found.push(format!(
             "transaction {gid}, prepared by {owner} in database {database} at {since}"
         ));
-        fixes.push(match (gid.starts_with("sterna/"), here) {
+        fixes.push(match (gid.starts_with("sterna/"), is_local) {
             (true, _) => format!(
                 "-- {gid}: run `sterna operator txn list` to find the job that owns this \
                  transaction"
@@ -267,9 +274,9 @@ async fn check_prepared_transactions(ask: &mut PostgresChecker<'_>) -> Result<Ch
         });
     }
     if found.is_empty() {
-        return Ok(ask.passed(name, "no prepared transactions are pending"));
+        return Ok(checker.passed(name, "no prepared transactions are pending"));
     }
-    let means = match ask.end {
+    let impact = match checker.end {
         CheckScope::Target => {
             "a prepared transaction holds its locks until it is committed or rolled back, \
              even across restarts; a job that needs those locks waits and then fails"
@@ -279,15 +286,15 @@ async fn check_prepared_transactions(ask: &mut PostgresChecker<'_>) -> Result<Ch
              start until it ends; its uncommitted changes are not copied"
         }
     };
-    let check = ask
+    let check = checker
         .warning(name, Code::OpenTransaction, format_name_list(&found))
         .means(format!(
-            "{means}. To keep its changes, use COMMIT PREPARED instead of rolling it back"
+            "{impact}. To keep its changes, use COMMIT PREPARED instead of rolling it back"
         ));
     Ok(with_fixes(check, fixes))
 }
 
-async fn check_long_transactions(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_long_transactions(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "long-transactions";
     // Details of other sessions are NULL if the role lacks the privilege to see them.
     let sql = format!(
@@ -298,7 +305,7 @@ async fn check_long_transactions(ask: &mut PostgresChecker<'_>) -> Result<Check>
          '{LONG_TRANSACTION_SECONDS} s' OR state LIKE 'idle in transaction%' AND state_change < \
          clock_timestamp() - interval '{IDLE_TRANSACTION_SECONDS} s') ORDER BY xact_start"
     );
-    let rows = ask.query_rows(&sql).await?;
+    let rows = checker.query_rows(&sql).await?;
     if rows.is_empty() {
         // Every open transaction holds a lock, and locks are visible to all roles.
         let open = "datname = current_database() AND application_name <> 'sterna' AND \
@@ -306,14 +313,14 @@ async fn check_long_transactions(ask: &mut PostgresChecker<'_>) -> Result<Check>
         let subject = "the age of open transactions";
         return Ok(
             match stats_visibility::probe_session_visibility(
-                &mut ask.session,
-                ask.host,
+                &mut checker.session,
+                checker.host,
                 open,
                 subject,
             )
             .await?
             {
-                Probed::Known(()) => ask.passed(
+                Probed::Known(()) => checker.passed(
                     name,
                     format!(
                         "no open transaction is idle or older than {LONG_TRANSACTION_SECONDS} s"
@@ -321,7 +328,7 @@ async fn check_long_transactions(ask: &mut PostgresChecker<'_>) -> Result<Check>
                 ),
                 Probed::Unknown(unknown) => unknown.warning(
                     name,
-                    ask.end,
+                    checker.end,
                     "a long-running transaction could block the job",
                 ),
             },
@@ -339,7 +346,7 @@ async fn check_long_transactions(ask: &mut PostgresChecker<'_>) -> Result<Check>
             )
         })
         .collect();
-    let means = match ask.end {
+    let impact = match checker.end {
         CheckScope::Target => {
             "the locks of a long-running transaction can block the job, and the transaction \
              prevents VACUUM from removing dead rows"
@@ -349,16 +356,16 @@ async fn check_long_transactions(ask: &mut PostgresChecker<'_>) -> Result<Check>
              fails after several minutes"
         }
     };
-    let check = ask
+    let check = checker
         .warning(name, Code::OpenTransaction, format_name_list(&found))
-        .means(means);
-    let ends = rows
+        .means(impact);
+    let fixes = rows
         .iter()
         .map(|row| format!("SELECT pg_terminate_backend({})", cell(row, 0)));
-    Ok(with_fixes(check, ends))
+    Ok(with_fixes(check, fixes))
 }
 
-async fn check_connections(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_connections(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "connections";
     let sql = "SELECT (current_setting('max_connections')::int8 - CASE WHEN r.rolsuper THEN 0 ELSE \
          current_setting('superuser_reserved_connections')::int8 END - (SELECT count(*) FROM \
@@ -369,8 +376,8 @@ async fn check_connections(ask: &mut PostgresChecker<'_>) -> Result<Check> {
          pg_catalog.pg_stat_activity WHERE datid = d.oid) END::text, r.rolname::text, \
          current_setting('max_connections') FROM pg_catalog.pg_roles r, pg_catalog.pg_database d \
          WHERE r.rolname = current_user AND d.datname = current_database()";
-    let line = ask.query_row(sql).await?;
-    let (role, database) = (ident(line.text(3)), ident(&ask.host.database));
+    let line = checker.query_row(sql).await?;
+    let (role, database) = (ident(line.text(3)), ident(&checker.host.database));
     let max = line.number(4) + 50;
     let limits = [
         (
@@ -403,11 +410,13 @@ async fn check_connections(ask: &mut PostgresChecker<'_>) -> Result<Check> {
     }
     if found.is_empty() {
         let found = format!("{} of {} connections are free", line.text(0), line.text(4));
-        return Ok(ask.passed(name, found));
+        return Ok(checker.passed(name, found));
     }
-    let check = ask.warning(name, Code::CheckFound, found.join("; ")).means(
-        "each worker slot uses its own connection, plus one for catalog queries; use \
+    let check = checker
+        .warning(name, Code::CheckFound, found.join("; "))
+        .means(
+            "each worker slot uses its own connection, plus one for catalog queries; use \
              fewer worker slots or raise the connection limit",
-    );
+        );
     Ok(with_fixes(check, fixes))
 }

@@ -9,37 +9,37 @@ use connector_base::shared::preflight::check_results::{format_name_list, with_fi
 use super::check_context::{PostgresChecker, WalRequirement};
 use crate::connection::quote::{ident, idents, quote_literal};
 
-pub async fn run_source_checks(ask: &mut PostgresChecker<'_>) -> Vec<Check> {
-    let mut checks = vec![check_standby(ask)];
-    let tried = test_read_access(ask).await;
-    let (rights, rows) = match tried {
-        Ok(tried) => (
-            check_privileges(ask, &tried).await,
-            Ok(check_row_security(ask, &tried)),
+pub async fn run_source_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
+    let mut checks = vec![check_standby(checker)];
+    let access = test_read_access(checker).await;
+    let (privileges, rows) = match access {
+        Ok(access) => (
+            check_privileges(checker, &access).await,
+            Ok(check_row_security(checker, &access)),
         ),
         Err(error) => (Err(error.clone()), Err(error)),
     };
-    checks.push(ask.finish_check("privileges", rights).await);
-    checks.push(ask.finish_check("row-security", rows).await);
-    let answer = check_invalid_indexes(ask).await;
-    checks.push(ask.finish_check("indexes", answer).await);
+    checks.push(checker.finish_check("privileges", privileges).await);
+    checks.push(checker.finish_check("row-security", rows).await);
+    let result = check_invalid_indexes(checker).await;
+    checks.push(checker.finish_check("indexes", result).await);
     checks
 }
 
 /// Reports a source that is a standby, which can be copied but cannot be used for CDC.
-fn check_standby(ask: &PostgresChecker<'_>) -> Check {
+fn check_standby(checker: &PostgresChecker<'_>) -> Check {
     let name = "read-only";
-    if !ask.session.server.in_recovery {
-        return ask.passed(name, "the server is a primary");
+    if !checker.session.server.in_recovery {
+        return checker.passed(name, "the server is a primary");
     }
     let found = "the server is a standby";
     let fix = "-- use the primary server in the source URL";
-    match ask.wal_requirement() {
-        WalRequirement::Unused => ask
+    match checker.wal_requirement() {
+        WalRequirement::Unused => checker
             .warning(name, Code::CheckFound, found)
             .means("a recovery conflict on the standby can cancel long-running reads")
             .fix(fix),
-        _ => ask
+        _ => checker
             .cdc_unavailable(name, found, "CDC can read changes only from a primary")
             .fix(fix),
     }
@@ -60,15 +60,15 @@ struct DeniedTable {
 }
 
 /// Runs `SELECT … LIMIT 0` on every table, which requires the same privileges as reading all rows.
-async fn test_read_access(ask: &mut PostgresChecker<'_>) -> Result<ReadAccess> {
-    let tables: Vec<(String, String, String)> = ask
+async fn test_read_access(checker: &mut PostgresChecker<'_>) -> Result<ReadAccess> {
+    let tables: Vec<(String, String, String)> = checker
         .request
         .tables
         .iter()
         .map(|table| {
             let columns = idents(table.copied_columns().map(|column| column.name.as_str()));
-            let schema = ask.host.schema_of(table.schema.as_deref()).to_owned();
-            let sql = ask.qualified_name(table);
+            let schema = checker.host.schema_of(table.schema.as_deref()).to_owned();
+            let sql = checker.qualified_name(table);
             (
                 schema,
                 sql.clone(),
@@ -76,9 +76,9 @@ async fn test_read_access(ask: &mut PostgresChecker<'_>) -> Result<ReadAccess> {
             )
         })
         .collect();
-    let mut refused = Vec::new();
+    let mut denied = Vec::new();
     for (schema, table, sql) in &tables {
-        let failed = match ask.session.rows(sql).await {
+        let failed = match checker.session.rows(sql).await {
             Ok(_) => continue,
             Err(failed) => failed,
         };
@@ -87,60 +87,60 @@ async fn test_read_access(ask: &mut PostgresChecker<'_>) -> Result<ReadAccess> {
             return Err(failed.into());
         }
         // Row security and a missing privilege share one SQLSTATE.
-        let secured = format!(
+        let rls_sql = format!(
             "SELECT CASE WHEN has_schema_privilege({}, 'USAGE') THEN row_security_active({}::text) END::text",
             quote_literal(schema),
             quote_literal(table)
         );
-        refused.push(DeniedTable {
+        denied.push(DeniedTable {
             schema: schema.clone(),
             table: table.clone(),
-            row_security: ask.query_row(&secured).await?.is_true(0),
+            row_security: checker.query_row(&rls_sql).await?.is_true(0),
             message: what.clone(),
         });
     }
     Ok(ReadAccess {
-        denied: refused,
+        denied,
         table_count: tables.len(),
     })
 }
 
-async fn check_privileges(ask: &mut PostgresChecker<'_>, tried: &ReadAccess) -> Result<Check> {
+async fn check_privileges(checker: &mut PostgresChecker<'_>, access: &ReadAccess) -> Result<Check> {
     let name = "privileges";
-    let refused: Vec<&DeniedTable> = tried
+    let refused: Vec<&DeniedTable> = access
         .denied
         .iter()
-        .filter(|one| !one.row_security)
+        .filter(|denied| !denied.row_security)
         .collect();
-    let user = ident(&ask.host.options.user);
+    let user = ident(&checker.host.options.user);
     if refused.is_empty() {
-        let found = format!("all tables ({}) are readable", tried.table_count);
-        return Ok(ask.passed(name, found));
+        let found = format!("all tables ({}) are readable", access.table_count);
+        return Ok(checker.passed(name, found));
     }
     let mut fixes = Vec::new();
-    for one in &refused {
+    for denied in &refused {
         let usage = format!(
             "SELECT has_schema_privilege({}, 'USAGE')::text",
-            quote_literal(&one.schema)
+            quote_literal(&denied.schema)
         );
-        if !ask.query_row(&usage).await?.is_true(0) {
-            let fix = format!("GRANT USAGE ON SCHEMA {} TO {user}", ident(&one.schema));
+        if !checker.query_row(&usage).await?.is_true(0) {
+            let fix = format!("GRANT USAGE ON SCHEMA {} TO {user}", ident(&denied.schema));
             if !fixes.contains(&fix) {
                 fixes.push(fix);
             }
         }
         // Table privileges cannot be tested without USAGE on the schema, so both grants are
         // suggested.
-        fixes.push(format!("GRANT SELECT ON {} TO {user}", one.table));
+        fixes.push(format!("GRANT SELECT ON {} TO {user}", denied.table));
     }
-    let names: Vec<String> = refused.iter().map(|one| one.table.clone()).collect();
-    let said = refused.first().map_or("", |one| one.message.as_str());
-    let check = ask
+    let names: Vec<String> = refused.iter().map(|denied| denied.table.clone()).collect();
+    let message = refused.first().map_or("", |denied| denied.message.as_str());
+    let check = checker
         .failed(
             name,
             Code::Privileges,
             format!(
-                "role {user} cannot read {} ({said})",
+                "role {user} cannot read {} ({message})",
                 format_name_list(&names)
             ),
         )
@@ -150,43 +150,44 @@ async fn check_privileges(ask: &mut PostgresChecker<'_>, tried: &ReadAccess) -> 
 
 /// Fails if row-level security applies to a job table. Sessions set `row_security = off`, so
 /// reading such a table raises an error instead of omitting rows.
-fn check_row_security(ask: &PostgresChecker<'_>, tried: &ReadAccess) -> Check {
+fn check_row_security(checker: &PostgresChecker<'_>, access: &ReadAccess) -> Check {
     let name = "row-security";
-    let hidden = tried.denied.iter().filter(|one| one.row_security);
-    let names: Vec<String> = hidden.map(|one| one.table.clone()).collect();
+    let hidden = access.denied.iter().filter(|denied| denied.row_security);
+    let names: Vec<String> = hidden.map(|denied| denied.table.clone()).collect();
     if names.is_empty() {
-        return ask.passed(name, "row-level security hides no rows from this role");
+        return checker.passed(name, "row-level security hides no rows from this role");
     }
-    let user = ident(&ask.host.options.user);
-    ask.failed(
-        name,
-        Code::Privileges,
-        format!(
-            "row-level security policies hide rows of {} from role {user}",
-            format_name_list(&names)
-        ),
-    )
-    .means(
-        "Sterna does not read these tables, because the hidden rows would be missing from the \
+    let user = ident(&checker.host.options.user);
+    checker
+        .failed(
+            name,
+            Code::Privileges,
+            format!(
+                "row-level security policies hide rows of {} from role {user}",
+                format_name_list(&names)
+            ),
+        )
+        .means(
+            "Sterna does not read these tables, because the hidden rows would be missing from the \
          copy",
-    )
-    .fix(format!("ALTER ROLE {user} BYPASSRLS"))
-    .fix(
-        "-- if BYPASSRLS cannot be granted, connect as the table owner or exclude the tables \
+        )
+        .fix(format!("ALTER ROLE {user} BYPASSRLS"))
+        .fix(
+            "-- if BYPASSRLS cannot be granted, connect as the table owner or exclude the tables \
          with -x",
-    )
+        )
 }
 
-async fn check_invalid_indexes(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_invalid_indexes(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "indexes";
-    let list: Vec<String> = ask
+    let list: Vec<String> = checker
         .request
         .tables
         .iter()
-        .map(|table| quote_literal(&ask.qualified_name(table)))
+        .map(|table| quote_literal(&checker.qualified_name(table)))
         .collect();
     if list.is_empty() {
-        return Ok(ask.passed(name, "the job has no tables"));
+        return Ok(checker.passed(name, "the job has no tables"));
     }
     let sql = format!(
         "SELECT i.indexrelid::regclass::text, format('REINDEX INDEX %s', \
@@ -195,13 +196,13 @@ async fn check_invalid_indexes(ask: &mut PostgresChecker<'_>) -> Result<Check> {
          unnest(ARRAY[{}]::text[]) n)) ORDER BY 1",
         list.join(", ")
     );
-    let rows = ask.query_rows(&sql).await?;
+    let rows = checker.query_rows(&sql).await?;
     if rows.is_empty() {
-        return Ok(ask.passed(name, "every index is valid"));
+        return Ok(checker.passed(name, "every index is valid"));
     }
     let cell = |row: &[String], at: usize| row.get(at).cloned().unwrap_or_default();
     let names: Vec<String> = rows.iter().map(|row| cell(row, 0)).collect();
-    let check = ask
+    let check = checker
         .warning(
             name,
             Code::CheckFound,

@@ -15,51 +15,51 @@ use crate::ddl::{drop_existing, truncate};
 /// Number of concurrent prepared transactions that a job with a few workers needs.
 const PREPARED_MIN: i64 = 8;
 
-pub async fn run_target_checks(ask: &mut PostgresChecker<'_>) -> Vec<Check> {
+pub async fn run_target_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
     let mut checks = Vec::new();
-    let answer = check_writable(ask).await;
-    checks.push(ask.finish_check("read-only", answer).await);
-    let answer = schema_privileges::check_schema_privileges(ask).await;
-    checks.push(ask.finish_check("privileges", answer).await);
-    let answer = check_existing_tables(ask).await;
-    checks.push(ask.finish_check("existing-tables", answer).await);
-    if let Some(answer) = check_dependents(ask).await.transpose() {
-        checks.push(ask.finish_check("dependents", answer).await);
+    let result = check_writable(checker).await;
+    checks.push(checker.finish_check("read-only", result).await);
+    let result = schema_privileges::check_schema_privileges(checker).await;
+    checks.push(checker.finish_check("privileges", result).await);
+    let result = check_existing_tables(checker).await;
+    checks.push(checker.finish_check("existing-tables", result).await);
+    if let Some(result) = check_dependents(checker).await.transpose() {
+        checks.push(checker.finish_check("dependents", result).await);
     }
-    let answer = schema_objects::check_objects(ask).await;
-    checks.push(ask.finish_check("objects", answer).await);
+    let result = schema_objects::check_objects(checker).await;
+    checks.push(checker.finish_check("objects", result).await);
     // In reverse replication, the existing large objects are the job's own.
-    if ask.request.spec.large_objects && ask.request.spec.reverse.is_none() {
-        let answer = check_large_objects(ask).await;
-        checks.push(ask.finish_check("large-objects", answer).await);
+    if checker.request.spec.large_objects && checker.request.spec.reverse.is_none() {
+        let result = check_large_objects(checker).await;
+        checks.push(checker.finish_check("large-objects", result).await);
     }
-    let answer = target_triggers::check_replication_role(ask).await;
-    checks.push(ask.finish_check("replication-role", answer).await);
-    let answer = check_two_phase(ask).await;
-    checks.push(ask.finish_check("two-phase", answer).await);
-    let answer = target_triggers::check_triggers(ask).await;
-    checks.push(ask.finish_check("triggers", answer).await);
-    let answer = check_other_writers(ask).await;
-    checks.push(ask.finish_check("foreign-writers", answer).await);
-    let answer = check_durability(ask).await;
-    checks.push(ask.finish_check("durability", answer).await);
-    let answer = check_space(ask).await;
-    checks.push(ask.finish_check("space", answer).await);
+    let result = target_triggers::check_replication_role(checker).await;
+    checks.push(checker.finish_check("replication-role", result).await);
+    let result = check_two_phase(checker).await;
+    checks.push(checker.finish_check("two-phase", result).await);
+    let result = target_triggers::check_triggers(checker).await;
+    checks.push(checker.finish_check("triggers", result).await);
+    let result = check_other_writers(checker).await;
+    checks.push(checker.finish_check("foreign-writers", result).await);
+    let result = check_durability(checker).await;
+    checks.push(checker.finish_check("durability", result).await);
+    let result = check_space(checker).await;
+    checks.push(checker.finish_check("space", result).await);
     checks
 }
 
 /// Fails if the target already has large objects. Copied large objects keep their OIDs and would
 /// overwrite those with the same OID.
-async fn check_large_objects(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_large_objects(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "large-objects";
     let count = "SELECT count(*)::text FROM pg_catalog.pg_largeobject_metadata";
-    let count = ask.query_row(count).await?.number(0);
-    let replaces = ask.request.spec.target_mode == TargetMode::Recreate;
-    if !ask.request.writes() || count == 0 || replaces {
-        return Ok(ask.passed(name, "no conflicting large objects"));
+    let count = checker.query_row(count).await?.number(0);
+    let replaces = checker.request.spec.target_mode == TargetMode::Recreate;
+    if !checker.request.writes() || count == 0 || replaces {
+        return Ok(checker.passed(name, "no conflicting large objects"));
     }
     let found = format!("the target already contains large objects ({count})");
-    Ok(ask
+    Ok(checker
         .failed(name, Code::TargetNotEmpty, found)
         .means(
             "large objects are copied with their OIDs and would overwrite existing ones with \
@@ -75,13 +75,13 @@ async fn check_large_objects(ask: &mut PostgresChecker<'_>) -> Result<Check> {
         ))
 }
 
-async fn check_writable(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_writable(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "read-only";
-    if !ask.request.writes() {
-        return Ok(ask.passed(name, "the job does not write to the target"));
+    if !checker.request.writes() {
+        return Ok(checker.passed(name, "the job does not write to the target"));
     }
-    if ask.session.server.in_recovery {
-        return Ok(ask
+    if checker.session.server.in_recovery {
+        return Ok(checker
             .failed(name, Code::TargetReadOnly, "the server is a standby")
             .means("a standby does not accept writes")
             .fix(
@@ -89,8 +89,8 @@ async fn check_writable(ask: &mut PostgresChecker<'_>) -> Result<Check> {
                  become an independent primary, run SELECT pg_promote()",
             ));
     }
-    if ask.setting("default_transaction_read_only").await? != "on" {
-        return Ok(ask.passed(name, "the server is a writable primary"));
+    if checker.setting("default_transaction_read_only").await? != "on" {
+        return Ok(checker.passed(name, "the server is a writable primary"));
     }
     // The administrator's session may also be read-only by default.
     let mut fixes = vec!["SET default_transaction_read_only = off".to_owned()];
@@ -101,7 +101,12 @@ async fn check_writable(ask: &mut PostgresChecker<'_>) -> Result<Check> {
          s.setdatabase LEFT JOIN pg_catalog.pg_roles r ON r.oid = s.setrole WHERE EXISTS (SELECT \
          FROM unnest(s.setconfig) c WHERE c ~ '^default_transaction_read_only=') AND (s.setdatabase \
          = 0 OR d.datname = current_database()) AND (s.setrole = 0 OR r.rolname = current_user)";
-    let own: Vec<String> = ask.query_rows(sql).await?.into_iter().flatten().collect();
+    let own: Vec<String> = checker
+        .query_rows(sql)
+        .await?
+        .into_iter()
+        .flatten()
+        .collect();
     if own.is_empty() {
         fixes.extend([
             "ALTER SYSTEM SET default_transaction_read_only = off".to_owned(),
@@ -111,7 +116,7 @@ async fn check_writable(ask: &mut PostgresChecker<'_>) -> Result<Check> {
         fixes.extend(own)
     }
     let found = "default_transaction_read_only is on";
-    let check = ask
+    let check = checker
         .failed(name, Code::TargetReadOnly, found)
         .means("the target is configured as read-only, and Sterna does not override that setting");
     Ok(with_fixes(check, fixes))
@@ -119,31 +124,31 @@ async fn check_writable(ask: &mut PostgresChecker<'_>) -> Result<Check> {
 
 /// Checks that the user has the privileges that the job needs on tables that already exist on the
 /// target.
-async fn check_existing_tables(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_existing_tables(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "existing-tables";
-    let Some((need, says, rights)) = required_access(ask) else {
-        return Ok(ask.passed(name, "the job uses no existing tables"));
+    let Some((need, action, privileges)) = required_access(checker) else {
+        return Ok(checker.passed(name, "the job uses no existing tables"));
     };
-    let Some(list) = ask.table_names_array() else {
-        return Ok(ask.passed(name, "the job uses no existing tables"));
+    let Some(list) = checker.table_names_array() else {
+        return Ok(checker.passed(name, "the job uses no existing tables"));
     };
     let sql = format!(
         "SELECT c.oid::regclass::text, pg_get_userbyid(c.relowner)::text FROM pg_catalog.pg_class c \
          WHERE c.oid = ANY (ARRAY(SELECT to_regclass(n) FROM unnest({list}) n)) AND NOT ({need}) \
          ORDER BY 1"
     );
-    let rows = ask.query_rows(&sql).await?;
+    let rows = checker.query_rows(&sql).await?;
     if rows.is_empty() {
-        return Ok(ask.passed(
+        return Ok(checker.passed(
             name,
-            format!("the user has the privileges to {says} the existing tables"),
+            format!("the user has the privileges to {action} the existing tables"),
         ));
     }
     let cell = |row: &[String], at: usize| row.get(at).cloned().unwrap_or_default();
-    let user = ident(&ask.host.options.user);
+    let user = ident(&checker.host.options.user);
     let mut fixes = Vec::new();
     for row in &rows {
-        fixes.push(match rights {
+        fixes.push(match privileges {
             "" => format!("ALTER TABLE {} OWNER TO {user}", cell(row, 0)),
             some => format!("GRANT {some} ON {} TO {user}", cell(row, 0)),
         });
@@ -153,10 +158,10 @@ async fn check_existing_tables(ask: &mut PostgresChecker<'_>) -> Result<Check> {
         .map(|row| format!("{} (owned by {})", cell(row, 0), cell(row, 1)))
         .collect();
     let found = format!(
-        "role {user} lacks the privileges to {says} {}",
+        "role {user} lacks the privileges to {action} {}",
         format_name_list(&tables)
     );
-    let check = ask
+    let check = checker
         .failed(name, Code::Privileges, found)
         .means("the job needs these privileges on each of the listed tables");
     Ok(with_fixes(check, fixes))
@@ -164,10 +169,10 @@ async fn check_existing_tables(ask: &mut PostgresChecker<'_>) -> Result<Check> {
 
 /// Checks for objects outside the job that prevent its tables from being dropped or truncated.
 /// Returns `None` if the job does neither.
-async fn check_dependents(ask: &mut PostgresChecker<'_>) -> Result<Option<Check>> {
-    let (name, request) = ("dependents", ask.request);
+async fn check_dependents(checker: &mut PostgresChecker<'_>) -> Result<Option<Check>> {
+    let (name, request) = ("dependents", checker.request);
     let spec = &request.spec;
-    let Some(list) = ask
+    let Some(list) = checker
         .table_names_array()
         .filter(|_| spec.purpose.is_migration())
     else {
@@ -175,22 +180,22 @@ async fn check_dependents(ask: &mut PostgresChecker<'_>) -> Result<Option<Check>
     };
     let tables =
         format!("array_remove(ARRAY(SELECT to_regclass(n)::oid FROM unnest({list}) n), NULL)");
-    let session = &mut ask.session;
-    let asked = match spec.target_mode {
+    let session = &mut checker.session;
+    let result = match spec.target_mode {
         TargetMode::Truncate => truncate::ensure_referencing_tables_empty(session, &tables).await,
         TargetMode::Recreate => {
-            let doomed = drop_existing::objects_to_drop(session, spec, &tables, &request.objects);
-            doomed.await.map(drop)
+            let to_drop = drop_existing::objects_to_drop(session, spec, &tables, &request.objects);
+            to_drop.await.map(drop)
         }
         _ => return Ok(None),
     };
-    Ok(Some(match asked {
-        Ok(()) => ask.passed(
+    Ok(Some(match result {
+        Ok(()) => checker.passed(
             name,
             "no objects outside the job depend on the existing tables",
         ),
         Err(Error { failure, .. }) if failure.code == Code::TargetNotEmpty => {
-            let check = ask.failed(name, failure.code, failure.what);
+            let check = checker.failed(name, failure.code, failure.what);
             let check = check.means(
                 "dropping or truncating the job's tables would also drop or truncate these \
                  dependent objects",
@@ -205,12 +210,15 @@ async fn check_dependents(ask: &mut PostgresChecker<'_>) -> Result<Option<Check>
 /// for messages, and the privileges to grant (empty if ownership is required). Returns `None` if
 /// the job uses no existing tables.
 fn required_access(
-    ask: &PostgresChecker<'_>,
+    checker: &PostgresChecker<'_>,
 ) -> Option<(&'static str, &'static str, &'static str)> {
     let read = "has_table_privilege(c.oid, 'SELECT')";
-    match (&ask.request.spec.purpose, ask.request.spec.target_mode) {
+    match (
+        &checker.request.spec.purpose,
+        checker.request.spec.target_mode,
+    ) {
         (JobPurpose::Verify(_), _) => Some((read, "read", "SELECT")),
-        (JobPurpose::Repair(_), _) if !ask.request.writes() => Some((read, "read", "SELECT")),
+        (JobPurpose::Repair(_), _) if !checker.request.writes() => Some((read, "read", "SELECT")),
         (JobPurpose::Repair(_), _) => Some((
             "has_table_privilege(c.oid, 'SELECT') AND has_table_privilege(c.oid, 'INSERT') AND \
              has_table_privilege(c.oid, 'UPDATE') AND has_table_privilege(c.oid, 'DELETE')",
@@ -239,23 +247,23 @@ fn required_access(
     }
 }
 
-async fn check_two_phase(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_two_phase(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "two-phase";
-    if !ask.request.writes() {
-        return Ok(ask.passed(name, "the job does not write to the target"));
+    if !checker.request.writes() {
+        return Ok(checker.passed(name, "the job does not write to the target"));
     }
     let sql = "SELECT current_setting('max_prepared_transactions'), (SELECT count(*) FROM \
                pg_catalog.pg_prepared_xacts)::text";
-    let line = ask.query_row(sql).await?;
+    let line = checker.query_row(sql).await?;
     let (max, used) = (line.number(0), line.number(1));
     let found = match used {
         0 => format!("max_prepared_transactions is {max}"),
         some => format!("max_prepared_transactions is {max}, {some} of them in use"),
     };
     if max - used >= PREPARED_MIN {
-        return Ok(ask.passed(name, found));
+        return Ok(checker.passed(name, found));
     }
-    let means = match max {
+    let impact = match max {
         0 => {
             "without prepared transactions, each partition stays in an open transaction until \
              the commit decision, and is copied again if its worker fails before then"
@@ -266,16 +274,16 @@ async fn check_two_phase(ask: &mut PostgresChecker<'_>) -> Result<Check> {
         }
     };
     let more = (used + 64).max(64);
-    Ok(ask
+    Ok(checker
         .warning(name, Code::CheckFound, found)
-        .means(means)
+        .means(impact)
         .fix(format!(
             "ALTER SYSTEM SET max_prepared_transactions = {more}; -- then restart the server"
         )))
 }
 
 /// Warns about sessions of other applications that hold a write lock on a user table.
-async fn check_other_writers(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_other_writers(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "foreign-writers";
     let sql = "SELECT a.pid::text, coalesce(a.usename::text, ''), \
          coalesce(nullif(a.application_name, ''), 'no name'), min(c.oid::regclass::text) FROM \
@@ -287,9 +295,9 @@ async fn check_other_writers(ask: &mut PostgresChecker<'_>) -> Result<Check> {
          backend') = 'client backend' AND l.mode IN ('RowExclusiveLock', \
          'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') GROUP BY 1, 2, 3 ORDER \
          BY 1";
-    let rows = ask.query_rows(sql).await?;
+    let rows = checker.query_rows(sql).await?;
     if rows.is_empty() {
-        return Ok(ask.passed(name, "no other session is currently writing to the target"));
+        return Ok(checker.passed(name, "no other session is currently writing to the target"));
     }
     let cell = |row: &[String], at: usize| row.get(at).cloned().unwrap_or_default();
     let found: Vec<String> = rows
@@ -302,35 +310,35 @@ async fn check_other_writers(ask: &mut PostgresChecker<'_>) -> Result<Check> {
             )
         })
         .collect();
-    let check = ask
+    let check = checker
         .warning(name, Code::CheckFound, format_name_list(&found))
         .means(
             "writes by other sessions make the target differ from the source, and their locks can \
          block the job",
         );
-    let ends = rows
+    let fixes = rows
         .iter()
         .map(|row| format!("SELECT pg_terminate_backend({})", cell(row, 0)));
-    Ok(with_fixes(check, ends))
+    Ok(with_fixes(check, fixes))
 }
 
-async fn check_durability(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+async fn check_durability(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "durability";
     let mut off = Vec::new();
     for setting in ["fsync", "full_page_writes"] {
-        if ask.setting(setting).await? == "off" {
+        if checker.setting(setting).await? == "off" {
             off.push(setting);
         }
     }
-    if off.is_empty() || !ask.request.writes() {
+    if off.is_empty() || !checker.request.writes() {
         // `synchronous_commit` is not checked, because every writing session sets it explicitly.
-        return Ok(ask.passed(name, "committed data survives a crash"));
+        return Ok(checker.passed(name, "committed data survives a crash"));
     }
     let fixes = off
         .iter()
         .map(|setting| format!("ALTER SYSTEM SET {setting} = on"))
         .chain(["SELECT pg_reload_conf()".to_owned()]);
-    let check = ask
+    let check = checker
         .warning(
             name,
             Code::CheckFound,
@@ -345,20 +353,20 @@ async fn check_durability(ask: &mut PostgresChecker<'_>) -> Result<Check> {
 
 /// Reports the current database size and the estimated growth. PostgreSQL does not expose free disk
 /// space.
-async fn check_space(ask: &mut PostgresChecker<'_>) -> Result<Check> {
-    let wanted: u64 = ask
+async fn check_space(checker: &mut PostgresChecker<'_>) -> Result<Check> {
+    let needed: u64 = checker
         .request
         .tables
         .iter()
         .map(|table| table.bytes_estimate)
         .sum();
     let sql = "SELECT pg_size_pretty(pg_database_size(current_database()))";
-    let used = ask.query_row(sql).await?.text(0).to_owned();
+    let used = checker.query_row(sql).await?.text(0).to_owned();
     let found = format!(
         "the database currently uses {used}; the copy adds about {} MiB, and as much again \
          for WAL and indexes. PostgreSQL does not report free disk space: run df on its data \
          directory",
-        wanted.div_ceil(1 << 20)
+        needed.div_ceil(1 << 20)
     );
-    Ok(ask.passed("space", found))
+    Ok(checker.passed("space", found))
 }

@@ -32,50 +32,51 @@ impl FiringTriggers {
 
 /// Checks whether the user can set `session_replication_role`, and if not, which triggers would
 /// fire on written rows.
-pub async fn check_replication_role(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+pub async fn check_replication_role(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "replication-role";
-    if !ask.request.writes() {
-        return Ok(ask.passed(name, "the job does not write to the target"));
+    if !checker.request.writes() {
+        return Ok(checker.passed(name, "the job does not write to the target"));
     }
-    let tried = ask
+    let tried = checker
         .session
         .run("SET session_replication_role = replica")
         .await;
     let failed = match tried {
         Ok(_) => {
-            ask.session
+            checker
+                .session
                 .run("SET session_replication_role = origin")
                 .await?;
             let found = "session_replication_role can be set, so triggers are disabled while the job \
                  writes rows";
-            return Ok(ask.passed(name, found));
+            return Ok(checker.passed(name, found));
         }
         Err(failed) => failed,
     };
     if failed.error.failure.code != Code::Privileges {
         return Err(failed.into());
     }
-    let user = ident(&ask.host.options.user);
-    let fix = if ask.session.server.version_num >= 150_000 {
+    let user = ident(&checker.host.options.user);
+    let fix = if checker.session.server.version_num >= 150_000 {
         format!("GRANT SET ON PARAMETER session_replication_role TO {user}")
     } else {
         format!("ALTER ROLE {user} SUPERUSER")
     };
     let found = format!("role {user} lacks the privilege to set session_replication_role");
-    if ask.request.fills()
-        && let Some(acting) =
-            find_triggers(ask, "g.tgenabled <> 'D' AND NOT g.tgisinternal").await?
+    if checker.request.fills()
+        && let Some(firing) =
+            find_triggers(checker, "g.tgenabled <> 'D' AND NOT g.tgisinternal").await?
     {
         let found = format!(
             "{found}, so {} would fire for the rows that the job writes",
-            acting.describe()
+            firing.describe()
         );
-        return Ok(ask
+        return Ok(checker
             .failed(name, Code::Privileges, found)
             .means(TRIGGER_CONSEQUENCE)
             .fix(fix));
     }
-    Ok(ask
+    Ok(checker
         .warning(name, Code::Privileges, found)
         .means(
             "triggers and foreign keys of existing target tables stay active while the job \
@@ -86,48 +87,50 @@ pub async fn check_replication_role(ask: &mut PostgresChecker<'_>) -> Result<Che
 
 /// Checks for table triggers that sessions cannot disable, and for event triggers that would fire
 /// on the job's DDL.
-pub async fn check_triggers(ask: &mut PostgresChecker<'_>) -> Result<Check> {
+pub async fn check_triggers(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "triggers";
-    if !ask.request.writes() {
-        return Ok(ask.passed(name, "no triggers fire on the job's statements"));
+    if !checker.request.writes() {
+        return Ok(checker.passed(name, "no triggers fire on the job's statements"));
     }
     // ENABLE ALWAYS and ENABLE REPLICA triggers fire even under
     // `session_replication_role = replica`.
     let always = "g.tgenabled IN ('A', 'R') AND NOT g.tgisinternal";
     // Deferrable constraints are enforced by triggers, so all triggers of such a table stay enabled
     // during the copy.
-    let beside = "g.tgenabled = 'O' AND NOT g.tgisinternal AND EXISTS (SELECT FROM pg_constraint k \
+    let with_deferrable = "g.tgenabled = 'O' AND NOT g.tgisinternal AND EXISTS (SELECT FROM pg_constraint k \
                   WHERE k.conrelid = g.tgrelid AND k.condeferrable AND k.contype IN ('p', 'u', 'x'))";
-    let copies = ask.request.spec.purpose.is_migration() && !ask.request.spec.has_rows();
-    let of_rows = match (ask.request.replaces(), copies) {
+    let copies = checker.request.spec.purpose.is_migration() && !checker.request.spec.has_rows();
+    let row_triggers = match (checker.request.replaces(), copies) {
         (true, _) => None,
-        (false, true) => find_triggers(ask, &format!("({always}) OR ({beside})")).await?,
-        (false, false) => find_triggers(ask, always).await?,
+        (false, true) => {
+            find_triggers(checker, &format!("({always}) OR ({with_deferrable})")).await?
+        }
+        (false, false) => find_triggers(checker, always).await?,
     };
-    if let Some(acting) = of_rows {
+    if let Some(firing) = row_triggers {
         let found = format!(
             "{} would fire for the rows that the job writes",
-            acting.describe()
+            firing.describe()
         );
-        let check = if ask.request.fills() {
-            ask.failed(name, Code::CheckFound, found)
+        let check = if checker.request.fills() {
+            checker.failed(name, Code::CheckFound, found)
         } else {
-            ask.warning(name, Code::CheckFound, found)
+            checker.warning(name, Code::CheckFound, found)
         };
         return Ok(with_fixes(
             check.means(TRIGGER_CONSEQUENCE),
-            acting.column(1),
+            firing.column(1),
         ));
     }
     let sql = "SELECT format('%I on %s', evtname, evtevent), format('ALTER EVENT TRIGGER %I \
                DISABLE', evtname) FROM pg_catalog.pg_event_trigger t WHERE evtenabled IN ('O', 'A') \
                AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend e WHERE e.objid = t.oid AND \
                e.classid = 'pg_event_trigger'::regclass AND e.deptype = 'e')";
-    let events = FiringTriggers(ask.query_rows(sql).await?);
+    let events = FiringTriggers(checker.query_rows(sql).await?);
     if events.0.is_empty() {
-        return Ok(ask.passed(name, "no triggers fire on the job's statements"));
+        return Ok(checker.passed(name, "no triggers fire on the job's statements"));
     }
-    let check = ask
+    let check = checker
         .warning(name, Code::CheckFound, events.describe())
         .means(
             "event triggers fire for every table that the job creates, and can reject or alter \
@@ -139,10 +142,10 @@ pub async fn check_triggers(ask: &mut PostgresChecker<'_>) -> Result<Check> {
 /// Returns the triggers that meet `condition` on the job's existing tables and their partitions. A
 /// trigger inherited from a partitioned table is listed only for that table.
 async fn find_triggers(
-    ask: &mut PostgresChecker<'_>,
+    checker: &mut PostgresChecker<'_>,
     condition: &str,
 ) -> Result<Option<FiringTriggers>> {
-    let Some(list) = ask.table_names_array() else {
+    let Some(list) = checker.table_names_array() else {
         return Ok(None);
     };
     let sql = format!(
@@ -154,6 +157,6 @@ async fn find_triggers(
          to_regclass(n) FROM unnest({list}) n UNION SELECT p.relid FROM unnest({list}) n, \
          pg_partition_tree(to_regclass(n)) p) ORDER BY 1"
     );
-    let rows = ask.query_rows(&sql).await?;
+    let rows = checker.query_rows(&sql).await?;
     Ok((!rows.is_empty()).then_some(FiringTriggers(rows)))
 }

@@ -122,8 +122,8 @@ impl PgBulkConnection {
     }
 
     /// Sets the memory budget from which large rows reserve space before they are read.
-    pub fn with_memory_budget(mut self, room: MemoryReservation) -> PgBulkConnection {
-        self.wire.reservation = room;
+    pub fn with_memory_budget(mut self, reservation: MemoryReservation) -> PgBulkConnection {
+        self.wire.reservation = reservation;
         self
     }
 
@@ -156,8 +156,8 @@ impl PgBulkConnection {
         self.send_query(&format!("COPY ({select}) TO STDOUT"))
             .await?;
         let mut line = Vec::new();
-        let reading = self.fill(|piece| {
-            line.extend_from_slice(piece);
+        let reading = self.fill(|chunk| {
+            line.extend_from_slice(chunk);
             Ok(false)
         });
         reading.await?;
@@ -193,11 +193,11 @@ impl PgBulkConnection {
     pub async fn open_portal(&mut self, select: &str, binary: bool) -> Result<()> {
         if self.round_trip.is_none() {
             for _ in 0..LATENCY_SAMPLES {
-                let asked = Instant::now();
+                let sent_at = Instant::now();
                 self.send(&portal_fetch::SYNC).await?;
                 self.drain().await?;
-                let way = self.round_trip.unwrap_or(Duration::MAX);
-                self.round_trip = Some(way.min(asked.elapsed()));
+                let fastest = self.round_trip.unwrap_or(Duration::MAX);
+                self.round_trip = Some(fastest.min(sent_at.elapsed()));
             }
         }
         statement_counts::record_statement(&self.name);
@@ -230,7 +230,7 @@ impl PgBulkConnection {
         let mut copied = Vec::new();
         loop {
             let (mut taken, mut enough, mut is_over) = (0, false, false);
-            let mut came = None;
+            let mut outcome = None;
             while let Some((kind, body)) = parse_message(&self.wire.buffered()[taken..]) {
                 taken += HEADER_BYTES + body.len();
                 match (kind, &mut self.portal) {
@@ -241,23 +241,23 @@ impl PgBulkConnection {
                         {
                             enough = take(&copied)?;
                         } else {
-                            came = Some(Err(self.io_error(&protocol_error())));
+                            outcome = Some(Err(self.io_error(&protocol_error())));
                         }
                     }
-                    (b's', _) => came = Some(Ok(FillStatus::Suspended)),
+                    (b's', _) => outcome = Some(Ok(FillStatus::Suspended)),
                     (b'C', Some(_)) => is_over = true,
-                    (b'E', _) => came = Some(Err(self.server_error(body))),
-                    (b'Z', _) => came = Some(Ok(FillStatus::Ended)),
+                    (b'E', _) => outcome = Some(Err(self.server_error(body))),
+                    (b'Z', _) => outcome = Some(Ok(FillStatus::Ended)),
                     // Ignore notices and other messages without row data.
                     _ => {}
                 }
-                if enough || is_over || came.is_some() {
+                if enough || is_over || outcome.is_some() {
                     break;
                 }
             }
             self.wire.consume(taken);
-            if let Some(came) = came {
-                return Ok(came?);
+            if let Some(outcome) = outcome {
+                return Ok(outcome?);
             }
             if enough {
                 return Ok(FillStatus::Enough);
@@ -300,10 +300,10 @@ impl PgBulkConnection {
                 .fill_to(left.min(portal_fetch::LENGTH_FIELD_BYTES))
                 .await;
             waited.map_err(|error| self.io_error(&error))?;
-            let piece = &self.wire.buffered()[..left.min(self.wire.buffered().len())];
+            let chunk = &self.wire.buffered()[..left.min(self.wire.buffered().len())];
             let (taken, enough) = match &mut self.portal {
-                Some(portal) => (portal.convert_row(piece, &mut copied), take(&copied)?),
-                None => (piece.len(), take(piece)?),
+                Some(portal) => (portal.convert_row(chunk, &mut copied), take(&copied)?),
+                None => (chunk.len(), take(chunk)?),
             };
             self.wire.consume(taken);
             left -= taken;

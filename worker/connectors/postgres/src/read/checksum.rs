@@ -65,16 +65,16 @@ fn checksum_queries(host: &PgEndpoint, request: &ReadRequest) -> Vec<String> {
         columns.join(", "),
         qualified(host.schema_of(table.schema.as_deref()), &table.name)
     );
-    let of = |condition: Option<String>| match condition {
+    let query_for = |condition: Option<String>| match condition {
         None => format!("{select}) hashed"),
         Some(condition) => format!("{select} WHERE {condition}) hashed"),
     };
     if request.ranges.is_empty() {
-        vec![of(None)]
+        vec![query_for(None)]
     } else {
         let ranges = request.ranges.iter();
         ranges
-            .map(|range| of(range_condition(&request.key, range)))
+            .map(|range| query_for(range_condition(&request.key, range)))
             .collect()
     }
 }

@@ -28,8 +28,8 @@ pub async fn sample_key_bounds(
         return Ok(KeySample::default());
     }
     let rows = (table.rows_estimate as f64).max(1.0);
-    let wanted = f64::from(buckets) * ROWS_PER_BUCKET;
-    let mut percent = wanted.clamp(SAMPLE_ROWS_MIN, SAMPLE_ROWS_MAX) / rows * 100.0;
+    let sample_rows = f64::from(buckets) * ROWS_PER_BUCKET;
+    let mut percent = sample_rows.clamp(SAMPLE_ROWS_MIN, SAMPLE_ROWS_MAX) / rows * 100.0;
     loop {
         percent = percent.clamp(0.000_1, 100.0);
         let sql = sample_query(host, table, &columns, buckets, percent);
@@ -152,7 +152,7 @@ async fn find_split_key(
     );
     let rows = session.rows(&sql).await?;
     let cell = |row: &TextRow, at: usize| row.get(at).cloned().flatten().unwrap_or_default();
-    for index in rows.chunk_by(|one, other| one.first() == other.first()) {
+    for index in rows.chunk_by(|a, b| a.first() == b.first()) {
         if index.iter().any(|row| cell(row, 2) != "true") {
             continue;
         }

@@ -45,19 +45,19 @@ impl Portal {
     /// Converts a DataRow message, or its next chunk, to the COPY format, replacing the contents of
     /// `out`. Returns the number of input bytes consumed, which excludes an incomplete length field
     /// and anything after the row.
-    pub fn convert_row(&mut self, piece: &[u8], out: &mut Vec<u8>) -> usize {
+    pub fn convert_row(&mut self, chunk: &[u8], out: &mut Vec<u8>) -> usize {
         out.clear();
         if !self.binary {
-            let mut rest = piece;
+            let mut rest = chunk;
             while self.step(&mut rest, out).is_some() {}
-            return piece.len() - rest.len();
+            return chunk.len() - rest.len();
         }
         if !self.header_written {
             binary_copy::write_header(out);
             self.header_written = true;
         }
-        out.extend_from_slice(piece);
-        piece.len()
+        out.extend_from_slice(chunk);
+        chunk.len()
     }
 
     pub fn is_between_rows(&self) -> bool {
@@ -150,26 +150,26 @@ mod tests {
     #[test]
     fn data_rows_convert_to_copy_format() {
         let row = b"\0\x03\0\0\0\x04a\tb\\\xff\xff\xff\xff\0\0\0\0";
-        let is_whole = |row: &[u8], out: &mut Vec<u8>| {
+        let is_complete = |row: &[u8], out: &mut Vec<u8>| {
             let mut portal = Portal::new(false);
             portal.convert_row(row, out) == row.len() && portal.is_between_rows()
         };
         let mut out = b"before".to_vec();
-        assert!(is_whole(row, &mut out));
+        assert!(is_complete(row, &mut out));
         assert_eq!(out, b"a\\tb\\\\\t\\N\t\n");
         for size in LENGTH_FIELD_BYTES..row.len() {
-            let (mut portal, mut at, mut all, mut told) =
+            let (mut portal, mut at, mut all, mut converted) =
                 (Portal::new(false), 0, Vec::new(), Vec::new());
             while at < row.len() {
-                at += portal.convert_row(&row[at..row.len().min(at + size)], &mut told);
-                all.extend_from_slice(&told);
+                at += portal.convert_row(&row[at..row.len().min(at + size)], &mut converted);
+                all.extend_from_slice(&converted);
             }
             assert_eq!(all, out, "in chunks of {size} bytes");
         }
-        assert!(is_whole(&[0, 0], &mut out));
+        assert!(is_complete(&[0, 0], &mut out));
         assert_eq!(out, b"\n", "a table without columns");
         for broken in [&row[..row.len() - 1], &row[..9], &[0], &[0, 0, 1]] {
-            assert!(!is_whole(broken, &mut out), "{broken:?}");
+            assert!(!is_complete(broken, &mut out), "{broken:?}");
         }
     }
 

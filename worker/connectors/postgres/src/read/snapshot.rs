@@ -204,9 +204,9 @@ impl Snapshot for ExportedSnapshot {
 
     async fn pieces(&self, read: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
         let mut session = self.imported_session().await?;
-        let pieces = large_objects::read_chunks(&mut session, read).await?;
+        let chunks = large_objects::read_chunks(&mut session, read).await?;
         session.run("COMMIT").await?;
-        Ok(pieces)
+        Ok(chunks)
     }
 
     async fn keep_alive(&self) -> Result<()> {

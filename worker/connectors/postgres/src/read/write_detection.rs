@@ -41,10 +41,10 @@ const REPLAY_LSN: &str = "CASE WHEN pg_catalog.pg_is_in_recovery() THEN ' ' || \
                         pg_catalog.pg_last_wal_replay_lsn()::text ELSE '' END";
 
 pub async fn read_write_marker(session: &mut PgSession) -> Result<Option<WriteCounters>, PgError> {
-    let asked = format!(
+    let sql = format!(
         "SELECT pg_catalog.pg_current_snapshot()::text, {SERVER_RUN}, {FOREIGN_CHILD}, {REPLAY_LSN}"
     );
-    let row = match session.row(&asked).await {
+    let row = match session.row(&sql).await {
         Ok(row) => row.unwrap_or_default(),
         // A broken connection is an error; a denied function only means that there is no marker.
         Err(failed) if failed.is_fatal() => return Err(failed),
@@ -62,20 +62,20 @@ pub async fn read_write_marker(session: &mut PgSession) -> Result<Option<WriteCo
 
 /// Writes a logical decoding message to the WAL in its own transaction, and returns its LSN.
 pub async fn emit_wal_message(session: &mut PgSession) -> Result<Option<String>, PgError> {
-    let asked = format!(
+    let sql = format!(
         "SELECT pg_catalog.pg_logical_emit_message(true, 'sterna', 'end')::text, \
          pg_catalog.txid_current()::text, {SERVER_RUN}"
     );
-    let mut row = session.row(&asked).await?.unwrap_or_default().into_iter();
-    let (place, number, run) = (row.next(), row.next(), row.next());
-    let number = number.flatten().and_then(|number| number.parse().ok());
-    if let (Some(number), Some(run)) = (number, run.flatten()) {
+    let mut row = session.row(&sql).await?.unwrap_or_default().into_iter();
+    let (lsn, xid, run) = (row.next(), row.next(), row.next());
+    let xid = xid.flatten().and_then(|xid| xid.parse().ok());
+    if let (Some(xid), Some(run)) = (xid, run.flatten()) {
         let mut own = OWN_TRANSACTIONS
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        own.insert((run, number));
+        own.insert((run, xid));
     }
-    Ok(place.flatten())
+    Ok(lsn.flatten())
 }
 
 /// Normalizes a snapshot (`xmin:xmax:xip,…`) by removing this process's own transactions from its

@@ -20,11 +20,11 @@ pub async fn alter_table(
 ) -> Result<()> {
     let table = &plan.target;
     let sql = "SELECT name FROM pragma_table_xinfo(?)";
-    let mut there = Vec::new();
+    let mut existing = Vec::new();
     for row in session.query(sql, args([&table.name])).await? {
-        there.push(cell::<String>(&row, 0)?);
+        existing.push(cell::<String>(&row, 0)?);
     }
-    if there.is_empty() {
+    if existing.is_empty() {
         if before.is_some() {
             let what = format!("table {} does not exist on the target", table.name);
             return Err(Error::permanent(Code::TargetDiffers, what));
@@ -35,7 +35,7 @@ pub async fn alter_table(
             .map(drop);
     }
     for column in table.copied_columns() {
-        let known = there
+        let known = existing
             .iter()
             .any(|name| name.eq_ignore_ascii_case(&column.name));
         if known || is_hidden_rowid(column) {
@@ -51,11 +51,11 @@ pub async fn alter_table(
     let Some(before) = before else {
         return Ok(());
     };
-    let lost = obsolete_indexes(before, plan);
+    let obsolete = obsolete_indexes(before, plan);
     let has_other_keys = before.target.foreign_keys != table.foreign_keys;
     if has_other_keys
         || !changed_defaults(before, plan).is_empty()
-        || !lost.iter().all(|index| is_explicit_index(index))
+        || !obsolete.iter().all(|index| is_explicit_index(index))
     {
         let what = format!(
             "cannot alter table {}: SQLite does not support changing column defaults or \
@@ -64,10 +64,10 @@ pub async fn alter_table(
         );
         return Err(Error::permanent(Code::NotBuilt, what));
     }
-    for index in lost {
-        let there = "SELECT count(*) FROM pragma_index_list(?) WHERE name = ? COLLATE NOCASE";
+    for index in obsolete {
+        let existing = "SELECT count(*) FROM pragma_index_list(?) WHERE name = ? COLLATE NOCASE";
         if session
-            .query_i64(there, args([&table.name, &index.name]))
+            .query_i64(existing, args([&table.name, &index.name]))
             .await?
             == Some(1)
         {

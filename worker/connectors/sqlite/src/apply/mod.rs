@@ -121,11 +121,11 @@ impl SqliteApplier {
         done
     }
 
-    async fn try_commit(&mut self, marks: &[(u32, String)]) -> Result<()> {
+    async fn try_commit(&mut self, checkpoints: &[(u32, String)]) -> Result<()> {
         fault_injection::point(Fault::TargetBeforeBooks).await?;
         let job = &self.work.job;
-        for (lane, mark) in marks {
-            metadata_tables::save_checkpoint(&mut self.session, job, *lane, mark).await?;
+        for (lane, checkpoint) in checkpoints {
+            metadata_tables::save_checkpoint(&mut self.session, job, *lane, checkpoint).await?;
         }
         let (unit, epoch) = (self.work.unit(), self.work.fence());
         metadata_tables::confirm_fence(&mut self.session, job, &unit, epoch).await?;
@@ -189,21 +189,21 @@ impl SqliteApplier {
 }
 
 async fn insert_rows(
-    shape: &SqliteTableApplier,
+    applier: &SqliteTableApplier,
     session: &mut SqliteSession,
     rows: RowBatch,
     strict: bool,
 ) -> Result<()> {
-    let wanted = rows.rows() as u64;
-    if wanted == 0 {
+    let expected = rows.rows() as u64;
+    if expected == 0 {
         return Ok(());
     }
     let rows = Arc::new(rows);
-    let inserted = if strict && shape.has_key() {
+    let inserted = if strict && applier.has_key() {
         session
             .run_timed("SAVEPOINT sterna_insert", args([]))
             .await?;
-        match shape.insert.run(session, Arc::clone(&rows)).await {
+        match applier.insert.run(session, Arc::clone(&rows)).await {
             Ok(inserted) => {
                 session.run_timed("RELEASE sterna_insert", args([])).await?;
                 inserted
@@ -212,9 +212,9 @@ async fn insert_rows(
                 session
                     .run_timed("ROLLBACK TO sterna_insert", args([]))
                     .await?;
-                let keys = shape.extract_keys(&rows)?;
-                return match shape.find_key(session, &keys, true).await? {
-                    Some(key) => Err(shape.mismatch_error(
+                let keys = applier.extract_keys(&rows)?;
+                return match applier.find_key(session, &keys, true).await? {
+                    Some(key) => Err(applier.mismatch_error(
                         &key,
                         "cannot be inserted because it already exists on the target",
                     )),
@@ -223,12 +223,12 @@ async fn insert_rows(
             }
         }
     } else {
-        shape.insert.run(session, rows).await?
+        applier.insert.run(session, rows).await?
     };
-    if inserted != wanted {
+    if inserted != expected {
         let what = format!(
-            "table {}: expected to insert {wanted} rows, but SQLite inserted {inserted}",
-            shape.insert.table()
+            "table {}: expected to insert {expected} rows, but SQLite inserted {inserted}",
+            applier.insert.table()
         );
         return Err(Error::permanent(Code::ReplayMismatch, what));
     }
@@ -239,10 +239,10 @@ async fn insert_rows(
 impl TargetApplier for SqliteApplier {
     async fn begin(&mut self) -> Result<StoredCheckpoints> {
         self.begin_write().await?;
-        let marks = self.raise_fence().await?;
+        let checkpoints = self.raise_fence().await?;
         self.commit_transaction().await?;
         fault_injection::point(Fault::TargetAfterFence).await?;
-        Ok(marks)
+        Ok(checkpoints)
     }
 
     async fn apply(&mut self, changes: NetChanges) -> Result<Vec<Vec<Vec<u8>>>> {
@@ -257,9 +257,9 @@ impl TargetApplier for SqliteApplier {
         self.rollback_on_error(found).await
     }
 
-    async fn commit(&mut self, marks: &[(u32, String)]) -> Result<()> {
+    async fn commit(&mut self, checkpoints: &[(u32, String)]) -> Result<()> {
         self.begin_write().await?;
-        let committed = self.try_commit(marks).await;
+        let committed = self.try_commit(checkpoints).await;
         self.rollback_on_error(committed).await?;
         fault_injection::point(Fault::TargetInDoubt).await
     }
@@ -289,9 +289,9 @@ impl TargetApplier for SqliteApplier {
         self.commit_transaction().await?;
         let same = |other: &TablePlan| other.source.name == table.source.name;
         match self.work.tables.iter().position(same) {
-            Some(place) => {
-                self.work.tables[place] = table.clone();
-                self.table_appliers[place] = SqliteTableApplier::new(table);
+            Some(index) => {
+                self.work.tables[index] = table.clone();
+                self.table_appliers[index] = SqliteTableApplier::new(table);
             }
             None => {
                 self.work.tables.push(table.clone());

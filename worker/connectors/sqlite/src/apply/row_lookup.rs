@@ -23,10 +23,12 @@ pub async fn lookup_rows(
     let condition = match &search.among {
         SearchCondition::Values(values) => {
             let insert = BatchInserter::new(plan);
-            for (cell, place) in values.cells().zip(search.by.iter().cycle()) {
-                arguments.push(insert.decode_cell(*place, cell)?.to_value());
+            for (cell, location) in values.cells().zip(search.by.iter().cycle()) {
+                arguments.push(insert.decode_cell(*location, cell)?.to_value());
             }
-            let names = columns.iter().map(|one| format!("s.{}", quote(&one.name)));
+            let names = columns
+                .iter()
+                .map(|column| format!("s.{}", quote(&column.name)));
             let names = names.collect::<Vec<_>>().join(", ");
             let row = format!("({})", vec!["?"; columns.len()].join(","));
             let rows = vec![row; values.rows()].join(",");
@@ -45,7 +47,7 @@ pub async fn lookup_rows(
         "SELECT {list} FROM {table} AS s WHERE {condition} LIMIT {}",
         search.limit
     );
-    let place = session.error_context();
+    let location = session.error_context();
     let reading = session.call(move |conn| {
         let mut rows = Vec::new();
         let read = scan_rows(conn, &sql, &arguments, |row| {
@@ -53,7 +55,7 @@ pub async fn lookup_rows(
             Ok(true)
         });
         read.map(|_| rows)
-            .map_err(|error| place.error(&sql, &error))
+            .map_err(|error| location.error(&sql, &error))
     });
     let mut batch = RowBatch::new(layout.width());
     for row in reading.await?? {

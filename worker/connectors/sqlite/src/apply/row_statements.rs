@@ -34,14 +34,14 @@ impl SqliteTableApplier {
             .map(|column| column.name.as_str())
             .collect();
         let key = plan.change_key();
-        let places: Vec<usize> = key
+        let indexes: Vec<usize> = key
             .iter()
             .filter_map(|name| rows.iter().position(|row| row == name))
             .collect();
         SqliteTableApplier {
             // Treat the table as keyless unless all key columns are copied.
-            key: if places.len() == key.len() {
-                places
+            key: if indexes.len() == key.len() {
+                indexes
             } else {
                 Vec::new()
             },
@@ -64,8 +64,8 @@ impl SqliteTableApplier {
         let mut keys = RowBatch::new(self.key.len());
         let cells: Vec<Option<&[u8]>> = rows.cells().collect();
         for row in cells.chunks(self.column_names.len().max(1)) {
-            for place in &self.key {
-                match row[*place] {
+            for index in &self.key {
+                match row[*index] {
                     Some(cell) => keys.push(cell),
                     None => keys.push_null(),
                 }
@@ -90,7 +90,7 @@ impl SqliteTableApplier {
         }
         let values = self.decode_keys(rows)?;
         let width = self.key.len();
-        let most = 1 << (PARAMETERS_MAX / width).max(1).ilog2();
+        let rows_max = 1 << (PARAMETERS_MAX / width).max(1).ilog2();
         let mut left = &values[..];
         let mut deleted = 0;
         if strict {
@@ -99,7 +99,7 @@ impl SqliteTableApplier {
                 .await?;
         }
         while !left.is_empty() {
-            let count: usize = most.min(1 << (left.len() / width).ilog2());
+            let count: usize = rows_max.min(1 << (left.len() / width).ilog2());
             let (chunk, rest) = left.split_at(count * width);
             left = rest;
             let filter = self.key_condition(chunk);
@@ -180,7 +180,7 @@ impl SqliteTableApplier {
         &self,
         session: &mut SqliteSession,
         keys: &RowBatch,
-        there: bool,
+        exists: bool,
     ) -> Result<Option<KeyCells>> {
         let cells: Vec<Option<&[u8]>> = keys.cells().collect();
         for key in cells.chunks(self.key.len().max(1)) {
@@ -188,7 +188,7 @@ impl SqliteTableApplier {
                 .iter()
                 .map(|cell| cell.unwrap_or_default().to_vec())
                 .collect();
-            if self.row_exists(session, &key).await? == there {
+            if self.row_exists(session, &key).await? == exists {
                 return Ok(Some(key));
             }
         }
@@ -209,9 +209,9 @@ impl SqliteTableApplier {
     pub fn update_sql(&self, patch: &RowPatch) -> Result<(String, SqliteParams)> {
         let mut arguments = SqliteParams::default();
         let mut terms = Vec::new();
-        for (place, cell) in &patch.cells {
-            let value = self.insert.decode_cell(*place as usize, cell.as_deref())?;
-            let name = quote(&self.column_names[*place as usize]);
+        for (index, cell) in &patch.cells {
+            let value = self.insert.decode_cell(*index as usize, cell.as_deref())?;
+            let name = quote(&self.column_names[*index as usize]);
             terms.push(format!("{name} = ?"));
             arguments.push(value.to_value());
         }
@@ -229,8 +229,8 @@ impl SqliteTableApplier {
     pub fn mismatch_error(&self, key: &KeyCells, why: &str) -> Error {
         let values = self.decode_key(key).unwrap_or_default();
         let shown: Vec<String> = { self.key.iter().zip(&values) }
-            .map(|(place, value)| {
-                format!("{} = {}", self.column_names[*place], excerpt_value(value))
+            .map(|(index, value)| {
+                format!("{} = {}", self.column_names[*index], excerpt_value(value))
             })
             .collect();
         let what = format!(
@@ -244,27 +244,27 @@ impl SqliteTableApplier {
     fn decode_key(&self, key: &KeyCells) -> Result<Vec<SqliteValue>> {
         let cells = self.key.iter().zip(key);
         cells
-            .map(|(place, cell)| Ok(self.insert.decode_cell(*place, Some(cell))?.to_value()))
+            .map(|(index, cell)| Ok(self.insert.decode_cell(*index, Some(cell))?.to_value()))
             .collect()
     }
 
     fn decode_keys(&self, keys: &RowBatch) -> Result<Vec<SqliteValue>> {
         let cells = keys.cells().zip(self.key.iter().cycle());
         cells
-            .map(|(cell, place)| Ok(self.insert.decode_cell(*place, cell)?.to_value()))
+            .map(|(cell, index)| Ok(self.insert.decode_cell(*index, cell)?.to_value()))
             .collect()
     }
 
     /// Builds a parameterized condition that matches any of `keys`.
     fn key_condition(&self, keys: &[SqliteValue]) -> String {
         let names: Vec<String> = { self.key.iter() }
-            .map(|place| quote(&self.column_names[*place]))
+            .map(|index| quote(&self.column_names[*index]))
             .collect();
         let table = quote(self.insert.table());
         match names.as_slice() {
             [name] => {
-                let marks = vec!["?"; keys.len()];
-                format!("{table}.{name} IN ({})", marks.join(","))
+                let placeholders = vec!["?"; keys.len()];
+                format!("{table}.{name} IN ({})", placeholders.join(","))
             }
             names => {
                 let columns: Vec<String> =

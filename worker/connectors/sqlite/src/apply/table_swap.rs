@@ -47,9 +47,9 @@ pub async fn swap_tables(session: &mut SqliteSession, tables: &[TableSwap]) -> R
         left,
     } in tables
     {
-        let there = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = ?";
+        let exists_sql = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = ?";
         if session
-            .query_i64(there, args([&beside.target.name]))
+            .query_i64(exists_sql, args([&beside.target.name]))
             .await?
             != Some(1)
         {
@@ -100,25 +100,25 @@ async fn free_index_name(
     let Some(row) = session.query_row(sql, args([index])).await? else {
         return Ok(());
     };
-    let (table, made): (String, String) = (cell(&row, 0)?, cell(&row, 1)?);
+    let (table, create): (String, String) = (cell(&row, 0)?, cell(&row, 1)?);
     // Leave indexes of unrelated tables alone; SQLite then reports the name conflict.
     if left.iter().any(|old| old.name.eq_ignore_ascii_case(&table)) {
         let drop = format!("DROP INDEX {}", quote(index));
         session.run(&drop, args([])).await?;
-        let again = rename_in_create(&made, &format!("old_{table}_{index}"));
-        session.run(&again, args([])).await?;
+        let recreate = rename_in_create(&create, &format!("old_{table}_{index}"));
+        session.run(&recreate, args([])).await?;
     }
     Ok(())
 }
 
 /// Drops all staging tables whose names start with the given prefix.
-pub async fn drop_staging_tables(session: &mut SqliteSession, place: &str) -> Result<()> {
+pub async fn drop_staging_tables(session: &mut SqliteSession, prefix: &str) -> Result<()> {
     session.begin_write(limits::BEGIN_DEADLINE_MS).await?;
     let sql = format!(
         "SELECT name FROM sqlite_master WHERE type = 'table' AND substr(name, 1, {}) = ?",
-        place.len()
+        prefix.len()
     );
-    for row in session.query(&sql, args([place])).await? {
+    for row in session.query(&sql, args([prefix])).await? {
         let name: String = cell(&row, 0)?;
         let drop = format!("DROP TABLE IF EXISTS {}", quote(&name));
         session.run(&drop, args([])).await?;
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn create_statement_is_renamed_in_every_quoting_style() {
-        for (sql, wanted) in [
+        for (sql, expected) in [
             ("CREATE TABLE t(a)", "CREATE TABLE \"x\"(a)"),
             ("CREATE TABLE \"a \"\"b\" (a)", "CREATE TABLE \"x\" (a)"),
             ("CREATE TABLE [a b](a)", "CREATE TABLE \"x\"(a)"),
@@ -142,7 +142,7 @@ mod tests {
                 "CREATE UNIQUE INDEX \"x\" ON t(a)",
             ),
         ] {
-            assert_eq!(rename_in_create(sql, "x"), wanted);
+            assert_eq!(rename_in_create(sql, "x"), expected);
         }
     }
 }

@@ -28,26 +28,26 @@ pub type CreateStatements = BTreeMap<String, String>;
 pub async fn read_create_statements(session: &mut SqliteSession) -> Result<CreateStatements> {
     let sql =
         "SELECT name, sql FROM sqlite_master WHERE type IN ('table', 'index') AND sql IS NOT NULL";
-    let mut made = CreateStatements::new();
+    let mut definitions = CreateStatements::new();
     for row in session.query(sql, args([])).await? {
-        made.insert(cell(&row, 0)?, cell(&row, 1)?);
+        definitions.insert(cell(&row, 0)?, cell(&row, 1)?);
     }
-    Ok(made)
+    Ok(definitions)
 }
 
 /// Returns all ordinary tables, and the virtual tables that store rows, sorted by name.
 pub async fn read_tables(session: &mut SqliteSession) -> Result<Vec<TableSchema>> {
-    let made = read_create_statements(session).await?;
+    let definitions = read_create_statements(session).await?;
     let sql = "SELECT name, wr, strict, type = 'virtual' FROM pragma_table_list \
                WHERE schema = 'main' AND type IN ('table', 'virtual') ORDER BY name";
     let mut tables = Vec::new();
     for row in session.query(sql, args([])).await? {
         let (name, is_virtual): (String, bool) = (cell(&row, 0)?, cell(&row, 3)?);
-        let create = made.get(&name).filter(|_| is_virtual);
+        let create = definitions.get(&name).filter(|_| is_virtual);
         let has_rows = create.is_none_or(|create| virtual_tables::stores_rows(create));
         if has_rows && !is_internal_name(&name) {
             let (without_rowid, strict) = (cell(&row, 1)?, cell(&row, 2)?);
-            tables.push(read_table(session, name, (without_rowid, strict), &made).await?);
+            tables.push(read_table(session, name, (without_rowid, strict), &definitions).await?);
         }
     }
     resolve_parents(&mut tables);
@@ -58,11 +58,11 @@ async fn read_table(
     session: &mut SqliteSession,
     name: String,
     (without_rowid, strict): (bool, bool),
-    made: &CreateStatements,
+    definitions: &CreateStatements,
 ) -> Result<TableSchema> {
-    let ddl = made.get(&name).cloned();
+    let ddl = definitions.get(&name).cloned();
     let (mut columns, primary_key) = read_columns(session, &name).await?;
-    let (indexes, key_has_index) = read_indexes(session, &name, made).await?;
+    let (indexes, key_has_index) = read_indexes(session, &name, definitions).await?;
     let mut options = Vec::new();
     if strict {
         options.push("STRICT");
@@ -72,16 +72,17 @@ async fn read_table(
     }
     // A rowid alias is the only kind of primary key without an index.
     let alias = primary_key.len() == 1 && !without_rowid && !key_has_index;
-    let counts = alias && has_keyword(ddl.as_deref().unwrap_or_default(), "AUTOINCREMENT");
+    let is_autoincrement =
+        alias && has_keyword(ddl.as_deref().unwrap_or_default(), "AUTOINCREMENT");
     for column in &mut columns {
         if primary_key.contains(&column.name) && (alias || without_rowid) {
             column.nullable = false;
         }
-        if primary_key.contains(&column.name) && counts {
+        if primary_key.contains(&column.name) && is_autoincrement {
             column.auto_increment = true;
         }
     }
-    let auto_increment = if counts {
+    let auto_increment = if is_autoincrement {
         next_autoincrement(session, &name).await?
     } else {
         None
@@ -125,9 +126,9 @@ async fn read_columns(
         let name: String = cell(&row, 0)?;
         let declared: String = cell(&row, 1)?;
         let (not_null, default): (bool, Option<String>) = (cell(&row, 2)?, cell(&row, 3)?);
-        let (place, hidden): (i64, i64) = (cell(&row, 4)?, cell(&row, 5)?);
-        if place > 0 {
-            key.push((place, name.clone()));
+        let (key_position, hidden): (i64, i64) = (cell(&row, 4)?, cell(&row, 5)?);
+        if key_position > 0 {
+            key.push((key_position, name.clone()));
         }
         // 2 is `VIRTUAL` and 3 is `STORED`. The expression is available only in the `CREATE TABLE`
         // text.
@@ -212,7 +213,7 @@ fn parse_default(text: &str) -> Option<ColumnDefault> {
 pub async fn read_indexes(
     session: &mut SqliteSession,
     table: &str,
-    made: &CreateStatements,
+    definitions: &CreateStatements,
 ) -> Result<(Vec<Index>, bool)> {
     let sql =
         "SELECT name, \"unique\", origin, partial FROM pragma_index_list(?) ORDER BY seq DESC";
@@ -225,7 +226,7 @@ pub async fn read_indexes(
             key_has_index = true;
             continue;
         }
-        let native = made.get(&name).cloned();
+        let native = definitions.get(&name).cloned();
         // The column list stays empty for partial and expression indexes, because columns alone do
         // not describe them.
         let mut columns = index_columns(session, &name).await?.unwrap_or_default();

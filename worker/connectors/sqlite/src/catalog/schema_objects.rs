@@ -35,9 +35,9 @@ pub async fn read_objects(
         if is_internal_name(&name) {
             continue;
         }
-        let is_needed = |one: &&String| match kind.as_str() {
-            "view" => contains_word(&statement, one),
-            _ => one.eq_ignore_ascii_case(&owner),
+        let is_needed = |candidate: &&String| match kind.as_str() {
+            "view" => contains_word(&statement, candidate),
+            _ => candidate.eq_ignore_ascii_case(&owner),
         };
         let needs: Vec<String> = owners.iter().filter(is_needed).cloned().collect();
         if kind == "view" {
@@ -91,7 +91,7 @@ pub async fn read_header_pragmas(session: &mut SqliteSession) -> Result<Vec<Sche
 /// only in `recreate` mode. The task is atomic, so such an object cannot come from an earlier
 /// attempt.
 pub async fn create_objects(session: &mut SqliteSession, work: &DdlRequest) -> Result<()> {
-    let there = read_catalog_entries(session).await?;
+    let existing = read_catalog_entries(session).await?;
     let own = read_header_pragmas(session).await?;
     let is_set = |pragma: &SchemaObject| {
         let name = pragma.name.split(' ').next();
@@ -99,7 +99,7 @@ pub async fn create_objects(session: &mut SqliteSession, work: &DdlRequest) -> R
     };
     for object in &work.objects {
         let replaces = work.spec.target_mode == TargetMode::Recreate;
-        match object_state(object, &there) {
+        match object_state(object, &existing) {
             SqliteObjectState::Identical => continue,
             SqliteObjectState::Different if work.spec.leaves_alone(object) => continue,
             SqliteObjectState::Different if !replaces && object.optional => continue,
@@ -131,11 +131,11 @@ pub async fn check_object_conflicts(
     spec: &JobSpec,
     objects: &[SchemaObject],
 ) -> Result<()> {
-    let there = read_catalog_entries(session).await?;
+    let existing = read_catalog_entries(session).await?;
     if spec.reload.is_none() {
         let found: Vec<_> = objects
             .iter()
-            .filter_map(|object| name_conflict(object, &there))
+            .filter_map(|object| name_conflict(object, &existing))
             .collect();
         reject_kind_conflicts(&found)?;
     }
@@ -143,7 +143,8 @@ pub async fn check_object_conflicts(
         return Ok(());
     }
     let is_other = |object: &&SchemaObject| {
-        object_state(object, &there) == SqliteObjectState::Different && !spec.leaves_alone(object)
+        object_state(object, &existing) == SqliteObjectState::Different
+            && !spec.leaves_alone(object)
     };
     let others: Vec<&SchemaObject> = objects.iter().filter(is_other).collect();
     if others.is_empty() {
@@ -173,23 +174,23 @@ async fn read_catalog_entries(session: &mut SqliteSession) -> Result<Vec<SqliteC
     let rows = session
         .query(sql, args([virtual_tables::VIRTUAL_TABLE_KIND]))
         .await?;
-    let there = rows.iter().map(|row| {
+    let entries = rows.iter().map(|row| {
         Ok(SqliteCatalogEntry {
             kind: cell(row, 0)?,
             name: cell(row, 1)?,
             sql: cell(row, 2)?,
         })
     });
-    there.collect()
+    entries.collect()
 }
 
 /// Finds the catalog entry that uses the name of `object`. Triggers have their own namespace; views
 /// and virtual tables share one with tables and indexes.
 fn find_entry<'a>(
     object: &SchemaObject,
-    there: &'a [SqliteCatalogEntry],
+    existing: &'a [SqliteCatalogEntry],
 ) -> Option<&'a SqliteCatalogEntry> {
-    there.iter().find(|found| {
+    existing.iter().find(|found| {
         let shared = ["view", virtual_tables::VIRTUAL_TABLE_KIND].contains(&object.kind.as_str())
             && found.kind != "trigger";
         let undo = drop_statement(&object.kind, &found.name);
@@ -198,8 +199,8 @@ fn find_entry<'a>(
     })
 }
 
-fn object_state(object: &SchemaObject, there: &[SqliteCatalogEntry]) -> SqliteObjectState {
-    match find_entry(object, there) {
+fn object_state(object: &SchemaObject, existing: &[SqliteCatalogEntry]) -> SqliteObjectState {
+    match find_entry(object, existing) {
         None => SqliteObjectState::Absent,
         Some(found) if found.sql.as_ref() == object.statements.first() => {
             SqliteObjectState::Identical
@@ -209,12 +210,12 @@ fn object_state(object: &SchemaObject, there: &[SqliteCatalogEntry]) -> SqliteOb
 }
 
 fn name_conflict<'a>(
-    of: &'a SchemaObject,
-    there: &[SqliteCatalogEntry],
+    object: &'a SchemaObject,
+    existing: &[SqliteCatalogEntry],
 ) -> Option<KindConflict<'a>> {
-    let found = find_entry(of, there).filter(|found| found.kind != of.kind)?;
+    let found = find_entry(object, existing).filter(|found| found.kind != object.kind)?;
     Some(KindConflict {
-        source_object: of,
+        source_object: object,
         kind: found.kind.clone(),
         drop_sql: drop_statement(&found.kind, &found.name),
     })

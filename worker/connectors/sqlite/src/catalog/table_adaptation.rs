@@ -197,20 +197,20 @@ async fn collation_note(
     let columns: Vec<String> = { table.columns.iter() }
         .map(|column| column.name.clone())
         .collect();
-    let folded = session.call(move |conn| {
-        let is_folded = |column: &String| {
+    let collated = session.call(move |conn| {
+        let is_collated = |column: &String| {
             let known = conn.column_metadata(Some("main"), name.as_str(), column.as_str());
             known.is_ok_and(|known| known.1.is_some_and(|collation| collation != c"BINARY"))
         };
-        columns.into_iter().filter(is_folded).collect::<Vec<_>>()
+        columns.into_iter().filter(is_collated).collect::<Vec<_>>()
     });
-    let folded = folded.await?;
-    Ok((!folded.is_empty()).then(|| {
+    let collated = collated.await?;
+    Ok((!collated.is_empty()).then(|| {
         format!(
             "{}: SQLite compares {} with a non-binary collation such as NOCASE or RTRIM, but \
              the target compares byte by byte",
             table.name,
-            folded.join(", ")
+            collated.join(", ")
         )
     }))
 }

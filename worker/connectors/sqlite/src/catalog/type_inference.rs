@@ -62,10 +62,10 @@ fn new_column_stats(table: &TableSchema) -> Vec<ColumnValueStats> {
 fn assign_types(table: &mut TableSchema, found: Vec<ColumnValueStats>) -> Vec<String> {
     let mut notes = Vec::new();
     for (column, found) in table.columns.iter_mut().zip(found) {
-        let (canonical, said) = found.infer_type();
+        let (canonical, note) = found.infer_type();
         column.canonical = canonical;
-        if let Some(said) = said {
-            notes.push(format!("{}.{} {said}", table.name, column.name));
+        if let Some(note) = note {
+            notes.push(format!("{}.{} {note}", table.name, column.name));
         }
     }
     notes
@@ -112,8 +112,8 @@ async fn sample_queries(session: &mut SqliteSession, table: &TableSchema) -> Res
     let last = session.query_i64(&end("max"), args([])).await?;
     if let (Some(first), Some(last)) = (first, last) {
         let step = last.abs_diff(first) / u64::from(SAMPLE_INTERVALS);
-        for place in 1..u64::from(SAMPLE_INTERVALS) {
-            let from = first.saturating_add_unsigned(step * place);
+        for interval in 1..u64::from(SAMPLE_INTERVALS) {
+            let from = first.saturating_add_unsigned(step * interval);
             scans.push(format!(
                 "{all} WHERE {key} >= {from} ORDER BY {key} LIMIT {POINT_SAMPLE_ROWS}"
             ));
@@ -230,10 +230,10 @@ impl ColumnValueStats {
             return (self.declared, None);
         }
         if self.matching_type == self.values {
-            let said = "has values that exceed its declared size: the column is migrated without \
+            let note = "has values that exceed its declared size: the column is migrated without \
                  that limit"
                 .to_owned();
-            return (without_limits(&self.declared), Some(said));
+            return (without_limits(&self.declared), Some(note));
         }
         if has_native_storage(&self.declared) {
             let canonical = if self.within_limits == self.matching_type {
@@ -241,31 +241,31 @@ impl ColumnValueStats {
             } else {
                 without_limits(&self.declared)
             };
-            let odd = self.values - self.matching_type;
-            let said = format!(
-                "has values that do not match its declared type (found {}; {odd} of {} \
+            let mismatches = self.values - self.matching_type;
+            let note = format!(
+                "has values that do not match its declared type (found {}; {mismatches} of {} \
                  sampled values mismatch): the job stops at these values unless you pass \
                  --accept storage-class",
                 self.describe_classes(),
                 self.values
             );
-            return (canonical, Some(said));
+            return (canonical, Some(note));
         }
         let canonical = self.best_fit_type();
-        let kept = match canonical {
+        let stored_as = match canonical {
             CanonicalType::Text { .. } => "text",
             CanonicalType::Bytes { .. } => "binary data",
             _ => "numbers",
         };
-        let said = match self.declared {
+        let note = match self.declared {
             CanonicalType::Any => None,
             _ => Some(format!(
                 "has values that do not match its declared type (found {}): they are copied \
-                 unchanged, as {kept}",
+                 unchanged, as {stored_as}",
                 self.describe_classes()
             )),
         };
-        (canonical, said)
+        (canonical, note)
     }
 
     /// Returns the type that stores all sampled values unchanged, or else most of them.
@@ -412,22 +412,22 @@ mod tests {
             ),
         ];
         for (values, expected) in cases {
-            let (canonical, said) = infer_from("DATETIME", values);
+            let (canonical, note) = infer_from("DATETIME", values);
             assert_eq!(canonical, expected);
-            assert!(said.is_some_and(|said| said.contains("copied unchanged")));
+            assert!(note.is_some_and(|note| note.contains("copied unchanged")));
         }
     }
 
     #[test]
     fn exceeded_limits_are_removed_and_mismatches_reported() {
         let long = [SqliteValueRef::Text(b"abcdef")];
-        let (canonical, said) = infer_from("VARCHAR(3)", &long);
+        let (canonical, note) = infer_from("VARCHAR(3)", &long);
         assert_eq!(canonical, CanonicalType::Text { max_chars: None });
-        assert!(said.is_some());
+        assert!(note.is_some());
         let stray = [SqliteValueRef::Int(1), SqliteValueRef::Text(b"abc")];
-        let (canonical, said) = infer_from("INTEGER", &stray);
+        let (canonical, note) = infer_from("INTEGER", &stray);
         assert_eq!(canonical, canonical_type("INTEGER"));
-        assert!(said.is_some_and(|said| said.contains("1 of 2")));
+        assert!(note.is_some_and(|note| note.contains("1 of 2")));
         assert_eq!(
             infer_from("", &[SqliteValueRef::Blob(b"x")]).0,
             canonical_type("BLOB")

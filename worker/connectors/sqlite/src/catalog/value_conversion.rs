@@ -264,13 +264,13 @@ fn read_numeric_affinity_text(cell: &[u8]) -> Result<SqliteValueRef<'_>, String>
     let Ok(real) = text.trim().parse::<f64>() else {
         return Ok(SqliteValueRef::Text(cell));
     };
-    let kept = match text.parse::<i64>() {
+    let round_trips = match text.parse::<i64>() {
         Ok(int) => int.to_string() == text,
         Err(_) => text.eq_ignore_ascii_case("nan") || float_text(real) == text,
     };
     let letters = text.trim_start_matches(['-', '+']);
     let word = letters.starts_with(|c: char| c.is_ascii_alphabetic());
-    if kept || word {
+    if round_trips || word {
         Ok(SqliteValueRef::Text(cell))
     } else {
         Err(describe_rejection(

@@ -72,15 +72,15 @@ mod tests {
             (cells(CanonicalType::Any, ""), b"bx", b"bx"),
         ];
         for (cells, native, canonical) in cases {
-            let (mut there, mut back) = (Vec::new(), Vec::new());
+            let (mut converted, mut restored) = (Vec::new(), Vec::new());
             cells
-                .write_canonical(native, &mut there)
+                .write_canonical(native, &mut converted)
                 .expect("the cell has a canonical form");
-            assert_eq!(there, canonical);
+            assert_eq!(converted, canonical);
             cells
-                .write_native(&there, &mut back)
+                .write_native(&converted, &mut restored)
                 .expect("the cell has a native form");
-            assert_eq!(back, native);
+            assert_eq!(restored, native);
         }
     }
 }

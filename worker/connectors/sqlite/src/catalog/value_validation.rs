@@ -55,9 +55,9 @@ pub fn check_limits(canonical: &CanonicalType, cell: &[u8]) -> Result<(), String
             ));
         }
         T::Decimal { precision, scale } => {
-            let (whole, fraction) = significant_digits(cell);
-            let room = usize::from(precision.saturating_sub(*scale));
-            if whole > room || fraction > usize::from(*scale) {
+            let (integer, fraction) = significant_digits(cell);
+            let integer_max = usize::from(precision.saturating_sub(*scale));
+            if integer > integer_max || fraction > usize::from(*scale) {
                 let text = String::from_utf8_lossy(cell);
                 return over(format!(
                     "{text} (too many digits for DECIMAL({precision},{scale}))"
@@ -120,11 +120,11 @@ fn int_fits(cell: &[u8], bits: u8, unsigned: bool) -> bool {
 fn significant_digits(decimal: &[u8]) -> (usize, usize) {
     let digits = decimal.strip_prefix(b"-").unwrap_or(decimal);
     let mut halves = digits.splitn(2, |byte| *byte == b'.');
-    let whole = halves.next().unwrap_or_default();
+    let integer = halves.next().unwrap_or_default();
     let fraction = halves.next().unwrap_or_default();
-    let leading = whole.iter().take_while(|byte| **byte == b'0').count();
+    let leading = integer.iter().take_while(|byte| **byte == b'0').count();
     let trailing = fraction.iter().rev().take_while(|byte| **byte == b'0');
-    (whole.len() - leading, fraction.len() - trailing.count())
+    (integer.len() - leading, fraction.len() - trailing.count())
 }
 
 /// Returns whether two decimal strings are numerically equal.
@@ -132,14 +132,14 @@ pub fn decimals_equal(a: &[u8], b: &[u8]) -> bool {
     let plain = |text: &[u8]| -> (bool, Vec<u8>, Vec<u8>) {
         let digits = text.strip_prefix(b"-").unwrap_or(text);
         let mut halves = digits.splitn(2, |byte| *byte == b'.');
-        let (whole, fraction) = significant_digits(text);
+        let (integer, fraction) = significant_digits(text);
         let all = halves.next().unwrap_or_default();
-        let behind = halves.next().unwrap_or_default();
-        let zero = whole == 0 && fraction == 0;
+        let decimals = halves.next().unwrap_or_default();
+        let zero = integer == 0 && fraction == 0;
         (
             !zero && digits.len() < text.len(),
-            all[all.len() - whole..].to_vec(),
-            behind[..fraction].to_vec(),
+            all[all.len() - integer..].to_vec(),
+            decimals[..fraction].to_vec(),
         )
     };
     plain(a) == plain(b)
@@ -152,9 +152,9 @@ fn is_digits(text: &[u8]) -> bool {
 fn is_decimal(text: &[u8]) -> bool {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let mut halves = digits.splitn(2, |byte| *byte == b'.');
-    let whole = halves.next().unwrap_or_default();
+    let integer = halves.next().unwrap_or_default();
     let fraction = halves.next();
-    is_digits(whole) && fraction.is_none_or(is_digits)
+    is_digits(integer) && fraction.is_none_or(is_digits)
 }
 
 fn is_infinity(text: &[u8]) -> bool {
@@ -264,7 +264,7 @@ pub fn trim_fraction_zeros(cell: &[u8]) -> &[u8] {
     if !is_digits(&cell[dot + 1..]) {
         return cell;
     }
-    let kept = cell.iter().rposition(|byte| *byte != b'0');
-    let cell = &cell[..kept.map_or(0, |last| last + 1)];
+    let last_nonzero = cell.iter().rposition(|byte| *byte != b'0');
+    let cell = &cell[..last_nonzero.map_or(0, |last| last + 1)];
     cell.strip_suffix(b".").unwrap_or(cell)
 }

@@ -124,10 +124,14 @@ pub async fn read_virtual_objects(
             VirtualContent::Rows => continue,
             VirtualContent::Computed => {}
             VirtualContent::IndexOf(table)
-                if chosen.iter().any(|one| one.eq_ignore_ascii_case(&table)) =>
+                if chosen
+                    .iter()
+                    .any(|candidate| candidate.eq_ignore_ascii_case(&table)) =>
             {
-                let indexed = chosen.iter().filter(|one| one.eq_ignore_ascii_case(&table));
-                needs.extend(indexed.map(|one| (*one).to_owned()));
+                let indexed = chosen
+                    .iter()
+                    .filter(|candidate| candidate.eq_ignore_ascii_case(&table));
+                needs.extend(indexed.map(|candidate| (*candidate).to_owned()));
                 let name = quote(&name);
                 statements.push(format!("INSERT INTO {name} ({name}) VALUES ('rebuild')"));
             }

@@ -57,7 +57,7 @@ impl TableCapture {
     /// rowid.
     pub fn new(plan: &TablePlan) -> Option<TableCapture> {
         let table = plan.source.clone();
-        let whole = || -> Vec<String> {
+        let all_columns = || -> Vec<String> {
             let columns = table.copied_columns();
             columns.map(|column| column.name.clone()).collect()
         };
@@ -67,12 +67,13 @@ impl TableCapture {
             }
             // Transformation rules must be evaluated on the old values of a deleted row, so log the
             // full row.
-            Some(key) if !key.is_empty() => (CaptureKey::Columns(key), whole()),
-            Some(_) => (CaptureKey::Rowid(rowid_name(&table)?), whole()),
-            None if !table.primary_key.is_empty() => {
-                (CaptureKey::Columns(table.primary_key.clone()), whole())
-            }
-            None => (CaptureKey::Rowid(rowid_name(&table)?), whole()),
+            Some(key) if !key.is_empty() => (CaptureKey::Columns(key), all_columns()),
+            Some(_) => (CaptureKey::Rowid(rowid_name(&table)?), all_columns()),
+            None if !table.primary_key.is_empty() => (
+                CaptureKey::Columns(table.primary_key.clone()),
+                all_columns(),
+            ),
+            None => (CaptureKey::Rowid(rowid_name(&table)?), all_columns()),
         };
         Some(TableCapture {
             table,
@@ -221,11 +222,11 @@ fn source_key(plan: &TablePlan) -> Option<Vec<String>> {
     let Some(rule) = &plan.rule else {
         return Some(key);
     };
-    let of = |name: &String| {
+    let source_name = |name: &String| {
         let renamed = { rule.columns.iter() }
             .find(|column| column.rename.as_ref() == Some(name) && !column.drop);
         let source = renamed.map_or(name, |column| &column.column);
         plan.source.column(source).map(|column| column.name.clone())
     };
-    key.iter().map(of).collect()
+    key.iter().map(source_name).collect()
 }

@@ -163,21 +163,22 @@ enum EmitPass {
 pub async fn emit_keyed(
     session: &mut SqliteSession,
     span: &ChangeIdRange,
-    watch: &TableCapture,
+    capture: &TableCapture,
     plan: &TablePlan,
     touched: &TableChangeSummary,
     sink: &mut TransactionSink<'_>,
 ) -> Result<std::result::Result<(), SinkClosed>> {
-    reject_null_keys(session, span, watch, touched.table).await?;
+    reject_null_keys(session, span, capture, touched.table).await?;
     let passes = if touched.entries > SINGLE_PASS_ENTRIES_MAX {
         &[EmitPass::Deletes, EmitPass::Inserts][..]
     } else {
         &[EmitPass::All]
     };
     for pass in passes {
-        if let Err(gone) = emit_pass(session, span, watch, plan, touched.table, *pass, sink).await?
+        if let Err(closed) =
+            emit_pass(session, span, capture, plan, touched.table, *pass, sink).await?
         {
-            return Ok(Err(gone));
+            return Ok(Err(closed));
         }
     }
     Ok(Ok(()))
@@ -188,21 +189,21 @@ pub async fn emit_keyed(
 async fn reject_null_keys(
     session: &mut SqliteSession,
     span: &ChangeIdRange,
-    watch: &TableCapture,
+    capture: &TableCapture,
     table: u32,
 ) -> Result<()> {
-    let CaptureKey::Columns(key) = &watch.ident else {
+    let CaptureKey::Columns(key) = &capture.ident else {
         return Ok(());
     };
     let nullable: Vec<String> = (0..)
         .zip(key)
         .filter(|(_, name)| {
-            watch
+            capture
                 .table
                 .column(name)
                 .is_some_and(|column| column.nullable)
         })
-        .map(|(place, _): (usize, _)| format!("l.c{place} IS NULL"))
+        .map(|(index, _): (usize, _)| format!("l.c{index} IS NULL"))
         .collect();
     if nullable.is_empty() {
         return Ok(());
@@ -215,7 +216,7 @@ async fn reject_null_keys(
     if session.query_row(&sql, arguments).await?.is_some() {
         let what = format!(
             "table {}: a changed row has NULL in its key ({}), so CDC cannot identify it",
-            watch.table.name,
+            capture.table.name,
             key.join(", ")
         );
         return Err(Error::permanent(Code::UnsupportedTable, what));
@@ -226,7 +227,7 @@ async fn reject_null_keys(
 async fn emit_pass(
     session: &mut SqliteSession,
     span: &ChangeIdRange,
-    watch: &TableCapture,
+    capture: &TableCapture,
     plan: &TablePlan,
     table: u32,
     pass: EmitPass,
@@ -236,9 +237,9 @@ async fn emit_pass(
     let (new, mut list) = SqliteRowDecoder::new(&request, span.is_utf16)?;
     let (old, olds) = SqliteRowDecoder::for_subquery(&request, span.is_utf16, list.len())?;
     list.extend(olds);
-    let (sql, arguments) = changed_keys_query(session, span, watch, table, list).await?;
+    let (sql, arguments) = changed_keys_query(session, span, capture, table, list).await?;
     let width = new.width();
-    let mut filling = PendingChangeBatch::new(table, width, watch.row_image.is_empty());
+    let mut pending = PendingChangeBatch::new(table, width, capture.row_image.is_empty());
     let mut rows = session.stream(&sql, arguments).await?;
     while let Some(row) = rows.next().await? {
         let columns = row.len();
@@ -256,21 +257,21 @@ async fn emit_pass(
             _ => continue,
         };
         for op in ops {
-            filling.ops.push(*op);
+            pending.ops.push(*op);
             if *op != ChangeOp::Insert || !now {
-                old.append(&row, &mut filling.rows)?;
+                old.append(&row, &mut pending.rows)?;
             }
             if *op != ChangeOp::Delete && now {
-                new.append(&row, &mut filling.rows)?;
+                new.append(&row, &mut pending.rows)?;
             }
         }
-        if filling.rows.is_full()
-            && let Err(gone) = sink.send_rows(filling.take()).await
+        if pending.rows.is_full()
+            && let Err(closed) = sink.send_rows(pending.take()).await
         {
-            return Ok(Err(gone));
+            return Ok(Err(closed));
         }
     }
-    Ok(sink.send_rows(filling.take()).await)
+    Ok(sink.send_rows(pending.take()).await)
 }
 
 /// Builds a query with one row per changed key: the current row (`s`), if any, the old values from
@@ -278,26 +279,26 @@ async fn emit_pass(
 async fn changed_keys_query(
     session: &mut SqliteSession,
     span: &ChangeIdRange,
-    watch: &TableCapture,
+    capture: &TableCapture,
     table: u32,
     list: Vec<String>,
 ) -> Result<(String, SqliteParams)> {
-    let CaptureKey::Columns(key) = &watch.ident else {
-        let what = format!("table {} has no key", watch.table.name);
+    let CaptureKey::Columns(key) = &capture.ident else {
+        let what = format!("table {} has no key", capture.table.name);
         return Err(Error::permanent(Code::Internal, what));
     };
-    let collations = key_collations(session, watch, key).await?;
+    let collations = key_collations(session, capture, key).await?;
     let mut group = Vec::new();
     let mut join = Vec::new();
-    for (place, (name, collation)) in key.iter().zip(&collations).enumerate() {
-        group.push(format!("l.c{place}, typeof(l.c{place})"));
+    for (index, (name, collation)) in key.iter().zip(&collations).enumerate() {
+        group.push(format!("l.c{index}, typeof(l.c{index})"));
         let name = quote(name);
         // The first comparison uses the index. The others require an exact match of bytes and
         // storage class.
         join.push(format!(
-            "s.{name} COLLATE {} = o.\"sterna_k{place}\" \
-             AND s.{name} COLLATE BINARY = o.\"sterna_k{place}\" \
-             AND typeof(s.{name}) = typeof(o.\"sterna_k{place}\")",
+            "s.{name} COLLATE {} = o.\"sterna_k{index}\" \
+             AND s.{name} COLLATE BINARY = o.\"sterna_k{index}\" \
+             AND typeof(s.{name}) = typeof(o.\"sterna_k{index}\")",
             quote(collation)
         ));
     }
@@ -308,9 +309,9 @@ async fn changed_keys_query(
          LEFT JOIN {} AS s ON {}",
         list.join(", "),
         quote(key.first().map(String::as_str).unwrap_or_default()),
-        old_value_list(watch, key).join(", "),
+        old_value_list(capture, key).join(", "),
         group.join(", "),
-        quote(&watch.table.name),
+        quote(&capture.table.name),
         join.join(" AND ")
     );
     Ok((sql, arguments))
@@ -318,23 +319,23 @@ async fn changed_keys_query(
 
 /// Builds a select list that maps logged values to their table columns, with NULL for columns that
 /// are not logged.
-fn old_value_list(watch: &TableCapture, key: &[String]) -> Vec<String> {
+fn old_value_list(capture: &TableCapture, key: &[String]) -> Vec<String> {
     let mut cells: Vec<String> = (0..key.len())
-        .map(|place| format!("l.c{place} AS \"sterna_k{place}\""))
+        .map(|index| format!("l.c{index} AS \"sterna_k{index}\""))
         .collect();
-    let mut names: Vec<&str> = { watch.table.copied_columns() }
+    let mut names: Vec<&str> = { capture.table.copied_columns() }
         .map(|column| column.name.as_str())
         .collect();
-    let rowid = rowid_name(&watch.table);
+    let rowid = rowid_name(&capture.table);
     if let Some(rowid) = rowid.as_deref().filter(|rowid| !names.contains(rowid)) {
         names.push(rowid);
     }
     for name in names {
-        let imaged = watch.row_image.iter().position(|image| image == name);
+        let imaged = capture.row_image.iter().position(|image| image == name);
         let in_key = key.iter().position(|key| key == name);
         let value = match (imaged, in_key) {
-            (Some(place), _) => format!("l.c{}", key.len() + place),
-            (None, Some(place)) => format!("l.c{place}"),
+            (Some(index), _) => format!("l.c{}", key.len() + index),
+            (None, Some(index)) => format!("l.c{index}"),
             (None, None) => "NULL".to_owned(),
         };
         cells.push(format!("{value} AS {}", subquery_alias(name)));
@@ -346,23 +347,23 @@ fn old_value_list(watch: &TableCapture, key: &[String]) -> Vec<String> {
 /// such index.
 async fn key_collations(
     session: &mut SqliteSession,
-    watch: &TableCapture,
+    capture: &TableCapture,
     key: &[String],
 ) -> Result<Vec<String>> {
     let sql = "SELECT name FROM pragma_index_list(?) WHERE \"unique\" = 1 AND partial = 0 \
                ORDER BY origin = 'pk' DESC, seq";
-    for row in session.query(sql, args([&watch.table.name])).await? {
+    for row in session.query(sql, args([&capture.table.name])).await? {
         let index: String = cell(&row, 0)?;
         let sql = "SELECT name, coll FROM pragma_index_xinfo(?) WHERE key = 1 ORDER BY seqno";
         let mut found: Vec<(Option<String>, String)> = Vec::new();
         for row in session.query(sql, args([&index])).await? {
             found.push((cell(&row, 0)?, cell(&row, 1)?));
         }
-        let of = |name: &String| {
+        let collation_of = |name: &String| {
             let column = found.iter().find(|(found, _)| found.as_ref() == Some(name));
             column.map(|(_, collation)| collation.clone())
         };
-        let all: Option<Vec<String>> = key.iter().map(of).collect();
+        let all: Option<Vec<String>> = key.iter().map(collation_of).collect();
         if let Some(all) = all
             && found.len() == key.len()
         {

@@ -42,25 +42,25 @@ impl KeylessChangeHandler for SingleTransaction<'_, '_> {
     }
 }
 
-/// Passes each change of a keyless table within `span` to `taker`. Returns the changes that remain
+/// Passes each change of a keyless table within `span` to `handler`. Returns the changes that remain
 /// unsent at the end.
 pub async fn emit_keyless(
     session: &mut SqliteSession,
     span: &ChangeIdRange,
-    watch: &TableCapture,
+    capture: &TableCapture,
     plan: &TablePlan,
     table: u32,
-    taker: &mut impl KeylessChangeHandler,
+    handler: &mut impl KeylessChangeHandler,
 ) -> Result<std::result::Result<PendingChangeBatch, SinkClosed>> {
-    let replaced = find_replaced_rows(session, span, watch, table).await?;
+    let replaced = find_replaced_rows(session, span, capture, table).await?;
     let request = ReadRequest::source(plan, Vec::new(), Vec::new());
     let (layout, list) = SqliteRowDecoder::for_subquery(&request, span.is_utf16, 0)?;
     let mut cells: Vec<String> = (1..)
-        .zip(&watch.row_image)
-        .map(|(place, name): (usize, _)| format!("l.c{place} AS {}", subquery_alias(name)))
+        .zip(&capture.row_image)
+        .map(|(index, name): (usize, _)| format!("l.c{index} AS {}", subquery_alias(name)))
         .collect();
-    if let Some(rowid) = rowid_name(&watch.table)
-        && !watch.row_image.contains(&rowid)
+    if let Some(rowid) = rowid_name(&capture.table)
+        && !capture.row_image.contains(&rowid)
     {
         cells.push(format!("l.c0 AS {}", subquery_alias(&rowid)));
     }
@@ -72,7 +72,7 @@ pub async fn emit_keyless(
         list.join(", "),
         cells.join(", ")
     );
-    let mut filling = PendingChangeBatch::new(table, layout.width(), false);
+    let mut pending = PendingChangeBatch::new(table, layout.width(), false);
     let mut rows = session.stream(&sql, arguments).await?;
     while let Some(row) = rows.next().await? {
         let columns = row.len();
@@ -83,13 +83,13 @@ pub async fn emit_keyless(
             OP_CONFLICT if replaced.contains(&id) => ChangeOp::Delete,
             _ => continue,
         };
-        filling.ops.push(op);
-        layout.append(&row, &mut filling.rows)?;
-        if let Err(gone) = taker.on_change(id.unsigned_abs(), &mut filling).await {
-            return Ok(Err(gone));
+        pending.ops.push(op);
+        layout.append(&row, &mut pending.rows)?;
+        if let Err(closed) = handler.on_change(id.unsigned_abs(), &mut pending).await {
+            return Ok(Err(closed));
         }
     }
-    Ok(Ok(filling))
+    Ok(Ok(pending))
 }
 
 /// Returns the IDs of the conflict entries whose rows `REPLACE` deleted without firing a delete

@@ -117,22 +117,22 @@ pub async fn establish_start_position(
     work: CaptureSetupRequest,
 ) -> Result<StartPosition> {
     let mut session = open_session(path, OpenMode::Write).await?;
-    let secured = async {
+    let start = async {
         session.begin_write(limits::BEGIN_DEADLINE_MS).await?;
-        let secured = install_capture(&mut session, &work).await?;
+        let start = install_capture(&mut session, &work).await?;
         session.commit().await?;
-        Ok(secured)
+        Ok(start)
     };
-    let secured = secured.await;
+    let start = start.await;
     session.close().await;
-    secured
+    start
 }
 
 async fn install_capture(
     session: &mut SqliteSession,
     work: &CaptureSetupRequest,
 ) -> Result<StartPosition> {
-    let watches = table_captures(&work.tables)?;
+    let captures = table_captures(&work.tables)?;
     let current = &work.current;
     current.still_ours().await?;
     for sql in [
@@ -145,25 +145,25 @@ async fn install_capture(
     }
     let sql = format!("CREATE TABLE IF NOT EXISTS {VACUUM_SENTINEL} (job TEXT)");
     session.run_timed(&sql, args([])).await?;
-    let wanted = watches
+    let needed = captures
         .iter()
-        .map(|watch| watch.logged_columns().len())
+        .map(|capture| capture.logged_columns().len())
         .max();
     let sql = "SELECT count(*) FROM pragma_table_info('sterna_changes')";
-    let there = session.query_i64(sql, args([])).await?.unwrap_or(0) - 5;
-    for n in there..wanted.unwrap_or(0) as i64 {
+    let existing = session.query_i64(sql, args([])).await?.unwrap_or(0) - 5;
+    for n in existing..needed.unwrap_or(0) as i64 {
         let sql = format!("ALTER TABLE {CHANGES_TABLE} ADD COLUMN c{n}");
         session.run_timed(&sql, args([])).await?;
     }
     let (no, identity) = register_job(session, &work.job).await?;
     // Remove the triggers of an earlier attempt, which copied nothing.
     drop_triggers(session, &work.job, &[]).await?;
-    for (table, watch) in (0u32..).zip(&watches) {
-        for sql in watch.trigger_sql(session, &work.job.0, no, table).await? {
+    for (table, capture) in (0u32..).zip(&captures) {
+        for sql in capture.trigger_sql(session, &work.job.0, no, table).await? {
             current.still_ours().await?;
             session.run(&sql, args([])).await?;
         }
-        validate_triggers(session, &watch.table).await?;
+        validate_triggers(session, &capture.table).await?;
     }
     let sql = format!("INSERT INTO {CHANGES_TABLE} (job, tbl, op, at) VALUES ({no}, -1, 0, 0)");
     session.run_timed(&sql, args([])).await?;
@@ -175,13 +175,13 @@ async fn install_capture(
     session.run(&sql, args([])).await?;
     let sql = format!("UPDATE {JOBS_TABLE} SET purged = {id} WHERE no = {no}");
     session.run_timed(&sql, args([])).await?;
-    let place = SqlitePosition {
+    let position = SqlitePosition {
         id,
         schema_version: Some(read_schema_version(session).await?),
         replay: Some(Default::default()),
     };
     Ok(StartPosition {
-        position: place.to_position(),
+        position: position.to_position(),
         identity,
     })
 }
@@ -210,12 +210,12 @@ pub async fn update_captured_tables(
     tables: &[Option<TablePlan>],
     copied: &[TableNo],
 ) -> Result<()> {
-    let watches = tables
+    let captures = tables
         .iter()
         .map(|table| table.as_ref().map(table_capture).transpose());
-    let watches: Vec<Option<TableCapture>> = watches.collect::<Result<_>>()?;
+    let captures: Vec<Option<TableCapture>> = captures.collect::<Result<_>>()?;
     let mut session = open_session(path, OpenMode::Write).await?;
-    let made = async {
+    let result = async {
         session.begin_write(limits::BEGIN_DEADLINE_MS).await?;
         if !has_change_table(&mut session).await? {
             return Err(log_lost_error(
@@ -224,12 +224,12 @@ pub async fn update_captured_tables(
             ));
         }
         let (no, _) = register_job(&mut session, job).await?;
-        schema_drift::create_triggers(&mut session, &watches, (job, no), copied).await?;
+        schema_drift::create_triggers(&mut session, &captures, (job, no), copied).await?;
         session.commit().await
     };
-    let made = made.await;
+    let result = result.await;
     session.close().await;
-    made
+    result
 }
 
 /// Compiles the table's triggers with `EXPLAIN`, because an invalid trigger would make application
@@ -281,17 +281,17 @@ async fn register_job(session: &mut SqliteSession, job: &JobUid) -> Result<(i64,
     }
 }
 
-/// Drops the job's capture triggers, except those of the table numbers in `kept`.
-async fn drop_triggers(session: &mut SqliteSession, job: &JobUid, kept: &[u32]) -> Result<()> {
+/// Drops the job's capture triggers, except those of the table numbers in `retained`.
+async fn drop_triggers(session: &mut SqliteSession, job: &JobUid, retained: &[u32]) -> Result<()> {
     let prefix = trigger_prefix(&job.0);
-    let kept: Vec<String> = kept.iter().map(|no| format!("{prefix}{no}_")).collect();
+    let retained: Vec<String> = retained.iter().map(|no| format!("{prefix}{no}_")).collect();
     let sql = format!(
         "SELECT name FROM sqlite_master WHERE type = 'trigger' AND substr(name, 1, {}) = ?",
         prefix.len()
     );
     for row in session.query(&sql, args([&prefix])).await? {
         let name: String = cell(&row, 0)?;
-        if kept.iter().any(|begins| name.starts_with(begins)) {
+        if retained.iter().any(|start| name.starts_with(start)) {
             continue;
         }
         let sql = format!("DROP TRIGGER {}", quote(&name));
@@ -366,11 +366,11 @@ pub async fn log_end(path: &Path) -> Result<Position> {
     let id = snapshot_position(&mut session).await;
     session.close().await;
     let id = id?.parse().unwrap_or(0);
-    let place = SqlitePosition {
+    let position = SqlitePosition {
         id,
         ..SqlitePosition::default()
     };
-    Ok(place.to_position())
+    Ok(position.to_position())
 }
 
 /// Returns the last change ID visible to the open transaction, which identifies its snapshot.
@@ -395,7 +395,7 @@ pub async fn log_state(path: &Path, _job: &JobUid, position: &Position) -> Resul
 }
 
 pub async fn log_position(path: &Path, text: &str) -> Result<StartPosition> {
-    let place = SqlitePosition::parse(text)?;
+    let position = SqlitePosition::parse(text)?;
     let mut session = open_session(path, OpenMode::Read).await?;
     let identity = match has_change_table(&mut session).await {
         Ok(true) => {
@@ -409,7 +409,7 @@ pub async fn log_position(path: &Path, text: &str) -> Result<StartPosition> {
     session.close().await;
     match identity.flatten() {
         Some(identity) => Ok(StartPosition {
-            position: place.to_position(),
+            position: position.to_position(),
             identity,
         }),
         None => Err(log_lost_error(
@@ -421,8 +421,8 @@ pub async fn log_position(path: &Path, text: &str) -> Result<StartPosition> {
 
 /// Parses a position and returns its sort order, or `None` if it is invalid.
 pub fn parse_log_order(text: &str) -> Option<LogOrder> {
-    let place = SqlitePosition::parse(text).ok()?;
-    Some(place.to_position().order)
+    let position = SqlitePosition::parse(text).ok()?;
+    Some(position.to_position().order)
 }
 
 pub async fn open_change_stream(

@@ -45,7 +45,7 @@ impl SqlitePosition {
         };
         let mut words = text.split_whitespace();
         let id = words.next().and_then(|word| word.parse().ok());
-        let mut place = SqlitePosition {
+        let mut position = SqlitePosition {
             id: id.ok_or_else(wrong)?,
             ..SqlitePosition::default()
         };
@@ -62,13 +62,13 @@ impl SqlitePosition {
                         id.parse().map_err(|_| wrong())?,
                     );
                 }
-                place.replay = Some(tables);
+                position.replay = Some(tables);
             } else {
-                let cookie = word.strip_prefix('v').ok_or_else(wrong)?;
-                place.schema_version = Some(cookie.parse().map_err(|_| wrong())?);
+                let version = word.strip_prefix('v').ok_or_else(wrong)?;
+                position.schema_version = Some(version.parse().map_err(|_| wrong())?);
             }
         }
-        Ok(place)
+        Ok(position)
     }
 }
 
@@ -84,12 +84,12 @@ mod tests {
             ("5 v2 replay", 5),
             ("5 v2 replay 3:57,5:120", 5),
         ] {
-            let place = SqlitePosition::parse(text).expect("a position");
-            assert_eq!(place.id, id);
-            assert_eq!(place.to_position().text, text);
+            let position = SqlitePosition::parse(text).expect("a position");
+            assert_eq!(position.id, id);
+            assert_eq!(position.to_position().text, text);
             assert_eq!(
-                SqlitePosition::parse(&place.to_position().text).ok(),
-                Some(place)
+                SqlitePosition::parse(&position.to_position().text).ok(),
+                Some(position)
             );
         }
         for text in ["", "x", "1 2", "1 v", "1 replay 3", "-1"] {

@@ -59,7 +59,7 @@ async fn index_conflict(
     };
     let mut conditions = Vec::new();
     let mut changed = Vec::new();
-    for (place, column) in columns.iter().enumerate() {
+    for (position, column) in columns.iter().enumerate() {
         let name: Option<String> = cell(column, 0)?;
         match name {
             Some(name) => {
@@ -68,7 +68,7 @@ async fn index_conflict(
                 changed.push(format!("OLD.{name} COLLATE BINARY IS NOT NEW.{name}"));
             }
             None => {
-                let expression = terms.get(place).ok_or_else(|| {
+                let expression = terms.get(position).ok_or_else(|| {
                     let what = format!(
                         "cannot parse an expression in index {index} of table {}",
                         table.name

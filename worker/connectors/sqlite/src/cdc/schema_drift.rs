@@ -35,29 +35,29 @@ fn captured_tables(watches: &[Option<TableCapture>]) -> impl Iterator<Item = (u3
 /// correctly.
 pub async fn detect_drift(
     session: &mut SqliteSession,
-    watches: &[Option<TableCapture>],
+    captures: &[Option<TableCapture>],
     uid: &str,
 ) -> Result<Vec<SqliteTableDrift>> {
     let renumbered = was_vacuumed(session, uid).await?;
     let mut all = Vec::new();
-    for (no, watch) in captured_tables(watches) {
-        let there = read_columns(session, &watch.table.name).await?;
-        let planned: Vec<(String, String)> = { watch.table.columns.iter() }
+    for (no, capture) in captured_tables(captures) {
+        let actual = read_columns(session, &capture.table.name).await?;
+        let planned: Vec<(String, String)> = { capture.table.columns.iter() }
             .filter(|column| !is_hidden_rowid(column))
             .map(|column| (column.name.clone(), column.native_type.clone()))
             .collect();
-        let (effect, statement, why) = if there.is_empty() {
-            let gone = "the table was dropped or renamed".to_owned();
-            (DdlEffect::Rows, gone, NOT_CAPTURED)
-        } else if !has_capture_triggers(session, watch, uid, no).await? {
+        let (effect, statement, why) = if actual.is_empty() {
+            let dropped = "the table was dropped or renamed".to_owned();
+            (DdlEffect::Rows, dropped, NOT_CAPTURED)
+        } else if !has_capture_triggers(session, capture, uid, no).await? {
             let other = "the table was recreated, or its CDC triggers were dropped".to_owned();
             (DdlEffect::Rows, other, NOT_CAPTURED)
-        } else if there != planned {
-            let shown: Vec<String> = { there.iter() }
+        } else if actual != planned {
+            let shown: Vec<String> = { actual.iter() }
                 .map(|(name, native)| format!("{name} {native}").trim_end().to_owned())
                 .collect();
             let now = format!("columns are now {}", shown.join(", "));
-            if there.starts_with(&planned) {
+            if actual.starts_with(&planned) {
                 (DdlEffect::Columns, now, "columns were added")
             } else {
                 (
@@ -66,18 +66,18 @@ pub async fn detect_drift(
                     "existing columns or their values may have changed",
                 )
             }
-        } else if renumbered && has_unstable_rowids(session, watch).await? {
+        } else if renumbered && has_unstable_rowids(session, capture).await? {
             let vacuum = "VACUUM renumbered the table's rowids".to_owned();
             (
                 DdlEffect::Rows,
                 vacuum,
                 "the table has no other key that identifies its rows",
             )
-        } else if let Some(trigger) = find_preempting_trigger(session, watch, uid, no).await? {
-            let came = format!("trigger {trigger} was added, which modifies newly inserted rows");
+        } else if let Some(trigger) = find_preempting_trigger(session, capture, uid, no).await? {
+            let added = format!("trigger {trigger} was added, which modifies newly inserted rows");
             (
                 DdlEffect::Rows,
-                came,
+                added,
                 "the trigger's changes are captured before the insert that caused them",
             )
         } else {
@@ -97,7 +97,7 @@ pub async fn detect_drift(
 /// after a drop or a rename, even one that changes only the letter case.
 async fn has_capture_triggers(
     session: &mut SqliteSession,
-    watch: &TableCapture,
+    capture: &TableCapture,
     uid: &str,
     no: u32,
 ) -> Result<bool> {
@@ -106,25 +106,25 @@ async fn has_capture_triggers(
     let sql = "SELECT count(*) FROM sqlite_master WHERE type = 'trigger' AND name IN (?, ?, ?) AND \
                tbl_name = ?";
     let [i, d, u] = &names;
-    let there = session
-        .query_i64(sql, args([i, d, u, &watch.table.name]))
+    let count = session
+        .query_i64(sql, args([i, d, u, &capture.table.name]))
         .await?;
-    Ok(there == Some(3))
+    Ok(count == Some(3))
 }
 
 /// Finds an application trigger that modifies a new row before the capture trigger logs its insert.
 /// SQLite fires the newest trigger first.
 async fn find_preempting_trigger(
     session: &mut SqliteSession,
-    watch: &TableCapture,
+    capture: &TableCapture,
     uid: &str,
     no: u32,
 ) -> Result<Option<String>> {
-    let ours = format!("{}{no}_i", trigger_prefix(uid));
+    let own_trigger = format!("{}{no}_i", trigger_prefix(uid));
     let sql = "SELECT name, sql FROM sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE AND \
                rowid > (SELECT rowid FROM sqlite_master WHERE name = ?)";
-    let table = &watch.table.name;
-    for row in session.query(sql, args([table, &ours])).await? {
+    let table = &capture.table.name;
+    for row in session.query(sql, args([table, &own_trigger])).await? {
         let bare = cell::<String>(&row, 1)?.replace(['"', '`', '[', ']'], " ");
         let words = Vec::from_iter(bare.split_whitespace()).join(" ");
         let has = |verb: &str| contains_word(&words, &format!("{verb} {table}"));
@@ -161,18 +161,18 @@ async fn has_unstable_rowids(session: &mut SqliteSession, watch: &TableCapture) 
 /// Checks that all columns that the plan copies still exist.
 pub async fn check_columns_exist(
     session: &mut SqliteSession,
-    watches: &[Option<TableCapture>],
+    captures: &[Option<TableCapture>],
 ) -> Result<()> {
-    for (_, watch) in captured_tables(watches) {
-        let there = read_columns(session, &watch.table.name).await?;
-        let missing = watch.table.copied_columns().find(|column| {
+    for (_, capture) in captured_tables(captures) {
+        let existing = read_columns(session, &capture.table.name).await?;
+        let missing = capture.table.copied_columns().find(|column| {
             let same = |(name, _): &(String, String)| name.eq_ignore_ascii_case(&column.name);
-            !is_hidden_rowid(column) && !there.iter().any(same)
+            !is_hidden_rowid(column) && !existing.iter().any(same)
         });
         if let Some(column) = missing {
             let what = format!(
                 "source table {} no longer has column {}",
-                watch.table.name, column.name
+                capture.table.name, column.name
             );
             return Err(Error::permanent(Code::SchemaDrift, what));
         }
@@ -194,25 +194,25 @@ async fn read_columns(session: &mut SqliteSession, table: &str) -> Result<Vec<(S
 /// Returns whether all capture triggers match the current tables and indexes.
 pub async fn triggers_are_current(
     session: &mut SqliteSession,
-    watches: &[Option<TableCapture>],
+    captures: &[Option<TableCapture>],
     uid: &str,
     job: i64,
 ) -> Result<bool> {
     let mut all = true;
-    for (no, watch) in captured_tables(watches) {
+    for (no, capture) in captured_tables(captures) {
         let prefix = format!("{}{no}_", trigger_prefix(uid));
         let sql = format!(
             "SELECT sql FROM sqlite_master WHERE type = 'trigger' AND substr(name, 1, {}) = ?",
             prefix.len()
         );
-        let mut there = Vec::new();
+        let mut existing = Vec::new();
         for row in session.query(&sql, args([&prefix])).await? {
-            there.push(cell::<String>(&row, 0)?);
+            existing.push(cell::<String>(&row, 0)?);
         }
-        let mut wanted = watch.trigger_sql(session, uid, job, no).await?;
-        there.sort();
-        wanted.sort();
-        all &= there == wanted;
+        let mut expected = capture.trigger_sql(session, uid, job, no).await?;
+        existing.sort();
+        expected.sort();
+        all &= existing == expected;
     }
     Ok(all)
 }
@@ -261,28 +261,28 @@ pub async fn recreate_triggers(
 /// left unchanged, because missing triggers are the only sign that a table was recreated.
 pub async fn create_triggers(
     session: &mut SqliteSession,
-    watches: &[Option<TableCapture>],
+    captures: &[Option<TableCapture>],
     (uid, job): (&common::base::id::JobUid, i64),
     tables: &[TableNo],
 ) -> Result<()> {
-    let cells = captured_tables(watches)
-        .map(|(_, watch)| watch.logged_columns().len())
+    let cells = captured_tables(captures)
+        .map(|(_, capture)| capture.logged_columns().len())
         .max();
     let sql = "SELECT count(*) FROM pragma_table_info('sterna_changes')";
-    let there = session.query_i64(sql, args([])).await?.unwrap_or(0) - 5;
-    for n in there..cells.unwrap_or(0) as i64 {
+    let existing = session.query_i64(sql, args([])).await?.unwrap_or(0) - 5;
+    for n in existing..cells.unwrap_or(0) as i64 {
         let sql = format!("ALTER TABLE {CHANGES_TABLE} ADD COLUMN c{n}");
         session.run_timed(&sql, args([])).await?;
     }
-    let (made, kept): (Vec<_>, Vec<_>) =
-        captured_tables(watches).partition(|(no, _)| tables.contains(&TableNo(*no)));
-    let kept: Vec<u32> = kept.into_iter().map(|(no, _)| no).collect();
-    drop_triggers(session, uid, &kept).await?;
-    for (no, watch) in made {
-        for sql in watch.trigger_sql(session, &uid.0, job, no).await? {
+    let (to_create, retained): (Vec<_>, Vec<_>) =
+        captured_tables(captures).partition(|(no, _)| tables.contains(&TableNo(*no)));
+    let retained: Vec<u32> = retained.into_iter().map(|(no, _)| no).collect();
+    drop_triggers(session, uid, &retained).await?;
+    for (no, capture) in to_create {
+        for sql in capture.trigger_sql(session, &uid.0, job, no).await? {
             session.run(&sql, args([])).await?;
         }
-        validate_triggers(session, &watch.table).await?;
+        validate_triggers(session, &capture.table).await?;
     }
     Ok(())
 }

@@ -58,28 +58,28 @@ pub struct SqliteChangeStream {
 
 impl SqliteChangeStream {
     pub async fn start(path: &Path, request: StreamRequest) -> Result<SqliteChangeStream> {
-        let place = SqlitePosition::parse(&request.after.text)?;
+        let position = SqlitePosition::parse(&request.after.text)?;
         let mut session = open_session(path, OpenMode::Read).await?;
-        let wide = session.is_utf16().await?;
+        let is_utf16 = session.is_utf16().await?;
         let numbered = (0u32..).map(TableNo).zip(&request.tables);
-        let watches = numbered.map(|(no, table)| {
+        let captures = numbered.map(|(no, table)| {
             let followed = request.since.get(&no) != Some(&SKIP_ALL_CHANGES);
             followed.then(|| table_capture(table)).transpose()
         });
-        let watches = watches.collect::<Result<_>>()?;
+        let captures = captures.collect::<Result<_>>()?;
         let job = request.job.0.clone();
-        let follower = ChangeTablePoller {
+        let poller = ChangeTablePoller {
             path: path.to_owned(),
             inode: read_inode(path).await?,
             request,
-            captures: watches,
-            is_utf16: wide,
-            position: place,
+            captures,
+            is_utf16,
+            position,
             job_no: 0,
             columns_checked: false,
         };
         let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
-        let task = tokio::spawn(follower.run(session, sender));
+        let task = tokio::spawn(poller.run(session, sender));
         Ok(SqliteChangeStream {
             path: path.to_owned(),
             job,
@@ -235,27 +235,27 @@ impl ChangeTablePoller {
         out: &mpsc::Sender<ChangeEvent>,
     ) -> Result<()> {
         let mut version = None;
-        let mut told: Option<Instant> = None;
+        let mut reported_at: Option<Instant> = None;
         let mut busy_at = Instant::now();
         loop {
             let now = session.query_i64("PRAGMA data_version", args([])).await?;
             if now != version {
                 version = now;
                 session.begin_read().await?;
-                let looked = self.poll_once(session, out).await?;
+                let outcome = self.poll_once(session, out).await?;
                 session.commit().await?;
-                match looked {
+                match outcome {
                     ChangePollOutcome::Ended => return Ok(()),
                     ChangePollOutcome::Delivered => {
                         busy_at = Instant::now();
-                        told = None;
+                        reported_at = None;
                         continue;
                     }
                     ChangePollOutcome::NoChanges => {}
                 }
             }
-            if told.is_none_or(|at| at.elapsed() >= IDLE_EVENT_INTERVAL) {
-                told = Some(Instant::now());
+            if reported_at.is_none_or(|at| at.elapsed() >= IDLE_EVENT_INTERVAL) {
+                reported_at = Some(Instant::now());
                 if read_inode(&self.path).await? != self.inode {
                     let what = format!(
                         "database file {} was replaced by another file",
@@ -369,34 +369,35 @@ impl ChangeTablePoller {
         session: &mut SqliteSession,
         cookie: i64,
     ) -> Result<Option<SchemaChangeEvent>> {
-        let told = schema_drift::detect_drift(session, &self.captures, &self.request.job.0).await?;
-        if let Some(effect) = told.iter().map(|told| told.effect).max() {
+        let drift =
+            schema_drift::detect_drift(session, &self.captures, &self.request.job.0).await?;
+        if let Some(effect) = drift.iter().map(|drift| drift.effect).max() {
             // Resume at the same change ID with the new schema version. The next stream reads the
             // pending rows with its own column list.
-            let place = SqlitePosition {
+            let position = SqlitePosition {
                 schema_version: Some(cookie),
                 ..self.position.clone()
             };
             let all = |part: &dyn Fn(&SqliteTableDrift) -> String| {
-                let mut parts: Vec<String> = told.iter().map(part).collect();
+                let mut parts: Vec<String> = drift.iter().map(part).collect();
                 parts.dedup();
                 parts.join(", ")
             };
-            let name = |told: &SqliteTableDrift| {
-                self.request.tables[told.table_no.0 as usize]
+            let name = |drift: &SqliteTableDrift| {
+                self.request.tables[drift.table_no.0 as usize]
                     .source
                     .name
                     .clone()
             };
             return Ok(Some(SchemaChangeEvent {
-                position: place.to_position(),
-                tables: told.iter().map(|told| told.table_no).collect(),
+                position: position.to_position(),
+                tables: drift.iter().map(|drift| drift.table_no).collect(),
                 new: Vec::new(),
                 effect,
                 added: None,
                 name: all(&name),
-                statement: all(&|told| told.description.clone()),
-                why: all(&|told| told.reason.to_owned()),
+                statement: all(&|drift| drift.description.clone()),
+                why: all(&|drift| drift.reason.to_owned()),
             }));
         }
         self.position.schema_version = Some(cookie);
@@ -441,11 +442,11 @@ impl ChangeTablePoller {
                 .max()
                 .unwrap_or(0),
         );
-        if let Err(gone) = self
+        if let Err(closed) = self
             .catch_up_keyless(session, &span, &touched, at, out)
             .await?
         {
-            return Ok(Err(gone));
+            return Ok(Err(closed));
         }
         let mut sink = TransactionSink {
             out,
@@ -454,38 +455,38 @@ impl ChangeTablePoller {
         };
         for touched in &touched {
             let no = touched.table as usize;
-            let (Some(Some(watch)), Some(plan)) =
+            let (Some(Some(capture)), Some(plan)) =
                 (self.captures.get(no), self.request.tables.get(no))
             else {
                 continue;
             };
             let span = self.range_for_table(touched.table, &span);
-            let done = match watch.is_keyless() {
-                false => emit_keyed(session, &span, watch, plan, touched, &mut sink).await?,
+            let done = match capture.is_keyless() {
+                false => emit_keyed(session, &span, capture, plan, touched, &mut sink).await?,
                 true if self.position.replay.is_some() => Ok(()),
                 true => {
-                    let mut taker = SingleTransaction(&mut sink);
-                    match emit_keyless(session, &span, watch, plan, touched.table, &mut taker)
+                    let mut handler = SingleTransaction(&mut sink);
+                    match emit_keyless(session, &span, capture, plan, touched.table, &mut handler)
                         .await?
                     {
                         Ok(mut rest) => sink.send_rows(rest.take()).await,
-                        Err(gone) => Err(gone),
+                        Err(closed) => Err(closed),
                     }
                 }
             };
-            if let Err(gone) = done {
-                return Ok(Err(gone));
+            if let Err(closed) = done {
+                return Ok(Err(closed));
             }
         }
-        let begun = sink.begun;
-        if begun {
+        let started = sink.begun;
+        if started {
             let position = beyond.to_position();
-            if let Err(gone) = sink.send(ChangeEvent::Commit { position, at }).await {
-                return Ok(Err(gone));
+            if let Err(closed) = sink.send(ChangeEvent::Commit { position, at }).await {
+                return Ok(Err(closed));
             }
         }
         self.position = beyond.clone();
-        Ok(Ok(begun))
+        Ok(Ok(started))
     }
 
     /// Returns the part of `span` that a reloaded copy of the table does not contain yet.
@@ -513,25 +514,27 @@ impl ChangeTablePoller {
         };
         for touched in touched {
             let table = touched.table;
-            let (Some(Some(watch)), Some(plan)) = (
+            let (Some(Some(capture)), Some(plan)) = (
                 self.captures.get(table as usize),
                 self.request.tables.get(table as usize),
             ) else {
                 continue;
             };
-            if !watch.is_keyless() {
+            if !capture.is_keyless() {
                 continue;
             }
             let mut span = self.range_for_table(table, span);
             span.after = span.after.max(done.get(&table).copied().unwrap_or(0));
-            let mut taker = TransactionPerChange {
+            let mut handler = TransactionPerChange {
                 out,
                 position: &mut self.position,
                 table,
                 at,
             };
-            if let Err(gone) = emit_keyless(session, &span, watch, plan, table, &mut taker).await? {
-                return Ok(Err(gone));
+            if let Err(closed) =
+                emit_keyless(session, &span, capture, plan, table, &mut handler).await?
+            {
+                return Ok(Err(closed));
             }
         }
         Ok(Ok(()))

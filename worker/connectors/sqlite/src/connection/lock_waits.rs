@@ -44,7 +44,7 @@ impl Drop for LockWaitGuard {
 /// Describes the processes that block a session waiting on `path`, if any. Sterna processes are
 /// omitted, because a job's writers normally wait for each other.
 pub async fn describe_blockers(path: &Path) -> Option<String> {
-    if !waiting_paths().iter().any(|one| one == path) {
+    if !waiting_paths().iter().any(|waiting| waiting == path) {
         return None;
     }
     let file = path.display();
@@ -54,10 +54,10 @@ pub async fn describe_blockers(path: &Path) -> Option<String> {
         // another container.
         return Some(format!("an unidentified process that has locked {file}"));
     }
-    let (ours, mut named) = (process_name(std::process::id()).await, Vec::new());
+    let (own_name, mut named) = (process_name(std::process::id()).await, Vec::new());
     for pid in holders {
         let name = process_name(pid).await;
-        if name != ours && named.len() < LISTED_MAX {
+        if name != own_name && named.len() < LISTED_MAX {
             named.push(format!("process {pid} ({name}), which has locked {file}"));
         }
     }
@@ -79,7 +79,7 @@ async fn blocking_pids(path: &Path) -> Option<BTreeSet<u32>> {
     shared.push("-shm");
     let shared = tokio::fs::metadata(shared).await.ok();
     let listed = tokio::fs::read_to_string("/proc/locks").await.ok()?;
-    let is_in_the_way = |lock: &PosixLock| match &shared {
+    let is_blocking = |lock: &PosixLock| match &shared {
         Some(shared) if lock.inode == shared.ino() => {
             lock.is_write && lock.offset == WAL_WRITE_LOCK_OFFSET
         }
@@ -92,7 +92,7 @@ async fn blocking_pids(path: &Path) -> Option<BTreeSet<u32>> {
     let locks = listed
         .lines()
         .filter_map(PosixLock::parse)
-        .filter(is_in_the_way);
+        .filter(is_blocking);
     Some(locks.map(|lock| lock.pid).collect())
 }
 

@@ -123,12 +123,12 @@ impl SqliteSession {
         row_buffer: usize,
     ) -> Result<Self> {
         let deadline = Instant::now() + Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-        let place = SqliteErrorContext {
+        let context = SqliteErrorContext {
             role,
             path: path.to_owned(),
         };
-        let doing = "opening the database";
-        let mut refused = None;
+        let action = "opening the database";
+        let mut lock_wait = None;
         loop {
             let file = path.to_owned();
             let opening = tokio::task::spawn_blocking(move || connect(&file, access));
@@ -138,18 +138,18 @@ impl SqliteSession {
                     return Ok(SqliteSession {
                         interrupt: conn.get_interrupt_handle(),
                         owner: ConnectionOwner::Idle(Mutex::new(conn)),
-                        context: place,
+                        context,
                         row_buffer,
                     });
                 }
                 // Another connection is opening, closing or recovering the WAL.
                 Ok(Ok(Err(error))) if is_busy(&error) && Instant::now() < deadline => {
-                    refused.get_or_insert_with(|| LockWaitGuard::register(path));
+                    lock_wait.get_or_insert_with(|| LockWaitGuard::register(path));
                     sleep(Duration::from_millis(RETRY_PAUSE_MS)).await;
                 }
-                Ok(Ok(Err(error))) => return Err(place.error(doing, &error)),
+                Ok(Ok(Err(error))) => return Err(context.error(action, &error)),
                 Ok(Err(_)) => return Err(aborted_call_error()),
-                Err(_) => return Err(place.timeout_error(doing)),
+                Err(_) => return Err(context.timeout_error(action)),
             }
         }
     }
@@ -185,13 +185,13 @@ impl SqliteSession {
         work: impl FnOnce(&mut Connection) -> T + Send + 'static,
     ) -> Result<oneshot::Receiver<T>> {
         let mut conn = self.take_connection().await?;
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         self.owner = ConnectionOwner::Busy(tokio::task::spawn_blocking(move || {
             // The caller may have stopped waiting.
-            let _ = tell.send(work(&mut conn));
+            let _ = sender.send(work(&mut conn));
             conn
         }));
-        Ok(told)
+        Ok(receiver)
     }
 
     /// Disables all triggers for this session.

@@ -135,12 +135,12 @@ impl<'r> From<ValueRef<'r>> for SqliteValueRef<'r> {
 /// Access by column index to the values of an owned or borrowed row.
 pub trait SqliteRowAccess {
     /// Returns the value at the given column index, or an error if there is no such column.
-    fn value_at(&self, place: usize) -> std::result::Result<SqliteValueRef<'_>, String>;
+    fn value_at(&self, index: usize) -> std::result::Result<SqliteValueRef<'_>, String>;
 }
 
 impl SqliteRowAccess for rusqlite::Row<'_> {
-    fn value_at(&self, place: usize) -> std::result::Result<SqliteValueRef<'_>, String> {
-        let value = self.get_ref(place).map_err(|error| error.to_string())?;
+    fn value_at(&self, index: usize) -> std::result::Result<SqliteValueRef<'_>, String> {
+        let value = self.get_ref(index).map_err(|error| error.to_string())?;
         Ok(value.into())
     }
 }
@@ -153,7 +153,7 @@ impl SqliteRow {
     pub fn copy_from(row: &rusqlite::Row<'_>) -> rusqlite::Result<SqliteRow> {
         let columns = row.as_ref().column_count();
         let values =
-            (0..columns).map(|place| Ok(SqliteValueRef::from(row.get_ref(place)?).to_value()));
+            (0..columns).map(|index| Ok(SqliteValueRef::from(row.get_ref(index)?).to_value()));
         Ok(SqliteRow(values.collect::<rusqlite::Result<_>>()?))
     }
 
@@ -164,22 +164,22 @@ impl SqliteRow {
 }
 
 impl SqliteRowAccess for SqliteRow {
-    fn value_at(&self, place: usize) -> std::result::Result<SqliteValueRef<'_>, String> {
-        let value = self.0.get(place).map(SqliteValue::as_value_ref);
-        value.ok_or_else(|| format!("the row has no column with index {place}"))
+    fn value_at(&self, index: usize) -> std::result::Result<SqliteValueRef<'_>, String> {
+        let value = self.0.get(index).map(SqliteValue::as_value_ref);
+        value.ok_or_else(|| format!("the row has no column with index {index}"))
     }
 }
 
 /// Returns column `index` of a result row, converted to `T`.
 pub fn cell<T: FromSql>(row: &SqliteRow, index: usize) -> Result<T> {
-    let told = |why: String| {
+    let to_error = |why: String| {
         Error::permanent(
             Code::Internal,
             format!("cannot read column {index} of a SQLite query result: {why}"),
         )
     };
-    let stored = row.value_at(index).map_err(told)?;
-    T::column_result(stored.into()).map_err(|error| told(error.to_string()))
+    let stored = row.value_at(index).map_err(to_error)?;
+    T::column_result(stored.into()).map_err(|error| to_error(error.to_string()))
 }
 
 /// Parameters of a statement.

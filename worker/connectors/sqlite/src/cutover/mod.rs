@@ -83,11 +83,11 @@ async fn is_blocked(session: &mut SqliteSession, work: &WriteBlockRequest) -> Re
 
 /// Begins a write transaction, waiting for the current writer to finish, and then checks the lease.
 async fn acquire_write_lock(session: &mut SqliteSession, work: &WriteBlockRequest) -> Result<()> {
-    let begun = session.begin_write(limits::WRITE_BLOCK_WAIT_MS).await;
-    begun.map_err(|error| match error.class {
+    let locked = session.begin_write(limits::WRITE_BLOCK_WAIT_MS).await;
+    locked.map_err(|error| match error.class {
         ErrorClass::Transient => {
-            let who = ["another process that holds the database's write lock".to_owned()];
-            work.in_the_way("changing the write block state", &who)
+            let blockers = ["another process that holds the database's write lock".to_owned()];
+            work.in_the_way("changing the write block state", &blockers)
         }
         _ => error,
     })?;
@@ -99,39 +99,39 @@ async fn acquire_write_lock(session: &mut SqliteSession, work: &WriteBlockReques
 async fn update_block_state(
     session: &mut SqliteSession,
     work: &WriteBlockRequest,
-    closed: bool,
+    blocked: bool,
 ) -> Result<bool> {
     if !has_block_table(session).await? {
         return Ok(false);
     }
-    let (job, turn) = (literal(&work.job.0), work.turn);
+    let (job, token) = (literal(&work.job.0), work.turn);
     let row = format!("SELECT turn FROM {BLOCK_TABLE} WHERE job = {job}");
     let Some(held) = session.query_i64(&row, args([])).await? else {
         return Ok(false);
     };
-    if held.unsigned_abs() > turn {
+    if held.unsigned_abs() > token {
         return Err(work.passed(&held.to_string()));
     }
-    let closed = u8::from(closed);
+    let blocked = u8::from(blocked);
     let sql =
-        format!("UPDATE {BLOCK_TABLE} SET closed = {closed}, turn = {turn} WHERE job = {job}");
+        format!("UPDATE {BLOCK_TABLE} SET closed = {blocked}, turn = {token} WHERE job = {job}");
     session.run_timed(&sql, args([])).await?;
     Ok(true)
 }
 
 /// Enables or disables the write block in a new transaction. Returns `false` if the job has no
 /// write block.
-async fn set_blocked(path: &Path, work: &WriteBlockRequest, closed: bool) -> Result<bool> {
+async fn set_blocked(path: &Path, work: &WriteBlockRequest, blocked: bool) -> Result<bool> {
     let mut session = open_session(path, work).await?;
-    let moved = async {
+    let result = async {
         acquire_write_lock(&mut session, work).await?;
-        let stood = update_block_state(&mut session, work, closed).await?;
-        if stood && closed {
+        let installed = update_block_state(&mut session, work, blocked).await?;
+        if installed && blocked {
             // A missing trigger would let writes through undetected, so fail before blocking any
             // writer.
-            let there = list_block_triggers(&mut session, work).await?;
+            let existing = list_block_triggers(&mut session, work).await?;
             let mut guarded = work.tables.iter().filter(|table| !is_virtual(table));
-            if let Some(bare) = guarded.find(|table| !has_block_triggers(&there, table)) {
+            if let Some(bare) = guarded.find(|table| !has_block_triggers(&existing, table)) {
                 let mut error = work.unguarded();
                 error.failure.what = format!(
                     "write-blocking triggers of table {} are missing: they were dropped \
@@ -142,11 +142,11 @@ async fn set_blocked(path: &Path, work: &WriteBlockRequest, closed: bool) -> Res
             }
         }
         session.commit().await?;
-        Ok(stood)
+        Ok(installed)
     };
-    let moved = moved.await;
+    let result = result.await;
     session.close().await;
-    moved
+    result
 }
 
 /// Returns the name and table of each of the job's write-blocking triggers.
@@ -165,20 +165,20 @@ async fn list_block_triggers(
 }
 
 /// Returns whether `table` has write-blocking triggers for insert, update and delete.
-fn has_block_triggers(there: &[(String, String)], table: &TableSchema) -> bool {
+fn has_block_triggers(triggers: &[(String, String)], table: &TableSchema) -> bool {
     let on = |(_, name): &&(String, String)| name.eq_ignore_ascii_case(&table.name);
-    there.iter().filter(on).count() == EVENTS.len()
+    triggers.iter().filter(on).count() == EVENTS.len()
 }
 
 /// Returns the statements that create a table's write-blocking triggers.
 fn block_trigger_sql(work: &WriteBlockRequest, no: usize, table: &TableSchema) -> [String; 3] {
-    let (job, said) = (literal(&work.job.0), literal(&work.refusal()));
+    let (job, message) = (literal(&work.job.0), literal(&work.refusal()));
     EVENTS.map(|event| {
         let letter = event[..1].to_ascii_lowercase();
         let name = quote(&format!("{BLOCK_TRIGGER_PREFIX}{}_{no}_{letter}", work.job));
         format!(
             "CREATE TRIGGER {name} BEFORE {event} ON {} WHEN (SELECT closed FROM {BLOCK_TABLE} WHERE job = {job}) \
-             = 1 BEGIN SELECT RAISE(ABORT, {said}); END",
+             = 1 BEGIN SELECT RAISE(ABORT, {message}); END",
             quote(&table.name)
         )
     })
@@ -222,14 +222,17 @@ async fn create_missing_triggers(
     work: &WriteBlockRequest,
     tables: &[(usize, &TableSchema)],
 ) -> Result<()> {
-    let there = list_block_triggers(session, work).await?;
+    let existing = list_block_triggers(session, work).await?;
     for (no, table) in tables.iter().filter(|(_, table)| !is_virtual(table)) {
-        if has_block_triggers(&there, table) {
+        if has_block_triggers(&existing, table) {
             continue;
         }
         // Drop the triggers of a table that previously had this number.
         let prefix = format!("{BLOCK_TRIGGER_PREFIX}{}_{no}_", work.job);
-        for (name, _) in there.iter().filter(|(name, _)| name.starts_with(&prefix)) {
+        for (name, _) in existing
+            .iter()
+            .filter(|(name, _)| name.starts_with(&prefix))
+        {
             let drop = format!("DROP TRIGGER {}", quote(name));
             session.run_timed(&drop, args([])).await?;
         }
@@ -242,20 +245,20 @@ async fn create_missing_triggers(
 
 async fn remove_write_block(path: &Path, work: &WriteBlockRequest) -> Result<()> {
     let mut session = open_session(path, work).await?;
-    let disarmed = async {
+    let removed = async {
         acquire_write_lock(&mut session, work).await?;
         // This also fails if a worker with a newer fencing token has changed the block.
-        let stood = update_block_state(&mut session, work, false).await?;
+        let installed = update_block_state(&mut session, work, false).await?;
         for (name, _) in list_block_triggers(&mut session, work).await? {
             let drop = format!("DROP TRIGGER {}", quote(&name));
             session.run_timed(&drop, args([])).await?;
         }
-        if stood {
-            let forget = format!(
+        if installed {
+            let delete = format!(
                 "DELETE FROM {BLOCK_TABLE} WHERE job = {}",
                 literal(&work.job.0)
             );
-            session.run_timed(&forget, args([])).await?;
+            session.run_timed(&delete, args([])).await?;
             let left = format!("SELECT count(*) FROM {BLOCK_TABLE}");
             if session.query_i64(&left, args([])).await? == Some(0) {
                 let drop = format!("DROP TABLE {BLOCK_TABLE}");
@@ -264,30 +267,30 @@ async fn remove_write_block(path: &Path, work: &WriteBlockRequest) -> Result<()>
         }
         session.commit().await
     };
-    let disarmed = disarmed.await;
+    let removed = removed.await;
     session.close().await;
-    disarmed
+    removed
 }
 
 /// Waits until the current write transaction, if any, has ended.
 async fn wait_for_writer(path: &Path, work: &WriteBlockRequest) -> Result<()> {
     let mut session = open_session(path, work).await?;
-    let begun = acquire_write_lock(&mut session, work).await;
+    let locked = acquire_write_lock(&mut session, work).await;
     // Nothing was written, so a failed rollback is harmless.
     let _ = session.rollback().await;
     session.close().await;
-    begun
+    locked
 }
 
 /// Checks that the write lock can be acquired within `LONG_TRANSACTION_MS`.
 async fn check_long_transactions(path: &Path, work: &WriteBlockRequest) -> Result<Check> {
     let name = "write-stop-transactions";
     let mut session = open_session(path, work).await?;
-    let begun = session.begin_write(LONG_TRANSACTION_MS).await;
+    let locked = session.begin_write(LONG_TRANSACTION_MS).await;
     // Nothing was written, so a failed rollback is harmless.
     let _ = session.rollback().await;
     session.close().await;
-    match begun {
+    match locked {
         Ok(()) => Ok(Check::passed(
             name,
             work.end,
@@ -381,8 +384,8 @@ async fn list_write_blocks(session: &mut SqliteSession) -> Result<Vec<InstalledW
 
 #[async_trait]
 impl WriteBlocker for SqliteConnector {
-    async fn findings(&self, work: &WriteBlockRequest, place: CutoverRole) -> Vec<Check> {
-        let rights = match self.require_writable(&self.path).await {
+    async fn findings(&self, work: &WriteBlockRequest, role: CutoverRole) -> Vec<Check> {
+        let privileges = match self.require_writable(&self.path).await {
             Ok(()) if work.stop == WriteBlockMethod::ReadOnly => {
                 let why = "SQLite cannot make a database read-only for other processes";
                 work.never_read_only(why, "applications could continue writing")
@@ -398,19 +401,25 @@ impl WriteBlocker for SqliteConnector {
         let free =
             free.unwrap_or_else(|error| check_not_run("write-stop-transactions", work.end, error));
         let triggers = work.stop.is_triggers();
-        let bare = { work.tables.iter() }.filter(|table| triggers && is_virtual(table));
-        let bare: Vec<String> = bare.map(|table| table.name.clone()).collect();
+        let unblockable = { work.tables.iter() }.filter(|table| triggers && is_virtual(table));
+        let unblockable: Vec<String> = unblockable.map(|table| table.name.clone()).collect();
         let name = "write-stop-gaps";
-        let gaps = if bare.is_empty() {
+        let gaps = if unblockable.is_empty() {
             Check::passed(name, work.end, work.gaps("DDL", ""))
         } else {
-            Check::failed(name, work.end, Code::CheckFound, format_name_list(&bare)).means(
+            Check::failed(
+                name,
+                work.end,
+                Code::CheckFound,
+                format_name_list(&unblockable),
+            )
+            .means(
                 "writes to these virtual tables cannot be blocked, because SQLite does \
                      not allow triggers on them",
             )
         };
-        let mut checks = vec![rights, free, gaps];
-        if triggers && place == CutoverRole::Old {
+        let mut checks = vec![privileges, free, gaps];
+        if triggers && role == CutoverRole::Old {
             let cost = "the write-blocking triggers add one row lookup per changed row until they \
                  are removed";
             checks.push(Check::passed("write-stop-cost", work.end, cost));

@@ -88,8 +88,8 @@ async fn run_fenced(session: &mut SqliteSession, work: &DdlRequest) -> Result<()
         // During a reload, the old table holds the index names until the table swap.
         TaskKind::Index { .. } if work.spec.reload.is_some() => {}
         TaskKind::Index { table } => {
-            let place = (table.0 as usize).min(work.tables.len().saturating_sub(1));
-            if let Some(table) = work.tables.get(place) {
+            let index = (table.0 as usize).min(work.tables.len().saturating_sub(1));
+            if let Some(table) = work.tables.get(index) {
                 create_indexes(session, table, work).await?;
                 set_next_value(session, &table.target).await?;
             }
@@ -158,8 +158,8 @@ async fn prepare_table(
     work: &DdlRequest,
 ) -> Result<Vec<String>> {
     let (table, mode) = (&plan.target, work.spec.target_mode);
-    let there = object_type(session, &table.name).await?;
-    if there.is_some() {
+    let existing = object_type(session, &table.name).await?;
+    if existing.is_some() {
         match mode {
             TargetMode::RequireEmpty
                 if is_from_earlier_attempt(session, work, &table.name).await? =>
@@ -174,7 +174,7 @@ async fn prepare_table(
                 return Err(Error::permanent(Code::TargetNotEmpty, what));
             }
             TargetMode::Recreate => {
-                let sql = match there.as_deref() {
+                let sql = match existing.as_deref() {
                     Some("view") => format!("DROP VIEW {}", quote(&table.name)),
                     _ => format!("DROP TABLE {}", quote(&table.name)),
                 };
@@ -191,8 +191,8 @@ async fn prepare_table(
         }
     }
     let from = work.spec.source.engine();
-    let (made, changes) = table_statements(plan, &work.tables, from == Some(Engine::Sqlite))?;
-    run_leased(session, work, &made).await?;
+    let (create, changes) = table_statements(plan, &work.tables, from == Some(Engine::Sqlite))?;
+    run_leased(session, work, &create).await?;
     Ok(changes)
 }
 
@@ -206,12 +206,12 @@ pub fn plan_statements(plan: &Plan) -> Vec<String> {
         .unzip();
     all.extend(changes.into_iter().flatten());
     for table in &plan.tables {
-        let made = table
+        let indexes = table
             .target
             .indexes
             .iter()
             .filter(|index| is_explicit_index(index));
-        all.extend(made.filter_map(|index| index_statement(table, index)));
+        all.extend(indexes.filter_map(|index| index_statement(table, index)));
     }
     let objects = plan.objects.iter();
     all.extend(objects.flat_map(|object| object.statements.clone()));
@@ -238,9 +238,9 @@ fn table_statements(
             other.rule.is_none() || altered
         })
     };
-    let kept = same_engine && same_keys && !is_name_taken(plan, all);
-    let kept = kept && plan.source.foreign_keys.iter().all(follows);
-    for native in plan.source.native_ddl.iter().filter(|_| kept) {
+    let use_native = same_engine && same_keys && !is_name_taken(plan, all);
+    let use_native = use_native && plan.source.foreign_keys.iter().all(follows);
+    for native in plan.source.native_ddl.iter().filter(|_| use_native) {
         if plan.form == CellForm::Native {
             return Ok((native.clone(), Vec::new()));
         }
@@ -248,13 +248,13 @@ fn table_statements(
             return Ok((native.clone(), changes));
         }
     }
-    let is_unsaid = |column: &&Column| {
+    let lacks_expression = |column: &&Column| {
         column
             .generated
             .iter()
-            .any(|made| made.expression.is_empty())
+            .any(|generated| generated.expression.is_empty())
     };
-    match plan.target.columns.iter().find(is_unsaid) {
+    match plan.target.columns.iter().find(lacks_expression) {
         Some(column) => {
             let what = format!(
                 "cannot recreate generated column {}.{}: the job's rules require a new table \
@@ -288,30 +288,30 @@ fn alter_statements(plan: &TablePlan) -> Option<Vec<String>> {
         .collect();
     let table = quote(&source.name);
     for rule in rules {
-        let place = shape.iter().position(|(name, _)| *name == rule.column)?;
+        let index = shape.iter().position(|(name, _)| *name == rule.column)?;
         if rule.drop && is_constrained(source, &rule.column) {
             return None;
         } else if rule.drop {
-            shape.remove(place);
+            shape.remove(index);
             changes.push(format!(
                 "ALTER TABLE {table} DROP COLUMN {}",
                 quote(&rule.column)
             ));
         } else if let Some(name) = &rule.rename {
-            shape[place].0.clone_from(name);
+            shape[index].0.clone_from(name);
             let (old, new) = (quote(&rule.column), quote(name));
             changes.push(format!("ALTER TABLE {table} RENAME COLUMN {old} TO {new}"));
         }
     }
-    let wanted = target.columns.iter();
-    let wanted: Vec<(&str, &str)> = wanted
+    let expected = target.columns.iter();
+    let expected: Vec<(&str, &str)> = expected
         .map(|column| (column.name.as_str(), column.native_type.as_str()))
         .collect();
     let shape: Vec<(&str, &str)> = shape
         .iter()
         .map(|(name, native)| (name.as_str(), native.as_str()))
         .collect();
-    if shape != wanted {
+    if shape != expected {
         return None;
     }
     if source.name != target.name {
@@ -350,23 +350,23 @@ async fn object_type(session: &mut SqliteSession, name: &str) -> Result<Option<S
 /// possible to disable its triggers.
 async fn check_existing_table(session: &mut SqliteSession, table: &TableSchema) -> Result<()> {
     let sql = "SELECT name FROM pragma_table_xinfo(?) WHERE hidden = 0";
-    let mut there = Vec::new();
+    let mut existing = Vec::new();
     for row in session.query(sql, args([&table.name])).await? {
-        there.push(crate::connection::session::cell::<String>(&row, 0)?.to_ascii_lowercase());
+        existing.push(crate::connection::session::cell::<String>(&row, 0)?.to_ascii_lowercase());
     }
-    let mut wanted: Vec<String> = table
+    let mut expected: Vec<String> = table
         .copied_columns()
         .filter(|column| !is_hidden_rowid(column))
         .map(|column| column.name.to_ascii_lowercase())
         .collect();
-    there.sort();
-    wanted.sort();
-    if there != wanted {
+    existing.sort();
+    expected.sort();
+    if existing != expected {
         let what = format!(
             "target table {} has the columns ({}), but the job writes the columns ({})",
             table.name,
-            there.join(", "),
-            wanted.join(", ")
+            existing.join(", "),
+            expected.join(", ")
         );
         return Err(Error::permanent(Code::TargetDiffers, what));
     }
@@ -462,9 +462,9 @@ async fn create_indexes(
             );
             return Err(Error::permanent(Code::NotBuilt, what));
         };
-        let there =
+        let lookup_sql =
             "SELECT sql FROM sqlite_master WHERE type = 'index' AND name = ? COLLATE NOCASE";
-        match session.query_row(there, args([&index.name])).await? {
+        match session.query_row(lookup_sql, args([&index.name])).await? {
             None => {
                 run_leased(session, work, &sql).await?;
                 fault_injection::point(Fault::IndexMidway).await?;
@@ -493,13 +493,13 @@ async fn has_matching_index(
     table: &str,
     index: &Index,
 ) -> Result<bool> {
-    let made = read_create_statements(session).await?;
-    let (there, _) = read_indexes(session, table, &made).await?;
+    let definitions = read_create_statements(session).await?;
+    let (existing, _) = read_indexes(session, table, &definitions).await?;
     let same = |found: &Index| {
         found.name.eq_ignore_ascii_case(&index.name)
             && (found.unique, &found.columns) == (index.unique, &index.columns)
     };
-    Ok(!index.columns.is_empty() && there.iter().any(same))
+    Ok(!index.columns.is_empty() && existing.iter().any(same))
 }
 
 fn create_index_sql(table: &TableSchema, index: &Index) -> String {
@@ -535,12 +535,12 @@ fn create_index_sql(table: &TableSchema, index: &Index) -> String {
 
 /// Advances the table's `AUTOINCREMENT` counter to the source's value. Never lowers it.
 pub async fn set_next_value(session: &mut SqliteSession, table: &TableSchema) -> Result<()> {
-    let counts = table.columns.iter().any(|column| column.auto_increment);
-    let (true, Some(next)) = (counts, table.auto_increment) else {
+    let is_autoincrement = table.columns.iter().any(|column| column.auto_increment);
+    let (true, Some(next)) = (is_autoincrement, table.auto_increment) else {
         return Ok(());
     };
-    let there = "SELECT count(*) FROM sqlite_master WHERE name = 'sqlite_sequence'";
-    if session.query_i64(there, args([])).await? != Some(1) {
+    let exists_sql = "SELECT count(*) FROM sqlite_master WHERE name = 'sqlite_sequence'";
+    if session.query_i64(exists_sql, args([])).await? != Some(1) {
         return Ok(());
     }
     let last = i64::try_from(next.saturating_sub(1)).unwrap_or(i64::MAX);

@@ -17,11 +17,17 @@ pub fn column_clause(column: &Column, rowid_key: bool) -> String {
         }
         return clause;
     }
-    if let Some(made) = { column.generated.as_ref() }.filter(|made| !made.expression.is_empty()) {
-        let kept = if made.stored { "STORED" } else { "VIRTUAL" };
+    if let Some(generated) =
+        { column.generated.as_ref() }.filter(|generated| !generated.expression.is_empty())
+    {
+        let storage = if generated.stored {
+            "STORED"
+        } else {
+            "VIRTUAL"
+        };
         clause.push_str(&format!(
-            " GENERATED ALWAYS AS ({}) {kept}",
-            made.expression
+            " GENERATED ALWAYS AS ({}) {storage}",
+            generated.expression
         ));
     }
     match &column.default {

@@ -74,17 +74,17 @@ impl BatchInserter {
     pub fn decode_batch(&self, batch: &RowBatch) -> Result<Vec<SqliteValue>> {
         let cells = batch.cells().zip((0..self.columns.len()).cycle());
         cells
-            .map(|(cell, place)| Ok(self.decode_cell(place, cell)?.to_value()))
+            .map(|(cell, index)| Ok(self.decode_cell(index, cell)?.to_value()))
             .collect()
     }
 
     /// Converts a cell of the copied column at the given index to a SQLite value.
     pub fn decode_cell<'c>(
         &self,
-        place: usize,
+        index: usize,
         cell: Option<&'c [u8]>,
     ) -> Result<SqliteValueRef<'c>> {
-        let column = &self.columns[place];
+        let column = &self.columns[index];
         let value = match (cell, self.form) {
             (None, _) => Ok(SqliteValueRef::Null),
             (Some(cell), CellForm::Native) => read_tagged(cell),
@@ -123,9 +123,9 @@ impl BatchInserter {
             );
             return Err(Error::permanent(Code::Internal, what));
         }
-        let (insert, place) = (self.clone(), session.error_context());
+        let (insert, context) = (self.clone(), session.error_context());
         session
-            .call(move |conn| insert.run_blocking(conn, &batch, &place))
+            .call(move |conn| insert.run_blocking(conn, &batch, &context))
             .await?
     }
 
@@ -133,9 +133,9 @@ impl BatchInserter {
         &self,
         conn: &Connection,
         batch: &RowBatch,
-        place: &SqliteErrorContext,
+        context: &SqliteErrorContext,
     ) -> Result<u64> {
-        let failed = |error| place.error(&self.sql_prefix, &error);
+        let failed = |error| context.error(&self.sql_prefix, &error);
         let width = self.columns.len();
         let mut cells = batch.cells();
         let mut left = batch.rows();
@@ -162,7 +162,7 @@ impl BatchInserter {
 
     /// Builds the `INSERT` statement for the given number of rows.
     fn sql_for_rows(&self, rows: usize) -> String {
-        let marks = format!("({})", vec!["?"; self.columns.len()].join(","));
-        format!("{}{}", self.sql_prefix, vec![marks; rows].join(","))
+        let placeholders = format!("({})", vec!["?"; self.columns.len()].join(","));
+        format!("{}{}", self.sql_prefix, vec![placeholders; rows].join(","))
     }
 }

@@ -214,21 +214,25 @@ pub async fn save_checkpoint(
     session: &mut SqliteSession,
     job: &JobUid,
     lane: u32,
-    mark: &str,
+    checkpoint: &str,
 ) -> Result<()> {
     let sql = "INSERT INTO sterna_follow (job, lane, mark) VALUES (?, ?, ?) \
                ON CONFLICT (job, lane) DO UPDATE SET mark = excluded.mark";
     let mut arguments = args([&job.0]);
     bind(&mut arguments, i64::from(lane));
-    bind(&mut arguments, mark.to_owned());
+    bind(&mut arguments, checkpoint.to_owned());
     session.run_timed(sql, arguments).await.map(drop)
 }
 
 /// Deletes the job's metadata rows, and drops the tables if no other job uses them.
 pub async fn delete_job(session: &mut SqliteSession, job: &JobUid) -> Result<()> {
     let mut tables = vec![FENCE_TABLE, LEDGER_TABLE];
-    let there = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = ?";
-    if session.query_i64(there, args([CHECKPOINT_TABLE])).await? == Some(1) {
+    let exists_sql = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = ?";
+    if session
+        .query_i64(exists_sql, args([CHECKPOINT_TABLE]))
+        .await?
+        == Some(1)
+    {
         tables.push(CHECKPOINT_TABLE);
     }
     let mut left = 0;

@@ -186,9 +186,9 @@ impl SqlitePartitionWriter {
 
 #[async_trait]
 impl TargetWriter for SqlitePartitionWriter {
-    fn met_duplicate(&self, refused: &Error) -> bool {
-        let is_said = |words: &String| refused.server_message() == words;
-        self.unique_violations.iter().any(is_said)
+    fn met_duplicate(&self, error: &Error) -> bool {
+        let matches_error = |message: &String| error.server_message() == message;
+        self.unique_violations.iter().any(matches_error)
     }
 
     async fn begin(&mut self, _decided: Option<Epoch>) -> Result<RecoveryOutcome> {

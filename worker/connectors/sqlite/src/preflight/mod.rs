@@ -51,30 +51,31 @@ pub async fn run_checks(file: &SqliteConnector, request: &CheckRequest) -> Vec<C
         Role::Source => CheckScope::Source,
         Role::Target => CheckScope::Target,
     };
-    let ask = SqliteCheckContext { file, request, end };
-    let mut checks = vec![ask.or_failed("file-system", ask.check_file_system())];
-    let opened = ask.open().await;
+    let checker = SqliteCheckContext { file, request, end };
+    let mut checks = vec![checker.or_failed("file-system", checker.check_file_system())];
+    let opened = checker.open().await;
     match (opened, request.role) {
-        (Err(error), _) => checks.push(ask.or_failed("privileges", Err(error))),
+        (Err(error), _) => checks.push(checker.or_failed("privileges", Err(error))),
         (Ok(mut session), Role::Source) => {
-            checks.push(ask.passed("privileges", "the database file is readable"));
-            checks.extend(ask.common_checks(&mut session).await);
-            checks.push(ask.or_failed("log", ask.check_wal_mode(&mut session).await));
-            checks.push(ask.or_failed("integrity", ask.check_integrity(&mut session).await));
-            let keys = ask.check_foreign_keys(&mut session).await;
-            checks.push(ask.or_failed("foreign-keys", keys));
-            let left = ask.check_leftovers(&mut session).await;
-            checks.push(ask.or_failed("left-behind", left));
+            checks.push(checker.passed("privileges", "the database file is readable"));
+            checks.extend(checker.common_checks(&mut session).await);
+            checks.push(checker.or_failed("log", checker.check_wal_mode(&mut session).await));
+            checks
+                .push(checker.or_failed("integrity", checker.check_integrity(&mut session).await));
+            let keys = checker.check_foreign_keys(&mut session).await;
+            checks.push(checker.or_failed("foreign-keys", keys));
+            let left = checker.check_leftovers(&mut session).await;
+            checks.push(checker.or_failed("left-behind", left));
             session.close().await;
         }
         (Ok(mut session), Role::Target) => {
-            checks.push(ask.or_failed("read-only", ask.check_writable().await));
-            checks.extend(ask.common_checks(&mut session).await);
-            let writers = ask.check_write_lock().await;
-            checks.push(ask.or_failed("foreign-writers", writers));
-            checks.push(ask.check_two_phase());
-            checks.push(ask.or_failed("space", ask.check_disk_space()));
-            checks.push(ask.or_failed("objects", ask.check_objects(&mut session).await));
+            checks.push(checker.or_failed("read-only", checker.check_writable().await));
+            checks.extend(checker.common_checks(&mut session).await);
+            let writers = checker.check_write_lock().await;
+            checks.push(checker.or_failed("foreign-writers", writers));
+            checks.push(checker.check_two_phase());
+            checks.push(checker.or_failed("space", checker.check_disk_space()));
+            checks.push(checker.or_failed("objects", checker.check_objects(&mut session).await));
             session.close().await;
         }
     }
@@ -248,7 +249,7 @@ impl SqliteCheckContext<'_> {
             );
             return Ok(self.passed(name, found));
         }
-        let (sql, mut unseen) = (format!("PRAGMA quick_check({LISTED_MAX})"), Vec::new());
+        let (sql, mut skipped) = (format!("PRAGMA quick_check({LISTED_MAX})"), Vec::new());
         let rows = match session.query(&sql, args([])).await {
             Ok(rows) => rows,
             Err(error) if needs_app_extension(&error) => {
@@ -257,7 +258,7 @@ impl SqliteCheckContext<'_> {
                     let sql = format!("PRAGMA quick_check({})", quote(&table.name));
                     match session.query(&sql, args([])).await {
                         Err(error) if needs_app_extension(&error) => {
-                            unseen.push(table.name.clone())
+                            skipped.push(table.name.clone())
                         }
                         found => rows.extend(found?),
                     }
@@ -269,33 +270,35 @@ impl SqliteCheckContext<'_> {
             }
             Err(error) => return Err(error),
         };
-        let mut said = Vec::new();
+        let mut problems = Vec::new();
         for row in rows {
             let line: String = cell(&row, 0)?;
-            said.extend(line.lines().map(str::to_owned));
+            problems.extend(line.lines().map(str::to_owned));
         }
-        said.retain(|line| line != "ok");
-        if said.is_empty() {
+        problems.retain(|line| line != "ok");
+        if problems.is_empty() {
             let mut found = "PRAGMA quick_check found no errors".to_owned();
-            if !unseen.is_empty() {
+            if !skipped.is_empty() {
                 found += &format!(
                     "; skipped tables that need application-defined functions or collations: {}",
-                    join_truncated(&unseen)
+                    join_truncated(&skipped)
                 );
             }
             return Ok(self.passed(name, found));
         }
-        let found = join_truncated(&said);
-        Ok(if said.iter().all(|line| is_constraint_violation(line)) {
-            Check::warning(name, self.end, Code::CheckFound, found)
-                .means(
-                    "some values violate their column's type or constraints, and a target \
+        let found = join_truncated(&problems);
+        Ok(
+            if problems.iter().all(|line| is_constraint_violation(line)) {
+                Check::warning(name, self.end, Code::CheckFound, found)
+                    .means(
+                        "some values violate their column's type or constraints, and a target \
                      that enforces these will reject the rows",
-                )
-                .fix("fix these rows with UPDATE, or exclude the table with -x")
-        } else {
-            self.corruption_failure(found)
-        })
+                    )
+                    .fix("fix these rows with UPDATE, or exclude the table with -x")
+            } else {
+                self.corruption_failure(found)
+            },
+        )
     }
 
     fn corruption_failure(&self, found: String) -> Check {
@@ -374,8 +377,8 @@ impl SqliteCheckContext<'_> {
         if !self.request.writes() {
             return Ok(self.passed(name, "the job does not write to the target"));
         }
-        let there = self.file.exists().await?;
-        let mut allowed = if there {
+        let exists = self.file.exists().await?;
+        let mut allowed = if exists {
             self.file.require_writable(self.path()).await
         } else {
             Ok(())
@@ -403,10 +406,10 @@ impl SqliteCheckContext<'_> {
 
     async fn check_write_lock(&self) -> Result<Check> {
         let name = "foreign-writers";
-        let there = self.file.exists().await?;
+        let exists = self.file.exists().await?;
         let skipped = if !self.request.writes() {
             Some("the job does not write to the target")
-        } else if !there {
+        } else if !exists {
             Some("the database file does not exist yet")
         } else if self.file.require_writable(self.path()).await.is_err() {
             Some("the database file is not writable")
@@ -450,15 +453,15 @@ impl SqliteCheckContext<'_> {
     fn check_disk_space(&self) -> Result<Check> {
         let name = "space";
         let tables = self.request.tables.iter();
-        let wanted = tables.map(|table| table.bytes_estimate).sum::<u64>() * SPACE_FACTOR;
+        let needed = tables.map(|table| table.bytes_estimate).sum::<u64>() * SPACE_FACTOR;
         let found =
             rustix::fs::statvfs(self.directory()).map_err(|error| self.directory_error(&error))?;
         let free = found.f_bavail.saturating_mul(found.f_frsize);
         let shown = self.directory().display();
-        let (free_mib, wanted_mib) = (free >> 20, wanted.div_ceil(1 << 20));
+        let (free_mib, needed_mib) = (free >> 20, needed.div_ceil(1 << 20));
         let found =
-            format!("{free_mib} MiB are free in {shown}; about {wanted_mib} MiB are needed");
-        if free >= wanted || !self.request.writes() {
+            format!("{free_mib} MiB are free in {shown}; about {needed_mib} MiB are needed");
+        if free >= needed || !self.request.writes() {
             return Ok(self.passed(name, found));
         }
         Ok(Check::warning(name, self.end, Code::TargetFull, found)
@@ -467,7 +470,7 @@ impl SqliteCheckContext<'_> {
                  fills up",
             )
             .fix(format!(
-                "make at least {wanted_mib} MiB available in {shown}, or use another directory"
+                "make at least {needed_mib} MiB available in {shown}, or use another directory"
             )))
     }
 }
@@ -606,8 +609,8 @@ mod tests {
         db.execute_batch(setup).expect("the tables are created");
         db.execute_batch(&orphan_remedy("c", Some("_rowid_")))
             .expect("the remedy runs");
-        let kept = db.query_row("SELECT sum(rowid) FROM c", [], |row| row.get::<_, i64>(0));
-        assert_eq!(kept.expect("a row remains"), 1);
+        let remaining = db.query_row("SELECT sum(rowid) FROM c", [], |row| row.get::<_, i64>(0));
+        assert_eq!(remaining.expect("a row remains"), 1);
         assert!(orphan_remedy("c", None).starts_with("--"));
     }
 }

@@ -21,11 +21,11 @@ use crate::connection::value_types::{self, SqliteRowAccess, SqliteValueRef};
 struct NativeRow<'a>(Vec<Option<&'a [u8]>>);
 
 impl SqliteRowAccess for NativeRow<'_> {
-    fn value_at(&self, place: usize) -> std::result::Result<SqliteValueRef<'_>, String> {
-        match self.0.get(place) {
+    fn value_at(&self, index: usize) -> std::result::Result<SqliteValueRef<'_>, String> {
+        match self.0.get(index) {
             Some(Some(cell)) => read_tagged(cell),
             Some(None) => Ok(SqliteValueRef::Null),
-            None => Err(format!("the row has no column with index {place}")),
+            None => Err(format!("the row has no column with index {index}")),
         }
     }
 }
@@ -57,7 +57,7 @@ impl CastEvaluator {
     }
 
     fn evaluate(&self, row: &NativeRow<'_>) -> Result<value_types::SqliteRow> {
-        let cells = (0..row.0.len()).map(|place| row.value_at(place));
+        let cells = (0..row.0.len()).map(|index| row.value_at(index));
         let cells: std::result::Result<Vec<_>, _> = cells.collect();
         let cells = params_from_iter(cells.map_err(conversion_error)?);
         let mut select = self
@@ -95,15 +95,15 @@ pub fn canonical_converter(request: &ReadRequest) -> Result<BatchConverter> {
     let (layout, list) = SqliteRowDecoder::for_subquery(request, false, 0)?;
     let converter = CastEvaluator::new(&request.table, &list).map_err(conversion_error)?;
     Ok(Box::new(move |batch| {
-        let mut made = RowBatch::new(layout.width());
+        let mut converted = RowBatch::new(layout.width());
         for_each_row(&batch, |row| {
             if layout.needs_conversion(row) {
-                layout.append(&converter.evaluate(row)?, &mut made)
+                layout.append(&converter.evaluate(row)?, &mut converted)
             } else {
-                layout.append(row, &mut made)
+                layout.append(row, &mut converted)
             }
         })?;
-        Ok(made)
+        Ok(converted)
     }))
 }
 
@@ -127,13 +127,13 @@ pub fn infer_backup_types(
         return notes;
     }
     let key = |name: &String| table.columns.iter().position(|column| column.name == *name);
-    let places: Vec<usize> = table.primary_key.iter().filter_map(key).collect();
+    let indexes: Vec<usize> = table.primary_key.iter().filter_map(key).collect();
     let mut holds_null = false;
     for batch in rows {
         let _ = for_each_row::<()>(batch, |row| {
-            holds_null |= places
+            holds_null |= indexes
                 .iter()
-                .any(|place| matches!(row.0.get(*place), Some(None)));
+                .any(|index| matches!(row.0.get(*index), Some(None)));
             Ok(())
         });
     }

@@ -33,22 +33,22 @@ async fn find_bounds(
     buckets: u32,
 ) -> Result<KeySample> {
     // A virtual table may not support range scans, in which case every bucket would scan all rows.
-    let wanted = if is_virtual(table) {
+    let count = if is_virtual(table) {
         0
     } else {
         buckets.saturating_sub(1) as usize
     };
     let mut key = KeySample::default();
-    if wanted > 0 {
+    if count > 0 {
         if let Some(rowid) = rowid
             && !has_false_alias(session, table).await?
         {
-            let bounds = rowid_bounds(session, &table.name, &rowid, wanted).await?;
+            let bounds = rowid_bounds(session, &table.name, &rowid, count).await?;
             key.bounds = bounds.into_iter().collect();
             key.columns = vec![rowid];
         } else if !table.primary_key.is_empty() {
             key.columns = table.primary_key.clone();
-            let bounds = key_bounds(session, table, &key.columns, wanted).await?;
+            let bounds = key_bounds(session, table, &key.columns, count).await?;
             key.bounds = bounds.into_iter().collect();
         }
     }
@@ -80,7 +80,7 @@ async fn rowid_bounds(
     session: &mut SqliteSession,
     table: &str,
     rowid: &str,
-    wanted: usize,
+    count: usize,
 ) -> Result<Vec<KeyBound>> {
     let (table, rowid) = (quote(table), quote(rowid));
     let first = format!("SELECT min(s.{rowid}) FROM {table} AS s");
@@ -95,7 +95,7 @@ async fn rowid_bounds(
     let from = format!("SELECT min(s.{rowid}) FROM {table} AS s WHERE s.{rowid} > ?");
     let mut intervals = BinaryHeap::from([(first.abs_diff(last), first, last)]);
     let mut bounds = Vec::new();
-    while bounds.len() < wanted {
+    while bounds.len() < count {
         let Some((width, low, high)) = intervals.pop() else {
             break;
         };
@@ -133,9 +133,9 @@ async fn key_bounds(
     session: &mut SqliteSession,
     table: &TableSchema,
     key: &[String],
-    wanted: usize,
+    count: usize,
 ) -> Result<Vec<KeyBound>> {
-    let step = table.rows_estimate / (wanted as u64 + 1);
+    let step = table.rows_estimate / (count as u64 + 1);
     if step == 0 {
         return Ok(Vec::new());
     }
@@ -145,7 +145,7 @@ async fn key_bounds(
         .collect();
     let columns = columns.join(", ");
     let mut bounds: Vec<KeyBound> = Vec::new();
-    while bounds.len() < wanted {
+    while bounds.len() < count {
         let mut arguments = SqliteParams::default();
         let after = match bounds.last() {
             None => String::new(),
@@ -240,8 +240,8 @@ const SAMPLED_ROWS: u64 = 500;
 
 /// Returns the row count that `ANALYZE` stored in `sqlite_stat1`, if any.
 async fn analyzed_row_count(session: &mut SqliteSession, table: &str) -> Result<Option<u64>> {
-    let there = "SELECT count(*) FROM sqlite_master WHERE name = 'sqlite_stat1'";
-    if session.query_i64(there, args([])).await? != Some(1) {
+    let exists_sql = "SELECT count(*) FROM sqlite_master WHERE name = 'sqlite_stat1'";
+    if session.query_i64(exists_sql, args([])).await? != Some(1) {
         return Ok(None);
     }
     let sql = "SELECT max(CAST(stat AS INTEGER)) FROM sqlite_stat1 WHERE tbl = ?";

@@ -71,7 +71,7 @@ impl SqliteRowDecoder {
 
     fn build(
         request: &ReadRequest,
-        wide_text: bool,
+        is_utf16: bool,
         base: usize,
         quoted: fn(&str) -> String,
     ) -> Result<(SqliteRowDecoder, Vec<String>)> {
@@ -90,8 +90,8 @@ impl SqliteRowDecoder {
         }
         let mut list: Vec<String> = own.iter().map(|column| quoted(&column.name)).collect();
         let mut columns = Vec::with_capacity(own.len());
-        for (place, (column, ty)) in own.iter().zip(types).enumerate() {
-            let losses = request.losses.get(place);
+        for (index, (column, ty)) in own.iter().zip(types).enumerate() {
+            let losses = request.losses.get(index);
             let converted = cast_expression(&ty.canonical, &quoted(&column.name))
                 .filter(|_| losses.is_some_and(|losses| is_accepted(losses, Loss::StorageClass)));
             let converted = converted.map(|expression| {
@@ -112,8 +112,8 @@ impl SqliteRowDecoder {
         }
         let mut key = Vec::new();
         for name in &table.primary_key {
-            let place = own.iter().position(|column| column.name == *name);
-            key.extend(place.map(|place| (name.clone(), base + place)));
+            let index = own.iter().position(|column| column.name == *name);
+            key.extend(index.map(|index| (name.clone(), base + index)));
         }
         if key.is_empty()
             && request.form == CellForm::Canonical
@@ -128,7 +128,7 @@ impl SqliteRowDecoder {
             columns,
             base,
             key,
-            is_utf16: wide_text,
+            is_utf16,
         };
         Ok((layout, list))
     }
@@ -140,21 +140,21 @@ impl SqliteRowDecoder {
 
     /// Returns whether `row` has a mismatched value that must be converted by SQLite's `CAST`.
     pub fn needs_conversion(&self, row: &impl SqliteRowAccess) -> bool {
-        let is_stray = |(place, column): (usize, &ReadColumn)| {
+        let is_mismatch = |(index, column): (usize, &ReadColumn)| {
             let fits = |stored| column.check(stored).is_ok();
-            column.cast_index.is_some() && !row.value_at(self.base + place).is_ok_and(fits)
+            column.cast_index.is_some() && !row.value_at(self.base + index).is_ok_and(fits)
         };
-        self.columns.iter().enumerate().any(is_stray)
+        self.columns.iter().enumerate().any(is_mismatch)
     }
 
     /// Converts `row` and appends it to `batch`.
     pub fn append(&self, row: &impl SqliteRowAccess, batch: &mut RowBatch) -> Result<()> {
-        for (place, column) in self.columns.iter().enumerate() {
+        for (index, column) in self.columns.iter().enumerate() {
             let appended = match self.form {
-                CellForm::Native => self.push_native(row, self.base + place, batch),
-                CellForm::Canonical => self.push_canonical(row, self.base + place, column, batch),
+                CellForm::Native => self.push_native(row, self.base + index, batch),
+                CellForm::Canonical => self.push_canonical(row, self.base + index, column, batch),
             };
-            appended.map_err(|stray| self.value_error(row, column, stray))?;
+            appended.map_err(|mismatch| self.value_error(row, column, mismatch))?;
         }
         Ok(())
     }
@@ -162,9 +162,9 @@ impl SqliteRowDecoder {
     fn read_value<'r>(
         &self,
         row: &'r impl SqliteRowAccess,
-        place: usize,
+        index: usize,
     ) -> CellResult<SqliteValueRef<'r>> {
-        let stored = row.value_at(place).map_err(ValueMismatch::Fatal)?;
+        let stored = row.value_at(index).map_err(ValueMismatch::Fatal)?;
         match stored {
             SqliteValueRef::Text(text) if self.is_utf16 && has_replacement_char(text) => {
                 Err(ValueMismatch::Fatal(
@@ -178,10 +178,10 @@ impl SqliteRowDecoder {
     fn push_native(
         &self,
         row: &impl SqliteRowAccess,
-        place: usize,
+        index: usize,
         batch: &mut RowBatch,
     ) -> CellResult<()> {
-        match self.read_value(row, place)? {
+        match self.read_value(row, index)? {
             SqliteValueRef::Null => batch.push_null(),
             stored => batch.push_with(|out| write_tagged(stored, out)),
         }
@@ -191,25 +191,25 @@ impl SqliteRowDecoder {
     fn push_canonical(
         &self,
         row: &impl SqliteRowAccess,
-        place: usize,
+        index: usize,
         column: &ReadColumn,
         batch: &mut RowBatch,
     ) -> CellResult<()> {
-        let stored = self.read_value(row, place)?;
+        let stored = self.read_value(row, index)?;
         let Some(other) = column.cast_index.filter(|_| column.check(stored).is_err()) else {
             return column.push(stored, batch);
         };
         let converted = self.read_value(row, other)?;
-        column.push(converted, batch).map_err(|again| {
-            let told = |why: String| {
+        column.push(converted, batch).map_err(|mismatch| {
+            let describe = |why: String| {
                 let (class, shown) = (stored.describe_class(), excerpt(stored));
                 format!("contains {class} value{shown} that, after conversion by SQLite, {why}")
             };
-            match again {
+            match mismatch {
                 // Invalid text is a separate loss that the user can also accept.
-                ValueMismatch::InvalidText(why) => ValueMismatch::InvalidText(told(why)),
+                ValueMismatch::InvalidText(why) => ValueMismatch::InvalidText(describe(why)),
                 ValueMismatch::StorageClass(why) | ValueMismatch::Fatal(why) => {
-                    ValueMismatch::Fatal(told(why))
+                    ValueMismatch::Fatal(describe(why))
                 }
             }
         })
@@ -251,7 +251,7 @@ impl SqliteRowDecoder {
         let keys: Vec<String> = self
             .key
             .iter()
-            .map(|(name, place)| match row.value_at(*place) {
+            .map(|(name, index)| match row.value_at(*index) {
                 Ok(SqliteValueRef::Null) => format!("{name} = NULL"),
                 Ok(stored) => {
                     let text = excerpt(stored);
@@ -289,7 +289,7 @@ impl ReadColumn {
 
     /// Appends a canonical cell. The batch must be discarded after an error.
     fn push(&self, stored: SqliteValueRef<'_>, batch: &mut RowBatch) -> CellResult<()> {
-        let mended;
+        let repaired;
         let stored = match stored {
             SqliteValueRef::Null => {
                 batch.push_null();
@@ -300,8 +300,8 @@ impl ReadColumn {
                     let why = format!("contains text that is not valid UTF-8{}", excerpt(stored));
                     return Err(ValueMismatch::InvalidText(why));
                 }
-                mended = String::from_utf8_lossy(text).into_owned();
-                SqliteValueRef::Text(mended.as_bytes())
+                repaired = String::from_utf8_lossy(text).into_owned();
+                SqliteValueRef::Text(repaired.as_bytes())
             }
             stored => stored,
         };
@@ -331,13 +331,13 @@ fn is_accepted(losses: &[PossibleLoss], loss: Loss) -> bool {
 /// target may apply by silently rounding or truncating. This is unnecessary if the plan has a value
 /// check, and for integers, which no target alters.
 fn must_enforce_limits(canonical: &CanonicalType, losses: &[PossibleLoss]) -> bool {
-    let looked_at = |found: &PossibleLoss| {
+    let is_checked = |found: &PossibleLoss| {
         matches!(
             found.loss,
             Loss::NumberRange | Loss::TextLength | Loss::TypeCast
         )
     };
-    !matches!(canonical, CanonicalType::Int { .. }) && !losses.iter().any(looked_at)
+    !matches!(canonical, CanonicalType::Int { .. }) && !losses.iter().any(is_checked)
 }
 
 /// Returns whether `text` contains U+FFFD. SQLite substitutes it for a lone surrogate when

@@ -33,11 +33,11 @@ pub enum SqliteSnapshot {
 pub async fn open_snapshot(path: &Path, request: &SnapshotRequest) -> Result<SqliteSnapshot> {
     let mut first = open_snapshot_session(path).await?;
     if request.protected.is_empty() && !first.is_wal_mode().await? {
-        let mark = write_detection::change_marker(path).await?;
+        let marker = write_detection::change_marker(path).await?;
         first.close().await;
         return Ok(SqliteSnapshot::WhileUnchanged {
             path: path.to_owned(),
-            mark,
+            mark: marker,
             sessions: request.sessions,
         });
     }

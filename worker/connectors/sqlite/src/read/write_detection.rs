@@ -30,14 +30,14 @@ const STABILIZE_ATTEMPTS: u32 = 10;
 pub async fn change_marker(path: &Path) -> Result<WriteCounters> {
     let path = path.to_owned();
     let shown = path.display().to_string();
-    let looked = tokio::task::spawn_blocking(move || read_stable_state(&path)).await;
+    let state = tokio::task::spawn_blocking(move || read_stable_state(&path)).await;
     let failed = |error: &dyn std::fmt::Display| {
         Error::transient(
             Code::SourceFailed,
             format!("cannot check {shown} for writes: {error}"),
         )
     };
-    match looked {
+    match state {
         Ok(Ok(text)) => Ok(WriteCounters(text)),
         Ok(Err(error)) => Err(failed(&error)),
         Err(error) => Err(failed(&error)),

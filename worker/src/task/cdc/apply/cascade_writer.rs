@@ -83,10 +83,10 @@ impl CascadeWriter<'_, '_> {
         &self,
         key: &Cascade,
         action: &CascadeEffect,
-        among: SearchCondition,
+        condition: SearchCondition,
     ) -> RowSearch {
         let table = &self.session.tables[&key.child];
-        let (wanted, limit) = if *action == CascadeEffect::Deleted && !table.key.is_empty() {
+        let (columns, limit) = if *action == CascadeEffect::Deleted && !table.key.is_empty() {
             let referenced = self
                 .tracker
                 .foreign_keys
@@ -102,9 +102,9 @@ impl CascadeWriter<'_, '_> {
         };
         RowSearch {
             table: key.child,
-            wanted: wanted.into_iter().collect(),
+            wanted: columns.into_iter().collect(),
             by: key.columns.clone(),
-            among,
+            among: condition,
             limit,
         }
     }

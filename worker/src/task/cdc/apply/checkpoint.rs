@@ -147,13 +147,13 @@ impl Checkpointer {
             )
         })?;
         fault_injection::point(Fault::FollowBeforeCommit).await?;
-        let mut marks = vec![(0, text)];
-        marks.extend(
+        let mut checkpoints = vec![(0, text)];
+        checkpoints.extend(
             self.write_baseline
                 .take()
                 .map(|baseline| (WRITE_BASELINE_LANE, baseline)),
         );
-        session.applier.commit(&marks).await?;
+        session.applier.commit(&checkpoints).await?;
         fault_injection::point(Fault::FollowAfterCommit).await?;
         session.in_transaction = false;
         session.uncommitted_bytes = 0;

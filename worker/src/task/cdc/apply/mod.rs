@@ -169,16 +169,16 @@ impl<'a> ApplyBuffer<'a> {
 
     /// Returns the plans without the tables dropped on the source, whose names new tables may reuse.
     pub fn existing_plans(&self) -> Vec<TablePlan> {
-        let aside = &self.checkpoints.pending.apart.aside;
-        let gone = |no: &TableNo| aside.get(no).is_some_and(|aside| aside.gone);
-        let existing = self.session.tables.iter().filter(|(no, _)| !gone(no));
+        let suspended = &self.checkpoints.pending.apart.aside;
+        let is_dropped = |no: &TableNo| suspended.get(no).is_some_and(|suspended| suspended.gone);
+        let existing = self.session.tables.iter().filter(|(no, _)| !is_dropped(no));
         existing.map(|(_, table)| table.plan.clone()).collect()
     }
 
     /// Returns the target definitions of the suspended tables.
     pub fn suspended_targets(&self) -> Arc<[TableSchema]> {
-        let aside = self.checkpoints.pending.apart.aside.keys();
-        let plans = aside.filter_map(|no| self.plan(*no));
+        let suspended = self.checkpoints.pending.apart.aside.keys();
+        let plans = suspended.filter_map(|no| self.plan(*no));
         plans.map(|plan| plan.target.clone()).collect()
     }
 

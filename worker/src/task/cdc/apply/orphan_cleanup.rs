@@ -78,8 +78,8 @@ async fn clean_up_foreign_key(
     key: &Cascade,
     action: &CascadeEffect,
 ) -> Result<bool> {
-    let among = SearchCondition::Orphans(key.parent, key.referenced.clone());
-    let (mut search, mut deleted) = (writer.child_search(key, action, among), false);
+    let condition = SearchCondition::Orphans(key.parent, key.referenced.clone());
+    let (mut search, mut deleted) = (writer.child_search(key, action, condition), false);
     loop {
         let (mut found, is_last) = writer.next_page(&mut search).await?;
         let values = found
@@ -87,9 +87,9 @@ async fn clean_up_foreign_key(
             .map(|row| project_row(row, &key.columns))
             .collect();
         let [parent, child] = [key.parent, key.child].map(|no| &writer.session.tables[&no].plan);
-        let kept = source_orphans(source, parent, child, &key.key, values).await?;
+        let retained = source_orphans(source, parent, child, &key.key, values).await?;
         let before = found.len();
-        found.retain(|row| !kept.contains(&project_row(row, &key.columns)));
+        found.retain(|row| !retained.contains(&project_row(row, &key.columns)));
         // The next search returns the retained rows again.
         search.limit = search.limit.max((before - found.len()) * 2);
         deleted |= *action == CascadeEffect::Deleted && !found.is_empty();

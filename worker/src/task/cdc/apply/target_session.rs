@@ -95,8 +95,8 @@ impl<'a> ApplySession<'a> {
 /// Takes the CDC fence and returns the target's checkpoint, or `None` if nothing was applied yet.
 pub async fn take_fence(ctx: &TaskContext) -> Result<Option<Checkpoint>> {
     // Pass no tables: nothing is written, and inspecting many would prolong cutover downtime.
-    let (_, marks) = connect(ctx, &[]).await?;
-    marks
+    let (_, stored) = connect(ctx, &[]).await?;
+    stored
         .lanes
         .get(&0)
         .map(|text| parse_checkpoint(text))
@@ -124,8 +124,8 @@ async fn connect(
 ) -> Result<(Box<dyn TargetApplier>, StoredCheckpoints)> {
     let work = apply_work(ctx, plans)?;
     let mut applier = ctx.target()?.writable()?.applier(work).await?;
-    let marks = applier.begin().await?;
-    Ok((applier, marks))
+    let stored = applier.begin().await?;
+    Ok((applier, stored))
 }
 
 /// Connects with the table definitions that are valid at the target's checkpoint. Returns the
@@ -140,8 +140,8 @@ pub async fn connect_at_checkpoint(
     Vec<TablePlan>,
 )> {
     let mut plans = ctx.plan()?.tables.clone();
-    let (mut applier, mut marks) = connect(ctx, &plans).await?;
-    let checkpoint = match marks.lanes.get(&0) {
+    let (mut applier, mut stored) = connect(ctx, &plans).await?;
+    let checkpoint = match stored.lanes.get(&0) {
         Some(text) => parse_checkpoint(text)?,
         None => Checkpoint {
             position: from.position.clone(),
@@ -151,9 +151,9 @@ pub async fn connect_at_checkpoint(
     if !checkpoint.altered.is_empty() {
         update_plans(&mut plans, &checkpoint);
         drop(applier);
-        (applier, marks) = connect(ctx, &plans).await?;
+        (applier, stored) = connect(ctx, &plans).await?;
     }
-    Ok((applier, marks, checkpoint, plans))
+    Ok((applier, stored, checkpoint, plans))
 }
 
 /// Updates `plans` with the altered and added tables that the checkpoint records.
@@ -172,17 +172,20 @@ pub async fn start_write_detection(
     ctx: &TaskContext,
     strict: bool,
     plans: &[TablePlan],
-    marks: &StoredCheckpoints,
+    checkpoints: &StoredCheckpoints,
 ) -> Option<String> {
     let spec = &ctx.job.spec;
     let is_live = ctx.plan().is_ok_and(|plan| plan.follow == FollowMode::Live);
     if !strict || !is_live || spec.reverse.is_some() || spec.reload.is_some() {
         return None;
     }
-    let stored = marks.lanes.get(&WRITE_BASELINE_LANE).map(String::as_str);
+    let stored = checkpoints
+        .lanes
+        .get(&WRITE_BASELINE_LANE)
+        .map(String::as_str);
     let baseline: Result<Option<String>> = async {
         let target = ctx.target()?;
-        let Ok(guard) = target.guardable() else {
+        let Ok(blocker) = target.guardable() else {
             return Ok(None);
         };
         let work = WriteBaselineRequest {
@@ -190,7 +193,7 @@ pub async fn start_write_detection(
             unit: apply_work(ctx, &[])?.unit(),
             tables: plans.iter().map(|plan| plan.target.clone()).collect(),
         };
-        guard.watch(&work, stored).await
+        blocker.watch(&work, stored).await
     }
     .await;
     // A failure of write detection must not stop CDC.

@@ -164,9 +164,9 @@ fn unlisted_tables(
     affected: &[(TableNo, Option<TableSchema>)],
     tables: &[TableSchema],
 ) -> Vec<TableRef> {
-    let gone = affected.iter().filter(|(_, present)| present.is_none());
-    let gone = gone.filter_map(|(no, _)| buffer.plan(*no));
-    let mut absent: Vec<TableRef> = gone.map(|plan| plan.source.place()).collect();
+    let missing = affected.iter().filter(|(_, present)| present.is_none());
+    let missing = missing.filter_map(|(no, _)| buffer.plan(*no));
+    let mut absent: Vec<TableRef> = missing.map(|plan| plan.source.place()).collect();
     if !absent.is_empty() {
         let given = drift.new.iter().filter(|name| !is_listed(tables, name));
         absent.extend(given.map(|name| TableRef {
@@ -264,17 +264,17 @@ async fn try_adopt_definition(
 /// column.
 fn is_plain_addition(before: &TableSchema, now: &TableSchema, added: &AddedColumn) -> bool {
     let old = |column: &&Column| before.column(&column.name).is_some();
-    let (kept, new): (Vec<&Column>, Vec<&Column>) = now.columns.iter().partition(old);
+    let (existing, new): (Vec<&Column>, Vec<&Column>) = now.columns.iter().partition(old);
     let plain = |column: &Column| {
         let holds = match (&column.default, &added.holds) {
             (None, None) => column.nullable,
             (Some(ColumnDefault::Literal(value)), Some(held)) => value == held,
             _ => false,
         };
-        let is_it = column.name.eq_ignore_ascii_case(&added.column);
-        is_it && holds && column.generated.is_none() && !column.auto_increment
+        let same_name = column.name.eq_ignore_ascii_case(&added.column);
+        same_name && holds && column.generated.is_none() && !column.auto_increment
     };
-    kept.into_iter().eq(&before.columns)
+    existing.into_iter().eq(&before.columns)
         && now.primary_key == before.primary_key
         && matches!(new.as_slice(), [one] if plain(one))
 }
@@ -287,8 +287,8 @@ fn is_detectable_on_target(ctx: &TaskContext, before: &TablePlan, table: &TableP
 }
 
 async fn target_matches(ctx: &TaskContext, table: &TablePlan) -> Result<bool> {
-    let there = ctx.target()?.inspect(Role::Source, &ctx.job.spec).await?;
-    Ok(is_row_compatible(ctx.plan()?, table, there.tables))
+    let inspection = ctx.target()?.inspect(Role::Source, &ctx.job.spec).await?;
+    Ok(is_row_compatible(ctx.plan()?, table, inspection.tables))
 }
 
 /// Returns whether the corresponding table among the target's `tables` can store the planned
@@ -303,17 +303,17 @@ fn is_row_compatible(plan: &Plan, table: &TablePlan, tables: Vec<TableSchema>) -
         "collation",
         "primary_key",
     ];
-    let there = ExistingObjects {
+    let existing = ExistingObjects {
         tables,
         objects: Vec::new(),
     };
     let (from, to) = (&plan.source, &plan.target);
-    let alike = from.engine == to.engine && !flavors_differ(from, to);
+    let same_dialect = from.engine == to.engine && !flavors_differ(from, to);
     let tables = std::slice::from_ref(table);
-    let found = schema_diff::diff_schemas(to, alike, tables, &[], &there);
+    let found = schema_diff::diff_schemas(to, same_dialect, tables, &[], &existing);
     !found
         .iter()
-        .any(|one| ROW_AFFECTING_KINDS.contains(&one.kind.as_str()))
+        .any(|diff| ROW_AFFECTING_KINDS.contains(&diff.kind.as_str()))
 }
 
 /// Builds the error for a schema change, with the additional remedies that the current state of the

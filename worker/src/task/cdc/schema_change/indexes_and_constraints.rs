@@ -94,10 +94,10 @@ fn reparented_tables(
     let bounds = |table| engine.dialect().kin(table)?.bounds;
     let moved = |table| {
         let name = TableSchema::full_name(table);
-        let ((no, known), above) = (followed.get(&name)?, now.get(&name));
-        let has_moved = above != before.get(&name) || bounds(table) != bounds(&known.source);
-        let mut above = above.into_iter().flatten();
-        (has_moved && above.all(|whole| followed.contains_key(whole))).then_some(*no)
+        let ((no, known), parents) = (followed.get(&name)?, now.get(&name));
+        let has_moved = parents != before.get(&name) || bounds(table) != bounds(&known.source);
+        let mut parents = parents.into_iter().flatten();
+        (has_moved && parents.all(|parent| followed.contains_key(parent))).then_some(*no)
     };
     tables.iter().filter_map(moved).collect()
 }
@@ -214,12 +214,17 @@ pub fn replan_table(
     // Omit foreign keys to dropped tables, as a reload does. Otherwise the table would differ again
     // after every reload.
     let unreplicated = &buffer.checkpoint().apart;
-    let is_there = |(no, other): &(TableNo, &TablePlan)| {
-        let is_gone = unreplicated.aside.get(no).is_some_and(|aside| aside.gone);
-        !is_gone || unreplicated.newcomers.contains(&other.source.full_name())
+    let exists = |(no, other): &(TableNo, &TablePlan)| {
+        let is_dropped = unreplicated
+            .aside
+            .get(no)
+            .is_some_and(|suspended| suspended.gone);
+        !is_dropped || unreplicated.newcomers.contains(&other.source.full_name())
     };
-    let there = (0u32..).map(TableNo).zip(&others).filter(is_there);
-    let names: Vec<String> = there.map(|(_, other)| other.source.name.clone()).collect();
+    let existing = (0u32..).map(TableNo).zip(&others).filter(exists);
+    let names: Vec<String> = existing
+        .map(|(_, other)| other.source.name.clone())
+        .collect();
     let mut schema = present.clone();
     table_selection::remove_dangling_keys(std::slice::from_mut(&mut schema), &names);
     let catalog = Catalog {
@@ -255,13 +260,13 @@ pub fn has_same_row_layout(before: &TableSchema, now: &TableSchema) -> bool {
 }
 
 fn has_same_columns(before: &TableSchema, now: &TableSchema) -> bool {
-    let same = |(one, two): (&Column, &Column)| {
-        one.name == two.name
-            && one.native_type == two.native_type
-            && (one.canonical == two.canonical || only_gained_enum_values(one, two))
-            && one.charset == two.charset
-            && one.collation == two.collation
-            && one.generated == two.generated
+    let same = |(old, new): (&Column, &Column)| {
+        old.name == new.name
+            && old.native_type == new.native_type
+            && (old.canonical == new.canonical || only_gained_enum_values(old, new))
+            && old.charset == new.charset
+            && old.collation == new.collation
+            && old.generated == new.generated
     };
     before.columns.len() == now.columns.len() && before.columns.iter().zip(&now.columns).all(same)
 }
@@ -292,9 +297,9 @@ pub fn columns_changed(before: &TableSchema, now: &TableSchema) -> bool {
 /// are unchanged. These are never altered in place, because a stricter constraint holds only once
 /// the target has the source's current rows.
 fn has_same_constraints(before: &TableSchema, now: &TableSchema) -> bool {
-    let same = |one: &Column| {
-        now.column(&one.name).is_some_and(|two| {
-            one.nullable == two.nullable && one.auto_increment == two.auto_increment
+    let same = |old: &Column| {
+        now.column(&old.name).is_some_and(|new| {
+            old.nullable == new.nullable && old.auto_increment == new.auto_increment
         })
     };
     before.primary_key == now.primary_key

@@ -115,16 +115,16 @@ fn assign_table_numbers(plans: &[TablePlan], copied: &Plan) -> BTreeMap<TableNo,
 /// `None` for suspended tables.
 fn tables_after_swap(
     buffer: &ApplyBuffer<'_>,
-    joined: &BTreeMap<TableNo, TablePlan>,
+    swapped: &BTreeMap<TableNo, TablePlan>,
 ) -> Vec<Option<TablePlan>> {
-    let aside = &buffer.checkpoint().apart.aside;
+    let suspended = &buffer.checkpoint().apart.aside;
     let numbered = (0u32..).map(TableNo).zip(buffer.plans());
     let mut tables: Vec<Option<TablePlan>> = numbered
-        .map(|(no, table)| (!aside.contains_key(&no)).then_some(table))
+        .map(|(no, table)| (!suspended.contains_key(&no)).then_some(table))
         .collect();
-    for (no, table) in joined {
+    for (no, table) in swapped {
         match tables.get_mut(no.0 as usize) {
-            Some(place) => *place = Some(table.clone()),
+            Some(entry) => *entry = Some(table.clone()),
             None => tables.push(Some(table.clone())),
         }
     }
@@ -191,7 +191,7 @@ async fn catch_up_live_tables(ctx: &TaskContext, join: &TableSwapTask, at: Posit
 
 fn build_swaps(
     job: &JobContext,
-    joining: &PendingSwap,
+    pending: &PendingSwap,
     left: &Arc<[TableSchema]>,
 ) -> Result<Vec<TableSwap>> {
     let missing = || {
@@ -201,16 +201,16 @@ fn build_swaps(
         )
     };
     let reload = job.spec.reload.as_ref().ok_or_else(missing)?;
-    let aside = connector::staging_plan(reload_plan(job)?, reload);
+    let staged = connector::staging_plan(reload_plan(job)?, reload);
     let pair = |table: &TablePlan| {
         let name = table.source.full_name();
-        let staging = { aside.tables.iter() }.find(|staging| staging.source.full_name() == name);
+        let staging = { staged.tables.iter() }.find(|staging| staging.source.full_name() == name);
         Some(TableSwap {
             beside: staging?.clone(),
             table: table.clone(),
             left: Arc::clone(left),
         })
     };
-    let pairs: Option<Vec<TableSwap>> = joining.tables.values().map(pair).collect();
+    let pairs: Option<Vec<TableSwap>> = pending.tables.values().map(pair).collect();
     pairs.ok_or_else(missing)
 }

@@ -74,9 +74,9 @@ async fn count(ctx: &TaskContext, check_schema: bool) -> Result<SnapshotResult> 
     let chunks = ctx.plan()?.tables.chunks(TABLES_PER_COUNT_MAX);
     let chunks: Vec<&[TablePlan]> = chunks.flat_map(|chunk| chunk.chunk_by(are_small)).collect();
     for chunk in chunks {
-        let whole = |table: &TablePlan| ReadRequest::source(table, Vec::new(), Vec::new());
-        let requests: Vec<ReadRequest> = chunk.iter().map(whole).collect();
-        let began = Instant::now();
+        let full_scan = |table: &TablePlan| ReadRequest::source(table, Vec::new(), Vec::new());
+        let requests: Vec<ReadRequest> = chunk.iter().map(full_scan).collect();
+        let started = Instant::now();
         match ctx
             .meter
             .timed(WaitOn::Source, snapshot.count(&requests))
@@ -88,7 +88,7 @@ async fn count(ctx: &TaskContext, check_schema: bool) -> Result<SnapshotResult> 
         unit_throttle
             .wait(
                 &ctx.shared.lease_validity,
-                began.elapsed(),
+                started.elapsed(),
                 &[MonitoredSide::Source],
                 (0, 0),
             )

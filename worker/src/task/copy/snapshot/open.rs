@@ -22,8 +22,12 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 type SnapshotWithMarker = (Box<dyn Snapshot>, Option<WriteCounters>);
 
-pub async fn take(ctx: &TaskContext, asked: &OpenSnapshotRequest) -> Result<SnapshotResult> {
-    match ctx.meter.timed(WaitOn::Source, take_any(ctx, asked)).await {
+pub async fn take(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<SnapshotResult> {
+    match ctx
+        .meter
+        .timed(WaitOn::Source, take_any(ctx, options))
+        .await
+    {
         Ok(taken) => Ok(register_snapshot(ctx, taken)),
         Err(error) => Err(drift_detection::explain_snapshot_error(ctx, error).await),
     }
@@ -31,9 +35,9 @@ pub async fn take(ctx: &TaskContext, asked: &OpenSnapshotRequest) -> Result<Snap
 
 /// Opens a snapshot by the first method that works: several sessions without locks, several
 /// sessions under table locks, or a single session.
-async fn take_any(ctx: &TaskContext, asked: &OpenSnapshotRequest) -> Result<SnapshotWithMarker> {
-    let (source, request) = (ctx.source()?, request(ctx, asked)?);
-    let mut earlier = asked.mark.clone();
+async fn take_any(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<SnapshotWithMarker> {
+    let (source, request) = (ctx.source()?, request(ctx, options)?);
+    let mut earlier = options.mark.clone();
     for attempt in 0..ATTEMPTS {
         let before = source.mark().await?;
         let was_idle = before.is_some() && before == earlier;
@@ -79,13 +83,13 @@ async fn take_any(ctx: &TaskContext, asked: &OpenSnapshotRequest) -> Result<Snap
 
 /// Imports another worker's snapshot. On any failure, this worker leaves the reading to the other
 /// workers.
-pub async fn import(ctx: &TaskContext, asked: &OpenSnapshotRequest) -> Result<SnapshotResult> {
-    let mut exports: Vec<Option<String>> = asked.exports.iter().cloned().map(Some).collect();
+pub async fn import(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<SnapshotResult> {
+    let mut exports: Vec<Option<String>> = options.exports.iter().cloned().map(Some).collect();
     if exports.is_empty() {
         exports.push(None);
     }
     for export in exports {
-        match import_from(ctx, asked, export).await {
+        match import_from(ctx, options, export).await {
             Ok(Some(taken)) => return Ok(register_snapshot(ctx, taken)),
             Ok(None) => {}
             Err(error) => tracing::info!(%error, "cannot import the source snapshot"),
@@ -98,18 +102,18 @@ pub async fn import(ctx: &TaskContext, asked: &OpenSnapshotRequest) -> Result<Sn
 /// equivalent only if the source has not changed.
 async fn import_from(
     ctx: &TaskContext,
-    asked: &OpenSnapshotRequest,
+    options: &OpenSnapshotRequest,
     import: Option<String>,
 ) -> Result<Option<SnapshotWithMarker>> {
     let source = ctx.source()?;
     let request = SnapshotRequest {
         import,
-        ..request(ctx, asked)?
+        ..request(ctx, options)?
     };
     let snapshot = source.snapshot(&request).await?;
     let is_same =
-        request.import.is_some() || marker_if_unchanged(&*source, &asked.mark).await.is_some();
-    Ok(is_same.then(|| (snapshot, asked.mark.clone())))
+        request.import.is_some() || marker_if_unchanged(&*source, &options.mark).await.is_some();
+    Ok(is_same.then(|| (snapshot, options.mark.clone())))
 }
 
 /// Returns the source's change marker if it is known to equal `before`.
@@ -121,10 +125,13 @@ async fn marker_if_unchanged(
     source.mark().await.ok().filter(|now| now == before)?
 }
 
-fn request(ctx: &TaskContext, asked: &OpenSnapshotRequest) -> Result<SnapshotRequest> {
-    let protected = asked.protected.iter().map(|no| Ok(ctx.table(*no)?.source));
+fn request(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<SnapshotRequest> {
+    let protected = options
+        .protected
+        .iter()
+        .map(|no| Ok(ctx.table(*no)?.source));
     Ok(SnapshotRequest {
-        sessions: asked.sessions.max(1),
+        sessions: options.sessions.max(1),
         protected: protected.collect::<Result<Vec<TableSchema>>>()?,
         ..SnapshotRequest::default()
     })

@@ -37,25 +37,25 @@ pub async fn run(
     let mut work: Option<RepairWriter<'_, '_>> = None;
     let mut comparison = RangeComparer::begin(&range).await?;
     while let Some(mismatches) = comparison.next().await? {
-        let wanted: Vec<RowMismatch> = { mismatches.iter() }
+        let to_repair: Vec<RowMismatch> = { mismatches.iter() }
             .filter(|mismatch| should_repair(mismatch, options, &spec.keys))
             .copied()
             .collect();
-        count_repairs(&mut repaired, &wanted);
+        count_repairs(&mut repaired, &to_repair);
         let remaining = DIFFERENCES_PER_RANGE - listed.len();
         listed.extend(mismatches.into_iter().take(remaining));
-        if options.dry_run || wanted.is_empty() {
+        if options.dry_run || to_repair.is_empty() {
             continue;
         }
         let open = match work.take() {
             Some(open) => open,
             None => RepairWriter::open(&range, no, number).await?,
         };
-        repair_chunk(work.insert(open), &wanted).await?;
+        repair_chunk(work.insert(open), &to_repair).await?;
     }
-    let mended = work.is_some();
+    let was_repaired = work.is_some();
     drop(work);
-    repaired.left = if mended {
+    repaired.left = if was_repaired {
         range_comparison::compare_range(&range).await?
     } else {
         RangeResult {
@@ -66,8 +66,8 @@ pub async fn run(
     Ok(TaskResult::Repaired(Box::new(repaired)))
 }
 
-fn count_repairs(repaired: &mut RepairResult, wanted: &[RowMismatch]) {
-    for mismatch in wanted {
+fn count_repairs(repaired: &mut RepairResult, mismatches: &[RowMismatch]) {
+    for mismatch in mismatches {
         match mismatch.class {
             DifferenceKind::Missing => repaired.inserted += mismatch.copies,
             DifferenceKind::Different => repaired.updated += mismatch.copies,
@@ -97,17 +97,17 @@ fn should_repair(mismatch: &RowMismatch, options: &RepairOptions, keys: &[String
     by_class && (keys.is_empty() || keys.contains(&format!("{:032x}", mismatch.key)))
 }
 
-async fn repair_chunk(work: &mut RepairWriter<'_, '_>, wanted: &[RowMismatch]) -> Result<()> {
-    let these = |classes: &'static [DifferenceKind]| {
-        wanted
+async fn repair_chunk(writer: &mut RepairWriter<'_, '_>, mismatches: &[RowMismatch]) -> Result<()> {
+    let with_class = |classes: &'static [DifferenceKind]| {
+        mismatches
             .iter()
             .filter(move |mismatch| classes.contains(&mismatch.class))
     };
-    let go = these(&[DifferenceKind::Extra, DifferenceKind::Different]);
-    work.run(RepairOperation::Delete, go).await?;
-    let come = these(&[DifferenceKind::Missing, DifferenceKind::Different]);
-    work.run(RepairOperation::Insert, come).await?;
-    work.commit().await?;
-    work.throttle().await;
+    let deletes = with_class(&[DifferenceKind::Extra, DifferenceKind::Different]);
+    writer.run(RepairOperation::Delete, deletes).await?;
+    let inserts = with_class(&[DifferenceKind::Missing, DifferenceKind::Different]);
+    writer.run(RepairOperation::Insert, inserts).await?;
+    writer.commit().await?;
+    writer.throttle().await;
     Ok(())
 }

@@ -80,12 +80,12 @@ impl<'a, 'b> RepairWriter<'a, 'b> {
         kind: RepairOperation,
         mismatches: impl Iterator<Item = &RowMismatch>,
     ) -> Result<()> {
-        let mut wanted: BTreeMap<u128, u64> = BTreeMap::new();
+        let mut remaining: BTreeMap<u128, u64> = BTreeMap::new();
         for mismatch in mismatches {
-            *wanted.entry(mismatch.key).or_default() += mismatch.copies;
+            *remaining.entry(mismatch.key).or_default() += mismatch.copies;
         }
-        while !wanted.is_empty() {
-            let found = read_wanted_rows(self.range, kind, &mut wanted).await?;
+        while !remaining.is_empty() {
+            let found = read_wanted_rows(self.range, kind, &mut remaining).await?;
             if found.is_empty() {
                 // The rows were deleted meanwhile. The next comparison reports any remaining
                 // differences.
@@ -117,9 +117,9 @@ impl<'a, 'b> RepairWriter<'a, 'b> {
             patches: Vec::new(),
             strict: true,
         };
-        let began = Instant::now();
+        let started = Instant::now();
         self.applier.apply(changes).await?;
-        self.work_time += began.elapsed();
+        self.work_time += started.elapsed();
         if self.rows >= REPAIR_ROWS {
             self.commit().await?;
         }
@@ -128,9 +128,9 @@ impl<'a, 'b> RepairWriter<'a, 'b> {
 
     pub async fn commit(&mut self) -> Result<()> {
         if self.rows > 0 {
-            let began = Instant::now();
+            let started = Instant::now();
             self.applier.commit(&[]).await?;
-            self.work_time += began.elapsed();
+            self.work_time += started.elapsed();
         }
         self.rows = 0;
         Ok(())
@@ -141,41 +141,41 @@ impl<'a, 'b> RepairWriter<'a, 'b> {
     pub async fn throttle(&mut self) {
         let worked = std::mem::take(&mut self.work_time);
         let size = std::mem::take(&mut self.written);
-        let ends = [MonitoredSide::Target];
-        self.range.ctx.wait_for_throttle(worked, &ends, size).await;
+        let sides = [MonitoredSide::Target];
+        self.range.ctx.wait_for_throttle(worked, &sides, size).await;
     }
 }
 
 /// Reads the wanted number of rows for each key hash, up to a byte limit, and removes them from
-/// `wanted`.
+/// `remaining`.
 async fn read_wanted_rows(
     range: &RangeReader<'_>,
     kind: RepairOperation,
-    wanted: &mut BTreeMap<u128, u64>,
+    remaining: &mut BTreeMap<u128, u64>,
 ) -> Result<Vec<RowBatch>> {
-    let mut folder = range.hasher();
-    let places: Vec<usize> = match (kind, folder.key_places()) {
+    let mut hasher = range.hasher();
+    let columns: Vec<usize> = match (kind, hasher.key_places()) {
         (RepairOperation::Insert, _) | (RepairOperation::Delete, []) => {
-            (0..folder.width()).collect()
+            (0..hasher.width()).collect()
         }
         (RepairOperation::Delete, key) => key.to_vec(),
     };
-    let end = match kind {
+    let side = match kind {
         RepairOperation::Delete => MonitoredSide::Target,
         RepairOperation::Insert => MonitoredSide::Source,
     };
     let mut found = Vec::new();
-    let mut pending = RowBatch::new(places.len());
+    let mut pending = RowBatch::new(columns.len());
     let mut bytes = 0;
     let mut keep = |row: RowHashes, cells: &[Option<&[u8]>]| {
-        let Some(copies) = wanted.get_mut(&row.key).filter(|_| bytes < REPAIR_BYTES) else {
+        let Some(copies) = remaining.get_mut(&row.key).filter(|_| bytes < REPAIR_BYTES) else {
             return;
         };
         *copies -= 1;
         if *copies == 0 {
-            wanted.remove(&row.key);
+            remaining.remove(&row.key);
         }
-        for at in &places {
+        for at in &columns {
             match cells[*at] {
                 Some(cell) => pending.push(cell),
                 None => pending.push_null(),
@@ -183,11 +183,14 @@ async fn read_wanted_rows(
         }
         if pending.is_full() {
             bytes += pending.bytes();
-            found.push(std::mem::replace(&mut pending, RowBatch::new(places.len())));
+            found.push(std::mem::replace(
+                &mut pending,
+                RowBatch::new(columns.len()),
+            ));
         }
     };
     range
-        .for_each_batch(end, |batch| folder.each(batch, &mut keep))
+        .for_each_batch(side, |batch| hasher.each(batch, &mut keep))
         .await?;
     if !pending.is_empty() {
         found.push(pending);

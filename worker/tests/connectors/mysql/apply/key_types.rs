@@ -78,9 +78,12 @@ async fn check_key_matching(
 ) {
     let plan = &plans[no];
     let key = plan.change_key();
-    let place = |name: &String| plan.source.columns.iter().position(|c| c.name == *name);
-    let places: Vec<usize> = key.iter().map(|name| place(name).expect("there")).collect();
-    let key_of = |row: &Row| -> Row { places.iter().map(|at| row[*at].clone()).collect() };
+    let index_of = |name: &String| plan.source.columns.iter().position(|c| c.name == *name);
+    let indexes: Vec<usize> = key
+        .iter()
+        .map(|name| index_of(name).expect("there"))
+        .collect();
+    let key_of = |row: &Row| -> Row { indexes.iter().map(|at| row[*at].clone()).collect() };
     let work = ApplierRequest {
         job: job.clone(),
         task: common::base::id::TaskNo(3),
@@ -91,22 +94,23 @@ async fn check_key_matching(
     };
     let mut applier = target.applier(work).await.expect("opened");
     applier.begin().await.expect("begun");
-    let mut came = no_changes(no as u32, 3, places.len());
-    all.iter().for_each(|row| push_row(&mut came.inserts, row));
+    let mut inserts = no_changes(no as u32, 3, indexes.len());
+    all.iter()
+        .for_each(|row| push_row(&mut inserts.inserts, row));
     applier
-        .apply(came)
+        .apply(inserts)
         .await
         .expect("the changes should be applied");
-    let mut gone = no_changes(no as u32, 3, places.len());
+    let mut changes = no_changes(no as u32, 3, indexes.len());
     let mut left = Vec::new();
     for (at, row) in all.iter().enumerate() {
         if at % 2 == 0 {
-            push_row(&mut gone.deletes, &key_of(row));
+            push_row(&mut changes.deletes, &key_of(row));
             continue;
         }
         let mut changed = row.clone();
         changed[2] = text(at);
-        gone.patches.push(common::cdc::net_changes::RowPatch {
+        changes.patches.push(common::cdc::net_changes::RowPatch {
             key: key_of(row).into_iter().flatten().collect(),
             cells: vec![(2, text(at))],
             came: false,
@@ -114,7 +118,7 @@ async fn check_key_matching(
         left.push(changed);
     }
     applier
-        .apply(gone)
+        .apply(changes)
         .await
         .expect("each change should match exactly one row");
     applier
@@ -122,9 +126,12 @@ async fn check_key_matching(
         .await
         .expect("committed");
     left.sort();
-    let there = read_sorted(target, ReadRequest::target(plan)).await;
+    let actual = read_sorted(target, ReadRequest::target(plan)).await;
     let ddl = &plan.source.native_ddl;
-    assert!(there == left, "{ddl:?}: found {there:?}, expected {left:?}");
+    assert!(
+        actual == left,
+        "{ddl:?}: found {actual:?}, expected {left:?}"
+    );
 }
 
 #[tokio::test]

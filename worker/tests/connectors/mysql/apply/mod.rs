@@ -98,7 +98,7 @@ pub fn single_insert(id: u64, strict: bool) -> common::cdc::net_changes::NetChan
 /// Tests inserts, deletes by key, partial updates and deletes by whole row for every table of the
 /// edge-case database, with values in `form`.
 async fn check_every_type(port: u16, form: CellForm) {
-    let _turn = edge_case_database::lock_and_load(port).await;
+    let _guard = edge_case_database::lock_and_load(port).await;
     run_at(
         port,
         "",

@@ -65,9 +65,9 @@ impl BinlogFixture {
             tables: plans,
             identity: String::new(),
         };
-        let secured = fixture.establish_start().await;
-        fixture.identity = secured.identity.clone();
-        (fixture, secured)
+        let start = fixture.establish_start().await;
+        fixture.identity = start.identity.clone();
+        (fixture, start)
     }
 
     pub async fn establish_start(&self) -> StartPosition {
@@ -77,8 +77,8 @@ impl BinlogFixture {
             sets_identity: false,
             current: LeaseCheck::always(),
         };
-        let secured = timeout(DEADLINE, self.source.secure(work)).await;
-        secured
+        let start = timeout(DEADLINE, self.source.secure(work)).await;
+        start
             .expect("in time")
             .expect("the start position should be established")
     }
@@ -120,8 +120,8 @@ impl BinlogFixture {
         let mut found = Vec::new();
         loop {
             match next_item(stream, &self.tables).await {
-                Ok(StreamItem::Whole(told, position)) => {
-                    found.push(told);
+                Ok(StreamItem::Whole(transaction, position)) => {
+                    found.push(transaction);
                     if position.order >= end.order {
                         return (found, position);
                     }
@@ -158,13 +158,13 @@ async fn next_item(
     stream: &mut Box<dyn ChangeStream>,
     tables: &[TablePlan],
 ) -> Result<StreamItem, connector_base::Error> {
-    let mut told: Option<RenderedTransaction> = None;
+    let mut rendered: Option<RenderedTransaction> = None;
     loop {
         let event = timeout(DEADLINE, stream.next()).await.expect("in time")?;
         match event {
-            ChangeEvent::Begin(_) => assert!(told.replace(Vec::new()).is_none(), "begun twice"),
+            ChangeEvent::Begin(_) => assert!(rendered.replace(Vec::new()).is_none(), "begun twice"),
             ChangeEvent::Rows(batch) => {
-                let told = told.as_mut().expect("begun");
+                let rendered = rendered.as_mut().expect("begun");
                 let name = &tables[batch.table.0 as usize].source.name;
                 let columns = batch.rows.columns();
                 let cells: Vec<String> = batch
@@ -179,7 +179,7 @@ async fn next_item(
                 let mut rows = cells.chunks(columns).map(|row| row.join(","));
                 for op in &batch.ops {
                     let mut next = || rows.next().expect("a row for each image");
-                    told.push(match op {
+                    rendered.push(match op {
                         ChangeOp::Insert => format!("{name}+{}", next()),
                         ChangeOp::Delete => format!("{name}-{}", next()),
                         ChangeOp::Update => format!("{name}:{}>{}", next(), next()),
@@ -189,10 +189,10 @@ async fn next_item(
                 assert!(rows.next().is_none(), "rows without an operation");
             }
             ChangeEvent::Commit { position, .. } => {
-                return Ok(StreamItem::Whole(told.expect("begun"), position));
+                return Ok(StreamItem::Whole(rendered.expect("begun"), position));
             }
             ChangeEvent::Idle { position } => {
-                assert!(told.is_none(), "idle within a transaction");
+                assert!(rendered.is_none(), "idle within a transaction");
                 return Ok(StreamItem::Idle(position));
             }
             ChangeEvent::Drift(drift) => return Ok(StreamItem::Drift(drift.statement)),
@@ -211,7 +211,7 @@ pub fn transactions_of(transactions: &[&[&str]]) -> Vec<RenderedTransaction> {
 }
 
 async fn check_transactions(port: u16) {
-    let (fixture, p0) = BinlogFixture::begin(port, "whole_tx", &TABLES).await;
+    let (fixture, start) = BinlogFixture::begin(port, "whole_tx", &TABLES).await;
     fixture
         .run(&[
             "CREATE TABLE other (id INT PRIMARY KEY)",
@@ -243,10 +243,10 @@ async fn check_transactions(port: u16) {
         &["a:1,uno>4,uno"],
         &["b truncated"],
     ]);
-    let (found, end) = fixture.read_from(&p0.position).await;
+    let (found, end) = fixture.read_from(&start.position).await;
     assert_eq!(found, expected);
     // Resuming from any commit position yields exactly the later transactions.
-    let mut stream = fixture.open(&p0.position).await.expect("opened");
+    let mut stream = fixture.open(&start.position).await.expect("opened");
     let mut positions = Vec::new();
     while positions.len() < expected.len() {
         if let StreamItem::Whole(_, position) =
@@ -262,7 +262,7 @@ async fn check_transactions(port: u16) {
         assert_eq!(rest, expected[at + 1..], "after {position}");
     }
     assert_eq!(fixture.read_from(&end).await.0, transactions_of(&[]));
-    assert_backlog_shrinks(&fixture, &p0.position, &end).await;
+    assert_backlog_shrinks(&fixture, &start.position, &end).await;
     fixture
         .source
         .release(&fixture.job)
@@ -303,7 +303,7 @@ async fn mysql_streams_complete_transactions() {
 /// Prepares XA transactions, commits other transactions, reopens the stream, and then commits or
 /// rolls back the XA transactions.
 async fn check_xa_transactions(port: u16) {
-    let (fixture, p0) = BinlogFixture::begin(port, "xa_follow", &TABLES).await;
+    let (fixture, initial) = BinlogFixture::begin(port, "xa_follow", &TABLES).await;
     let database = &fixture.database;
     for (xid, row) in [
         ("one", "(1, 'xa')"),
@@ -322,7 +322,7 @@ async fn check_xa_transactions(port: u16) {
         conn.disconnect().await.expect("closed");
     }
     fixture.run(&["INSERT INTO a VALUES (10, 'x')"]).await;
-    let (found, middle) = fixture.read_from(&p0.position).await;
+    let (found, middle) = fixture.read_from(&initial.position).await;
     assert_eq!(found, transactions_of(&[&["a+10,x"]]));
     assert!(middle.text.contains(" from "), "{middle}");
     let finish = |sql: &'static str| async move {
@@ -350,7 +350,7 @@ async fn check_xa_transactions(port: u16) {
             transactions_of(&[&["a+2,xa"], &["a+11,y"], &["a+3,xa"]]),
         ),
         (
-            &p0.position,
+            &initial.position,
             transactions_of(&[&["a+10,x"], &["a+2,xa"], &["a+11,y"], &["a+3,xa"]]),
         ),
     ] {
@@ -377,7 +377,7 @@ async fn mysql_streams_xa_transactions_at_commit() {
 }
 
 async fn check_schema_drift(port: u16) {
-    let (fixture, p0) = BinlogFixture::begin(port, "drift_follow", &TABLES).await;
+    let (fixture, start) = BinlogFixture::begin(port, "drift_follow", &TABLES).await;
     fixture
         .run(&[
             "INSERT INTO a VALUES (1, 'x')",
@@ -385,10 +385,10 @@ async fn check_schema_drift(port: u16) {
             "INSERT INTO a VALUES (2, 'y', 3)",
         ])
         .await;
-    let statement = fixture.first_drift(&p0.position).await.expect("a drift");
+    let statement = fixture.first_drift(&start.position).await.expect("a drift");
     assert_eq!(statement, "ALTER TABLE a ADD COLUMN w INT");
     // Resume after the statement with the new table definitions.
-    let mut stream = fixture.open(&p0.position).await.expect("opened");
+    let mut stream = fixture.open(&start.position).await.expect("opened");
     let beyond = loop {
         match timeout(DEADLINE, stream.next()).await.expect("in time") {
             Ok(ChangeEvent::Drift(drift)) => break drift.position,
@@ -425,7 +425,7 @@ async fn schema_change_stops_the_mysql_stream() {
 }
 
 async fn check_large_rows(port: u16) {
-    let (fixture, p0) = BinlogFixture::begin(port, "large_follow", &TABLES).await;
+    let (fixture, start) = BinlogFixture::begin(port, "large_follow", &TABLES).await;
     fixture
         .run(&[
             "INSERT INTO b VALUES (1, REPEAT('x', 20 << 20))",
@@ -437,7 +437,7 @@ async fn check_large_rows(port: u16) {
             "COMMIT",
         ])
         .await;
-    let (found, _) = fixture.read_from(&p0.position).await;
+    let (found, _) = fixture.read_from(&start.position).await;
     let expected = transactions_of(&[
         &["b+1,20971520 bytes"],
         &["a+1,after"],
@@ -464,7 +464,7 @@ async fn mysql_streams_compressed_transactions() {
     let Some(server) = Mysql9::shared() else {
         return;
     };
-    let (fixture, p0) = BinlogFixture::begin(server.port, "zip_follow", &TABLES).await;
+    let (fixture, start) = BinlogFixture::begin(server.port, "zip_follow", &TABLES).await;
     fixture
         .run(&[
             "SET SESSION binlog_transaction_compression = ON",
@@ -482,5 +482,5 @@ async fn mysql_streams_compressed_transactions() {
         &["b+1,2000000 bytes", "a:1,one>1,uno"],
         &["a-1,uno"],
     ]);
-    assert_eq!(fixture.read_from(&p0.position).await.0, expected);
+    assert_eq!(fixture.read_from(&start.position).await.0, expected);
 }

@@ -24,7 +24,7 @@ async fn binlog_is_read_with_any_checksum_and_compression_setting() {
         "--binlog-checksum=CRC32 --binlog-annotate-row-events=OFF",
     ] {
         let server = private_server(options).await;
-        let (fixture, p0) = BinlogFixture::begin(server.port, "ways", &TABLES).await;
+        let (fixture, start) = BinlogFixture::begin(server.port, "ways", &TABLES).await;
         fixture
             .run(&[
                 "INSERT INTO a VALUES (1, 'one'), (2, 'two')",
@@ -42,7 +42,7 @@ async fn binlog_is_read_with_any_checksum_and_compression_setting() {
             &["b-1,3000000 bytes"],
         ]);
         assert_eq!(
-            fixture.read_from(&p0.position).await.0,
+            fixture.read_from(&start.position).await.0,
             expected,
             "{options}"
         );
@@ -54,9 +54,9 @@ async fn binlog_is_read_with_any_checksum_and_compression_setting() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stream_resumes_after_mariadb_restart() {
     let mut server = private_server("").await;
-    let (fixture, p0) = BinlogFixture::begin(server.port, "again", &TABLES).await;
+    let (fixture, start) = BinlogFixture::begin(server.port, "again", &TABLES).await;
     fixture.run(&["INSERT INTO a VALUES (1, 'one')"]).await;
-    let mut stream = fixture.open(&p0.position).await.expect("opened");
+    let mut stream = fixture.open(&start.position).await.expect("opened");
     let (found, mut position) = fixture.read_to_end(&mut stream).await;
     assert_eq!(found, transactions_of(&[&["a+1,one"]]));
     for round in 2..4 {
@@ -85,7 +85,7 @@ async fn stream_resumes_after_mariadb_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn awaited_position_is_reported_when_reached() {
     for port in shared_ports() {
-        let (fixture, p0) = BinlogFixture::begin(port, "awaited", &TABLES).await;
+        let (fixture, start) = BinlogFixture::begin(port, "awaited", &TABLES).await;
         let table = "CREATE TABLE other (id INT PRIMARY KEY AUTO_INCREMENT)";
         let write = "INSERT INTO other VALUES ()";
         fixture.run(&[table, write]).await;
@@ -100,16 +100,16 @@ async fn awaited_position_is_reported_when_reached() {
         let awaited = log_end().await;
         fixture.run(&[write, write, write]).await;
         let end = log_end().await;
-        let mut stream = fixture.open(&p0.position).await.expect("opened");
+        let mut stream = fixture.open(&start.position).await.expect("opened");
         stream.tell_at(awaited);
-        let told = loop {
+        let reported = loop {
             match stream.next().await.expect("an event") {
                 ChangeEvent::Idle { position } if position.order < awaited => {}
                 ChangeEvent::Idle { position } => break position.order,
                 other => panic!("{other:?}"),
             }
         };
-        assert!(told < end, "{told:?} is beyond {awaited:?}");
+        assert!(reported < end, "{reported:?} is beyond {awaited:?}");
     }
 }
 
@@ -118,9 +118,9 @@ async fn stream_resumes_after_mysql_restart() {
     let Some(server) = Mysql9::start() else {
         return;
     };
-    let (fixture, p0) = BinlogFixture::begin(server.port, "again", &TABLES).await;
+    let (fixture, start) = BinlogFixture::begin(server.port, "again", &TABLES).await;
     fixture.run(&["INSERT INTO a VALUES (1, 'one')"]).await;
-    let mut stream = fixture.open(&p0.position).await.expect("opened");
+    let mut stream = fixture.open(&start.position).await.expect("opened");
     let (found, position) = fixture.read_to_end(&mut stream).await;
     assert_eq!(found, transactions_of(&[&["a+1,one"]]));
     server.kill();
@@ -147,7 +147,7 @@ async fn stream_resumes_after_mysql_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn purged_or_reset_binlog_is_reported() {
     let server = private_server("").await;
-    let (fixture, p0) = BinlogFixture::begin(server.port, "purge", &TABLES).await;
+    let (fixture, start) = BinlogFixture::begin(server.port, "purge", &TABLES).await;
     fixture
         .run(&[
             "INSERT INTO a VALUES (1, 'one')",
@@ -155,12 +155,12 @@ async fn purged_or_reset_binlog_is_reported() {
             "INSERT INTO a VALUES (2, 'two')",
         ])
         .await;
-    let (_, end) = fixture.read_from(&p0.position).await;
+    let (_, end) = fixture.read_from(&start.position).await;
     // The server does not purge a file that a session is still reading.
     let deadline = Instant::now() + Duration::from_secs(120);
     let error = loop {
         fixture.run(&["PURGE BINARY LOGS TO 'bin.000002'"]).await;
-        match fixture.open(&p0.position).await {
+        match fixture.open(&start.position).await {
             Err(error) => break error,
             Ok(_) if Instant::now() > deadline => panic!("the binlog file was not purged"),
             Ok(_) => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -187,10 +187,10 @@ async fn purged_or_reset_binlog_is_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_positions_fall_on_transaction_boundaries() {
     for port in shared_ports() {
-        let (fixture, p0) = BinlogFixture::begin(port, "beside", &TABLES).await;
+        let (fixture, start) = BinlogFixture::begin(port, "beside", &TABLES).await;
         run_at(port, "beside_t", &["CREATE TABLE log (n INT)"]).await;
         let mut others = connect_at(port, "beside_t").await;
-        let mut stream = fixture.open(&p0.position).await.expect("opened");
+        let mut stream = fixture.open(&start.position).await.expect("opened");
         let ended = AtomicBool::new(false);
         let writing = async {
             while !ended.load(Ordering::Relaxed) {
@@ -199,22 +199,22 @@ async fn idle_positions_fall_on_transaction_boundaries() {
             }
         };
         let reading = async {
-            let mut said = Vec::new();
-            while said.len() < 3 {
+            let mut positions = Vec::new();
+            while positions.len() < 3 {
                 match stream.next().await.expect("read") {
-                    ChangeEvent::Idle { position } => said.push(position),
+                    ChangeEvent::Idle { position } => positions.push(position),
                     event => panic!(
                         "unexpected event, since no table of the job was modified: {event:?}"
                     ),
                 }
             }
             ended.store(true, Ordering::Relaxed);
-            said
+            positions
         };
-        let ((), said) = tokio::join!(writing, reading);
+        let ((), positions) = tokio::join!(writing, reading);
         // An unread stream would block the next one.
         drop(stream);
-        for position in said {
+        for position in positions {
             assert_eq!(
                 fixture.read_from(&position).await.0,
                 transactions_of(&[]),
@@ -229,8 +229,8 @@ async fn idle_positions_fall_on_transaction_boundaries() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_reader_does_not_block_the_next_stream() {
     let server = private_server("--binlog-checksum=CRC32").await;
-    let (fixture, p0) = BinlogFixture::begin(server.port, "stuck", &TABLES).await;
-    let _still = fixture.open(&p0.position).await.expect("opened");
+    let (fixture, start) = BinlogFixture::begin(server.port, "stuck", &TABLES).await;
+    let _stalled = fixture.open(&start.position).await.expect("opened");
     fixture
         .run(&["INSERT INTO b SELECT seq, REPEAT('x', 1000000) FROM seq_1_to_60"])
         .await;
@@ -246,10 +246,10 @@ async fn stalled_reader_does_not_block_the_next_stream() {
         || is_stuck("Binlog Dump"),
     )
     .await;
-    let _silent = fixture.open(&p0.position).await.expect("opened");
+    let _silent = fixture.open(&start.position).await.expect("opened");
     until("the server to kill the stalled reader", secs(60), || {
         is_stuck("Killed")
     })
     .await;
-    assert_eq!(fixture.read_from(&p0.position).await.0.len(), 1);
+    assert_eq!(fixture.read_from(&start.position).await.0.len(), 1);
 }

@@ -38,13 +38,13 @@ async fn check_open_transactions(port: u16, waits_for_ordinary: bool) {
         } else {
             "ROLLBACK"
         };
-        let (secured, ended) = tokio::join!(fixture.establish_start(), async {
+        let (start, ended) = tokio::join!(fixture.establish_start(), async {
             sleep(Duration::from_millis(200)).await;
             conn.query_drop(end).await
         });
         ended.expect("ended");
         assert_eq!(
-            fixture.read_from(&secured.position).await.0,
+            fixture.read_from(&start.position).await.0,
             transactions_of(&[])
         );
     }
@@ -79,7 +79,7 @@ async fn start_position_tolerates_a_statement_with_an_emoji() {
         conn.query_drop(statement).await.expect("run");
     }
     let id = conn.id();
-    let (secured, refused) = tokio::join!(fixture.establish_start(), async {
+    let (start, refused) = tokio::join!(fixture.establish_start(), async {
         let held = conn.query_drop("SELECT '\u{1f600}', SLEEP(60)");
         let refused = async {
             let mut other = connect_at(server.port, "").await;
@@ -115,6 +115,6 @@ async fn start_position_tolerates_a_statement_with_an_emoji() {
         "the server no longer has this bug, so the workaround can be removed"
     );
     // The transaction committed after the start position was read.
-    let (found, _) = fixture.read_from(&secured.position).await;
+    let (found, _) = fixture.read_from(&start.position).await;
     assert_eq!(found, transactions_of(&[&["a+1,x"]]));
 }

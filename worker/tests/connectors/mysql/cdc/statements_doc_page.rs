@@ -62,9 +62,9 @@ fn ddl_statements_page_is_up_to_date() {
     let (_, after) = rest
         .split_once(END)
         .expect("the page should contain the end marker");
-    let wanted = format!("{before}{BEGIN}{}\n{END}{after}", render_tables());
+    let expected = format!("{before}{BEGIN}{}\n{END}{after}", render_tables());
     if std::env::var_os("UPDATE").is_some() {
-        return std::fs::write(PAGE, wanted).expect("written");
+        return std::fs::write(PAGE, expected).expect("written");
     }
-    assert_eq!(page, wanted, "run this test with UPDATE=1");
+    assert_eq!(page, expected, "run this test with UPDATE=1");
 }

@@ -16,7 +16,7 @@ async fn partial_json_updates_are_rejected() {
         return;
     };
     let tables = [("j", "CREATE TABLE j (id INT PRIMARY KEY, d JSON)")];
-    let (fixture, p0) = BinlogFixture::begin(server.port, "json_follow", &tables).await;
+    let (fixture, start) = BinlogFixture::begin(server.port, "json_follow", &tables).await;
     fixture
         .run(&[
             "INSERT INTO j VALUES (1, '{\"a\": \"0123456789012345678901234567890\", \"b\": 1}')",
@@ -25,7 +25,7 @@ async fn partial_json_updates_are_rejected() {
         ])
         .await;
     let error = fixture
-        .first_drift(&p0.position)
+        .first_drift(&start.position)
         .await
         .expect_err("refused");
     assert_eq!(error.failure.code, Code::LogUnusable, "{error}");
@@ -38,7 +38,7 @@ async fn partial_row_images_are_rejected() {
         Mysql9::shared().map(|server| server.port),
     ] {
         let Some(port) = port else { continue };
-        let (fixture, p0) = BinlogFixture::begin(port, "image_follow", &TABLES).await;
+        let (fixture, start) = BinlogFixture::begin(port, "image_follow", &TABLES).await;
         fixture
             .run(&[
                 "INSERT INTO a VALUES (1, 'x')",
@@ -47,7 +47,7 @@ async fn partial_row_images_are_rejected() {
             ])
             .await;
         let error = fixture
-            .first_drift(&p0.position)
+            .first_drift(&start.position)
             .await
             .expect_err("refused");
         assert_eq!(error.failure.code, Code::LogUnusable, "{error}");
@@ -62,7 +62,7 @@ async fn statement_format_dml_is_reported_as_drift() {
         Mysql9::shared().map(|server| server.port),
     ] {
         let Some(port) = port else { continue };
-        let (fixture, p0) = BinlogFixture::begin(port, "words_follow", &TABLES).await;
+        let (fixture, start) = BinlogFixture::begin(port, "words_follow", &TABLES).await;
         fixture
             .run(&[
                 "INSERT INTO a VALUES (1, 'x')",
@@ -71,8 +71,8 @@ async fn statement_format_dml_is_reported_as_drift() {
                 "UPDATE a SET v = 'y'",
             ])
             .await;
-        let told = fixture.first_drift(&p0.position).await.expect("a drift");
-        assert_eq!(told, "UPDATE a SET v = 'y'");
+        let statement = fixture.first_drift(&start.position).await.expect("a drift");
+        assert_eq!(statement, "UPDATE a SET v = 'y'");
     }
 }
 
@@ -104,18 +104,18 @@ async fn hidden_table_is_not_mistaken_for_a_dropped_table() {
         let mut endpoint = endpoint_at(port, &fixture.database);
         endpoint.url = endpoint.url.replace("root@", "narrow@");
         let source = MysqlConnector::new(&endpoint, &Secrets::default()).expect("a valid URL");
-        for (name, is_gone) in [("gone", true), ("secret", false), ("seen", true)] {
+        for (name, is_dropped) in [("gone", true), ("secret", false), ("seen", true)] {
             let table = fixture.tables.iter().find(|t| t.source.name == name);
-            let place = table
+            let table_ref = table
                 .expect("the table should be in the plan")
                 .source
                 .place();
-            match source.confirm_gone(&place).await {
-                Ok(()) => assert!(is_gone, "{name}"),
+            match source.confirm_gone(&table_ref).await {
+                Ok(()) => assert!(is_dropped, "{name}"),
                 Err(error) => {
                     let remedy = error.failure.fixes.concat();
                     let is_named = remedy.starts_with("GRANT SELECT ON `hidden_s`.* TO 'narrow'");
-                    assert!(!is_gone && is_named, "{name}: {error} {remedy}");
+                    assert!(!is_dropped && is_named, "{name}: {error} {remedy}");
                 }
             }
         }
@@ -155,13 +155,13 @@ async fn stream_rejects_a_different_server() {
     let Some(server) = Mysql9::shared() else {
         return;
     };
-    let (fixture, p0) = BinlogFixture::begin(server.port, "other_follow", &TABLES).await;
+    let (fixture, start) = BinlogFixture::begin(server.port, "other_follow", &TABLES).await;
     let fixture = BinlogFixture {
         identity: "mysql server_uuid 0".to_owned(),
         ..fixture
     };
     let error = fixture
-        .first_drift(&p0.position)
+        .first_drift(&start.position)
         .await
         .expect_err("refused");
     assert_eq!(error.failure.code, Code::SourceOther, "{error}");
@@ -251,7 +251,7 @@ async fn mysql_logs_cascades_executed_in_the_sql_layer() {
              DELETE CASCADE ON UPDATE SET NULL)",
         ),
     ];
-    let (fixture, p0) = BinlogFixture::begin(server.port, "cascade_follow", &tables).await;
+    let (fixture, start) = BinlogFixture::begin(server.port, "cascade_follow", &tables).await;
     let schemas = fixture.tables.iter().map(|table| table.source.clone());
     let facts = fixture
         .source
@@ -268,7 +268,7 @@ async fn mysql_logs_cascades_executed_in_the_sql_layer() {
             "UPDATE p SET id = 3",
         ])
         .await;
-    let (found, _) = fixture.read_from(&p0.position).await;
+    let (found, _) = fixture.read_from(&start.position).await;
     let mut last: Vec<String> = found.into_iter().skip(2).flatten().collect();
     last.sort();
     assert_eq!(last, ["c-10,1", "c:20,2>20,NULL", "p-1", "p:2>3"]);

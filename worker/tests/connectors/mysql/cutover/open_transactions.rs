@@ -35,8 +35,8 @@ async fn transaction_older_than_the_triggers_can_still_write() {
     let (fixture, _) = BinlogFixture::begin(server.port, "older", &TABLES).await;
     let work = write_block_work(&fixture.job, 1, &[fixture.tables[0].source.clone()]);
     let mut app = connect_at(server.port, &fixture.database).await;
-    let begun = app.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT");
-    begun.await.expect("begun");
+    let begin = app.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT");
+    begin.await.expect("begun");
     run_at(server.port, "", &ENABLE_GENERAL_LOG).await;
     let started = Instant::now();
     let writing = async {

@@ -34,9 +34,9 @@ async fn privilege_check(fixture: &BinlogFixture) -> (CheckOutcome, String) {
         .findings(&read_only_work(fixture), CutoverRole::Old)
         .await;
     let mut found = found.into_iter();
-    let rights = found.find(|check| check.name == "write-stop-rights");
-    let rights = rights.expect("the check should have run");
-    (rights.grade, rights.found)
+    let privileges = found.find(|check| check.name == "write-stop-rights");
+    let privileges = privileges.expect("the check should have run");
+    (privileges.grade, privileges.found)
 }
 
 /// Asserts that a second job cannot use `read_only` on the same server. The first job to finish

@@ -70,11 +70,11 @@ async fn run_writer(port: u16, database: String, writer: Arc<WriterState>) {
         }
         if let Some(error) = &refused {
             conn.query_drop("ROLLBACK").await.expect("rolled back");
-            let mysql_async::Error::Server(said) = error else {
+            let mysql_async::Error::Server(cause) = error else {
                 panic!("{error}");
             };
-            match said.code {
-                READ_ONLY_ERROR => assert!(said.message.contains("job shop"), "{said}"),
+            match cause.code {
+                READ_ONLY_ERROR => assert!(cause.message.contains("job shop"), "{cause}"),
                 // Lock wait timeout (1205), deadlock (1213), or a snapshot that stayed open longer
                 // than trigger installation waits (1412).
                 1205 | 1213 | 1412 => continue,
@@ -93,7 +93,7 @@ fn schemas(fixture: &BinlogFixture) -> Vec<TableSchema> {
 /// Blocks and unblocks writes repeatedly, and checks that row counts do not change while writes are
 /// blocked.
 async fn check_no_late_writes(port: u16, name: &str) {
-    let (fixture, p0) = BinlogFixture::begin(port, name, &TABLES).await;
+    let (fixture, start) = BinlogFixture::begin(port, name, &TABLES).await;
     let source = &fixture.source;
     let mut work = write_block_work(&fixture.job, 1, &schemas(&fixture));
     let writers = WriterGroup::new(6);
@@ -129,7 +129,7 @@ async fn check_no_late_writes(port: u16, name: &str) {
         }
     }
     let (end, rows) = last.expect("some rounds");
-    let mut stream = fixture.open(&p0.position).await.expect("a stream");
+    let mut stream = fixture.open(&start.position).await.expect("a stream");
     // The write block's own DDL and updates are in the binlog but must not appear in the stream.
     assert_eq!(count_inserts(stream.as_mut(), &end).await.to_string(), rows);
     drop(stream);
@@ -386,8 +386,8 @@ async fn cdc_changes_pass_through_the_write_block() {
         .apply(single_insert(7, true))
         .await
         .expect("applied");
-    let mark = (0, "1".to_owned());
-    applier.commit(&[mark]).await.expect("committed");
+    let checkpoint = (0, "1".to_owned());
+    applier.commit(&[checkpoint]).await.expect("committed");
     drop(applier);
     assert_eq!(case.query("SELECT id FROM t").await, "7");
     let mut other = connect_at(shared_port(), "passes_t").await;
@@ -413,28 +413,28 @@ async fn external_write_is_detected_after_a_binlog_purge() {
         unit: "tf0".to_owned(),
         tables,
     };
-    let guard: &dyn WriteBlocker = &case.target;
-    let noted = guard.watch(&watched, None).await.expect("asked");
+    let blocker: &dyn WriteBlocker = &case.target;
+    let baseline = blocker.watch(&watched, None).await.expect("asked");
     let written = [
         "FLUSH BINARY LOGS",
         "INSERT INTO t VALUES (1, 'stranger', 1, NULL)",
     ];
     run_at(server.port, "purged_t", &written).await;
     // The server retains a binlog file briefly after rotating it.
-    let anew = until("the binlog to be purged", secs(30), || async {
+    let renewed = until("the binlog to be purged", secs(30), || async {
         let purge = "PURGE BINARY LOGS BEFORE '2037-01-01'";
         run_at(server.port, "purged_t", &[purge]).await;
-        let anew = guard.watch(&watched, noted.as_deref()).await;
-        anew.expect("asked")
+        let renewed = blocker.watch(&watched, baseline.as_deref()).await;
+        renewed.expect("asked")
     });
-    let anew = anew.await;
+    let renewed = renewed.await;
     let mut applier = case.start_applier(1, 0).await;
     applier
         .apply(single_insert(7, true))
         .await
         .expect("applied");
-    let done = applier.commit(&[(WRITE_BASELINE_LANE, anew)]).await;
+    let done = applier.commit(&[(WRITE_BASELINE_LANE, renewed)]).await;
     done.expect("committed");
-    let found = guard.others(&work).await.expect("asked");
+    let found = blocker.others(&work).await.expect("asked");
     assert!(matches!(found, ExternalWrites::Wrote { .. }), "{found:?}");
 }

@@ -31,12 +31,12 @@ pub async fn lock(server: u16) -> EdgeCaseDatabaseLock {
 /// Locks the edge-case database and loads it if necessary. It is reused because loading takes
 /// seconds and most tests only read it.
 pub async fn lock_and_load(server: u16) -> EdgeCaseDatabaseLock {
-    let mut turn = lock(server).await;
-    if !*turn {
+    let mut loaded = lock(server).await;
+    if !*loaded {
         load(server);
-        *turn = true;
+        *loaded = true;
     }
-    turn
+    loaded
 }
 
 /// Loads the edge-case database and a second database with special characters in its name.
@@ -97,7 +97,7 @@ async fn copy_and_compare(
 }
 
 async fn copy_edge_case_databases(port: u16) -> Vec<String> {
-    let _turn = lock_and_load(port).await;
+    let _guard = lock_and_load(port).await;
     run_at(
         port,
         "",
@@ -180,7 +180,7 @@ async fn edge_case_database_is_copied_between_mariadb_and_mysql9() {
     let Some(server) = Mysql9::shared() else {
         return;
     };
-    let _turn = lock_and_load(shared_port()).await;
+    let _guard = lock_and_load(shared_port()).await;
     let _other = lock_and_load(server.port).await;
     // Exclude values above MySQL's maximum TIME of 838:59:59.000000, which fail the load.
     copy_across_flavors(shared_port(), server.port, &["pk_time", "t_time"]).await;

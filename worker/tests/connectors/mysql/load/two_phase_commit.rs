@@ -71,8 +71,8 @@ impl MysqlLoadFixture {
     /// Returns a writer that has loaded all rows but has not prepared its transaction.
     pub async fn loaded_writer(&self, epoch: u32) -> (Box<dyn TargetWriter>, LoadSummary) {
         let mut writer = self.writer(epoch).await;
-        let begun = writer.begin(None).await.expect("begun");
-        assert_eq!(begun, RecoveryOutcome::Absent);
+        let outcome = writer.begin(None).await.expect("begun");
+        assert_eq!(outcome, RecoveryOutcome::Absent);
         let loaded = load(&self.source, &self.plan, writer.as_mut()).await;
         (writer, loaded)
     }
@@ -149,11 +149,11 @@ async fn metadata_tables_fall_back_to_the_target_database() {
         writer.prepare(loaded).await.expect("prepared");
         drop(writer);
         let mut next = case.writer(2).await;
-        let begun = next.begin(Some(Epoch(1))).await.expect("begun");
-        assert_eq!(begun, RecoveryOutcome::Committed(Epoch(1)));
-        let books = "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = \
+        let outcome = next.begin(Some(Epoch(1))).await.expect("begun");
+        assert_eq!(outcome, RecoveryOutcome::Committed(Epoch(1)));
+        let count_sql = "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = \
                  'tp_beside_t' AND table_name LIKE 'sterna%'";
-        assert_eq!(query_at(port, "", books).await, "3");
+        assert_eq!(query_at(port, "", count_sql).await, "3");
         let end = ResolveRequest {
             job: case.job.clone(),
             task: TaskNo(9),
@@ -164,7 +164,7 @@ async fn metadata_tables_fall_back_to_the_target_database() {
             partitions: 0,
         };
         assert_eq!(case.target.resolve(end).await.expect("resolved"), (0, 0));
-        assert_eq!(query_at(port, "", books).await, "0");
+        assert_eq!(query_at(port, "", count_sql).await, "0");
         assert_eq!(case.row_count().await, "2");
     }
 }

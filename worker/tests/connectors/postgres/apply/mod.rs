@@ -136,25 +136,25 @@ async fn write_to_a_partition_is_not_an_external_write_to_its_parent() {
         tables,
     };
     let mut applier = case.start_applier().await;
-    let guard = case
+    let blocker = case
         .target
         .guardable()
         .expect("the engine should support write blocks");
-    let Some(noted) = guard.watch(&watched, None).await.expect("asked") else {
+    let Some(baseline) = blocker.watch(&watched, None).await.expect("asked") else {
         return;
     };
     let mut net = no_changes(1, 1, 1);
     push_row(&mut net.inserts, &[text(1)]);
     applier.apply(net).await.expect("applied");
-    let mark = Checkpoint {
+    let checkpoint = Checkpoint {
         touched: [TableNo(1)].into(),
         ..Checkpoint::default()
     };
-    let mark = serde_json::to_string(&mark).expect("text");
+    let checkpoint = serde_json::to_string(&checkpoint).expect("text");
     let done = applier
-        .commit(&[(0, mark), (WRITE_BASELINE_LANE, noted)])
+        .commit(&[(0, checkpoint), (WRITE_BASELINE_LANE, baseline)])
         .await;
     done.expect("committed");
-    let found = guard.others(&work).await.expect("asked");
+    let found = blocker.others(&work).await.expect("asked");
     assert!(matches!(found, ExternalWrites::Nobody(_)), "{found:?}");
 }

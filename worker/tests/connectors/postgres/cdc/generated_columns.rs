@@ -62,15 +62,15 @@ async fn streamed_generated_columns_match_the_source() {
     let (old, mut new) = row_images(&tables, &events)
         .remove("t")
         .expect("the table should have changes");
-    for gone in &old {
-        let at = new.iter().position(|row| row == gone);
+    for old_row in &old {
+        let at = new.iter().position(|row| row == old_row);
         new.remove(at.expect("each old row image should equal an earlier new row image"));
     }
-    let mut there = read_table(&source, &tables[0]).await;
-    there.sort();
+    let mut source_rows = read_table(&source, &tables[0]).await;
+    source_rows.sort();
     new.sort();
-    assert_eq!(new, there);
-    assert_eq!((old.len(), there.len()), (2, 3));
+    assert_eq!(new, source_rows);
+    assert_eq!((old.len(), source_rows.len()), (2, 3));
     source.release(&job).await.expect("released");
 }
 
@@ -151,9 +151,9 @@ async fn uncomputable_generated_value_is_marked_unknown() {
         &end,
     )
     .await;
-    let told = format_events(&tables, &events);
+    let rendered = format_events(&tables, &events);
     let update = "t: update key 1|NULL|NULL|NULL|NULL|NULL -> 1|5|NULL|NULL|6|NULL";
-    assert_eq!(told, [update, "commit"]);
+    assert_eq!(rendered, [update, "commit"]);
     let Some(ChangeEvent::Rows(batch)) = events
         .iter()
         .find(|event| matches!(event, ChangeEvent::Rows(_)))

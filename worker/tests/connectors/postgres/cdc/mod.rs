@@ -293,7 +293,7 @@ async fn every_kind_of_change_is_streamed() {
          int, b text); ALTER TABLE f REPLICA IDENTITY FULL; CREATE TABLE u (a int, b text NOT NULL, \
          c int, PRIMARY KEY (b, a)); INSERT INTO u VALUES (1, 'x', 5)",
     );
-    let told = capture_script(
+    let events = capture_script(
         server,
         "kinds",
         CellForm::Native,
@@ -305,7 +305,7 @@ async fn every_kind_of_change_is_streamed() {
     )
     .await;
     assert_eq!(
-        told,
+        events,
         [
             "t: insert 2|tab\\there|NULL",
             "t: update key 2|NULL|NULL -> 2|NULL|NULL",
@@ -434,7 +434,7 @@ async fn prepared_transactions_are_streamed_at_commit() {
     let server = PgServer::start(&[]);
     server.create("prepared");
     server.sql("prepared", "CREATE TABLE t (id int PRIMARY KEY)");
-    let told = capture_script(
+    let events = capture_script(
         &server,
         "prepared",
         CellForm::Native,
@@ -443,7 +443,7 @@ async fn prepared_transactions_are_streamed_at_commit() {
          'a'",
     )
     .await;
-    assert_eq!(told, ["t: insert 3", "commit", "t: insert 1", "commit"]);
+    assert_eq!(events, ["t: insert 3", "commit", "t: insert 1", "commit"]);
 }
 
 #[tokio::test]
@@ -501,9 +501,9 @@ async fn column_changes_are_reported_before_affected_rows() {
         &end,
     )
     .await;
-    let told = format_events(&tables, &events);
+    let rendered = format_events(&tables, &events);
     assert_eq!(
-        told[2],
+        rendered[2],
         "drift t: columns are now id integer, v text, c integer"
     );
     source.release(&job).await.expect("released");

@@ -303,13 +303,13 @@ async fn unmet_cdc_prerequisites_are_reported_with_fixes() {
     assert!(option.contains("--set-replica-identity"), "{option}");
     assert_eq!(statements.len(), named.len(), "{statements:?}");
     let plain = connector(&server.url("facts").replace("postgres@", "plain@"));
-    let rights = prerequisite_failure(&plain, &schemas[..1]).await;
+    let denied = prerequisite_failure(&plain, &schemas[..1]).await;
     for name in [
         "REPLICATION",
         "lacks the CREATE privilege",
         "only its owner",
     ] {
-        assert!(rights.what.contains(name), "{name}: {rights}");
+        assert!(denied.what.contains(name), "{name}: {denied}");
     }
     let job = new_job_id();
     let error = source
@@ -438,7 +438,7 @@ async fn slot_creation_waits_for_open_transactions_and_is_repeatable() {
     let prepare = "BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'held'";
     server.sql("open", prepare);
     let (other, again) = (connector(&server.url("open")), start_request(&job, &tables));
-    let securing = tokio::spawn(async move { other.secure(again).await });
+    let setup = tokio::spawn(async move { other.secure(again).await });
     // Wait until slot creation blocks on the prepared transaction.
     let waits = async {
         let sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'transactionid'";
@@ -447,22 +447,22 @@ async fn slot_creation_waits_for_open_transactions_and_is_repeatable() {
         }
     };
     timeout(TIMEOUT, waits).await.expect("the task is pending");
-    assert!(!securing.is_finished());
+    assert!(!setup.is_finished());
     for waiting in [WaitCondition::Open, WaitCondition::Lock] {
         let named = source.waits_for(waiting).await.expect("asked");
         let named = named.expect("a blocking transaction should be reported");
         assert!(named.contains("prepared transaction 'held'"), "{named}");
     }
     server.sql("open", "COMMIT PREPARED 'held'");
-    let secured = timeout(TIMEOUT, securing)
+    let start = timeout(TIMEOUT, setup)
         .await
         .expect("the task should finish");
-    let secured = secured
+    let start = start
         .expect("no panic")
         .expect("the start position should be established");
-    assert!(secured.position.order > first.position.order);
-    assert_eq!(secured.identity, first.identity);
-    let LogOrder(file, _) = secured.position.order;
+    assert!(start.position.order > first.position.order);
+    assert_eq!(start.identity, first.identity);
+    let LogOrder(file, _) = start.position.order;
     assert_eq!(file, 0);
     source.release(&job).await.expect("released");
     source.release(&job).await.expect("nothing there");
@@ -481,9 +481,9 @@ async fn user_supplied_position_is_a_slot_name_and_lsn() {
     );
     let source = connector(&server.url("from"));
     let tables = table_plans(&source, &server.url("from"), CellForm::Native).await;
-    let place = "SELECT slot_name || '@' || confirmed_flush_lsn FROM pg_replication_slots WHERE \
+    let position_sql = "SELECT slot_name || '@' || confirmed_flush_lsn FROM pg_replication_slots WHERE \
                  slot_name = ";
-    let mine = server.sql("from", &format!("{place} 'mine'"));
+    let mine = server.sql("from", &format!("{position_sql} 'mine'"));
     let from = source.log_position(&mine).await.expect("a position");
     let end = source
         .log_end()
@@ -497,7 +497,7 @@ async fn user_supplied_position_is_a_slot_name_and_lsn() {
     )
     .await;
     assert_eq!(format_events(&tables, &events), ["t: insert 1", "commit"]);
-    let bare = server.sql("from", &format!("{place} 'bare'"));
+    let bare = server.sql("from", &format!("{position_sql} 'bare'"));
     for (wrong, code) in [
         ("mine", Code::Usage),
         ("mine@x", Code::Usage),

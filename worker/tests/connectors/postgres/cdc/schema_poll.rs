@@ -96,7 +96,7 @@ async fn read_until_drift(
     stream: &mut dyn ChangeStream,
     end: &Position,
 ) -> (Position, Option<SchemaChangeEvent>) {
-    let told = async {
+    let reading = async {
         loop {
             match stream.next().await.expect("an event") {
                 ChangeEvent::Drift(drift) => return (drift.position.clone(), Some(drift)),
@@ -109,7 +109,7 @@ async fn read_until_drift(
             }
         }
     };
-    timeout(TIMEOUT, told)
+    timeout(TIMEOUT, reading)
         .await
         .expect("the stream should reach the end position")
 }
@@ -150,12 +150,12 @@ impl SchemaPollFixture {
             self.plans = without_partitions(std::mem::take(&mut self.plans));
         }
         let order = ["t", "other", "c", "r", "r1", "r2"];
-        let place = |plan: &TablePlan| order.iter().position(|name| *name == plan.source.name);
+        let rank = |plan: &TablePlan| order.iter().position(|name| *name == plan.source.name);
         // A table that was a table partition when the job started does not join the job after being
         // detached.
         self.plans
-            .retain(|plan| place(plan).is_some_and(|at| at < 4 || self.form == CellForm::Native));
-        self.plans.sort_by_key(place);
+            .retain(|plan| rank(plan).is_some_and(|at| at < 4 || self.form == CellForm::Native));
+        self.plans.sort_by_key(rank);
     }
 
     /// Runs `sql` while no stream is open, resumes from the last position, and returns any reported
@@ -289,8 +289,8 @@ async fn rows_of_a_dropped_partition_are_attributed_to_its_root() {
     assert_drift(sql, drift.as_ref(), Some(("r", "dropped or detached")));
     let source = connector(&cdc_server().url(scenario.name));
     let mut request = stream_request(&scenario.job, &scenario.plans, &scenario.resume_from);
-    let told = drift.iter().flat_map(|drift| &drift.tables);
-    request.since = told.map(|no| (*no, SKIP_ALL_CHANGES)).collect();
+    let drifted = drift.iter().flat_map(|drift| &drift.tables);
+    request.since = drifted.map(|no| (*no, SKIP_ALL_CHANGES)).collect();
     let end = source
         .log_end()
         .await

@@ -39,8 +39,8 @@ async fn run_writer(url: String, writer: Arc<WriterState>) {
             match row.execute(&mut conn).await {
                 Ok(_) => writer.record_attempt(true),
                 Err(error) => {
-                    let said = error.as_database_error();
-                    if said.and_then(|said| said.code()).as_deref() != Some(READ_ONLY_SQLSTATE) {
+                    let cause = error.as_database_error();
+                    if cause.and_then(|cause| cause.code()).as_deref() != Some(READ_ONLY_SQLSTATE) {
                         break;
                     }
                     writer.record_attempt(false);
@@ -141,8 +141,8 @@ async fn read_only_mode_survives_a_crash_and_reports_overriding_roles() {
     // Apply the suggested fix.
     server.sql("closed", &found[0].fixes[0]);
     let mut busy = PgConnection::connect(&url).await.expect("connected");
-    let begun = sqlx::raw_sql("BEGIN; INSERT INTO t (v) VALUES (1)");
-    begun.execute(&mut busy).await.expect("begun");
+    let begin = sqlx::raw_sql("BEGIN; INSERT INTO t (v) VALUES (1)");
+    begin.execute(&mut busy).await.expect("begun");
     source.close(&work).await.expect("closed");
     // A second job is rejected, because the first job to finish would unblock the other job's
     // writers.

@@ -55,10 +55,10 @@ async fn run_writer(url: String, writer: Arc<WriterState>) {
         }
         if let Some(error) = &refused {
             let _ = sqlx::raw_sql("ROLLBACK").execute(&mut conn).await;
-            let said = error.as_database_error().expect("the server's answer");
-            match said.code().as_deref() {
+            let cause = error.as_database_error().expect("the server's answer");
+            match cause.code().as_deref() {
                 Some(READ_ONLY_SQLSTATE) => {
-                    assert!(said.message().contains("job shop"), "{said}");
+                    assert!(cause.message().contains("job shop"), "{cause}");
                 }
                 // A serialization failure or deadlock between two writers of the same row.
                 Some("40001" | "40P01") => continue,
@@ -214,8 +214,8 @@ fn assert_only_cdc_can_write(server: &PgServer) {
         "TRUNCATE p1",
         "INSERT INTO p VALUES (3, 3)",
     ] {
-        let said = server.try_sql("shut", sql).expect_err(sql);
-        assert!(said.contains("read-only"), "{sql}: {said}");
+        let stderr = server.try_sql("shut", sql).expect_err(sql);
+        assert!(stderr.contains("read-only"), "{sql}: {stderr}");
     }
     server.sql("shut", "INSERT INTO free VALUES (1)");
     // Changes applied by CDC pass through, whether or not the role may disable triggers.
@@ -320,26 +320,26 @@ async fn sequences_advance_past_all_issued_values() {
     let urls = ["numbers_a", "numbers_b"].map(|database| server.url(database));
     let job = new_job_id();
     let work = write_block_work(&job, 1, &tables(&urls[0]).await);
-    let numbers = connector(&urls[0])
+    let values = connector(&urls[0])
         .numbers(&work)
         .await
         .expect("sequence values");
-    let of = |table: u32, next: u64| SequenceValue {
+    let value = |table: u32, next: u64| SequenceValue {
         table: Some(TableNo(table)),
         name: "id".to_owned(),
         next,
     };
-    assert!(numbers.contains(&of(0, 51)), "{numbers:?}");
+    assert!(values.contains(&value(0, 51)), "{values:?}");
     // Rows may have been inserted with explicit key values.
     server.sql(
         "numbers_b",
         "INSERT INTO u VALUES (7); INSERT INTO v VALUES ('A1')",
     );
     let target = connector(&urls[1]);
-    target.raise(&work, &numbers).await.expect("raised");
+    target.raise(&work, &values).await.expect("raised");
     // A sequence never moves backward.
     target
-        .raise(&work, &[of(0, 3)])
+        .raise(&work, &[value(0, 3)])
         .await
         .expect("nothing to do");
     let next = "INSERT INTO t DEFAULT VALUES RETURNING id; INSERT INTO u DEFAULT VALUES RETURNING id; \

@@ -100,13 +100,13 @@ fn run_planned(server: &PgServer, statements: Vec<String>) {
         let script = format!("SET check_function_bodies = off;\n{statement};");
         server
             .try_sql("planned", &script)
-            .map_err(|said| format!("{statement}: {said}"))
+            .map_err(|stderr| format!("{statement}: {stderr}"))
     };
     for statement in statements {
         match run(&statement) {
             Ok(_) => {}
             Err(_) if statement.starts_with("CREATE OR REPLACE FUNCTION") => failed.push(statement),
-            Err(said) => panic!("{said}"),
+            Err(stderr) => panic!("{stderr}"),
         }
     }
     assert!(failed.len() <= 3, "{failed:?}");

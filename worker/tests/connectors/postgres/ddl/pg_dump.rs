@@ -51,8 +51,8 @@ fn dump(server: &PgServer, database: &str, options: &[&str]) -> String {
         .arg(database)
         .output()
         .expect("pg_dump runs");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 

@@ -55,9 +55,9 @@ async fn binary_encoding_matches_the_server_text_input() {
     let types = || (0..).zip(TYPES);
     let declared: Vec<String> = types().map(|(at, name)| format!("c{at} {name}")).collect();
     let declared = declared.join(", ");
-    let make =
+    let ddl =
         format!("{CREATE_TYPES}; CREATE TABLE t ({declared}); CREATE TABLE wanted ({declared})");
-    server.sql("packed", &make);
+    server.sql("packed", &ddl);
     let columns = types().map(|(at, name)| column(&format!("c{at}"), name, text()));
     let plan = plan(&table("t", columns.collect()), CellForm::Canonical);
     let job = new_job_id();
@@ -66,13 +66,13 @@ async fn binary_encoding_matches_the_server_text_input() {
     let mut writer = writer.expect("opened");
     writer.begin(None).await.expect("begun");
     let mut loaded = LoadSummary::default();
-    let is_packed = "SELECT query LIKE '%(FORMAT binary)' FROM pg_stat_activity WHERE datname = 'packed' \
+    let is_binary = "SELECT query LIKE '%(FORMAT binary)' FROM pg_stat_activity WHERE datname = 'packed' \
                      AND query LIKE 'COPY %'";
     for (row, expected) in ROWS.into_iter().zip(["t", "f", "f"]) {
         let mut batch = RowBatch::new(TYPES.len());
         row.split('|').for_each(|cell| batch.push(cell.as_bytes()));
         writer.load(batch).await.expect("loaded");
-        assert_eq!(server.sql("packed", is_packed), expected, "{row}");
+        assert_eq!(server.sql("packed", is_binary), expected, "{row}");
         loaded.digest.rows += 1;
         let values = row.replace('|', "', '");
         let insert = format!("SET TimeZone = 'UTC'; INSERT INTO wanted VALUES ('{values}')");

@@ -98,16 +98,16 @@ async fn copy_all(source: &Postgres, target: &Postgres, job: &JobUid, plans: &[T
     }
 }
 
-fn format_for_table(schema: &TableSchema, wanted: CellForm) -> CellForm {
+fn format_for_table(schema: &TableSchema, requested: CellForm) -> CellForm {
     // In canonical format, a root table includes the rows of its table partitions, which would copy
     // each row twice.
     match schema.member {
         Some(PartitionRole::Root) => CellForm::Native,
-        _ => wanted,
+        _ => requested,
     }
 }
 
-async fn assert_rows_copied(wanted: CellForm) {
+async fn assert_rows_copied(form: CellForm) {
     let server = PgServer::start(&[]);
     server.create("s");
     server.create("t");
@@ -123,7 +123,7 @@ async fn assert_rows_copied(wanted: CellForm) {
     let plans: Vec<TablePlan> = inspection
         .tables
         .iter()
-        .map(|schema| plan(schema, format_for_table(schema, wanted)))
+        .map(|schema| plan(schema, format_for_table(schema, form)))
         .collect();
     let job = new_job_id();
     create(&target, &job, &plans, &inspection.objects).await;

@@ -34,10 +34,10 @@ impl PostgresLoadFixture {
         let source_name = format!("{name}_s");
         let source = database(server, &source_name);
         let target = database(server, name);
-        let make = "CREATE TABLE t (id int PRIMARY KEY, c text);";
-        server.sql(name, make);
+        let ddl = "CREATE TABLE t (id int PRIMARY KEY, c text);";
+        server.sql(name, ddl);
         let fill = "INSERT INTO t SELECT g, 'row ' || g FROM generate_series(1, 1000) g";
-        server.sql(&source_name, &format!("{make} {fill}"));
+        server.sql(&source_name, &format!("{ddl} {fill}"));
         let job = new_job_id();
         create_metadata(server, name, &job);
         let columns = vec![column("id", "integer", text()), column("c", "text", text())];
@@ -60,8 +60,8 @@ impl PostgresLoadFixture {
     /// Returns a writer that has loaded all rows but has not prepared its transaction.
     pub async fn loaded_writer(&self, epoch: u32) -> (Box<dyn TargetWriter>, LoadSummary) {
         let mut writer = self.writer(epoch).await;
-        let begun = writer.begin(None).await.expect("begun");
-        assert_eq!(begun, RecoveryOutcome::Absent);
+        let outcome = writer.begin(None).await.expect("begun");
+        assert_eq!(outcome, RecoveryOutcome::Absent);
         let loaded = load(&self.source, &self.plan, writer.as_mut()).await;
         (writer, loaded)
     }
@@ -183,8 +183,8 @@ async fn load_spanning_several_copy_statements_is_complete() {
     }
     writer.prepare(loaded).await.expect("prepared");
     writer.commit().await.expect("committed");
-    let whole = "SELECT count(*) || ' ' || sum(id) FROM t WHERE length(c) = 1048576";
-    assert_eq!(case.server.sql("tp_many", whole), "70 2415");
+    let totals_sql = "SELECT count(*) || ' ' || sum(id) FROM t WHERE length(c) = 1048576";
+    assert_eq!(case.server.sql("tp_many", totals_sql), "70 2415");
 }
 
 #[tokio::test]
@@ -234,11 +234,11 @@ async fn metadata_tables_fall_back_to_the_target_schema() {
     writer.prepare(loaded).await.expect("prepared");
     drop(writer);
     let mut next = case.writer(2).await;
-    let begun = next.begin(Some(Epoch(1))).await.expect("begun");
-    assert_eq!(begun, RecoveryOutcome::Committed(Epoch(1)));
-    let books = "SELECT count(*) FROM pg_class WHERE relkind = 'r' AND relname IN \
+    let outcome = next.begin(Some(Epoch(1))).await.expect("begun");
+    assert_eq!(outcome, RecoveryOutcome::Committed(Epoch(1)));
+    let count_sql = "SELECT count(*) FROM pg_class WHERE relkind = 'r' AND relname IN \
                  ('sterna_fence', 'sterna_ledger')";
-    assert_eq!(server.sql("tp_beside", books), "2");
+    assert_eq!(server.sql("tp_beside", count_sql), "2");
     let end = ResolveRequest {
         job: case.job.clone(),
         task: TaskNo(9),
@@ -249,7 +249,7 @@ async fn metadata_tables_fall_back_to_the_target_schema() {
         partitions: 0,
     };
     assert_eq!(case.target.resolve(end).await.expect("resolved"), (0, 0));
-    assert_eq!(server.sql("tp_beside", books), "0");
+    assert_eq!(server.sql("tp_beside", count_sql), "0");
     assert_eq!(case.row_count(), "1000");
 }
 

@@ -129,10 +129,10 @@ async fn edge_case_values_round_trip_in_binary_format() {
     let (source, target) = (database(server, "rt_b"), database(server, "rt_binary"));
     server.sql("rt_b", TYPES);
     server.sql("rt_b", ROWS);
-    let make = format!("CREATE TABLE bare AS SELECT {BUILT_IN} FROM hard");
-    server.sql("rt_b", &make);
+    let ddl = format!("CREATE TABLE bare AS SELECT {BUILT_IN} FROM hard");
+    server.sql("rt_b", &ddl);
     server.sql("rt_binary", TYPES);
-    server.sql("rt_binary", &make);
+    server.sql("rt_binary", &ddl);
     let shown = "SELECT md5(string_agg(bare::text, E'\\n' ORDER BY id)), count(*) FROM bare";
     let names: Vec<&str> = BUILT_IN.split(", ").collect();
     let bare = columns().into_iter();
@@ -261,11 +261,11 @@ async fn canonical_cells_are_as_documented() {
     let source = database(server, "canon");
     server.sql("canon", TYPES);
     server.sql("canon", ROWS);
-    let wanted = [
+    let selected = [
         "b", "f", "c", "p", "by", "tz", "bi", "b64", "m", "d", "n", "f8", "ip",
     ];
     let mut all = columns();
-    all.retain(|column| wanted.contains(&column.name.as_str()));
+    all.retain(|column| selected.contains(&column.name.as_str()));
     let plan = plan(&table("hard", all), CellForm::Canonical);
     let request = ReadRequest::source(&plan, vec!["id".into()], Vec::new());
     let mut reader = source.read(request).await.expect("opened");
@@ -276,7 +276,7 @@ async fn canonical_cells_are_as_documented() {
         .map(|cell| cell.unwrap_or(b"NULL").to_vec())
         .collect();
     let row = |at: usize| -> Vec<String> {
-        let cells = &cells[at * wanted.len()..(at + 1) * wanted.len()];
+        let cells = &cells[at * selected.len()..(at + 1) * selected.len()];
         cells
             .iter()
             .map(|cell| String::from_utf8_lossy(cell).into_owned())
@@ -330,9 +330,9 @@ async fn value_of_50_mb_is_copied() {
     let (source, target) = (database(server, "big_s"), database(server, "big_t"));
     let job = new_job_id();
     create_metadata(server, "big_t", &job);
-    let make = "CREATE TABLE t (id int PRIMARY KEY, t text, b bytea)";
-    server.sql("big_t", make);
-    server.sql("big_s", make);
+    let ddl = "CREATE TABLE t (id int PRIMARY KEY, t text, b bytea)";
+    server.sql("big_t", ddl);
+    server.sql("big_s", ddl);
     server.sql(
         "big_s",
         "INSERT INTO t SELECT 1, repeat(E'0123\\t\\\\\\n89', 5000000), \

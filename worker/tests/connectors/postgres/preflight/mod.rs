@@ -58,7 +58,7 @@ impl<'a> PostgresCheckContext<'a> {
         let mut spec = JobSpec::new("check", endpoint(&url), endpoint("sqlite:/nowhere"));
         let tables = match self.server.try_sql(self.database, "SELECT 1") {
             Ok(_) => connector(&url).inspect(Role::Source, &spec).await,
-            Err(said) => panic!("{said}"),
+            Err(stderr) => panic!("{stderr}"),
         };
         spec.follow = self.follow;
         spec.target_mode = self.mode;
@@ -410,7 +410,7 @@ async fn triggers_that_the_job_would_fire_are_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn risky_database_encodings_are_reported() {
     let server = passing_server();
-    let make = |name: &str, encoding: &str| {
+    let create_database = |name: &str, encoding: &str| {
         server.sql(
             "postgres",
             &format!(
@@ -419,12 +419,12 @@ async fn risky_database_encodings_are_reported() {
             ),
         );
     };
-    make("check_bytes", "SQL_ASCII");
+    create_database("check_bytes", "SQL_ASCII");
     let scenario = PostgresCheckContext::new(server, "check_bytes", Role::Source);
     scenario
         .assert_only_failure("encoding", CheckOutcome::Warning)
         .await;
-    make("check_latin", "LATIN1");
+    create_database("check_latin", "LATIN1");
     PostgresCheckContext::new(server, "check_latin", Role::Source)
         .wait_until_passing()
         .await;

@@ -67,10 +67,10 @@ async fn every_kind_of_concurrent_write_is_replicated() {
         let (_keep, from, to) = temp_paths();
         run_script(&from, TABLES).await;
         let writers = spawn_writers(&from, "6", seed);
-        let beside = async |_: &ConformanceFixture<'static>| {
+        let meanwhile = async |_: &ConformanceFixture<'static>| {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         };
-        let pair = initial_copy(&from, &to, beside).await;
+        let pair = initial_copy(&from, &to, meanwhile).await;
         pair.catch_up(1, false).await.expect("replayed");
         // From here on, apply in strict mode with successive owners while the writers continue.
         for epoch in 2..6 {
@@ -80,13 +80,13 @@ async fn every_kind_of_concurrent_write_is_replicated() {
         assert!(committed > 100, "{committed}");
         let end = pair.catch_up(7, true).await.expect("CDC should catch up");
         // Read the checkpoint without opening an applier. The source must not have one.
-        let mark = pair
+        let checkpoint = pair
             .case
             .writable()
             .follow_mark(&pair.case.job)
             .await
             .expect("read");
-        assert_eq!(mark.map(|mark| mark.position), Some(end));
+        assert_eq!(checkpoint.map(|checkpoint| checkpoint.position), Some(end));
         let source = pair
             .case
             .source
@@ -220,13 +220,13 @@ async fn log_positions_increase_across_jobs() {
             sets_identity: false,
             current: LeaseCheck::always(),
         };
-        let begun = log
+        let start = log
             .secure(work)
             .await
             .expect("the start position should be established")
             .position
             .order;
-        assert!(begun > end, "{begun:?} after {end:?}");
+        assert!(start > end, "{start:?} after {end:?}");
         run_script(&from, &format!("INSERT INTO seq VALUES ({round}, 1);")).await;
         log.release(&job).await.expect("released");
         end = log
@@ -240,7 +240,7 @@ async fn log_positions_increase_across_jobs() {
 /// Covers operations that can change rows without firing a trigger.
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_that_bypass_triggers_are_reported_as_drift() {
-    for (sql, told) in [
+    for (sql, expected) in [
         ("DROP TABLE seq", "seq: the table was dropped"),
         (
             "CREATE TABLE new (s INT NOT NULL, n INT NOT NULL, PRIMARY KEY (s, n)); \
@@ -270,7 +270,7 @@ async fn changes_that_bypass_triggers_are_reported_as_drift() {
         run_script(&from, sql).await;
         let error = pair.catch_up(2, true).await.expect_err(sql);
         assert_eq!(error.failure.code, Code::SchemaDrift, "{sql}: {error}");
-        assert!(error.failure.what.starts_with(told), "{sql}: {error}");
+        assert!(error.failure.what.starts_with(expected), "{sql}: {error}");
     }
 }
 
@@ -281,8 +281,8 @@ async fn reload_does_not_hide_that_another_table_was_recreated() {
     run_script(&from, TABLES).await;
     let pair = initial_copy(&from, &to, async |_| ()).await;
     pair.catch_up(1, false).await.expect("replayed");
-    let anew = "DROP TABLE swap; CREATE TABLE swap (id INTEGER PRIMARY KEY, u INT UNIQUE)";
-    run_script(&from, anew).await;
+    let recreate = "DROP TABLE swap; CREATE TABLE swap (id INTEGER PRIMARY KEY, u INT UNIQUE)";
+    run_script(&from, recreate).await;
     run_script(&from, "INSERT INTO word VALUES ('later', 1)").await;
     let tables: Vec<_> = pair.case.plan.tables.iter().cloned().map(Some).collect();
     let source = connector(&from);

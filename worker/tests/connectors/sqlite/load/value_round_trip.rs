@@ -142,10 +142,10 @@ async fn any_value_in_any_declared_type_is_copied_exactly() {
             .expect("begun");
         for _ in 0..ROWS {
             let mut arguments = SqliteArguments::default();
-            let marks: Vec<&str> = (0..DECLARED_TYPES.len())
+            let placeholders: Vec<&str> = (0..DECLARED_TYPES.len())
                 .map(|_| bind_any(&mut random, &mut arguments))
                 .collect();
-            let sql = format!("INSERT INTO any VALUES ({})", marks.join(", "));
+            let sql = format!("INSERT INTO any VALUES ({})", placeholders.join(", "));
             let query = sqlx::query_with(AssertSqlSafe(sql), arguments);
             query
                 .execute(&mut conn)
@@ -274,10 +274,14 @@ fn random_cell(random: &mut SqliteValueRng, ty: &CanonicalType) -> Vec<u8> {
         } => (random.next() >> (64 - bits)).to_string(),
         T::Int { bits, .. } => ((random.next() as i64) >> (64 - bits)).to_string(),
         T::Decimal { precision, scale } => {
-            let whole = u64::from(precision - scale);
-            let (whole, scale) = (random.below(whole + 1), u64::from(*scale));
+            let int_digits = u64::from(precision - scale);
+            let (int_digits, scale) = (random.below(int_digits + 1), u64::from(*scale));
             let sign = random.pick(&["", "-"]);
-            format!("{sign}{}.{}", digits(random, whole), digits(random, scale))
+            format!(
+                "{sign}{}.{}",
+                digits(random, int_digits),
+                digits(random, scale)
+            )
         }
         T::Numeric => match random.below(4) {
             0 => (*random.pick(&["NaN", "Infinity", "-Infinity", "0"])).to_owned(),
@@ -345,7 +349,7 @@ async fn every_canonical_type_is_read_back_equal() {
             target.columns.push(column);
         }
         let mut random = SqliteValueRng(seed);
-        let make = |random: &mut SqliteValueRng| {
+        let random_batch = |random: &mut SqliteValueRng| {
             let mut batch = RowBatch::new(rows.columns.len());
             for _ in 0..ROWS {
                 for column in &rows.columns {
@@ -357,7 +361,7 @@ async fn every_canonical_type_is_read_back_equal() {
             }
             batch
         };
-        let loaded = create_and_load(&to, &rows, &target, make(&mut random)).await;
+        let loaded = create_and_load(&to, &rows, &target, random_batch(&mut random)).await;
         let request = ReadRequest {
             canonical: rows.clone(),
             ..full_scan(&target, CellForm::Canonical)
@@ -367,8 +371,8 @@ async fn every_canonical_type_is_read_back_equal() {
         assert_eq!(back, loaded.digest, "seed {seed}");
         // Copy the result again, as when the copy becomes a source with the same types.
         let again = keep.path().join("again.db");
-        let rows_there = read_single_batch(&file, request.clone()).await;
-        let copied = create_and_load(&again, &rows, &target, rows_there).await;
+        let target_rows = read_single_batch(&file, request.clone()).await;
+        let copied = create_and_load(&again, &rows, &target, target_rows).await;
         assert_eq!(copied.digest, loaded.digest, "seed {seed}");
         assert_eq!(dump(&to, &target).await, dump(&again, &target).await);
         // The types inferred from the file's own catalog must hold every value.

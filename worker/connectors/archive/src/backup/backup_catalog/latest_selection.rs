@@ -35,10 +35,10 @@ pub struct SelectedBackup {
     pub skipped: Option<String>,
 }
 
-/// Returns the backup that the URL names, or else the latest one that has the `wanted` tables.
+/// Returns the backup that the URL names, or else the latest one that has the `selection` tables.
 pub async fn select_for_restore(
     archive: &StoreFolder,
-    wanted: &BackupSelection,
+    selection: &BackupSelection,
 ) -> Result<SelectedBackup> {
     if let Some(name) = archive.name().filter(|name| is_backup_name(name)) {
         return Ok(SelectedBackup {
@@ -49,10 +49,10 @@ pub async fn select_for_restore(
     let recent = read_recent_backups(archive, |source| !source.is_partial()).await?;
     let all: BackupsByName<'_> = recent
         .iter()
-        .map(|(name, one)| (name.as_str(), one))
+        .map(|(name, summary)| (name.as_str(), summary))
         .collect();
     let newest = latest_of(&all).ok_or_else(|| no_backup_error(archive))?;
-    let what = match latest_of(&covering_backups(archive, &all, wanted).await?) {
+    let what = match latest_of(&covering_backups(archive, &all, selection).await?) {
         Some(name) if all[newest].until.0.since(all[name].until.0) <= STALE_MS => {
             return Ok(SelectedBackup {
                 name: name.to_owned(),
@@ -83,8 +83,8 @@ pub async fn latest_in_series(archive: &StoreFolder, scope: &BackupScope) -> Res
     let same_selection = |source: &BackupSource| source.selection() == Some(&scope.selection);
     let recent = read_recent_backups(archive, same_scope).await?;
     let latest_with = |fits: &dyn Fn(&BackupSource) -> bool| {
-        let fitting = recent.iter().filter(|(_, one)| fits(&one.source));
-        latest_backup(fitting.map(|(name, one)| (name.as_str(), one))).map(str::to_owned)
+        let fitting = recent.iter().filter(|(_, summary)| fits(&summary.source));
+        latest_backup(fitting.map(|(name, summary)| (name.as_str(), summary))).map(str::to_owned)
     };
     latest_with(&same_scope)
         .or_else(|| latest_with(&same_selection))
@@ -93,15 +93,15 @@ pub async fn latest_in_series(archive: &StoreFolder, scope: &BackupScope) -> Res
 }
 
 /// Returns the backups in `all` that cover the request. A table selection is excluded if it omits
-/// `wanted` data that the latest backup of another selection has.
+/// `requested` data that the latest backup of another selection has.
 pub(crate) async fn covering_backups<'a>(
     archive: &StoreFolder,
     all: &BackupsByName<'a>,
-    wanted: &BackupSelection,
+    requested: &BackupSelection,
 ) -> Result<BackupsByName<'a>> {
     let last: BTreeMap<Option<&BackupSelection>, &str> = all
         .iter()
-        .map(|(name, one)| (one.source.selection(), *name))
+        .map(|(name, summary)| (summary.source.selection(), *name))
         .collect();
     let mut covering = all.clone();
     if last.len() < 2 {
@@ -111,7 +111,7 @@ pub(crate) async fn covering_backups<'a>(
     for (selection, name) in last {
         let tables = require_manifest(archive, name).await?.tables;
         let names: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
-        contents.push((selection, selected_tables(wanted, &names)));
+        contents.push((selection, selected_tables(requested, &names)));
     }
     for (selection, tables) in &contents {
         let Some(own) = selection else { continue };
@@ -127,7 +127,7 @@ pub(crate) async fn covering_backups<'a>(
                 || (own.rules.is_some() && has_original_rows)
         });
         if omits_data {
-            covering.retain(|_, one| one.source.selection() != *selection);
+            covering.retain(|_, summary| summary.source.selection() != *selection);
         }
     }
     Ok(covering)
@@ -163,8 +163,8 @@ async fn read_recent_backups(
     let mut reads = pin!(futures::stream::iter(reads).buffered(CONCURRENT_READS));
     let (mut found, mut until, mut unreadable) = (Vec::new(), None::<ArchiveTimestamp>, None);
     while let Some((name, manifest)) = reads.try_next().await? {
-        let began = backup_start_time(&name).unwrap_or_default();
-        if until.is_some_and(|until| until.0.since(began) > DURATION_MS_MAX) {
+        let started = backup_start_time(&name).unwrap_or_default();
+        if until.is_some_and(|until| until.0.since(started) > DURATION_MS_MAX) {
             break;
         }
         match manifest {

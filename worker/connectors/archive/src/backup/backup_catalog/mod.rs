@@ -110,8 +110,8 @@ pub struct ChainLink {
 pub async fn list_backups(archive: &StoreFolder) -> Result<Vec<ListedBackup>> {
     let mut names = archive.folders().await?;
     names.retain(|name| is_backup_name(name));
-    let looks = names.into_iter().map(|name| inspect_backup(archive, name));
-    futures::stream::iter(looks)
+    let reads = names.into_iter().map(|name| inspect_backup(archive, name));
+    futures::stream::iter(reads)
         .buffered(CONCURRENT_READS)
         .try_collect()
         .await
@@ -183,13 +183,15 @@ pub async fn resolve_backup(archive: &StoreFolder) -> Result<(StoreFolder, Strin
 /// Returns the complete backup with the most recent data. Names give only the start time, and a
 /// slow full backup can hold newer data than a backup started later.
 pub fn latest_backup<'a>(
-    whole: impl Iterator<Item = (&'a str, &'a BackupSummary)> + Clone,
+    complete: impl Iterator<Item = (&'a str, &'a BackupSummary)> + Clone,
 ) -> Option<&'a str> {
-    let parents = whole.clone().filter_map(|(_, one)| one.parent.as_deref());
+    let parents = complete
+        .clone()
+        .filter_map(|(_, summary)| summary.parent.as_deref());
     let parents: BTreeSet<&str> = parents.collect();
     // A backup is always newer than its parent, regardless of timestamps.
-    let ends = whole.filter(|(name, _)| !parents.contains(name));
-    let latest = ends.max_by_key(|(name, one)| (one.until, *name));
+    let leaves = complete.filter(|(name, _)| !parents.contains(name));
+    let latest = leaves.max_by_key(|(name, summary)| (summary.until, *name));
     latest.map(|(name, _)| name)
 }
 
@@ -325,15 +327,15 @@ pub fn filter_orphan_files(
     mut entries: Vec<ListedObject>,
     manifest: &Manifest,
 ) -> Vec<ListedObject> {
-    let wanted: BTreeSet<&str> = { manifest.objects() }
+    let referenced: BTreeSet<&str> = { manifest.objects() }
         .map(|object| object.path.as_str())
         .collect();
-    let of_rows = |path: &str| {
+    let is_data = |path: &str| {
         let folder = path.split('/').next();
         folder == Some("data") || folder == Some(CHANGES_PREFIX)
     };
-    let is_stray = |path: &str| of_rows(path) && !wanted.contains(path);
-    entries.retain(|entry| is_stray(&entry.path));
+    let is_orphan = |path: &str| is_data(path) && !referenced.contains(path);
+    entries.retain(|entry| is_orphan(&entry.path));
     entries
 }
 
@@ -342,12 +344,14 @@ pub fn filter_orphan_files(
 /// timestamps.
 pub async fn publish_manifest(backup: &StoreFolder, manifest: &Manifest) -> Result<Manifest> {
     let entries = backup.list("").await?;
-    let there = |path: &str| {
+    let stored_size = |path: &str| {
         let at = entries.binary_search_by(|entry| entry.path.as_str().cmp(path));
         at.ok().map(|at| entries[at].bytes)
     };
     // Detect externally deleted files now instead of during a restore.
-    if let Some(lost) = { manifest.objects() }.find(|one| there(&one.path) != Some(one.bytes)) {
+    if let Some(lost) =
+        { manifest.objects() }.find(|object| stored_size(&object.path) != Some(object.bytes))
+    {
         let what = format!(
             "cannot complete the backup: file {}/{} was deleted or changed size after it was \
              written",

@@ -84,12 +84,12 @@ impl BufferedSocket {
     }
 
     fn from_socket(socket: Socket) -> BufferedSocket {
-        let arrived = BytesMut::with_capacity(READ_BYTES);
-        let room = MemoryReservation::default();
+        let buffer = BytesMut::with_capacity(READ_BYTES);
+        let reservation = MemoryReservation::default();
         BufferedSocket {
             socket,
-            buffer: arrived,
-            reservation: room,
+            buffer,
+            reservation,
             read_deadline_ms: limits::TRANSFER_DEADLINE_MS,
         }
     }

@@ -30,31 +30,34 @@ pub async fn check(
     (from, to): (Engine, Engine),
 ) -> Option<Check> {
     // Values that the source has indexed also fit on a target of the same engine.
-    let most = to.facts().keys.entry_bytes_max.filter(|_| from != to)?;
-    let mut questions = Vec::new();
+    let limit = to.facts().keys.entry_bytes_max.filter(|_| from != to)?;
+    let mut queries = Vec::new();
     for table in tables {
         for (what, names) in indexed_column_sets(table, from) {
             let columns = Vec::from_iter(names.iter().filter_map(|name| table.column(name)));
-            let room = most.saturating_sub(VALUE_BYTES * columns.len() as u64);
+            let budget = limit.saturating_sub(VALUE_BYTES * columns.len() as u64);
             let each = columns.iter().filter_map(|column| max_value_bytes(column));
-            if each.fold(0, u64::saturating_add) <= room {
+            if each.fold(0, u64::saturating_add) <= budget {
                 continue;
             }
             let lengths = { columns.iter() }
                 .filter(|column| max_value_bytes(column).is_some())
                 .map(|column| format!("coalesce({}, 0)", counter.byte_length_sql(column)));
             let length = Vec::from_iter(lengths).join(" + ");
-            questions.push(RowCheckQuery {
-                clauses: format!("FROM {} WHERE {length} > {room}", counter.table_sql(table)),
+            queries.push(RowCheckQuery {
+                clauses: format!(
+                    "FROM {} WHERE {length} > {budget}",
+                    counter.table_sql(table)
+                ),
                 subject: format!("{what} of {}", table.full_name()),
                 table_bytes: table.bytes_estimate,
             });
         }
     }
-    if questions.is_empty() {
+    if queries.is_empty() {
         return None;
     }
-    Some(row_checks::check(counter, questions, MESSAGES).await)
+    Some(row_checks::check(counter, queries, MESSAGES).await)
 }
 
 /// Returns the description and columns of the primary key and of each index on complete column

@@ -56,8 +56,10 @@ pub fn relations_by_name(objects: &[SchemaObject]) -> BTreeMap<&str, &SchemaObje
     let kinds = ["view", "materialized view", "sequence"];
     let relations = objects
         .iter()
-        .filter(|one| kinds.contains(&one.kind.as_str()));
-    relations.map(|one| (one.name.as_str(), one)).collect()
+        .filter(|object| kinds.contains(&object.kind.as_str()));
+    relations
+        .map(|object| (object.name.as_str(), object))
+        .collect()
 }
 
 /// Finds target objects that have the name of one of the given relations but a different type.
@@ -69,18 +71,20 @@ pub fn find_kind_conflicts<'a>(
     rows: &[Vec<Option<String>>],
     removal: impl Fn(&str, &str) -> String,
 ) -> Vec<KindConflict<'a>> {
-    let namesake = |row: &Vec<Option<String>>| {
+    let conflict = |row: &Vec<Option<String>>| {
         let [Some(name), Some(kind), Some(called)] = row.as_slice() else {
             return None;
         };
-        let of = relations.get(name.as_str()).filter(|of| of.kind != *kind)?;
+        let object = relations
+            .get(name.as_str())
+            .filter(|object| object.kind != *kind)?;
         Some(KindConflict {
-            source_object: of,
+            source_object: object,
             kind: kind.clone(),
             drop_sql: removal(&kind.to_uppercase(), called),
         })
     };
-    rows.iter().filter_map(namesake).collect()
+    rows.iter().filter_map(conflict).collect()
 }
 
 /// Rejects target objects of a conflicting type. No target mode drops them, not even `recreate`,
@@ -93,26 +97,29 @@ pub fn reject_kind_conflicts(found: &[KindConflict<'_>]) -> Result<()> {
     if found.is_empty() {
         return Ok(());
     }
-    let told = |KindConflict {
-                    source_object: of,
-                    kind,
-                    ..
-                }: &KindConflict<'_>| {
+    let messages = |KindConflict {
+                        source_object: object,
+                        kind,
+                        ..
+                    }: &KindConflict<'_>| {
         format!(
             "{} is a {kind} at the target and a {} at the source",
-            of.name, of.kind
+            object.name, object.kind
         )
     };
-    let told: Vec<String> = found.iter().map(told).collect();
-    let mut error = Error::permanent(Code::TargetNotEmpty, format_name_list(&told));
-    let removals: Vec<&str> = found.iter().map(|one| one.drop_sql.as_str()).collect();
-    let left_out = |one: &KindConflict<'_>| {
+    let messages: Vec<String> = found.iter().map(messages).collect();
+    let mut error = Error::permanent(Code::TargetNotEmpty, format_name_list(&messages));
+    let removals: Vec<&str> = found
+        .iter()
+        .map(|conflict| conflict.drop_sql.as_str())
+        .collect();
+    let exclusions = |conflict: &KindConflict<'_>| {
         format!(
             "-x {}",
-            shell_word(&job::exact_pattern(&one.source_object.title()))
+            shell_word(&job::exact_pattern(&conflict.source_object.title()))
         )
     };
-    let left_out: Vec<String> = found.iter().map(left_out).collect();
+    let exclusions: Vec<String> = found.iter().map(exclusions).collect();
     error.failure.add_remedies([
         Remedy::on_target(format!(
             "-- if these objects and their rows are no longer needed, run on the target: {}",
@@ -120,7 +127,7 @@ pub fn reject_kind_conflicts(found: &[KindConflict<'_>]) -> Result<()> {
         )),
         Remedy::new(
             StepKind::ExcludeTable,
-            format!("-- or exclude the source objects: {}", left_out.join(" ")),
+            format!("-- or exclude the source objects: {}", exclusions.join(" ")),
         ),
     ]);
     Err(error)

@@ -36,18 +36,18 @@ impl NotVisible {
 
     /// Returns a warning, which lets the job run. The job's report repeats the warning and its
     /// remedy.
-    pub fn warning(self, name: &str, end: CheckScope, means: &str) -> Check {
+    pub fn warning(self, name: &str, end: CheckScope, impact: &str) -> Check {
         let found = format!("cannot see {}", self.subject);
         Check::warning(name, end, Code::NotVisible, found)
-            .means(means)
+            .means(impact)
             .fix(self.fix)
     }
 
     /// Returns a failed check, for a step that is unsafe without the hidden information.
-    pub fn failed(self, name: &str, end: CheckScope, means: &str) -> Check {
+    pub fn failed(self, name: &str, end: CheckScope, impact: &str) -> Check {
         Check {
             grade: CheckOutcome::Failed,
-            ..self.warning(name, end, means)
+            ..self.warning(name, end, impact)
         }
     }
 }

@@ -48,19 +48,19 @@ impl MemoryReservation {
     }
 
     fn with_budget(
-        of: &'static Semaphore,
-        patience: Duration,
+        budget: &'static Semaphore,
+        max_wait: Duration,
         estimated: usize,
     ) -> MemoryReservation {
-        let taken = ReservationState {
-            budget: of,
-            max_wait: patience,
+        let state = ReservationState {
+            budget,
+            max_wait,
             bytes: limits::LONG_ROW_BYTES,
             permit: None,
         };
-        let taken = Some(Arc::new(Mutex::new(taken)));
+        let state = Some(Arc::new(Mutex::new(state)));
         MemoryReservation {
-            state: taken,
+            state,
             average_row_bytes: estimated,
         }
     }
@@ -142,8 +142,9 @@ mod tests {
     #[tokio::test]
     async fn reader_stops_waiting_after_one_timeout() {
         static EMPTY_BUDGET: Semaphore = Semaphore::const_new(0);
-        let room = MemoryReservation::with_budget(&EMPTY_BUDGET, Duration::from_millis(20), HALF);
-        room.make_as_estimated().await;
-        assert!(poll!(pin!(room.make(usize::MAX))).is_ready());
+        let reservation =
+            MemoryReservation::with_budget(&EMPTY_BUDGET, Duration::from_millis(20), HALF);
+        reservation.make_as_estimated().await;
+        assert!(poll!(pin!(reservation.make(usize::MAX))).is_ready());
     }
 }

@@ -35,12 +35,12 @@ pub fn ledger_delete_sql(ledger: &str, job: &JobUid, outdated: &OutdatedPartitio
 /// Deletes the partitions' ledger rows and returns whether any existed.
 pub async fn delete_ledger_rows<S: RecoverySession>(
     server: &mut S,
-    books: &MetadataTables,
+    metadata: &MetadataTables,
     job: &JobUid,
     outdated: &OutdatedPartitions,
 ) -> Result<bool> {
     let mut retracted = 0;
-    for sql in ledger_delete_sql(&books.ledger, job, outdated) {
+    for sql in ledger_delete_sql(&metadata.ledger, job, outdated) {
         retracted += server.execute(&sql).await?;
     }
     Ok(retracted > 0)

@@ -138,7 +138,7 @@ impl<E: ApplyBackend> FencedApplier<E> {
 /// transaction is about to commit or is hung; that session is terminated and the claim is retried.
 async fn claim_lane<S: RecoverySession>(
     server: &mut S,
-    books: &MetadataTables,
+    metadata: &MetadataTables,
     work: &ApplierRequest,
 ) -> Result<FenceClaim> {
     let (deadline, unit) = (recovery_deadline(), work.unit());
@@ -147,11 +147,13 @@ async fn claim_lane<S: RecoverySession>(
         session: server.id().await?,
     };
     loop {
-        let before = books.fence_owner(server, &work.job, &unit).await?;
+        let before = metadata.fence_owner(server, &work.job, &unit).await?;
         if let Some(held) = before.filter(|held| held.epoch > claim.epoch) {
             return Err(Error::fenced(held.epoch, claim.epoch));
         }
-        let raised = books.raise(server, &work.job, &unit, claim, false).await?;
+        let raised = metadata
+            .raise(server, &work.job, &unit, claim, false)
+            .await?;
         if let Some(before) = before {
             kill_session(server, before.session, deadline).await?;
         }
@@ -174,50 +176,50 @@ async fn claim_lane<S: RecoverySession>(
 
 async fn read_checkpoints<S: RecoverySession>(
     server: &mut S,
-    books: &MetadataTables,
+    metadata: &MetadataTables,
     work: &ApplierRequest,
 ) -> StatementResult<StoredCheckpoints> {
-    let (job, mut marks) = (&work.job, StoredCheckpoints::default());
+    let (job, mut stored) = (&work.job, StoredCheckpoints::default());
     let lanes = format!(
         "SELECT lane, mark FROM {} WHERE job = '{job}'",
-        books.checkpoints
+        metadata.checkpoints
     );
     for row in server.query(&lanes).await? {
-        if let [Some(lane), Some(mark)] = row.as_slice() {
+        if let [Some(lane), Some(checkpoint)] = row.as_slice() {
             let lane = lane.parse().unwrap_or_default();
-            marks.lanes.insert(lane, mark.clone());
+            stored.lanes.insert(lane, checkpoint.clone());
         }
     }
     let snapshots = format!(
         "SELECT part, snapshot FROM {} WHERE job = '{job}' AND snapshot IS NOT NULL",
-        books.ledger
+        metadata.ledger
     );
     for row in server.query(&snapshots).await? {
         if let [Some(part), Some(snapshot)] = row.as_slice() {
             let part = PartitionNo(part.parse().unwrap_or_default());
-            marks.snapshots.insert(part, snapshot.clone());
+            stored.snapshots.insert(part, snapshot.clone());
         }
     }
-    Ok(marks)
+    Ok(stored)
 }
 
 #[async_trait]
 impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
     async fn begin(&mut self) -> Result<StoredCheckpoints> {
         self.begin_step(&[ApplierState::Fresh, ApplierState::Ready])?;
-        let (mut session, books) = self.engine.connect().await?;
-        let books = books.ok_or_else(metadata_missing_error)?;
-        let claim = claim_lane(&mut session, &books, &self.work).await?;
-        let marks = match read_checkpoints(&mut session, &books, &self.work).await {
+        let (mut session, metadata) = self.engine.connect().await?;
+        let metadata = metadata.ok_or_else(metadata_missing_error)?;
+        let claim = claim_lane(&mut session, &metadata, &self.work).await?;
+        let checkpoints = match read_checkpoints(&mut session, &metadata, &self.work).await {
             Err(failed) if failed.kind == Some(StatementErrorKind::NoSuchTable) => {
                 return Err(metadata_missing_error());
             }
-            marks => marks?,
+            checkpoints => checkpoints?,
         };
         self.engine.configure_session(&mut session).await?;
-        self.connection = Some((session, books, claim));
+        self.connection = Some((session, metadata, claim));
         self.state = ApplierState::Ready;
-        Ok(marks)
+        Ok(checkpoints)
     }
 
     async fn apply(&mut self, changes: NetChanges) -> Result<MissingKeys> {
@@ -244,12 +246,12 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
         Ok(found)
     }
 
-    async fn commit(&mut self, marks: &[(u32, String)]) -> Result<()> {
+    async fn commit(&mut self, checkpoints: &[(u32, String)]) -> Result<()> {
         let begin = match self.begin_step(&[ApplierState::Ready, ApplierState::Open])? {
             ApplierState::Open => String::new(),
             _ => format!("{}; ", E::BEGIN),
         };
-        let Some((session, books, claim)) = &mut self.connection else {
+        let Some((session, metadata, claim)) = &mut self.connection else {
             return Err(metadata_missing_error());
         };
         fault_injection::point(Fault::TargetBeforeBooks).await?;
@@ -258,13 +260,13 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
         let mut sql = format!(
             "{begin}UPDATE {} SET n = n + {counted} WHERE job = '{job}' AND unit = '{unit}' AND \
              epoch = {} AND session = {} AND session_start = {}",
-            books.fence, claim.epoch.0, claim.session.number, claim.session.started
+            metadata.fence, claim.epoch.0, claim.session.number, claim.session.started
         );
-        for (lane, mark) in marks {
+        for (lane, checkpoint) in checkpoints {
             sql.push_str(&format!(
                 "; UPDATE {} SET mark = {} WHERE job = '{job}' AND lane = {lane}",
-                books.checkpoints,
-                E::Session::string_literal(mark)
+                metadata.checkpoints,
+                E::Session::string_literal(checkpoint)
             ));
         }
         let counts = match self.engine.run_all(session, &sql).await {
@@ -275,7 +277,7 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
         };
         let counts = counts.get(usize::from(!begin.is_empty())..).unwrap_or(&[]);
         if counts.first() != Some(&1) {
-            let held = books
+            let held = metadata
                 .fence_owner(session, job, &unit)
                 .await?
                 .ok_or_else(metadata_missing_error)?;
@@ -285,14 +287,14 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
             let what = format!("another session has taken over work unit {unit} of job {job}");
             return Err(Error::transient(Code::InDoubt, what));
         }
-        for (at, (lane, mark)) in marks.iter().enumerate() {
+        for (at, (lane, checkpoint)) in checkpoints.iter().enumerate() {
             if counts.get(at + 1) == Some(&1) {
                 continue;
             }
             let insert = format!(
                 "INSERT INTO {} (job, lane, mark) VALUES ('{job}', {lane}, {})",
-                books.checkpoints,
-                E::Session::string_literal(mark)
+                metadata.checkpoints,
+                E::Session::string_literal(checkpoint)
             );
             if session.execute(&insert).await? != 1 {
                 let what = format!(
@@ -322,24 +324,24 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
 
     async fn alter(&mut self, before: Option<&TablePlan>, table: &TablePlan) -> Result<()> {
         self.begin_step(&[ApplierState::Ready])?;
-        let Some((session, books, claim)) = self.connection.take() else {
+        let Some((session, metadata, claim)) = self.connection.take() else {
             return Err(metadata_missing_error());
         };
         self.work.current.still_ours().await?;
         let session = self.engine.alter(session, before, table).await?;
-        self.connection = Some((session, books, claim));
+        self.connection = Some((session, metadata, claim));
         self.state = ApplierState::Ready;
         Ok(())
     }
 
     async fn exchange(&mut self, tables: &[TableSwap]) -> Result<()> {
         self.begin_step(&[ApplierState::Ready])?;
-        let Some((session, books, claim)) = self.connection.take() else {
+        let Some((session, metadata, claim)) = self.connection.take() else {
             return Err(metadata_missing_error());
         };
         self.work.current.still_ours().await?;
         let session = self.engine.swap_tables(session, tables).await?;
-        self.connection = Some((session, books, claim));
+        self.connection = Some((session, metadata, claim));
         self.state = ApplierState::Ready;
         Ok(())
     }

@@ -274,8 +274,8 @@ impl MetadataTables {
         server: &mut S,
         job: &JobUid,
     ) -> Result<Option<Checkpoint>> {
-        let mark = self.read_lane(server, job, 0).await?;
-        mark.as_deref().map(parse_checkpoint).transpose()
+        let checkpoint = self.read_lane(server, job, 0).await?;
+        checkpoint.as_deref().map(parse_checkpoint).transpose()
     }
 
     /// Returns the text stored for one of the job's lanes in the checkpoint table.

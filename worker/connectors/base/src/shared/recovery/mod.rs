@@ -124,7 +124,7 @@ pub trait RecoverySession: Send {
     async fn job_lock_holder(&mut self, job: &JobUid) -> StatementResult<Option<SessionId>>;
 
     /// Drops the metadata tables if no other job uses them.
-    async fn drop_metadata_tables(&mut self, books: &MetadataTables) -> StatementResult<()>;
+    async fn drop_metadata_tables(&mut self, metadata: &MetadataTables) -> StatementResult<()>;
 }
 
 fn recovery_deadline() -> Instant {
@@ -143,10 +143,10 @@ async fn wait_before_retry(deadline: Instant, what: impl FnOnce() -> String) -> 
 /// Lists the prepared transactions of one partition, in all epochs.
 async fn prepared_for_partition<S: RecoverySession>(
     server: &mut S,
-    of: &TxnId,
+    current: &TxnId,
 ) -> Result<Vec<TxnId>> {
     let mut listed = server.list_prepared().await?;
-    listed.retain(|txn| txn.job == of.job && txn.partition == of.partition);
+    listed.retain(|txn| txn.job == current.job && txn.partition == current.partition);
     Ok(listed)
 }
 
@@ -188,14 +188,14 @@ struct RecoveryPass {
 /// `claim`, then raises the fence. Fails with a fencing error if it finds a newer epoch.
 async fn recover_partition<S: RecoverySession>(
     server: &mut S,
-    books: &MetadataTables,
+    metadata: &MetadataTables,
     txn: &TxnId,
     (claim, decided): (FenceClaim, Option<Epoch>),
     deadline: Instant,
 ) -> Result<RecoveryPass> {
     let unit = txn.partition.to_string();
     let mut cleared = RecoveryPass::default();
-    if let Some(holder) = books.fence_owner(server, &txn.job, &unit).await? {
+    if let Some(holder) = metadata.fence_owner(server, &txn.job, &unit).await? {
         if holder.epoch > claim.epoch {
             return Err(Error::fenced(holder.epoch, claim.epoch));
         }
@@ -216,7 +216,10 @@ async fn recover_partition<S: RecoverySession>(
         return Ok(cleared);
     }
     fault_injection::point(Fault::TargetBeforeFence).await?;
-    match books.raise(server, &txn.job, &unit, claim, false).await? {
+    match metadata
+        .raise(server, &txn.job, &unit, claim, false)
+        .await?
+    {
         RaiseOutcome::Higher(epoch) => return Err(Error::fenced(epoch, claim.epoch)),
         // A transaction of an older epoch has modified the row and is about to prepare.
         RaiseOutcome::Locked => {}
@@ -232,7 +235,7 @@ async fn recover_partition<S: RecoverySession>(
 /// commit.
 async fn take_over<S: RecoverySession>(
     server: &mut S,
-    books: &MetadataTables,
+    metadata: &MetadataTables,
     txn: &TxnId,
     decided: Option<Epoch>,
 ) -> Result<(FenceClaim, RecoveryOutcome)> {
@@ -242,7 +245,7 @@ async fn take_over<S: RecoverySession>(
         session: server.id().await?,
     };
     loop {
-        let cleared = recover_partition(server, books, txn, (claim, decided), deadline).await?;
+        let cleared = recover_partition(server, metadata, txn, (claim, decided), deadline).await?;
         match cleared.raised {
             Some(RaiseOutcome::MetadataMissing) => {
                 return Err(metadata_tables::metadata_missing_error());
@@ -259,7 +262,7 @@ async fn take_over<S: RecoverySession>(
             }
         }
     }
-    let recovered = match books.committed_epoch(server, txn).await? {
+    let recovered = match metadata.committed_epoch(server, txn).await? {
         Some(epoch) => RecoveryOutcome::Committed(epoch),
         None => RecoveryOutcome::Absent,
     };
@@ -270,13 +273,13 @@ async fn take_over<S: RecoverySession>(
 /// Returns false if the transaction is neither committed nor prepared.
 async fn commit_in_doubt<S: RecoverySession>(
     server: &mut S,
-    books: &MetadataTables,
+    metadata: &MetadataTables,
     txn: &TxnId,
 ) -> Result<bool> {
     let deadline = recovery_deadline();
-    let mut nowhere = 0;
-    while nowhere < 4 {
-        match books.committed_epoch(server, txn).await? {
+    let mut misses = 0;
+    while misses < 4 {
+        match metadata.committed_epoch(server, txn).await? {
             Some(epoch) if epoch == txn.epoch => return Ok(true),
             Some(epoch) => return Err(Error::fenced(epoch, txn.epoch)),
             None => {}
@@ -284,7 +287,7 @@ async fn commit_in_doubt<S: RecoverySession>(
         // The session that prepared the transaction may still be active. The server's list is
         // reliable only after that session has ended.
         let unit = txn.partition.to_string();
-        let holder = books.fence_owner(server, &txn.job, &unit).await?;
+        let holder = metadata.fence_owner(server, &txn.job, &unit).await?;
         if let Some(holder) = holder.filter(|holder| holder.epoch == txn.epoch) {
             kill_session(server, holder.session, deadline).await?;
         }
@@ -293,7 +296,7 @@ async fn commit_in_doubt<S: RecoverySession>(
             // A lost response is harmless, because the loop reads the ledger again.
             let _ = fault_injection::point(Fault::TargetInDoubt).await;
         } else {
-            nowhere += 1;
+            misses += 1;
         }
         wait_before_retry(deadline, || {
             format!("timed out committing prepared transaction {txn}")
@@ -330,15 +333,15 @@ async fn force_rollback<S: RecoverySession>(
 /// Returns whether the task had a previous owner.
 pub async fn register_ddl_session<S: RecoverySession>(
     server: &mut S,
-    books: &MetadataTables,
+    metadata: &MetadataTables,
     work: &DdlRequest,
 ) -> Result<bool> {
     let unit = work.task.to_string();
     let creates = matches!(work.kind, TaskKind::Create);
     work.current.still_ours().await?;
-    let enrolled = claim_fence(server, books, &work.job, &unit, work.epoch, creates).await?;
+    let enrolled = claim_fence(server, metadata, &work.job, &unit, work.epoch, creates).await?;
     let again = enrolled.ok_or_else(metadata_tables::metadata_missing_error)?;
-    if creates && books.has_partitions(server, &work.job).await? {
+    if creates && metadata.has_partitions(server, &work.job).await? {
         let what = "this create task is stale: the job has already created its tables and started \
              copying rows";
         return Err(Error {
@@ -353,7 +356,7 @@ pub async fn register_ddl_session<S: RecoverySession>(
 /// was a previous owner, or `None` if the job's metadata no longer exists.
 async fn claim_fence<S: RecoverySession>(
     server: &mut S,
-    books: &MetadataTables,
+    metadata: &MetadataTables,
     job: &JobUid,
     unit: &str,
     epoch: Epoch,
@@ -363,8 +366,8 @@ async fn claim_fence<S: RecoverySession>(
     let claim = FenceClaim { epoch, session };
     // Register before terminating the previous owner, so that any later owner finds and terminates
     // this session.
-    let before = books.fence_owner(server, job, unit).await?;
-    match books.raise(server, job, unit, claim, first).await? {
+    let before = metadata.fence_owner(server, job, unit).await?;
+    match metadata.raise(server, job, unit, claim, first).await? {
         RaiseOutcome::Done => {}
         RaiseOutcome::MetadataMissing => return Ok(None),
         RaiseOutcome::Higher(held) => return Err(Error::fenced(held, epoch)),

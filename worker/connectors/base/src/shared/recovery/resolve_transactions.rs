@@ -21,23 +21,23 @@ use crate::{Error, ResolveRequest, Result};
 /// Idempotent.
 pub async fn run<S: RecoverySession>(
     mut server: S,
-    books: Option<MetadataTables>,
+    metadata: Option<MetadataTables>,
     work: ResolveRequest,
 ) -> Result<(u32, u32)> {
     let mut ended = RecoveryPass::default();
-    if let Some(books) = &books {
+    if let Some(metadata) = &metadata {
         let unit = work.task.to_string();
-        claim_fence(&mut server, books, &work.job, &unit, work.epoch, false).await?;
-        for task in books.task_owners(&mut server, &work.job).await? {
+        claim_fence(&mut server, metadata, &work.job, &unit, work.epoch, false).await?;
+        for task in metadata.task_owners(&mut server, &work.job).await? {
             kill_session(&mut server, task.session, recovery_deadline()).await?;
         }
-        resolve_partitions(&mut server, books, &work, &mut ended).await?;
+        resolve_partitions(&mut server, metadata, &work, &mut ended).await?;
     }
     fault_injection::point(Fault::ResolveMidway).await?;
-    resolve_remaining(&mut server, books.as_ref(), &work, &mut ended).await?;
-    if let (true, Some(books)) = (work.drop_bookkeeping, &books) {
+    resolve_remaining(&mut server, metadata.as_ref(), &work, &mut ended).await?;
+    if let (true, Some(metadata)) = (work.drop_bookkeeping, &metadata) {
         fault_injection::point(Fault::ResolveBeforeForget).await?;
-        books.remove_job(&mut server, &work.job).await?;
+        metadata.remove_job(&mut server, &work.job).await?;
         fault_injection::point(Fault::ResolveAfterForget).await?;
     }
     Ok((ended.committed, ended.rolled_back))
@@ -46,7 +46,7 @@ pub async fn run<S: RecoverySession>(
 /// Ends each partition's transactions according to the recorded decision and raises its fence.
 async fn resolve_partitions<S: RecoverySession>(
     server: &mut S,
-    books: &MetadataTables,
+    metadata: &MetadataTables,
     work: &ResolveRequest,
     ended: &mut RecoveryPass,
 ) -> Result<()> {
@@ -64,7 +64,7 @@ async fn resolve_partitions<S: RecoverySession>(
         };
         loop {
             let cleared =
-                recover_partition(server, books, &txn, (claim, unit.decided), deadline).await?;
+                recover_partition(server, metadata, &txn, (claim, unit.decided), deadline).await?;
             ended.committed += cleared.committed;
             ended.rolled_back += cleared.rolled_back;
             if cleared.raised.is_some() {
@@ -86,7 +86,7 @@ async fn resolve_partitions<S: RecoverySession>(
 /// epoch committed, and are rolled back.
 async fn resolve_remaining<S: RecoverySession>(
     server: &mut S,
-    books: Option<&MetadataTables>,
+    metadata: Option<&MetadataTables>,
     work: &ResolveRequest,
     ended: &mut RecoveryPass,
 ) -> Result<()> {
@@ -98,7 +98,7 @@ async fn resolve_remaining<S: RecoverySession>(
             return Ok(());
         };
         for txn in &listed {
-            let decided = check_is_older(server, books, work, txn).await?;
+            let decided = check_is_older(server, metadata, work, txn).await?;
             let decision = decision_of(txn, decided);
             match (end_transaction(server, txn, decision).await?, decision) {
                 (true, Decision::Commit) => ended.committed += 1,
@@ -121,17 +121,17 @@ async fn resolve_remaining<S: RecoverySession>(
 /// which its partition must be committed.
 async fn check_is_older<S: RecoverySession>(
     server: &mut S,
-    books: Option<&MetadataTables>,
+    metadata: Option<&MetadataTables>,
     work: &ResolveRequest,
     txn: &TxnId,
 ) -> Result<Option<Epoch>> {
     let mut units = work.units.iter();
-    match (units.find(|unit| unit.partition == txn.partition), books) {
+    match (units.find(|unit| unit.partition == txn.partition), metadata) {
         (Some(unit), _) if txn.epoch <= unit.fence => Ok(unit.decided),
         (Some(unit), _) => Err(Error::fenced(txn.epoch, unit.fence)),
         // No worker can be writing if the metadata tables do not exist.
         (None, None) => Ok(None),
-        (None, Some(books)) => match books.committed_epoch(server, txn).await? {
+        (None, Some(metadata)) => match metadata.committed_epoch(server, txn).await? {
             Some(_) => Ok(None),
             None => Err(Error::fenced(txn.epoch, Epoch(0))),
         },

@@ -42,7 +42,7 @@ pub trait LoadBackend: Send {
     async fn commit(
         &mut self,
         session: &mut Self::Session,
-        books: &MetadataTables,
+        metadata: &MetadataTables,
         txn: &TxnId,
     ) -> bool;
 
@@ -111,16 +111,16 @@ impl<L: LoadBackend> TwoPhaseWriter<L> {
 
     /// Rolls back the transaction from a new session.
     async fn rollback_from_new_session(&mut self) -> Result<()> {
-        let (mut session, books) = self.loader.connect().await?;
-        let mut at_work = self.claim;
-        if let (None, Some(books)) = (at_work, books) {
+        let (mut session, metadata) = self.loader.connect().await?;
+        let mut active = self.claim;
+        if let (None, Some(metadata)) = (active, metadata) {
             let unit = self.txn.partition.to_string();
-            let holder = books
+            let holder = metadata
                 .fence_owner(&mut session, &self.txn.job, &unit)
                 .await?;
-            at_work = holder.filter(|holder| holder.epoch == self.txn.epoch);
+            active = holder.filter(|holder| holder.epoch == self.txn.epoch);
         }
-        force_rollback(&mut session, at_work.map(|claim| claim.session), &self.txn).await
+        force_rollback(&mut session, active.map(|claim| claim.session), &self.txn).await
     }
 }
 
@@ -128,9 +128,9 @@ impl<L: LoadBackend> TwoPhaseWriter<L> {
 impl<L: LoadBackend> TargetWriter for TwoPhaseWriter<L> {
     async fn begin(&mut self, decided: Option<Epoch>) -> Result<RecoveryOutcome> {
         self.state = WriterState::Poisoned;
-        let (mut session, books) = self.loader.connect().await?;
-        let books = books.ok_or_else(metadata_missing_error)?;
-        let (claim, recovered) = take_over(&mut session, &books, &self.txn, decided).await?;
+        let (mut session, metadata) = self.loader.connect().await?;
+        let metadata = metadata.ok_or_else(metadata_missing_error)?;
+        let (claim, recovered) = take_over(&mut session, &metadata, &self.txn, decided).await?;
         self.claim = Some(claim);
         self.state = match recovered {
             RecoveryOutcome::Absent => {
@@ -140,7 +140,7 @@ impl<L: LoadBackend> TargetWriter for TwoPhaseWriter<L> {
             RecoveryOutcome::Committed(_) => WriterState::Ended,
         };
         self.session = Some(session);
-        self.metadata = Some(books);
+        self.metadata = Some(metadata);
         Ok(recovered)
     }
 
@@ -174,12 +174,12 @@ impl<L: LoadBackend> TargetWriter for TwoPhaseWriter<L> {
             );
             return Err(Error::permanent(Code::TargetRejected, what));
         }
-        let (Some(session), Some(books)) = (&mut self.session, &self.metadata) else {
+        let (Some(session), Some(metadata)) = (&mut self.session, &self.metadata) else {
             return Err(metadata_missing_error());
         };
         self.loader.check(session).await?;
         let snapshot = self.snapshot.as_deref();
-        books
+        metadata
             .record_partition(session, &self.txn, &loaded, snapshot)
             .await?;
         self.loader.prepare(session, &self.txn).await?;
@@ -195,18 +195,18 @@ impl<L: LoadBackend> TargetWriter for TwoPhaseWriter<L> {
             );
             return Err(Error::transient(Code::Internal, what));
         }
-        if let (WriterState::Prepared, Some(mut session), Some(books)) =
+        if let (WriterState::Prepared, Some(mut session), Some(metadata)) =
             (self.state, self.session.take(), &self.metadata)
         {
-            let answer = self.loader.commit(&mut session, books, &self.txn).await;
+            let answer = self.loader.commit(&mut session, metadata, &self.txn).await;
             if fault_injection::point(Fault::TargetInDoubt).await.is_ok() && answer {
                 self.state = WriterState::Ended;
                 return Ok(());
             }
         }
-        let (mut session, books) = self.loader.connect().await?;
-        let books = books.ok_or_else(metadata_missing_error)?;
-        if !commit_in_doubt(&mut session, &books, &self.txn).await? {
+        let (mut session, metadata) = self.loader.connect().await?;
+        let metadata = metadata.ok_or_else(metadata_missing_error)?;
+        if !commit_in_doubt(&mut session, &metadata, &self.txn).await? {
             return Err(self.loader.lost_transaction_error(&session, &self.txn));
         }
         self.state = WriterState::Ended;

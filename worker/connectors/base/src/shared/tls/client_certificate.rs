@@ -44,13 +44,13 @@ impl ClientCertificate {
             return Err(format!("{certificate} contains no PEM certificate"));
         }
         let locked = || {
-            let way = if self.key == self.certificate {
+            let hint = if self.key == self.certificate {
                 "specify the key file too; if this file is the server's CA certificate, which \
                  Prisma calls sslcert, pass it as sslrootcert or ssl-ca"
             } else {
                 "convert the key or remove its passphrase with `openssl pkey`"
             };
-            format!("{key} contains no unencrypted PEM private key ({way})")
+            format!("{key} contains no unencrypted PEM private key ({hint})")
         };
         let secret = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| match error {
             pem::Error::Io(_) => describe_pem_error(&self.key, &error),

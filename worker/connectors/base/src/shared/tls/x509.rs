@@ -147,8 +147,8 @@ impl<'a> Certificate<'a> {
 /// SHA-256 in place of MD5 and SHA-1. None for other signature algorithms, such as Ed25519.
 pub fn channel_binding_hash(der: &[u8]) -> Option<Vec<u8>> {
     let algorithm = children(children(der)?.get(1)?)?;
-    let (hash, family) = content(algorithm.first()?)?.split_last()?;
-    Some(match (family, *hash) {
+    let (hash, prefix) = content(algorithm.first()?)?.split_last()?;
+    Some(match (prefix, *hash) {
         (RSA_WITH, 14) | (ECDSA_WITH, 1) => Sha224::digest(der).to_vec(),
         (RSA_WITH, 4 | 5 | 11) | (ECDSA_WITH, 2) => Sha256::digest(der).to_vec(),
         (RSA_WITH, 12) | (ECDSA_WITH, 3) => Sha384::digest(der).to_vec(),

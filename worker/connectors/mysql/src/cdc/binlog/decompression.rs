@@ -149,8 +149,8 @@ mod tests {
         let mut part = vec![0x82, (plain.len() >> 8) as u8, plain.len() as u8];
         part.extend(zlib_compress(&plain));
         let event = |part: &[u8]| [&b"tttttt\0\0\x09\xff\x01"[..], part].concat();
-        let (kind, whole) = decompress_event(166, &event(&part)).expect("whole");
-        assert_eq!((kind, whole), (23, event(&plain)));
+        let (kind, decompressed) = decompress_event(166, &event(&part)).expect("whole");
+        assert_eq!((kind, decompressed), (23, event(&plain)));
         part[2] += 1;
         decompress_event(166, &event(&part)).expect_err("the data is shorter than declared");
         decompress_event(166, b"tttttt").expect_err("no columns");

@@ -97,17 +97,17 @@ impl BinlogDump {
             let length = payload_length(self.wire.buffered());
             self.wire.fill_to(HEADER + length).await?;
             // There is no await point below, so cancellation cannot lose consumed bytes.
-            let piece = &self.wire.buffered()[HEADER..HEADER + length];
+            let payload = &self.wire.buffered()[HEADER..HEADER + length];
             if length < PACKET_MAX && self.partial_event.is_empty() {
-                let event = parse_event_packet(&mut self.reader, piece, self.capabilities);
+                let event = parse_event_packet(&mut self.reader, payload, self.capabilities);
                 self.wire.consume(HEADER + length);
                 return event;
             }
-            self.partial_event.extend_from_slice(piece);
+            self.partial_event.extend_from_slice(payload);
             self.wire.consume(HEADER + length);
             if length < PACKET_MAX {
-                let whole = std::mem::take(&mut self.partial_event);
-                return parse_event_packet(&mut self.reader, &whole, self.capabilities);
+                let assembled = std::mem::take(&mut self.partial_event);
+                return parse_event_packet(&mut self.reader, &assembled, self.capabilities);
             }
         }
     }

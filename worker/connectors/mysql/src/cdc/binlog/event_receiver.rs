@@ -160,10 +160,10 @@ impl BinlogReceiver {
 
     fn verify_checksum(&self, event: &Event) -> Result<()> {
         let (header, footer) = (event.header(), event.footer());
-        let made_up = header.flags().contains(EventFlags::LOG_EVENT_ARTIFICIAL_F);
+        let is_artificial = header.flags().contains(EventFlags::LOG_EVENT_ARTIFICIAL_F);
         // Events inside a compressed transaction have no checksum, and format description events
         // use different checksum rules.
-        if made_up
+        if is_artificial
             || !footer.get_checksum_enabled()
             || header.event_type_raw() == EventType::FORMAT_DESCRIPTION_EVENT as u8
             || header.event_type_raw() == EventType::HEARTBEAT_EVENT as u8

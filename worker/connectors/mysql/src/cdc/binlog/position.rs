@@ -94,21 +94,21 @@ impl BinlogPosition {
             .next()
             .and_then(BinlogCoordinates::parse)
             .ok_or_else(bad)?;
-        let mut place = BinlogPosition::at(point);
+        let mut position = BinlogPosition::at(point);
         while let Some(word) = words.next() {
             if word == "given" {
-                place.given = true;
+                position.given = true;
                 continue;
             }
             let value = words.next().ok_or_else(bad)?;
             match word {
-                "from" => place.from = Some(BinlogCoordinates::parse(value).ok_or_else(bad)?),
-                "at" => place.at = value.parse().map_err(|_| bad())?,
-                "gtid" => place.executed = Some(GtidSet::parse(value).ok_or_else(bad)?),
+                "from" => position.from = Some(BinlogCoordinates::parse(value).ok_or_else(bad)?),
+                "at" => position.at = value.parse().map_err(|_| bad())?,
+                "gtid" => position.executed = Some(GtidSet::parse(value).ok_or_else(bad)?),
                 _ => return Err(bad()),
             }
         }
-        Ok(place)
+        Ok(position)
     }
 
     /// Returns the coordinates from which the binlog must be read to resume at this position.

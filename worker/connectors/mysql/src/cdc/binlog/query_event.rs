@@ -99,10 +99,12 @@ fn database_list_length(data: &[u8]) -> Option<usize> {
     if *count == 254 {
         return Some(1);
     }
-    let mut ends = rest.iter().enumerate().filter(|(_, byte)| **byte == 0);
+    let mut terminators = rest.iter().enumerate().filter(|(_, byte)| **byte == 0);
     match count {
         0 => Some(1),
-        count => ends.nth(usize::from(*count) - 1).map(|(at, _)| at + 2),
+        count => terminators
+            .nth(usize::from(*count) - 1)
+            .map(|(at, _)| at + 2),
     }
 }
 

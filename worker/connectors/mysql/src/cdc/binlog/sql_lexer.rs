@@ -96,8 +96,8 @@ impl StatementTokens {
             .all(|(at, word)| self.is_keyword(at, word))
     }
 
-    pub fn is_symbol(&self, at: usize, sign: char) -> bool {
-        self.0.get(at) == Some(&Token::Symbol(sign))
+    pub fn is_symbol(&self, at: usize, symbol: char) -> bool {
+        self.0.get(at) == Some(&Token::Symbol(symbol))
     }
 
     /// Returns the index of the first occurrence of the keyword `word` in a range of tokens.
@@ -142,7 +142,7 @@ mod tests {
             Token::Word(word, false) => word.clone(),
             Token::Word(word, true) => format!("[{word}]"),
             Token::Text(text) => format!("'{text}'"),
-            Token::Symbol(sign) => sign.to_string(),
+            Token::Symbol(symbol) => symbol.to_string(),
         };
         words.0.iter().map(token).collect::<Vec<_>>().join(" ")
     }

@@ -71,13 +71,13 @@ pub async fn binlog_end_position(session: &mut MysqlSession) -> Result<BinlogPos
     let status = binlog_status(session)
         .await?
         .ok_or_else(binlog_disabled_error)?;
-    let mut place = BinlogPosition::at(status.end);
-    place.executed = if session.info.mariadb {
-        gtids_at(session, &place.point).await?
+    let mut position = BinlogPosition::at(status.end);
+    position.executed = if session.info.mariadb {
+        gtids_at(session, &position.point).await?
     } else {
         GtidSet::parse(&status.gtids)
     };
-    Ok(place)
+    Ok(position)
 }
 
 /// Returns MariaDB's GTID position at the given binlog coordinates, or `None` if they are invalid.
@@ -164,16 +164,16 @@ pub async fn require_binlog_reaches(
     }
 }
 
-/// Fails unless the server has the `expected` identity, retains the binlog after `place`, and has
+/// Fails unless the server has the `expected` identity, retains the binlog after `position`, and has
 /// the same GTID history up to that position.
 pub async fn validate_position(
     session: &mut MysqlSession,
-    place: &BinlogPosition,
+    position: &BinlogPosition,
     expected: &str,
 ) -> Result<()> {
     require_same_server(session, expected).await?;
     let files = list_binlog_files(session).await?;
-    for point in [place.start(), &place.point] {
+    for point in [position.start(), &position.point] {
         let Some(file) = files.iter().find(|file| file.name == point.file) else {
             let first = files.first().map_or("(none)", |file| &file.name);
             let what = format!(
@@ -187,9 +187,9 @@ pub async fn validate_position(
             return Err(truncated_binlog_error(&file.name, file.bytes, point));
         }
     }
-    match &place.executed {
+    match &position.executed {
         Some(executed @ GtidSet::Mariadb(_)) => {
-            let now = gtids_at(session, &place.point).await?;
+            let now = gtids_at(session, &position.point).await?;
             if now.as_ref().is_none_or(|now| now != executed) {
                 let now = now.map_or_else(
                     || "no transaction boundary there".to_owned(),
@@ -198,7 +198,7 @@ pub async fn validate_position(
                 let what = format!(
                     "the source's history has changed: the GTID position at {} was \
                      {executed}, but the server now reports {now}",
-                    place.point
+                    position.point
                 );
                 return Err(different_source_error(what));
             }
@@ -247,29 +247,28 @@ pub fn replica_uuid(job: &JobUid) -> String {
 /// Parses the value of `--from` and validates it against the server's binlog.
 pub async fn resolve_user_position(
     session: &mut MysqlSession,
-    words: &str,
+    text: &str,
 ) -> Result<BinlogPosition> {
     let usage = |what: String| Error::permanent(Code::Usage, what);
     // A position reported by a Sterna job also includes GTIDs and the start of open XA
     // transactions.
-    let Ok(mut place) = BinlogPosition::parse(words.trim()) else {
+    let Ok(mut position) = BinlogPosition::parse(text.trim()) else {
         let what = format!(
-            "invalid --from value {words:?}: expected file:position as shown by SHOW MASTER \
+            "invalid --from value {text:?}: expected file:position as shown by SHOW MASTER \
              STATUS, or a position reported by a Sterna job"
         );
         return Err(usage(what));
     };
-    place.given = true;
-    validate_position(session, &place, "").await?;
-    if session.info.mariadb && place.executed.is_none() {
-        place.executed = gtids_at(session, &place.point).await?;
-        if place.executed.is_none() {
-            let what =
-                format!("--from {words}: this binlog position is not a transaction boundary");
+    position.given = true;
+    validate_position(session, &position, "").await?;
+    if session.info.mariadb && position.executed.is_none() {
+        position.executed = gtids_at(session, &position.point).await?;
+        if position.executed.is_none() {
+            let what = format!("--from {text}: this binlog position is not a transaction boundary");
             return Err(usage(what));
         }
     }
-    Ok(place)
+    Ok(position)
 }
 
 /// Returns a position with only file and offset, for ordering comparisons.

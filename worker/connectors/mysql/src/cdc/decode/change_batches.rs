@@ -179,9 +179,9 @@ impl ChangeBatchDecoder {
     fn decoder(&mut self, table: TableNo) -> Result<&mut RowDecoder> {
         match self.decoders.entry(table) {
             Entry::Occupied(known) => Ok(known.into_mut()),
-            Entry::Vacant(place) => {
+            Entry::Vacant(slot) => {
                 let plan = &self.tables[table.0 as usize];
-                Ok(place.insert(RowDecoder::new(plan, table, self.mariadb)?))
+                Ok(slot.insert(RowDecoder::new(plan, table, self.mariadb)?))
             }
         }
     }
@@ -247,11 +247,11 @@ impl ChangeBatchDecoder {
     }
 
     fn switch_batch(&mut self, table: TableNo, unchecked: bool) -> Option<ChangeBatch> {
-        let goes_on = |batch: &ChangeBatch| {
+        let can_extend = |batch: &ChangeBatch| {
             (batch.table, batch.unchecked) == (table, unchecked)
                 && batch.rows.bytes() < limits::BATCH_BYTES
         };
-        if self.batch.as_ref().is_some_and(goes_on) {
+        if self.batch.as_ref().is_some_and(can_extend) {
             return None;
         }
         let finished = self.finish();

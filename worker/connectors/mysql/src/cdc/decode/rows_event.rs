@@ -116,8 +116,8 @@ impl RowDecoder {
         };
         let mut data = rows.rows_data();
         while !data.is_empty() {
-            if let Some(place) = self.row_end {
-                self.decode_versioned(place, before.as_ref(), after.as_ref(), &mut data, batch)?;
+            if let Some(row_end) = self.row_end {
+                self.decode_versioned(row_end, before.as_ref(), after.as_ref(), &mut data, batch)?;
                 continue;
             }
             for present in before.iter().chain(&after) {
@@ -174,8 +174,8 @@ impl RowDecoder {
         let (nulls, rest) = nulls.ok_or_else(|| self.decode_error())?;
         *data = rest;
         let (mut at, mut found) = (0, false);
-        for (place, wire) in self.layout.iter().enumerate() {
-            if !present[place] {
+        for (index, wire) in self.layout.iter().enumerate() {
+            if !present[index] {
                 continue;
             }
             let is_null = nulls[at / 8] >> (at % 8) & 1 == 1;
@@ -184,7 +184,7 @@ impl RowDecoder {
                 continue;
             }
             let raw = wire.take(data).ok_or_else(|| self.decode_error())?;
-            if place == row_end {
+            if index == row_end {
                 // The maximum ROW END: a timestamp in 2038, in 2106 since MariaDB 11.5, or the
                 // highest transaction ID.
                 found = matches!(raw, [0x7f | 0xff, 0xff, 0xff, 0xff, 0x0f, 0x42, 0x3f])
@@ -197,12 +197,12 @@ impl RowDecoder {
     /// Fails unless the row image includes every copied column. An omitted column would be
     /// indistinguishable from NULL.
     fn require_full_image(&self, present: &PresentColumns) -> Result<()> {
-        let whole = self
+        let is_full = self
             .decoders
             .iter()
             .zip(present)
             .all(|(cell, present)| cell.is_none() || *present);
-        if whole {
+        if is_full {
             Ok(())
         } else {
             Err(self.partial_image_error("incomplete row images (binlog_row_image must be FULL)"))
@@ -222,13 +222,13 @@ impl RowDecoder {
         };
         *data = rest;
         let mut at = 0;
-        for (place, wire) in self.layout.iter().enumerate() {
-            if !present[place] {
+        for (index, wire) in self.layout.iter().enumerate() {
+            if !present[index] {
                 continue;
             }
             let is_null = nulls[at / 8] >> (at % 8) & 1 == 1;
             at += 1;
-            let cell = self.decoders.get(place).and_then(Option::as_ref);
+            let cell = self.decoders.get(index).and_then(Option::as_ref);
             if is_null {
                 if cell.is_some() {
                     batch.rows.push_null();
@@ -300,11 +300,11 @@ impl RowDecoder {
         }
         let mut meta = map.meta;
         let mut layout = Vec::with_capacity(count);
-        for (place, raw) in map.types.iter().enumerate() {
+        for (index, raw) in map.types.iter().enumerate() {
             let wire = BinlogEncoding::read(*raw, &mut meta);
-            let unknown = || format!("column {} has the unknown type code {raw}", place + 1);
+            let unknown = || format!("column {} has the unknown type code {raw}", index + 1);
             let wire = wire.ok_or_else(unknown)?;
-            let cell = self.decoders.get(place).and_then(Option::as_ref);
+            let cell = self.decoders.get(index).and_then(Option::as_ref);
             layout.push(cell.map_or(Ok(wire), |cell| cell.fit(wire))?);
         }
         Ok((layout, row_end))

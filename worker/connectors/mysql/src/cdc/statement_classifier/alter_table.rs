@@ -124,9 +124,9 @@ impl StatementClassifier<'_> {
             // ALTER [COLUMN] c SET DEFAULT …, DROP DEFAULT; MySQL: SET VISIBLE.
             ("ALTER", _) => {
                 let name = clause.start + 1 + usize::from(second == "COLUMN");
-                let how = self.skip_if_exists(name) + 1;
-                let known =
-                    words.is_keyword(how, "SET") || words.are_keywords(how, &["DROP", "DEFAULT"]);
+                let action = self.skip_if_exists(name) + 1;
+                let known = words.is_keyword(action, "SET")
+                    || words.are_keywords(action, &["DROP", "DEFAULT"]);
                 if known {
                     METADATA_ONLY
                 } else {
@@ -185,29 +185,30 @@ impl StatementClassifier<'_> {
             let done = self.clause_effect((*clause).clone());
             done.is_some_and(|(effect, _)| effect == DdlEffect::Columns)
         };
-        let mut came = clauses.iter().filter(has_column);
-        let (Some(clause), None) = (came.next(), came.next()) else {
+        let mut added = clauses.iter().filter(has_column);
+        let (Some(clause), None) = (added.next(), added.next()) else {
             return None;
         };
         let skipped = usize::from(words.is_keyword(clause.start + 1, "COLUMN"));
         let name = self.skip_if_exists(clause.start + 1 + skipped);
-        let said = name + 1..clause.end;
-        let has = |word: &str| words.find(said.clone(), word).is_some();
+        let definition = name + 1..clause.end;
+        let has = |word: &str| words.find(definition.clone(), word).is_some();
         if COMPUTED_KEYWORDS.iter().any(|word| has(word)) {
             return None;
         }
-        let holds = match words.find(said.clone(), "DEFAULT") {
+        let holds = match words.find(definition.clone(), "DEFAULT") {
             // NOT NULL without DEFAULT uses the type's implicit default, such as '' or 0.
             None if has("NOT") => return None,
             None => None,
             Some(default) => {
                 let value = words.keyword(default + 1);
-                let is_whole = default + 2 >= clause.end || !words.keyword(default + 2).is_empty();
+                let is_complete =
+                    default + 2 >= clause.end || !words.keyword(default + 2).is_empty();
                 let is_number = value.bytes().all(|byte| byte.is_ascii_digit());
                 match value.as_str() {
                     "NULL" => None,
                     "" => return None,
-                    _ if is_number && is_whole => Some(value),
+                    _ if is_number && is_complete => Some(value),
                     _ => return None,
                 }
             }

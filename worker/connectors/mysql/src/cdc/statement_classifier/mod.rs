@@ -69,12 +69,12 @@ const REASON_UNKNOWN: &str = "the effect of this statement on existing rows is u
 
 /// Classifies a binlog statement by its effect on the tables in `names`.
 pub fn classify_statement(names: &TableResolver, statement: &BinlogStatement) -> StatementClass {
-    let look = StatementClassifier {
+    let classifier = StatementClassifier {
         names,
         statement,
         tokens: StatementTokens::tokenize(&statement.text, statement.dialect),
     };
-    look.classify()
+    classifier.classify()
 }
 
 struct StatementClassifier<'a> {
@@ -135,8 +135,13 @@ impl StatementClassifier<'_> {
             }
             "TABLE" => {
                 let at = self.skip_if_exists(kind + 1);
-                let came = self.new_table_at(at).into_iter().collect();
-                self.affecting(self.job_table_at(at), came, DdlEffect::Rows, REASON_CREATED)
+                let created = self.new_table_at(at).into_iter().collect();
+                self.affecting(
+                    self.job_table_at(at),
+                    created,
+                    DdlEffect::Rows,
+                    REASON_CREATED,
+                )
             }
             "INDEX" => self.classify_index(kind),
             "TRIGGER" | "PROCEDURE" | "FUNCTION" | "PACKAGE" => StatementClass::Programs,
@@ -229,8 +234,8 @@ impl StatementClassifier<'_> {
     /// Extracts the tables that a DML statement writes to and the functions that it may call.
     fn classify_dml(&self, at: usize) -> StatementClass {
         let words = &self.tokens;
-        let skip = |mut at: usize, those: &[&str]| {
-            while those.iter().any(|word| words.is_keyword(at, word)) {
+        let skip = |mut at: usize, keywords: &[&str]| {
+            while keywords.iter().any(|word| words.is_keyword(at, word)) {
                 at += 1;
             }
             at
@@ -243,28 +248,28 @@ impl StatementClassifier<'_> {
             "IGNORE",
         ];
         let next = skip(at + 1, &modes);
-        let one = |at: usize| words.table_name(at).map(|_| at..at + 1);
-        let places: Option<Range<usize>> = match words.keyword(at).as_str() {
-            "INSERT" | "REPLACE" => one(skip(next, &["INTO"])),
+        let single = |at: usize| words.table_name(at).map(|_| at..at + 1);
+        let targets: Option<Range<usize>> = match words.keyword(at).as_str() {
+            "INSERT" | "REPLACE" => single(skip(next, &["INTO"])),
             // `DELETE a FROM a, b …` and `DELETE FROM a USING …` are multi-table deletes.
             "DELETE" if words.is_keyword(next, "FROM") => {
-                let ends = ["WHERE", "ORDER", "LIMIT", "RETURNING", "PARTITION"];
+                let terminators = ["WHERE", "ORDER", "LIMIT", "RETURNING", "PARTITION"];
                 let end = words.table_name(next + 1).map_or(next, |(_, _, end)| end);
-                let is_one =
-                    end == words.len() || ends.iter().any(|word| words.is_keyword(end, word));
-                one(next + 1).filter(|_| is_one)
+                let is_single = end == words.len()
+                    || terminators.iter().any(|word| words.is_keyword(end, word));
+                single(next + 1).filter(|_| is_single)
             }
             "UPDATE" => words.find(next..words.len(), "SET").map(|set| next..set),
             // These statements write only through the routines that they call.
             "CALL" | "DO" | "SELECT" => Some(0..0),
             "LOAD" => {
                 let into = words.find(next..words.len(), "INTO");
-                into.and_then(|into| one(into + 2))
+                into.and_then(|into| single(into + 2))
             }
             _ => None,
         };
         let schema = &self.statement.schema;
-        let whole = |at: usize| {
+        let qualified = |at: usize| {
             let (database, table, _) = words.table_name(at)?;
             let database = database.unwrap_or(schema);
             Some((database.to_owned(), table.to_owned()))
@@ -274,9 +279,9 @@ impl StatementClassifier<'_> {
                 .table_name(*at)
                 .is_some_and(|t| words.is_symbol(t.2, '('))
         };
-        let calls = (at..words.len()).filter(is_call).filter_map(whole);
+        let calls = (at..words.len()).filter(is_call).filter_map(qualified);
         StatementClass::Written(DmlStatement {
-            to: places.map(|places| places.filter_map(whole).collect()),
+            to: targets.map(|targets| targets.filter_map(qualified).collect()),
             calls: calls.collect(),
         })
     }
@@ -357,8 +362,9 @@ impl StatementClassifier<'_> {
 
     fn classify_xa(&self, at: usize) -> StatementClass {
         let xid = || parse_xid(&self.statement.text);
-        let ended =
-            |how: fn(Xid) -> StatementClass| xid().map_or_else(|| self.classify_unknown(at), how);
+        let ended = |class: fn(Xid) -> StatementClass| {
+            xid().map_or_else(|| self.classify_unknown(at), class)
+        };
         match self.tokens.keyword(at).as_str() {
             "COMMIT" => ended(StatementClass::XaCommit),
             "ROLLBACK" => ended(StatementClass::XaRollback),
@@ -761,11 +767,11 @@ pub(super) mod tests {
 
     #[test]
     fn matches_names_with_server_case_sensitivity() {
-        for (folded, sql, expected) in [
+        for (ignores_case, sql, expected) in [
             (true, "DROP TABLE SHOP.orders", true),
             (false, "DROP TABLE orders", false),
         ] {
-            let names = TableResolver::new(&[table_plan("Orders")], "Shop", folded, None);
+            let names = TableResolver::new(&[table_plan("Orders")], "Shop", ignores_case, None);
             let found = classify_statement(&names, &test_statement("Shop", sql));
             assert_eq!(found != StatementClass::Nothing, expected, "{sql}");
         }

@@ -27,14 +27,14 @@ impl TableResolver {
     pub fn new(
         tables: &[TablePlan],
         database: &str,
-        folded: bool,
-        choice: Option<JobSpec>,
+        ignores_case: bool,
+        selection: Option<JobSpec>,
     ) -> TableResolver {
         let mut names = TableResolver {
             tables: HashMap::new(),
-            ignores_case: folded,
+            ignores_case,
             database: database.to_owned(),
-            selection: choice,
+            selection,
             strangers: BTreeSet::new(),
         };
         for (no, table) in tables.iter().enumerate() {
@@ -71,22 +71,27 @@ impl TableResolver {
     /// Returns all job tables in the given database.
     pub fn of_database(&self, schema: &str) -> Vec<TableNo> {
         let schema = self.normalize_case(schema);
-        let there = self.tables.iter().filter(|((ours, _), _)| *ours == schema);
-        there.map(|(_, no)| *no).collect()
+        let tables = self
+            .tables
+            .iter()
+            .filter(|((database, _), _)| *database == schema);
+        tables.map(|(_, no)| *no).collect()
     }
 
     /// Returns whether a table matches the job's selection but is not yet part of the job.
     pub fn is_new(&self, schema: &str, name: &str) -> bool {
-        let Some(choice) = &self.selection else {
+        let Some(selection) = &self.selection else {
             return false;
         };
-        let chosen = |name: &str| !choice.select(&[name]).0.is_empty();
+        let chosen = |name: &str| !selection.select(&[name]).0.is_empty();
         self.normalize_case(schema) == self.normalize_case(&self.database)
             && self.find(schema, name).is_none()
             && !self.strangers.contains(name)
             && !METADATA_TABLES.contains(&name)
             && chosen(name)
-            && !is_shadow_table(name, |of| self.find(schema, of).is_some() || !chosen(of))
+            && !is_shadow_table(name, |base| {
+                self.find(schema, base).is_some() || !chosen(base)
+            })
     }
 
     fn normalize_case(&self, name: &str) -> String {

@@ -105,11 +105,11 @@ impl BinlogChangeStream {
     /// low 32 bits of the offset.
     fn advance_position(&mut self, header: &mysql_common::binlog::events::BinlogEventHeader) {
         let end = u64::from(header.log_pos());
-        let made_up = header.flags().contains(EventFlags::LOG_EVENT_ARTIFICIAL_F);
+        let is_artificial = header.flags().contains(EventFlags::LOG_EVENT_ARTIFICIAL_F);
         let heartbeat = header.event_type_raw() == EventType::HEARTBEAT_EVENT as u8;
         // A heartbeat reports the server's read position, which can be far ahead if the server
         // skipped events.
-        if end == 0 || (made_up && !heartbeat) {
+        if end == 0 || (is_artificial && !heartbeat) {
             return;
         }
         let mut offset = (self.cursor.offset & !0xffff_ffff) | end;
@@ -169,9 +169,9 @@ impl BinlogChangeStream {
         // A type byte and two 8-byte logical timestamps precede the 55-bit commit time in
         // microseconds.
         let micros = data.get(42..49).map(|bytes| {
-            let mut whole = [0; 8];
-            whole[..7].copy_from_slice(bytes);
-            u64::from_le_bytes(whole) & ((1 << 55) - 1)
+            let mut padded = [0; 8];
+            padded[..7].copy_from_slice(bytes);
+            u64::from_le_bytes(padded) & ((1 << 55) - 1)
         });
         let group = self.begin_group(start)?;
         group.gtid = gtid;
@@ -206,14 +206,14 @@ impl BinlogChangeStream {
             self.skip_statement(seconds);
             return Ok(());
         }
-        let means = match sql.as_str() {
+        let class = match sql.as_str() {
             // Skip the classifier for the two most frequent statements.
             "BEGIN" => StatementClass::Begin,
             "COMMIT" => StatementClass::Commit,
             _ => classify_statement(&self.names, &statement),
         };
-        let is_begun = self.group.as_ref().is_some_and(|group| group.begun);
-        match means {
+        let in_transaction = self.group.as_ref().is_some_and(|group| group.begun);
+        match class {
             StatementClass::Begin => self.handle_begin(),
             StatementClass::Commit => self.end_group(GroupOutcome::Commit, seconds).await,
             StatementClass::Rollback => self.end_group(GroupOutcome::Rollback, seconds).await,
@@ -234,7 +234,7 @@ impl BinlogChangeStream {
                 None => Ok(()),
             },
             StatementClass::Truncate(table) => {
-                match self.group.as_mut().filter(|_| is_begun) {
+                match self.group.as_mut().filter(|_| in_transaction) {
                     Some(group) => {
                         group.push(change_batches::TRUNCATE, &u64::from(table.0).to_le_bytes())
                     }
@@ -252,10 +252,10 @@ impl BinlogChangeStream {
                 self.handle_statement_dml(&written, sql, seconds).await
             }
             StatementClass::Programs | StatementClass::Nothing => {
-                if means == StatementClass::Programs {
+                if class == StatementClass::Programs {
                     self.programs = None;
                 }
-                if !is_begun {
+                if !in_transaction {
                     self.skip_statement(seconds);
                 }
                 Ok(())
@@ -269,28 +269,28 @@ impl BinlogChangeStream {
             return Ok(());
         }
         // Without GTID events, BEGIN starts the group.
-        let here = self.cursor.clone();
-        self.begin_group(here)?.begun = true;
+        let cursor = self.cursor.clone();
+        self.begin_group(cursor)?.begun = true;
         Ok(())
     }
 
     async fn handle_xa_prepare(&mut self, data: &[u8], seconds: u32) -> Result<()> {
         let (one_phase, xid) =
             parse_xa_prepare(data).ok_or_else(|| malformed_event("an XA PREPARE event"))?;
-        let how = if one_phase {
+        let outcome = if one_phase {
             GroupOutcome::Commit
         } else {
             GroupOutcome::Prepare(xid)
         };
-        self.end_group(how, seconds).await
+        self.end_group(outcome, seconds).await
     }
 
-    async fn end_xa(&mut self, how: GroupOutcome, seconds: u32) -> Result<()> {
+    async fn end_xa(&mut self, outcome: GroupOutcome, seconds: u32) -> Result<()> {
         if self.group.is_none() {
-            let here = self.cursor.clone();
-            self.begin_group(here)?;
+            let cursor = self.cursor.clone();
+            self.begin_group(cursor)?;
         }
-        self.end_group(how, seconds).await
+        self.end_group(outcome, seconds).await
     }
 
     fn handle_other_event(&mut self, event: &Raw) -> Result<()> {

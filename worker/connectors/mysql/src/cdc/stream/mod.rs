@@ -119,9 +119,9 @@ impl BinlogChangeStream {
         self.cursor.order() <= self.resume_after.point.order()
     }
 
-    /// Ends the current event group with the outcome `how`. `seconds` is the event's Unix
+    /// Ends the current event group with the outcome `outcome`. `seconds` is the event's Unix
     /// timestamp.
-    pub(super) async fn end_group(&mut self, how: GroupOutcome, seconds: u32) -> Result<()> {
+    pub(super) async fn end_group(&mut self, outcome: GroupOutcome, seconds: u32) -> Result<()> {
         let Some(mut group) = self.group.take() else {
             let what = format!(
                 "the transaction that ends at binlog position {} has no begin event",
@@ -131,7 +131,7 @@ impl BinlogChangeStream {
         };
         let before = self.progress.position();
         self.record_transaction(group.gtid.as_ref(), seconds);
-        match how {
+        match outcome {
             GroupOutcome::Commit => self.commit(group, before, seconds).await,
             GroupOutcome::Rollback if self.is_already_applied() => Ok(()),
             GroupOutcome::Rollback => self
@@ -182,14 +182,14 @@ impl BinlogChangeStream {
     /// Sets the restart coordinates to the start of the oldest prepared XA transaction that is
     /// relevant to the job.
     fn update_restart_point(&mut self) {
-        let names_ours = |group: &EventGroup| {
+        let affects_job = |group: &EventGroup| {
             group
                 .notices
                 .iter()
                 .any(|notice| !notice.touched.tables.is_empty())
         };
         let matters =
-            |group: &&EventGroup| !group.is_empty() || names_ours(group) || self.progress.given;
+            |group: &&EventGroup| !group.is_empty() || affects_job(group) || self.progress.given;
         let starts = self
             .prepared_xa
             .values()
@@ -320,14 +320,14 @@ impl BinlogChangeStream {
     /// Handles a heartbeat by reporting the position. Periodically checks for a binlog reset, after
     /// which the server would send heartbeats forever.
     pub(super) async fn handle_heartbeat(&mut self) -> Result<()> {
-        let here = self.cursor.clone();
-        self.report_idle(&here, true);
+        let cursor = self.cursor.clone();
+        self.report_idle(&cursor, true);
         if self.group.is_some() || self.reset_checked_at.elapsed() < RESET_CHECK_INTERVAL {
             return Ok(());
         }
         self.reset_checked_at = Instant::now();
         let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
-        status_queries::require_binlog_reaches(&mut session, &here, &self.identity).await
+        status_queries::require_binlog_reaches(&mut session, &cursor, &self.identity).await
     }
 
     /// Spills the current transaction to disk if buffered events exceed the memory limit.
@@ -383,8 +383,8 @@ impl ChangeStream for BinlogChangeStream {
                 return Err(Error::permanent(Code::Internal, what));
             }
             if self.reached_awaited_position() {
-                let here = self.cursor.clone();
-                self.report_idle(&here, false);
+                let cursor = self.cursor.clone();
+                self.report_idle(&cursor, false);
                 continue;
             }
             let event: Raw = self.receiver.next().await?;
@@ -392,8 +392,8 @@ impl ChangeStream for BinlogChangeStream {
         }
     }
 
-    fn tell_at(&mut self, place: LogOrder) {
-        self.awaited = place;
+    fn tell_at(&mut self, position: LogOrder) {
+        self.awaited = position;
     }
 
     /// Does nothing, because binlog retention does not depend on acknowledgments.

@@ -60,12 +60,13 @@ impl BinlogChangeStream {
         // DML outside a transaction comes from the server itself, which empties MEMORY tables after
         // a restart. It fires no triggers.
         let is_alone = self.group.as_ref().is_none_or(|group| !group.begun);
-        let is_ours = |(schema, name): &(String, String)| self.names.find(schema, name).is_some();
+        let is_job_table =
+            |(schema, name): &(String, String)| self.names.find(schema, name).is_some();
         if is_alone
             && written
                 .to
                 .as_ref()
-                .is_some_and(|to| !to.iter().any(is_ours))
+                .is_some_and(|to| !to.iter().any(is_job_table))
         {
             self.skip_statement(seconds);
             return Ok(());

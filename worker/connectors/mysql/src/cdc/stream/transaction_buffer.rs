@@ -111,9 +111,10 @@ impl EventGroup {
         let spool = match self.spool.take() {
             Some(spool) => spool,
             None => {
-                let made = tokio::task::spawn_blocking(tempfile::tempfile).await;
-                let made = made.map_err(|error| spill_error(&std::io::Error::other(error)))?;
-                let file = File::from_std(made.map_err(|error| spill_error(&error))?);
+                let created = tokio::task::spawn_blocking(tempfile::tempfile).await;
+                let created =
+                    created.map_err(|error| spill_error(&std::io::Error::other(error)))?;
+                let file = File::from_std(created.map_err(|error| spill_error(&error))?);
                 EventSpillFile { file, bytes: 0 }
             }
         };
@@ -146,15 +147,15 @@ impl EventGroup {
     /// Discards the events after the named savepoint. Fails if some of them were already spilled to
     /// disk.
     pub fn rollback_to(&mut self, name: &str) -> Result<()> {
-        let Some(mark) = self.savepoints.iter().position(|(known, _)| known == name) else {
+        let Some(index) = self.savepoints.iter().position(|(known, _)| known == name) else {
             let what = format!(
                 "the transaction at binlog position {} rolls back to an unknown savepoint",
                 self.start
             );
             return Err(Error::permanent(Code::SourceFailed, what));
         };
-        let length = self.savepoints[mark].1;
-        self.savepoints.truncate(mark + 1);
+        let length = self.savepoints[index].1;
+        self.savepoints.truncate(index + 1);
         let spooled = self.spool.as_ref().map_or(0, |spool| spool.bytes);
         if length < spooled {
             let what = format!(

@@ -157,9 +157,9 @@ impl MysqlHost {
 impl MysqlSession {
     async fn configure(&mut self, purpose: SessionUse) -> Result<(), MysqlError> {
         // LIMIT overrides sql_select_limit, which has not been reset yet.
-        let asked = "SELECT @@version, @@local_infile, @@max_allowed_packet, CONNECTION_ID(), \
+        let query = "SELECT @@version, @@local_infile, @@max_allowed_packet, CONNECTION_ID(), \
                      @@log_bin LIMIT 1";
-        let row = self.query_row(asked).await?.unwrap_or_default();
+        let row = self.query_row(query).await?.unwrap_or_default();
         let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
         self.info = MysqlServerInfo {
             mariadb: cell(0).contains("MariaDB"),
@@ -302,8 +302,8 @@ impl MysqlSession {
         let deadline = Instant::now() + Duration::from_millis(deadline_ms);
         let mut wait = LIST_RETRY_DELAY;
         loop {
-            let asked = self.rows_once(sql, deadline_ms).await;
-            match asked {
+            let result = self.rows_once(sql, deadline_ms).await;
+            match result {
                 Err(failed)
                     if failed.number == CANNOT_CONVERT_STRING && reads_session_list(sql) =>
                 {
@@ -313,7 +313,7 @@ impl MysqlSession {
                     sleep(wait).await;
                     wait = (wait * 2).min(Duration::from_secs(1));
                 }
-                asked => return asked,
+                result => return result,
             }
         }
     }
@@ -349,10 +349,10 @@ impl MysqlSession {
         let cell = |row: mysql_async::Row| {
             let columns = row.columns();
             let named = |column: &mysql_async::Column| names.contains(&&*column.name_str());
-            let place = columns.iter().position(named)?;
+            let index = columns.iter().position(named)?;
             row.unwrap_raw()
                 .into_iter()
-                .nth(place)
+                .nth(index)
                 .and_then(value_to_text)
         };
         Ok(rows.into_iter().map(cell).collect())
@@ -541,8 +541,8 @@ pub fn may_be_galera(version: &str) -> bool {
 
 /// Returns whether the server is a Galera node and, if so, enables causal reads for the session.
 pub async fn configure_galera(session: &mut MysqlSession) -> Result<bool, MysqlError> {
-    let asked = "SELECT @@wsrep_on, @@wsrep_provider";
-    let row = match session.query_row(asked).await {
+    let sql = "SELECT @@wsrep_on, @@wsrep_provider";
+    let row = match session.query_row(sql).await {
         // Servers without Galera do not have these variables.
         Err(failed) if failed.number != 0 => return Ok(false),
         row => row?.unwrap_or_default(),

@@ -80,13 +80,13 @@ impl ReadConnection {
     }
 
     /// Sets the memory budget from which long rows reserve space.
-    async fn with_budget(self, room: MemoryReservation) -> ReadConnection {
+    async fn with_budget(self, reservation: MemoryReservation) -> ReadConnection {
         match self {
             ReadConnection::Direct(rows) => {
-                ReadConnection::Direct(Box::new(rows.with_budget(room)))
+                ReadConnection::Direct(Box::new(rows.with_budget(reservation)))
             }
             driver => {
-                room.make_as_estimated().await;
+                reservation.make_as_estimated().await;
                 driver
             }
         }
@@ -263,11 +263,11 @@ impl ReadValidator {
         let Some(column) = self.columns.get(at) else {
             return Ok(());
         };
-        let place = || format!("{}.{}", self.table, column.name);
+        let full_name = || format!("{}.{}", self.table, column.name);
         if bytes.len() > limits::CELL_BYTES_MAX {
             let what = format!(
                 "column {} contains a value of {} bytes, which exceeds the limit of {} bytes",
-                place(),
+                full_name(),
                 bytes.len(),
                 limits::CELL_BYTES_MAX
             );
@@ -282,7 +282,7 @@ impl ReadValidator {
             let what = format!(
                 "column {} contains text that cannot be converted from character set \
                  {charset} to Unicode: X'{shown}'",
-                place()
+                full_name()
             );
             return Err(Error::permanent(Code::NotRepresentable, what));
         }
@@ -294,8 +294,8 @@ impl ReadValidator {
 impl SourceReader for MysqlReader {
     async fn next(&mut self) -> Result<Option<RowBatch>> {
         let mut batch = RowBatch::up_to(self.validator.columns.len(), self.portion.bytes());
-        let expected = &self.validator;
-        while let Some(link) = &mut self.link
+        let validator = &self.validator;
+        while let Some(conn) = &mut self.link
             && !batch.is_full()
         {
             if !self.running {
@@ -307,19 +307,19 @@ impl SourceReader for MysqlReader {
                     }
                     break;
                 };
-                match link {
+                match conn {
                     ReadConnection::Direct(rows) => rows.start(&sql).await?,
                     ReadConnection::Driver(session) => session.start(&sql).await?,
                 }
             }
-            self.running = match link {
+            self.running = match conn {
                 ReadConnection::Direct(rows) => {
-                    let look = |at, cell: &[u8]| expected.check(at, cell);
-                    !rows.fill(&mut batch, look).await?
+                    let validate = |at, cell: &[u8]| validator.check(at, cell);
+                    !rows.fill(&mut batch, validate).await?
                 }
                 ReadConnection::Driver(session) => match session.next_row().await? {
                     Some(row) => {
-                        append_driver_row(expected, &mut batch, row)?;
+                        append_driver_row(validator, &mut batch, row)?;
                         true
                     }
                     None => false,
@@ -381,7 +381,7 @@ pub fn range_condition(key: &[String], range: &KeyRange) -> Option<String> {
         .map(|bound| bound_condition(key, bound, "<", "<"));
     match (from, until) {
         (None, None) => None,
-        (Some(one), None) | (None, Some(one)) => Some(one),
+        (Some(condition), None) | (None, Some(condition)) => Some(condition),
         (Some(from), Some(until)) => Some(format!("({from}) AND ({until})")),
     }
 }

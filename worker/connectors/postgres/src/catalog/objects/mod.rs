@@ -82,23 +82,23 @@ struct UnmigratedKindRow {
 pub async fn read_objects(session: &mut PgSession) -> Result<Vec<CatalogObject>> {
     let mut found = Vec::new();
     let mut groups = pre_data_queries::pre_data_queries();
-    if let Some(made) = groups.last_mut() {
-        made.push(ObjectQuery::new(
+    if let Some(items) = groups.last_mut() {
+        items.push(ObjectQuery::new(
             "pg_operator",
             pre_data_queries::operators_query(),
         ));
-        made.push(ObjectQuery::new("pg_cast", pre_data_queries::casts_query()));
+        items.push(ObjectQuery::new("pg_cast", pre_data_queries::casts_query()));
     }
     let after_data = post_data_queries::post_data_queries();
-    let there = matching_prechecks(session, groups.iter().flatten().chain(&after_data)).await?;
-    let is_due = |query: &&ObjectQuery| there.contains(query.precheck.as_str());
+    let matched = matching_prechecks(session, groups.iter().flatten().chain(&after_data)).await?;
+    let is_due = |query: &&ObjectQuery| matched.contains(query.precheck.as_str());
     for group in &groups {
-        let mut made = Vec::new();
+        let mut items = Vec::new();
         for query in group.iter().filter(is_due) {
-            read_into(&mut made, session, &query.sql, ObjectStage::BeforeTables).await?;
+            read_into(&mut items, session, &query.sql, ObjectStage::BeforeTables).await?;
         }
-        made.sort_by_key(|found| found.catalog_oid);
-        found.append(&mut made);
+        items.sort_by_key(|found| found.catalog_oid);
+        found.append(&mut items);
     }
     read_sequence_values(&mut found, session).await?;
     for query in after_data.iter().filter(is_due) {
@@ -113,15 +113,16 @@ async fn matching_prechecks<'a>(
     session: &mut PgSession,
     queries: impl Iterator<Item = &'a ObjectQuery>,
 ) -> Result<BTreeSet<&'a str>> {
-    let asked = BTreeSet::from_iter(queries.map(|query| query.precheck.as_str()));
-    let each = { asked.iter() }.map(|rows| format!("EXISTS (SELECT FROM pg_catalog.{rows})::text"));
+    let prechecks = BTreeSet::from_iter(queries.map(|query| query.precheck.as_str()));
+    let each =
+        { prechecks.iter() }.map(|rows| format!("EXISTS (SELECT FROM pg_catalog.{rows})::text"));
     let sql = format!("SELECT {}", Vec::from_iter(each).join(", "));
     let answer = session
         .rows_within(&sql, limits::CATALOG_DEADLINE_MS)
         .await?;
-    let said = asked.into_iter().zip(answer.into_iter().flatten());
-    let there = said.filter(|(_, said)| said.as_deref() == Some("true"));
-    Ok(there.map(|(rows, _)| rows).collect())
+    let result = prechecks.into_iter().zip(answer.into_iter().flatten());
+    let matched = result.filter(|(_, result)| result.as_deref() == Some("true"));
+    Ok(matched.map(|(rows, _)| rows).collect())
 }
 
 /// Reads enum types and sequence values, which change without a row event, in the same format as
@@ -231,7 +232,9 @@ pub async fn record_dependencies(
     let views = found
         .iter()
         .filter_map(|item| Some((item.view_oid?, item.object.name.clone())));
-    let tables = tables.iter().map(|one| (one.oid, one.table.full_name()));
+    let tables = tables
+        .iter()
+        .map(|entry| (entry.oid, entry.table.full_name()));
     let names: BTreeMap<u32, String> = views.chain(tables).collect();
     for item in found {
         let further = further.get(&item.oid()).into_iter().flatten();
@@ -242,51 +245,51 @@ pub async fn record_dependencies(
 }
 
 /// Removes the objects that depend on excluded tables, directly or through views, with a note for
-/// each. Objects with other unmigrated dependencies (`wanting`) become optional, because the target
+/// each. Objects with other unmigrated dependencies (`missing`) become optional, because the target
 /// may already have those dependencies.
 pub fn filter_by_dependencies(
     found: Vec<CatalogObject>,
-    left_out: &[u32],
-    wanting: &MissingDependencies,
+    excluded: &[u32],
+    missing: &MissingDependencies,
     notes: &mut Vec<String>,
 ) -> Vec<SchemaObject> {
-    let mut gone: BTreeSet<u32> = left_out.iter().copied().collect();
-    let touches = |item: &CatalogObject, gone: &BTreeSet<u32>| {
+    let mut omitted: BTreeSet<u32> = excluded.iter().copied().collect();
+    let touches = |item: &CatalogObject, omitted: &BTreeSet<u32>| {
         let mut relations = item.relation.iter().chain(&item.reads);
-        relations.any(|oid| gone.contains(oid))
+        relations.any(|oid| omitted.contains(oid))
     };
     // A view may read a view that comes later in the list.
     loop {
-        let views = found.iter().filter(|item| touches(item, &gone));
+        let views = found.iter().filter(|item| touches(item, &omitted));
         let more: Vec<u32> = views
             .filter_map(|item| item.view_oid)
-            .filter(|oid| !gone.contains(oid))
+            .filter(|oid| !omitted.contains(oid))
             .collect();
         if more.is_empty() {
             break;
         }
-        gone.extend(more);
+        omitted.extend(more);
     }
-    let mut kept = Vec::with_capacity(found.len());
+    let mut retained = Vec::with_capacity(found.len());
     for mut item in found {
         let (kind, name) = (&item.object.kind, &item.object.name);
-        if touches(&item, &gone) {
+        if touches(&item, &omitted) {
             notes.push(format!(
                 "{kind} {name} is not migrated: it depends on a table that is not copied"
             ));
             continue;
         }
-        let mut numbers = [Some(item.catalog_oid), item.view_oid, item.relation].into_iter();
-        if let Some(needs) = numbers.find_map(|oid| wanting.get(&oid?)) {
+        let mut oids = [Some(item.catalog_oid), item.view_oid, item.relation].into_iter();
+        if let Some(needs) = oids.find_map(|oid| missing.get(&oid?)) {
             notes.push(format!(
                 "{kind} {name} depends on {needs}, which is not migrated: the object is \
                  created only if the dependency already exists on the target"
             ));
             item.object.optional = true;
         }
-        kept.push(item.object);
+        retained.push(item.object);
     }
-    kept
+    retained
 }
 
 /// Adds one note for each kind of object that exists on the source but is not migrated.
@@ -326,13 +329,13 @@ pub async fn add_unmigrated_notes(
             "row-level security policies refer to roles that must exist on the target: {roles}"
         ));
     }
-    let rights = if spec.grants {
+    let omitted = if spec.grants {
         "owners, default privileges, privileges on types"
     } else {
         "roles, owners, privileges"
     };
     notes.push(format!(
-        "{rights}, security labels, tablespaces, and the database's comment and settings are \
+        "{omitted}, security labels, tablespaces, and the database's comment and settings are \
          not migrated: the target user owns all created objects"
     ));
     Ok(())
@@ -342,11 +345,11 @@ pub async fn add_unmigrated_notes(
 /// systems or pg_cron jobs. Those rows are not copied, because the extension is newly created on
 /// the target.
 async fn extension_data_note(session: &mut PgSession) -> Result<Option<String>> {
-    let kept = "SELECT x.extname::text, k.id::regclass::text, k.condition FROM pg_extension x CROSS JOIN LATERAL \
+    let sql = "SELECT x.extname::text, k.id::regclass::text, k.condition FROM pg_extension x CROSS JOIN LATERAL \
                 unnest(x.extconfig, x.extcondition) AS k(id, condition) JOIN pg_class c ON c.oid = k.id AND \
                 c.relkind IN ('r', 'p') ORDER BY 1, 2";
     let mut found = Vec::new();
-    for row in session.rows(kept).await? {
+    for row in session.rows(sql).await? {
         let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
         let (extension, table) = (cell(0), cell(1));
         let any = format!("SELECT EXISTS (SELECT FROM {table} {})::text", cell(2));

@@ -12,11 +12,11 @@ use crate::catalog::queries::{index_definition, options_sql};
 /// Returns the queries for objects that are created after the copy, in approximate dependency
 /// order.
 pub fn post_data_queries() -> Vec<ObjectQuery> {
-    let of_indexes = |condition: &str, sql| ObjectQuery {
+    let index_query = |condition: &str, sql| ObjectQuery {
         precheck: format!("pg_index WHERE {condition}"),
         sql,
     };
-    let [policies, secured] = row_security_queries();
+    let [policies, row_security] = row_security_queries();
     let mut queries = vec![
         ObjectQuery::filtered("pg_class", "relkind IN ('v', 'm')", views_query()),
         ObjectQuery::filtered("pg_class", "relkind = 'm'", view_refreshes_query()),
@@ -26,7 +26,7 @@ pub fn post_data_queries() -> Vec<ObjectQuery> {
         ObjectQuery::filtered(
             "pg_class",
             "(relrowsecurity OR relforcerowsecurity)",
-            secured,
+            row_security,
         ),
         ObjectQuery::new("pg_statistic_ext", statistics_query()),
         ObjectQuery::filtered(
@@ -34,8 +34,8 @@ pub fn post_data_queries() -> Vec<ObjectQuery> {
             "NOT convalidated",
             not_valid_checks_query(),
         ),
-        of_indexes("indisreplident", replica_identities_query()),
-        of_indexes("indisclustered", cluster_indexes_query()),
+        index_query("indisreplident", replica_identities_query()),
+        index_query("indisclustered", cluster_indexes_query()),
     ];
     queries.extend(comment_queries().into_iter().map(|sql| ObjectQuery {
         precheck: format!("pg_description WHERE objoid >= {FIRST_USER_OID}"),

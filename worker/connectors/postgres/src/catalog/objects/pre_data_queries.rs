@@ -83,7 +83,7 @@ pub const FIRST_USER_OID: u32 = 16_384;
 /// a group, objects are created in OID order, as they were on the source.
 pub fn pre_data_queries() -> Vec<Vec<ObjectQuery>> {
     let [enums, composites, ranges] = type_queries();
-    let made = vec![
+    let definitions = vec![
         ObjectQuery::filtered("pg_type", "typtype = 'e'", enums),
         ObjectQuery::filtered("pg_class", "relkind = 'c'", composites),
         ObjectQuery::filtered("pg_type", "typtype = 'r'", ranges),
@@ -106,7 +106,7 @@ pub fn pre_data_queries() -> Vec<Vec<ObjectQuery>> {
             "pg_ts_config",
             text_search_configs_query(),
         )],
-        made,
+        definitions,
     ]
 }
 
@@ -237,7 +237,7 @@ fn type_queries() -> [String; 3] {
          ORDER BY a.attnum) FROM pg_attribute a JOIN pg_type u ON u.oid = a.atttypid WHERE \
          a.attrelid = t.typrelid AND a.attnum > 0 AND NOT a.attisdropped))"
     );
-    let of_fields = format!(
+    let field_comments = format!(
         "(SELECT string_agg(format('COMMENT ON COLUMN %s.%I IS %L', {name}, a.attname, \
          col_description(t.typrelid, a.attnum)), E';\\n' ORDER BY a.attnum) FROM pg_attribute a WHERE \
          a.attrelid = t.typrelid AND col_description(t.typrelid, a.attnum) IS NOT NULL)"
@@ -251,20 +251,20 @@ fn type_queries() -> [String; 3] {
          'multirange_type_name = ' || format_type(r.rngmultitypid, NULL)))"
     );
     let condition = user_object_filter("pg_type", "t", "typnamespace");
-    let of = |statements: &[&str], from: &str, which: &str| {
+    let query = |statements: &[&str], from: &str, which: &str| {
         format!(
             "SELECT {}, t.oid::int8 AS at FROM pg_type t {from} {condition} AND {which} ORDER BY t.oid",
             select_list("'type'", name, "NULL", statements, &undo)
         )
     };
     [
-        of(&[&labels, &comment], "", "t.typtype = 'e'"),
-        of(
-            &[&fields, &comment, &of_fields],
+        query(&[&labels, &comment], "", "t.typtype = 'e'"),
+        query(
+            &[&fields, &comment, &field_comments],
             "JOIN pg_class c ON c.oid = t.typrelid AND c.relkind = 'c'",
             "t.typtype = 'c'",
         ),
-        of(
+        query(
             &[&range, &comment],
             "JOIN pg_range r ON r.rngtypid = t.oid JOIN pg_type u ON u.oid = r.rngsubtype JOIN \
              pg_opclass o ON o.oid = r.rngsubopc JOIN pg_namespace oc ON oc.oid = o.opcnamespace",

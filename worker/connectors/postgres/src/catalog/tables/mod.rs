@@ -67,12 +67,12 @@ pub struct CatalogTable {
     pub table: TableSchema,
 }
 
-/// Reads all user tables. Set `whole` for a copy to another engine, where a partitioned table is
+/// Reads all user tables. Set `flatten` for a copy to another engine, where a partitioned table is
 /// one table whose size estimates include all its partitions.
 pub async fn read_tables(
     session: &mut PgSession,
     default_schema: &str,
-    whole: bool,
+    flatten: bool,
     notes: &mut Vec<String>,
 ) -> Result<Vec<CatalogTable>> {
     let relations: Vec<RelationRow> = query_as(session, &queries::tables_query()).await?;
@@ -84,15 +84,18 @@ pub async fn read_tables(
     }
     let constraints: Vec<ConstraintRow> = query_as(session, &queries::constraints_query()).await?;
     let indexes: Vec<IndexRow> = query_as(session, &queries::indexes_query()).await?;
-    let labels: Vec<EnumValuesRow> = query_as(session, ENUM_VALUES_QUERY).await?;
-    let labels: EnumValuesByType = labels.into_iter().map(|l| (l.r#type, l.labels)).collect();
+    let enum_values: Vec<EnumValuesRow> = query_as(session, ENUM_VALUES_QUERY).await?;
+    let enum_values: EnumValuesByType = enum_values
+        .into_iter()
+        .map(|l| (l.r#type, l.labels))
+        .collect();
     let unreadable = sequence_privileges::find_unreadable(session).await?;
     let values = sequence_values(session, &columns, &unreadable).await?;
     let mut columns = group_by_relation(columns, |column| column.relation);
     let mut constraints = group_by_relation(constraints, |constraint| constraint.relation);
     let mut indexes = group_by_relation(indexes, |index| index.relation);
     let names: BTreeMap<u32, String> = relations.iter().map(|r| (r.oid, r.sql.clone())).collect();
-    notes.extend(migration_notes(&relations, &columns, &names, whole));
+    notes.extend(migration_notes(&relations, &columns, &names, flatten));
     let mut found = Vec::with_capacity(relations.len());
     for relation in sort_parents_first(relations) {
         let columns = columns.remove(&relation.oid).unwrap_or_default();
@@ -105,13 +108,13 @@ pub async fn read_tables(
             parents: parents.map(String::as_str).collect(),
             version_num: session.server.version_num,
         };
-        let mut table = build_table(&parts, &labels, default_schema);
-        if whole {
+        let mut table = build_table(&parts, &enum_values, default_schema);
+        if flatten {
             table
                 .foreign_keys
                 .retain(|key| native_ddl::is_enforced(key, &relation.sql, notes));
         }
-        set_estimates(&mut table, &relation, whole);
+        set_estimates(&mut table, &relation, flatten);
         table.auto_increment = next_auto_increment(&columns, &values);
         for index in indexes.remove(&relation.oid).unwrap_or_default() {
             if index.valid {
@@ -132,15 +135,15 @@ pub async fn read_tables(
     Ok(found)
 }
 
-/// Describes the table properties that will differ on the target. See [`read_tables`] for `whole`.
+/// Describes the table properties that will differ on the target. See [`read_tables`] for `flatten`.
 fn migration_notes(
     relations: &[RelationRow],
     columns: &BTreeMap<u32, Vec<ColumnRow>>,
     names: &BTreeMap<u32, String>,
-    whole: bool,
+    flatten: bool,
 ) -> Vec<String> {
     let mut notes = Vec::new();
-    if whole {
+    if flatten {
         notes.extend(
             relations
                 .iter()
@@ -199,7 +202,7 @@ fn column_order_note(
     if child.partition || child.parents.is_empty() {
         return None;
     }
-    let of = |oid: &u32| {
+    let column_names = |oid: &u32| {
         columns
             .get(oid)
             .into_iter()
@@ -207,9 +210,14 @@ fn column_order_note(
             .map(|column| &column.name)
     };
     let mut seen = BTreeSet::new();
-    let made = child.parents.iter().chain([&child.oid]).flat_map(of);
-    made.filter(|name| seen.insert(*name))
-        .ne(of(&child.oid))
+    let target_order = child
+        .parents
+        .iter()
+        .chain([&child.oid])
+        .flat_map(column_names);
+    target_order
+        .filter(|name| seen.insert(*name))
+        .ne(column_names(&child.oid))
         .then(|| {
             format!(
                 "table {} has a different column order on the target, with inherited columns \
@@ -281,10 +289,10 @@ fn sort_parents_first(relations: Vec<RelationRow>) -> Vec<RelationRow> {
     loop {
         let mut moved = false;
         for relation in &relations {
-            let above = relation.parents.iter().filter_map(|oid| depth.get(oid));
-            let wanted = above.map(|depth| depth + 1).max().unwrap_or(0);
-            if depth.get(&relation.oid) != Some(&wanted) {
-                depth.insert(relation.oid, wanted);
+            let parent_depths = relation.parents.iter().filter_map(|oid| depth.get(oid));
+            let new_depth = parent_depths.map(|depth| depth + 1).max().unwrap_or(0);
+            if depth.get(&relation.oid) != Some(&new_depth) {
+                depth.insert(relation.oid, new_depth);
                 moved = true;
             }
         }
@@ -341,8 +349,8 @@ fn build_table(
 
 /// Sets a table's row and size estimates. For a table that was never analyzed, the row count is
 /// derived from its size and column count.
-fn set_estimates(table: &mut TableSchema, relation: &RelationRow, whole: bool) {
-    if relation.root && !whole {
+fn set_estimates(table: &mut TableSchema, relation: &RelationRow, flatten: bool) {
+    if relation.root && !flatten {
         return;
     }
     table.bytes_estimate = relation.bytes;

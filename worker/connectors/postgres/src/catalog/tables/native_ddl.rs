@@ -58,12 +58,12 @@ pub fn native_create_table(parts: &TableCatalogRows<'_>) -> String {
         .map(|column| column_definition(column, parts))
         .collect();
     for constraint in parts.constraints {
-        let here = match constraint.r#type.as_str() {
+        let is_inline = match constraint.r#type.as_str() {
             "p" => !is_standalone(parts),
             "c" => constraint.valid && (constraint.local || relation.partition),
             _ => false,
         };
-        if here {
+        if is_inline {
             let (name, definition) = (ident(&constraint.name), &constraint.definition);
             items.push(format!("CONSTRAINT {name} {definition}"));
         }

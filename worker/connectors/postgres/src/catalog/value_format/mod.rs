@@ -52,32 +52,34 @@ pub fn column_format(column: &Column, objects: &[SchemaObject]) -> Box<dyn Value
 
 /// Returns the catalog name of a type after resolving domains, or an empty string if the type needs
 /// no special conversion.
-fn base_type_name(spelled: &str, objects: &[SchemaObject]) -> &'static str {
-    let is_domain = |object: &&SchemaObject| object.kind == "domain" && object.name == spelled;
-    let begin = format!("CREATE DOMAIN {spelled} AS ");
+fn base_type_name(type_name: &str, objects: &[SchemaObject]) -> &'static str {
+    let is_domain = |object: &&SchemaObject| object.kind == "domain" && object.name == type_name;
+    let prefix = format!("CREATE DOMAIN {type_name} AS ");
     let definition =
         { objects.iter().find(is_domain) }.and_then(|domain| domain.statements.first());
-    if let Some(type_and_more) = definition.and_then(|text| text.strip_prefix(&begin)) {
-        let ends = [" COLLATE ", " DEFAULT ", " NOT NULL", " CONSTRAINT "];
-        let end = ends.iter().filter_map(|word| type_and_more.find(word));
+    if let Some(type_and_more) = definition.and_then(|text| text.strip_prefix(&prefix)) {
+        let terminators = [" COLLATE ", " DEFAULT ", " NOT NULL", " CONSTRAINT "];
+        let end = terminators
+            .iter()
+            .filter_map(|word| type_and_more.find(word));
         let end = end.min().unwrap_or(type_and_more.len());
         // A domain is defined after its base type, so the recursion ends.
-        return if &type_and_more[..end] == spelled {
+        return if &type_and_more[..end] == type_name {
             ""
         } else {
             base_type_name(&type_and_more[..end], objects)
         };
     }
-    let word = spelled.split(['(', ' ']).next().unwrap_or_default();
-    match type_category(spelled) {
+    let word = type_name.split(['(', ' ']).next().unwrap_or_default();
+    match type_category(type_name) {
         TypeCategory::Boolean => "bool",
         TypeCategory::Bytea => "bytea",
         TypeCategory::Money => "money",
         TypeCategory::Timestamp => "timestamp",
         TypeCategory::TimestampTz => "timestamptz",
-        TypeCategory::Other if spelled == "money[]" => "_money",
+        TypeCategory::Other if type_name == "money[]" => "_money",
         TypeCategory::Other
-            if matches!(word, "character" | "bpchar") && !spelled.ends_with(']') =>
+            if matches!(word, "character" | "bpchar") && !type_name.ends_with(']') =>
         {
             "bpchar"
         }
@@ -244,10 +246,10 @@ fn format_money(number: &str) -> String {
         units.trim_start_matches('0'),
         width = PRINTED_MONEY_DIGITS + 1
     );
-    let (whole, fraction) = units.split_at(units.len() - PRINTED_MONEY_DIGITS);
+    let (integer, fraction) = units.split_at(units.len() - PRINTED_MONEY_DIGITS);
     let mut grouped = String::new();
-    for (at, digit) in whole.chars().enumerate() {
-        if at > 0 && (whole.len() - at).is_multiple_of(3) {
+    for (at, digit) in integer.chars().enumerate() {
+        if at > 0 && (integer.len() - at).is_multiple_of(3) {
             grouped.push(',');
         }
         grouped.push(digit);
@@ -345,19 +347,19 @@ mod tests {
         ] {
             let column = column(native_type, canonical_type);
             let cells = column_format(&column, std::slice::from_ref(&domain));
-            let (mut there, mut back) = (Vec::new(), Vec::new());
+            let (mut converted, mut restored) = (Vec::new(), Vec::new());
             cells
-                .write_canonical(native.as_bytes(), &mut there)
+                .write_canonical(native.as_bytes(), &mut converted)
                 .expect("the value should have a canonical form");
             let expected: Vec<u8> = match native_type {
                 "bytea" => vec![0, 255],
                 _ => canonical.as_bytes().to_vec(),
             };
-            assert_eq!(there, expected, "{native_type}");
+            assert_eq!(converted, expected, "{native_type}");
             cells
-                .write_native(&there, &mut back)
+                .write_native(&converted, &mut restored)
                 .expect("the value should have a native form");
-            assert_eq!(String::from_utf8_lossy(&back), native, "{native_type}");
+            assert_eq!(String::from_utf8_lossy(&restored), native, "{native_type}");
         }
     }
 }

@@ -182,8 +182,8 @@ pub fn parse_money(text: &[u8], digits: u8) -> Option<String> {
         return Some(format!("{sign}{units}"));
     }
     let padded = format!("{units:0width$}", width = digits + 1);
-    let (whole, fraction) = padded.split_at(padded.len() - digits);
-    Some(format!("{sign}{whole}.{fraction}"))
+    let (integer, fraction) = padded.split_at(padded.len() - digits);
+    Some(format!("{sign}{integer}.{fraction}"))
 }
 
 /// Formats a double as the server does with `extra_float_digits` above 0: the shortest exact form,

@@ -41,12 +41,9 @@ impl PgChangeBatcher {
     pub fn insert(&mut self, table: &TupleDecoder, new: &[u8]) -> Result<()> {
         pgoutput::parse_tuple(new, &mut self.new_values)?;
         let open = batch_for(&mut self.open, &mut self.full, table, None);
-        let places = &self.new_values;
+        let values = &self.new_values;
         let row = open.rows.rows() as u32;
-        let new = ParsedTuple {
-            data: new,
-            values: places,
-        };
+        let new = ParsedTuple { data: new, values };
         table.push_row(&mut open.rows, new, None, row, &mut open.unchanged)?;
         open.ops.push(ChangeOp::Insert);
         self.close_full_batches(table.no);
@@ -107,11 +104,11 @@ impl PgChangeBatcher {
             table.check_key()?;
         }
         let open = batch_for(&mut self.open, &mut self.full, table, Some(is_key));
-        let places = &self.old_values;
+        let values = &self.old_values;
         let row = open.rows.rows() as u32;
         let before = ParsedTuple {
             data: tuple,
-            values: places,
+            values,
         };
         if is_key {
             table.push_key(&mut open.rows, before)?
@@ -173,12 +170,12 @@ fn batch_for<'a>(
     let found = open
         .entry(table.no)
         .or_insert_with(|| OpenChangeBatch::new(table.column_count()));
-    if let Some(wanted) = old_is_key {
-        if found.old_is_key.is_some_and(|kind| kind != wanted) {
+    if let Some(is_key) = old_is_key {
+        if found.old_is_key.is_some_and(|kind| kind != is_key) {
             let other = std::mem::replace(found, OpenChangeBatch::new(table.column_count()));
             full.push(other.close(table.no));
         }
-        found.old_is_key = Some(wanted);
+        found.old_is_key = Some(is_key);
     }
     found
 }

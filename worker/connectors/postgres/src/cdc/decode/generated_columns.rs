@@ -124,18 +124,23 @@ impl GeneratedColumns {
         let width = batch.rows.columns();
         let cells: Vec<Option<&[u8]>> = batch.rows.cells().collect();
         let rows: Vec<&[Option<&[u8]>]> = cells.chunks(width.max(1)).collect();
-        let mut asked = full_row_indexes(&batch);
-        let (unchanged, unknown) = self.unavailable_cells(&asked, &batch.unchanged);
-        let is_told = |row: u32, cell: &BatchColumn| !unchanged.contains(&(row, cell.index as u32));
-        asked.retain(|row| self.columns.iter().any(|(cell, _)| is_told(*row, cell)));
-        let mut made = Vec::new();
-        if !asked.is_empty() {
-            let sql = self.evaluation_query(&asked, &rows, is_told)?;
-            made = session
+        let mut requested = full_row_indexes(&batch);
+        let (unchanged, unknown) = self.unavailable_cells(&requested, &batch.unchanged);
+        let is_available =
+            |row: u32, cell: &BatchColumn| !unchanged.contains(&(row, cell.index as u32));
+        requested.retain(|row| {
+            self.columns
+                .iter()
+                .any(|(cell, _)| is_available(*row, cell))
+        });
+        let mut computed = Vec::new();
+        if !requested.is_empty() {
+            let sql = self.evaluation_query(&requested, &rows, is_available)?;
+            computed = session
                 .rows_within(&sql, limits::CATALOG_DEADLINE_MS)
                 .await?;
         }
-        if made.len() != asked.len() {
+        if computed.len() != requested.len() {
             let what = format!(
                 "table {}: the source returned the wrong number of rows when computing \
                  generated column {}",
@@ -144,15 +149,15 @@ impl GeneratedColumns {
             );
             return Err(Error::permanent(Code::Internal, what));
         }
-        let mut made = asked.iter().zip(made).peekable();
+        let mut computed = requested.iter().zip(computed).peekable();
         let mut filled = RowBatch::new(width);
         for (no, row) in (0u32..).zip(&rows) {
-            let made = made.next_if(|(asked, _)| **asked == no);
-            let made = made.map(|(_, values)| values).unwrap_or_default();
+            let computed = computed.next_if(|(requested, _)| **requested == no);
+            let computed = computed.map(|(_, values)| values).unwrap_or_default();
             for (at, cell) in row.iter().enumerate() {
                 let own = self.columns.iter().position(|(cell, _)| cell.index == at);
                 let value =
-                    own.and_then(|own| Some((&self.columns[own], made.get(own)?.as_ref()?)));
+                    own.and_then(|own| Some((&self.columns[own], computed.get(own)?.as_ref()?)));
                 match (value, cell) {
                     (Some(((cell, column), text)), _) => {
                         let (table, name) = (&self.table, &column.name);
@@ -190,12 +195,12 @@ impl GeneratedColumns {
                     .filter(|(_, input)| column.inputs.contains(input))
                     .map(|(cell, _)| unchanged.binary_search(&(*row, cell.index as u32)).is_ok());
                 let inputs: Vec<bool> = inputs.collect();
-                let place = (*row, cell.index as u32);
+                let position = (*row, cell.index as u32);
                 if inputs.contains(&true) {
-                    all.insert(place);
+                    all.insert(position);
                 }
                 if inputs.contains(&true) && inputs.contains(&false) {
-                    unknown.insert(place);
+                    unknown.insert(position);
                 }
             }
         }
@@ -207,15 +212,18 @@ impl GeneratedColumns {
     /// collations, on which the expressions may depend.
     fn evaluation_query(
         &self,
-        asked: &[u32],
+        requested: &[u32],
         rows: &[&[Option<&[u8]>]],
-        is_told: impl Fn(u32, &BatchColumn) -> bool,
+        is_available: impl Fn(u32, &BatchColumn) -> bool,
     ) -> Result<String> {
-        let mut list = Vec::with_capacity(asked.len());
-        for (no, row) in asked.iter().enumerate() {
+        let mut list = Vec::with_capacity(requested.len());
+        for (no, row) in requested.iter().enumerate() {
             let mut values = vec![no.to_string()];
-            let told = self.columns.iter().map(|(cell, _)| is_told(*row, cell));
-            values.extend(told.map(|told| told.to_string()));
+            let available = self
+                .columns
+                .iter()
+                .map(|(cell, _)| is_available(*row, cell));
+            values.extend(available.map(|available| available.to_string()));
             for (cell, input) in &self.inputs {
                 let value = self.input_literal(cell, input, rows[*row as usize][cell.index])?;
                 values.push(format!("({value})::{}", input.r#type));
@@ -225,8 +233,8 @@ impl GeneratedColumns {
         let numbered = |word: &str, count: usize| -> String {
             (0..count).map(|no| format!(", \"{word}{no}\"")).collect()
         };
-        let told = numbered("told ", self.columns.len());
-        let places = numbered("input ", self.inputs.len());
+        let available = numbered("told ", self.columns.len());
+        let input_names = numbered("input ", self.inputs.len());
         let inputs = self.inputs.iter().enumerate().map(|(no, (_, input))| {
             let collation = input.collation.as_ref();
             let collation = collation.map(|name| format!(" COLLATE {name}"));
@@ -240,8 +248,8 @@ impl GeneratedColumns {
         let texts = (0..self.columns.len())
             .map(|no| format!("CASE num_nulls(c{no}) WHEN 0 THEN concat(c{no}) END"));
         Ok(format!(
-            "SELECT {} FROM (SELECT \"row \"{} FROM (SELECT \"row \"{told}{} FROM (VALUES {}) v(\"row \"\
-             {told}{places})) r) c ORDER BY \"row \"",
+            "SELECT {} FROM (SELECT \"row \"{} FROM (SELECT \"row \"{available}{} FROM (VALUES {}) v(\"row \"\
+             {available}{input_names})) r) c ORDER BY \"row \"",
             texts.collect::<Vec<_>>().join(", "),
             columns.collect::<String>(),
             inputs.collect::<String>(),

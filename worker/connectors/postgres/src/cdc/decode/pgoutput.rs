@@ -125,13 +125,13 @@ pub fn parse(data: &[u8]) -> Result<PgOutputMessage<'_>> {
     })
 }
 
-/// Parses the tuple at the start of `data` into `places`, and returns its length in bytes.
-pub fn parse_tuple(data: &[u8], places: &mut Vec<TupleValue>) -> Result<usize> {
-    places.clear();
+/// Parses the tuple at the start of `data` into `values`, and returns its length in bytes.
+pub fn parse_tuple(data: &[u8], values: &mut Vec<TupleValue>) -> Result<usize> {
+    values.clear();
     let mut rest = MessageCursor(data);
     let columns = rest.read_u16()?;
     for _ in 0..columns {
-        places.push(match rest.read_u8()? {
+        values.push(match rest.read_u8()? {
             b'n' => TupleValue::Null,
             b'u' => TupleValue::Unchanged,
             b't' => {
@@ -149,10 +149,10 @@ pub fn parse_tuple(data: &[u8], places: &mut Vec<TupleValue>) -> Result<usize> {
 
 /// Parses the `N` marker and the new tuple that follow an update's old tuple, and returns their
 /// length in bytes.
-pub fn parse_new_tuple(data: &[u8], places: &mut Vec<TupleValue>) -> Result<usize> {
+pub fn parse_new_tuple(data: &[u8], values: &mut Vec<TupleValue>) -> Result<usize> {
     let mut rest = MessageCursor(data);
     match rest.read_u8()? {
-        b'N' => Ok(parse_tuple(rest.0, places)? + 1),
+        b'N' => Ok(parse_tuple(rest.0, values)? + 1),
         other => Err(unknown_type("Update tuple", other)),
     }
 }
@@ -227,8 +227,8 @@ fn malformed_message(why: &str) -> Error {
     Error::permanent(Code::SourceFailed, what)
 }
 
-fn unknown_type(of: &str, letter: u8) -> Error {
-    malformed_message(&format!("unknown {of} type {:?}", char::from(letter)))
+fn unknown_type(subject: &str, letter: u8) -> Error {
+    malformed_message(&format!("unknown {subject} type {:?}", char::from(letter)))
 }
 
 #[cfg(test)]
@@ -243,28 +243,29 @@ mod tests {
     #[test]
     fn tuple_values_have_correct_ranges() {
         let data = build_message(&[b"\0\x03", b"n", b"u", b"t\0\0\0\x02ab", b"rest"]);
-        let mut places = Vec::new();
-        assert_eq!(parse_tuple(&data, &mut places).expect("whole"), 11);
+        let mut values = Vec::new();
+        assert_eq!(parse_tuple(&data, &mut values).expect("whole"), 11);
         let text = TupleValue::Text { start: 9, end: 11 };
-        assert_eq!(places, [TupleValue::Null, TupleValue::Unchanged, text]);
+        assert_eq!(values, [TupleValue::Null, TupleValue::Unchanged, text]);
     }
 
     #[test]
     fn truncated_or_unknown_messages_are_errors() {
-        let whole = build_message(&[b"U\0\0\0\x01K", b"\0\x01t\0\0\0\x01a", b"N", b"\0\x01n"]);
-        let PgOutputMessage::Update { old, tuples, .. } = parse(&whole).expect("an update") else {
+        let message = build_message(&[b"U\0\0\0\x01K", b"\0\x01t\0\0\0\x01a", b"N", b"\0\x01n"]);
+        let PgOutputMessage::Update { old, tuples, .. } = parse(&message).expect("an update")
+        else {
             unreachable!("an update");
         };
         assert_eq!(old, Some(OldTupleKind::Key));
-        let mut places = Vec::new();
-        let length = parse_tuple(tuples, &mut places).expect("the old tuple should parse");
+        let mut values = Vec::new();
+        let length = parse_tuple(tuples, &mut values).expect("the old tuple should parse");
         assert_eq!(
-            parse_new_tuple(&tuples[length..], &mut places).expect("the new tuple should parse"),
+            parse_new_tuple(&tuples[length..], &mut values).expect("the new tuple should parse"),
             4
         );
-        assert!(parse_tuple(&tuples[..4], &mut places).is_err());
+        assert!(parse_tuple(&tuples[..4], &mut values).is_err());
         assert!(parse(b"S").is_err() && parse(b"").is_err());
-        assert!(parse_tuple(b"\0\x01b\0\0\0\0", &mut places).is_err());
+        assert!(parse_tuple(b"\0\x01b\0\0\0\0", &mut values).is_err());
     }
 
     #[test]

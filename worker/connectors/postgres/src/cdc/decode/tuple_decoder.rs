@@ -65,19 +65,20 @@ impl TupleDecoder {
         plan: &TablePlan,
         relation: &RelationMessage,
         (types, generated): (&[ColumnTypeRow], &[GeneratedColumnRow]),
-        is_part: bool,
+        is_partition: bool,
         money_digits: u8,
     ) -> std::result::Result<TupleDecoder, RelationMismatch> {
         let planned: Vec<&Column> = plan.source.copied_columns().collect();
         let native = |at: usize| types.get(at).and_then(|facts| facts.r#type.as_deref());
-        let Some(places) = match_columns(&planned, relation, (types, generated), is_part) else {
+        let Some(indexes) = match_columns(&planned, relation, (types, generated), is_partition)
+        else {
             let columns = relation.columns.iter().enumerate();
             let columns = columns.map(|(at, column)| (&*column.name, native(at).unwrap_or("?")));
             return Err(RelationMismatch::Drift(describe_columns(columns)));
         };
         let name = plan.source.full_name();
         let mut fields = Vec::with_capacity(planned.len());
-        for (column, at) in planned.into_iter().zip(places) {
+        for (column, at) in planned.into_iter().zip(indexes) {
             let base = types.get(at).and_then(|facts| facts.base.as_deref());
             let canonical = &column.canonical;
             let render = text_conversion::select_conversion(
@@ -106,7 +107,7 @@ impl TupleDecoder {
             name,
             identity_covers_key: !key.is_empty() && key.iter().all(in_old),
             fields,
-            is_partition: is_part,
+            is_partition,
         })
     }
 
@@ -133,9 +134,9 @@ impl TupleDecoder {
                 width,
             })
         };
-        let is_missing = |made: &GeneratedColumnRow| {
+        let is_missing = |column: &GeneratedColumnRow| {
             let mut fields = self.fields.iter();
-            fields.any(|field| field.tuple_index.is_none() && field.name == made.name)
+            fields.any(|field| field.tuple_index.is_none() && field.name == column.name)
         };
         let missing = generated.into_iter().filter(is_missing).collect();
         GeneratedColumns::new(&self.name, missing, cell)
@@ -250,35 +251,35 @@ fn match_columns(
     planned: &[&Column],
     relation: &RelationMessage,
     (types, generated): (&[ColumnTypeRow], &[GeneratedColumnRow]),
-    is_part: bool,
+    is_partition: bool,
 ) -> Option<Vec<usize>> {
-    let made = |name: &str| generated.iter().position(|made| made.name == name);
+    let computed = |name: &str| generated.iter().position(|computed| computed.name == name);
     let is_planned = |name: &str| planned.iter().any(|column| column.name == name);
     // Newer servers can publish generated columns. Those that are not copied are ignored, because
     // the target computes them.
-    let is_read = |name: &str| is_planned(name) || made(name).is_none();
-    let mut places = Vec::with_capacity(planned.len());
+    let is_read = |name: &str| is_planned(name) || computed(name).is_none();
+    let mut indexes = Vec::with_capacity(planned.len());
     let mut last = None;
     for column in planned {
         let mut logged = relation.columns.iter();
         let logged = logged.position(|found| found.name == column.name);
         // A table partition can have a different column order than its root.
-        if logged.is_some() && logged <= last && !is_part {
+        if logged.is_some() && logged <= last && !is_partition {
             return None;
         }
         last = logged.or(last);
         let at = match logged {
             Some(at) => at,
-            None => relation.columns.len() + made(&column.name)?,
+            None => relation.columns.len() + computed(&column.name)?,
         };
         if types.get(at)?.r#type.as_ref() != Some(&column.native_type) {
             return None;
         }
-        places.push(at);
+        indexes.push(at);
     }
     let read = relation.columns.iter().filter(|found| is_read(&found.name));
-    let logged = places.iter().filter(|at| **at < relation.columns.len());
-    (read.count() == logged.count()).then_some(places)
+    let logged = indexes.iter().filter(|at| **at < relation.columns.len());
+    (read.count() == logged.count()).then_some(indexes)
 }
 
 /// A parsed tuple: the message bytes and the location of each value.

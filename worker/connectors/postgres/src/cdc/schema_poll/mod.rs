@@ -143,30 +143,31 @@ impl SchemaPoller {
     }
 
     pub async fn poll(&mut self, catalog: &mut StreamCatalog, plans: &[TablePlan]) -> Result<()> {
-        let began = Instant::now();
+        let started = Instant::now();
         let followed = (0u32..).zip(plans);
         let followed = followed.filter(|(no, _)| !self.suspended.contains(&TableNo(*no)));
         let publication = self.publication.as_deref();
         let sql = query::poll_query(&self.host, followed, &self.state, publication);
         let answers: Vec<SchemaPollRow> = query_as(catalog.session().await?, &sql).await?;
         let mut known = PolledCatalogState::default();
-        let mut told = Vec::new();
+        let mut detected = Vec::new();
         for answer in answers {
-            let others = ![String::new(), answer.objects.clone()].contains(&self.state.tables_hash);
+            let tables_changed =
+                ![String::new(), answer.objects.clone()].contains(&self.state.tables_hash);
             (known.snapshot, known.tables_hash) = (answer.seen, answer.objects);
             for seen in answer.tables {
                 let Some(plan) = plans.get(seen.no as usize) else {
                     continue;
                 };
                 let before = self.state.partitions.get(&seen.no);
-                let mut found = detect_table_change(plan, &seen, others, before);
+                let mut found = detect_table_change(plan, &seen, tables_changed, before);
                 if found.is_none() {
                     found = detect_type_change(plans, &seen);
                 }
                 if found.is_none() {
                     found = detect_attached_rows(catalog, &seen).await?;
                 }
-                told.extend(found.map(|(effect, statement, why)| DetectedTableChange {
+                detected.extend(found.map(|(effect, statement, why)| DetectedTableChange {
                     no: TableNo(seen.no),
                     name: plan.source.full_name(),
                     effect,
@@ -176,18 +177,19 @@ impl SchemaPoller {
                 known.partitions.extend(seen.now.map(|now| (seen.no, now)));
             }
         }
-        told.sort_by_key(|told| told.no);
-        if told.is_empty() {
+        detected.sort_by_key(|detected| detected.no);
+        if detected.is_empty() {
             self.state = known;
         } else {
             let at = current_wal_end(&self.host).await?.order.1;
             self.pending = Some(PendingSchemaChanges {
                 lsn: at,
                 state: known,
-                changes: told,
+                changes: detected,
             });
         }
-        self.next_poll = Instant::now() + POLL_INTERVAL.max(began.elapsed() * POLL_DURATION_FACTOR);
+        self.next_poll =
+            Instant::now() + POLL_INTERVAL.max(started.elapsed() * POLL_DURATION_FACTOR);
         Ok(())
     }
 
@@ -200,32 +202,32 @@ impl SchemaPoller {
     ) -> Result<Option<(TableNo, String, String)>> {
         self.pending = None;
         self.poll(catalog, plans).await?;
-        let told = self
+        let change = self
             .pending
             .as_ref()
             .and_then(|found| found.changes.first());
-        Ok(told.map(|told| (told.no, told.name.clone(), told.statement.clone())))
+        Ok(change.map(|change| (change.no, change.name.clone(), change.statement.clone())))
     }
 
-    /// Returns the detected schema changes once the stream has reached their LSN. `place` is the
+    /// Returns the detected schema changes once the stream has reached their LSN. `lsn` is the
     /// stream's current LSN, and `position` is the end of the changes delivered so far.
-    pub fn due_drift(&self, place: u64, position: u64) -> Option<SchemaChangeEvent> {
-        let found = self.pending.as_ref().filter(|found| place >= found.lsn)?;
+    pub fn due_drift(&self, lsn: u64, position: u64) -> Option<SchemaChangeEvent> {
+        let found = self.pending.as_ref().filter(|found| lsn >= found.lsn)?;
         let all = |part: fn(&DetectedTableChange) -> &str| {
             let mut parts: Vec<&str> = found.changes.iter().map(part).collect();
-            let mut said = std::collections::BTreeSet::new();
-            parts.retain(|part| said.insert(*part));
+            let mut seen = std::collections::BTreeSet::new();
+            parts.retain(|part| seen.insert(*part));
             parts.join(", ")
         };
         Some(SchemaChangeEvent {
             position: position::with_catalog_state(position.max(found.lsn), &found.state),
-            tables: found.changes.iter().map(|told| told.no).collect(),
+            tables: found.changes.iter().map(|change| change.no).collect(),
             new: Vec::new(),
-            effect: found.changes.iter().map(|told| told.effect).max()?,
+            effect: found.changes.iter().map(|change| change.effect).max()?,
             added: None,
-            name: all(|told| &told.name),
-            statement: all(|told| &told.statement),
-            why: all(|told| told.reason),
+            name: all(|change| &change.name),
+            statement: all(|change| &change.statement),
+            why: all(|change| change.reason),
         })
     }
 }
@@ -235,19 +237,19 @@ type ChangeVerdict = Option<(DdlEffect, String, &'static str)>;
 const NOT_LOGGED: &str =
     "logical replication does not report how this change affected existing rows";
 
-/// Compares a polled table with its plan, and returns the change, if any. `others` is true if the
+/// Compares a polled table with its plan, and returns the change, if any. `tables_changed` is true if the
 /// OID of any job table has changed since the previous poll.
 fn detect_table_change(
     plan: &TablePlan,
     seen: &PolledTable,
-    others: bool,
+    tables_changed: bool,
     partitions: Option<&String>,
 ) -> ChangeVerdict {
     let rows = |statement: &str| Some((DdlEffect::Rows, statement.to_owned(), NOT_LOGGED));
     if !seen.found {
         return rows("the table was dropped or renamed");
     }
-    if seen.is_made || (seen.is_renamed && (others || !seen.is_published)) {
+    if seen.is_made || (seen.is_renamed && (tables_changed || !seen.is_published)) {
         return rows("the table was replaced by another table with the same name");
     }
     if !seen.is_published {
@@ -259,13 +261,14 @@ fn detect_table_change(
             .collect();
         // Generated columns count only if they are copied, as they are to another engine.
         let is_named = |name: &str| planned.iter().any(|(known, _)| *known == name);
-        let columns = { columns.iter() }.filter(|(name, _, made)| !made || is_named(name));
+        let columns =
+            { columns.iter() }.filter(|(name, _, is_generated)| !is_generated || is_named(name));
         let columns = columns.map(|(name, native, _)| (name.as_str(), native.as_str()));
         let columns: Vec<(&str, &str)> = columns.collect();
-        let kept = { columns.iter().copied() }.filter(|column| planned.contains(column));
-        let kept: Vec<(&str, &str)> = kept.collect();
+        let retained = { columns.iter().copied() }.filter(|column| planned.contains(column));
+        let retained: Vec<(&str, &str)> = retained.collect();
         let now = describe_columns(columns.iter().copied());
-        if kept != planned {
+        if retained != planned {
             return rows(&now);
         }
         if seen.made_again == Some(true) {
@@ -274,7 +277,7 @@ fn detect_table_change(
         if seen.rewritten == Some(true) {
             return rows("the table was rewritten with different values or columns");
         }
-        if columns.len() > kept.len() {
+        if columns.len() > retained.len() {
             return Some((DdlEffect::Columns, now, "columns were added"));
         }
     }

@@ -26,19 +26,19 @@ pub struct BinaryCopyDecoder {
 }
 
 impl BinaryCopyDecoder {
-    pub fn decode(&mut self, table: &str, piece: &[u8], batch: &mut RowBatch) -> Result<()> {
+    pub fn decode(&mut self, table: &str, chunk: &[u8], batch: &mut RowBatch) -> Result<()> {
         if self.partial_row.is_empty() {
-            let taken = self.decode_rows(table, piece, batch)?;
-            self.partial_row.extend_from_slice(&piece[taken..]);
+            let taken = self.decode_rows(table, chunk, batch)?;
+            self.partial_row.extend_from_slice(&chunk[taken..]);
             return Ok(());
         }
-        let mut carried = std::mem::take(&mut self.partial_row);
-        carried.extend_from_slice(piece);
-        let taken = self.decode_rows(table, &carried, batch)?;
+        let mut buffer = std::mem::take(&mut self.partial_row);
+        buffer.extend_from_slice(chunk);
+        let taken = self.decode_rows(table, &buffer, batch)?;
         self.partial_row = match taken {
-            0 => carried,
+            0 => buffer,
             // Copy the remainder to release the memory of a large row.
-            _ => carried[taken..].to_vec(),
+            _ => buffer[taken..].to_vec(),
         };
         Ok(())
     }
@@ -144,14 +144,14 @@ impl<'a> BinaryCopyEncoder<'a> {
         }
     }
 
-    /// Appends encoded data until `out` holds `enough` bytes. A shorter result means that the batch
+    /// Appends encoded data until `out` holds `min_bytes` bytes. A shorter result means that the batch
     /// is finished.
-    pub fn fill(&mut self, out: &mut Vec<u8>, enough: usize) {
-        while out.len() < enough {
+    pub fn fill(&mut self, out: &mut Vec<u8>, min_bytes: usize) {
+        while out.len() < min_bytes {
             if !self.rest.is_empty() {
-                let piece = self.rest.len().min(enough - out.len());
-                out.extend_from_slice(&self.rest[..piece]);
-                self.rest = &self.rest[piece..];
+                let length = self.rest.len().min(min_bytes - out.len());
+                out.extend_from_slice(&self.rest[..length]);
+                self.rest = &self.rest[length..];
                 continue;
             }
             let Some(cell) = self.batch.next_cell(&mut self.cursor) else {
@@ -203,15 +203,15 @@ mod tests {
         batch
     }
 
-    fn encode_batch(batch: &RowBatch, enough: usize) -> Vec<u8> {
+    fn encode_batch(batch: &RowBatch, min_bytes: usize) -> Vec<u8> {
         let mut encoder = BinaryCopyEncoder::new(batch);
         let mut all = Vec::new();
         write_header(&mut all);
         loop {
-            let mut piece = Vec::new();
-            encoder.fill(&mut piece, enough);
-            all.extend_from_slice(&piece);
-            if piece.len() < enough {
+            let mut chunk = Vec::new();
+            encoder.fill(&mut chunk, min_bytes);
+            all.extend_from_slice(&chunk);
+            if chunk.len() < min_bytes {
                 write_trailer(&mut all);
                 return all;
             }
@@ -221,18 +221,18 @@ mod tests {
     #[test]
     fn values_round_trip_with_any_chunk_size() {
         let batch = sample_batch();
-        for enough in [1, 7, 1 << 20] {
-            let mut bytes = encode_batch(&batch, enough);
+        for min_bytes in [1, 7, 1 << 20] {
+            let mut bytes = encode_batch(&batch, min_bytes);
             // A second COPY on the same connection has a header of its own.
             bytes.extend(bytes.clone());
-            for piece in [1, 5, 311, bytes.len()] {
+            for chunk in [1, 5, 311, bytes.len()] {
                 let mut read = RowBatch::new(2);
                 let mut decoder = BinaryCopyDecoder::default();
-                for piece in bytes.chunks(piece) {
-                    decoder.decode("t", piece, &mut read).expect("rows");
+                for chunk in bytes.chunks(chunk) {
+                    decoder.decode("t", chunk, &mut read).expect("rows");
                 }
                 let expected: Vec<_> = batch.cells().chain(batch.cells()).collect();
-                assert_eq!(read.cells().collect::<Vec<_>>(), expected, "{piece}");
+                assert_eq!(read.cells().collect::<Vec<_>>(), expected, "{chunk}");
                 assert!(decoder.partial_row.is_empty());
             }
         }

@@ -106,41 +106,41 @@ pub fn adopt_row(
         let cell = std::mem::replace(&mut start, end + 1)..end;
         (&line[cell.clone()] != b"\\N").then_some(cell)
     };
-    let ends = memchr::memchr_iter(b'\t', &line).chain([line.len()]);
-    let cells: Vec<Option<Range<usize>>> = ends.map(cell).collect();
-    let is_kept = fields.iter().all(|field| field.shape == CopyCodec::Escaped);
-    if !is_kept || cells.len() != fields.len() || line.len() > limits::CELL_BYTES_MAX {
+    let cell_ends = memchr::memchr_iter(b'\t', &line).chain([line.len()]);
+    let cells: Vec<Option<Range<usize>>> = cell_ends.map(cell).collect();
+    let is_verbatim = fields.iter().all(|field| field.shape == CopyCodec::Escaped);
+    if !is_verbatim || cells.len() != fields.len() || line.len() > limits::CELL_BYTES_MAX {
         return decode_row(table, fields, &line, batch);
     }
     batch.adopt_row(line, &cells);
     Ok(())
 }
 
-/// Decodes a value with the codec `shape` and appends it to `batch`. A `bytea` value must be in the
+/// Decodes a value with the codec `codec` and appends it to `batch`. A `bytea` value must be in the
 /// hex output format.
 #[inline(always)]
 pub fn decode_cell(
-    shape: CopyCodec,
+    codec: CopyCodec,
     cell: &[u8],
     batch: &mut RowBatch,
 ) -> std::result::Result<(), &'static str> {
-    match shape {
+    match codec {
         CopyCodec::Escaped => batch.push(cell),
         CopyCodec::Text => batch.push_with(|out| unescape(cell, out)),
         CopyCodec::Hex => {
             let digits = cell
                 .strip_prefix(b"\\x")
                 .ok_or("bytea value does not start with \\x")?;
-            let mut whole = digits.len().is_multiple_of(2);
+            let mut is_valid = digits.len().is_multiple_of(2);
             batch.push_with(|out| {
                 for pair in digits.chunks_exact(2) {
                     match hex_digit(pair[0]).zip(hex_digit(pair[1])) {
                         Some((high, low)) => out.push(high << 4 | low),
-                        None => whole = false,
+                        None => is_valid = false,
                     }
                 }
             });
-            if !whole {
+            if !is_valid {
                 return Err("bytea value is not valid hexadecimal");
             }
         }
@@ -213,17 +213,17 @@ impl<'a> TextCopyEncoder<'a> {
         }
     }
 
-    /// Appends encoded data until `out` holds about `enough` bytes. Appends nothing once the batch
+    /// Appends encoded data until `out` holds about `min_bytes` bytes. Appends nothing once the batch
     /// is finished.
-    pub fn fill(&mut self, out: &mut Vec<u8>, enough: usize) -> Result<()> {
-        while self.zero_column_rows > 0 && out.len() < enough {
+    pub fn fill(&mut self, out: &mut Vec<u8>, min_bytes: usize) -> Result<()> {
+        while self.zero_column_rows > 0 && out.len() < min_bytes {
             out.push(b'\n');
             self.zero_column_rows -= 1;
         }
-        while out.len() < enough {
+        while out.len() < min_bytes {
             if let Some(rest) = self.rest.take() {
-                let (piece, rest) = rest.split_at(rest.len().min(CHUNK_BYTES));
-                self.encode_chunk(piece, out)?;
+                let (chunk, rest) = rest.split_at(rest.len().min(CHUNK_BYTES));
+                self.encode_chunk(chunk, out)?;
                 if rest.is_empty() {
                     self.end_cell(out)
                 } else {
@@ -275,24 +275,24 @@ impl<'a> TextCopyEncoder<'a> {
         Ok(())
     }
 
-    fn encode_chunk(&self, piece: &[u8], out: &mut Vec<u8>) -> Result<()> {
+    fn encode_chunk(&self, chunk: &[u8], out: &mut Vec<u8>) -> Result<()> {
         match self.fields[self.column].shape {
-            CopyCodec::Escaped => out.extend_from_slice(piece),
+            CopyCodec::Escaped => out.extend_from_slice(chunk),
             CopyCodec::Hex => {
                 const DIGITS: &[u8; 16] = b"0123456789abcdef";
-                out.reserve(piece.len() * 2);
-                for byte in piece {
+                out.reserve(chunk.len() * 2);
+                for byte in chunk {
                     out.push(DIGITS[usize::from(byte >> 4)]);
                     out.push(DIGITS[usize::from(byte & 15)]);
                 }
             }
             CopyCodec::Text | CopyCodec::Bits(_) => {
-                if piece.contains(&0) {
+                if chunk.contains(&0) {
                     return Err(self.unrepresentable_error(
                         "the value contains a NUL byte, which PostgreSQL text cannot store",
                     ));
                 }
-                escape(piece, out);
+                escape(chunk, out);
             }
         }
         Ok(())
@@ -383,14 +383,14 @@ mod tests {
         let mut encoder = TextCopyEncoder::new("t", fields, batch);
         let mut all = Vec::new();
         loop {
-            let mut piece = Vec::new();
+            let mut chunk = Vec::new();
             encoder
-                .fill(&mut piece, 1)
+                .fill(&mut chunk, 1)
                 .expect("the batch should be encodable");
-            if piece.is_empty() {
+            if chunk.is_empty() {
                 break;
             }
-            all.extend(piece);
+            all.extend(chunk);
         }
         let text = String::from_utf8_lossy(&all).into_owned();
         let mut read = RowBatch::new(fields.len());

@@ -93,8 +93,8 @@ impl PgEndpoint {
                 (other, _) => return Err(invalid_url(&format!("unsupported parameter {other:?}"))),
             }
         }
-        let whose = pool::compute_pool_key(endpoint, password.current()?.as_ref());
-        let link = PostgresConnectOptions {
+        let pool_key = pool::compute_pool_key(endpoint, password.current()?.as_ref());
+        let options = PostgresConnectOptions {
             host,
             address,
             port,
@@ -104,13 +104,17 @@ impl PgEndpoint {
             tls: tls.resolve().map_err(|why| invalid_url(&why))?,
             options: std::env::var("PGOPTIONS").unwrap_or_default(),
         };
-        let name = format!("{}@{}:{port}/{database}", link.user, link.destination());
+        let name = format!(
+            "{}@{}:{port}/{database}",
+            options.user,
+            options.destination()
+        );
         Ok(PgEndpoint {
-            options: link,
+            options,
             database,
             schema,
             name,
-            pool_key: whose,
+            pool_key,
             instance: None,
         })
     }
@@ -178,13 +182,13 @@ impl PgEndpoint {
             .await
     }
 
-    /// Connects and configures a session. `made_room` means that pooled connections were just
+    /// Connects and configures a session. `closed_idle` means that pooled connections were just
     /// closed; the server may still count them, so a connection limit error is retried briefly.
     async fn connect_session(
         &self,
         role: Role,
         purpose: PgPurpose,
-        mut made_room: bool,
+        mut closed_idle: bool,
     ) -> Result<PgSession, PgError> {
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
         let started = Instant::now();
@@ -194,9 +198,9 @@ impl PgEndpoint {
                 Ok(Err(failed)) => failed,
                 Ok(Ok(conn)) => break conn,
             };
-            made_room |= pool::close_idle(self.pool_key);
+            closed_idle |= pool::close_idle(self.pool_key);
             let is_full = failed.sqlstate == TOO_MANY_CONNECTIONS;
-            if !(is_full && made_room && started.elapsed() < pool::REUSE_TIMEOUT) {
+            if !(is_full && closed_idle && started.elapsed() < pool::REUSE_TIMEOUT) {
                 let error = failed.error.or_make(role, &ident(&self.database));
                 return Err(PgError { error, ..failed });
             }

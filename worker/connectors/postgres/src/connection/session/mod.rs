@@ -157,14 +157,14 @@ impl PgSession {
 
     async fn read_server_info(&mut self) -> Result<(), PgError> {
         // Querying the `pg_stat_activity` view would cost more than the rest of the session setup.
-        let asked = format!(
+        let sql = format!(
             "SELECT current_setting('server_version'), \
             current_setting('server_version_num'), current_setting('server_encoding'), \
             pg_is_in_recovery()::text, current_setting('max_prepared_transactions'), \
             pg_backend_pid()::text, (SELECT (extract(epoch FROM backend_start) * 1000000)::int8::text \
             FROM pg_catalog.pg_stat_get_activity(pg_backend_pid())), {HAS_SQL_FUNCTIONS}"
         );
-        let row = self.row(&asked).await?.unwrap_or_default();
+        let row = self.row(&sql).await?.unwrap_or_default();
         let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
         self.server = PgServerInfo {
             version: cell(0),
@@ -376,11 +376,11 @@ impl PgSession {
     }
 }
 
-/// Returns whether a transaction is open after `sql`, given whether one `was` open before.
+/// Returns whether a transaction is open after `sql`, given whether one `was_open` open before.
 /// Recognizes only the statement forms that Sterna generates.
-fn leaves_transaction_open(sql: &str, was: bool) -> bool {
-    let ends = sql.ends_with("COMMIT") || sql.ends_with("ROLLBACK");
-    (was || sql.starts_with("BEGIN")) && !ends && !sql.starts_with("PREPARE TRANSACTION")
+fn leaves_transaction_open(sql: &str, was_open: bool) -> bool {
+    let closes = sql.ends_with("COMMIT") || sql.ends_with("ROLLBACK");
+    (was_open || sql.starts_with("BEGIN")) && !closes && !sql.starts_with("PREPARE TRANSACTION")
 }
 
 fn sets_savepoint(sql: &str) -> bool {
@@ -409,7 +409,7 @@ impl CopyOutStream<'_> {
     pub async fn next(&mut self) -> Result<Option<Bytes>, PgError> {
         match with_lazy_timeout(self.deadline, self.stream.next()).await {
             Err(_) => Err(PgError::timed_out(&self.name, "COPY TO STDOUT")),
-            Ok(Some(Ok(piece))) => Ok(Some(piece)),
+            Ok(Some(Ok(chunk))) => Ok(Some(chunk)),
             Ok(Some(Err(error))) => Err(classify(&error, &self.name, self.role)),
             Ok(None) => {
                 *self.busy = false;
@@ -435,12 +435,12 @@ mod tests {
     #[test]
     fn statements_of_one_transaction_count_once() {
         let mut open = false;
-        let mut begun = |sql: &str| {
+        let mut starts_transaction = |sql: &str| {
             let begins = !open;
             open = leaves_transaction_open(sql, open);
             begins
         };
-        let set = [
+        let cases = [
             ("SELECT 1", true),
             ("BEGIN; SAVEPOINT sterna_set; DELETE FROM t", true),
             ("ROLLBACK TO SAVEPOINT sterna_set", false),
@@ -451,9 +451,9 @@ mod tests {
             ("COMMIT PREPARED 'x'", true),
             ("SELECT 1", true),
         ];
-        for (sql, begins) in set {
-            assert_eq!(begun(sql), begins, "{sql}");
+        for (sql, begins) in cases {
+            assert_eq!(starts_transaction(sql), begins, "{sql}");
         }
-        assert!(sets_savepoint(set[1].0) && !sets_savepoint(set[2].0));
+        assert!(sets_savepoint(cases[1].0) && !sets_savepoint(cases[2].0));
     }
 }

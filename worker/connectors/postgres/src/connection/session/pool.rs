@@ -55,9 +55,9 @@ pub struct PoolTicket {
 
 impl PoolTicket {
     /// Creates the ticket of a newly opened connection with the given pool key.
-    pub fn new(whose: u128) -> PoolTicket {
+    pub fn new(pool_key: u128) -> PoolTicket {
         PoolTicket {
-            pool_key: whose,
+            pool_key,
             runtime: Handle::current().id(),
             opened: Instant::now(),
             job: None,
@@ -77,8 +77,8 @@ struct IdleConnection<C> {
     _expiry_task: AbortOnDropHandle<()>,
 }
 
-fn lock_ignoring_poison<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A pool of idle connections of one type.
@@ -98,19 +98,23 @@ impl<C: Send + 'static> IdlePool<C> {
 
     /// Takes a connection reserved for `job`, or else an unreserved one. The server may have closed
     /// it in the meantime.
-    pub fn take(&self, whose: u128, job: Option<&(JobUid, PgPurpose)>) -> Option<(C, PoolTicket)> {
-        let wanted = PoolTicket::new(whose);
-        let mut resting = self.live_entries();
-        let of = |job: Option<&(JobUid, PgPurpose)>| {
-            let fits = |one: &IdleConnection<C>| {
-                one.ticket.is_compatible(&wanted) && one.ticket.job.as_ref() == job
+    pub fn take(
+        &self,
+        pool_key: u128,
+        job: Option<&(JobUid, PgPurpose)>,
+    ) -> Option<(C, PoolTicket)> {
+        let requested = PoolTicket::new(pool_key);
+        let mut idle = self.live_entries();
+        let find_for = |job: Option<&(JobUid, PgPurpose)>| {
+            let fits = |entry: &IdleConnection<C>| {
+                entry.ticket.is_compatible(&requested) && entry.ticket.job.as_ref() == job
             };
-            resting.iter().rposition(fits)
+            idle.iter().rposition(fits)
         };
-        let at = of(job).or_else(|| of(None))?;
-        let place = resting[at].slot.upgrade();
-        let ticket = resting.remove(at).ticket;
-        let conn = lock_ignoring_poison(&*place?).take()?;
+        let at = find_for(job).or_else(|| find_for(None))?;
+        let slot = idle[at].slot.upgrade();
+        let ticket = idle.remove(at).ticket;
+        let conn = lock_ignoring_poison(&*slot?).take()?;
         Some((conn, ticket))
     }
 
@@ -119,31 +123,31 @@ impl<C: Send + 'static> IdlePool<C> {
         if ticket.opened.elapsed() >= AGE_MAX {
             return;
         }
-        let place = Arc::new(Mutex::new(Some(conn)));
-        let known = Arc::downgrade(&place);
+        let slot = Arc::new(Mutex::new(Some(conn)));
+        let weak_slot = Arc::downgrade(&slot);
         let holder = tokio::spawn(async move {
             sleep(IDLE_TIMEOUT).await;
-            drop(place);
+            drop(slot);
         });
-        let mut resting = self.live_entries();
-        let beside = |one: &IdleConnection<C>| one.ticket.is_compatible(&ticket);
-        if resting.iter().filter(|one| beside(one)).count() >= IDLE_MAX
-            && let Some(longest) = resting.iter().position(beside)
+        let mut idle = self.live_entries();
+        let is_compatible = |entry: &IdleConnection<C>| entry.ticket.is_compatible(&ticket);
+        if idle.iter().filter(|entry| is_compatible(entry)).count() >= IDLE_MAX
+            && let Some(longest) = idle.iter().position(is_compatible)
         {
-            resting.remove(longest);
+            idle.remove(longest);
         }
-        resting.push(IdleConnection {
+        idle.push(IdleConnection {
             ticket,
-            slot: known,
+            slot: weak_slot,
             _expiry_task: AbortOnDropHandle::new(holder),
         });
     }
 
-    fn close(&self, whose: u128) -> bool {
-        let mut resting = self.live_entries();
-        let count = resting.len();
-        resting.retain(|one| one.ticket.pool_key != whose);
-        resting.len() < count
+    fn close(&self, pool_key: u128) -> bool {
+        let mut idle = self.live_entries();
+        let count = idle.len();
+        idle.retain(|entry| entry.ticket.pool_key != pool_key);
+        idle.len() < count
     }
 }
 
@@ -160,8 +164,8 @@ pub fn compute_pool_key(endpoint: &Endpoint, password: Option<&SecretString>) ->
 }
 
 /// Closes all pooled connections of an endpoint, and returns whether there were any.
-pub fn close_idle(whose: u128) -> bool {
-    DRIVER_POOL.close(whose) | BULK_POOL.close(whose)
+pub fn close_idle(pool_key: u128) -> bool {
+    DRIVER_POOL.close(pool_key) | BULK_POOL.close(pool_key)
 }
 
 /// Resets a driver connection in the background and returns it to the pool, or closes it if it

@@ -71,8 +71,8 @@ async fn is_shared(conn: &mut PgConnection, mut other: DriverConnection) -> sqlx
 }
 
 async fn backend_pid(conn: &mut PgConnection) -> sqlx::Result<i32> {
-    let asked = sqlx::query_scalar("SELECT pg_catalog.pg_backend_pid()");
-    asked.persistent(false).fetch_one(conn).await
+    let query = sqlx::query_scalar("SELECT pg_catalog.pg_backend_pid()");
+    query.persistent(false).fetch_one(conn).await
 }
 
 fn transaction_pooler_error(name: &str) -> PgError {

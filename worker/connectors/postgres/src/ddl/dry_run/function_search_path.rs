@@ -33,26 +33,26 @@ struct FunctionUse {
 impl FunctionUse {
     /// Returns the name of the table or materialized view that uses the function. The user must
     /// exclude that object, because it would fail if only the function were excluded.
-    fn caller(&self, plan: &Plan, home: &str) -> String {
-        let is_it = |one: &&TablePlan| {
-            let schema = one.target.schema.as_deref().unwrap_or(home);
-            schema == self.schema && one.target.name == self.table
+    fn caller(&self, plan: &Plan, default_schema: &str) -> String {
+        let is_caller = |planned: &&TablePlan| {
+            let schema = planned.target.schema.as_deref().unwrap_or(default_schema);
+            schema == self.schema && planned.target.name == self.table
         };
-        match plan.tables.iter().find(is_it) {
+        match plan.tables.iter().find(is_caller) {
             Some(table) => table.source.full_name(),
             None => self.view.as_ref().unwrap_or(&self.table).clone(),
         }
     }
 }
 
-/// Calls the newly created functions (`made`) under the restricted `search_path`, and returns
+/// Calls the newly created functions (`functions`) under the restricted `search_path`, and returns
 /// the planned objects whose function fails. Must run in a transaction that will be rolled back.
 pub async fn find_search_path_failures(
-    at: &mut DdlSession,
+    ddl: &mut DdlSession,
     plan: &Plan,
-    made: &[&str],
+    functions: &[&str],
 ) -> Result<Vec<RejectedDefinition>> {
-    let made = Vec::from_iter(made.iter().map(|name| quote_literal(name))).join(", ");
+    let functions = Vec::from_iter(functions.iter().map(|name| quote_literal(name))).join(", ");
     // Skip volatile functions, whose side effects may survive a rollback.
     let sql = format!(
         "SELECT DISTINCT p.oid::regprocedure::text AS function, format('%s.%I(%s)', p.pronamespace::regnamespace, \
@@ -64,28 +64,30 @@ pub async fn find_search_path_failures(
          d.classid = 'pg_rewrite'::regclass AND r.oid = d.objid LEFT JOIN pg_index i ON d.classid = \
          'pg_class'::regclass AND i.indexrelid = d.objid JOIN pg_class c ON c.oid = coalesce(i.indrelid, r.ev_class) \
          JOIN pg_namespace n ON n.oid = c.relnamespace WHERE current_setting('server_version_num')::int >= 170000 \
-         AND p.provolatile <> 'v' AND p.oid::regprocedure::text = ANY (ARRAY[{made}]::text[]) AND (c.relkind = 'm' \
+         AND p.provolatile <> 'v' AND p.oid::regprocedure::text = ANY (ARRAY[{functions}]::text[]) AND (c.relkind = 'm' \
          OR i.indrelid IS NOT NULL) ORDER BY 1, 4, 5"
     );
     let mut refused = Vec::new();
-    for call in query_as::<FunctionUse>(&mut at.session, &sql).await? {
+    for call in query_as::<FunctionUse>(&mut ddl.session, &sql).await? {
         let function = &call.function;
         let prepare = format!(
             "SAVEPOINT called; ALTER FUNCTION {function} CALLED ON NULL INPUT; SET LOCAL search_path = pg_catalog, \
              pg_temp; SET LOCAL statement_timeout = {CALL_TIMEOUT_MS}"
         );
-        at.session.run(&prepare).await?;
-        match at.session.run(&format!("SELECT {}", call.sql)).await {
+        ddl.session.run(&prepare).await?;
+        match ddl.session.run(&format!("SELECT {}", call.sql)).await {
             Err(failed) if failed.is_fatal() => return Err(failed.into()),
             Err(failed) if failed.is_search_path_error() => {
-                let caller = call.caller(plan, &at.schema);
+                let caller = call.caller(plan, &ddl.schema);
                 let about = format!("function {function}, used by {caller}");
                 refused.push(RejectedDefinition::new(caller, &about, failed.error));
             }
             // Ignore other errors, which the NULL arguments may have caused.
             _ => {}
         }
-        at.session.run("ROLLBACK TO called; RELEASE called").await?;
+        ddl.session
+            .run("ROLLBACK TO called; RELEASE called")
+            .await?;
     }
     Ok(refused)
 }

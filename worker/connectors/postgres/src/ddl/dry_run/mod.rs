@@ -52,46 +52,48 @@ pub async fn dry_run_ddl(host: &PgEndpoint, plan: &Plan) -> Result<Option<DdlDry
     if same_engine && has_unplanned_parents(plan) {
         return Ok(None);
     }
-    let there = read_existing_objects(&mut session, &plan.objects).await?;
+    let existing = read_existing_objects(&mut session, &plan.objects).await?;
     session.run(DDL_SETTINGS).await?;
     session.run("BEGIN READ WRITE").await?;
-    let mut at = DdlSession {
+    let mut ddl = DdlSession {
         session,
         lease: LeaseCheck::always(),
         schema: host.schema.clone(),
         same_engine,
     };
-    let (left, untried) = run_with_retries(&mut at, plan_steps(plan, &there, &host.schema)).await?;
-    let is_made =
-        |one: &&SchemaObject| one.kind == "function" && !there.contains_key(&object_key(one));
-    let made = plan.objects.iter().filter(is_made);
-    let made = Vec::from_iter(made.map(|function| function.name.as_str()));
-    let mut rehearsed = classify_failures(left, untried);
+    let (left, untried) =
+        run_with_retries(&mut ddl, plan_steps(plan, &existing, &host.schema)).await?;
+    let is_created = |object: &&SchemaObject| {
+        object.kind == "function" && !existing.contains_key(&object_key(object))
+    };
+    let functions = plan.objects.iter().filter(is_created);
+    let functions = Vec::from_iter(functions.map(|function| function.name.as_str()));
+    let mut result = classify_failures(left, untried);
     // After an incomplete dry run, a function could fail only because an object is missing.
-    if rehearsed.untried.is_none() && !made.is_empty() {
-        rehearsed
-            .refused
-            .extend(function_search_path::find_search_path_failures(&mut at, plan, &made).await?);
+    if result.untried.is_none() && !functions.is_empty() {
+        result.refused.extend(
+            function_search_path::find_search_path_failures(&mut ddl, plan, &functions).await?,
+        );
     }
-    at.session.run("ROLLBACK").await?;
-    Ok(Some(rehearsed))
+    ddl.session.run("ROLLBACK").await?;
+    Ok(Some(result))
 }
 
 fn has_unplanned_parents(plan: &Plan) -> bool {
     let tables: Vec<&TableSchema> = plan.tables.iter().map(|table| &table.source).collect();
-    let family = TableHierarchy::new(Engine::Postgres, tables.iter().copied());
+    let hierarchy = TableHierarchy::new(Engine::Postgres, tables.iter().copied());
     tables.iter().enumerate().any(|(at, table)| {
-        let kin = Engine::Postgres.dialect().kin(table);
-        kin.is_some_and(|kin| kin.parents.len() > family.above(at).count())
+        let lineage = Engine::Postgres.dialect().kin(table);
+        lineage.is_some_and(|lineage| lineage.parents.len() > hierarchy.above(at).count())
     })
 }
 
-fn plan_steps(plan: &Plan, there: &ExistingObjects, home: &str) -> Vec<DryRunStep> {
+fn plan_steps(plan: &Plan, existing: &ExistingObjects, default_schema: &str) -> Vec<DryRunStep> {
     let same_engine = plan.source.engine == Engine::Postgres;
     // Skip data-changing statements: sequence values are not rolled back, and refreshing a
     // materialized view can have side effects.
     let is_tried =
-        |object: &&SchemaObject| !object.is_state() && !there.contains_key(&object_key(object));
+        |object: &&SchemaObject| !object.is_state() && !existing.contains_key(&object_key(object));
     let objects = |stage: ObjectStage| {
         let objects = plan.objects.iter().filter(is_tried);
         let objects = objects.filter(move |object| object.stage == stage);
@@ -102,7 +104,7 @@ fn plan_steps(plan: &Plan, there: &ExistingObjects, home: &str) -> Vec<DryRunSte
             optional: object.optional,
         })
     };
-    let schemas = sql_builder::target_schemas(&plan.tables, home).into_iter();
+    let schemas = sql_builder::target_schemas(&plan.tables, default_schema).into_iter();
     let mut steps = Vec::from_iter(schemas.map(|schema| DryRunStep {
         name: format!("schema {schema}"),
         description: String::new(),
@@ -111,28 +113,37 @@ fn plan_steps(plan: &Plan, there: &ExistingObjects, home: &str) -> Vec<DryRunSte
         optional: true,
     }));
     steps.extend(objects(ObjectStage::BeforeTables));
-    let create = |table| table_step(table, "table", sql_builder::create_table_sql(table, home));
+    let create = |table| {
+        table_step(
+            table,
+            "table",
+            sql_builder::create_table_sql(table, default_schema),
+        )
+    };
     // Create table partitions first: one attached after its parent is indexed would get an index
     // automatically.
-    let members = plan.tables.iter().filter(|one| one.target.member.is_some());
+    let members = plan
+        .tables
+        .iter()
+        .filter(|planned| planned.target.member.is_some());
     steps.extend(members.map(create));
     for table in &plan.tables {
         steps.extend(table.target.member.is_none().then(|| create(table)));
-        let key = sql_builder::add_primary_key_sql(table, home);
+        let key = sql_builder::add_primary_key_sql(table, default_schema);
         steps.extend(key.map(|sql| table_step(table, "primary key of", sql)));
-        for made in sql_builder::index_statements(table, same_engine, home) {
-            let index = format!("index {} of", made.name);
-            steps.push(table_step(table, &index, made.create));
+        for ddl in sql_builder::index_statements(table, same_engine, default_schema) {
+            let index = format!("index {} of", ddl.name);
+            steps.push(table_step(table, &index, ddl.create));
         }
     }
     for table in &plan.tables {
-        for made in sql_builder::index_statements(table, same_engine, home) {
-            let index = format!("index {} of", made.name);
-            steps.extend(made.attach.map(|sql| table_step(table, &index, sql)));
+        for ddl in sql_builder::index_statements(table, same_engine, default_schema) {
+            let index = format!("index {} of", ddl.name);
+            steps.extend(ddl.attach.map(|sql| table_step(table, &index, sql)));
         }
     }
     for table in &plan.tables {
-        for (name, sql) in sql_builder::foreign_key_statements(table, same_engine, home) {
+        for (name, sql) in sql_builder::foreign_key_statements(table, same_engine, default_schema) {
             steps.push(table_step(table, &format!("foreign key {name} of"), sql));
         }
     }
@@ -153,26 +164,27 @@ fn table_step(table: &TablePlan, part: &str, sql: String) -> DryRunStep {
 /// Runs the steps, retrying failures until a pass makes no progress. Returns the remaining failures
 /// and, if the run stopped early, the reason.
 async fn run_with_retries(
-    at: &mut DdlSession,
+    ddl: &mut DdlSession,
     mut pending: Vec<DryRunStep>,
 ) -> Result<(Vec<(DryRunStep, PgError)>, Option<&'static str>)> {
     loop {
         let (before, mut left) = (pending.len(), Vec::new());
-        for (place, step) in pending.into_iter().enumerate() {
-            let is_asked = (place + 1).is_multiple_of(LOCK_CHECK_INTERVAL);
-            if is_asked && at.session.scalar(LOCK_TABLE_HALF_FULL).await?.as_deref() == Some("true")
+        for (index, step) in pending.into_iter().enumerate() {
+            let check_locks = (index + 1).is_multiple_of(LOCK_CHECK_INTERVAL);
+            if check_locks
+                && ddl.session.scalar(LOCK_TABLE_HALF_FULL).await?.as_deref() == Some("true")
             {
                 let why = "max_locks_per_transaction is too low to create all objects in one \
                      transaction";
                 return Ok((left, Some(why)));
             }
-            at.session.run("SAVEPOINT tried").await?;
-            match at.execute(&step.sql).await {
-                Ok(()) => at.session.run("RELEASE tried").await?,
+            ddl.session.run("SAVEPOINT tried").await?;
+            match ddl.execute(&step.sql).await {
+                Ok(()) => ddl.session.run("RELEASE tried").await?,
                 Err(failed) if failed.is_fatal() => return Err(failed.into()),
                 Err(failed) => {
                     left.push((step, failed));
-                    at.session.run("ROLLBACK TO tried; RELEASE tried").await?
+                    ddl.session.run("ROLLBACK TO tried; RELEASE tried").await?
                 }
             };
         }

@@ -199,12 +199,12 @@ pub async fn read_matching_rows(
     let named = |failed: crate::error::PgError| failed.context(&table);
     let mut batch = RowBatch::new(lines.fields.len());
     for select in &selects {
-        let mut pieces = session
+        let mut chunks = session
             .copy_out(&lines.copy_sql(select))
             .await
             .map_err(named)?;
-        while let Some(piece) = pieces.next().await.map_err(named)? {
-            lines.decode(&piece, &mut batch)?;
+        while let Some(chunk) = chunks.next().await.map_err(named)? {
+            lines.decode(&chunk, &mut batch)?;
         }
     }
     Ok(batch)
@@ -263,8 +263,8 @@ impl BulkRead {
         let sql = format!("{BEGIN_SNAPSHOT}; COPY ({SNAPSHOT_QUERY}) TO STDOUT");
         self.conn.send_query(&sql).await?;
         let mut line = Vec::new();
-        let reading = self.conn.fill(|piece| {
-            line.extend_from_slice(piece);
+        let reading = self.conn.fill(|chunk| {
+            line.extend_from_slice(chunk);
             Ok(false)
         });
         reading.await?;
@@ -297,8 +297,8 @@ impl BulkRead {
                 self.portion.on_the_way(self.conn.round_trip());
             }
             let lines = &mut self.decoder;
-            let read = self.conn.fill(|piece| {
-                lines.decode(piece, &mut batch)?;
+            let read = self.conn.fill(|chunk| {
+                lines.decode(chunk, &mut batch)?;
                 Ok(batch.is_full())
             });
             self.status = read
@@ -350,11 +350,11 @@ impl CopyOutDecoder {
         format!("COPY ({select}) TO STDOUT{options}")
     }
 
-    fn decode(&mut self, piece: &[u8], batch: &mut RowBatch) -> Result<()> {
+    fn decode(&mut self, chunk: &[u8], batch: &mut RowBatch) -> Result<()> {
         if let Some(decoder) = &mut self.binary {
-            return decoder.decode(&self.table, piece, batch);
+            return decoder.decode(&self.table, chunk, batch);
         }
-        let mut rest = piece;
+        let mut rest = chunk;
         while let Some(end) = memchr::memchr(b'\n', rest) {
             let (line, after) = (&rest[..end], &rest[end + 1..]);
             if self.partial_row.is_empty() {
@@ -393,9 +393,9 @@ async fn stream_batches(
     let mut batch = empty();
     for select in &work.selects {
         let copy = work.decoder.copy_sql(select);
-        let mut pieces = session.copy_out(&copy).await.map_err(named)?;
-        while let Some(piece) = pieces.next().await.map_err(named)? {
-            work.decoder.decode(&piece, &mut batch)?;
+        let mut chunks = session.copy_out(&copy).await.map_err(named)?;
+        while let Some(chunk) = chunks.next().await.map_err(named)? {
+            work.decoder.decode(&chunk, &mut batch)?;
             if batch.is_full() {
                 let ready = std::mem::replace(&mut batch, empty());
                 if full.send(ready).await.is_err() {
@@ -453,18 +453,18 @@ fn select_statements(
         .collect();
     // Read through a partitioned table only if its partitions are not separate job tables.
     // Inheritance children are always separate.
-    let whole = request.form == CellForm::Canonical && table.member == Some(PartitionRole::Root);
+    let flatten = request.form == CellForm::Canonical && table.member == Some(PartitionRole::Root);
     let select = format!(
         "SELECT {} FROM {}{}",
         list.join(", "),
-        if whole { "" } else { "ONLY " },
+        if flatten { "" } else { "ONLY " },
         qualified(host.schema_of(table.schema.as_deref()), &table.name)
     );
-    let of = |condition: Option<String>| match condition {
+    let query_for = |condition: Option<String>| match condition {
         None => select.clone(),
         Some(condition) => format!("{select} WHERE {condition}"),
     };
-    conditions.into_iter().map(of).collect()
+    conditions.into_iter().map(query_for).collect()
 }
 
 /// Returns the SQL condition `from <= key < until`, or `None` for an unbounded range. The literals

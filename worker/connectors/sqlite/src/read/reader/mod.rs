@@ -123,17 +123,17 @@ struct SqliteRangeScan {
 }
 
 impl SqliteRangeScan {
-    fn new(request: &ReadRequest, wide_text: bool) -> Result<SqliteRangeScan> {
+    fn new(request: &ReadRequest, is_utf16: bool) -> Result<SqliteRangeScan> {
         let table = &request.table;
-        let (layout, list) = SqliteRowDecoder::new(request, wide_text)?;
+        let (layout, list) = SqliteRowDecoder::new(request, is_utf16)?;
         let select = format!(
             "SELECT {} FROM {} AS s",
             list.join(", "),
             quote(&table.name)
         );
-        let whole = [KeyRange::default()];
+        let full_range = [KeyRange::default()];
         let ranges = if request.ranges.is_empty() {
-            &whole[..]
+            &full_range[..]
         } else {
             &request.ranges
         };
@@ -158,13 +158,13 @@ impl SqliteRangeScan {
     fn send_batches(
         &self,
         conn: &Connection,
-        place: &SqliteErrorContext,
+        context: &SqliteErrorContext,
         sender: &mut batch_channel::BatchSender,
     ) -> Result<()> {
         let empty = || RowBatch::up_to(self.decoder.width(), self.portion.bytes());
         let mut batch = empty();
         for (sql, arguments) in &self.selects {
-            let failed = |error| place.error(sql, &error);
+            let failed = |error| context.error(sql, &error);
             let mut statement = conn.prepare(sql).map_err(failed)?;
             let rows = statement.query(params_from_iter(arguments));
             let mut rows = rows.map_err(failed)?;
@@ -196,8 +196,8 @@ async fn run_scan(
     plan: SqliteRangeScan,
     mut sender: batch_channel::BatchSender,
 ) -> Result<()> {
-    let place = session.error_context();
-    let read = session.call(move |conn| plan.send_batches(conn, &place, &mut sender));
+    let context = session.error_context();
+    let read = session.call(move |conn| plan.send_batches(conn, &context, &mut sender));
     read.await?
 }
 
@@ -265,13 +265,13 @@ pub fn bound_condition(
         .iter()
         .map(|name| format!("s.{}", quote(name)))
         .collect();
-    let marks = vec!["?"; columns.len()];
+    let placeholders = vec!["?"; columns.len()];
     Ok(match columns.as_slice() {
-        [one] => format!("{one} {comparison} ?"),
+        [column] => format!("{column} {comparison} ?"),
         _ => format!(
             "({}) {comparison} ({})",
             columns.join(", "),
-            marks.join(", ")
+            placeholders.join(", ")
         ),
     })
 }

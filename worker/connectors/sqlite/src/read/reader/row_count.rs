@@ -38,12 +38,12 @@ async fn count_where(
         "SELECT count(*) FROM {} AS s{clause}",
         quote(&request.table.name)
     );
-    let place = session.error_context();
+    let context = session.error_context();
     let counting = session.call(move |conn| {
         let count = conn.query_row(&sql, params_from_iter(&arguments), |row| {
             row.get::<_, i64>(0)
         });
-        count.map_err(|error| place.error(&sql, &error))
+        count.map_err(|error| context.error(&sql, &error))
     });
     Ok(counting.await??.unsigned_abs())
 }

@@ -222,26 +222,26 @@ async fn diff_binlog_and_reader(port: u16, database: &str, from: &(Vec<u8>, u64)
     for table in &inspection.tables {
         for (form, net) in FORMS.into_iter().zip(&nets[&table.name]) {
             let read = read_rows(&source, &schema_for_format(table, form), form).await;
-            let place = format!("{} {form:?}", table.name);
+            let label = format!("{} {form:?}", table.name);
             match (read, &net.error) {
                 (Ok(read), None) if read == net.rows => {}
                 (Ok(read), None) => {
-                    let gone = |a: &RowCounts, b: &RowCounts| -> Vec<String> {
+                    let only_in = |a: &RowCounts, b: &RowCounts| -> Vec<String> {
                         let rows = a.iter().filter(|(row, count)| b.get(*row) != Some(count));
                         rows.take(3)
                             .map(|(row, count)| format_row(row, *count))
                             .collect()
                     };
                     differences.push(format!(
-                        "{place}: the reader returned {:?}, but the binlog has {:?}",
-                        gone(&read, &net.rows),
-                        gone(&net.rows, &read)
+                        "{label}: the reader returned {:?}, but the binlog has {:?}",
+                        only_in(&read, &net.rows),
+                        only_in(&net.rows, &read)
                     ));
                 }
                 // Both reject the same value.
-                (Err(one), Some(other)) if one == *other => {}
+                (Err(read_error), Some(other)) if read_error == *other => {}
                 (read, error) => {
-                    differences.push(format!("{place}: {:?} {error:?}", read.err()));
+                    differences.push(format!("{label}: {:?} {error:?}", read.err()));
                 }
             }
         }

@@ -62,14 +62,14 @@ async fn pinned_read(
         ..full_scan(table, table, CellForm::Native)
     };
     let mut reader = source.read(request).await.expect("opened");
-    let place = reader.snapshot().expect("a position");
+    let position = reader.snapshot().expect("a position");
     let mut rows = RowCounts::new();
     while let Some(batch) = reader.next().await.expect("read") {
         for row in rows_of(&batch) {
             *rows.entry(row).or_default() += 1;
         }
     }
-    (place, rows)
+    (position, rows)
 }
 
 async fn check_read_positions(port: u16, engine: &str, pause: Duration) {
@@ -103,9 +103,9 @@ async fn check_read_positions(port: u16, engine: &str, pause: Duration) {
     let mut reads = Vec::new();
     for _ in 0..2 {
         // Wait for some commits, so that the reads differ however slow the writers are.
-        let (before, began) = (written.load(Ordering::Relaxed), Instant::now());
+        let (before, started) = (written.load(Ordering::Relaxed), Instant::now());
         while written.load(Ordering::Relaxed) < before + 5 {
-            assert!(began.elapsed() < TIMEOUT, "no writes were observed");
+            assert!(started.elapsed() < TIMEOUT, "no writes were observed");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         for _ in 0..4 {
@@ -117,17 +117,18 @@ async fn check_read_positions(port: u16, engine: &str, pause: Duration) {
     for writer in writers {
         writer.await.expect("ran");
     }
-    let places: std::collections::BTreeSet<_> = reads.iter().map(|(place, _)| place).collect();
-    assert!(places.len() > 1, "nothing was written between the reads");
-    for (place, rows) in reads {
-        let (file, offset) = place.rsplit_once(':').expect("file and offset");
+    let positions: std::collections::BTreeSet<_> =
+        reads.iter().map(|(position, _)| position).collect();
+    assert!(positions.len() > 1, "nothing was written between the reads");
+    for (position, rows) in reads {
+        let (file, offset) = position.rsplit_once(':').expect("file and offset");
         let until = (file.as_bytes().to_vec(), offset.parse().expect("a number"));
         let nets = replay_binlog(port, &database, &inspection.tables, &from, Some(until)).await;
         let logged = &nets["t"][0];
         assert_eq!(logged.error, None);
         assert!(
             logged.rows == rows,
-            "{engine} {pause:?}: {place} splits wrongly"
+            "{engine} {pause:?}: {position} splits wrongly"
         );
     }
 }

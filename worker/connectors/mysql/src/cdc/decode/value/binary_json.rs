@@ -128,12 +128,12 @@ fn write_container(out: &mut Vec<u8>, kind: u8, data: &[u8], depth: usize) -> Op
         let kind = *data.get(entry)?;
         let inline =
             matches!(kind, LITERAL | INT16 | UINT16) || (large && matches!(kind, INT32 | UINT32));
-        let place = if inline {
+        let start = if inline {
             entry + 1
         } else {
             read_size(data, entry + 1, large)?
         };
-        write_value(out, kind, data.get(place..)?, depth + 1)?;
+        write_value(out, kind, data.get(start..)?, depth + 1)?;
     }
     out.push(if is_object { b'}' } else { b']' });
     Some(())
@@ -196,9 +196,9 @@ fn write_base64(out: &mut Vec<u8>, data: &[u8]) {
         }
         let byte = |at: usize| usize::from(bytes.get(at).copied().unwrap_or(0));
         let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for place in 0..4 {
-            if place <= bytes.len() {
-                out.push(alphabet[bits >> (18 - 6 * place) & 63])
+        for index in 0..4 {
+            if index <= bytes.len() {
+                out.push(alphabet[bits >> (18 - 6 * index) & 63])
             } else {
                 out.push(b'=')
             }

@@ -94,8 +94,9 @@ impl BinlogEncoding {
             bytes,
             fraction,
         };
-        let part = |whole: usize, fraction: u8| {
-            (fraction <= 6).then(|| fixed(whole + temporal::fraction_bytes(fraction), fraction))
+        let part = |base_bytes: usize, fraction: u8| {
+            (fraction <= 6)
+                .then(|| fixed(base_bytes + temporal::fraction_bytes(fraction), fraction))
         };
         Some(match raw {
             TINY | YEAR => fixed(1, 0),

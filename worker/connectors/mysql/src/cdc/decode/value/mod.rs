@@ -75,22 +75,22 @@ pub struct BinlogColumnDecoder {
 
 impl BinlogColumnDecoder {
     pub fn new(table: &str, column: &Column, form: CellForm) -> Result<BinlogColumnDecoder> {
-        let place = format!("{table}.{}", column.name);
+        let column_name = format!("{table}.{}", column.name);
         let native_type = column.native_type.to_ascii_lowercase();
         let unknown = || {
             Error::permanent(
                 Code::UnsupportedType,
                 format!(
-                    "column {place} has type {}, which cannot be decoded from the binlog",
+                    "column {column_name} has type {}, which cannot be decoded from the binlog",
                     column.native_type
                 ),
             )
         };
-        let (fits, print) = column_format(column, &native_type, form).ok_or_else(unknown)?;
+        let (type_codes, print) = column_format(column, &native_type, form).ok_or_else(unknown)?;
         Ok(BinlogColumnDecoder {
             format: print,
             charset: column.charset.clone().unwrap_or_default(),
-            type_codes: fits,
+            type_codes,
             decimal: match column.canonical {
                 CanonicalType::Decimal { precision, scale } => Some((precision, scale)),
                 _ => None,
@@ -101,7 +101,7 @@ impl BinlogColumnDecoder {
                 | CanonicalType::Timestamp { fraction } => fraction,
                 _ => 0,
             },
-            column_name: place,
+            column_name,
         })
     }
 
@@ -162,20 +162,22 @@ impl BinlogColumnDecoder {
         }
     }
 
-    /// Decodes a raw value and appends it to `rows`. `spare` is a scratch buffer.
+    /// Decodes a raw value and appends it to `rows`. `scratch` is a scratch buffer.
     #[inline]
     pub fn append(
         &self,
         wire: &BinlogEncoding,
         raw: &[u8],
-        spare: &mut Vec<u8>,
+        scratch: &mut Vec<u8>,
         rows: &mut RowBatch,
     ) -> Result<()> {
         if let BinlogEncoding::Fixed {
-            raw: of, fraction, ..
+            raw: type_code,
+            fraction,
+            ..
         } = *wire
         {
-            rows.push_with(|out| self.decode_fixed(of, fraction, raw, out));
+            rows.push_with(|out| self.decode_fixed(type_code, fraction, raw, out));
             return Ok(());
         }
         match (&self.format, wire) {
@@ -192,25 +194,25 @@ impl BinlogColumnDecoder {
                 rows.push(self.enum_label(texts, read_le(raw))?)
             }
             (DecodedFormat::SetLabels(texts), _) => {
-                spare.clear();
-                self.write_set_labels(texts, read_le(raw), spare)?;
-                rows.push(spare);
+                scratch.clear();
+                self.write_set_labels(texts, read_le(raw), scratch)?;
+                rows.push(scratch);
             }
-            (_, BinlogEncoding::Counted { raw: of, .. }) => {
-                if matches!(*of, BLOB_COMPRESSED | VARCHAR_COMPRESSED) {
+            (_, BinlogEncoding::Counted { raw: type_code, .. }) => {
+                if matches!(*type_code, BLOB_COMPRESSED | VARCHAR_COMPRESSED) {
                     let mut plain = Vec::new();
                     decompress_value(raw, &mut plain)?;
-                    return self.decode_variable(&plain, spare, rows);
+                    return self.decode_variable(&plain, scratch, rows);
                 }
-                return self.decode_variable(raw, spare, rows);
+                return self.decode_variable(raw, scratch, rows);
             }
             _ => return Err(self.decode_error()),
         }
         Ok(())
     }
 
-    fn decode_fixed(&self, of: u8, fraction: u8, raw: &[u8], out: &mut Vec<u8>) {
-        match (&self.format, of) {
+    fn decode_fixed(&self, type_code: u8, fraction: u8, raw: &[u8], out: &mut Vec<u8>) {
+        match (&self.format, type_code) {
             (DecodedFormat::Signed, _) => {
                 let unused = 64 - 8 * raw.len() as u32;
                 numeric::write_signed(out, ((read_le(raw) << unused) as i64) >> unused);
@@ -234,35 +236,40 @@ impl BinlogColumnDecoder {
             // `fit` rejects all other combinations.
             _ => debug_assert!(
                 false,
-                "column {} has unexpected binlog type {of}",
+                "column {} has unexpected binlog type {type_code}",
                 self.column_name
             ),
         }
     }
 
-    fn decode_variable(&self, raw: &[u8], spare: &mut Vec<u8>, rows: &mut RowBatch) -> Result<()> {
-        spare.clear();
+    fn decode_variable(
+        &self,
+        raw: &[u8],
+        scratch: &mut Vec<u8>,
+        rows: &mut RowBatch,
+    ) -> Result<()> {
+        scratch.clear();
         let cell = match &self.format {
             DecodedFormat::Bytes => raw,
             DecodedFormat::Text(charset) => {
-                let whole = charset.utf8(raw, spare).is_some();
-                whole
+                let is_valid = charset.utf8(raw, scratch).is_some();
+                is_valid
                     .then_some(())
                     .ok_or_else(|| self.conversion_error(raw))?;
-                spare
+                scratch
             }
             DecodedFormat::Json => {
-                binary_json::write_json(spare, raw).ok_or_else(|| self.decode_error())?;
-                spare
+                binary_json::write_json(scratch, raw).ok_or_else(|| self.decode_error())?;
+                scratch
             }
             print => {
                 let length = self.fixed_length().ok_or_else(|| self.decode_error())?;
-                spare.extend_from_slice(raw);
-                spare.resize(length, 0);
+                scratch.extend_from_slice(raw);
+                scratch.resize(length, 0);
                 if matches!(print, DecodedFormat::PaddedBytes(_)) {
-                    rows.push(spare);
+                    rows.push(scratch);
                 } else {
-                    rows.push_with(|out| write_uuid_or_inet(print, spare, out));
+                    rows.push_with(|out| write_uuid_or_inet(print, scratch, out));
                 }
                 return Ok(());
             }

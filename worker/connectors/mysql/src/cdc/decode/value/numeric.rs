@@ -13,8 +13,8 @@ pub fn write_padded(out: &mut Vec<u8>, number: u64, width: usize) {
     let start = out.len();
     out.resize(start + width, b'0');
     let mut rest = number;
-    for place in out[start..].iter_mut().rev() {
-        *place = b'0' + (rest % 10) as u8;
+    for digit in out[start..].iter_mut().rev() {
+        *digit = b'0' + (rest % 10) as u8;
         rest /= 10;
         if rest == 0 {
             break;
@@ -41,11 +41,11 @@ pub fn write_double(out: &mut Vec<u8>, number: f64) {
     // Never longer than 25 bytes.
     let written = write!(rest, "{number:e}").map(|()| rest.len());
     let text = &text[..40 - written.unwrap_or(40)];
-    let (sign, text) = match text.strip_prefix(b"-") {
+    let (is_negative, text) = match text.strip_prefix(b"-") {
         Some(text) => (true, text),
         None => (false, text),
     };
-    if sign {
+    if is_negative {
         out.push(b'-');
     }
     let at = text.iter().position(|b| *b == b'e').unwrap_or(text.len());
@@ -128,7 +128,7 @@ pub fn decimal_bytes(precision: u8, scale: u8) -> usize {
 /// Appends a binary `DECIMAL` as text. `raw` must be [`decimal_bytes`] long. If `padded` is set,
 /// leading zeros are kept, as for `ZEROFILL`.
 pub fn write_decimal(out: &mut Vec<u8>, raw: &[u8], precision: u8, scale: u8, padded: bool) {
-    let whole = usize::from(precision.saturating_sub(scale));
+    let int_digits = usize::from(precision.saturating_sub(scale));
     let scale = usize::from(scale);
     let mask = match raw.first() {
         Some(first) if first & 0x80 == 0 => 0xff,
@@ -137,9 +137,9 @@ pub fn write_decimal(out: &mut Vec<u8>, raw: &[u8], precision: u8, scale: u8, pa
     let mut at = 0;
     let mut group = |digits: usize| -> u64 {
         let bytes = &raw[at..at + DIGIT_GROUP_BYTES[digits]];
-        let number = (at..).zip(bytes).fold(0, |number, (place, byte)| {
+        let number = (at..).zip(bytes).fold(0, |number, (offset, byte)| {
             // The sign bit is stored inverted.
-            let first = if place == 0 { 0x80 } else { 0 };
+            let first = if offset == 0 { 0x80 } else { 0 };
             number << 8 | u64::from(byte ^ mask ^ first)
         });
         at += DIGIT_GROUP_BYTES[digits];
@@ -149,8 +149,8 @@ pub fn write_decimal(out: &mut Vec<u8>, raw: &[u8], precision: u8, scale: u8, pa
         out.push(b'-');
     }
     let mut started = padded;
-    let sizes = (whole % 9 > 0).then_some(whole % 9).into_iter();
-    for size in sizes.chain(std::iter::repeat_n(9, whole / 9)) {
+    let sizes = (int_digits % 9 > 0).then_some(int_digits % 9).into_iter();
+    for size in sizes.chain(std::iter::repeat_n(9, int_digits / 9)) {
         let number = group(size);
         if started {
             write_padded(out, number, size);
@@ -159,7 +159,7 @@ pub fn write_decimal(out: &mut Vec<u8>, raw: &[u8], precision: u8, scale: u8, pa
             started = true;
         }
     }
-    if !started || whole == 0 {
+    if !started || int_digits == 0 {
         out.push(b'0');
     }
     if scale == 0 {

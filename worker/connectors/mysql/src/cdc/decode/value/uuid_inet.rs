@@ -9,14 +9,14 @@ const HEX: &[u8; 16] = b"0123456789abcdef";
 /// Since 10.11.5 this applies only to time-based UUIDs; `always` is for the older type
 /// `uuid /* old */`, which reverses all.
 pub fn write_uuid(out: &mut Vec<u8>, raw: &[u8], always: bool) {
-    let turned = always || (raw[6] & 0x80 != 0 && raw[8] > 0 && raw[8] < 0x60);
-    let order: [usize; 16] = if turned {
+    let swapped = always || (raw[6] & 0x80 != 0 && raw[8] > 0 && raw[8] < 0x60);
+    let order: [usize; 16] = if swapped {
         [12, 13, 14, 15, 10, 11, 8, 9, 6, 7, 0, 1, 2, 3, 4, 5]
     } else {
         [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15]
     };
-    for (place, from) in order.into_iter().enumerate() {
-        if matches!(place, 4 | 6 | 8 | 10) {
+    for (index, from) in order.into_iter().enumerate() {
+        if matches!(index, 4 | 6 | 8 | 10) {
             out.push(b'-');
         }
         out.push(HEX[usize::from(raw[from] >> 4)]);
@@ -25,8 +25,8 @@ pub fn write_uuid(out: &mut Vec<u8>, raw: &[u8], always: bool) {
 }
 
 pub fn write_inet4(out: &mut Vec<u8>, raw: &[u8]) {
-    for (place, byte) in raw.iter().enumerate() {
-        if place > 0 {
+    for (index, byte) in raw.iter().enumerate() {
+        if index > 0 {
             out.push(b'.');
         }
         write_unsigned(out, u64::from(*byte));
