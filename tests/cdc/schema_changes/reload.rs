@@ -66,6 +66,33 @@ async fn requested_reload_from_sqlite() {
     fixture.complete().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn reload_keeps_the_foreign_key_of_a_namesake_in_another_schema() {
+    let setup = CdcSetup::new(Engine::PostgresPrepared, Engine::PostgresPrepared)
+        .setup_sql(|_| vec!["CREATE TABLE invoice (id int PRIMARY KEY)"]);
+    let Some(fixture) = setup.start_idle().await else {
+        return;
+    };
+    let namesake =
+        "CREATE TABLE audit.invoice (id int CONSTRAINT audited REFERENCES public.invoice)";
+    fixture
+        .target
+        .exec(&[
+            "CREATE SCHEMA audit",
+            "GRANT USAGE ON SCHEMA audit TO PUBLIC",
+            namesake,
+            "DO $$ BEGIN EXECUTE (SELECT format('ALTER TABLE audit.invoice OWNER TO %s', \
+         relowner::regrole) FROM pg_class WHERE oid = 'public.invoice'::regclass); END $$",
+        ])
+        .await;
+    fixture.reload(&["invoice"]).await;
+    fixture.until_reloaded().await;
+    let parent = "SELECT confrelid::regclass::text FROM pg_constraint WHERE conname = 'audited'";
+    assert_eq!(query_strings(&fixture.target, parent).await, ["invoice"]);
+    fixture.target.exec(&["DROP SCHEMA audit CASCADE"]).await;
+    fixture.complete().await;
+}
+
 /// Checks automatic reloads after a type change, a dropped column and a new table.
 async fn check_automatic_reload(from: Engine, to: Engine) {
     let setup = CdcSetup::new(from, to).drift("apply").setup_sql(|_| {

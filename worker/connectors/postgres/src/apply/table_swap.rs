@@ -69,10 +69,10 @@ pub async fn swap_tables(
     }
     begin_and_cancel_autovacuum(ddl, &pending).await?;
     let mut post_swap = PostSwapStatements::default();
-    let copied: Vec<String> = { pending.iter() }
-        .map(|swap| quote_literal(&swap.table.target.name))
-        .collect();
-    let copied = copied.join(", ");
+    let copied = pending
+        .iter()
+        .flat_map(|swap| [&swap.table.target, &swap.beside.target]);
+    let copied = sql_builder::oid_array(copied, &ddl.schema);
     // Other engines allow foreign key references that PostgreSQL rejects. Such keys are reported
     // when the job ends.
     let plans = if ddl.same_engine { &[] } else { plans };
@@ -421,7 +421,7 @@ async fn ensure_swappable(session: &mut PgSession, old: &str, name: &str) -> Res
 }
 
 /// Returns the statements that detach dependent objects before the old table moves, and adds the
-/// statements that restore them to `post_swap`. `copied` is an SQL list of the names of all swapped
+/// statements that restore them to `post_swap`. `copied` is an OID array of all swapped
 /// tables. `loose` is an OID array of the tables whose foreign keys are restored only if possible.
 async fn plan_dependent_transfer(
     ddl: &mut DdlSession,
@@ -435,7 +435,7 @@ async fn plan_dependent_transfer(
     let keys = format!(
         "SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', c.conrelid::regclass, c.conname), \
          format('ALTER TABLE %s ADD CONSTRAINT %I %s', c.conrelid::regclass, c.conname, \
-         pg_get_constraintdef(c.oid)), CASE WHEN r.relname IN ({copied}) THEN 'own' ELSE r.relkind::text \
+         pg_get_constraintdef(c.oid)), CASE WHEN r.oid = ANY ({copied}) THEN 'own' ELSE r.relkind::text \
          END, (r.oid = ANY ({loose}))::text FROM pg_constraint c JOIN pg_class r ON r.oid = c.conrelid WHERE c.contype = 'f' AND \
          (c.confrelid = {old} OR c.confrelid IN (SELECT relid FROM pg_partition_ancestors({old}))) AND \
          c.conrelid <> {old} AND c.conparentid = 0"
@@ -527,7 +527,7 @@ fn retained_partitions_query(old: &str, name: &str, copied: &str) -> String {
         "SELECT format('ALTER TABLE ONLY %s DETACH PARTITION %s', i.inhparent::regclass, \
          h.oid::regclass), format('ALTER TABLE ONLY %s ATTACH PARTITION %s %s', {}, h.oid::regclass, \
          pg_get_expr(h.relpartbound, h.oid)) FROM pg_inherits i JOIN pg_class h ON h.oid = i.inhrelid \
-         WHERE i.inhparent = {old} AND h.relispartition AND h.relname NOT IN ({copied})",
+         WHERE i.inhparent = {old} AND h.relispartition AND (h.oid = ANY ({copied})) IS NOT TRUE",
         quote_literal(name)
     )
 }
