@@ -136,7 +136,7 @@ fn suggest_url(text: &str) -> String {
 fn url_forms() -> String {
     let databases = Engine::ALL.map(|engine| engine.facts().url_form);
     format!(
-        "{}, file:///FOLDER or s3://BUCKET/FOLDER",
+        "{}, file:///FOLDER or s3://BUCKET/FOLDER (also gs:// and az://)",
         databases.join(", ")
     )
 }

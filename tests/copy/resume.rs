@@ -29,7 +29,7 @@ async fn until_rows(
     process: &mut SternaProcess,
 ) {
     let process = std::sync::Mutex::new(process);
-    until("rows at the target", secs(60), || async {
+    until("rows on the target", secs(60), || async {
         if !process.lock().expect("one task").is_running() {
             return Some(());
         }

@@ -197,7 +197,7 @@ async fn check_table_view_swap(kind: Kind) {
         "recreate",
     ];
     let checked = Sterna::new(lab.dir.path(), &args).run().await;
-    let expected = "t is a table at the target and a view at the source";
+    let expected = "t is a table on the target and a view on the source";
     assert!(
         checked.code != 0 && checked.stdout.contains(expected),
         "{checked}"

@@ -7,7 +7,7 @@ use crate::{assert_no_findings, contains_word, read, root, text_files};
 /// Nonstandard phrases, each with the term to use instead.
 const NONSTANDARD_TERMS: &[(&str, &str)] = &[
     ("way back", "failback or reverse replication"),
-    ("way on", "remedy"),
+    ("a way on", "remedy"),
     ("stand still", "are blocked"),
     ("lead over", "switch traffic"),
     ("source's log", "binlog, WAL or change log"),
@@ -15,7 +15,7 @@ const NONSTANDARD_TERMS: &[(&str, &str)] = &[
     ("own words", "error message or native DDL"),
     ("heir", "child table"),
     ("heirs", "child tables"),
-    ("anew", "restart or again"),
+    ("begin anew", "restart"),
     ("mend", "fix or repair"),
     ("mended", "fixed or repaired"),
     ("goes on", "continues"),

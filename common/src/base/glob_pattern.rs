@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use regex_automata::meta::Regex;
 use regex_automata::util::syntax;
 
-/// Maximum length of a new pattern, and of all wildcard patterns of one job together.
+/// Maximum length of a submitted pattern, and of all wildcard patterns of one job together.
 pub const PATTERN_BYTES_MAX: usize = 64 << 10;
-/// Maximum nesting depth of `{…}` in a new pattern.
+/// Maximum nesting depth of `{…}` in a submitted pattern.
 const DEPTH_MAX: usize = 32;
 /// Limits for stored patterns. The regex compiler fails at about the same sizes, but globset
 /// recurses and allocates before that.

@@ -46,7 +46,7 @@ fn worker_health_commands(state: &State, view: &ClusterView) -> Vec<Command> {
             continue;
         };
         if seen.health == WorkerHealth::Lost {
-            let reason = "no heartbeat before its lease expired".to_owned();
+            let reason = "no heartbeat or reconnection within the timeout".to_owned();
             commands.push(Command::LoseWorker { worker, reason });
         } else if seen.draining && !record.draining {
             commands.push(Command::DrainWorker {

@@ -105,7 +105,7 @@ mod tests {
             pauses: false,
             measurements: Vec::new(),
         };
-        let expected = "source: Threads_running 61 of 60, since 12 s";
+        let expected = "source: Threads_running 61 of 60, for the last 12 s";
         assert_eq!(reason.told(Millis(13_400)), expected);
     }
 }

@@ -24,11 +24,7 @@ pub fn plan_verification(
     seed: u64,
     slots: u32,
 ) -> Result<Plan, Failure> {
-    let existing = catalog
-        .there
-        .take()
-        .map(|existing| *existing)
-        .unwrap_or_default();
+    let existing = catalog.there.take().unwrap_or_default();
     let archive = catalog.target.archive.take();
     let sources: Vec<&TableSchema> = { catalog.tables.iter() }
         .map(|table| &table.schema)

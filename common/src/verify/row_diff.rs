@@ -8,7 +8,7 @@ use super::{ColumnDifference, DifferenceCounts, DifferenceKind, RowDifference};
 use crate::base::limits::VALUE_SHOWN_BYTES;
 use crate::schema::{CanonicalType, TableSchema};
 
-/// A row that differs between source and target, before it is rechecked.
+/// A row that differs between source and target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RowMismatch {
     pub class: DifferenceKind,

@@ -341,7 +341,8 @@ async fn apply_decision(
                     backup_catalog::delete_abandoned_files(archive, name).await
                 } else {
                     decision.action = PruneAction::Retain;
-                    decision.reason = "its job finished it during pruning".to_owned();
+                    decision.reason =
+                        "the backup completed while pruning was in progress".to_owned();
                     Ok(())
                 }
             }

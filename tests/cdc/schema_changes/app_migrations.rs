@@ -245,7 +245,7 @@ async fn inheritance_changes_are_replicated() {
 #[tokio::test(flavor = "multi_thread")]
 async fn inheritance_mismatch_is_reported() {
     let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
-    let source = lab.database(Kind::Postgres, "heir").await;
+    let source = lab.database(Kind::Postgres, "inheriting").await;
     let target = lab.database(Kind::Postgres, "heir_copy").await;
     let schema = "CREATE TABLE p (id int PRIMARY KEY); CREATE TABLE h (PRIMARY KEY (id)) INHERITS (p); CREATE TABLE \
                   joins (id int PRIMARY KEY); INSERT INTO h VALUES (1); INSERT INTO joins VALUES (2)";

@@ -197,7 +197,7 @@ fn postgres_change(world: &mut SchemaModel, i: usize, random: &mut Random) -> Ve
             None => Vec::new(),
         },
         3 => alter(
-            "values-computed-anew",
+            "values-recomputed",
             "ALTER u TYPE bigint USING u * 2".to_owned(),
         ),
         4 => {
@@ -244,7 +244,7 @@ fn postgres_dependent_change(
     random: &mut Random,
 ) -> Vec<LabeledSql> {
     let (kind, table) = (world.kind, world.quoted_table(i));
-    let name = world.unique_name("heir");
+    let name = world.unique_name("inheriting");
     let mut child = ModelTable {
         name: name.clone(),
         next_id: 3_000,
@@ -257,14 +257,14 @@ fn postgres_dependent_change(
         0..=2 if child.partitions.is_empty() => {
             world.tables.push(child);
             let create = format!("CREATE TABLE {name} () INHERITS ({table})");
-            ("heir-made", vec![create, identity, rows])
+            ("child-table-created", vec![create, identity, rows])
         }
         3 | 4 => {
             // Add an existing table to an inheritance hierarchy, or remove it from one.
             let mut children = world
                 .tables
                 .iter()
-                .filter(|other| other.name.starts_with("heir"));
+                .filter(|other| other.name.starts_with("inheriting"));
             let Some(child) = children.next_back() else {
                 return Vec::new();
             };

@@ -58,11 +58,11 @@ pub async fn compare_databases(
 fn diff_lines(left: &LineCounts, right: &LineCounts, found: &mut DumpDifferences) {
     for (line, count) in left {
         let more = count - right.get(line).unwrap_or(&0);
-        record_difference(found, "only at the source", line, more);
+        record_difference(found, "only on the source", line, more);
     }
     for (line, count) in right {
         let more = count - left.get(line).unwrap_or(&0);
-        record_difference(found, "only at the target", line, more);
+        record_difference(found, "only on the target", line, more);
     }
 }
 
@@ -92,7 +92,7 @@ async fn compare_across_engines(
     for table in row_diff::tables(source, CompareMode::Meaning).await {
         let name = &table.name;
         let Some(copy) = copies.remove(name) else {
-            found.rows.push(format!("{name}: missing at the target"));
+            found.rows.push(format!("{name}: missing on the target"));
             continue;
         };
         let (source_types, target_types) = (column_value_kinds(&table), column_value_kinds(&copy));
@@ -118,7 +118,7 @@ async fn compare_across_engines(
         diff_lines(&left, &right, &mut found);
     }
     let more = copies.into_keys();
-    let more = more.map(|name| format!("{name}: only at the target"));
+    let more = more.map(|name| format!("{name}: only on the target"));
     found.rows.extend(more);
     found.rows
 }

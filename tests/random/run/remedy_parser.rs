@@ -20,7 +20,7 @@ impl RemedyAction {
     pub fn name(&self) -> String {
         match self {
             RemedyAction::AtSource(_) => "sql".to_owned(),
-            RemedyAction::AtTarget(_) => "sql at the target".to_owned(),
+            RemedyAction::AtTarget(_) => "sql on the target".to_owned(),
             RemedyAction::Repair(_) => "repair".to_owned(),
             RemedyAction::With(options) | RemedyAction::Once(options) => options.join(" "),
             RemedyAction::Again => "again".to_owned(),
@@ -61,15 +61,10 @@ fn parse_remedy(line: &str) -> Option<RemedyAction> {
         "ALTER ", "SET ", "CREATE ", "DROP ", "GRANT ", "DELETE ", "UPDATE ",
     ];
     if sql.iter().any(|word| line.starts_with(word)) {
-        return Some(
-            match line
-                .split_once(" on the target")
-                .or(line.split_once(" at the target"))
-            {
-                Some((sql, _)) => RemedyAction::AtTarget(sql.to_owned()),
-                None => RemedyAction::AtSource(line.to_owned()),
-            },
-        );
+        return Some(match line.split_once(" on the target") {
+            Some((sql, _)) => RemedyAction::AtTarget(sql.to_owned()),
+            None => RemedyAction::AtSource(line.to_owned()),
+        });
     }
     // These tests never alter or drop target tables, and a new copy would hide why the target
     // rejects the change.

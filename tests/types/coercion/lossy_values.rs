@@ -5,7 +5,7 @@ use AcceptedResult::{Null, Refused, Value};
 
 /// A value that the target cannot store exactly.
 pub struct LossyValue {
-    /// The column's type at the source.
+    /// The column's type on the source.
     pub declared: &'static str,
     /// A value that the target can store, so that the column also has valid data.
     pub good: &'static str,

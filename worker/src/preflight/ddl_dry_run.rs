@@ -84,7 +84,7 @@ fn rejection_remedies(refused: &[RejectedDefinition]) -> Vec<String> {
         "-- change these definitions on the source so that the target accepts them".to_owned(),
     );
     fixes.push(format!(
-        "-- or exclude these objects and create them at the target manually: {}",
+        "-- or exclude these objects and create them on the target manually: {}",
         left_out.join(" ")
     ));
     fixes

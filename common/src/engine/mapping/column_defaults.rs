@@ -48,13 +48,9 @@ pub fn map_default(
                 mapping.notes.push(on_update_note(table, &column.name));
             }
             match &canonical {
-                CanonicalType::DateTime {
-                    fraction: precision,
-                }
-                | CanonicalType::Timestamp {
-                    fraction: precision,
-                } => {
-                    *fraction = *precision;
+                CanonicalType::DateTime { fraction: digits }
+                | CanonicalType::Timestamp { fraction: digits } => {
+                    *fraction = *digits;
                     true
                 }
                 _ => to.takes_any_value,

@@ -135,7 +135,7 @@ impl TargetMode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum VerifyMode {
-    /// Read every row of the target back and compare its digest with what was read at the source.
+    /// Read every row of the target back and compare its digest with what was read on the source.
     #[default]
     Full,
     /// Skip verification. The report states that it was skipped.

@@ -35,9 +35,9 @@ const BASELINE_DUTY: u32 = 1;
 /// lower. With source and target on two cores, other sessions still lose a few percent.
 const INITIAL_DUTY: u32 = 20;
 const MIN_DUTY: u32 = 5;
-/// After each probe, the duty cycle grows by itself divided by this value. The second divisor
-/// applies near the speed of the last backoff.
+/// After a probe that detects no impact, the duty cycle grows by `duty / STEP_DIVISOR`.
 const STEP_DIVISOR: u32 = 20;
+/// Replaces [`STEP_DIVISOR`] near the speed at which the job last had to slow down.
 const SMALL_STEP_DIVISOR: u32 = 60;
 /// Factor from thousandths to millionths. Duty cycles are stored in millionths so that small steps
 /// are not rounded away.

@@ -260,7 +260,7 @@ mod tests {
         );
         let pressure = figures.press(Millis(1_100), &settings());
         assert_eq!(pressure.strain, 1_016);
-        let what = "source: Threads_running 61 of 60".to_owned();
+        let what = "source: Threads_running is 61 (limit 60)".to_owned();
         assert_eq!(pressure.highest, Some((Kind::MaxLoad, what)));
         assert!(pressure.waits.is_empty() && pressure.unknown.is_none());
     }

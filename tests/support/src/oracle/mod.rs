@@ -123,7 +123,7 @@ fn assert_rows(table: &str, columns: &[Col], left: &[DumpRow], right: &[DumpRow]
         missing.take(3).map(|(row, _)| row.clone()).collect()
     };
     panic!(
-        "{table} {names:?}: {} rows at the source, {} at the target\nonly source: {:?}\nonly target: {:?}",
+        "{table} {names:?}: {} rows on the source, {} on the target\nonly source: {:?}\nonly target: {:?}",
         left.len(),
         right.len(),
         only(&left_counts, &right_counts),
@@ -252,7 +252,7 @@ pub async fn assert_large_equal(source: &str, target: &str, table: &str, key: &s
         .clone();
     let left = range_checksums(source, table, key, &columns).await;
     let right = range_checksums(target, table, key, &columns).await;
-    assert!(!left.is_empty(), "{table} is empty at the source");
+    assert!(!left.is_empty(), "{table} is empty on the source");
     for (range, sums) in &left {
         assert_eq!(
             Some(sums),

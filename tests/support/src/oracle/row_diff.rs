@@ -60,7 +60,7 @@ pub async fn rows(database: &Database, table: &Table, view: CompareMode) -> Vec<
 }
 
 /// Asserts that the target holds the same tables with the same values, and no other table.
-/// `left_out` tables of the source must be missing at the target.
+/// `left_out` tables of the source must be missing on the target.
 pub async fn assert_same(source: &Database, target: &Database, left_out: &[&str]) {
     let found = differences(source, target, left_out).await;
     assert!(
@@ -105,7 +105,7 @@ pub async fn compare(
             continue;
         }
         let Some(copy) = copies.remove(&table.name) else {
-            found.push(format!("{}: missing at the target", table.name));
+            found.push(format!("{}: missing on the target", table.name));
             continue;
         };
         let names = |t: &Table| t.columns.iter().map(|c| c.name.clone()).collect::<Vec<_>>();
@@ -125,7 +125,7 @@ pub async fn compare(
     found.extend(
         copies
             .keys()
-            .map(|name| format!("{name}: only at the target")),
+            .map(|name| format!("{name}: only on the target")),
     );
     found
 }
@@ -139,7 +139,7 @@ fn diff_rows(
 ) {
     if left.len() != right.len() {
         let (name, n, m) = (&table.name, left.len(), right.len());
-        found.push(format!("{name}: {n} rows at the source, {m} at the target"));
+        found.push(format!("{name}: {n} rows on the source, {m} on the target"));
     }
     let plain = |rows: Vec<Row>| {
         let mut rows: Vec<NormalizedRow> = rows
@@ -156,7 +156,7 @@ fn diff_rows(
         found.push(match twin {
             Some(twin) => describe_mismatch(table, row, twin),
             None => format!(
-                "{}: row missing at the target: {}",
+                "{}: row missing on the target: {}",
                 table.name,
                 format_row(row)
             ),
@@ -166,7 +166,7 @@ fn diff_rows(
     let alone = { extra.iter() }.filter(|row| !row.first().is_some_and(|key| twins.contains(&key)));
     for row in alone.take(REPORTED_ROWS_MAX) {
         found.push(format!(
-            "{}: row only at the target: {}",
+            "{}: row only on the target: {}",
             table.name,
             format_row(row)
         ));

@@ -118,13 +118,13 @@ impl Schema {
         let mut found = Vec::new();
         for name in copy.tables.keys() {
             if !self.tables.contains_key(name) {
-                found.push(format!("{name}: only at the target"));
+                found.push(format!("{name}: only on the target"));
             }
         }
         for (name, table) in &self.tables {
             match copy.tables.get(name) {
                 Some(other) => table.compare(name, other, same_engine, &mut found),
-                None => found.push(format!("{name}: missing at the target")),
+                None => found.push(format!("{name}: missing on the target")),
             }
         }
         found

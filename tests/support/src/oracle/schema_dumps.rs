@@ -26,7 +26,7 @@ pub async fn assert_same(source: &Database, target: &Database, allowed: &[Allowe
     for (key, definition) in &left {
         match right.get(key) {
             _ if is_allowed(key) => {}
-            None => found.push(format!("{key}: missing at the target")),
+            None => found.push(format!("{key}: missing on the target")),
             Some(other) if other != definition => {
                 found.push(format!("{key}:\n{}", diff_lines(definition, other)));
             }
@@ -35,7 +35,7 @@ pub async fn assert_same(source: &Database, target: &Database, allowed: &[Allowe
     }
     let extra = right.keys().filter(|key| !left.contains_key(*key));
     let extra = extra.filter(|key| !is_allowed(key));
-    found.extend(extra.map(|key| format!("{key}: only at the target")));
+    found.extend(extra.map(|key| format!("{key}: only on the target")));
     let count = found.len();
     assert!(
         found.is_empty(),

@@ -238,7 +238,7 @@ impl ServerErrorFields<'_> {
         })?;
         Some(format!(
             "ALTER FUNCTION {function} SET search_path = public (list every schema that the \
-             function uses); run this at the source if the job has not started, otherwise at \
+             function uses); run this on the source if the job has not started, otherwise on \
              the target"
         ))
     }

@@ -310,12 +310,8 @@ async fn edge_case_database_can_be_read_for_other_engines() {
                     | "gen"
                     | "dates"
             );
-            assert_eq!(
-                strict.is_err(),
-                has_mismatches,
-                "{}: {strict:?}",
-                table.source.name
-            );
+            let name = &table.source.name;
+            assert_eq!(strict.is_err(), has_mismatches, "{name}: {strict:?}");
             let read = read_rows(&source, &table.source, &all).await;
             let count = format!("SELECT count(*) || '' FROM \"{}\"", table.source.name);
             let count = query_column(&from, &count).await.remove(0);

@@ -22,13 +22,13 @@ use crate::parquet_file::column_layout::CHANGE_COLUMNS;
 /// Table "now" holds the final state of each changed key. Its column "copies" is the number of rows
 /// to insert or, if negative, the number of duplicates to delete from a keyless table. Column "of"
 /// identifies the full backup row that a partial update applies to. An entry supersedes the full
-/// backup row with the same key, unless table "heirs" maps that row to its updated version.
+/// backup row with the same key, unless table "successors" maps that row to its updated version.
 const CREATE_TABLES_SQL: &str = "
     PRAGMA journal_mode = OFF;
     PRAGMA synchronous = OFF;
     PRAGMA cache_size = -8192;
     CREATE TABLE now (key BLOB PRIMARY KEY, copies INTEGER NOT NULL, of BLOB, row BLOB) WITHOUT ROWID;
-    CREATE TABLE heirs (of BLOB PRIMARY KEY, key BLOB NOT NULL) WITHOUT ROWID;
+    CREATE TABLE successors (of BLOB PRIMARY KEY, key BLOB NOT NULL) WITHOUT ROWID;
     BEGIN;";
 /// SQL that commits and shrinks the page cache after all changes are loaded.
 const FINISH_SQL: &str = "COMMIT; PRAGMA cache_size = -2048; PRAGMA shrink_memory";
@@ -36,7 +36,8 @@ const UPSERT_STATE_SQL: &str = "INSERT INTO now VALUES (?1, ?2, ?3, ?4) ON CONFL
                    SET copies = excluded.copies, of = excluded.of, row = excluded.row";
 const ADD_DELTA_SQL: &str = "INSERT INTO now VALUES (?1, ?2, NULL, ?3) ON CONFLICT (key) DO UPDATE \
                      SET copies = copies + excluded.copies";
-const UNLINK_ORIGIN_SQL: &str = "DELETE FROM heirs WHERE of = (SELECT of FROM now WHERE key = ?1)";
+const UNLINK_ORIGIN_SQL: &str =
+    "DELETE FROM successors WHERE of = (SELECT of FROM now WHERE key = ?1)";
 
 /// The new value of a cell: `None` if unchanged since the full backup, `Some(None)` for NULL.
 pub type CellOverride = Option<Option<Vec<u8>>>;
@@ -278,7 +279,7 @@ impl ChainNetChangesBuilder {
         match about[1].unwrap_or_default() {
             b"t" => {
                 self.db
-                    .execute_batch("DELETE FROM now; DELETE FROM heirs")?;
+                    .execute_batch("DELETE FROM now; DELETE FROM successors")?;
                 (self.truncated, self.has_patches) = (true, false);
                 Ok(())
             }
@@ -352,7 +353,7 @@ impl ChainNetChangesBuilder {
         if let Some(origin) = origin {
             let mut link = self
                 .db
-                .prepare_cached("INSERT INTO heirs VALUES (?1, ?2)")?;
+                .prepare_cached("INSERT INTO successors VALUES (?1, ?2)")?;
             link.execute([hash_bytes(origin), hash_bytes(key)])?;
             self.has_patches = true;
         }
@@ -449,8 +450,9 @@ impl ChainNetChanges {
     ) -> rusqlite::Result<Vec<(usize, BaseRowAction)>> {
         let db = self.db();
         let mut copies = db.prepare_cached("SELECT copies FROM now WHERE key = ?1")?;
-        let mut successor =
-            db.prepare_cached("SELECT row FROM heirs JOIN now USING (key) WHERE heirs.of = ?1")?;
+        let mut successor = db.prepare_cached(
+            "SELECT row FROM successors JOIN now USING (key) WHERE successors.of = ?1",
+        )?;
         let mut actions = Vec::new();
         for (at, key) in keys
             .iter()

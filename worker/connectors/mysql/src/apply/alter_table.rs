@@ -69,19 +69,13 @@ pub async fn alter_table(
         .iter()
         .filter(|key| !retained.contains(key))
     {
-        if existing
-            .iter()
-            .any(|name| name.eq_ignore_ascii_case(&key.0))
-        {
+        if contains_name(&existing, &key.0) {
             changes.push(format!("DROP FOREIGN KEY {}", quote_ident(&key.0)));
         }
     }
     let existing = schema_tasks::index_names(&mut ddl.session, database, table).await?;
     for index in obsolete_indexes(before, plan) {
-        if existing
-            .iter()
-            .any(|name| name.eq_ignore_ascii_case(&index.name))
-        {
+        if contains_name(&existing, &index.name) {
             changes.push(format!("DROP INDEX {}", quote_ident(&index.name)));
         }
     }
@@ -92,6 +86,11 @@ pub async fn alter_table(
     let alter = format!("ALTER TABLE {name} {}", changes.join(", "));
     let altered = ddl.run_ddl(&alter).await;
     altered.map_err(|failed| with_table_context(failed, table))
+}
+
+/// Index and constraint names are case-insensitive in MySQL.
+fn contains_name(names: &[String], wanted: &str) -> bool {
+    names.iter().any(|name| name.eq_ignore_ascii_case(wanted))
 }
 
 /// Returns the `ALTER TABLE` clause that sets or drops the default of a column.

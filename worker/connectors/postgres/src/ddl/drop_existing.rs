@@ -183,10 +183,10 @@ async fn dependents_error(
     let removals = dependents.iter().map(|object| object.removal.as_deref());
     fixes.push(match removals.collect::<Option<Vec<&str>>>() {
         Some(all) => format!(
-            "-- if the dependent objects are not needed, run at the target: {}",
+            "-- if the dependent objects are not needed, run on the target: {}",
             all.join("; ")
         ),
-        None => "-- drop the dependent objects at the target if they are not needed, or copy to \
+        None => "-- drop the dependent objects on the target if they are not needed, or copy to \
              another database or schema"
             .to_owned(),
     });

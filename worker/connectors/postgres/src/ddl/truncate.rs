@@ -94,7 +94,7 @@ async fn find_referencing_tables(
     );
     let mut error = Error::permanent(Code::TargetNotEmpty, what);
     error.failure.fixes = vec![
-        format!("if their rows are not needed, run at the target: TRUNCATE TABLE {names}"),
+        format!("if their rows are not needed, run on the target: TRUNCATE TABLE {names}"),
         "or include the referencing tables in the job: remove them from -x, or add them with -t"
             .to_owned(),
     ];

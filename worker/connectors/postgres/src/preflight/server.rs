@@ -105,7 +105,7 @@ fn check_definition_encoding(checker: &PostgresChecker<'_>) -> Option<Check> {
     let check = checker
         .failed("encoding", Code::UnsupportedTable, found)
         .means(
-            "these bytes would be replaced at the target, which changes what the definitions mean",
+            "these bytes would be replaced on the target, which changes what the definitions mean",
         )
         .fix("-- redefine them in UTF-8, or exclude them with -x and copy them with pg_dump");
     Some(check)

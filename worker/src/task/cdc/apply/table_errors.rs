@@ -9,7 +9,7 @@ use connector_base::Error;
 /// rows, so the job cannot delete only its own.
 pub fn shared_table_truncated(plan: &TablePlan) -> Error {
     let message = format!(
-        "{} was truncated at the source; with target mode append, truncating {} could delete rows that this job did not write",
+        "{} was truncated on the source; with target mode append, truncating {} could delete rows that this job did not write",
         plan.source.full_name(),
         plan.target.full_name()
     );

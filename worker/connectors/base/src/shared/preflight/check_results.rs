@@ -52,7 +52,7 @@ pub fn with_fixes(mut check: Check, fixes: impl IntoIterator<Item = String>) -> 
 /// error does not show which database it concerns.
 pub fn label_target_fix(fix: String) -> String {
     if fix.starts_with("DROP ") {
-        format!("{fix} -- at the target")
+        format!("{fix} -- on the target")
     } else {
         fix
     }

@@ -103,7 +103,7 @@ pub fn reject_kind_conflicts(found: &[KindConflict<'_>]) -> Result<()> {
                         ..
                     }: &KindConflict<'_>| {
         format!(
-            "{} is a {kind} at the target and a {} at the source",
+            "{} is a {kind} on the target and a {} on the source",
             object.name, object.kind
         )
     };

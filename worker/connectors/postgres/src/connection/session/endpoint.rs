@@ -80,10 +80,8 @@ impl PgEndpoint {
                 ("schema", name) => schema = name.to_owned(),
                 ("host", directory) if directory.starts_with('/') => host = directory.to_owned(),
                 ("hostaddr", text) => {
-                    address = Some(
-                        text.parse()
-                            .map_err(|_| invalid_url("hostaddr is not an IP address"))?,
-                    )
+                    let invalid = |_| invalid_url("hostaddr is not an IP address");
+                    address = Some(text.parse().map_err(invalid)?);
                 }
                 ("sslrootcert", path) => tls.root_certificate = Some(path.into()),
                 ("sslcert", path) => tls.certificate = Some(path.into()),
