@@ -7,7 +7,7 @@ pub mod shared;
 
 use common::base::id::{JobId, JobUid, Millis};
 use common::base::limits::Limits;
-use common::control::cluster_view::{ClusterView, WorkerView};
+use common::control::cluster_observations::{ClusterView, WorkerView};
 use common::control::failure_detector::WorkerHealth;
 use common::control::scheduler::schedule;
 use common::control::two_phase_commit::decide_commits_and_plans;

@@ -1,13 +1,13 @@
 //! Entry point of the `sterna` binary: parses the command line, sets up logging, runs one command
 //! and exits with its status.
 
-mod allocator;
 mod cli;
 mod cluster_client;
 mod commands;
 mod config;
 mod embedded;
 mod logging;
+mod malloc_tuning;
 mod output;
 mod signals;
 
@@ -17,16 +17,18 @@ use std::time::Duration;
 use common::base::error_code::{Code, Failure};
 
 use self::config::endpoint_url;
-use self::output::{command_hints, error};
+use self::output::{cluster_address_in_hints, error};
 
 fn main() -> ExitCode {
-    allocator::reexec_with_malloc_settings();
+    malloc_tuning::reexec_with_malloc_settings();
     let cli = match endpoint_url::parse_args() {
         Ok(cli) => cli,
         Err(status) => return ExitCode::from(status),
     };
     logging::init(&cli.global, &cli.command);
-    command_hints::set_cluster_address(command_hints::explicit_cluster_address(&cli.global));
+    cluster_address_in_hints::set_cluster_address(
+        cluster_address_in_hints::explicit_cluster_address(&cli.global),
+    );
     let (output, color) = (cli.global.output, logging::use_color(&cli.global));
     let status = match run(cli) {
         Ok(status) => status,

@@ -58,8 +58,9 @@ pub mod change {
 }
 
 pub mod check {
-    pub use crate::plan::preflight_result::CheckOutcome as Verdict;
-    pub use crate::plan::preflight_result::{Check, CheckOutcome as Grade, CheckScope as End};
+    pub use crate::plan::preflight_result::{
+        Check, CheckOutcome as Grade, CheckOutcome as Verdict, CheckScope as End,
+    };
 }
 
 pub mod code {
@@ -76,7 +77,7 @@ pub mod condition {
 }
 
 pub mod cut {
-    pub use crate::plan::table_summary::{
+    pub use crate::plan::split_and_loss_summary::{
         AcceptedLoss, SplitSummary as Cut, accepted_losses as accepted,
     };
 }
@@ -90,7 +91,7 @@ pub mod cutover {
     };
 
     pub mod back {
-        pub use crate::cutover::reverse_plan::{
+        pub use crate::cutover::reverse_replication_plan::{
             check_irreversible as closed, check_reverse_plan as check, converts_rows as is_mapped,
             filter_reverse_checks as only_where_asked, predict_reverse_check as foreseen,
             replication_job_spec as stream, verification_spec as comparing,
@@ -112,7 +113,7 @@ pub mod cutover {
 }
 
 pub mod detached {
-    pub use crate::cdc::detached_partitions::partitions_to_detach as partitions;
+    pub use crate::cdc::detach_dropped_partitions::partitions_to_detach as partitions;
 }
 
 pub mod detect {
@@ -155,7 +156,7 @@ pub mod engine {
     }
 
     pub mod catalogue {
-        pub use crate::engine::mapping::type_list::{
+        pub use crate::engine::mapping::documented_type_list::{
             BYTES, TEXT, TypeEntries as Entries, TypeEntry as Entry, binary, chars, decimal,
             engine_types as of, example_enum_values as values, int, unsigned,
         };
@@ -183,7 +184,7 @@ pub mod engine {
     }
 
     pub mod theirs {
-        pub use crate::engine::url_compat::{
+        pub use crate::engine::driver_url_conversion::{
             OptionTranslation as Said, RawUrlOption as Theirs, UrlComponent as Part,
             normalize_url as ours,
         };
@@ -301,7 +302,7 @@ pub mod limits {
 }
 
 pub mod mapping {
-    pub use super::engine::catalogue;
+    pub use crate::compat::engine::catalogue;
     pub use crate::engine::type_name_parser::parse_canonical_type as canonical_of;
     pub use crate::plan::mapping::{
         MappedTables as Mapped, TableOrigin as Origin, find_cast as cast_of, find_origin as origin,
@@ -348,7 +349,7 @@ pub mod retry {
 }
 
 pub mod revision {
-    pub use crate::cdc::plan_revision::{
+    pub use crate::cdc::refresh_planned_objects::{
         apply_revision as revise, former_objects as earlier, is_fixed_by_revision as makes,
         revised_objects as of, revises_objects as is_asked,
     };
@@ -447,7 +448,7 @@ pub mod transform {
 }
 
 pub mod turn {
-    pub use crate::control::leader_tick::{build_proposal as turn, due_commands as due};
+    pub use crate::control::leader_command_batch::{build_proposal as turn, due_commands as due};
 }
 
 pub mod two_phase {
@@ -475,7 +476,7 @@ pub mod verify {
     }
 
     pub mod keys {
-        pub use crate::verify::missing_keys::{
+        pub use crate::verify::missing_key_constraints::{
             find_missing_keys as missing, missing_keys_failure as failure,
             should_verify_keys as are_due,
         };
@@ -498,7 +499,7 @@ pub mod verify {
     }
 
     pub mod since {
-        pub use crate::verify::schema_drift::{
+        pub use crate::verify::schema_drift_and_failures::{
             RELOAD_DROPPED_HINT as AS_IT_IS, altered_table_differences as left,
             changes_affecting_data as lost, drift_failure as failure, drift_note as note,
             dropped_on_source as gone, recopy_remedy as again, replan,
@@ -509,7 +510,7 @@ pub mod verify {
 }
 
 pub mod view {
-    pub use crate::control::cluster_view::{
+    pub use crate::control::cluster_observations::{
         CdcProgressHistory as FollowSeen, ChangeRates, ClusterView, WorkerView,
     };
 }

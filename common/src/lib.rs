@@ -28,7 +28,7 @@
 pub mod archive;
 pub mod base;
 pub mod cdc;
-mod compat;
+pub mod compat;
 pub mod control;
 pub mod cutover;
 pub mod engine;
@@ -45,4 +45,4 @@ pub mod transform;
 pub mod verify;
 
 #[doc(hidden)]
-pub use crate::compat::*;
+pub use self::compat::*;

@@ -7,7 +7,7 @@ use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::{PartitionNo, WorkerId};
 use common::cdc::{CdcAvailability, FollowMode};
 use common::control::failure_detector::WorkerHealth;
-use common::control::leader_tick::{build_proposal, due_commands};
+use common::control::leader_command_batch::{build_proposal, due_commands};
 use common::control::scheduler::schedule;
 use common::protocol::lease::{Epoch, Lease, WorkUnit};
 use common::protocol::task::TaskKind;

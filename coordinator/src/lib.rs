@@ -5,11 +5,11 @@
 
 mod api;
 mod compat;
-mod context;
 mod fault_injection;
 mod leader;
 pub mod metrics;
 pub mod raft;
+mod shared_context;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -33,9 +33,9 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
 use self::api::{admin_service, http_monitoring, local_user_auth, worker_service};
-use self::context::{CoordinatorContext, LogClock};
-use self::leader::leader_state;
+use self::leader::worker_sessions;
 use self::raft::{Consensus, RaftConfig, RaftRole};
+use self::shared_context::{CoordinatorContext, LogClock};
 
 /// Maximum time to wait for each component during shutdown.
 const STOP_DEADLINE: Duration = Duration::from_secs(3);
@@ -195,7 +195,7 @@ fn advertise_address(config: &CoordinatorConfig, bound: SocketAddr) -> Result<St
 async fn serve_grpc(
     shared: CoordinatorContext,
     listener: TcpListener,
-    (inbox, owner_only): (mpsc::Sender<leader_state::SessionEvent>, bool),
+    (inbox, owner_only): (mpsc::Sender<worker_sessions::SessionEvent>, bool),
     close: CancellationToken,
 ) {
     let owners = owner_only.then(local_user_auth::AuthorizedClients::default);

@@ -18,8 +18,8 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
-use crate::context::CoordinatorContext;
 use crate::raft::RaftStats;
+use crate::shared_context::CoordinatorContext;
 
 /// Maximum number of tables per job that get their own series. The remaining tables are summed
 /// under `other`.

@@ -6,9 +6,9 @@
 mod compat;
 mod convert;
 
-pub use self::convert::{ConvertError, from_json, to_json};
 #[doc(hidden)]
-pub use crate::compat::*;
+pub use self::compat::*;
+pub use self::convert::{ConvertError, from_json, to_json};
 
 /// Generated messages and services.
 #[allow(missing_docs, clippy::all)]

@@ -1,12 +1,12 @@
 //! Command-line definitions: commands, options, defaults and help text. The doc comments on clap
 //! types are the `--help` output.
 
-mod backup_args;
-mod cutover_args;
+mod backup_and_restore_args;
+mod check_verify_repair_args;
+mod clone_follow_plan_args;
+mod cutover_complete_reload_args;
 mod help_text;
-mod job_args;
 mod throttle_args;
-mod verify_args;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,21 +14,21 @@ use std::time::Duration;
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
 use common::state::Phase;
 
-pub use self::backup_args::{
+pub use self::backup_and_restore_args::{
     ArchiveArgs, BackupCheckArgs, BackupCommand, BackupCreateArgs, BackupShowArgs, PruneArgs,
     RestoreArgs,
 };
-pub use self::cutover_args::{
+pub use self::check_verify_repair_args::{CheckArgs, RepairArgs, VerifyArgs};
+pub use self::clone_follow_plan_args::{
+    CloneArgs, DriftArg, DroppedArg, FollowArgs, JobArgs, PlanArgs, ProgressMode, TargetModeArg,
+    VerifyModeArg,
+};
+pub use self::cutover_complete_reload_args::{
     CompleteArgs, CutoverAction, CutoverArgs, ReloadArgs, ReverseArgs, SwitchArgs,
 };
 use self::help_text::EXAMPLES;
 pub use self::help_text::EXIT_CODES;
-pub use self::job_args::{
-    CloneArgs, DriftArg, DroppedArg, FollowArgs, JobArgs, PlanArgs, ProgressMode, TargetModeArg,
-    VerifyModeArg,
-};
 pub use self::throttle_args::{SetArgs, WorkerPolicyArgs};
-pub use self::verify_args::{CheckArgs, RepairArgs, VerifyArgs};
 
 /// Migrate live MySQL, MariaDB, PostgreSQL and SQLite databases with fault-tolerant parallel copy,
 /// change data capture (CDC), row-level verification and cutover.

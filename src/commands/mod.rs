@@ -1,13 +1,13 @@
 //! Implementations of the CLI commands, grouped by task, and the dispatcher that runs them.
 
 mod backup;
-mod check;
-mod clone;
+mod clone_and_follow;
 mod cluster;
 mod demo;
 mod help;
 mod job;
 mod plan;
+mod preflight_check;
 mod repair;
 mod replication_slots;
 mod restore;
@@ -15,11 +15,13 @@ mod verify;
 
 use common::cutover::Side;
 
-use self::cluster::{node, operator, run_coordinator, run_worker};
-use self::help::{completions, explain, generate_docs};
+use self::cluster::{
+    event_history, list_and_drain_workers, raft_and_transaction_admin, run_coordinator, run_worker,
+};
+use self::help::{completions_and_man_pages, explain_error_code, generate_docs};
 use self::job::{
-    apply, complete, cutover, events, list_jobs, pause_resume_cancel, reload, set_throttle, status,
-    wait,
+    apply_job_file, complete, cutover_and_reverse, list_jobs, pause_resume_cancel, reload_tables,
+    set_throttle, status, wait,
 };
 use crate::cli::{Cli, Command, EXIT_CODES, OperatorCommand};
 use crate::cluster_client::ClusterClient;
@@ -32,13 +34,13 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
     let Cli { global, command } = cli;
     let client = || ClusterClient::new(&global.cluster());
     match command {
-        Command::Clone(args) => Box::pin(clone::run(args, None, &global, signals)).await,
+        Command::Clone(args) => Box::pin(clone_and_follow::run(args, None, &global, signals)).await,
         Command::Follow(args) => {
             let from = Some(args.from.as_str());
-            Box::pin(clone::run(args.clone, from, &global, signals)).await
+            Box::pin(clone_and_follow::run(args.clone, from, &global, signals)).await
         }
         Command::Plan(args) => Box::pin(plan::run(args, &global, signals)).await,
-        Command::Check(args) => Box::pin(check::run(args, &global, signals)).await,
+        Command::Check(args) => Box::pin(preflight_check::run(args, &global, signals)).await,
         Command::Verify(args) => Box::pin(verify::run(args, &global, signals)).await,
         Command::Repair(args) => Box::pin(repair::run(args, &global, signals)).await,
         Command::Backup(command) => Box::pin(backup::run(command, &global, signals)).await,
@@ -46,11 +48,11 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
         Command::Demo(args) => Box::pin(demo::run(args, &global, signals)).await,
         Command::Coordinator(args) => Box::pin(run_coordinator::run(args, signals)).await,
         Command::Worker(args) => Box::pin(run_worker::run(args, signals)).await,
-        Command::Apply(args) => apply::run(args, &client()?, &global, signals).await,
+        Command::Apply(args) => apply_job_file::run(args, &client()?, &global, signals).await,
         Command::Jobs => list_jobs::run(&client()?, &global).await,
         Command::Status(args) => status::run(args, &client()?, &global, signals).await,
         Command::Wait(args) => wait::run(args, &client()?, &global, signals).await,
-        Command::Events(args) => events::run(args, &client()?, &global, signals).await,
+        Command::Events(args) => event_history::run(args, &client()?, &global, signals).await,
         Command::Pause(arg) => {
             pause_resume_cancel::run(&arg.job, "pause", &client()?, &global).await
         }
@@ -58,12 +60,22 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
             pause_resume_cancel::run(&arg.job, "run", &client()?, &global).await
         }
         Command::Set(args) => set_throttle::run(&args, &client()?, &global).await,
-        Command::Reload(args) => reload::run(&args, &client()?, &global).await,
+        Command::Reload(args) => reload_tables::run(&args, &client()?, &global).await,
         Command::Complete(args) => complete::run(args, &client()?, &global).await,
-        Command::Cutover(args) => cutover::run(args, &client()?, &global, signals).await,
+        Command::Cutover(args) => {
+            cutover_and_reverse::run(args, &client()?, &global, signals).await
+        }
         Command::Reverse(args) => {
             let to = Side::Source;
-            cutover::switch_to(&args.job.job, to, &args.how, &client()?, &global, signals).await
+            cutover_and_reverse::switch_to(
+                &args.job.job,
+                to,
+                &args.how,
+                &client()?,
+                &global,
+                signals,
+            )
+            .await
         }
         Command::Cancel(arg) => {
             pause_resume_cancel::run(&arg.job, "cancel", &client()?, &global).await
@@ -71,11 +83,13 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
         Command::Operator(OperatorCommand::Slot(command)) => {
             replication_slots::run(command, &global).await
         }
-        Command::Operator(command) => operator::run(command, &client()?, &global).await,
-        Command::Node(command) => node::run(command, &client()?, &global).await,
-        Command::Explain(args) => explain::run(args.code.as_deref(), &global),
-        Command::Completions { shell } => completions::print_completions(shell),
-        Command::Man { dir } => completions::man(dir.as_deref()),
+        Command::Operator(command) => {
+            raft_and_transaction_admin::run(command, &client()?, &global).await
+        }
+        Command::Node(command) => list_and_drain_workers::run(command, &client()?, &global).await,
+        Command::Explain(args) => explain_error_code::run(args.code.as_deref(), &global),
+        Command::Completions { shell } => completions_and_man_pages::print_completions(shell),
+        Command::Man { dir } => completions_and_man_pages::man(dir.as_deref()),
         Command::Version => print_version(&global),
         Command::ExitCodes => output::print_line(EXIT_CODES).map(|()| 0),
         Command::Docs(args) => generate_docs::run(&args),

@@ -9,7 +9,7 @@ use connector_base::shared::connection::secrets::Secrets;
 
 use crate::cli::{GlobalArgs, OutputFormat, RepairArgs};
 use crate::config::endpoint_url;
-use crate::config::repair_plan::{self, RepairPlan};
+use crate::config::repair_plan_file::{self, RepairPlan};
 use crate::embedded::{self, RunOptions, RunOutcome};
 use crate::output;
 use crate::output::error::{self, Result};
@@ -17,7 +17,7 @@ use crate::output::verify_report::total_counts;
 use crate::signals::Signals;
 
 pub async fn run(args: RepairArgs, global: &GlobalArgs, signals: Signals) -> Result<u8> {
-    let plan = repair_plan::read(&args.plan)?;
+    let plan = repair_plan_file::read(&args.plan)?;
     if plan.ranges.is_empty() {
         output::print_note(
             global.quiet,

@@ -4,7 +4,7 @@ use common::base::error_code::{Code, Failure};
 use common::engine::archive::{self, RecoveryTarget};
 
 use super::backup::{require_archive_url, validate_backup_name};
-use super::clone;
+use super::clone_and_follow;
 use crate::cli::{GlobalArgs, RestoreArgs};
 use crate::output::error::Result;
 use crate::signals::Signals;
@@ -28,7 +28,7 @@ pub async fn run(mut args: RestoreArgs, global: &GlobalArgs, signals: Signals) -
             *url = until.add_to(url);
         }
     }
-    Box::pin(clone::run(args.clone, None, global, signals)).await
+    Box::pin(clone_and_follow::run(args.clone, None, global, signals)).await
 }
 
 /// Returns the time or position to restore to, or `None` to restore the whole backup.

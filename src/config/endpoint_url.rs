@@ -7,7 +7,7 @@ use std::path::Path;
 use clap::Parser;
 use common::archive::is_archive;
 use common::base::error_code::{Code, Failure};
-use common::engine::url_compat;
+use common::engine::driver_url_conversion;
 pub use common::plan::naming::shell_word as quote;
 use common::schema::Engine;
 use common::spec::job::{Endpoint, SecretRef};
@@ -73,7 +73,7 @@ fn parse_endpoint_with(
             given.map(SecretString::from),
         ));
     }
-    let text = url_compat::normalize_url(text);
+    let text = driver_url_conversion::normalize_url(text);
     let Some((scheme, path)) = text.split_once(':') else {
         return Err(usage(format!("has no scheme: use {}", suggest_url(&text))));
     };

@@ -5,15 +5,15 @@ use std::io::Read;
 use std::path::Path;
 
 use common::archive::is_archive;
-use common::base::counts::plural;
+use common::base::count_formatting::plural;
 use common::base::error_code::{Code, Failure};
 use common::schema::Engine;
 use common::spec::job::JobSpec;
 use common::spec::job_file::{self, ConfigNode, FileProblem};
 
 use super::endpoint_url;
-pub use super::job_file_syntax::from_toml;
-use super::job_file_syntax::parse_tree;
+pub use super::toml_yaml_json_parsing::from_toml;
+use super::toml_yaml_json_parsing::parse_tree;
 use crate::output::error::Result;
 
 /// Maximum size of a job file. Job files have at most a few hundred keys, so a larger file is

@@ -5,6 +5,6 @@ mod client_config;
 pub(crate) mod endpoint_url;
 pub(crate) mod job_builder;
 pub(crate) mod job_file_reader;
-mod job_file_syntax;
 pub(crate) mod overrides;
-pub(crate) mod repair_plan;
+pub(crate) mod repair_plan_file;
+mod toml_yaml_json_parsing;

@@ -26,7 +26,7 @@ use crate::cluster_client::ClusterClient;
 use crate::config::endpoint_url;
 use crate::output::error::{self, Result};
 use crate::output::progress::ProgressDisplay;
-use crate::output::{self, cdc_status, command_hints, confirmation};
+use crate::output::{self, cdc_status, cluster_address_in_hints, confirmation};
 use crate::signals::{Signals, StopSignal};
 
 /// Initial interval between status polls. Polling slows down if computing the status is slow.
@@ -100,7 +100,7 @@ pub async fn run_job(
     )
     .await?;
     // Make suggested commands usable from another terminal while the job runs.
-    command_hints::set_cluster_address(Some(embedded.addresses().join(",")));
+    cluster_address_in_hints::set_cluster_address(Some(embedded.addresses().join(",")));
     let driving = async {
         let earlier = dir.submitted().map(|submitted| submitted.uid.clone());
         let end =
@@ -120,7 +120,7 @@ pub async fn run_job(
         end = Box::pin(driving) => end,
         failure = embedded.wait_for_failure() => Err(failure),
     };
-    command_hints::set_cluster_address(None);
+    cluster_address_in_hints::set_cluster_address(None);
     progress.finish();
     if let Ok(WatchOutcome::Stopped(..)) = &end {
         output::print_note(global.quiet, "stopping: rolling back uncommitted work …");

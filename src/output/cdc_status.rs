@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use common::control::cluster_view::ChangeRates;
+use common::control::cluster_observations::ChangeRates;
 use common::schema::Engine;
 use common::spec::job::JobSpec;
 use common::state::{Intent, Phase};

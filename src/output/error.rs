@@ -7,7 +7,7 @@ use std::io::Write as _;
 use common::base::error_code::{Code, Failure};
 use common::status::API_VERSION;
 
-use super::command_hints;
+use super::cluster_address_in_hints;
 use crate::cli::OutputFormat;
 
 /// The result of a command. The error's code determines the exit status.
@@ -37,7 +37,7 @@ pub fn print_to_stderr(failure: &Failure, color: bool) {
     let mut stderr = std::io::stderr().lock();
     // A failure to write to stderr cannot be reported anywhere.
     let text = render_text(failure, color);
-    let _ = stderr.write_all(command_hints::add_cluster_option(&text).as_bytes());
+    let _ = stderr.write_all(cluster_address_in_hints::add_cluster_option(&text).as_bytes());
 }
 
 /// Renders a failure as text: code and title, details, effect on the data, and remedies.

@@ -5,7 +5,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
-use common::plan::table_summary::{AcceptedLoss, SplitSummary};
+use common::plan::split_and_loss_summary::{AcceptedLoss, SplitSummary};
 use common::spec::job::VerifyMode;
 use common::state::CopyConsistency;
 use common::status::{JobStatus, TableStatus, VerificationBasis};

@@ -2,7 +2,7 @@
 //! submodules render errors, progress and reports.
 
 pub(crate) mod cdc_status;
-pub(crate) mod command_hints;
+pub(crate) mod cluster_address_in_hints;
 pub(crate) mod confirmation;
 pub(crate) mod error;
 pub(crate) mod html;
@@ -15,7 +15,7 @@ use std::io::{IsTerminal, Write as _};
 use std::time::Duration;
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
-pub use common::base::counts::{format_count, plural};
+pub use common::base::count_formatting::{format_count, plural};
 use common::base::error_code::{Code, Failure};
 use common::base::shell_quoting::is_terminal_control;
 use serde::Serialize;
@@ -26,7 +26,9 @@ use self::error::Result;
 /// Prints human-readable text on stdout, escaping control characters and adding the cluster address
 /// to suggested commands.
 pub fn print_line(text: &str) -> Result<()> {
-    print_raw(&printable(&command_hints::add_cluster_option(text)))
+    print_raw(&printable(&cluster_address_in_hints::add_cluster_option(
+        text,
+    )))
 }
 
 /// Prints SQL on stdout: unchanged into a file or a pipe, with control characters escaped on a terminal.
@@ -73,7 +75,7 @@ pub fn print_note(quiet: bool, text: &str) {
         let _ = writeln!(
             std::io::stderr(),
             "{}",
-            printable(&command_hints::add_cluster_option(text))
+            printable(&cluster_address_in_hints::add_cluster_option(text))
         );
     }
 }

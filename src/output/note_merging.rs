@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use common::base::note::Note;
+use common::base::object_note::Note;
 
 /// Minimum number of similar notes that are merged into one line.
 const MERGE_THRESHOLD: usize = 3;

@@ -9,7 +9,7 @@ use std::process::Command;
 use test_support::processes::sterna_command::{Sterna, TestDir};
 use test_support::servers::{mariadb, postgres};
 
-use super::unpack_fixture;
+use crate::compat::unpack_fixture;
 
 /// Returns the name and the `restore` options of each restore point.
 fn restore_points(full_backup: &str) -> [(&str, Vec<&str>); 3] {

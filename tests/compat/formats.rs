@@ -11,7 +11,7 @@ use common::plan::Plan;
 use common::plan::data_loss::Loss;
 use common::plan::partitioner::TableSplit;
 use common::plan::preflight_result::Check;
-use common::plan::table_summary::SplitSummary;
+use common::plan::split_and_loss_summary::SplitSummary;
 use common::protocol::lease::TxnId;
 use common::protocol::messages::{Directives, JobContext, WorkerReport};
 use common::protocol::task::{TaskKind, TaskResult};

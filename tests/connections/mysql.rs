@@ -1,7 +1,7 @@
 //! Connections to MySQL and MariaDB.
 
 use common::base::error_code::Code;
-use common::engine::url_compat;
+use common::engine::driver_url_conversion;
 use test_support::processes::sterna_command::short_wait;
 use test_support::servers::mariadb::MariadbServer;
 use test_support::test_env::{Kind, TestEnv, mysql_exec};
@@ -132,7 +132,7 @@ fn tls_options_of_other_drivers_keep_their_strength() {
         ),
         ("mysql", "ssl=true", "REQUIRED"),
     ] {
-        let url = url_compat::normalize_url(&format!("{scheme}://u@h/d?{options}"));
+        let url = driver_url_conversion::normalize_url(&format!("{scheme}://u@h/d?{options}"));
         assert!(url.ends_with(&format!("/d?ssl-mode={mode}")), "{url}");
     }
 }

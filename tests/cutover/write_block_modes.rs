@@ -78,7 +78,7 @@ async fn check_manual_block() {
         .await;
     let why = status["cutover"]["failure"].to_string();
     assert!(
-        why.contains("table word was modified") && why.contains("go on"),
+        why.contains("table word was modified") && why.contains("resume the writers"),
         "{why}"
     );
     let last = pair.run_writes(source, last).await;

@@ -92,7 +92,9 @@ fn engine_scanner_detects_references_and_keywords() {
     let own = "worker/connectors/sqlite/src/ddl/schema_tasks.rs";
     assert!(
         may_name_engines(own)
-            && !may_name_engines("worker/connectors/base/src/shared/recovery/job_lock.rs")
+            && !may_name_engines(
+                "worker/connectors/base/src/shared/recovery/table_creation_lock.rs"
+            )
     );
     assert!(find_engine_reference("engine == Engine::Mysql").is_some());
     assert!(find_engine_reference("Engine::ALL.map(Engine::title)").is_none());

@@ -68,11 +68,11 @@ pub mod connector {
         }
 
         pub mod keepers {
-            pub use connector_archive::incremental::log_retention::LogRetentionMarkers as Keepers;
+            pub use connector_archive::incremental::log_retention_markers::LogRetentionMarkers as Keepers;
         }
 
         pub mod parent {
-            pub use connector_archive::incremental::parent_backup::{
+            pub use connector_archive::incremental::parent_validation::{
                 check_database, check_tables, link_to_parent as fitted,
                 manifest_end_position as secured, read_end_position as end_of,
             };
@@ -93,7 +93,7 @@ pub mod connector {
     }
 
     pub mod changes {
-        pub use connector_base::api::change_stream::{
+        pub use connector_base::api::change_stream_and_applier::{
             AddedColumn as Added, ApplierRequest as ApplyWork, CaptureSetupRequest as SecureWork,
             ChangeEvent as Event, ChangeStream, DdlEffect as Effect, FetchRequest,
             SKIP_ALL_CHANGES as ALWAYS, SchemaChangeEvent as Drift, SourceTransaction as Origin,
@@ -105,7 +105,7 @@ pub mod connector {
     }
 
     pub mod demo {
-        pub use connector_sqlite::demo::{
+        pub use connector_sqlite::demo_database::{
             DemoTableChecksum as TableProof, checksum_tables as proof,
             create_demo_database as create,
         };
@@ -191,7 +191,7 @@ pub mod connector {
             }
 
             pub mod rows {
-                pub use connector_mysql::cdc::decode::change_batches::{
+                pub use connector_mysql::cdc::decode::transaction_decoder::{
                     ChangeBatchDecoder as Rows, RowEventKind as Kind, TRUNCATE,
                     TableIdCache as Known, row_event_kind as kind, table_id,
                     table_map_names as names_of,
@@ -199,7 +199,7 @@ pub mod connector {
             }
 
             pub mod secure {
-                pub use connector_mysql::cdc::start_position::{
+                pub use connector_mysql::cdc::start_position_and_lag::{
                     binlog_state as log_state, establish_start_position as secure,
                     probe_binlog_access as try_stream, release_dump_session as release,
                 };
@@ -242,13 +242,13 @@ pub mod connector {
     }
 
     pub mod others {
-        pub use connector_base::api::external_writes::{
+        pub use connector_base::api::external_write_check::{
             ExternalWrites as Others, check_external_writes as judged, format_time_ago as ago,
         };
     }
 
     pub mod own {
-        pub use connector_base::shared::connection::statement_counts::{
+        pub use connector_base::shared::connection::own_statement_counts::{
             counts_by_server as by_server, process_id as process,
             record_savepoint as count_savepoint, record_statement as count,
             register_alias as is_also, savepoint_count as savepoints, server_address as server,
@@ -281,7 +281,7 @@ pub mod connector {
     }
 
     pub mod search {
-        pub use connector_base::api::row_search::{
+        pub use connector_base::api::foreign_key_row_search::{
             RowSearch as Search, SearchCondition as Among, columns_at, columns_named,
             find_table_plan as planned, orphan_condition as orphans,
         };
@@ -291,7 +291,7 @@ pub mod connector {
         pub use connector_sqlite::SqliteConnector as Sqlite;
 
         pub mod demo {
-            pub use connector_sqlite::demo::{
+            pub use connector_sqlite::demo_database::{
                 DemoTableChecksum as TableProof, checksum_tables as proof,
                 create_demo_database as create,
             };
@@ -312,5 +312,5 @@ pub mod secret {
 }
 
 pub mod slots {
-    pub use crate::replication_slots::{drop, list};
+    pub use crate::replication_slot_cleanup::{drop, list};
 }

@@ -4,10 +4,10 @@
 //! A worker runs in its own process (`sterna worker`) or inside `sterna clone`. The caller handles
 //! signals and installs the log subscriber.
 
-mod compat;
+pub mod compat;
 pub mod connector;
 pub mod preflight;
-pub mod replication_slots;
+pub mod replication_slot_cleanup;
 mod runtime;
 pub mod task;
 mod throttle;
@@ -24,17 +24,17 @@ use connector_base::shared::lease_validity::LeaseValidity;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 
+#[doc(hidden)]
+pub use self::compat::*;
 use self::runtime::job_cache::JobContextCache;
 use self::runtime::leader_session::{LeaderSession, SessionParts};
 use self::runtime::metrics::{self, WorkerMetrics};
-use self::runtime::source_presence::SourcePresence;
-use self::runtime::unit_context::WorkerServices;
-use self::runtime::unit_runner::{RunUnit, UnitRunner};
+use self::runtime::slot_in_use_session::SourcePresence;
+use self::runtime::work_unit_context::WorkerServices;
+use self::runtime::work_unit_runner::{RunUnit, UnitRunner};
 use self::runtime::{leader_discovery, snapshot_registry};
 use self::throttle::load_monitor::LoadMonitor;
 use self::throttle::rate_limiter::JobThrottles;
-#[doc(hidden)]
-pub use crate::compat::*;
 
 /// Internal codecs, exported for benchmarks.
 #[doc(hidden)]

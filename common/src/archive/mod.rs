@@ -3,13 +3,13 @@
 //! An *archive* is the directory or bucket that a URL names. A *backup* is a folder in an archive,
 //! and is complete once it has a [`Manifest`]. docs/reference/archive-format.md specifies both.
 
-mod backup_name;
+mod backup_names_and_layout;
 mod backup_scope;
 mod manifest;
 pub mod retention;
 mod timestamp;
 
-pub use self::backup_name::{
+pub use self::backup_names_and_layout::{
     ARCHIVE_SCHEMES, MANIFEST_FILE, SCHEMA_FILE, backup_name, backup_start_time, is_archive,
     is_backup_name, is_backup_of_job,
 };

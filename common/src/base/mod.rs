@@ -2,7 +2,7 @@
 //! injection.
 
 pub mod byte_size;
-pub mod counts;
+pub mod count_formatting;
 pub mod did_you_mean;
 pub mod error_code;
 pub mod fault_injection;
@@ -10,7 +10,7 @@ pub mod glob_pattern;
 pub mod id;
 pub(crate) mod legacy_messages;
 pub mod limits;
-pub mod note;
+pub mod object_note;
 pub mod remedy;
 pub mod retry;
 pub mod shell_quoting;

@@ -1,10 +1,10 @@
 //! Engine-independent types for change data capture (CDC): change log positions, row changes,
 //! checkpoints and replication progress.
 
-pub mod detached_partitions;
+pub mod detach_dropped_partitions;
 pub mod foreign_key_cascade;
 pub mod net_changes;
-pub mod plan_revision;
+pub mod refresh_planned_objects;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,7 +1,7 @@
 //! The leader's decisions as pure functions: failure detection, scheduling and two-phase commit.
 
-pub mod cluster_view;
+pub mod cluster_observations;
 pub mod failure_detector;
-pub mod leader_tick;
+pub mod leader_command_batch;
 pub mod scheduler;
 pub mod two_phase_commit;

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::cluster_view::ClusterView;
+use super::cluster_observations::ClusterView;
 use super::failure_detector::WorkerHealth;
 use crate::base::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
 use crate::base::limits::{COMMANDS_PER_ENTRY_MAX, Limits};

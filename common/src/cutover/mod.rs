@@ -4,8 +4,8 @@
 //! The *active side* is the database that applications write to. A cutover attempt moves it from
 //! the *old side* to the *new side*.
 
-mod leader_decisions;
-pub mod reverse_plan;
+mod lag_and_timeout_decisions;
+pub mod reverse_replication_plan;
 pub mod schema_changes;
 pub mod sequence_values;
 
@@ -14,7 +14,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::leader_decisions::{check_lag, decide_cutovers, estimate_downtime_ms, is_caught_up};
+pub use self::lag_and_timeout_decisions::{
+    check_lag, decide_cutovers, estimate_downtime_ms, is_caught_up,
+};
 use crate::base::id::{JobId, TableNo};
 #[doc(hidden)]
 pub use crate::compat::cutover::*;

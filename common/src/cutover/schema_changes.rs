@@ -6,21 +6,21 @@ use std::collections::BTreeSet;
 
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::TableNo;
-use crate::cdc::{DriftMode, plan_revision};
+use crate::cdc::{DriftMode, refresh_planned_objects};
 use crate::plan::Plan;
 use crate::plan::preflight_result::{Check, CheckScope};
 use crate::schema::SchemaObject;
 use crate::spec::job::{JobSpec, TargetMode};
-use crate::verify::{SchemaDifference, schema_drift};
+use crate::verify::{SchemaDifference, schema_drift_and_failures};
 
 const CHECK_NAME: &str = "definitions";
 
 /// Builds the `definitions` check before a cutover, from the source's schema changes since `plan`
 /// was created.
 pub fn check_schema_changes(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Check {
-    let lost = schema_drift::changes_affecting_data(changed, plan, spec);
+    let lost = schema_drift_and_failures::changes_affecting_data(changed, plan, spec);
     if !lost.is_empty() {
-        let failure = schema_drift::drift_failure(&lost, &plan.tables, spec, true);
+        let failure = schema_drift_and_failures::drift_failure(&lost, &plan.tables, spec, true);
         let check = Check::failed(CHECK_NAME, CheckScope::Both, failure.code, failure.what);
         let check = check.means("data would be missing on the target after the cutover");
         return failure.fixes.into_iter().fold(check, Check::fix);
@@ -30,7 +30,7 @@ pub fn check_schema_changes(changed: &[SchemaDifference], plan: &Plan, spec: &Jo
     if others.is_empty() && !applied.is_empty() {
         let found = format!(
             "{}: will be applied to the target before writes are blocked",
-            schema_drift::summarize_differences(&applied)
+            schema_drift_and_failures::summarize_differences(&applied)
         );
         return Check::passed(CHECK_NAME, CheckScope::Both, found);
     }
@@ -46,7 +46,7 @@ pub fn is_applied_at_cutover(change: &SchemaDifference, plan: &Plan, spec: &JobS
         && (change.kind == "index" || (change.kind == "default" && !keys.in_definition));
     let is_key =
         (is_replicated || (can && change.found.is_none())) && manages_target_keys(plan, spec);
-    is_key || plan_revision::is_fixed_by_revision(change, plan, spec)
+    is_key || refresh_planned_objects::is_fixed_by_revision(change, plan, spec)
 }
 
 /// Returns whether the job creates the source's keys on the target. It does not if another tool
@@ -71,9 +71,9 @@ pub fn adjust_for_dropped_tables(
         let name = table.source.full_name();
         changed.retain(|one| one.object != name);
         let keys = table.target.foreign_keys.iter();
-        changed.extend(
-            keys.map(|key| schema_drift::dropped_on_source("foreign_key", &name, &key.name)),
-        );
+        changed.extend(keys.map(|key| {
+            schema_drift_and_failures::dropped_on_source("foreign_key", &name, &key.name)
+        }));
     }
     changed
 }
@@ -98,7 +98,7 @@ pub fn check_unapplied_changes(changed: &[SchemaDifference]) -> Check {
         CHECK_NAME,
         CheckScope::Both,
         Code::SchemaDrift,
-        schema_drift::summarize_differences(changed),
+        schema_drift_and_failures::summarize_differences(changed),
     )
     .means(
         "these schema changes were made after the job was planned and are not migrated; \

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{SequenceValue, Side, reverse_plan};
+use super::{SequenceValue, Side, reverse_replication_plan};
 use crate::base::id::TableNo;
 use crate::plan::{Plan, TablePlan};
 use crate::schema::{ColumnDefault, TableSchema};
@@ -66,7 +66,7 @@ fn table_on_side(table: &TablePlan, side: Side) -> &TableSchema {
 
 /// Returns the name on side `to` of the column that is called `name` on the other side.
 fn column_name_on_side(table: &TablePlan, to: Side, name: &str) -> String {
-    let mut pairs = reverse_plan::column_pairs(table);
+    let mut pairs = reverse_replication_plan::column_pairs(table);
     let found = pairs.find_map(|(source, target)| match to {
         Side::Target => (source == name).then_some(target.name.as_str()),
         Side::Source => (target.name == name).then_some(source),
@@ -77,7 +77,7 @@ fn column_name_on_side(table: &TablePlan, to: Side, name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cutover::reverse_plan::tests::{customer_plan, renaming_job};
+    use crate::cutover::reverse_replication_plan::tests::{customer_plan, renaming_job};
     use crate::schema::Engine;
 
     #[test]

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use super::capabilities::EngineFacts;
-use super::mapping::type_list::TypeEntries;
+use super::driver_url_conversion::{OptionTranslation, RawUrlOption};
+use super::mapping::documented_type_list::TypeEntries;
 use super::type_name_parser::{ParsedTypeName, is_text_type_name};
-use super::url_compat::{OptionTranslation, RawUrlOption};
 use crate::base::error_code::Failure;
 use crate::plan::data_loss::Loss;
 use crate::schema::{

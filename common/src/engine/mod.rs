@@ -7,13 +7,13 @@
 pub mod archive;
 mod capabilities;
 mod dialect;
+pub mod driver_url_conversion;
 pub mod identifiers;
 pub mod mapping;
 mod mysql;
 mod postgres;
 mod sqlite;
 pub mod type_name_parser;
-pub mod url_compat;
 pub mod url_encoding;
 
 use std::fmt;

@@ -7,8 +7,8 @@ pub mod mapping;
 pub mod naming;
 pub mod partitioner;
 pub mod preflight_result;
-mod reload_context;
-pub mod table_summary;
+pub mod split_and_loss_summary;
+mod table_reload_planning;
 
 use std::collections::BTreeSet;
 
@@ -17,12 +17,12 @@ use serde::{Deserialize, Serialize};
 use self::data_loss::{ColumnVerdict, Loss};
 use self::mapping::MappedTables;
 use self::partitioner::{TableSplit, bucket_count, partition_count};
-pub use self::reload_context::with_planned_rules;
-use self::reload_context::{merge_tables, without_dropped_tables};
+pub use self::table_reload_planning::with_planned_rules;
+use self::table_reload_planning::{merge_tables, without_dropped_tables};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{PartitionNo, TableNo};
 use crate::base::limits;
-use crate::base::note::Note;
+use crate::base::object_note::Note;
 #[doc(hidden)]
 pub use crate::compat::plan::*;
 use crate::row::batch::StoredAs;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::FollowStatus;
 use crate::base::id::JobId;
-use crate::control::cluster_view::ClusterView;
+use crate::control::cluster_observations::ClusterView;
 use crate::protocol::messages::WaitTimes;
 use crate::protocol::task::TaskKind;
 use crate::state::{Intent, Job, Phase, State, TaskStage};

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::{JobId, Millis, TableNo};
 use crate::base::remedy::RunMode;
-use crate::cdc::{ChangeCounts, FollowProgress, detached_partitions};
-use crate::control::cluster_view::{CdcProgressHistory, ChangeRates, ClusterView};
+use crate::cdc::{ChangeCounts, FollowProgress, detach_dropped_partitions};
+use crate::control::cluster_observations::{CdcProgressHistory, ChangeRates, ClusterView};
 use crate::plan::Plan;
 use crate::protocol::lease::Lease;
 use crate::protocol::messages::UnitProgress;
@@ -183,7 +183,7 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
         );
     }
     let (to_drop, excluded) = (job.to_drop(), job.excluded());
-    let detached = detached_partitions::partitions_to_detach(
+    let detached = detach_dropped_partitions::partitions_to_detach(
         &job.spec,
         plan.target.engine,
         &plan.tables,

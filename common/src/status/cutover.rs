@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::follow_status;
 use crate::base::error_code::Failure;
 use crate::base::id::{JobId, Millis};
-use crate::control::cluster_view::ClusterView;
+use crate::control::cluster_observations::ClusterView;
 use crate::cutover::{Side, check_lag, estimate_downtime_ms};
 use crate::plan::preflight_result::Check;
 use crate::protocol::task::TaskKind;

@@ -7,9 +7,9 @@ mod bottleneck;
 pub(crate) mod cdc;
 mod cutover;
 mod event_json;
-mod table_verification;
 mod throttle;
-mod verify_results;
+mod verification_method_and_notes;
+mod verify_results_and_exit_code;
 
 use serde::{Deserialize, Serialize};
 
@@ -17,17 +17,17 @@ pub use self::bottleneck::NO_WORKER;
 pub use self::cdc::{FollowStage, FollowStatus, follow_status};
 pub use self::cutover::{CutoverStatus, ReverseStatus, StepDuration, cutover_status};
 pub use self::event_json::event_to_json;
-pub use self::table_verification::VerificationBasis;
 pub use self::throttle::ThrottleStatus;
-pub use self::verify_results::{DifferingRangeStatus, VerifyStatus};
+pub use self::verification_method_and_notes::VerificationBasis;
+pub use self::verify_results_and_exit_code::{DifferingRangeStatus, VerifyStatus};
 use crate::base::error_code::Failure;
 use crate::base::id::{JobId, Millis, PartitionNo, TableNo, WorkerId};
 #[doc(hidden)]
 pub use crate::compat::status::*;
-use crate::control::cluster_view::ClusterView;
+use crate::control::cluster_observations::ClusterView;
 use crate::control::failure_detector::WorkerHealth;
 use crate::cutover::Side;
-use crate::plan::table_summary::{AcceptedLoss, SplitSummary, accepted_losses};
+use crate::plan::split_and_loss_summary::{AcceptedLoss, SplitSummary, accepted_losses};
 use crate::protocol::lease::{Epoch, TxnId, WorkUnit};
 use crate::spec::job::JobSpec;
 use crate::state::{
@@ -416,11 +416,11 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
             .or_else(|| bottleneck::describe_bottleneck(job, follow.as_deref(), &busy, state)),
         throttle,
         waits_for: bottleneck::describe_blockers(id, job, view),
-        notes: table_verification::job_notes(job),
+        notes: verification_method_and_notes::job_notes(job),
         authority: follow.as_ref().map(|_| job.authority),
         cutover: cutover_status(state, id, job, view).map(Box::new),
         follow,
-        verify: verify_results::verify_status(job).map(Box::new),
+        verify: verify_results_and_exit_code::verify_status(job).map(Box::new),
         exit_code: exit_code(job),
         failure: job.failure.clone(),
         tables,
@@ -487,11 +487,11 @@ fn table_statuses(job: &Job) -> Vec<TableStatus> {
         indexed: totals.indexed,
         verified: totals.verified,
         written_since: totals.written_since,
-        proof: table_verification::verification_basis(job, no, totals),
+        proof: verification_method_and_notes::verification_basis(job, no, totals),
         gone: is_dropped(no),
         goes: to_drop.contains(&no),
         digest: totals.digest.to_string(),
-        uncompared_columns: table_verification::uncompared_columns(table),
+        uncompared_columns: verification_method_and_notes::uncompared_columns(table),
     });
     status.collect()
 }
@@ -502,7 +502,7 @@ pub fn exit_code(job: &Job) -> u8 {
         (Phase::Failed, Some(failure)) => failure.code.exit(),
         (Phase::Failed, None) => 1,
         (Phase::Cancelled, _) => 7,
-        (Phase::Completed, _) => verify_results::completed_exit_code(job),
+        (Phase::Completed, _) => verify_results_and_exit_code::completed_exit_code(job),
         _ => 0,
     }
 }

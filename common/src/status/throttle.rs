@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::{JobId, Millis};
-use crate::control::cluster_view::ClusterView;
+use crate::control::cluster_observations::ClusterView;
 use crate::spec::job_file::{flatten_tree, throttle_to_tree};
 use crate::state::{Intent, Job, State};
 use crate::throttle::{ScheduledLimit, SchedulingLimits, ThrottleReason, forecast_limits};

@@ -3,13 +3,13 @@
 //! This module defines the user's settings. One worker per job measures the load, the leader
 //! computes limits for the whole job, and every worker receives its share of them.
 
-mod forecast;
 mod leader;
-mod rates_and_durations;
+mod rate_and_duration_parsing;
 mod reasons;
-mod scheduling_limits;
+mod scheduled_limit_forecast;
 mod time_windows;
 mod validation;
+mod work_assignment_limits;
 mod worker_messages;
 
 use std::collections::BTreeMap;
@@ -17,16 +17,16 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::forecast::{ScheduledLimit, estimate_remaining_ms, forecast_limits};
 pub use self::leader::ClusterThrottle;
 pub use self::leader::rate_shares::{FULL_SHARE, RateShares, SHARE_VALIDITY_MS, ShareHolder};
-pub use self::rates_and_durations::{
+pub use self::rate_and_duration_parsing::{
     MetricValue, format_bytes_rate, format_duration_ms, format_rows_rate, parse_bytes_rate,
     parse_duration_ms, parse_rows_rate,
 };
 pub use self::reasons::{Kind, ThrottleReason, ThrottleRecord};
-pub use self::scheduling_limits::{SchedulingLimits, ThrottleClass, throttle_class};
+pub use self::scheduled_limit_forecast::{ScheduledLimit, estimate_remaining_ms, forecast_limits};
 pub use self::time_windows::{TimeOfDay, TimeWindow, Weekdays, is_time_zone};
+pub use self::work_assignment_limits::{SchedulingLimits, ThrottleClass, throttle_class};
 pub use self::worker_messages::{
     HeldShare, LatencyProbe, LoadMeasurements, MonitorAssignment, PollResult, ThrottleCheck,
     ThrottleDirectives, ThrottleReport, WorkerAllowance,
@@ -102,14 +102,18 @@ impl fmt::Display for RateLimit {
         match (self.rows, self.bytes) {
             (None, None) => f.write_str("no limit"),
             (Some(rows), None) => {
-                write!(f, "{} rows/s", rates_and_durations::abbreviate_count(rows))
+                write!(
+                    f,
+                    "{} rows/s",
+                    rate_and_duration_parsing::abbreviate_count(rows)
+                )
             }
             (None, Some(bytes)) => f.write_str(&format_bytes_rate(bytes)),
             (Some(rows), Some(bytes)) => {
                 write!(
                     f,
                     "{} rows/s and {}",
-                    rates_and_durations::abbreviate_count(rows),
+                    rate_and_duration_parsing::abbreviate_count(rows),
                     format_bytes_rate(bytes)
                 )
             }

@@ -4,13 +4,13 @@
 //! Each input row yields at most one output row. Error messages never include the value of a masked
 //! column.
 
-mod column_rule;
 pub mod expression;
 pub mod table_schema;
+mod target_value_checks;
 #[cfg(test)]
 mod tests;
+mod trim_nullif_and_mask;
 pub mod uuid_format;
-mod value_check;
 mod value_errors;
 
 use std::borrow::Cow;
@@ -18,10 +18,10 @@ use std::collections::BTreeMap;
 
 use cel::Value;
 
-use self::column_rule::ValueRule;
 pub use self::expression::Expression;
 use self::expression::computed_column;
-use self::value_check::{ValueCheck, ValueFit};
+use self::target_value_checks::{ValueCheck, ValueFit};
+use self::trim_nullif_and_mask::ValueRule;
 pub use self::value_errors::NotNullRemedy;
 use crate::base::error_code::{Code, Failure};
 use crate::base::limits;

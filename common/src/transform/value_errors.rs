@@ -1,6 +1,6 @@
 //! Builds the errors and remedies for values that do not fit their target column.
 
-use super::value_check::ValueCheck;
+use super::target_value_checks::ValueCheck;
 use super::{OutputColumn, Transform};
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern;

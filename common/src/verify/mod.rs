@@ -6,11 +6,11 @@
 //! corrupt a row and hide it.
 
 pub mod checksum;
-pub mod missing_keys;
+pub mod missing_key_constraints;
 pub mod planner;
 pub mod row_diff;
 pub mod schema_diff;
-pub mod schema_drift;
+pub mod schema_drift_and_failures;
 
 use serde::{Deserialize, Serialize};
 

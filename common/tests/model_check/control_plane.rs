@@ -14,7 +14,7 @@ use std::rc::Rc;
 use common::base::error_code::ErrorClass;
 use common::base::id::{JobId, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
 use common::base::limits::Limits;
-use common::control::cluster_view::{ClusterView, WorkerView};
+use common::control::cluster_observations::{ClusterView, WorkerView};
 use common::control::failure_detector::WorkerHealth;
 use common::control::scheduler::schedule;
 use common::control::two_phase_commit::{commands_from_report, decide_commits_and_plans};

@@ -5,7 +5,7 @@
 //! that are sufficient alone.
 
 use common::base::limits::Limits;
-use common::control::cluster_view::ClusterView;
+use common::control::cluster_observations::ClusterView;
 use common::control::{scheduler, two_phase_commit};
 use common::protocol::lease::{Lease, WorkUnit};
 use common::protocol::messages::{WorkUnitOutcome, WorkerReport};

@@ -6,7 +6,7 @@
 use common::base::id::{JobId, JobUid, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
 use common::base::limits::Limits;
 use common::cdc::{CdcAvailability, Checkpoint, LogOrder, Position, StartPosition};
-use common::control::cluster_view::{ClusterView, WorkerView};
+use common::control::cluster_observations::{ClusterView, WorkerView};
 use common::control::failure_detector::WorkerHealth;
 use common::control::scheduler::schedule;
 use common::control::two_phase_commit::decide_commits_and_plans;

@@ -22,9 +22,11 @@ use tonic::{Code as Grpc, Request, Response, Status};
 use super::event_stream;
 use super::leader_forwarding::LeaderRouter;
 use super::request_validation::{self, PEER_TEXT_BYTES_MAX, invalid_request};
-use crate::context::{CoordinatorContext, internal_error, no_such_job, propose_error_status};
 use crate::fault_injection;
 use crate::raft::Peer;
+use crate::shared_context::{
+    CoordinatorContext, internal_error, no_such_job, propose_error_status,
+};
 
 type Reply = Result<Response<v1::JsonReply>, Status>;
 type EventStream = Pin<Box<dyn Stream<Item = Result<v1::JsonReply, Status>> + Send>>;

@@ -13,7 +13,7 @@ use proto::v1;
 use tokio::sync::watch;
 use tonic::Status;
 
-use crate::context::CoordinatorContext;
+use crate::shared_context::CoordinatorContext;
 
 /// Maximum number of events read while holding the state lock.
 const BATCH_SIZE: usize = 256;

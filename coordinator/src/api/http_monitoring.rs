@@ -8,8 +8,8 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
-use crate::context::CoordinatorContext;
 use crate::metrics::CoordinatorMetrics;
+use crate::shared_context::CoordinatorContext;
 
 #[derive(Clone)]
 struct HttpState {

@@ -11,8 +11,8 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code as Grpc, Request, Status};
 
-use crate::context::{CoordinatorContext, no_leader};
 use crate::raft::RaftRole;
+use crate::shared_context::{CoordinatorContext, no_leader};
 
 /// Maximum time that a request waits for a leader.
 const LEADER_DEADLINE: Duration = Duration::from_secs(3);

@@ -22,9 +22,9 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::leader_forwarding::LeaderRouter;
-use crate::context::{CoordinatorContext, no_leader, no_such_job};
-use crate::leader::leader_state::{SessionEvent, SessionId};
+use crate::leader::worker_sessions::{SessionEvent, SessionId};
 use crate::raft::RaftRole;
+use crate::shared_context::{CoordinatorContext, no_leader, no_such_job};
 
 /// Maximum wait for the leader loop to accept a session. A longer wait means that the loop is
 /// blocked by an unresponsive quorum.

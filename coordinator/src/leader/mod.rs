@@ -5,7 +5,7 @@
 //! is kept between terms: the replicated state holds everything durable, and workers repeat their
 //! reports.
 
-pub(crate) mod leader_state;
+pub(crate) mod worker_sessions;
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::fault_injection::Fault;
 use common::base::limits::{COMMANDS_PER_ENTRY_MAX, TICK_MS};
 use common::control::failure_detector::WorkerHealth;
-use common::control::leader_tick::build_proposal;
+use common::control::leader_command_batch::build_proposal;
 use common::protocol::task::TaskResult;
 use common::state::{Command, State};
 use common::throttle::ClusterThrottle;
@@ -22,10 +22,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use uuid::Uuid;
 
-use self::leader_state::{LeaderState, SessionEvent};
-use crate::context::CoordinatorContext;
+use self::worker_sessions::{LeaderState, SessionEvent};
 use crate::fault_injection;
 use crate::raft::{ProposeError, RaftRole};
+use crate::shared_context::CoordinatorContext;
 
 /// Delay before a rejected proposal is retried, for example while the disk is full.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -14,7 +14,7 @@ use super::rpc_client::PeerNetwork;
 use super::rpc_server::VoteEligibility;
 use super::storage::redb_file::{DiskError, FatalDiskError};
 use super::timeouts::IDENTIFY_INTERVAL;
-use super::types::{Peer, Raft, node_id_from_name};
+use super::types_and_encoding::{Peer, Raft, node_id_from_name};
 
 /// Number of discovery attempts between log messages, about five seconds.
 const ATTEMPTS_PER_LOG_LINE: u32 = 20;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::RaftConfig;
 use super::storage::redb_file::DiskError;
-use super::types::Peer;
+use super::types_and_encoding::Peer;
 
 /// An error from proposing a Raft entry or a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

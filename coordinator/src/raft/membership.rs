@@ -13,7 +13,7 @@ use super::rpc_client::with_deadline;
 use super::timeouts::{
     CATCH_UP_DEADLINE, IDENTIFY_DEADLINE, MEMBERSHIP_DEADLINE, TRANSFER_DEADLINE,
 };
-use super::types::{Metrics, Peer, Raft, node_id_from_name};
+use super::types_and_encoding::{Metrics, Peer, Raft, node_id_from_name};
 use super::{Consensus, ProposeError};
 
 /// Maximum number of entries by which a new member may lag when it is promoted to voter.

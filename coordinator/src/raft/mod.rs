@@ -4,9 +4,10 @@
 //! coordinator whose disk fails stops responding rather than acknowledge data that may not be
 //! durable. This is the only module that uses openraft, and it contains no job logic.
 
+mod background_tasks;
 mod bootstrap;
 mod error;
-mod io_hooks;
+mod injectable_io;
 mod membership;
 mod rpc_client;
 mod rpc_server;
@@ -14,8 +15,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 mod timeouts;
-mod types;
-mod watchdog;
+mod types_and_encoding;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::error::start_error;
 pub use self::error::{ProposeError, StartError};
-pub use self::io_hooks::{ConnectHook, FaultHook, IoHooks, OpenFileHook};
+pub use self::injectable_io::{ConnectHook, FaultHook, IoHooks, OpenFileHook};
 pub use self::membership::PeerStatus;
 use self::rpc_client::PeerNetwork;
 pub use self::rpc_server::RaftService;
@@ -41,8 +41,8 @@ use self::rpc_server::VoteEligibility;
 use self::storage::log_store::{self, LogStore};
 use self::storage::redb_file::{self, DiskError, FatalDiskError};
 use self::storage::state_machine::StateMachine;
-pub use self::types::Peer;
-use self::types::{Metrics, Raft};
+pub use self::types_and_encoding::Peer;
+use self::types_and_encoding::{Metrics, Raft};
 #[doc(hidden)]
 pub use crate::compat::raft::*;
 
@@ -192,11 +192,11 @@ impl Consensus {
             }
             Some(_) => {}
         }
-        let library = |error: types::StorageError| DiskError::Io(error.to_string());
+        let library = |error: types_and_encoding::StorageError| DiskError::Io(error.to_string());
         let mut helper = StorageHelper::new(&mut stores.log, &mut stores.machine);
         let known = helper.get_initial_state().await.map_err(library)?;
         let last = stores.log.last_log_id()?;
-        let empty = last.is_none() && *known.vote_ref() == types::Vote::default();
+        let empty = last.is_none() && *known.vote_ref() == types_and_encoding::Vote::default();
         let membership = known.membership_state.effective().membership().clone();
         let names = membership.nodes().map(|(_, peer)| peer.name.as_str());
         let rank = if empty {
@@ -270,7 +270,7 @@ impl Consensus {
         };
         let entry = Entry { at, commands };
         if entry.commands.iter().any(large) {
-            let bytes = types::encoded_bytes(&entry);
+            let bytes = types_and_encoding::encoded_bytes(&entry);
             if bytes > MESSAGE_BYTES_MAX - ENVELOPE_BYTES {
                 return Err(ProposeError::Refused(format!(
                     "a Raft log entry of {bytes} bytes exceeds the maximum message size"
@@ -301,7 +301,7 @@ impl Consensus {
 
     /// Returns the size of the serialized state in bytes.
     pub fn state_bytes(&self) -> u64 {
-        self.with_state(|state| types::encoded_bytes(state) as u64)
+        self.with_state(|state| types_and_encoding::encoded_bytes(state) as u64)
     }
 
     /// Subscribes to the index of the last applied entry.

@@ -24,11 +24,13 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-use super::io_hooks::IoHooks;
+use super::injectable_io::IoHooks;
 use super::storage::log_store::{CLUSTER_KEY, LogStore};
 use super::storage::redb_file::DiskError;
 use super::timeouts::{APPEND_DEADLINE, CONNECT_DEADLINE, IDENTIFY_DEADLINE, SNAPSHOT_DEADLINE};
-use super::types::{LogId, Peer, Snapshot, TypeConfig, Vote, decode, encode, node_id_from_name};
+use super::types_and_encoding::{
+    LogId, Peer, Snapshot, TypeConfig, Vote, decode, encode, node_id_from_name,
+};
 
 type RpcFailure = RPCError<u64, Peer, RaftError<u64>>;
 type AppendResponse = AppendEntriesResponse<u64>;

@@ -21,7 +21,9 @@ use super::rpc_client::PeerNetwork;
 use super::storage::log_store::{LogStore, REJOINING_KEY};
 use super::storage::redb_file::DiskError;
 use super::timeouts::{TAKE_LEAD_ATTEMPTS, TAKE_LEAD_WAIT};
-use super::types::{LogId, Raft, Snapshot, SnapshotMeta, TypeConfig, Vote, decode, encode};
+use super::types_and_encoding::{
+    LogId, Raft, Snapshot, SnapshotMeta, TypeConfig, Vote, decode, encode,
+};
 
 /// Tracks whether this member may vote in Raft elections.
 pub(crate) struct VoteEligibility {

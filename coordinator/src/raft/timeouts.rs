@@ -12,7 +12,7 @@ use std::time::Duration;
 use common::base::limits::REPORT_INTERVAL_MS;
 use openraft::{Config, SnapshotPolicy};
 
-use super::types::Metrics;
+use super::types_and_encoding::Metrics;
 
 /// Raft heartbeat interval. openraft's timer ticks at 1.5 times this interval.
 pub(crate) const HEARTBEAT_MS: u64 = 150;

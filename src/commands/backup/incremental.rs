@@ -7,7 +7,7 @@ use common::cdc::{DriftMode, FollowMode};
 use common::spec::job::{BackupChainRole, IncrementalBase, JobSpec, VerifyMode};
 use connector_archive::StoreFolder;
 use connector_archive::backup::backup_catalog::{self, latest_selection};
-use connector_archive::incremental::parent_backup;
+use connector_archive::incremental::parent_validation;
 use connector_base::shared::connection::secrets::Secrets;
 
 use super::validate_backup_name;
@@ -65,7 +65,7 @@ async fn resolve_parent(
     let (Some(first), Some(last)) = (chain.first(), chain.last()) else {
         return Err(Failure::new(Code::Internal, "the backup chain is empty"));
     };
-    if parent_backup::manifest_end_position(&last.manifest).is_none() {
+    if parent_validation::manifest_end_position(&last.manifest).is_none() {
         let what = format!(
             "backup {} cannot be the base of an incremental backup: it records no position in \
              the source's change log",

@@ -3,9 +3,9 @@
 //! Creating a backup runs an ordinary copy job. The other subcommands access the archive directly
 //! and need no job or cluster.
 
-mod check;
+mod check_integrity;
 pub(super) mod incremental;
-mod list;
+mod list_and_show;
 mod prune;
 mod retention;
 
@@ -19,7 +19,7 @@ use connector_archive::StoreFolder;
 use connector_archive::backup::backup_catalog;
 use connector_base::shared::connection::secrets::Secrets;
 
-use super::clone;
+use super::clone_and_follow;
 use crate::cli::{BackupCommand, BackupCreateArgs, GlobalArgs};
 use crate::config::{endpoint_url, job_builder};
 use crate::output::error::Result;
@@ -33,9 +33,9 @@ pub async fn run(command: BackupCommand, global: &GlobalArgs, mut signals: Signa
     let work: CancellableCommand<'_> = match command {
         // This runs a job, which handles signals itself in order to stop cleanly.
         BackupCommand::Create(args) => return create(*args, global, signals).await,
-        BackupCommand::List(args) => Box::pin(list::list(args, global)),
-        BackupCommand::Show(args) => Box::pin(list::show(args, global)),
-        BackupCommand::Check(args) => Box::pin(check::run(args, global)),
+        BackupCommand::List(args) => Box::pin(list_and_show::list(args, global)),
+        BackupCommand::Show(args) => Box::pin(list_and_show::show(args, global)),
+        BackupCommand::Check(args) => Box::pin(check_integrity::run(args, global)),
         BackupCommand::Prune(args) => Box::pin(prune::run(args, global)),
     };
     tokio::select! {
@@ -48,7 +48,7 @@ async fn create(args: BackupCreateArgs, global: &GlobalArgs, signals: Signals) -
     require_archive_url(args.clone.job.target.as_deref())?;
     let (mut spec, secrets) = job_builder::build_spec(&args.clone.job)?;
     incremental::apply_chain_options(&args, &mut spec, &secrets).await?;
-    Box::pin(clone::run_spec(
+    Box::pin(clone_and_follow::run_spec(
         args.clone,
         (spec, secrets),
         global,

@@ -13,7 +13,7 @@ use common::base::error_code::{Code, Failure};
 use common::spec::job::{Endpoint, JobSpec};
 use common::state::Phase;
 use common::status::JobStatus;
-use connector_sqlite::demo::{DemoTableChecksum, checksum_tables, create_demo_database};
+use connector_sqlite::demo_database::{DemoTableChecksum, checksum_tables, create_demo_database};
 use proto::v1;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

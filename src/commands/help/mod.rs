@@ -2,7 +2,7 @@
 //! reference pages.
 
 mod command_pages;
-pub(super) mod completions;
+pub(super) mod completions_and_man_pages;
 mod error_pages;
-pub(super) mod explain;
+pub(super) mod explain_error_code;
 pub(super) mod generate_docs;

@@ -1,12 +1,11 @@
 //! Commands that submit, inspect and control jobs on a running cluster.
 
-pub(super) mod apply;
+pub(super) mod apply_job_file;
 pub(super) mod complete;
-pub(super) mod cutover;
-pub(super) mod events;
+pub(super) mod cutover_and_reverse;
 pub(super) mod list_jobs;
 pub(super) mod pause_resume_cancel;
-pub(super) mod reload;
+pub(super) mod reload_tables;
 pub(super) mod set_throttle;
 pub(super) mod status;
 pub(super) mod wait;

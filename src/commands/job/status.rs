@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use common::plan::table_summary::SplitSummary;
+use common::plan::split_and_loss_summary::SplitSummary;
 use common::state::{Intent, Phase};
 use common::status::JobStatus;
 
@@ -49,7 +49,7 @@ fn render_text(status: &JobStatus) -> String {
         None => lines.extend(copy_progress_lines(status)),
     }
     lines.extend(cdc_status::status_lines(status));
-    lines.extend(super::cutover::status_lines(status));
+    lines.extend(super::cutover_and_reverse::status_lines(status));
     if let Some(reason) = &status.limited_by {
         lines.push(format!("limited by  {reason}"));
     }

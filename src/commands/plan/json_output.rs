@@ -2,14 +2,14 @@
 
 use common::plan::TablePlan;
 use common::plan::data_loss::ColumnVerdict;
-use common::plan::table_summary::SplitSummary;
+use common::plan::split_and_loss_summary::SplitSummary;
 use common::schema::EndpointFacts;
 use common::spec::job::{Endpoint, JobSpec};
 use common::status::API_VERSION;
 use serde_json::{Value, json};
 
 use super::estimate::JobEstimate;
-use super::plan_report::{PlanReport, source_column_names};
+use super::plan_and_blockers::{PlanReport, source_column_names};
 use crate::output::error;
 
 pub fn render_json(outcome: &PlanReport, spec: &JobSpec) -> Value {

@@ -3,13 +3,13 @@
 
 mod estimate;
 mod json_output;
-mod plan_report;
+mod plan_and_blockers;
 mod text_output;
 
 use common::spec::job::JobSpec;
 use worker::preflight::plan_preview;
 
-use self::plan_report::PlanReport;
+use self::plan_and_blockers::PlanReport;
 use crate::cli::{GlobalArgs, OutputFormat, PlanArgs};
 use crate::config::job_builder;
 use crate::logging;

@@ -4,13 +4,13 @@
 use common::cdc::FollowMode;
 use common::plan::data_loss::{ColumnVerdict, Fidelity, Loss};
 use common::plan::preflight_result::Check;
-use common::plan::table_summary::SplitSummary;
+use common::plan::split_and_loss_summary::SplitSummary;
 use common::plan::{Plan, TablePlan};
 use common::schema::EndpointFacts;
 use common::spec::job::{Endpoint, JobSpec};
 
 use super::estimate::JobEstimate;
-use super::plan_report::{PlanReport, source_column_names};
+use super::plan_and_blockers::{PlanReport, source_column_names};
 use crate::output::{self, note_merging};
 
 /// Maximum padded width of the name and type columns. Longer values do not widen the list.

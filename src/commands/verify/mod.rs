@@ -10,7 +10,7 @@ use common::status::JobStatus;
 use common::verify::VerifyOptions;
 
 use crate::cli::{GlobalArgs, OutputFormat, VerifyArgs};
-use crate::config::{job_builder, repair_plan};
+use crate::config::{job_builder, repair_plan_file};
 use crate::embedded::{self, RunOptions, RunOutcome};
 use crate::output::error::{self, Result};
 use crate::output::verify_report::{self, VerifyReport};
@@ -140,7 +140,7 @@ fn report_result(
 ) -> Result<u8> {
     let report = VerifyReport::from_status(status, args.plan.as_deref())?;
     if let Some(path) = &args.plan {
-        repair_plan::write(path, spec, report.verify)?;
+        repair_plan_file::write(path, spec, report.verify)?;
     }
     if let Some(path) = &args.html {
         html::write_atomically(path, &verify_report::render_html(&report))?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
-use common::cutover::reverse_plan;
+use common::cutover::reverse_replication_plan;
 use common::spec::job::{JobPurpose, JobSpec};
 use common::state::{Intent, Phase};
 use common::status::JobStatus;
@@ -96,7 +96,7 @@ async fn reverse_replication_job(
     );
     let spec = JobSpec {
         name: job.job.clone(),
-        ..reverse_plan::verification_spec(spec)
+        ..reverse_replication_plan::verification_spec(spec)
     };
     Ok((status, spec))
 }

@@ -10,7 +10,7 @@ use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use super::rate_and_eta::{RateMeter, format_eta, is_copied, table_progress, total_progress};
 use crate::cli::GlobalArgs;
-use crate::output::{self, command_hints};
+use crate::output::{self, cluster_address_in_hints};
 
 /// Maximum number of table bars, so that all bars fit on one screen.
 const TABLE_BARS_MAX: usize = 12;
@@ -45,9 +45,9 @@ impl ProgressBars {
 
     pub fn print_message(&self, text: &str) {
         // Ignore the error, which means that the terminal is gone.
-        let _ = self
-            .all
-            .println(output::printable(&command_hints::add_cluster_option(text)));
+        let _ = self.all.println(output::printable(
+            &cluster_address_in_hints::add_cluster_option(text),
+        ));
     }
 
     pub fn clear(&mut self) {

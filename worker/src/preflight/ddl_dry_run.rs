@@ -9,7 +9,7 @@ use common::plan::naming::shell_word;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::{Catalog, EndpointFacts, SchemaObject};
 use common::spec::job::{self, JobSpec};
-use connector_base::shared::preflight::check_results::{
+use connector_base::shared::preflight::check_result_builders::{
     check_not_run, format_name_list, with_fixes,
 };
 use connector_base::{Connector, RejectedDefinition};

@@ -3,14 +3,14 @@
 //!
 //! `sterna check`, `sterna plan` and the inspect task run them. No check modifies a database.
 
-pub(crate) mod active_target;
+mod catalog_visibility;
 mod clock_and_disk;
 pub mod ddl_dry_run;
-mod name_conflicts;
+mod index_and_key_name_conflicts;
+pub(crate) mod overwrite_after_cutover;
 mod overwritten_tables;
 pub mod plan_preview;
 pub mod same_database;
-mod visibility;
 
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope, visibility_note};
@@ -19,12 +19,12 @@ use common::schema::{EndpointFacts, SchemaObject, TableRef, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
 use common::transform::table_schema;
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::shared::preflight::check_results::{self, format_name_list};
+use connector_base::shared::preflight::check_result_builders::{self, format_name_list};
 use connector_base::{CheckRequest, Connector, Error, Inspection, Result, Role, TargetTableState};
 
 pub use self::overwritten_tables::{OverwrittenTable, find_overwritten_tables};
 use crate::connector;
-use crate::task::inspect::inspect_both;
+use crate::task::inspect::source_and_target::inspect_both;
 
 /// Name of the check for replication slots and triggers that other jobs left on the source.
 const LEFT_BEHIND_CHECK: &str = "left-behind";
@@ -77,7 +77,8 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
     );
     if let (Ok(source), Ok(from)) = (&source, &at_source) {
         let to = facts(&at_target).map_or(from.facts.engine, |to| to.after(&from.facts).engine);
-        checks.extend(visibility::check(&**source, CheckScope::Source, spec, &tables).await);
+        checks
+            .extend(catalog_visibility::check(&**source, CheckScope::Source, spec, &tables).await);
         checks.extend(source.check_rows(tables.clone(), to).await);
     }
     checks.extend(others);
@@ -85,11 +86,13 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
         let facts = (&from.facts, &to.facts);
         checks.push(check_target_empty(&**target, spec, &tables, facts).await);
         let existing: Vec<TableRef> = to.tables.iter().map(TableSchema::place).collect();
-        checks.extend(name_conflicts::check(&**target, spec, (&tables, &existing), facts).await);
+        checks.extend(
+            index_and_key_name_conflicts::check(&**target, spec, (&tables, &existing), facts).await,
+        );
     }
     if let (Ok(source), Ok(target), Ok(from), Ok(to)) = (&source, &target, &at_source, &at_target) {
         let (from, to) = ((&**source, &from.facts), (&**target, &to.facts));
-        checks.extend(active_target::check(from, to, spec, &tables).await);
+        checks.extend(overwrite_after_cutover::check(from, to, spec, &tables).await);
         checks.push(same_database::check(&**source, &**target, spec, &tables).await);
         checks.extend(check_hosts(&**source, &**target, spec, &tables).await);
     }
@@ -137,11 +140,13 @@ pub async fn before_job(
         target.check(at_target),
         check_hosts(source, target, spec, tables),
     );
-    checks.extend(visibility::check(source, CheckScope::Source, spec, tables).await);
+    checks.extend(catalog_visibility::check(source, CheckScope::Source, spec, tables).await);
     checks.extend(at_target);
     checks.extend(host_checks);
-    checks.extend(active_target::check((source, from), (target, to), spec, tables).await);
-    checks.extend(name_conflicts::check(target, spec, (tables, existing), (from, to)).await);
+    checks.extend(overwrite_after_cutover::check((source, from), (target, to), spec, tables).await);
+    checks.extend(
+        index_and_key_name_conflicts::check(target, spec, (tables, existing), (from, to)).await,
+    );
     checks
 }
 
@@ -154,8 +159,8 @@ pub(crate) async fn before_comparison(
     tables: &[TableSchema],
 ) -> Vec<Check> {
     let (at_source, at_target) = tokio::join!(
-        visibility::check(source, CheckScope::Source, spec, tables),
-        visibility::check(target, CheckScope::Target, spec, tables),
+        catalog_visibility::check(source, CheckScope::Source, spec, tables),
+        catalog_visibility::check(target, CheckScope::Target, spec, tables),
     );
     at_source.into_iter().chain(at_target).collect()
 }
@@ -381,7 +386,7 @@ pub fn blocking_error(checks: &[Check]) -> Option<Error> {
         match check.end {
             CheckScope::Target => failure
                 .fixes
-                .extend(fixes.map(check_results::label_target_fix)),
+                .extend(fixes.map(check_result_builders::label_target_fix)),
             CheckScope::Source | CheckScope::Both => failure.fixes.extend(fixes),
         }
     }

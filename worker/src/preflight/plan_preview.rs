@@ -10,9 +10,8 @@ use connector_base::Result;
 use connector_base::shared::connection::secrets::Secrets;
 
 use super::ddl_dry_run;
-use crate::connector;
-use crate::preflight;
-use crate::task::inspect;
+use crate::task::inspect::source_and_target;
+use crate::{connector, preflight};
 
 /// The result of inspecting and checking both databases without running the job.
 pub struct Preview {
@@ -32,7 +31,7 @@ pub struct Preview {
 pub async fn preview(spec: &JobSpec, secrets: &Secrets, slots: u32) -> Result<Preview> {
     let source = connector::open(&spec.source, secrets)?;
     let target = connector::open(&spec.target, secrets)?;
-    let mut seen = inspect::inspect_both(&*source, &*target, spec).await?;
+    let mut seen = source_and_target::inspect_both(&*source, &*target, spec).await?;
     let mut checks = Box::pin(seen.run_checks(&*source, &*target, spec)).await;
     checks.extend(seen.check_rows(&*source).await);
     let (occupied, target_notes) = (seen.target_conflict.take(), seen.target_notes.clone());

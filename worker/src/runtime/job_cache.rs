@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::transport::Channel;
 
 use super::leader_discovery;
-use super::server_pins::ServerPins;
+use super::server_instance_pins::ServerPins;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(100);

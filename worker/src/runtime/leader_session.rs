@@ -12,10 +12,10 @@ use common::base::limits;
 use common::protocol::messages::{Directives, WorkerReport};
 use common::state::WorkerHello;
 use common::throttle::ThrottleReport;
-use connector_base::shared::connection::statement_counts;
+use connector_base::shared::commit_and_stop_signals::UnitStopReason;
+use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::fault_injection;
 use connector_base::shared::lease_validity::{BootInstant, ReportHistory};
-use connector_base::shared::unit_signal::UnitStopReason;
 use proto::v1;
 use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout};
@@ -23,8 +23,8 @@ use tonic::transport::Channel;
 
 use super::leader_discovery::{self, DialRound, Dialer, LeaderConnection};
 use super::metrics::resident_bytes;
-use super::unit_context::WorkerServices;
-use super::unit_runner::UnitRunner;
+use super::work_unit_context::WorkerServices;
+use super::work_unit_runner::UnitRunner;
 use crate::{RequestedState, WorkerStats};
 
 /// Time without a leader after which the worker logs a warning. A normal election takes less.
@@ -353,8 +353,8 @@ impl LeaderSession {
                 .throttles
                 .applied_limits(&self.parts.shared.lease_validity),
             seen: self.parts.shared.load_monitor.measurements(),
-            servers: statement_counts::counts_by_server(),
-            process: statement_counts::process_id(),
+            servers: own_statement_counts::counts_by_server(),
+            process: own_statement_counts::process_id(),
         })
     }
 
@@ -393,12 +393,12 @@ mod tests {
     use common::protocol::lease::{Epoch, Lease, WorkUnit};
     use common::protocol::messages::{Directive, WorkOrder, WorkUnitOutcome};
     use common::protocol::task::{TaskKind, TaskResult};
-    use connector_base::shared::unit_signal::{UnitStopReason, wait_for_stop};
+    use connector_base::shared::commit_and_stop_signals::{UnitStopReason, wait_for_stop};
     use futures::FutureExt;
     use futures::future::BoxFuture;
     use test_support::fake_coordinator::{FakeCoordinator, FakeRole, until};
 
-    use crate::runtime::unit_context::{UnitExit, UnitInput};
+    use crate::runtime::work_unit_context::{UnitExit, UnitInput};
     use crate::{WorkerConfig, WorkerHandle, start_with};
 
     /// Time limit showing that neither the silence timeout nor the shutdown timeout (2 s each) was

@@ -9,7 +9,7 @@ use connector_base::WaitCondition;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::progress_meter::WaitOn;
-use super::unit_context::TaskContext;
+use super::work_unit_context::TaskContext;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Duration of a wait after which the blocking sessions are queried.

@@ -18,18 +18,20 @@ use common::plan::Plan;
 use common::protocol::messages::{Directive, JobContext, WorkOrder, WorkUnitOutcome};
 use common::protocol::task::{TaskKind, TaskResult};
 use common::throttle::{self, ThrottleClass};
+use connector_base::shared::commit_and_stop_signals::wait_for_stop;
 use connector_base::shared::fault_injection;
-use connector_base::shared::unit_signal::wait_for_stop;
 use connector_base::{Result, Role};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use self::cdc::{incremental_backup, start_position, table_swap};
 use self::cleanup::{release_cdc_resources, resolve_transactions};
-use self::copy::{large_objects, partition, snapshot, source_write_check};
-use self::cutover::drain_changes;
+use self::copy::snapshot::hold_and_recheck;
+use self::copy::{large_objects, partition, source_write_check};
+use self::cutover::{drain_changes, execute_step};
+use self::inspect::source_and_target;
 use self::schema::{
-    create_foreign_keys, create_indexes, create_objects, create_tables, drop_table,
+    create_foreign_keys, create_indexes, create_objects, create_tables, replicate_drop_table,
 };
 use self::verify::{
     compare_after_cdc, lost_commits, range_comparison, range_coverage, repair, schema_check,
@@ -37,8 +39,8 @@ use self::verify::{
 };
 use crate::connector;
 use crate::runtime::lock_wait_monitor;
-use crate::runtime::server_pins::ServerPins;
-use crate::runtime::unit_context::{
+use crate::runtime::server_instance_pins::ServerPins;
+use crate::runtime::work_unit_context::{
     TaskContext, UnitExit, UnitInput, WorkerServices, exit_with_error,
 };
 use crate::throttle::rate_limiter::UnitThrottle;
@@ -139,7 +141,7 @@ async fn run_task(ctx: &TaskContext, kind: TaskKind) -> UnitExit {
 
 async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
     match kind {
-        TaskKind::Inspect { slots } => inspect::run(ctx, slots).boxed().await,
+        TaskKind::Inspect { slots } => source_and_target::run(ctx, slots).boxed().await,
         TaskKind::Secure => start_position::run(ctx).await,
         TaskKind::Follow {
             from,
@@ -150,17 +152,17 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
             let followed = cdc::run(ctx, from, to, apart, closely).boxed().await;
             incremental_backup::check_incremental_result(ctx, followed)
         }
-        TaskKind::Cutover(step) => cutover::run(ctx, *step).boxed().await,
+        TaskKind::Cutover(step) => execute_step::run(ctx, *step).boxed().await,
         TaskKind::Drain(drain) => drain_changes::run(ctx, *drain).boxed().await,
         TaskKind::Join(join) => table_swap::run(ctx, *join).boxed().await,
         TaskKind::Release => release_cdc_resources::run(ctx).await,
         TaskKind::Settle { mark } => source_write_check::run(ctx, mark).await,
-        TaskKind::Snapshot(task) => snapshot::run(ctx, *task).boxed().await,
+        TaskKind::Snapshot(task) => hold_and_recheck::run(ctx, *task).boxed().await,
         TaskKind::Create => create_tables::run(ctx).await,
         TaskKind::Key { table } => create_indexes::create_primary_key(ctx, table).boxed().await,
         TaskKind::Index { table } => create_indexes::run(ctx, table).await,
         TaskKind::ForeignKeys { table } => create_foreign_keys::run(ctx, table).await,
-        TaskKind::Drop { table } => drop_table::run(ctx, table).await,
+        TaskKind::Drop { table } => replicate_drop_table::run(ctx, table).await,
         TaskKind::Objects => create_objects::run(ctx).boxed().await,
         TaskKind::TakeBack => create_objects::drop_active_objects(ctx).boxed().await,
         TaskKind::LargeObjects { last } => large_objects::run(ctx, last).boxed().await,

@@ -1,16 +1,16 @@
 //! The dialect of MySQL and MariaDB. The two flavors differ in some types and collations.
 
 mod flavor;
-mod key_restrictions;
-mod table_mapping;
+mod innodb_key_restrictions;
+mod target_table_mapping;
 mod types;
-mod url_options;
+mod url_option_translation;
 
-use self::flavor::{ddl_properties, is_mariadb};
+use self::flavor::{is_mariadb, show_create_table_properties};
+use super::driver_url_conversion::{OptionTranslation, RawUrlOption};
+use super::mapping::documented_type_list::TypeEntries;
 use super::mapping::indexes_and_keys::type_name;
-use super::mapping::type_list::TypeEntries;
 use super::type_name_parser::{ParsedTypeName, is_text_type_name};
-use super::url_compat::{OptionTranslation, RawUrlOption};
 use super::url_encoding::decode_component;
 use super::{
     CaseFolding, CommentSupport, ConstraintSupport, Dialect, EngineFacts, IdentifierLimit,
@@ -130,7 +130,7 @@ impl Dialect for MysqlDialect {
         referring: &[&TableSchema],
         column: &Column,
     ) -> Option<(CanonicalType, String)> {
-        table_mapping::map_column_type(table, referring, column)
+        target_table_mapping::map_column_type(table, referring, column)
     }
 
     fn finish(
@@ -140,7 +140,7 @@ impl Dialect for MysqlDialect {
         context: &MappingContext<'_>,
         mapping: &mut MappingDiagnostics,
     ) {
-        table_mapping::finish_tables(sources, tables, context, mapping);
+        target_table_mapping::finish_tables(sources, tables, context, mapping);
     }
 
     fn holds(&self, loss: Loss, column: &Column) -> bool {
@@ -173,7 +173,7 @@ impl Dialect for MysqlDialect {
     }
 
     fn left_out(&self, table: &TableSchema, mapping: &mut MappingDiagnostics) {
-        ddl_properties::note_omitted_clauses(table, mapping);
+        show_create_table_properties::note_omitted_clauses(table, mapping);
         let columns = table.columns.iter();
         let padded = columns.filter(|column| column.native_type.contains("zerofill"));
         for column in padded {
@@ -186,11 +186,11 @@ impl Dialect for MysqlDialect {
     }
 
     fn jdbc_query(&self, scheme: &str, query: &str) -> String {
-        url_options::jdbc_query(scheme, query)
+        url_option_translation::jdbc_query(scheme, query)
     }
 
     fn url_option(&self, option: &RawUrlOption<'_>) -> OptionTranslation {
-        url_options::translate_option(option)
+        url_option_translation::translate_option(option)
     }
 
     fn default_schema(&self, url: &str) -> Option<String> {
@@ -227,7 +227,7 @@ impl Dialect for MysqlDialect {
     }
 
     fn spell_out(&self, table: &mut TableSchema) {
-        ddl_properties::extract_ddl_properties(table);
+        show_create_table_properties::extract_ddl_properties(table);
     }
 
     fn split_collation(&self, type_name: &str) -> (String, Option<String>) {

@@ -1,6 +1,6 @@
 //! The data types of MySQL and MariaDB and their canonical types.
 
-use crate::engine::mapping::type_list::{
+use crate::engine::mapping::documented_type_list::{
     BYTES, TEXT, TypeEntries, binary, chars, decimal, example_enum_values, int, unsigned,
 };
 use crate::engine::type_name_parser::ParsedTypeName;

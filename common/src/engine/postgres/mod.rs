@@ -1,20 +1,20 @@
 //! The PostgreSQL dialect: its capabilities, type rules and DDL handling.
 
-mod alter_object;
+mod alter_routines_and_sequences;
 mod ddl_tokens;
 mod normalize_expressions;
 mod schema_rename;
 mod table_hierarchy;
-mod table_mapping;
+mod target_table_mapping;
 mod types;
-mod url_options;
+mod url_option_translation;
 
 use std::collections::BTreeMap;
 
+use super::driver_url_conversion::{OptionTranslation, RawUrlOption};
+use super::mapping::documented_type_list::TypeEntries;
 use super::mapping::indexes_and_keys::type_name;
-use super::mapping::type_list::TypeEntries;
 use super::type_name_parser::ParsedTypeName;
-use super::url_compat::{OptionTranslation, RawUrlOption};
 use super::url_encoding::decode_component;
 use super::{
     CaseFolding, CommentSupport, ConstraintSupport, Dialect, EngineFacts, IdentifierLimit,
@@ -177,7 +177,7 @@ impl Dialect for PostgresDialect {
         _: &[&TableSchema],
         column: &Column,
     ) -> Option<(CanonicalType, String)> {
-        table_mapping::map_column_type(column)
+        target_table_mapping::map_column_type(column)
     }
 
     fn finish(
@@ -187,7 +187,7 @@ impl Dialect for PostgresDialect {
         context: &MappingContext<'_>,
         mapping: &mut MappingDiagnostics,
     ) {
-        table_mapping::finish_tables(sources, tables, context, mapping);
+        target_table_mapping::finish_tables(sources, tables, context, mapping);
     }
 
     fn holds(&self, loss: Loss, column: &Column) -> bool {
@@ -223,7 +223,7 @@ impl Dialect for PostgresDialect {
     }
 
     fn url_option(&self, option: &RawUrlOption<'_>) -> OptionTranslation {
-        url_options::translate_option(option)
+        url_option_translation::translate_option(option)
     }
 
     fn default_schema(&self, url: &str) -> Option<String> {
@@ -404,7 +404,7 @@ impl Dialect for PostgresDialect {
     }
 
     fn change(&self, before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
-        alter_object::alter_object_statements(before, now)
+        alter_routines_and_sequences::alter_object_statements(before, now)
     }
 
     fn is_binary(&self, column: &Column) -> bool {

@@ -1,6 +1,6 @@
 //! The data types of PostgreSQL and their canonical types.
 
-use crate::engine::mapping::type_list::{
+use crate::engine::mapping::documented_type_list::{
     BYTES, TEXT, TypeEntries, chars, decimal, example_enum_values, int, unsigned,
 };
 use crate::engine::type_name_parser::ParsedTypeName;

@@ -1,10 +1,10 @@
 //! The SQLite dialect. A database is a file with a single writer, and columns are dynamically
 //! typed.
 
-mod table_mapping;
+mod target_table_mapping;
 mod types;
 
-use super::mapping::type_list::TypeEntries;
+use super::mapping::documented_type_list::TypeEntries;
 use super::type_name_parser::{ParsedTypeName, contains_word};
 use super::{
     CaseFolding, CommentSupport, ConstraintSupport, Dialect, EngineFacts, IdentifierLimit,
@@ -122,7 +122,7 @@ impl Dialect for SqliteDialect {
         _: &[&TableSchema],
         column: &Column,
     ) -> Option<(CanonicalType, String)> {
-        table_mapping::map_column_type(table, column)
+        target_table_mapping::map_column_type(table, column)
     }
 
     fn finish(
@@ -132,7 +132,7 @@ impl Dialect for SqliteDialect {
         context: &MappingContext<'_>,
         mapping: &mut MappingDiagnostics,
     ) {
-        table_mapping::finish_tables(sources, tables, context, mapping);
+        target_table_mapping::finish_tables(sources, tables, context, mapping);
     }
 
     fn holds(&self, loss: Loss, column: &Column) -> bool {

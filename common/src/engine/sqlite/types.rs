@@ -1,6 +1,6 @@
 //! The declared column types of SQLite and their canonical types.
 
-use crate::engine::mapping::type_list::{
+use crate::engine::mapping::documented_type_list::{
     BYTES, TEXT, TypeEntries, binary, chars, decimal, int, unsigned,
 };
 use crate::engine::type_name_parser::ParsedTypeName;

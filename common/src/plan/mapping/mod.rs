@@ -6,7 +6,7 @@
 
 mod accepted_losses;
 mod casts;
-mod check_constraints;
+mod checks_and_partial_indexes;
 mod column_fidelity;
 mod comments;
 mod existing_tables;
@@ -78,7 +78,12 @@ pub fn map_tables_onto_existing(
         name_validation::map_schemas(sources, &mut mapped, &context, spec, &mut mapping);
         let dialect = context.to.dialect();
         dialect.translate(&mut mapped, source, target, &mut mapping);
-        check_constraints::map_check_constraints(sources, &mut mapped, &context, &mut mapping);
+        checks_and_partial_indexes::map_check_constraints(
+            sources,
+            &mut mapped,
+            &context,
+            &mut mapping,
+        );
         mapped
     } else {
         map_across_engines(sources, &context, spec, &mut mapping)
@@ -225,12 +230,12 @@ fn map_across_engines(
         .collect::<Vec<_>>();
     name_validation::map_schemas(sources, &mut mapped, context, spec, mapping);
     for (source, table) in sources.iter().zip(&mut mapped) {
-        check_constraints::map_partial_indexes(source, table, context, mapping);
+        checks_and_partial_indexes::map_partial_indexes(source, table, context, mapping);
         context.from.dialect().left_out(source, mapping);
     }
     let dialect = context.to.dialect();
     dialect.finish(sources, &mut mapped, context, mapping);
-    check_constraints::map_check_constraints(sources, &mut mapped, context, mapping);
+    checks_and_partial_indexes::map_check_constraints(sources, &mut mapped, context, mapping);
     comments::map_comments(&mut mapped, context.to, mapping);
     mapped
 }

@@ -3,7 +3,7 @@
 
 use super::map_tables;
 use crate::engine::ServerFlavor;
-use crate::engine::mapping::type_list;
+use crate::engine::mapping::documented_type_list;
 use crate::plan::data_loss::{ColumnVerdict, Fidelity, Loss};
 use crate::schema::{Column, EndpointFacts, Engine, TableSchema};
 use crate::spec::job::{Endpoint, JobSpec};
@@ -120,7 +120,7 @@ fn render_engine_section(from: Engine) -> String {
         names.join(" | to "),
         "---|".repeat(names.len())
     );
-    for entry in type_list::engine_types(from) {
+    for entry in documented_type_list::engine_types(from) {
         let cells: Vec<String> = targets
             .iter()
             .map(|(to, flavour)| render_cell(from, *to, flavour.version, &entry))
@@ -139,7 +139,12 @@ fn render_engine_section(from: Engine) -> String {
     text
 }
 
-fn render_cell(from: Engine, to: Engine, version: &str, entry: &type_list::TypeEntry) -> String {
+fn render_cell(
+    from: Engine,
+    to: Engine,
+    version: &str,
+    entry: &documented_type_list::TypeEntry,
+) -> String {
     let facts = |engine, version: &str| EndpointFacts {
         archive: None,
         folds_names: false,
@@ -185,7 +190,7 @@ fn example_spec(from: Engine, to: Engine) -> JobSpec {
     JobSpec::new("types", end(from), end(to))
 }
 
-fn example_table(entry: &type_list::TypeEntry) -> TableSchema {
+fn example_table(entry: &documented_type_list::TypeEntry) -> TableSchema {
     let column = Column::new("c", entry.native, entry.canonical.clone());
     TableSchema {
         name: "t".to_owned(),

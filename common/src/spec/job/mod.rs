@@ -2,8 +2,8 @@
 //! validation.
 
 pub mod backup_options;
+mod failure_remedies;
 mod option_diff;
-mod remedies;
 mod table_selection;
 mod validation;
 

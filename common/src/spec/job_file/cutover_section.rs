@@ -1,6 +1,6 @@
 //! Parses the `[cutover]` section of a job file: limits, the write block method and hooks.
 
-use super::{ConfigNode, ConfigValue, Fields, JobFileParser, join_path, keys};
+use super::{ConfigNode, ConfigValue, Fields, JobFileParser, accepted_keys, join_path};
 use crate::cutover::{CutoverOptions, Hook, HookKind, HookRun, WriteBlockMethod};
 
 /// The default timeout of a hook.
@@ -8,7 +8,7 @@ const HOOK_TIMEOUT_MS: u64 = 10_000;
 
 impl JobFileParser {
     pub(super) fn read_cutover(&mut self, node: &ConfigNode) -> CutoverOptions {
-        let fields = self.read_fields(node, "cutover", &keys::CUTOVER);
+        let fields = self.read_fields(node, "cutover", &accepted_keys::CUTOVER);
         let mut options = CutoverOptions::default();
         if let Some(ms) = self.read_duration(&fields, "cutover.max_lag") {
             options.max_lag_ms = ms;
@@ -75,7 +75,7 @@ impl JobFileParser {
     fn read_hook(&mut self, fields: &Fields<'_>, key: &str) -> Option<Hook> {
         let node = fields.get(key).copied()?;
         let path = join_path("cutover", key);
-        let hook = self.read_fields(node, &path, &keys::HOOK);
+        let hook = self.read_fields(node, &path, &accepted_keys::HOOK);
         let timeout_ms = self.read_duration(&hook, &join_path(&path, "timeout"));
         let http = self.read_string(&hook, &join_path(&path, "http"), false);
         let exec = { hook.get("exec") }

@@ -2,18 +2,18 @@
 //! numbers. The input is a generic value tree, so this module is independent of the syntax (TOML,
 //! YAML or JSON).
 
+mod accepted_keys;
 mod cutover_section;
-mod keys;
 mod reference_page;
-mod rule_sections;
-mod throttle_export;
+mod throttle_export_and_edit;
 mod throttle_section;
+mod transform_rule_sections;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::keys::Section;
+use self::accepted_keys::Section;
 pub use self::reference_page::render_job_file_page;
-pub use self::throttle_export::{
+pub use self::throttle_export_and_edit::{
     diff_throttle, flatten_tree, merge_tree, remove_key, throttle_to_tree,
 };
 pub use self::throttle_section::{read_throttle, unknown_throttle_keys};
@@ -25,7 +25,7 @@ use super::transform_rules::SecretRef;
 use crate::base::byte_size::parse_bytes;
 use crate::base::did_you_mean::closest_match;
 use crate::base::glob_pattern::Pattern;
-use crate::engine::url_compat;
+use crate::engine::driver_url_conversion;
 use crate::engine::url_encoding::{decode_component, encode_component};
 
 /// The supported version of the job file format.
@@ -249,7 +249,7 @@ impl JobFileParser {
     }
 
     fn read_job(&mut self, root: &ConfigNode) -> JobSpec {
-        let fields = self.read_fields(root, "", &keys::JOB);
+        let fields = self.read_fields(root, "", &accepted_keys::JOB);
         if let Some(node) = fields.get("version")
             && node.value != ConfigValue::Int(JOB_FILE_VERSION)
         {
@@ -263,8 +263,8 @@ impl JobFileParser {
             }
         }
         let name = self.read_string(&fields, "name", true).unwrap_or_default();
-        let (source, _) = self.read_endpoint(&fields, "source", &keys::SOURCE);
-        let (target, more) = self.read_endpoint(&fields, "target", &keys::TARGET);
+        let (source, _) = self.read_endpoint(&fields, "source", &accepted_keys::SOURCE);
+        let (target, more) = self.read_endpoint(&fields, "target", &accepted_keys::TARGET);
         let mut spec = JobSpec::new(name, source, target);
         if let Some(mode) = self.read_choice(&more, "target.mode", &TargetMode::ALL) {
             spec.target_mode = mode;
@@ -278,12 +278,12 @@ impl JobFileParser {
         spec.large_objects = self.read_bool(&fields, "large_objects");
         spec.grants = self.read_bool(&fields, "grants");
         if let Some(node) = fields.get("tables") {
-            let tables = self.read_fields(node, "tables", &keys::TABLES);
+            let tables = self.read_fields(node, "tables", &accepted_keys::TABLES);
             spec.include = self.read_globs(&tables, "tables.include");
             spec.exclude = self.read_globs(&tables, "tables.exclude");
         }
         if let Some(node) = fields.get("follow") {
-            let follow = self.read_fields(node, "follow", &keys::FOLLOW);
+            let follow = self.read_fields(node, "follow", &accepted_keys::FOLLOW);
             self.read_follow(&follow, more.contains_key("mode"), &mut spec);
         }
         if let Some(node) = fields.get("cutover") {
@@ -296,7 +296,7 @@ impl JobFileParser {
             self.read_chunk(node, &mut spec);
         }
         if let Some(node) = fields.get("parallel") {
-            let parallel = self.read_fields(node, "parallel", &keys::PARALLEL);
+            let parallel = self.read_fields(node, "parallel", &accepted_keys::PARALLEL);
             spec.parallel = ConnectionLimits {
                 max_source_connections: self
                     .read_count(&parallel, "parallel.max_source_connections"),
@@ -328,13 +328,13 @@ impl JobFileParser {
     }
 
     fn read_snapshot(&mut self, node: &ConfigNode, spec: &mut JobSpec) {
-        let snapshot = self.read_fields(node, "snapshot", &keys::SNAPSHOT);
+        let snapshot = self.read_fields(node, "snapshot", &accepted_keys::SNAPSHOT);
         spec.snapshot.always = self.read_bool(&snapshot, "snapshot.always");
         spec.snapshot.lock = self.read_bool(&snapshot, "snapshot.lock");
     }
 
     fn read_chunk(&mut self, node: &ConfigNode, spec: &mut JobSpec) {
-        let chunk = self.read_fields(node, "chunk", &keys::CHUNK);
+        let chunk = self.read_fields(node, "chunk", &accepted_keys::CHUNK);
         let set = |value: Option<u64>, to: &mut u64| *to = value.unwrap_or(*to);
         set(
             self.read_size(&chunk, "chunk.partition_bytes"),
@@ -422,7 +422,7 @@ impl JobFileParser {
                  use `password = { file = \"…\" }` or `{ env = \"…\" }`";
             self.report_at(&url_path, message);
         } else {
-            endpoint.url = url_compat::normalize_url(&url);
+            endpoint.url = driver_url_conversion::normalize_url(&url);
         }
         if let Some(user) = self.read_string(&fields, &join_path(path, "user"), false) {
             match with_user(&endpoint.url, &user) {
@@ -444,7 +444,7 @@ impl JobFileParser {
             self.report(node.line, path, message);
             return None;
         }
-        let fields = self.read_fields(node, path, &keys::SECRET);
+        let fields = self.read_fields(node, path, &accepted_keys::SECRET);
         let file = self.read_string(&fields, &join_path(path, "file"), false);
         let env = self.read_string(&fields, &join_path(path, "env"), false);
         match (file, env) {

@@ -1,6 +1,6 @@
 //! Generates docs/reference/job-file.md from the table of keys that the parser accepts.
 
-use super::keys::{Key, SECTIONS, WhenAbsent};
+use super::accepted_keys::{Key, SECTIONS, WhenAbsent};
 
 const INTRODUCTION: &str = include_str!("reference_introduction.txt");
 

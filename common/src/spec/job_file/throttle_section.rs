@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::keys::{self, Section};
+use super::accepted_keys::{self, Section};
 use super::{ConfigNode, ConfigValue, Fields, FileProblem, JobFileParser, has_password, join_path};
-use crate::engine::url_compat;
+use crate::engine::driver_url_conversion;
 use crate::spec::job::Endpoint;
 use crate::throttle::{
     LoadLimits, MetricValue, MonitoredSide, RateLimit, Replica, ThrottleSettings, TimeOfDay,
@@ -44,12 +44,13 @@ impl JobFileParser {
     pub(super) fn read_throttle_sections(&mut self, root: &Fields<'_>) -> ThrottleSettings {
         let mut throttle = ThrottleSettings::default();
         if let Some(node) = root.get("throttle") {
-            let fields = self.read_fields(node, "throttle", &keys::THROTTLE);
+            let fields = self.read_fields(node, "throttle", &accepted_keys::THROTTLE);
             throttle.max_rate = self.read_rate(&fields, "throttle.max_rate");
             (throttle.max_load, _) =
-                self.read_load_limits(&fields, "throttle.max_load", &keys::MAX_LOAD);
+                self.read_load_limits(&fields, "throttle.max_load", &accepted_keys::MAX_LOAD);
             let path = "throttle.critical_load";
-            let (critical, more) = self.read_load_limits(&fields, path, &keys::CRITICAL_LOAD);
+            let (critical, more) =
+                self.read_load_limits(&fields, path, &accepted_keys::CRITICAL_LOAD);
             throttle.critical_load = critical;
             if let Some(ms) =
                 self.read_parsed(&more, &join_path(path, "recheck"), parse_duration_ms)
@@ -96,7 +97,7 @@ impl JobFileParser {
         let Some(node) = fields.get("max_rate") else {
             return RateLimit::default();
         };
-        let fields = self.read_fields(node, path, &keys::RATE);
+        let fields = self.read_fields(node, path, &accepted_keys::RATE);
         RateLimit {
             rows: self.read_parsed(&fields, &join_path(path, "rows"), parse_rows_rate),
             bytes: self.read_parsed(&fields, &join_path(path, "bytes"), parse_bytes_rate),
@@ -191,7 +192,7 @@ impl JobFileParser {
                 ConfigValue::Text(text) => self.read_replica(text, &path),
                 _ => {
                     let alone = Fields::from([(path.as_str(), item)]);
-                    let (endpoint, _) = self.read_endpoint(&alone, &path, &keys::SOURCE);
+                    let (endpoint, _) = self.read_endpoint(&alone, &path, &accepted_keys::SOURCE);
                     self.replica_from_endpoint(endpoint, &path)
                 }
             });
@@ -214,7 +215,7 @@ impl JobFileParser {
             return None;
         }
         let endpoint = Endpoint {
-            url: url_compat::normalize_url(text),
+            url: driver_url_conversion::normalize_url(text),
             password: None,
         };
         self.replica_from_endpoint(endpoint, path)
@@ -251,7 +252,7 @@ impl JobFileParser {
 
     fn read_window(&mut self, node: &ConfigNode, path: &str) -> Option<TimeWindow> {
         let known = self.problems.len();
-        let fields = self.read_fields(node, path, &keys::WINDOW);
+        let fields = self.read_fields(node, path, &accepted_keys::WINDOW);
         let days = self.read_parsed(&fields, &join_path(path, "days"), str::parse::<Weekdays>);
         let from = self.read_parsed(&fields, &join_path(path, "from"), str::parse::<TimeOfDay>);
         let to = self.read_parsed(&fields, &join_path(path, "to"), str::parse::<TimeOfDay>);

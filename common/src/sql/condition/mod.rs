@@ -3,13 +3,13 @@
 //! reports all others.
 
 mod ast;
-mod ddl_clauses;
+mod ddl_clause_extraction;
 mod parser;
 mod render;
 mod tokens;
 
 pub use self::ast::TranslationContext;
-pub use self::ddl_clauses::{
+pub use self::ddl_clause_extraction::{
     deferred_foreign_keys, extract_checks, extract_generated_expressions, has_check_keyword,
     references_column, retarget_index, where_clause,
 };

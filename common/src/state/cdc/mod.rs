@@ -2,6 +2,6 @@
 //! reloads.
 
 mod dropped_tables;
-mod replication;
+mod replication_lifecycle;
 mod suspended_tables;
 pub(super) mod table_reload;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, JobUid, Millis, TaskNo};
 use crate::base::limits::{RELOAD_CAUGHT_UP_MS, RELOAD_ROUNDS_MAX, RELOADS_IN_A_ROW_MAX};
-use crate::cdc::{TableSuspension, plan_revision};
+use crate::cdc::{TableSuspension, refresh_planned_objects};
 use crate::plan::TablePlan;
 use crate::plan::partitioner::TableSplit;
 use crate::protocol::lease::{Lease, WorkUnit};
@@ -392,7 +392,7 @@ impl Job {
     /// copies.
     pub(crate) fn revise_plan_objects(&mut self, objects: Vec<SchemaObject>) {
         if let Some(plan) = &mut self.plan {
-            plan_revision::apply_revision(Arc::make_mut(plan), objects);
+            refresh_planned_objects::apply_revision(Arc::make_mut(plan), objects);
             self.revision += 1;
         }
     }

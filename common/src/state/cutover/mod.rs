@@ -10,13 +10,13 @@
 //!   per attempt. Each starts at a position read while both sides were blocked, so it never replays
 //!   another job's writes.
 
+mod add_new_indexes_and_keys;
 pub(super) mod attempt;
 mod emergency_failback;
-mod manual_stop;
+mod manual_write_block;
 mod reverse_replication;
-mod rollback;
-mod schema_sync;
-mod steps;
+mod rollback_and_cleanup;
+mod step_transitions;
 mod verification;
 
 use super::{Applied, CutoverAttempt, CutoverStep, EventKind, Intent, Job, Phase, Rejected, State};
@@ -24,7 +24,7 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::id::JobId;
 use crate::base::limits::LATE_WRITE_CHECK_VALID_MS;
 use crate::base::remedy::Remedy;
-use crate::cutover::{Side, reverse_plan};
+use crate::cutover::{Side, reverse_replication_plan};
 use crate::plan::preflight_result::{Check, CheckOutcome};
 use crate::spec::job::FollowMode;
 
@@ -301,7 +301,7 @@ impl Job {
         let requested = self.spec.cutover.reverse && to == Side::Target;
         { self.plan.as_deref() }
             .filter(|_| requested)
-            .and_then(reverse_plan::check_irreversible)
+            .and_then(reverse_replication_plan::check_irreversible)
     }
 }
 

@@ -6,7 +6,7 @@ use super::wrong_state;
 use crate::base::error_code::Failure;
 use crate::base::id::{JobId, TableNo};
 use crate::cdc::Position;
-use crate::cutover::{ReverseReplication, reverse_plan};
+use crate::cutover::{ReverseReplication, reverse_replication_plan};
 use crate::protocol::task::TaskKind;
 use crate::spec::job::JobSpec;
 use crate::state::cdc::table_reload::child_job_uid;
@@ -189,7 +189,7 @@ impl Job {
     fn reverse_spec(&self, reverse: ReverseReplication) -> JobSpec {
         let plan = self.plan.as_deref().expect("a replicating job has a plan");
         let is_included = |no: TableNo| !self.apart.aside.contains_key(&no);
-        reverse_plan::replication_job_spec(&self.spec, plan, is_included, reverse)
+        reverse_replication_plan::replication_job_spec(&self.spec, plan, is_included, reverse)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The verification required for a cutover. Small databases are verified while writes are blocked;
 //! larger ones need a recent full verification.
 
-use crate::base::counts::plural;
+use crate::base::count_formatting::plural;
 use crate::base::error_code::Code;
 use crate::base::id::{JobId, TableNo, TaskNo};
 use crate::base::limits::{CUTOVER_VERIFY_BYTES, CUTOVER_VERIFY_TABLES};

@@ -2,10 +2,10 @@
 //! in-memory indexes so that a leader tick need not scan every partition.
 
 mod change_options;
+mod end_and_resume;
+pub(super) mod ended_job_retention;
 mod lifecycle;
 pub(super) mod phase;
-pub(super) mod retention;
-mod stop_and_resume;
 mod task_creation;
 mod task_results;
 pub(super) mod task_state;

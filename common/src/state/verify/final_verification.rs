@@ -5,7 +5,7 @@ use crate::base::id::TableNo;
 use crate::cdc::{Checkpoint, StartPosition};
 use crate::protocol::task::{CompareResult, SchemaCheckResult, TaskKind};
 use crate::state::{Job, Phase};
-use crate::verify::{SchemaDifference, missing_keys, schema_drift};
+use crate::verify::{SchemaDifference, missing_key_constraints, schema_drift_and_failures};
 
 impl Job {
     /// Starts the final verification with a check of the source's current catalog.
@@ -102,13 +102,18 @@ impl Job {
             .plan
             .as_deref()
             .expect("the schema check follows planning");
-        let lost = schema_drift::changes_affecting_data(&self.changed, plan, &self.spec);
+        let lost =
+            schema_drift_and_failures::changes_affecting_data(&self.changed, plan, &self.spec);
         if lost.is_empty() || self.snapshot_has_planned_schema() {
             self.record_missing_keys(found.missing_keys)
         } else {
             let missed: Vec<&str> = lost.iter().map(|one| one.object.as_str()).collect();
-            let failure =
-                schema_drift::drift_failure(&lost, &plan.tables, &self.spec, self.is_followed());
+            let failure = schema_drift_and_failures::drift_failure(
+                &lost,
+                &plan.tables,
+                &self.spec,
+                self.is_followed(),
+            );
             Err(self.with_reload_error(failure, &missed))
         }
     }
@@ -127,7 +132,7 @@ impl Job {
             .collect();
         missing.retain(|key| key.kind != "foreign_key" || !with_notes.contains(&key.object));
         if self.phase == Phase::Verifying && !missing.is_empty() {
-            return Err(missing_keys::missing_keys_failure(
+            return Err(missing_key_constraints::missing_keys_failure(
                 &missing,
                 &self.spec,
                 self.is_followed(),
@@ -162,7 +167,8 @@ impl Job {
         }
         let plan = self.plan.as_ref().expect("verifying follows planning");
         let name = plan.table(table).source.full_name();
-        let failure = schema_drift::row_differences_failure(&name, &compared, &self.spec);
+        let failure =
+            schema_drift_and_failures::row_differences_failure(&name, &compared, &self.spec);
         Err(match compared.missed {
             Some(missed) => self.handle_missed_cascades(&missed, failure),
             None => failure,

@@ -1,5 +1,5 @@
 //! State transitions of a migration's final verification, and of verification and repair jobs.
 
 mod final_verification;
-mod range_tasks;
 mod row_count;
+mod verify_and_repair_tasks;

@@ -14,8 +14,8 @@ use crate::base::id::{JobId, Millis, WorkerId};
 use crate::schema::TableRef;
 use crate::state::{Intent, Job, Phase};
 use crate::throttle::reasons::{Kind, ThrottleReason};
-use crate::throttle::scheduling_limits::{SchedulingLimits, ThrottleClass, throttle_class};
 use crate::throttle::time_windows::WeeklySchedule;
+use crate::throttle::work_assignment_limits::{SchedulingLimits, ThrottleClass, throttle_class};
 use crate::throttle::worker_messages::{MonitorAssignment, WorkerAllowance};
 use crate::throttle::{RateLimit, ThrottleRecord, ThrottleSettings, is_file_database};
 

@@ -17,7 +17,7 @@ use self::inputs::{LatestReports, StatementRates, ThrottleInputs};
 use self::job_controller::ThrottleController;
 use self::rate_shares::SHARE_VALIDITY_MS;
 use super::reasons::{Kind, ThrottleReason};
-use super::scheduling_limits::SchedulingLimits;
+use super::work_assignment_limits::SchedulingLimits;
 use super::worker_messages::{ThrottleDirectives, ThrottleReport};
 use crate::base::id::{JobId, Millis, WorkerId};
 use crate::state::{Command, EventKind, Job, State};

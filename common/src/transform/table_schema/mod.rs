@@ -2,7 +2,7 @@
 //! dropped, masked or computed, and keys, indexes and dependent objects are adjusted. All errors in
 //! the rules are reported together.
 
-mod constraints;
+mod indexes_and_constraints;
 mod rule_validation;
 
 use std::borrow::Cow;
@@ -83,7 +83,13 @@ pub fn transform_tables_among(
     }
     let (all, known) = with_others(&sources, spec, others);
     let shaped = shaping.tables.iter_mut().map(|shaped| &mut shaped.schema);
-    constraints::adjust_foreign_keys(&all, &known, engines.0, shaped, &mut shaping.notes);
+    indexes_and_constraints::adjust_foreign_keys(
+        &all,
+        &known,
+        engines.0,
+        shaped,
+        &mut shaping.notes,
+    );
     if engines.0 == engines.1 {
         for shaped in &mut shaping.tables {
             // The native DDL describes the original columns and suits only native cells.
@@ -329,9 +335,9 @@ fn apply_table_rule(
     notes: &mut Vec<String>,
 ) {
     let full_name = table.full_name();
-    constraints::adjust_indexes(rule, table, from, notes);
-    constraints::adjust_checks(rule, table, notes);
-    constraints::adjust_partitioning(rule, table, from, notes);
+    indexes_and_constraints::adjust_indexes(rule, table, from, notes);
+    indexes_and_constraints::adjust_checks(rule, table, notes);
+    indexes_and_constraints::adjust_partitioning(rule, table, from, notes);
     if let Some(name) = &rule.rename {
         table.name.clone_from(name);
     }

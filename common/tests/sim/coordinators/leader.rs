@@ -3,7 +3,7 @@
 
 use common::base::id::Millis;
 use common::base::limits::Limits;
-use common::control::cluster_view::WorkerView;
+use common::control::cluster_observations::WorkerView;
 use common::control::failure_detector::WorkerHealth;
 use common::control::two_phase_commit::decide_commits_and_plans;
 use common::protocol::messages::{self, Directives};

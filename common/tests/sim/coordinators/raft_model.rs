@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::id::{Millis, WorkerId};
 use common::base::limits::Limits;
-use common::control::cluster_view::ClusterView;
+use common::control::cluster_observations::ClusterView;
 use common::control::failure_detector::FailureDetector;
 use common::protocol::lease::Lease;
 use common::protocol::messages::WorkerReport;

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::ops::{Bound, RangeBounds};
 
-use crate::raft::types::LogEntry;
+use crate::raft::types_and_encoding::LogEntry;
 
 const ENTRIES_MAX: usize = 512;
 const BYTES_MAX: usize = 32 << 20;
@@ -80,7 +80,7 @@ mod tests {
     use openraft::{CommittedLeaderId, EntryPayload};
 
     use super::*;
-    use crate::raft::types::LogId;
+    use crate::raft::types_and_encoding::LogId;
 
     fn entry(index: u64) -> LogEntry {
         LogEntry {

@@ -24,8 +24,10 @@ use super::log_cache::LogCache;
 use super::redb_file::{
     DiskError, FatalDiskError, RedbFile, add_checksum, run_blocking, verify_checksum,
 };
-use crate::raft::io_hooks::IoHooks;
-use crate::raft::types::{LogEntry, LogId, Result, StorageError, TypeConfig, Vote, decode, encode};
+use crate::raft::injectable_io::IoHooks;
+use crate::raft::types_and_encoding::{
+    LogEntry, LogId, Result, StorageError, TypeConfig, Vote, decode, encode,
+};
 
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");

@@ -13,8 +13,8 @@ use common::base::fault_injection::Fault;
 use redb::{Database, Durability, ReadTransaction, ReadableDatabase, WriteTransaction};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::raft::io_hooks::IoHooks;
-use crate::raft::types::{StorageError, StorageIoError};
+use crate::raft::injectable_io::IoHooks;
+use crate::raft::types_and_encoding::{StorageError, StorageIoError};
 
 /// An error in accessing the coordinator's state directory.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -20,8 +20,8 @@ use tokio::sync::watch;
 use super::redb_file::{
     DiskError, FatalDiskError, RedbFile, add_checksum, run_blocking, verify_checksum,
 };
-use crate::raft::io_hooks::IoHooks;
-use crate::raft::types::{
+use crate::raft::injectable_io::IoHooks;
+use crate::raft::types_and_encoding::{
     CommandResults, LogEntry, LogId, Result, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
     decode, encode,
 };
@@ -366,7 +366,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::types::Vote;
+    use crate::raft::types_and_encoding::Vote;
 
     #[test]
     fn serialized_format_matches_golden_files() {

@@ -20,7 +20,9 @@ use super::{log_file, start_cluster, submit_command, wait_for_leader, wait_until
 use crate::raft::storage::log_store::LogStore;
 use crate::raft::storage::redb_file::{DiskError, FatalDiskError, RedbFile};
 use crate::raft::storage::state_machine::StateMachine;
-use crate::raft::types::{LogId, SnapshotMeta, StorageError, TypeConfig, decode, encode};
+use crate::raft::types_and_encoding::{
+    LogId, SnapshotMeta, StorageError, TypeConfig, decode, encode,
+};
 use crate::raft::{Consensus, IoHooks, RaftConfig, StartError};
 
 struct TempStoreBuilder;

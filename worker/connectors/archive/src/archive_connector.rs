@@ -24,7 +24,7 @@ use common::schema::{
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::fault_injection;
-use connector_base::shared::preflight::check_results::check_not_run;
+use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{
     ApplierRequest, CheckRequest, Connector, DatabaseIdentity, DdlRequest, Error, IdentityMarker,
     Inspection, ReadRequest, ResolveRequest, Result, Role, SourceReader, TargetApplier,
@@ -34,23 +34,23 @@ use tokio::sync::OnceCell;
 
 use crate::backup::backup_catalog::latest_selection::{self, SelectedBackup};
 use crate::backup::backup_catalog::{self, current_time};
-use crate::backup::change_applier::{self, ArchiveApplier};
-use crate::backup::job_records::{
+use crate::backup::change_staging_applier::{self, ArchiveApplier};
+use crate::backup::partition_writer::ArchivePartitionWriter;
+use crate::backup::two_phase_commit_records::{
     BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, SCHEMA_OBJECTS_PATH,
 };
-use crate::backup::partition_writer::ArchivePartitionWriter;
 use crate::backup::{finalize, merge_changes};
-use crate::engine_formats::engine_formats;
-use crate::incremental::parent_backup;
-use crate::parquet_file::column_layout::ParquetLayout;
+use crate::incremental::parent_validation;
 use crate::parquet_file::decode::ParquetProjection;
+use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
 use crate::restore::integrity_check::IntegrityLevel;
 use crate::restore::open_backup::{self, OpenBackup};
 use crate::restore::read_request::{
     column_indexes, full_table_request, requested_partitions, requested_ranges,
 };
 use crate::restore::reader::{ArchiveReader, TableFileSet};
-use crate::restore::{point_in_time, table_adaptation};
+use crate::restore::{adapt_table_definitions, point_in_time};
+use crate::source_format_lookup::engine_formats;
 use crate::store::object_operations::StoreFolder;
 use crate::store::schema_file::{ArchivedTable, BackupSchema, archived_objects};
 
@@ -167,7 +167,7 @@ impl ArchiveConnector {
             return Err(Error::permanent(Code::TargetRejected, what));
         }
         self.bucket.reach(Role::Target).await?;
-        parent_backup::check_database(&self.bucket, &spec.source.url).await?;
+        parent_validation::check_database(&self.bucket, &spec.source.url).await?;
         let facts = EndpointFacts {
             engine: self.engine,
             version: self.version.clone(),
@@ -220,7 +220,7 @@ impl ArchiveConnector {
             let caveat = (engine_formats(schema.engine).point_in_time_caveat)(&schema.version);
             notes.extend(caveat.map(str::to_owned));
         }
-        let cross_engine = table_adaptation::is_cross_engine(schema.engine, spec);
+        let cross_engine = adapt_table_definitions::is_cross_engine(schema.engine, spec);
         if !cross_engine && spec.source.is_archive() {
             naming::check_schema_renames(&spec.reading(&facts), schema.engine)
                 .map_err(Error::refused)?;
@@ -228,7 +228,8 @@ impl ArchiveConnector {
         // When a job verifies its own backup, the tables already reflect the job's rules.
         if cross_engine || spec.source.is_archive() {
             notes.extend(
-                table_adaptation::adapt_tables(self, &mut tables, schema.engine, spec).await?,
+                adapt_table_definitions::adapt_tables(self, &mut tables, schema.engine, spec)
+                    .await?,
             );
         }
         Ok(Inspection {
@@ -301,7 +302,7 @@ impl ArchiveConnector {
         let schema = BackupSchema::from_work(self.engine, self.version.clone(), work);
         let parent = work.spec.since().map(|since| since.backup.clone());
         if let Some(parent) = &parent {
-            parent_backup::check_tables(&self.bucket, (&work.spec, parent), &schema).await?;
+            parent_validation::check_tables(&self.bucket, (&work.spec, parent), &schema).await?;
         }
         let text = schema.to_json()?;
         // Include the epoch: an interrupted attempt may have left a schema file with different
@@ -546,7 +547,7 @@ impl TargetConnector for ArchiveConnector {
     }
 
     async fn follow_mark(&self, _: &JobUid) -> Result<Option<Checkpoint>> {
-        change_applier::read_checkpoint(&BackupJobRecords(self.backup_folder()?)).await
+        change_staging_applier::read_checkpoint(&BackupJobRecords(self.backup_folder()?)).await
     }
 
     async fn prepared(&self) -> Result<Vec<TxnId>> {

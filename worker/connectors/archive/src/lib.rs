@@ -8,11 +8,11 @@
 
 mod archive_connector;
 pub mod backup;
-mod engine_formats;
 mod error;
 pub mod incremental;
 mod parquet_file;
 pub mod restore;
+mod source_format_lookup;
 pub mod store;
 
 pub use self::archive_connector::{ArchiveConnector, new_backup_name};

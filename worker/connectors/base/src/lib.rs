@@ -14,30 +14,30 @@ use common::plan::TablePlan;
 use common::spec::job::{Endpoint, ReloadSpec};
 
 pub use self::api::cdc_source::{CdcSource, LookupSnapshot, SnapshotRowFetcher};
-pub use self::api::change_stream::{
+pub use self::api::change_stream_and_applier::{
     ApplierRequest, CaptureSetupRequest, ChangeStream, FetchRequest, SourceTransaction,
     StreamRequest, TableSwap, TargetApplier,
 };
 pub use self::api::connector_trait::{CheckRequest, Connector, Inspection};
 pub use self::api::database_identity::{DatabaseIdentity, IdentityMarker};
-pub use self::api::endpoint_info::{CdcResource, HostInfo, Role, WaitCondition};
+pub use self::api::endpoint_role_and_diagnostics::{CdcResource, HostInfo, Role, WaitCondition};
 pub use self::api::error::{Error, Result};
-pub use self::api::external_writes::ExternalWrites;
+pub use self::api::external_write_check::ExternalWrites;
 pub use self::api::load_probe::{LoadProbe, PROBE_LOCK_TIMEOUT};
+use self::api::native_value_conversion::ArchiveSupport;
 pub use self::api::row_reader::{BatchSize, ReadRequest, SourceReader};
 pub use self::api::target::{
     DdlDryRunResult, DdlRequest, RecoveryOutcome, RejectedDefinition, ResolveRequest,
     TargetConnector, TargetTableState, TargetWriter,
 };
-use self::api::value_format::ArchiveSupport;
 pub use self::api::write_block::{
     CutoverRole, WriteBaselineRequest, WriteBlockRequest, WriteBlocker,
 };
-pub use self::shared::connection::instance_pin::InstancePin;
 use self::shared::connection::secrets::Secrets;
+pub use self::shared::connection::server_instance_pin::InstancePin;
 pub use self::shared::lease_validity::LeaseCheck;
-pub use self::shared::preflight::privilege_visibility::{NotVisible, Probed};
-pub use self::shared::read::memory_budget::MemoryReservation;
+pub use self::shared::preflight::privileged_query_result::{NotVisible, Probed};
+pub use self::shared::read::large_row_memory_budget::MemoryReservation;
 pub use self::shared::read::row_count::Coverage;
 pub use self::shared::tls::ClientCertificate;
 

@@ -28,11 +28,11 @@ use common::schema::{
     Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema, WriteCounters,
 };
 use common::spec::job::{Endpoint, JobSpec};
+use connector_base::api::native_value_conversion::ArchiveSupport;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
-use connector_base::api::value_format::ArchiveSupport;
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::shared::preflight::privilege_visibility::NotVisible;
-use connector_base::shared::recovery::{job_lock, resolve_transactions};
+use connector_base::shared::preflight::privileged_query_result::NotVisible;
+use connector_base::shared::recovery::{end_of_job_cleanup, table_creation_lock};
 use connector_base::{
     ApplierRequest, CaptureSetupRequest, CdcSource, ChangeStream, CheckRequest, Connector,
     ConnectorDescriptor, DatabaseIdentity, DdlRequest, HostInfo, IdentityMarker, Inspection,
@@ -41,15 +41,18 @@ use connector_base::{
     WriteBlocker,
 };
 
+use self::apply::change_applier;
 use self::catalog::{inspection, object_visibility, roles_and_grants, value_format};
 use self::cdc::binlog::position;
 use self::connection::session::{MysqlHost, SessionUse};
-use self::connection::{load_probe, lock_waits, quote};
+use self::connection::{load_probe, lock_holders, quote};
 use self::ddl::{dry_run, schema_tasks, sql_builder};
-use self::load::{discard_partitions, metadata_tables, partition_writer, xa_recovery};
+use self::load::{
+    discard_partitions, metadata_tables, partition_writer, prepared_transaction_recovery,
+};
 use self::preflight::{constraint_violations, same_database};
 use self::read::reader::{self, row_count};
-use self::read::{checksum, key_sampling, snapshot, write_detection};
+use self::read::{checksum, key_sampling, snapshot, source_write_detection};
 
 /// A connector for one MySQL or MariaDB database.
 #[derive(Clone)]
@@ -73,7 +76,7 @@ const COMMIT_TIME_WARNING: &str = "MariaDB's binlog records when a transaction's
 
 pub const KIND: ConnectorDescriptor = ConnectorDescriptor {
     open: |endpoint, secrets| Ok(Box::new(MysqlConnector::new(endpoint, secrets)?)),
-    to_staging: apply::redirect_to_staging,
+    to_staging: change_applier::redirect_to_staging,
     archive_support: ArchiveSupport {
         value_format: value_format::column_value_format,
         dynamic_typing: None,
@@ -108,7 +111,7 @@ impl Connector for MysqlConnector {
 
     async fn mark(&self) -> Result<Option<WriteCounters>> {
         let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
-        write_detection::read_write_marker(&mut session).await
+        source_write_detection::read_write_marker(&mut session).await
     }
 
     async fn count(&self, table: &TableRef, limit: u64) -> Result<u64> {
@@ -182,7 +185,7 @@ impl Connector for MysqlConnector {
     }
 
     async fn waits_for(&self, waiting: WaitCondition) -> Result<Option<String>> {
-        lock_waits::describe_blockers(&self.host, waiting).await
+        lock_holders::describe_blockers(&self.host, waiting).await
     }
 
     async fn gauge(&self) -> Result<Box<dyn LoadProbe>> {
@@ -266,18 +269,18 @@ impl TargetConnector for MysqlConnector {
     async fn resolve(&self, work: ResolveRequest) -> Result<(u32, u32)> {
         let mut session = self.host.open(Role::Target, SessionUse::Load).await?;
         // First kill any create task, which may be about to create the metadata tables.
-        job_lock::kill_holder(&mut session, &work.job).await?;
+        table_creation_lock::kill_holder(&mut session, &work.job).await?;
         let metadata = metadata_tables::find_metadata(&mut session, &self.host.database).await?;
-        resolve_transactions::run(session, metadata, work).await
+        end_of_job_cleanup::run(session, metadata, work).await
     }
 
     async fn discard(&self, staging: &str) -> Result<()> {
         let mut session = self.host.open(Role::Target, SessionUse::Ddl).await?;
-        apply::drop_staging_databases(&mut session, staging).await
+        change_applier::drop_staging_databases(&mut session, staging).await
     }
 
     async fn applier(&self, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
-        apply::open_applier(&self.host, work)
+        change_applier::open_applier(&self.host, work)
     }
 
     async fn ledger_rows(&self, job: &JobUid) -> Result<Option<u64>> {
@@ -298,7 +301,7 @@ impl TargetConnector for MysqlConnector {
 
     async fn prepared(&self) -> Result<Vec<TxnId>> {
         let mut session = self.host.open(Role::Target, SessionUse::Load).await?;
-        Ok(xa_recovery::list_prepared(&mut session).await?)
+        Ok(prepared_transaction_recovery::list_prepared(&mut session).await?)
     }
 }
 
@@ -319,7 +322,7 @@ impl CdcSource for MysqlConnector {
         values: &RowBatch,
     ) -> Result<Box<dyn SourceReader>> {
         Ok(Box::new(
-            apply::search_source(&self.host, &request, columns, values).await?,
+            change_applier::search_source(&self.host, &request, columns, values).await?,
         ))
     }
 

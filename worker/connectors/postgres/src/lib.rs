@@ -28,11 +28,11 @@ use common::schema::{
 };
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
+use connector_base::api::native_value_conversion::ArchiveSupport;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
-use connector_base::api::value_format::ArchiveSupport;
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::shared::preflight::privilege_visibility::NotVisible;
-use connector_base::shared::recovery::{job_lock, resolve_transactions};
+use connector_base::shared::preflight::privileged_query_result::NotVisible;
+use connector_base::shared::recovery::{end_of_job_cleanup, table_creation_lock};
 use connector_base::{
     ApplierRequest, CaptureSetupRequest, CdcResource, CdcSource, ChangeStream, CheckRequest,
     Connector, ConnectorDescriptor, DatabaseIdentity, DdlRequest, HostInfo, IdentityMarker,
@@ -41,17 +41,19 @@ use connector_base::{
     TargetWriter, WaitCondition, WriteBlocker,
 };
 
-use self::catalog::{inspection, roles_and_grants, unlogged_tables, value_format};
-use self::cdc::{position, replication_slot, source_operations, toast_fetch, wal_end};
+use self::apply::change_applier;
+use self::catalog::{inspection, roles_and_grants, standby_unlogged_tables, value_format};
+use self::cdc::{position, slot_and_publication, source_operations, toast_fetch, wal_end};
 use self::connection::session::{PgEndpoint, PgPurpose};
-use self::connection::{load_probe, lock_waits, quote};
-use self::ddl::{dry_run, foreign_keys, sql_builder, staging_tables};
+use self::connection::{load_probe, lock_holders, quote};
+use self::ddl::{dry_run, foreign_keys, reload_staging_tables, sql_builder};
 use self::load::{
-    discard_partitions, large_objects, metadata_tables, partition_writer, two_phase_commit,
+    discard_partitions, large_objects, metadata_tables, partition_writer,
+    prepared_transaction_recovery,
 };
 use self::preflight::{constraint_violations, same_database};
 use self::read::reader::{self, row_count};
-use self::read::{checksum, key_sampling, snapshot, write_detection};
+use self::read::{checksum, key_sampling, snapshot, source_write_detection};
 
 /// The connector for one PostgreSQL database.
 #[derive(Clone)]
@@ -69,7 +71,7 @@ impl Postgres {
 
 pub const KIND: ConnectorDescriptor = ConnectorDescriptor {
     open: |endpoint, secrets| Ok(Box::new(Postgres::new(endpoint, secrets)?)),
-    to_staging: staging_tables::plan_staging_tables,
+    to_staging: reload_staging_tables::plan_staging_tables,
     archive_support: ArchiveSupport {
         value_format: value_format::column_format,
         dynamic_typing: None,
@@ -98,7 +100,7 @@ impl Connector for Postgres {
 
     async fn mark(&self) -> Result<Option<WriteCounters>> {
         let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
-        Ok(write_detection::read_write_marker(&mut session).await?)
+        Ok(source_write_detection::read_write_marker(&mut session).await?)
     }
 
     async fn count(&self, table: &TableRef, limit: u64) -> Result<u64> {
@@ -162,7 +164,7 @@ impl Connector for Postgres {
     }
 
     async fn waits_for(&self, waiting: WaitCondition) -> Result<Option<String>> {
-        lock_waits::describe_blockers(&self.host, waiting).await
+        lock_holders::describe_blockers(&self.host, waiting).await
     }
 
     async fn gauge(&self) -> Result<Box<dyn LoadProbe>> {
@@ -178,7 +180,7 @@ impl Connector for Postgres {
     }
 
     async fn hidden(&self, spec: &JobSpec, _: &[TableSchema]) -> Result<Vec<NotVisible>> {
-        unlogged_tables::unreadable_on_standby(&self.host, spec).await
+        standby_unlogged_tables::unreadable_on_standby(&self.host, spec).await
     }
 
     async fn check_rows(&self, tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
@@ -267,18 +269,18 @@ impl TargetConnector for Postgres {
         let mut session = self.host.open(Role::Target, PgPurpose::Load).await?;
         // Terminate any stale create task first, because it may be about to create the metadata
         // tables.
-        job_lock::kill_holder(&mut session, &work.job).await?;
+        table_creation_lock::kill_holder(&mut session, &work.job).await?;
         let metadata = metadata_tables::find(&mut session, &self.host).await?;
-        resolve_transactions::run(session, metadata, work).await
+        end_of_job_cleanup::run(session, metadata, work).await
     }
 
     async fn discard(&self, prefix: &str) -> Result<()> {
         let mut session = self.host.open(Role::Target, PgPurpose::Ddl).await?;
-        apply::drop_staging_schemas(&mut session, prefix).await
+        change_applier::drop_staging_schemas(&mut session, prefix).await
     }
 
     async fn applier(&self, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
-        apply::open_applier(&self.host, work)
+        change_applier::open_applier(&self.host, work)
     }
 
     async fn ledger_rows(&self, job: &JobUid) -> Result<Option<u64>> {
@@ -299,7 +301,7 @@ impl TargetConnector for Postgres {
 
     async fn prepared(&self) -> Result<Vec<TxnId>> {
         let mut session = self.host.open(Role::Target, PgPurpose::Load).await?;
-        Ok(two_phase_commit::list_prepared(&mut session).await?)
+        Ok(prepared_transaction_recovery::list_prepared(&mut session).await?)
     }
 }
 
@@ -350,7 +352,7 @@ impl CdcSource for Postgres {
     }
 
     async fn attend(&self, job: &JobUid) -> Result<()> {
-        replication_slot::hold_liveness_lock(&self.host, job).await
+        slot_and_publication::hold_liveness_lock(&self.host, job).await
     }
 
     async fn identify(&self, tables: &[TableSchema]) -> Result<()> {
@@ -358,6 +360,6 @@ impl CdcSource for Postgres {
     }
 
     async fn kept(&self) -> Result<Vec<CdcResource>> {
-        replication_slot::list_slots(&self.host).await
+        slot_and_publication::list_slots(&self.host).await
     }
 }

@@ -10,7 +10,7 @@ mod cdc;
 mod connection;
 mod cutover;
 mod ddl;
-pub mod demo;
+pub mod demo_database;
 mod error;
 mod load;
 mod preflight;
@@ -33,8 +33,8 @@ use common::schema::{
     WriteCounters,
 };
 use common::spec::job::{Endpoint, JobSpec};
+use connector_base::api::native_value_conversion::{ArchiveSupport, DynamicTyping};
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
-use connector_base::api::value_format::{ArchiveSupport, DynamicTyping};
 use connector_base::shared::fault_injection;
 use connector_base::{
     ApplierRequest, CaptureSetupRequest, CdcSource, ChangeStream, CheckRequest, Connector,
@@ -43,14 +43,15 @@ use connector_base::{
     TargetApplier, TargetConnector, TargetTableState, TargetWriter, WaitCondition, WriteBlocker,
 };
 
-use self::catalog::{inspection, rowid, schema_objects, table_adaptation, value_format};
-use self::connection::lock_waits;
+use self::apply::change_applier;
+use self::catalog::{adapt_source_tables, inspection, rowid, schema_objects, value_format};
+use self::connection::lock_holders;
 use self::connection::session::{OpenMode, SqliteSession, args, cell, quote};
 use self::ddl::schema_tasks;
 use self::load::{discard_partitions, job_cleanup, metadata_tables, partition_writer};
-use self::preflight::constraint_violations;
+use self::preflight::index_key_size;
 use self::read::reader::{self, row_count};
-use self::read::{backup_row_conversion, key_sampling, snapshot, write_detection};
+use self::read::{backup_row_conversion, key_sampling, snapshot, source_write_detection};
 
 /// The connector for one SQLite database file.
 #[derive(Clone, Debug)]
@@ -112,7 +113,7 @@ impl SqliteConnector {
 
     async fn inspect_source(&self, spec: &JobSpec) -> Result<Inspection> {
         let mut session = self.open_source().await?;
-        let marker = write_detection::change_marker(&self.path).await?;
+        let marker = source_write_detection::change_marker(&self.path).await?;
         let facts = read_endpoint_facts(&mut session).await?;
         let mut tables = inspection::read_tables(&mut session).await?;
         let bytes = file_bytes(&mut session).await?;
@@ -124,7 +125,7 @@ impl SqliteConnector {
             table.rows_estimate = rows;
             table.bytes_estimate = bytes;
         }
-        let mut notes = table_adaptation::adapt_tables(&mut session, &mut tables, spec).await?;
+        let mut notes = adapt_source_tables::adapt_tables(&mut session, &mut tables, spec).await?;
         let names: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
         let (chosen, _) = spec.select(&names);
         let (objects, object_notes) = schema_objects::read_objects(&mut session, &chosen).await?;
@@ -246,7 +247,7 @@ async fn file_bytes(session: &mut SqliteSession) -> Result<u64> {
 
 pub const KIND: ConnectorDescriptor = ConnectorDescriptor {
     open: |endpoint, _| Ok(Box::new(SqliteConnector::new(endpoint)?)),
-    to_staging: apply::use_staging_tables,
+    to_staging: change_applier::use_staging_tables,
     archive_support: ArchiveSupport {
         value_format: value_format::column_value_format,
         dynamic_typing: Some(DynamicTyping {
@@ -288,7 +289,9 @@ impl Connector for SqliteConnector {
     }
 
     async fn mark(&self) -> Result<Option<WriteCounters>> {
-        write_detection::change_marker(&self.path).await.map(Some)
+        source_write_detection::change_marker(&self.path)
+            .await
+            .map(Some)
     }
 
     async fn count(&self, table: &TableRef, limit: u64) -> Result<u64> {
@@ -345,7 +348,7 @@ impl Connector for SqliteConnector {
     }
 
     async fn check_rows(&self, tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
-        constraint_violations::check_key_lengths(self, &tables, to).await
+        index_key_size::check_key_lengths(self, &tables, to).await
     }
 
     async fn signs(&self) -> Result<DatabaseIdentity> {
@@ -362,7 +365,7 @@ impl Connector for SqliteConnector {
     }
 
     async fn waits_for(&self, _: WaitCondition) -> Result<Option<String>> {
-        Ok(lock_waits::describe_blockers(&self.path).await)
+        Ok(lock_holders::describe_blockers(&self.path).await)
     }
 
     fn writable(&self) -> Result<&dyn TargetConnector> {
@@ -448,13 +451,13 @@ impl TargetConnector for SqliteConnector {
             return Ok(());
         }
         let mut session = self.open(Role::Target, OpenMode::Write).await?;
-        let discarded = apply::drop_staging_tables(&mut session, prefix).await;
+        let discarded = change_applier::drop_staging_tables(&mut session, prefix).await;
         session.close().await;
         discarded
     }
 
     async fn applier(&self, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
-        apply::open_applier(&self.path, work).await
+        change_applier::open_applier(&self.path, work).await
     }
 
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Checkpoint>> {

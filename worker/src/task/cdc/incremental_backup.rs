@@ -8,13 +8,13 @@ use common::base::id::Millis;
 use common::cdc::StartPosition;
 use common::protocol::task::TaskResult;
 use common::spec::job::{BackupChainRole, IncrementalBase};
-use connector_archive::incremental::log_retention::LogRetentionMarkers;
-use connector_archive::incremental::parent_backup;
+use connector_archive::incremental::log_retention_markers::LogRetentionMarkers;
+use connector_archive::incremental::parent_validation;
 use connector_base::shared::clock::now_ms;
 use connector_base::{Error, Result, StreamRequest};
 
 use crate::runtime::progress_meter::WaitOn;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 
 /// Returns the end position of the parent backup, after checking that the source's change log is
 /// still available from there.
@@ -25,7 +25,7 @@ pub async fn parent_end_position(
     let opened = async {
         let spec = &ctx.job.spec;
         let end =
-            parent_backup::read_end_position(&spec.target, &ctx.shared.secrets, &since.backup)
+            parent_validation::read_end_position(&spec.target, &ctx.shared.secrets, &since.backup)
                 .await?;
         let request = StreamRequest {
             job: since.keeper.clone(),

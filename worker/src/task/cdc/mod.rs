@@ -25,24 +25,24 @@ use common::base::error_code::ErrorClass;
 use common::base::id::TableNo;
 use common::base::{limits, retry};
 use common::cdc::{
-    Checkpoint, DriftMode, Position, StartPosition, UnreplicatedTables, plan_revision,
+    Checkpoint, DriftMode, Position, StartPosition, UnreplicatedTables, refresh_planned_objects,
 };
 use common::cutover::schema_changes;
 use common::protocol::task::{CdcStopPoint, TaskResult};
 use common::schema::SchemaObject;
 use common::throttle::MonitoredSide;
-use connector_base::api::change_stream::{ChangeEvent, SchemaChangeEvent};
+use connector_base::api::change_stream_and_applier::{ChangeEvent, SchemaChangeEvent};
 use connector_base::{Connector, Error, LookupSnapshot, Result, Role};
 use tokio::time::{Instant, sleep, timeout};
 
-pub use self::apply::{ApplyBuffer, take_fence, unlogged_cascades, update_plans};
+pub use self::apply::buffer::{ApplyBuffer, take_fence, unlogged_cascades, update_plans};
 use self::progress::CdcProgressReporter;
 use self::schema_change::ddl_events::{self, SchemaChangeOutcome};
 use self::schema_change::{enum_values, indexes_and_constraints, new_tables};
 use self::stream_reader::BackgroundReader;
 use super::verify::schema_check;
 use crate::runtime::progress_meter::WaitOn;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 
 /// The state of one CDC task.
 struct CdcTask<'a> {
@@ -313,11 +313,13 @@ impl<'a> CdcTask<'a> {
         self.last_schema_poll = Some(Instant::now());
         let (plan, tables) = (ctx.plan()?, seen.tables.clone());
         let cuts_over = self.to == CdcStopPoint::BeforeCutover;
-        if self.to != CdcStopPoint::Open && plan_revision::revises_objects(plan, &ctx.job.spec) {
+        if self.to != CdcStopPoint::Open
+            && refresh_planned_objects::revises_objects(plan, &ctx.job.spec)
+        {
             // The final schema verification reports planning errors.
             let now = schema_check::replan(ctx, seen).ok();
-            self.revised_objects =
-                now.and_then(|(now, _)| plan_revision::revised_objects(plan, now.objects));
+            self.revised_objects = now
+                .and_then(|(now, _)| refresh_planned_objects::revised_objects(plan, now.objects));
         }
         // Tables are never reloaded during a cutover, which reports the remaining differences
         // instead.

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::runtime::progress_meter::ProgressMeter;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 
 pub struct CdcProgressReporter {
     meter: Arc<ProgressMeter>,

@@ -16,7 +16,7 @@ use common::schema::TableSchema;
 use common::transform::Transform;
 use connector_base::{Error, Result};
 
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::transforming_reader;
 
 /// A replicated table, with its key columns and compiled transformation rules.

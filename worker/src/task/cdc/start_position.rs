@@ -17,8 +17,8 @@ use connector_base::{CaptureSetupRequest, Connector, Error, Result, Role};
 
 use super::incremental_backup;
 use crate::runtime::progress_meter::WaitOn;
-use crate::runtime::unit_context::TaskContext;
-use crate::task::schema::drift_detection;
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::inspect::schema_drift;
 
 pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let source = ctx.source()?;
@@ -122,7 +122,7 @@ pub async fn find_outdated_tables(
     }
     let seen = source.inspect(Role::Source, spec).await?.tables;
     if !spec.makes_tables() || spec.target.is_archive() {
-        return drift_detection::ensure_same_types(ctx, &seen).map(|()| BTreeSet::new());
+        return schema_drift::ensure_same_types(ctx, &seen).map(|()| BTreeSet::new());
     }
     let named = seen.into_iter().map(|table| (table.full_name(), table));
     let mut present: BTreeMap<String, TableSchema> = named.collect();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use common::base::error_code::Code;
 use common::base::limits;
 use common::cdc::Position;
-use connector_base::api::change_stream::ChangeEvent;
+use connector_base::api::change_stream_and_applier::ChangeEvent;
 use connector_base::{ChangeStream, Error, Result};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::JoinSet;

@@ -4,7 +4,7 @@ use common::protocol::task::TaskResult;
 use connector_base::Result;
 
 use crate::runtime::progress_meter::WaitOn;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 
 pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let source = ctx.source()?;

@@ -6,7 +6,7 @@ use common::protocol::lease::WorkUnit;
 use common::protocol::task::{ResolveUnit, TaskResult};
 use connector_base::{Error, ResolveRequest, Result};
 
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::incremental_backup;
 
 pub async fn run(

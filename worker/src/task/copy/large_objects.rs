@@ -9,7 +9,7 @@ use connector_base::{Error, Result};
 use tokio::time::Instant;
 
 use crate::runtime::progress_meter::WaitOn;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 use crate::throttle::rate_limiter::UnitThrottle;
 
 /// Maximum number of passes before the task fails because large objects keep changing.

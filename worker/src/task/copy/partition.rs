@@ -20,8 +20,8 @@ use common::plan::{LoadSummary, PartitionSpec, Plan, TablePlan};
 use common::protocol::lease::{Epoch, WorkUnit};
 use common::protocol::messages::WorkUnitOutcome;
 use common::row::batch::RowBatch;
+use connector_base::shared::commit_and_stop_signals::{UnitSignal, UnitStopReason, wait_for_stop};
 use connector_base::shared::fault_injection;
-use connector_base::shared::unit_signal::{UnitSignal, UnitStopReason, wait_for_stop};
 use connector_base::{
     BatchSize, Error, MemoryReservation, ReadRequest, RecoveryOutcome, Result, SourceReader,
     TargetWriter,
@@ -34,8 +34,8 @@ use super::row_digest::DigestBuilder;
 use super::transforming_reader;
 use crate::runtime::metrics::RowStage;
 use crate::runtime::progress_meter::WaitOn;
-use crate::runtime::unit_context::{TaskContext, UnitExit, exit_with_error};
-use crate::task::schema::drift_detection;
+use crate::runtime::work_unit_context::{TaskContext, UnitExit, exit_with_error};
+use crate::task::inspect::schema_drift;
 
 /// The result of a partition's prepare phase.
 enum PrepareOutcome {
@@ -73,7 +73,7 @@ pub async fn run(ctx: &TaskContext, spec: PartitionSpec, decided: Option<Epoch>)
                 Ok(plan) if !left_out => {
                     let is_duplicate = writer.met_duplicate(&error);
                     exit_with_error(
-                        drift_detection::explain_table_error(ctx, &plan, error, is_duplicate).await,
+                        schema_drift::explain_table_error(ctx, &plan, error, is_duplicate).await,
                     )
                 }
                 _ => exit_with_error(error),

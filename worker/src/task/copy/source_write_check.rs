@@ -9,8 +9,8 @@ use common::protocol::task::{TaskResult, WriteDetectionResult};
 use common::schema::WriteCounters;
 use connector_base::{Result, Role};
 
-use crate::runtime::unit_context::TaskContext;
-use crate::task::schema::drift_detection;
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::inspect::schema_drift;
 use crate::task::verify::schema_check::write_tracked_tables;
 
 pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<TaskResult> {
@@ -27,8 +27,8 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
     }
     let found = source.inspect(Role::Source, &ctx.job.spec).await?.tables;
     if !ctx.job.spec.allow_changing_source {
-        drift_detection::ensure_same_columns(ctx, &found, false)?;
+        schema_drift::ensure_same_columns(ctx, &found, false)?;
     }
-    drift_detection::ensure_same_types(ctx, &found)?;
+    schema_drift::ensure_same_types(ctx, &found)?;
     Ok(TaskResult::Settled(WriteDetectionResult::Unknown))
 }

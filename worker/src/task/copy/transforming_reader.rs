@@ -15,7 +15,7 @@ use connector_base::shared::connection::secrets::Secrets;
 use connector_base::{Connector, Error, ReadRequest, Result, SourceReader};
 use secrecy::ExposeSecret;
 
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 
 /// Compiles the table's transformation rules and value checks. Returns `None` if its rows are
 /// copied unchanged.

@@ -15,7 +15,7 @@ use connector_base::{Error, Result};
 use tokio::time::sleep;
 
 use super::late_writes;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

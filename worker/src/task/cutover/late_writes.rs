@@ -7,11 +7,11 @@ use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::base::limits::WRITE_BLOCK_WAIT_MS;
 use common::cdc::{Checkpoint, StartPosition};
-use connector_base::api::change_stream::{ChangeEvent, SKIP_ALL_CHANGES};
+use connector_base::api::change_stream_and_applier::{ChangeEvent, SKIP_ALL_CHANGES};
 use connector_base::{Error, Result, StreamRequest};
 use tokio::time::timeout;
 
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::update_plans;
 
 /// Fails, naming the table, if the source's change log has a row change or DDL for the job after

@@ -9,7 +9,7 @@ use common::plan::naming;
 use common::schema::table_hierarchy::TableHierarchy;
 use common::schema::{Engine, SchemaObject, TableSchema};
 use common::spec::job::JobSpec;
-use connector_base::shared::preflight::check_results::format_name_list;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Result};
 
 /// Returns a note for each exclude pattern that matches no table or object.

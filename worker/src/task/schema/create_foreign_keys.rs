@@ -8,7 +8,7 @@ use common::schema::{ForeignKey, TableSchema};
 use connector_base::Result;
 
 use crate::runtime::progress_meter::WaitOn;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 use crate::task::verify::schema_check;
 
 pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {

@@ -11,16 +11,16 @@ use common::plan::TablePlan;
 use common::protocol::task::{TaskKind, TaskResult};
 use connector_base::{Error, Result};
 
-use super::drift_detection;
 use crate::runtime::progress_meter::WaitOn;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::inspect::schema_drift;
 
 /// Creates the primary key of a table that was loaded without it. On failure, checks whether the
 /// source's primary key changed during the copy.
 pub async fn create_primary_key(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
     match ctx.run_ddl(TaskKind::Key { table }).await {
         Err(error) => {
-            Err(drift_detection::explain_table_error(ctx, &ctx.table(table)?, error, false).await)
+            Err(schema_drift::explain_table_error(ctx, &ctx.table(table)?, error, false).await)
         }
         result => result,
     }

@@ -5,9 +5,9 @@ use common::base::remedy::{Action, Remedy};
 use common::protocol::task::{TaskKind, TaskResult};
 use connector_base::{Error, Result};
 
-use crate::preflight::{self, active_target};
+use crate::preflight::{self, overwrite_after_cutover};
 use crate::runtime::progress_meter::WaitOn;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 
 pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     if ctx.job.spec.is_destructive() {
@@ -27,7 +27,7 @@ async fn check_before_destroying(ctx: &TaskContext) -> Result<()> {
         .map(|table| (table.source.place(), table.target.place()))
         .collect();
     if spec.source.is_archive()
-        && !active_target::find_tables_at_risk(&*target, &names)
+        && !overwrite_after_cutover::find_tables_at_risk(&*target, &names)
             .await?
             .is_empty()
     {
@@ -35,7 +35,7 @@ async fn check_before_destroying(ctx: &TaskContext) -> Result<()> {
             .timed(WaitOn::Source, source.verify_checksums(spec))
             .await?;
     }
-    let cutover = active_target::find_cutover(&*source, &*target, spec, &names).await?;
+    let cutover = overwrite_after_cutover::find_cutover(&*source, &*target, spec, &names).await?;
     preflight::blocking_error(cutover.as_slice()).map_or(Ok(()), Err)
 }
 

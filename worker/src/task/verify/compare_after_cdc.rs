@@ -15,16 +15,16 @@ use common::plan::PartitionSpec;
 use common::protocol::task::{CompareResult, TaskResult};
 use common::verify::DifferenceKind;
 use common::verify::row_diff::{RowMismatch, count_mismatches};
-use connector_base::api::change_stream::SKIP_ALL_CHANGES;
+use connector_base::api::change_stream_and_applier::SKIP_ALL_CHANGES;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result};
 
 use super::in_flight_changes::{self, AppliedState};
 use super::range_comparison::{RangeComparer, describe_differences};
-use super::range_reader::RangeReader;
-use crate::runtime::unit_context::TaskContext;
+use super::range_hashing::RangeReader;
+use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::{unlogged_cascades, update_plans};
-use crate::task::schema::drift_detection;
+use crate::task::inspect::schema_drift;
 
 /// Maximum number of differing rows that are reported in detail.
 const LISTED_MAX: usize = 5;
@@ -59,9 +59,7 @@ pub async fn run(
     let range = RangeReader::new(ctx, table, columns, ranges, None)?;
     let mut comparison = match RangeComparer::begin(&range).await {
         Err(error) if error.failure.code == Code::SourceFailed && !writes_blocked => {
-            return Err(
-                drift_detection::explain_table_error(ctx, &range.table, error, false).await,
-            );
+            return Err(schema_drift::explain_table_error(ctx, &range.table, error, false).await);
         }
         result => result?,
     };

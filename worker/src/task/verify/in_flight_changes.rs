@@ -18,15 +18,15 @@ use common::row::batch::RowBatch;
 use common::verify::DifferenceKind;
 use common::verify::checksum::RowChecksummer;
 use common::verify::row_diff::RowMismatch;
-use connector_base::api::change_stream::{
+use connector_base::api::change_stream_and_applier::{
     ChangeEvent, DdlEffect, SKIP_ALL_CHANGES, SchemaChangeEvent,
 };
 use connector_base::{Connector, Error, Result, StreamRequest};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::range_reader::RangeReader;
-use crate::runtime::unit_context::TaskContext;
+use super::range_hashing::RangeReader;
+use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::ReplicatedTable;
 use crate::task::cdc::unlogged_cascades;
 

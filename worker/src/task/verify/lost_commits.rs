@@ -8,7 +8,7 @@ use common::protocol::snapshot_task::SnapshotTask;
 use common::protocol::task::TaskKind;
 use connector_base::{Error, Result};
 
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 
 /// Checks the target's ledger for lost commits if `task` ends the copy, starts CDC or completes the
 /// job.

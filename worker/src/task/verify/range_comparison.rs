@@ -17,9 +17,9 @@ use common::verify::row_diff::{RowMismatch, count_mismatches, pair_rows};
 use common::verify::{RangeResult, RowDifference};
 use connector_base::{Error, Result};
 
-use super::range_reader::RangeReader;
+use super::range_hashing::RangeReader;
 use super::recheck;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 
 pub async fn run(
     ctx: &TaskContext,

@@ -9,9 +9,9 @@ use common::throttle::MonitoredSide;
 use connector_base::{Error, ReadRequest, Result};
 use tokio::time::Instant;
 
-use super::range_reader::target_read_request;
+use super::range_hashing::target_read_request;
 use crate::runtime::progress_meter::WaitOn;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 
 pub async fn run(ctx: &TaskContext, count: CountRows) -> Result<TaskResult> {
     let Some(spec) = count.spec else {

@@ -20,7 +20,7 @@ use common::verify::row_diff::{RowMismatch, RowMultiset, classify_key, key_finge
 use connector_base::Result;
 use tokio::time::{Instant, sleep};
 
-use super::range_reader::RangeReader;
+use super::range_hashing::RangeReader;
 
 /// Rechecks the rows and returns the confirmed differences and the rows that are still in flight.
 pub async fn recheck_rows(

@@ -16,14 +16,13 @@ use common::schema::{
 };
 use common::spec::job::{JobSpec, TargetMode};
 use common::throttle::MonitoredSide;
-use common::verify::{SchemaDifference, missing_keys, schema_drift};
+use common::verify::{SchemaDifference, missing_key_constraints, schema_drift_and_failures};
 use connector_base::{Error, Inspection, ReadRequest, Result, Role};
 use tokio::time::Instant;
 
 use crate::runtime::progress_meter::WaitOn;
-use crate::runtime::unit_context::TaskContext;
-use crate::task::inspect::table_selection;
-use crate::task::schema::drift_detection;
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::inspect::{schema_drift, table_selection};
 use crate::throttle::rate_limiter::UnitThrottle;
 
 pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<TaskResult> {
@@ -36,14 +35,19 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
     let (tables, unreplicated) = (seen.tables.clone(), checkpoint.apart.clone());
     let (now, spec) = replan(ctx, seen)?;
     let changed = changed_since(ctx, &now, &spec, checkpoint).await?;
-    let missing_keys =
-        missing_keys::find_missing_keys(&now, is_same_dialect(plan), definitions, &changed);
+    let missing_keys = missing_key_constraints::find_missing_keys(
+        &now,
+        is_same_dialect(plan),
+        definitions,
+        &changed,
+    );
     // Without CDC, column types were checked at the end of the copy. Missing tables and columns
     // take precedence and are reported together.
     let is_replayed = plan.follow != FollowMode::Off
-        && schema_drift::changes_affecting_data(&changed, plan, &ctx.job.spec).is_empty();
+        && schema_drift_and_failures::changes_affecting_data(&changed, plan, &ctx.job.spec)
+            .is_empty();
     if is_replayed {
-        drift_detection::ensure_replicated_types(ctx, &tables, &unreplicated)?;
+        schema_drift::ensure_replicated_types(ctx, &tables, &unreplicated)?;
     }
     // Read the write counters after the catalog, so that they reflect any DDL in between.
     let now = match &before {
@@ -107,7 +111,7 @@ async fn count_rows(
 
 /// Returns the target's table definitions if the job must verify their keys, otherwise nothing.
 async fn target_definitions(ctx: &TaskContext) -> Result<Vec<TableSchema>> {
-    if !missing_keys::should_verify_keys(ctx.plan()?, &ctx.job.spec) {
+    if !missing_key_constraints::should_verify_keys(ctx.plan()?, &ctx.job.spec) {
         return Ok(Vec::new());
     }
     ctx.target()?.writable()?.definitions().await
@@ -203,7 +207,7 @@ pub fn replan(ctx: &TaskContext, mut seen: Inspection) -> Result<(Plan, JobSpec)
         Some(now) => now,
         // Existing target tables may lack objects added since planning. The comparison reports
         // those.
-        None => schema_drift::replan(catalog, spec).map_err(Error::refused)?,
+        None => schema_drift_and_failures::replan(catalog, spec).map_err(Error::refused)?,
     };
     Ok((now, JobSpec::clone(spec)))
 }
@@ -233,7 +237,7 @@ async fn changed_since(
     Checkpoint { altered, apart, .. }: Checkpoint,
 ) -> Result<Vec<SchemaDifference>> {
     let (plan, source, target) = (ctx.plan()?, ctx.source()?, ctx.target()?);
-    let changed = schema_drift::source_schema_changes(plan, &altered, now);
+    let changed = schema_drift_and_failures::source_schema_changes(plan, &altered, now);
     for table in &unlisted_tables(plan, &apart, &changed) {
         source.confirm_gone(table).await?;
     }
@@ -246,8 +250,11 @@ async fn changed_since(
         objects: existing.objects,
     };
     let same_dialect = is_same_dialect(plan);
-    let mut found = schema_drift::unapplied_changes(changed, now, same_dialect, &existing);
-    for diff in schema_drift::altered_table_differences(&altered, now, same_dialect, &existing) {
+    let mut found =
+        schema_drift_and_failures::unapplied_changes(changed, now, same_dialect, &existing);
+    for diff in
+        schema_drift_and_failures::altered_table_differences(&altered, now, same_dialect, &existing)
+    {
         if !found.contains(&diff) {
             found.push(diff);
         }

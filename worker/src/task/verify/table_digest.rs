@@ -13,10 +13,10 @@ use common::schema::{KeyBound, KeyRange, KeySample, TableSchema};
 use common::throttle::MonitoredSide;
 use connector_base::{Error, MemoryReservation, ReadRequest, Result};
 
-use super::range_reader::target_read_request;
-use super::range_scan::RangeScan;
+use super::range_hashing::target_read_request;
+use super::throttled_range_reader::RangeScan;
 use crate::runtime::progress_meter::WaitOn;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::row_digest::DigestBuilder;
 use crate::task::copy::transforming_reader;
 

@@ -12,8 +12,8 @@ use common::throttle::{
     LatencyProbe, MetricValue, MonitorAssignment, MonitoredSide, PollResult, Replica, ThrottleCheck,
 };
 use connector_base::shared::clock::now_ms;
+use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::shared::connection::statement_counts;
 use connector_base::{LoadProbe, PROBE_LOCK_TIMEOUT, Result};
 use tokio::process::Command;
 use tokio::task::JoinSet;
@@ -249,7 +249,7 @@ async fn find_server_alias(source: &PolledServer, target: &PolledServer) -> Resu
     if !target_probe.has(&marker).await? {
         return Ok(None);
     }
-    statement_counts::register_alias(source_probe.server(), target_probe.server());
+    own_statement_counts::register_alias(source_probe.server(), target_probe.server());
     Ok(Some(target_probe.server().to_owned()))
 }
 

@@ -7,7 +7,7 @@ use common::cdc::Checkpoint;
 use common::cdc::net_changes::{NetChanges, RowPatch};
 use common::plan::preflight_result::CheckScope;
 use common::protocol::lease::Epoch;
-use connector_base::api::change_stream::WRITE_BASELINE_LANE;
+use connector_base::api::change_stream_and_applier::WRITE_BASELINE_LANE;
 use connector_base::{
     ApplierRequest, ExternalWrites, LeaseCheck, ReadRequest, TargetApplier, WriteBaselineRequest,
 };

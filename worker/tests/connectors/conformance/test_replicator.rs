@@ -10,7 +10,7 @@ use common::cdc::{ChangeBatch, ChangeOp, Checkpoint, Position, StartPosition};
 use common::plan::TablePlan;
 use common::protocol::lease::Epoch;
 use common::row::batch::RowBatch;
-use connector_base::api::change_stream::{ChangeEvent, StoredCheckpoints};
+use connector_base::api::change_stream_and_applier::{ChangeEvent, StoredCheckpoints};
 use connector_base::{
     ApplierRequest, CaptureSetupRequest, CdcSource, ChangeStream, Error, LeaseCheck, ReadRequest,
     RecoveryOutcome, Result, StreamRequest, TargetApplier,

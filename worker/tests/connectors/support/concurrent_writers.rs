@@ -10,7 +10,7 @@ use common::cdc::{ChangeOp, Position};
 use common::cutover::WriteBlockMethod;
 use common::plan::preflight_result::CheckScope;
 use common::schema::TableSchema;
-use connector_base::api::change_stream::ChangeEvent;
+use connector_base::api::change_stream_and_applier::ChangeEvent;
 use connector_base::{ChangeStream, LeaseCheck, WriteBlockRequest};
 use tokio::time::{sleep, timeout};
 

@@ -1,7 +1,7 @@
 //! Translates default expressions between MariaDB and MySQL, each of which has functions that the
 //! other lacks.
 
-use super::ddl_properties::strip_quoted;
+use super::show_create_table_properties::strip_quoted;
 use crate::engine::MappingDiagnostics;
 use crate::schema::{Column, ColumnDefault};
 

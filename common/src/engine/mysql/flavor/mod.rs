@@ -3,11 +3,13 @@
 //! their column metadata, and anything unsupported is reported in a note.
 
 mod charset_introducers;
-pub(super) mod ddl_properties;
 mod default_expressions;
+pub(super) mod show_create_table_properties;
 
-use self::ddl_properties::{PREFIXED_KEY, extract_ddl_properties, note_omitted_clauses};
-use super::key_restrictions;
+use self::show_create_table_properties::{
+    PREFIXED_KEY, extract_ddl_properties, note_omitted_clauses,
+};
+use super::innodb_key_restrictions;
 use crate::engine::MappingDiagnostics;
 use crate::schema::{
     CanonicalType, Column, EndpointFacts, Engine, Index, IndexColumn, TableSchema,
@@ -78,12 +80,12 @@ pub fn translate_flavor(
             }
         }
         if !to_mariadb {
-            key_restrictions::limit_index_columns(table, false, mapping);
+            innodb_key_restrictions::limit_index_columns(table, false, mapping);
             hash_long_keys(table, target, mapping);
         }
     }
     if !to_mariadb {
-        key_restrictions::adapt_mariadb_foreign_keys(tables, mapping);
+        innodb_key_restrictions::adapt_mariadb_foreign_keys(tables, mapping);
     }
 }
 
@@ -220,7 +222,7 @@ fn rebuild_keys(table: &mut TableSchema, mapping: &mut MappingDiagnostics) {
         ));
         table.primary_key.clear();
     }
-    key_restrictions::index_auto_increment(table);
+    innodb_key_restrictions::index_auto_increment(table);
 }
 
 fn is_versioning_column(column: &Column) -> bool {
@@ -402,7 +404,9 @@ mod tests {
     #[test]
     fn quoted_text_is_ignored() {
         assert_eq!(
-            ddl_properties::strip_quoted("`a CHECK (` int COMMENT 'it''s INVISIBLE' x"),
+            show_create_table_properties::strip_quoted(
+                "`a CHECK (` int COMMENT 'it''s INVISIBLE' x"
+            ),
             " int COMMENT  x"
         );
         let (literal, _) = Engine::Mysql

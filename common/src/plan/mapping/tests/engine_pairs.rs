@@ -1,7 +1,7 @@
 //! Tests of type mappings and verdicts for each pair of engines.
 
 use super::*;
-use crate::engine::mapping::type_list;
+use crate::engine::mapping::documented_type_list;
 use crate::plan::data_loss::Fidelity;
 use crate::plan::mapping::prepare_canonical_read;
 use crate::schema::GeneratedExpression;
@@ -239,7 +239,7 @@ fn rowid_and_strict_tables_have_no_storage_class_loss() {
 #[test]
 fn same_engine_mapping_is_always_exact() {
     for engine in Engine::ALL {
-        for entry in type_list::engine_types(engine) {
+        for entry in documented_type_list::engine_types(engine) {
             let (native, verdict, losses) =
                 map_column(engine, engine, entry.native, entry.canonical.clone());
             assert_eq!(native, entry.native);
@@ -252,7 +252,7 @@ fn same_engine_mapping_is_always_exact() {
 fn every_type_maps_to_every_other_engine() {
     for from in Engine::ALL {
         for to in Engine::ALL {
-            let known = type_list::engine_types(from).into_iter();
+            let known = documented_type_list::engine_types(from).into_iter();
             for entry in known.filter(|entry| entry.canonical != CanonicalType::Any || from == to) {
                 let (_, verdict, losses) =
                     map_column(from, to, entry.native, entry.canonical.clone());

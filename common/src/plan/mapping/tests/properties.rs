@@ -4,12 +4,12 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::engine::mapping::type_list;
+use crate::engine::mapping::documented_type_list;
 use crate::plan::mapping::prepare_canonical_read;
 use crate::schema::GeneratedExpression;
 
 fn tables(from: Engine) -> impl Strategy<Value = Vec<TableSchema>> {
-    let entries = type_list::engine_types(from);
+    let entries = documented_type_list::engine_types(from);
     let count = entries.len();
     let parts = (
         prop::collection::vec((0..count, any::<bool>(), any::<bool>()), 1..12),

@@ -8,8 +8,8 @@
 //! [`State::step_snapshots`] runs after every command and derives the next step from the state
 //! alone.
 
-mod holders;
-mod recopy;
+mod holding_workers;
+mod recopy_outdated_partitions;
 
 use std::collections::BTreeSet;
 

@@ -16,12 +16,12 @@ use connector_base::shared::fault_injection;
 use connector_base::{Error, ResolveRequest, Result};
 
 use super::backup_catalog::{self, current_time};
-use super::job_records::{
+use super::two_phase_commit_records::{
     BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, PartitionFilesRecord,
     SCHEMA_OBJECTS_PATH,
 };
-use super::{change_applier, schema_cache};
-use crate::incremental::parent_backup;
+use super::{change_staging_applier, schema_cache};
+use crate::incremental::parent_validation;
 use crate::store::object_operations::StoreFolder;
 use crate::store::schema_file::BackupSchema;
 
@@ -208,7 +208,7 @@ async fn collect_contents(
         let rows = collect_data_files(records, schema, checkpoint, partitions).await?;
         return Ok((BackupKind::Full, rows, Vec::new()));
     }
-    let mut files = change_applier::committed_change_files(records).await?;
+    let mut files = change_staging_applier::committed_change_files(records).await?;
     let tables = (0..schema.tables.len() as u32).map(TableNo);
     let objects = tables.map(|no| files.tables.remove(&no).unwrap_or_default());
     let objects = objects.collect();
@@ -238,7 +238,7 @@ async fn build_manifest(records: &BackupJobRecords, work: &ResolveRequest) -> Re
         0 | 1 => SCHEMA_FILE.to_owned(),
         epoch => format!("schema-{epoch}.json"),
     };
-    let checkpoint = change_applier::read_checkpoint(records).await?;
+    let checkpoint = change_staging_applier::read_checkpoint(records).await?;
     let known = (&start, checkpoint.as_ref());
     let (kind, objects, transactions) =
         collect_contents(records, &schema, known, work.partitions).await?;
@@ -278,7 +278,7 @@ async fn build_manifest(records: &BackupJobRecords, work: &ResolveRequest) -> Re
         transactions,
         notes: Vec::new(),
     };
-    parent_backup::link_to_parent(&records.0, manifest).await
+    parent_validation::link_to_parent(&records.0, manifest).await
 }
 
 /// Deletes files that the manifest does not list, such as those of aborted epochs.
@@ -478,7 +478,7 @@ mod tests {
             current: LeaseCheck::always(),
         };
         let mut replay =
-            change_applier::ArchiveApplier::new(records.clone(), replay, Engine::Sqlite);
+            change_staging_applier::ArchiveApplier::new(records.clone(), replay, Engine::Sqlite);
         replay.begin().await.expect("the first applier starts");
         let checkpoint = Checkpoint {
             touched: BTreeSet::from([TableNo(0)]),

@@ -20,12 +20,12 @@ use connector_base::{DdlRequest, Error, Result};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use super::change_applier;
 use super::change_compaction::{ChangeCompactor, CopiedRowAction, KeyShard, iter_rows};
-use super::job_records::BackupJobRecords;
+use super::change_staging_applier;
 use super::partition_writer::{FileUploader, ParquetEncoding, encode_and_store};
-use crate::parquet_file::column_layout::ParquetLayout;
+use super::two_phase_commit_records::BackupJobRecords;
 use crate::parquet_file::decode::{self, ParquetProjection};
+use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
 use crate::store::schema_file;
 
 /// Memory limit for the changes of one table. Larger change sets are merged in several passes.
@@ -62,7 +62,7 @@ pub async fn merge_table(
     if let Some(next) = table.target.auto_increment {
         records.record_next_value(&folder, next).await?;
     }
-    let is_touched = { change_applier::read_checkpoint(&records).await? }
+    let is_touched = { change_staging_applier::read_checkpoint(&records).await? }
         .is_some_and(|checkpoint| checkpoint.touched.contains(&no));
     if !is_touched || records.merged_files(&folder).await?.is_some() {
         return Ok(());
@@ -113,7 +113,7 @@ impl DataFileMerger {
             self.key.clone(),
             KeyShard::ALL,
         );
-        change_applier::for_each_staged_change(&self.records, self.table, |net| {
+        change_staging_applier::for_each_staged_change(&self.records, self.table, |net| {
             compactor.add_changes(&net);
             let can_split = compactor.is_shardable() && compactor.shard().count < SHARDS_MAX;
             if can_split && compactor.bytes() > SHARD_BYTES_MAX {
@@ -131,7 +131,7 @@ impl DataFileMerger {
     async fn compact_shard(&self, shard: KeyShard) -> Result<ChangeCompactor> {
         let mut compactor =
             ChangeCompactor::new(self.encoding.digest.clone(), self.key.clone(), shard);
-        change_applier::for_each_staged_change(&self.records, self.table, |net| {
+        change_staging_applier::for_each_staged_change(&self.records, self.table, |net| {
             compactor.add_changes(&net)
         })
         .await?;

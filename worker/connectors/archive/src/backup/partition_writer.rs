@@ -19,10 +19,10 @@ use connector_base::{Error, RecoveryOutcome, Result, TargetWriter};
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::job_records::{BackupJobRecords, PartitionFilesRecord, data_path_prefix};
 use super::schema_cache;
-use crate::parquet_file::column_layout::{CHANGE_COLUMNS, ParquetLayout};
+use super::two_phase_commit_records::{BackupJobRecords, PartitionFilesRecord, data_path_prefix};
 use crate::parquet_file::encode;
+use crate::parquet_file::schema_and_writer_settings::{CHANGE_COLUMNS, ParquetLayout};
 use crate::store::schema_file;
 
 /// The state of a partition writer in the two-phase commit.

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use connector_base::Result;
 
-use super::job_records::{BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX};
+use super::two_phase_commit_records::{BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX};
 use crate::store::object_operations::StoreFolder;
 use crate::store::schema_file::BackupSchema;
 

@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
 use crate::backup::change_compaction::iter_rows;
-use crate::backup::job_records::BackupJobRecords;
 use crate::backup::partition_writer::{FileUploader, ParquetEncoding, encode_and_store};
+use crate::backup::two_phase_commit_records::BackupJobRecords;
 use crate::store::schema_file;
 
 /// Folder within a backup that holds the change files.
@@ -340,8 +340,8 @@ mod tests {
     use common::schema::{CanonicalType, CellForm, Column, TableSchema};
 
     use super::*;
-    use crate::parquet_file::column_layout::{CHANGE_COLUMNS, ParquetLayout};
     use crate::parquet_file::decode::{self, ParquetProjection};
+    use crate::parquet_file::schema_and_writer_settings::{CHANGE_COLUMNS, ParquetLayout};
     use crate::store::object_operations::StoreFolder;
 
     fn column(name: &str) -> Column {

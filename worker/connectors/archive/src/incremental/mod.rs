@@ -2,6 +2,6 @@
 //! of a chain.
 
 pub(crate) mod change_file_writer;
-pub mod log_retention;
+pub mod log_retention_markers;
 pub(crate) mod net_changes;
-pub mod parent_backup;
+pub mod parent_validation;

@@ -15,7 +15,7 @@ use connector_base::{Error, Result};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use crate::backup::change_compaction::{RowKeyHasher, iter_rows};
-use crate::parquet_file::column_layout::CHANGE_COLUMNS;
+use crate::parquet_file::schema_and_writer_settings::CHANGE_COLUMNS;
 
 /// Schema of the temporary database.
 ///

@@ -14,10 +14,10 @@ use parquet::errors::{ParquetError, Result as Parquet};
 use parquet::file::metadata::ColumnChunkMetaData;
 use parquet::file::reader::{FileReader, SerializedFileReader};
 
-use super::column_layout::{ParquetColumn, ParquetLayout};
 use super::encode::ROW_GROUP_BYTES;
+use super::schema_and_writer_settings::{ParquetColumn, ParquetLayout};
+use super::unrepresentable_values::ExactCells;
 use super::value_conversion::{ParquetCodec, ParquetValue};
-use super::verbatim_cells::ExactCells;
 
 /// Number of rows in the first read, which is used to estimate the row size.
 const FIRST_READ_ROWS: usize = 16;

@@ -15,10 +15,10 @@ use parquet::data_type::{ByteArray, FixedLenByteArray};
 use parquet::errors::{ParquetError, Result as Parquet};
 use parquet::file::writer::{SerializedFileWriter, SerializedPageWriter, TrackedWrite};
 
-use super::column_layout::{self, ParquetColumn, ParquetLayout};
 use super::encoder_pool;
+use super::schema_and_writer_settings::{self, ParquetColumn, ParquetLayout};
+use super::unrepresentable_values::ExactCells;
 use super::value_conversion::{ParquetCodec, ParquetValue};
-use super::verbatim_cells::ExactCells;
 
 /// Target uncompressed size of a row group, which bounds the memory use of readers and writers.
 pub const ROW_GROUP_BYTES: usize = 8 << 20;
@@ -121,7 +121,7 @@ impl ParquetFileBuilder {
     ) -> Parquet<ParquetFileBuilder> {
         let columns = layout.schema.num_columns();
         let properties = if batches.iter().any(|batch| batch.bytes() > HUGE_BATCH_BYTES) {
-            column_layout::low_memory_properties()?
+            schema_and_writer_settings::low_memory_properties()?
         } else {
             layout.properties.clone()
         };

@@ -1,8 +1,8 @@
 //! Lossless conversion between row batches and Parquet files.
 
-pub(crate) mod column_layout;
 pub(crate) mod decode;
 pub(crate) mod encode;
 mod encoder_pool;
+pub(crate) mod schema_and_writer_settings;
+mod unrepresentable_values;
 mod value_conversion;
-mod verbatim_cells;

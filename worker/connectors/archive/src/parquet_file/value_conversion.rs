@@ -11,7 +11,7 @@ use common::engine::Dialect;
 use common::plan::data_loss::Loss;
 use common::row::canonical_text::int_range;
 use common::schema::{CanonicalType, Column};
-use connector_base::api::value_format::FormatStyle;
+use connector_base::api::native_value_conversion::FormatStyle;
 use connector_base::shared::date_conversion::{
     format_epoch_days, format_two_digits, parse_epoch_days, parse_time_of_day,
 };

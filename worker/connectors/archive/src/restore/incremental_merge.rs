@@ -13,14 +13,14 @@ use connector_base::Result;
 use tokio::sync::OnceCell;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::batch_sink::{DecodedBatchSink, run_blocking};
+use super::decoded_batch_channel::{DecodedBatchSink, run_blocking};
 use crate::backup::change_compaction::{RowKeyHasher, iter_rows};
 use crate::incremental::net_changes::{
     ArchivedRowIdentity, BaseRowAction, CellOverride, ChainNetChanges, ChainNetChangesBuilder,
     KeylessDeleteCounter,
 };
-use crate::parquet_file::column_layout::ParquetLayout;
 use crate::parquet_file::decode::{self, ParquetProjection};
+use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
 use crate::store::object_operations::StoreFolder;
 use crate::store::schema_file::{ArchivedTable, BackupSchema};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use common::archive::{Manifest, StoredObject, sha256};
 use common::base::error_code::Code;
-use connector_base::shared::preflight::check_results::format_name_list;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Result};
 use futures::{StreamExt, TryStreamExt};
 

@@ -1,11 +1,11 @@
 //! Reads backups: point-in-time selection, integrity checks and row streaming with incremental
 //! changes merged in.
 
-mod batch_sink;
+pub(crate) mod adapt_table_definitions;
+mod decoded_batch_channel;
 mod incremental_merge;
 pub mod integrity_check;
 pub(crate) mod open_backup;
 pub(crate) mod point_in_time;
 pub(crate) mod read_request;
 pub(crate) mod reader;
-pub(crate) mod table_adaptation;

@@ -15,9 +15,9 @@ use connector_base::{Error, Result};
 use super::incremental_merge::{self, ChainChangeFile, IncrementalChanges};
 use super::integrity_check::{IntegrityLevel, require_intact};
 use crate::backup::backup_catalog::{self, ChainLink, backup_folder};
-use crate::backup::job_records::BackupJobRecords;
 use crate::backup::schema_cache::{self, CACHED_BACKUPS_MAX};
-use crate::backup::{change_applier, finalize};
+use crate::backup::two_phase_commit_records::BackupJobRecords;
+use crate::backup::{change_staging_applier, finalize};
 use crate::store::object_operations::StoreFolder;
 use crate::store::schema_file::{ArchivedTable, BackupSchema};
 
@@ -211,7 +211,7 @@ impl OpenBackup {
         let is_this = |other: &ArchivedTable| other.folder == table.folder;
         let no = self.schema.tables.iter().position(is_this);
         let no = TableNo(no.unwrap_or_default() as u32);
-        let checkpoint = change_applier::read_checkpoint(&records).await?;
+        let checkpoint = change_staging_applier::read_checkpoint(&records).await?;
         if checkpoint.is_some_and(|checkpoint| checkpoint.touched.contains(&no)) {
             return finalize::require_merged_files(&records, &table.folder).await;
         }

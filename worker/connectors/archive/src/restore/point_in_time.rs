@@ -11,14 +11,14 @@ use common::engine::archive::{BackupPrefix, BackupRef, RecoveryTarget};
 use common::schema::{CellForm, Engine};
 use connector_base::{Error, Result};
 
-use super::batch_sink::run_blocking;
+use super::decoded_batch_channel::run_blocking;
 use crate::backup::backup_catalog::{
     self, BackupState, BackupSummary, ChainLink, latest_selection,
 };
 use crate::backup::change_compaction::iter_rows;
-use crate::engine_formats::engine_formats;
-use crate::parquet_file::column_layout::ParquetLayout;
 use crate::parquet_file::decode::{self, ParquetProjection};
+use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
+use crate::source_format_lookup::engine_formats;
 use crate::store::object_operations::StoreFolder;
 
 /// Maximum number of backup chains listed in an error message.

@@ -7,7 +7,7 @@ use common::protocol::task::PartitionRun;
 use common::schema::{CellForm, Column, KeyBound, TableSchema};
 use connector_base::{BatchSize, Error, MemoryReservation, ReadRequest, Result};
 
-use crate::parquet_file::column_layout::ParquetLayout;
+use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
 
 /// Returns the index in `layout` of each copied column of `table`.
 pub fn column_indexes(layout: &ParquetLayout, table: &TableSchema) -> Result<Vec<usize>> {

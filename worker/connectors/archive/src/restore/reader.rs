@@ -7,15 +7,15 @@ use async_trait::async_trait;
 use common::archive::DataObject;
 use common::base::error_code::Code;
 use common::row::batch::RowBatch;
-use connector_base::api::value_format::BatchConverter;
+use connector_base::api::native_value_conversion::BatchConverter;
 use connector_base::shared::read::batch_channel;
 use connector_base::{Error, MemoryReservation, Result, SourceReader};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::batch_sink::{DecodedBatchSink, run_blocking};
+use super::decoded_batch_channel::{DecodedBatchSink, run_blocking};
 use super::incremental_merge::{ChainMerger, IncrementalChanges};
-use crate::parquet_file::column_layout::ParquetLayout;
 use crate::parquet_file::decode::{self, ParquetProjection};
+use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
 use crate::store::object_operations::StoreFolder;
 
 /// The backup files to read for one table, with their layout and the requested columns.

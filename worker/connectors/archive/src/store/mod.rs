@@ -3,8 +3,8 @@
 
 mod aws_profile;
 mod client_config;
+mod client_from_url;
 mod encryption;
 pub mod object_operations;
 mod s3;
 pub(crate) mod schema_file;
-mod url_resolver;

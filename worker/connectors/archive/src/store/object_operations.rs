@@ -20,8 +20,8 @@ use futures::{StreamExt, TryStreamExt};
 use object_store::path::{Path, PathPart};
 use object_store::{Error as Store, ObjectStoreExt, PutMode, PutOptions};
 
+use super::client_from_url::{self, ArchiveLocation};
 use super::encryption::ENCRYPTED_SUFFIX;
-use super::url_resolver::{self, ArchiveLocation};
 use crate::error::{StoreOperation, classify, is_missing_bucket};
 
 /// Maximum attempts of a conditional create. S3 rejects a create while another create of the same
@@ -66,7 +66,7 @@ pub struct ListedObject {
 impl StoreFolder {
     /// Creates a handle for the archive at `endpoint` without contacting the store.
     pub fn open(endpoint: &Endpoint, secrets: &Secrets) -> Result<StoreFolder> {
-        let location = url_resolver::resolve_location(endpoint, secrets)?;
+        let location = client_from_url::resolve_location(endpoint, secrets)?;
         Ok(StoreFolder {
             folder: location.prefix.clone(),
             location: Arc::new(location),

@@ -10,10 +10,10 @@ use common::row::batch::RowBatch;
 use common::schema::TableSchema;
 use common::spec::job::JobSpec;
 
-use super::change_stream::{
+use super::change_stream_and_applier::{
     CaptureSetupRequest, ChangeStream, FetchRequest, SourceTransaction, StreamRequest,
 };
-use super::endpoint_info::CdcResource;
+use super::endpoint_role_and_diagnostics::CdcResource;
 use super::error::{Error, Result};
 use super::row_reader::{ReadRequest, SourceReader};
 

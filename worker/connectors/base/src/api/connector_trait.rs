@@ -13,7 +13,7 @@ use common::spec::job::{JobPurpose, JobSpec, TargetMode};
 
 use super::cdc_source::CdcSource;
 use super::database_identity::{DatabaseIdentity, IdentityMarker};
-use super::endpoint_info::{HostInfo, Role, WaitCondition};
+use super::endpoint_role_and_diagnostics::{HostInfo, Role, WaitCondition};
 use super::error::{Error, Result};
 use super::large_objects::{LargeObjectChunk, LargeObjectCursor};
 use super::load_probe::LoadProbe;
@@ -21,8 +21,8 @@ use super::row_reader::{ReadRequest, SourceReader};
 use super::snapshot::{Snapshot, SnapshotRequest};
 use super::target::TargetConnector;
 use super::write_block::WriteBlocker;
-use crate::shared::connection::instance_pin::InstancePin;
-use crate::shared::preflight::privilege_visibility::NotVisible;
+use crate::shared::connection::server_instance_pin::InstancePin;
+use crate::shared::preflight::privileged_query_result::NotVisible;
 use crate::shared::read::row_count::Coverage;
 
 /// The result of inspecting one database.

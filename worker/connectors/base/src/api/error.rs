@@ -4,7 +4,7 @@
 use common::base::error_code::{Code, ErrorClass, Failure, ServerCode};
 use common::protocol::lease::Epoch;
 
-use super::endpoint_info::Role;
+use super::endpoint_role_and_diagnostics::Role;
 
 /// A failure, with the class that determines whether it is retried.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -1,17 +1,17 @@
 //! The traits that connectors implement, with their request, result and error types.
 
 pub(crate) mod cdc_source;
-pub mod change_stream;
+pub mod change_stream_and_applier;
 pub(crate) mod connector_trait;
 pub mod database_identity;
-pub(crate) mod endpoint_info;
+pub(crate) mod endpoint_role_and_diagnostics;
 pub(crate) mod error;
-pub mod external_writes;
+pub mod external_write_check;
+pub mod foreign_key_row_search;
 pub mod large_objects;
 pub mod load_probe;
+pub mod native_value_conversion;
 pub(crate) mod row_reader;
-pub mod row_search;
 pub mod snapshot;
 pub(crate) mod target;
-pub mod value_format;
 pub mod write_block;

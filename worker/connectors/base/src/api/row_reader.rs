@@ -12,7 +12,7 @@ use common::row::batch::RowBatch;
 use common::schema::{CellForm, KeyRange, TableSchema};
 
 use super::error::Result;
-use crate::shared::read::memory_budget::MemoryReservation;
+use crate::shared::read::large_row_memory_budget::MemoryReservation;
 
 /// The current batch size, shared between the throttle and a reader or writer. A throttled job uses
 /// many small batches, which delay other queries less than occasional large ones.

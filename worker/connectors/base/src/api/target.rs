@@ -13,7 +13,7 @@ use common::row::batch::RowBatch;
 use common::schema::{SchemaObject, TableRef, TableSchema};
 use common::spec::job::JobSpec;
 
-use super::change_stream::{ApplierRequest, TargetApplier};
+use super::change_stream_and_applier::{ApplierRequest, TargetApplier};
 use super::error::{Error, Result};
 use super::large_objects::LargeObjectChunk;
 use super::row_reader::{BatchSize, ReadRequest};

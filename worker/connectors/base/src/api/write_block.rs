@@ -17,9 +17,9 @@ use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::{TableRef, TableSchema};
 
-use super::endpoint_info::Role;
+use super::endpoint_role_and_diagnostics::Role;
 use super::error::{Error, Result};
-use super::external_writes::ExternalWrites;
+use super::external_write_check::ExternalWrites;
 use crate::shared::lease_validity::LeaseCheck;
 
 /// A table whose rows are also rows of its parent table.
@@ -261,7 +261,7 @@ impl WriteBlockRequest {
         let blockers = if blockers.is_empty() {
             "unidentified write transactions".to_owned()
         } else {
-            crate::shared::preflight::check_results::format_name_list(blockers)
+            crate::shared::preflight::check_result_builders::format_name_list(blockers)
         };
         let what = format!(
             "{action} on the {} timed out waiting for {blockers}",

@@ -14,7 +14,7 @@ use common::base::limits;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::unit_signal::UnitSignal;
+use super::commit_and_stop_signals::UnitSignal;
 use crate::{Error, Result};
 
 /// Interval within which reports share one history entry, with the send time of the first.
@@ -216,7 +216,7 @@ impl LeaseCheck {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared::unit_signal::UnitStopReason;
+    use crate::shared::commit_and_stop_signals::UnitStopReason;
 
     const KEEP_MS: u64 = 2_000;
 

@@ -3,6 +3,7 @@
 
 pub mod byte_search;
 pub mod clock;
+pub mod commit_and_stop_signals;
 pub mod connection;
 pub mod date_conversion;
 pub mod fault_injection;
@@ -12,4 +13,3 @@ pub mod read;
 pub mod recovery;
 pub mod row_spool;
 pub mod tls;
-pub mod unit_signal;

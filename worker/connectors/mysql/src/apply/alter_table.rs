@@ -8,10 +8,10 @@ use common::base::error_code::Code;
 use common::plan::TablePlan;
 use common::schema::{Column, ColumnDefault};
 use common::spec::job::TargetMode;
-use connector_base::api::change_stream::{changed_defaults, obsolete_indexes};
+use connector_base::api::change_stream_and_applier::{changed_defaults, obsolete_indexes};
 use connector_base::{Error, Result, TargetTableState};
 
-use crate::catalog::types::normalize_type;
+use crate::catalog::type_mapping::normalize_type;
 use crate::catalog::{create_table_parser, inspection};
 use crate::connection::quote::{database_of, quote_ident, table_name};
 use crate::ddl::leased_session::MysqlDdlSession;

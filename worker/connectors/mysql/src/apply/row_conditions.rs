@@ -6,7 +6,7 @@
 use common::plan::TablePlan;
 use common::schema::{CellForm, Column};
 
-use crate::catalog::types::{TypeClass, select_expression, type_class};
+use crate::catalog::type_mapping::{TypeClass, select_expression, type_class};
 use crate::connection::quote::{
     charset_literal, push_hex, quote_ident, scalar_literal, text_literal,
 };

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use common::schema::{CanonicalType, Column, ColumnDefault, Engine, GeneratedExpression};
 use connector_base::Result;
 
-use super::types::{self, CatalogColumnType, TypeClass};
+use super::type_mapping::{self, CatalogColumnType, TypeClass};
 use crate::connection::quote::text_literal;
 use crate::connection::session::{MysqlSession, TextRow};
 
@@ -84,7 +84,7 @@ fn parse_column(row: &TextRow, mariadb: bool) -> Column {
     Column {
         name: cell(1).unwrap_or_default(),
         native_type: raw.column_type.clone(),
-        canonical: types::canonical_type(&raw).unwrap_or(CanonicalType::Any),
+        canonical: type_mapping::canonical_type(&raw).unwrap_or(CanonicalType::Any),
         nullable: cell(4).as_deref() == Some("YES"),
         default: default.filter(|_| generated.is_none()),
         auto_increment: extra.contains("auto_increment"),
@@ -108,7 +108,7 @@ fn parse_default(
     let is_bare = !mariadb && !extra.contains("default_generated");
     if is_bare
         && matches!(
-            types::type_class(&raw.data_type),
+            type_mapping::type_class(&raw.data_type),
             TypeClass::Text | TypeClass::EnumOrSet
         )
     {

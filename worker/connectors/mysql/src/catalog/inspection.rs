@@ -11,14 +11,16 @@ use common::spec::job::{self, JobSpec};
 use connector_base::{Error, Inspection, Result, Role};
 
 use super::columns::{read_database_columns, read_table_columns};
-use super::{create_table_parser, database_qualifiers, schema_objects, unicode_repair};
+use super::{
+    create_table_parser, database_name_rewrite, garbled_definition_repair, schema_objects,
+};
 use crate::connection::quote::{database_of, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::ddl::sql_builder;
 use crate::error::{COLUMN_DENIED, MysqlError, NO_SUCH_TABLE, TABLE_DENIED};
 use crate::load::metadata_tables::METADATA_TABLES;
-use crate::load::xa_recovery;
-use crate::read::write_detection;
+use crate::load::prepared_transaction_recovery;
+use crate::read::source_write_detection;
 
 /// Maximum number of concurrent load transactions. Servers accept more, but storage rarely keeps
 /// up.
@@ -46,7 +48,7 @@ pub async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Ins
     };
     let mut notes = Vec::new();
     let mut objects = Vec::new();
-    let marker = write_detection::read_write_marker(&mut session).await?;
+    let marker = source_write_detection::read_write_marker(&mut session).await?;
     let tables = match role {
         Role::Source => {
             let database = current_database(&mut session, &host.database).await?;
@@ -100,7 +102,7 @@ async fn check_target(
         let what = format!("{}: the server is read-only", host.name);
         return Err(Error::permanent(Code::TargetReadOnly, what));
     }
-    xa_recovery::list_prepared(session).await?;
+    prepared_transaction_recovery::list_prepared(session).await?;
     if is(2, "0") {
         notes.push(
             "the target has innodb_flush_log_at_trx_commit = 0: a server crash can lose \
@@ -222,14 +224,14 @@ pub async fn read_tables(
             create_table_parser::parse_foreign_keys(&create, database, &name, notes);
         for column in &mut table.columns {
             if let Some(ColumnDefault::Expression(text)) = &mut column.default {
-                *text = database_qualifiers::strip_database(text, database);
+                *text = database_name_rewrite::strip_database(text, database);
             }
         }
         let engine = cell(4).unwrap_or_default();
         let (collation, comment) = (cell(5).unwrap_or_default(), cell(6).unwrap_or_default());
         table.comment.clone_from(&comment);
         create_table_parser::parse_create_table(
-            &database_qualifiers::strip_database(&create, database),
+            &database_name_rewrite::strip_database(&create, database),
             &mut table,
         );
         adapt_storage_options(&mut table, &engine, &collation, &comment, notes);
@@ -296,7 +298,7 @@ async fn show_create_table(
         .query_row(&format!("SHOW CREATE TABLE {name}"))
         .await?;
     let create = row.and_then(|row| row.into_iter().nth(1)?);
-    unicode_repair::repair_definition(
+    garbled_definition_repair::repair_definition(
         session,
         &name,
         &mut table.columns,
@@ -316,7 +318,7 @@ pub async fn existing_columns(
     let mut existing =
         read_table_columns(session, database_of(database, table), &table.name).await?;
     for column in &mut existing {
-        unicode_repair::repair_enum_labels(session, &name, column).await?;
+        garbled_definition_repair::repair_enum_labels(session, &name, column).await?;
     }
     Ok(existing)
 }

@@ -3,12 +3,12 @@
 pub mod charset_conversion;
 mod columns;
 pub(crate) mod create_table_parser;
-pub(crate) mod database_qualifiers;
+pub(crate) mod database_name_rewrite;
+mod garbled_definition_repair;
 pub(crate) mod inspection;
 pub(crate) mod object_visibility;
 pub(crate) mod roles_and_grants;
 pub(crate) mod schema_objects;
 mod show_create_object;
-pub(crate) mod types;
-mod unicode_repair;
+pub(crate) mod type_mapping;
 pub(crate) mod value_format;

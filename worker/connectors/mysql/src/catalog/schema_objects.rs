@@ -15,7 +15,7 @@ use common::sql::lexer::{Syntax, TokenKind};
 use connector_base::Result;
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
 
-use super::database_qualifiers;
+use super::database_name_rewrite;
 use super::show_create_object::show_create;
 use crate::connection::quote::{quote_ident, text_literal};
 use crate::connection::session::{MysqlSession, SQL_MODE, TextRow};
@@ -260,7 +260,7 @@ async fn collect_views(
         match shown.cell(1) {
             Some(create) => {
                 let mut statements = creation_settings(None, shown.cell(3));
-                statements.push(database_qualifiers::insert_placeholder(create, database));
+                statements.push(database_name_rewrite::insert_placeholder(create, database));
                 views.push((name, statements));
             }
             None => found.note_unreadable("view", &name),
@@ -331,7 +331,7 @@ async fn collect_triggers(
             continue;
         };
         let mut statements = creation_settings(shown.cell(1), shown.cell(4));
-        statements.push(database_qualifiers::unqualify_trigger(create));
+        statements.push(database_name_rewrite::unqualify_trigger(create));
         found.add("trigger", name, statements).needs = vec![table.clone()];
     }
     Ok(())
@@ -385,7 +385,7 @@ impl CollectedObjects {
     fn add(&mut self, kind: &str, name: &str, statements: Vec<String>) -> &mut SchemaObject {
         let create = statements.last().map_or("", String::as_str);
         let own = { self.renamed.iter() }
-            .find(|own| database_qualifiers::references_database(create, own));
+            .find(|own| database_name_rewrite::references_database(create, own));
         if let Some(own) = own.filter(|_| kind != "view") {
             self.notes.push(format!(
                 "{kind} {name} refers to database {own} by name: on the target it still \

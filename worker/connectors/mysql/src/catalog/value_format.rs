@@ -4,10 +4,10 @@
 use std::collections::HashMap;
 
 use common::schema::{CanonicalType, Column, SchemaObject};
-use connector_base::api::value_format::{FormatStyle, ValueFormat};
+use connector_base::api::native_value_conversion::{FormatStyle, ValueFormat};
 
 use super::charset_conversion::Charset;
-use super::types::{TypeClass, non_utf8_charset, type_class};
+use super::type_mapping::{TypeClass, non_utf8_charset, type_class};
 
 /// The conversion between native and canonical values for one column.
 enum MysqlValueFormat {

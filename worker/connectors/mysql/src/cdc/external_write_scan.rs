@@ -19,7 +19,7 @@ use super::binlog::position::{BinlogCoordinates, BinlogPosition};
 use super::binlog::query_event::BinlogStatement;
 use super::binlog::sql_lexer::StatementTokens;
 use super::binlog::status_queries::{self, BinlogFile};
-use super::decode::change_batches::{self, RowEventKind};
+use super::decode::transaction_decoder::{self, RowEventKind};
 use super::statement_classifier::{StatementClass, TableResolver, classify_statement};
 use crate::connection::session::{MysqlHost, SessionUse};
 
@@ -234,15 +234,16 @@ impl<'a> WriteScanner<'a> {
                 .get_or_insert(seconds_to_millis(seconds));
             *first = seconds_to_millis(seconds).min(*first);
         }
-        match change_batches::row_event_kind(number) {
+        match transaction_decoder::row_event_kind(number) {
             RowEventKind::Map => {
-                if let Some((database, table)) = change_batches::table_map_names(data) {
+                if let Some((database, table)) = transaction_decoder::table_map_names(data) {
                     let scanned = self.tables.classify(database, table);
-                    self.maps.insert(change_batches::table_id(data), scanned);
+                    self.maps
+                        .insert(transaction_decoder::table_id(data), scanned);
                 }
             }
             RowEventKind::Rows | RowEventKind::Partial => {
-                let scanned = self.maps.get(&change_batches::table_id(data)).cloned();
+                let scanned = self.maps.get(&transaction_decoder::table_id(data)).cloned();
                 self.record_write(scanned);
             }
             RowEventKind::Other => match number {

@@ -7,7 +7,7 @@ pub mod decode;
 pub mod external_write_scan;
 mod indirect_writes;
 pub mod prerequisites;
-pub mod start_position;
+pub mod start_position_and_lag;
 pub mod statement_classifier;
 pub mod stream;
 
@@ -26,7 +26,7 @@ use connector_base::{
 use self::binlog::event_receiver::BinlogReceiver;
 use self::binlog::position::{BinlogCoordinates, BinlogPosition};
 use self::binlog::status_queries;
-use self::decode::change_batches::ChangeBatchDecoder;
+use self::decode::transaction_decoder::ChangeBatchDecoder;
 use self::statement_classifier::TableResolver;
 use self::stream::BinlogChangeStream;
 use crate::connection::quote::{quote_ident, text_literal};
@@ -48,11 +48,11 @@ pub async fn logs_cascades(host: &MysqlHost) -> Result<bool> {
 }
 
 pub async fn start_position(host: &MysqlHost, work: CaptureSetupRequest) -> Result<StartPosition> {
-    start_position::establish_start_position(host, work).await
+    start_position_and_lag::establish_start_position(host, work).await
 }
 
 pub async fn release_source(host: &MysqlHost, job: &JobUid) -> Result<()> {
-    start_position::release_dump_session(host, job).await
+    start_position_and_lag::release_dump_session(host, job).await
 }
 
 pub async fn current_position(host: &MysqlHost) -> Result<Position> {
@@ -83,7 +83,7 @@ pub async fn position_state(
     _job: &JobUid,
     position: &Position,
 ) -> Result<LogState> {
-    start_position::binlog_state(host, position).await
+    start_position_and_lag::binlog_state(host, position).await
 }
 
 pub async fn resolve_position(host: &MysqlHost, text: &str) -> Result<StartPosition> {

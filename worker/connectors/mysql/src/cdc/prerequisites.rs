@@ -7,7 +7,7 @@ use common::base::error_code::{Code, ErrorClass, Failure};
 use common::cdc::{CdcAvailability, foreign_key_cascade};
 use common::schema::TableSchema;
 use common::spec::job::JobSpec;
-use connector_base::shared::preflight::cdc_blockers::CdcBlockers;
+use connector_base::shared::preflight::cdc_problem_collector::CdcBlockers;
 use connector_base::{Error, NotVisible, Probed, Result, Role};
 
 use super::binlog::status_queries;
@@ -16,7 +16,7 @@ use crate::connection::server_variables::{current_account, global_variable};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::connection::{amazon_rds, replica_status};
 use crate::error::MysqlError;
-use crate::read::snapshot_position;
+use crate::read::keyless_table_snapshot;
 
 /// The privilege required to stream the binlog.
 const BINLOG_PRIVILEGE: &str = "REPLICATION SLAVE";
@@ -166,7 +166,7 @@ pub async fn check_cdc_privileges(
             )));
         }
         // Opening a stream is the only test that works the same way on MySQL and MariaDB.
-        Ok(Some(_)) => match super::start_position::probe_binlog_access(host).await {
+        Ok(Some(_)) => match super::start_position_and_lag::probe_binlog_access(host).await {
             Ok(()) => {}
             // The server reports a missing replication privilege as an authentication failure.
             Err(error) if [Code::Privileges, Code::AccessDenied].contains(&error.failure.code) => {
@@ -194,7 +194,7 @@ pub async fn check_cdc_privileges(
         }
     }
     if denied.is_empty() {
-        return snapshot_position::check_lock_privilege(session, host, tables).await;
+        return keyless_table_snapshot::check_lock_privilege(session, host, tables).await;
     }
     let privileges = Vec::from_iter(privileges).join(", ");
     Ok(Some(cdc_failure(

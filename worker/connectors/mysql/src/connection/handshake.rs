@@ -23,7 +23,7 @@ use mysql_common::proto::MySerialize;
 use secrecy::{ExposeSecret, SecretString};
 
 use super::packet_framing::{END, ERROR, OK, parse_error_packet, read_packet, send_packet};
-use super::tls::MysqlSslMode;
+use super::tls_options::MysqlSslMode;
 
 /// ER_ACCESS_DENIED_ERROR, which an account with `REQUIRE SSL` also gets without TLS.
 const ACCESS_DENIED: u16 = 1045;

@@ -6,7 +6,7 @@ use common::schema::TableRef;
 use common::throttle::MetricValue;
 use connector_base::api::database_identity::random_lock_id;
 use connector_base::api::load_probe::{LoadProbe, PROBE_LOCK_TIMEOUT, is_query, parse_load_level};
-use connector_base::shared::connection::statement_counts;
+use connector_base::shared::connection::own_statement_counts;
 use connector_base::{Error, Result, Role};
 
 use super::quote::{quote_ident, text_literal};
@@ -135,11 +135,11 @@ impl LoadProbe for MysqlLoadProbe {
         let all: u64 = all.and_then(|cell| cell.parse().ok()).unwrap_or(0);
         Ok(self
             .statements
-            .add(all, statement_counts::statement_count(&self.host.name)))
+            .add(all, own_statement_counts::statement_count(&self.host.name)))
     }
 
     fn server(&self) -> &str {
-        statement_counts::server_address(&self.host.name)
+        own_statement_counts::server_address(&self.host.name)
     }
 
     async fn mark(&mut self) -> Result<String> {

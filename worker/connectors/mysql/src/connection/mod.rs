@@ -2,10 +2,11 @@
 //! server state.
 
 pub(crate) mod amazon_rds;
+pub(crate) mod bulk_read_client;
 pub(crate) mod galera;
 mod handshake;
 pub(crate) mod load_probe;
-pub(crate) mod lock_waits;
+pub(crate) mod lock_holders;
 pub(crate) mod open_transactions;
 pub(crate) mod packet_framing;
 pub(crate) mod privileges;
@@ -13,5 +14,4 @@ pub(crate) mod quote;
 pub(crate) mod replica_status;
 pub(crate) mod server_variables;
 pub(crate) mod session;
-pub(crate) mod text_protocol;
-mod tls;
+mod tls_options;

@@ -10,10 +10,10 @@
 
 mod active_writers;
 mod blocked_tables;
-mod external_writes;
 mod read_only_mode;
 mod readiness_checks;
 mod sequences;
+mod target_write_detection;
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ use connector_base::api::write_block::{
     BLOCK_TRIGGER_PREFIX, InstalledWriteBlock, WriteBlockListing,
 };
 use connector_base::shared::fault_injection;
-use connector_base::shared::preflight::check_results::format_name_list;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{
     CutoverRole, Error, ExternalWrites, Result, Role, WriteBaselineRequest, WriteBlockRequest,
     WriteBlocker,
@@ -624,10 +624,10 @@ impl WriteBlocker for MysqlConnector {
         _work: &WriteBaselineRequest,
         baseline: Option<&str>,
     ) -> Result<Option<String>> {
-        external_writes::update_baseline(&self.host, baseline).await
+        target_write_detection::update_baseline(&self.host, baseline).await
     }
 
     async fn others(&self, work: &WriteBlockRequest) -> Result<ExternalWrites> {
-        external_writes::detect_external_writes(&self.host, work).await
+        target_write_detection::detect_external_writes(&self.host, work).await
     }
 }

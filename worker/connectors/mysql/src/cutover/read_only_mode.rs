@@ -12,7 +12,7 @@ use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
 use common::plan::preflight_result::Check;
 use connector_base::shared::fault_injection;
-use connector_base::shared::preflight::check_results::{format_name_list, with_fixes};
+use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 use connector_base::{Error, Result, WriteBlockRequest};
 
 use super::{

@@ -7,7 +7,7 @@ use common::base::error_code::Code;
 use common::cutover::WriteBlockMethod;
 use common::plan::preflight_result::Check;
 use common::protocol::lease::TxnId;
-use connector_base::shared::preflight::check_results::{
+use connector_base::shared::preflight::check_result_builders::{
     check_not_run, format_name_list, with_fixes,
 };
 use connector_base::{CutoverRole, Error, Probed, Result, WriteBlockRequest};

@@ -19,7 +19,7 @@ use connector_base::shared::preflight::object_conflicts::{
 use connector_base::{DdlRequest, Result};
 
 use super::leased_session::MysqlDdlSession;
-use crate::catalog::database_qualifiers;
+use crate::catalog::database_name_rewrite;
 use crate::catalog::inspection::current_database;
 use crate::catalog::schema_objects::{self, parse_definer};
 use crate::connection::quote::{parse_quoted, quote_ident, text_literal};
@@ -293,7 +293,7 @@ async fn create_object(
     done: usize,
 ) -> std::result::Result<(), MysqlError> {
     for statement in object.statements.iter().skip(done) {
-        let statement = database_qualifiers::fill_placeholder(statement, database);
+        let statement = database_name_rewrite::fill_placeholder(statement, database);
         let statement = with_known_definer(&mut ddl.session, &statement).await?;
         match (ddl.run_ddl(&statement).await, parse_definer(&statement)) {
             // Managed services do not grant the privilege to set another account as the definer.

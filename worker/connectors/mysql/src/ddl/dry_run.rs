@@ -9,7 +9,7 @@ use common::schema::{SchemaObject, TableSchema};
 use connector_base::{DdlDryRunResult, RejectedDefinition, Result, Role};
 
 use super::sql_builder;
-use crate::catalog::database_qualifiers;
+use crate::catalog::database_name_rewrite;
 use crate::connection::quote::{table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SQL_MODE, SessionUse};
 use crate::error::{MysqlError, SYNTAX_ERROR};
@@ -109,7 +109,9 @@ async fn check_syntax(
         if statement.starts_with("SET SESSION sql_mode") {
             session.run(statement).await?;
         } else if statement.starts_with("CREATE ") {
-            let literal = text_literal(&database_qualifiers::fill_placeholder(statement, database));
+            let literal = text_literal(&database_name_rewrite::fill_placeholder(
+                statement, database,
+            ));
             session.run(&format!("SET @tried = {literal}")).await?;
             session.run("PREPARE tried FROM @tried").await?;
         }

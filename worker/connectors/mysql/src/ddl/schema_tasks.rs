@@ -15,13 +15,13 @@ use common::schema::{CellForm, Column, ObjectStage, TableSchema};
 use common::spec::job::{FollowMode, TargetMode};
 use connector_base::shared::fault_injection;
 use connector_base::shared::recovery::metadata_tables::metadata_missing_error;
-use connector_base::shared::recovery::{self, job_lock};
+use connector_base::shared::recovery::{self, table_creation_lock};
 use connector_base::{DdlRequest, Error, Result, Role, TargetTableState};
 
 use super::leased_session::MysqlDdlSession;
 use super::{create_objects, sql_builder};
 use crate::catalog::inspection;
-use crate::catalog::types::{self, TypeClass, normalize_type};
+use crate::catalog::type_mapping::{self, TypeClass, normalize_type};
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::error::{INVALID_FK_REFERENCE, MALFORMED_FOREIGN_KEY, MysqlError};
@@ -84,7 +84,7 @@ async fn create_all(
     objects_db: &str,
 ) -> Result<()> {
     fault_injection::point(Fault::CreateBeforeBooks).await?;
-    job_lock::acquire(&mut ddl.session, &work.job, &ddl.lease).await?;
+    table_creation_lock::acquire(&mut ddl.session, &work.job, &ddl.lease).await?;
     let metadata = metadata_tables::find_metadata(&mut ddl.session, &host.database).await?;
     let is_known = match &metadata {
         Some(metadata) => metadata.contains_job(&mut ddl.session, &work.job).await?,
@@ -226,7 +226,7 @@ async fn verify_enum_definitions(
 ) -> Result<()> {
     let (table, is_native) = (&plan.target, plan.form == CellForm::Native);
     let is_listed =
-        |column: &Column| types::type_class(&column.native_type) == TypeClass::EnumOrSet;
+        |column: &Column| type_mapping::type_class(&column.native_type) == TypeClass::EnumOrSet;
     if !is_native || !table.columns.iter().any(is_listed) {
         return Ok(());
     }

@@ -5,8 +5,8 @@ use common::plan::{Plan, TablePlan};
 use common::schema::{Column, ColumnDefault, ForeignKey, Index, ObjectStage, TableSchema};
 
 use crate::catalog::create_table_parser::definition_lines;
-use crate::catalog::database_qualifiers::fill_placeholder;
-use crate::catalog::types::{TypeClass, type_class};
+use crate::catalog::database_name_rewrite::fill_placeholder;
+use crate::catalog::type_mapping::{TypeClass, type_class};
 use crate::connection::quote::{database_of, quote_ident, quote_idents, quote_string, table_name};
 
 /// The setting that prevents a `TIMESTAMP` column without a default from implicitly getting

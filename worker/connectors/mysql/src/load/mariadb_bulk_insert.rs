@@ -8,7 +8,7 @@ use connector_base::shared::date_conversion::{parse_time_of_day, parse_ymd};
 use mysql_async::{Statement, Value};
 
 use super::{INSERT_BATCH_BYTES_MAX, LoadColumn, MysqlTableLoader};
-use crate::catalog::types::{LoadConversion, TypeClass};
+use crate::catalog::type_mapping::{LoadConversion, TypeClass};
 use crate::connection::session::MysqlSession;
 use crate::error::{MysqlError, UNSUPPORTED_PREPARED_STATEMENT};
 

@@ -15,8 +15,8 @@ pub mod infile_encoder;
 mod mariadb_bulk_insert;
 pub(crate) mod metadata_tables;
 pub(crate) mod partition_writer;
-mod value_checks;
-pub(crate) mod xa_recovery;
+pub(crate) mod prepared_transaction_recovery;
+mod silent_coercion_checks;
 
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ use connector_base::{Error, Result};
 
 pub use self::mariadb_bulk_insert::BulkInsert;
 use self::mariadb_bulk_insert::BulkParameterType;
-use self::value_checks::CoercionCheck;
-use crate::catalog::types::{self, LoadConversion, TypeClass};
+use self::silent_coercion_checks::CoercionCheck;
+use crate::catalog::type_mapping::{self, LoadConversion, TypeClass};
 use crate::connection::quote::{
     database_of, push_binary_literal, push_hex, quote_ident, scalar_literal, table_name,
     text_literal,
@@ -76,14 +76,14 @@ pub struct MysqlTableLoader {
 
 fn load_column(column: &Column, table: &TableSchema, form: CellForm) -> LoadColumn {
     let native = column.native_type.trim().to_ascii_lowercase();
-    let kind = types::type_class(&column.native_type);
+    let kind = type_mapping::type_class(&column.native_type);
     LoadColumn {
         name: column.name.clone(),
         kind,
-        store: types::load_conversion(column, form),
+        store: type_mapping::load_conversion(column, form),
         parameter_type: BulkParameterType::for_type(&native, kind),
         value_check: match form {
-            CellForm::Canonical => value_checks::check_for_column(column),
+            CellForm::Canonical => silent_coercion_checks::check_for_column(column),
             CellForm::Native => CoercionCheck::None,
         },
         numbered_enum: form == CellForm::Native && native.starts_with("enum"),

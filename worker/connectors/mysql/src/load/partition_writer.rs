@@ -18,7 +18,7 @@ use connector_base::shared::recovery::metadata_tables::MetadataTables;
 use connector_base::shared::recovery::two_phase_writer::{LoadBackend, TwoPhaseWriter};
 use connector_base::{Error, Result, Role};
 
-use super::{BulkInsert, MysqlTableLoader, metadata_tables, xa_recovery};
+use super::{BulkInsert, MysqlTableLoader, metadata_tables, prepared_transaction_recovery};
 use crate::connection::galera;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 
@@ -67,7 +67,10 @@ impl LoadBackend for XaPartitionLoader {
         let begin = if session.info.galera {
             "START TRANSACTION".to_owned()
         } else {
-            format!("XA START {}", xa_recovery::xid_literal(txn))
+            format!(
+                "XA START {}",
+                prepared_transaction_recovery::xid_literal(txn)
+            )
         };
         session.run(&begin).await?;
         Ok(())
@@ -88,7 +91,7 @@ impl LoadBackend for XaPartitionLoader {
         if session.info.galera {
             return Ok(());
         }
-        let xid = xa_recovery::xid_literal(txn);
+        let xid = prepared_transaction_recovery::xid_literal(txn);
         session.run(&format!("XA END {xid}")).await?;
         let prepare = format!("XA PREPARE {xid}");
         session
@@ -118,7 +121,7 @@ impl LoadBackend for XaPartitionLoader {
             let rollback = session.run_with_timeout("ROLLBACK", limits::BEGIN_DEADLINE_MS);
             return rollback.await.is_ok();
         }
-        let xid = xa_recovery::xid_literal(txn);
+        let xid = prepared_transaction_recovery::xid_literal(txn);
         // XA END fails if the transaction has already ended. Only the result of XA ROLLBACK
         // matters.
         let _ = session.run(&format!("XA END {xid}")).await;

@@ -3,7 +3,7 @@
 
 use common::base::error_code::{Code, Failure};
 use common::plan::preflight_result::{Check, CheckOutcome};
-use connector_base::shared::preflight::check_results::with_fixes;
+use connector_base::shared::preflight::check_result_builders::with_fixes;
 use connector_base::{Probed, Result};
 
 use super::check_context::{MysqlCheckContext, column_text};

@@ -4,7 +4,7 @@ use common::base::error_code::Code;
 use common::cdc::FollowMode;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::spec::job::JobPurpose;
-use connector_base::shared::preflight::check_results::check_not_run;
+use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{CheckRequest, Probed, Result, Role};
 
 use crate::cdc::binlog::status_queries::SqlResult;

@@ -15,7 +15,7 @@ mod target;
 pub(crate) mod target_triggers;
 
 use common::plan::preflight_result::{Check, CheckScope};
-use connector_base::shared::preflight::check_results::check_not_run;
+use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{CheckRequest, Role};
 
 pub use self::check_context::PROBE_NAME;

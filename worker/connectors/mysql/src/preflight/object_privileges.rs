@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use common::base::error_code::{Code, ErrorClass};
 use common::plan::preflight_result::Check;
 use common::schema::SchemaObject;
-use connector_base::shared::preflight::check_results::{format_name_list, object_conflict_check};
+use connector_base::shared::preflight::check_result_builders::{
+    format_name_list, object_conflict_check,
+};
 use connector_base::shared::preflight::object_conflicts::reject_kind_conflicts;
 use connector_base::{Probed, Result};
 

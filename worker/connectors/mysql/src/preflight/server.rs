@@ -3,7 +3,7 @@
 
 use common::base::error_code::Code;
 use common::plan::preflight_result::{Check, CheckScope};
-use connector_base::shared::preflight::check_results::{format_name_list, with_fixes};
+use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 use connector_base::{Probed, Result};
 
 use super::check_context::{MysqlCheckContext, column_text};

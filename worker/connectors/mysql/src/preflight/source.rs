@@ -5,7 +5,7 @@ use common::base::error_code::Code;
 use common::plan::naming;
 use common::plan::preflight_result::Check;
 use common::schema::{Engine, TableSchema};
-use connector_base::shared::preflight::check_results::{format_name_list, with_fixes};
+use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 use connector_base::{Probed, Result};
 
 use super::check_context::{MysqlCheckContext, column_text, is_privilege_error};

@@ -7,7 +7,7 @@ use common::base::error_code::Code;
 use common::plan::TablePlan;
 use common::plan::preflight_result::Check;
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
-use connector_base::shared::preflight::check_results::{
+use connector_base::shared::preflight::check_result_builders::{
     format_name_list, label_target_fix, with_fixes,
 };
 use connector_base::{Error, Result};

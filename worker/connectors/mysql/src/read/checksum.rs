@@ -9,7 +9,7 @@ use common::row::digest::Digest;
 use connector_base::{ReadRequest, Result, Role};
 
 use super::reader::range_condition;
-use crate::catalog::types;
+use crate::catalog::type_mapping;
 use crate::connection::quote::table_name;
 use crate::connection::session::{MysqlHost, SessionUse};
 
@@ -56,7 +56,7 @@ fn checksum_queries(database: &str, request: &ReadRequest, mariadb: bool) -> Vec
     let cells = request.table.copied_columns().map(|column| {
         let bytes = format!(
             "CAST({} AS BINARY)",
-            types::select_expression(column, request.form)
+            type_mapping::select_expression(column, request.form)
         );
         format!("IFNULL(CONCAT('v', LENGTH({bytes}), ':', {bytes}), 'n')")
     });

@@ -9,7 +9,7 @@ use common::schema::{CanonicalType, Column, KeyBound, KeyRange, KeySample, Table
 use connector_base::{Error, Result};
 
 use super::reader::range_condition;
-use crate::catalog::types::{TypeClass, type_class};
+use crate::catalog::type_mapping::{TypeClass, type_class};
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlSession, TextRow};
 

@@ -2,7 +2,7 @@
 
 pub(crate) mod checksum;
 pub(crate) mod key_sampling;
+pub(crate) mod keyless_table_snapshot;
 pub(crate) mod reader;
 pub(crate) mod snapshot;
-pub(crate) mod snapshot_position;
-pub(crate) mod write_detection;
+pub(crate) mod source_write_detection;

@@ -15,7 +15,7 @@ use common::schema::{Engine, TableSchema};
 use connector_base::api::snapshot::{
     Snapshot, SnapshotRequest, snapshot_lost_error, table_invalidated_error,
 };
-use connector_base::shared::read::snapshot_pool::{BorrowedSession, SnapshotPool};
+use connector_base::shared::read::snapshot_session_pool::{BorrowedSession, SnapshotPool};
 use connector_base::{Error, ReadRequest, Result, Role, SourceReader};
 use futures::future::{join_all, try_join_all};
 use tokio::sync::{mpsc, oneshot};
@@ -23,9 +23,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::reader::{MysqlReader, ReadConnection};
+use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::quote::table_name;
 use crate::connection::session::{MysqlHost, SessionUse};
-use crate::connection::text_protocol::TextProtocolClient;
 
 /// ER_TABLE_DEF_CHANGED: the table was rebuilt after the snapshot was taken.
 const DEFINITION_CHANGED: u16 = 1412;

@@ -8,7 +8,7 @@ use common::plan::TablePlan;
 use common::schema::{Column, ColumnDefault, TableSchema};
 use common::spec::job::TargetMode;
 use common::sql::lexer::{Syntax, TokenKind};
-use connector_base::api::change_stream::{changed_defaults, obsolete_indexes};
+use connector_base::api::change_stream_and_applier::{changed_defaults, obsolete_indexes};
 use connector_base::{Error, Result};
 
 use crate::catalog::tables;

@@ -7,16 +7,16 @@ use common::base::error_code::Code;
 use common::plan::naming;
 use common::schema::{EndpointFacts, Engine, TableSchema};
 use common::spec::job::JobSpec;
-use connector_base::shared::preflight::check_results::format_name_list;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Inspection, Result, Role};
 
 use super::objects;
 use super::objects::missing_deps::{self, MissingDependencies};
 use super::tables::{self, CatalogTable};
-use super::{sequence_privileges, unlogged_tables};
+use super::{sequence_privileges, standby_unlogged_tables};
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
-use crate::read::write_detection;
+use crate::read::source_write_detection;
 
 /// Oldest supported server version, as `server_version_num`.
 const VERSION_MIN: u32 = 140_000;
@@ -66,7 +66,7 @@ async fn inspect_source(
         check_schema(session, host).await?;
     }
     // Take the write detection marker before reading anything else.
-    let marker = write_detection::read_write_marker(session).await?;
+    let marker = source_write_detection::read_write_marker(session).await?;
     let mut notes = Vec::new();
     let same_engine = spec.target.engine() == Some(Engine::Postgres);
     let mut found = tables::read_tables(session, &host.schema, !same_engine, &mut notes).await?;
@@ -83,7 +83,7 @@ async fn inspect_source(
     }
     let mut excluded = excluded_table_oids(spec, &found);
     if session.server.in_recovery {
-        unlogged_tables::exclude_unlogged(&mut found, &mut excluded, spec, same_engine)?;
+        standby_unlogged_tables::exclude_unlogged(&mut found, &mut excluded, spec, same_engine)?;
     }
     check_unreadable_sequences(session, &found, &excluded, same_engine, &mut notes).await?;
     let mut all = objects::read_objects(session).await?;

@@ -2,10 +2,10 @@
 
 pub(crate) mod inspection;
 pub(crate) mod objects;
-pub(crate) mod queries;
 pub(crate) mod roles_and_grants;
 pub(crate) mod sequence_privileges;
+pub(crate) mod standby_unlogged_tables;
+pub(crate) mod table_queries;
 pub(crate) mod tables;
-mod types;
-pub(crate) mod unlogged_tables;
+mod type_mapping;
 pub(crate) mod value_format;

@@ -13,7 +13,7 @@ use common::spec::job::JobSpec;
 use connector_base::Result;
 use serde::Deserialize;
 
-use super::queries::{USER_SCHEMAS, query_as};
+use super::table_queries::{USER_SCHEMAS, query_as};
 use crate::cdc::catalog_lookup;
 use crate::connection::quote::quote_literal;
 use crate::connection::session::PgEndpoint;

@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
-use connector_base::shared::preflight::check_results::format_name_list;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Result};
 use serde::Deserialize;
 
-use super::queries::{USER_SCHEMAS, not_in_extension, query_as};
+use super::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
 use crate::connection::quote::ident;
 use crate::connection::session::PgSession;
 

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::decode::generated_columns::GeneratedColumnRow;
 use super::decode::pgoutput::RelationColumn;
 use super::decode::tuple_decoder::ColumnTypeRow;
-use crate::catalog::queries::query_as;
+use crate::catalog::table_queries::query_as;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 
 /// A reconnecting session for the change stream's catalog lookups.

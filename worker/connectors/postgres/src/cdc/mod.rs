@@ -9,8 +9,8 @@ mod decode;
 pub(crate) mod position;
 pub(crate) mod prerequisites;
 pub(crate) mod replica_identity;
-pub(crate) mod replication_slot;
 mod schema_poll;
+pub(crate) mod slot_and_publication;
 mod slot_receiver;
 pub(crate) mod source_operations;
 pub(crate) mod toast_fetch;
@@ -26,7 +26,7 @@ use common::base::limits;
 use common::cdc::{ChangeBatch, LogOrder, Position};
 use common::plan::TablePlan;
 use common::schema::{CellForm, PartitionRole};
-use connector_base::api::change_stream::{
+use connector_base::api::change_stream_and_applier::{
     ChangeEvent, DdlEffect, SKIP_ALL_CHANGES, SchemaChangeEvent, is_change_skipped,
 };
 use connector_base::{ChangeStream, Error, Result, SourceTransaction, StreamRequest};
@@ -115,10 +115,10 @@ pub async fn open_stream(
 ) -> Result<Box<dyn ChangeStream>> {
     let expected = SlotIdentity::parse(&request.identity)?;
     let mut session = catalog_lookup::open_catalog_session(host).await?;
-    let found = replication_slot::read_identity(&mut session, host, &expected.slot).await?;
+    let found = slot_and_publication::read_identity(&mut session, host, &expected.slot).await?;
     expected.ensure_same_server(&found, &host.name)?;
     let LogOrder(_, after) = request.after.order;
-    replication_slot::check_slot(&mut session, &expected.slot, after).await?;
+    slot_and_publication::check_slot(&mut session, &expected.slot, after).await?;
     let numbered = (0u32..).map(TableNo).zip(&request.tables);
     let followed = numbered.filter(|(no, _)| request.since.get(no) != Some(&SKIP_ALL_CHANGES));
     let names = followed.map(|(_, plan)| {
@@ -127,9 +127,9 @@ pub async fn open_stream(
     });
     let names: Vec<String> = names.collect();
     // The job's own publication tracks tables by OID, and schema polling checks its membership.
-    let is_own = expected.slot == replication_slot::slot_name(&request.job);
+    let is_own = expected.slot == slot_and_publication::slot_name(&request.job);
     let names: &[String] = if is_own { &[] } else { &names };
-    replication_slot::check_publication(&mut session, &expected.slot, names).await?;
+    slot_and_publication::check_publication(&mut session, &expected.slot, names).await?;
     let publication = is_own.then(|| expected.slot.clone());
     let mut poller =
         SchemaPoller::new(host, publication, &request.after).skip_suspended(&request.since);

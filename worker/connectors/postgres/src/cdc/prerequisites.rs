@@ -5,10 +5,10 @@ use common::base::error_code::Failure;
 use common::plan::TablePlan;
 use common::schema::{CellForm, PartitionRole, TableSchema};
 use connector_base::Result;
-use connector_base::shared::preflight::cdc_blockers::CdcBlockers;
+use connector_base::shared::preflight::cdc_problem_collector::CdcBlockers;
 use serde::Deserialize;
 
-use crate::catalog::queries::query_as;
+use crate::catalog::table_queries::query_as;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession};
 use crate::connection::{managed_services, replication};

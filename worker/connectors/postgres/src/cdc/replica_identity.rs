@@ -13,7 +13,7 @@ use common::schema::TableSchema;
 use connector_base::{Result, Role};
 
 use super::{position, prerequisites};
-use crate::catalog::queries::SAVED_IDENTITIES;
+use crate::catalog::table_queries::SAVED_IDENTITIES;
 use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 

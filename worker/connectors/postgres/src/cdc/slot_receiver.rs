@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use common::base::error_code::Code;
 use common::base::limits;
-use connector_base::shared::connection::instance_pin::InstanceObservation;
+use connector_base::shared::connection::server_instance_pin::InstanceObservation;
 use connector_base::shared::connection::socket_relay::Relay;
 use connector_base::{Error, Result};
 use futures::FutureExt;
@@ -16,7 +16,7 @@ use pgwire_replication::lsn::Lsn;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::position::SlotIdentity;
-use super::replication_slot;
+use super::slot_and_publication;
 use crate::connection::copy_format::column_codec::VALUE_FORMAT_SETTINGS;
 use crate::connection::replication;
 use crate::connection::session::instance_identity::RUNTIME_ID_QUERY;
@@ -63,11 +63,11 @@ impl SlotReceiver {
         let slot = &start.identity.slot;
         loop {
             let mut terminating = false;
-            while replication_slot::is_slot_active(session, slot).await?
+            while slot_and_publication::is_slot_active(session, slot).await?
                 && Instant::now() < deadline
             {
                 if !terminating && started.elapsed() >= SLOT_GRACE_PERIOD {
-                    replication_slot::terminate_slot_user(session, slot).await?;
+                    slot_and_publication::terminate_slot_user(session, slot).await?;
                     terminating = true;
                 }
                 sleep(POLL_INTERVAL).await;

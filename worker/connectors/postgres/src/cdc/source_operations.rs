@@ -13,7 +13,7 @@ use connector_base::{
     StreamRequest,
 };
 
-use super::{catalog_lookup, position, prerequisites, replication_slot};
+use super::{catalog_lookup, position, prerequisites, slot_and_publication};
 use crate::catalog::{objects, sequence_privileges, tables};
 use crate::connection::quote::{qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose};
@@ -40,11 +40,11 @@ pub async fn establish_start_position(
     host: &PgEndpoint,
     work: CaptureSetupRequest,
 ) -> Result<StartPosition> {
-    replication_slot::set_up_replication(host, work).await
+    slot_and_publication::set_up_replication(host, work).await
 }
 
 pub async fn release_slot(host: &PgEndpoint, job: &JobUid) -> Result<()> {
-    replication_slot::tear_down_replication(host, job).await
+    slot_and_publication::tear_down_replication(host, job).await
 }
 
 pub async fn read_host_info(host: &PgEndpoint) -> Result<HostInfo> {
@@ -67,7 +67,7 @@ pub async fn read_wal_state(
     position: &Position,
 ) -> Result<LogState> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
-    let slot = replication_slot::slot_name(job);
+    let slot = slot_and_publication::slot_name(job);
     let sql = format!(
         "SELECT pg_catalog.pg_current_wal_insert_lsn()::text, (SELECT CASE WHEN \
          safe_wal_size < 0 THEN 0 ELSE safe_wal_size END::text FROM pg_catalog.pg_replication_slots \
@@ -114,7 +114,7 @@ pub async fn resolve_start_position(host: &PgEndpoint, requested: &str) -> Resul
         )));
     }
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
-    replication_slot::check_slot(&mut session, slot, lsn).await?;
+    slot_and_publication::check_slot(&mut session, slot, lsn).await?;
     let exists_sql = format!(
         "SELECT 1::text FROM pg_catalog.pg_publication WHERE pubname = {}",
         quote_literal(slot)
@@ -128,7 +128,7 @@ pub async fn resolve_start_position(host: &PgEndpoint, requested: &str) -> Resul
     }
     Ok(StartPosition {
         position: position::lsn_position(lsn),
-        identity: replication_slot::read_identity(&mut session, host, slot)
+        identity: slot_and_publication::read_identity(&mut session, host, slot)
             .await?
             .encode(),
     })

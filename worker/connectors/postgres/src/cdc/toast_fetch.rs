@@ -14,7 +14,7 @@ use connector_base::{
 
 use super::decode::tuple_decoder::source_key;
 use super::position;
-use crate::catalog::value_format::text_conversion::{self, TextConversion};
+use crate::catalog::value_format::pgoutput_text_conversion::{self, TextConversion};
 use crate::connection::copy_format::column_codec::{self, TypeCategory};
 use crate::connection::quote::{idents, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
@@ -121,7 +121,7 @@ fn key_conditions(request: &FetchRequest) -> Result<Vec<String>> {
             .zip(&renders)
             .filter_map(|(column, render)| {
                 let cell = cells.next()?.unwrap_or_default();
-                Some(text_conversion::to_sql_literal(
+                Some(pgoutput_text_conversion::to_sql_literal(
                     *render,
                     column_codec::bit_width(&column.native_type),
                     cell,

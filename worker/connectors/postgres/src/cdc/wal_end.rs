@@ -6,7 +6,7 @@ use connector_base::{Result, Role};
 
 use super::position;
 use crate::connection::session::{PgEndpoint, PgPurpose};
-use crate::read::write_detection;
+use crate::read::source_write_detection;
 
 /// Returns a position after every commit acknowledged so far. It is the LSN of a newly committed
 /// logical message, so a stream reaches it promptly even on an otherwise idle server.
@@ -14,7 +14,7 @@ pub async fn current_wal_end(host: &PgEndpoint) -> Result<Position> {
     let mut session = host.open(Role::Source, PgPurpose::Load).await?;
     // Do not wait for a synchronous standby, which may be down.
     session.run("SET synchronous_commit = local").await?;
-    let end = match write_detection::emit_wal_message(&mut session).await {
+    let end = match source_write_detection::emit_wal_message(&mut session).await {
         Err(failed) if failed.error.failure.code == Code::Privileges => {
             // Use the insert LSN, because commits with `synchronous_commit = off` may not be
             // flushed yet.

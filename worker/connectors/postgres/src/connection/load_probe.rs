@@ -8,12 +8,12 @@ use common::base::error_code::Code;
 use common::schema::TableRef;
 use common::throttle::MetricValue;
 use connector_base::api::load_probe::{LoadProbe, PROBE_LOCK_TIMEOUT, is_query, parse_load_level};
-use connector_base::shared::connection::statement_counts;
+use connector_base::shared::connection::own_statement_counts;
 use connector_base::{Error, Probed, Result, Role};
 
+use super::pg_stat_visibility;
 use super::quote::{qualified, quote_literal};
 use super::session::{PgEndpoint, PgPurpose, PgSession};
-use super::stats_visibility;
 use crate::error::LOCK_NOT_AVAILABLE;
 
 /// Query for the number of other client sessions that are running a statement.
@@ -197,7 +197,7 @@ impl LoadProbe for PostgresLoadProbe {
             return Err(Error::permanent(Code::Usage, what));
         }
         let subject = "whether other sessions are active";
-        match stats_visibility::probe_session_visibility(
+        match pg_stat_visibility::probe_session_visibility(
             &mut self.session,
             &self.host,
             "true",
@@ -248,7 +248,7 @@ impl LoadProbe for PostgresLoadProbe {
         let (lag, is_hidden) = (cells.next().flatten(), cells.next().flatten());
         if is_hidden.as_deref() != Some("false") {
             return Err(
-                stats_visibility::missing_stats_privilege(&self.host, "replica lag").into(),
+                pg_stat_visibility::missing_stats_privilege(&self.host, "replica lag").into(),
             );
         }
         parse_load_level("the replica lag query", lag)
@@ -278,15 +278,15 @@ impl LoadProbe for PostgresLoadProbe {
         let mut cells = row.into_iter().map(|cell| cell?.parse().ok());
         let mut next = || cells.next().flatten().unwrap_or(0);
         let (reported, written) = (next(), next());
-        let own = statement_counts::statement_count(&self.host.name);
-        let savepoints = statement_counts::savepoint_count(&self.host.name);
+        let own = own_statement_counts::statement_count(&self.host.name);
+        let savepoints = own_statement_counts::savepoint_count(&self.host.name);
         Ok(self
             .transactions
             .add_sample(reported, written, own, savepoints))
     }
 
     fn server(&self) -> &str {
-        statement_counts::server_address(&self.host.name)
+        own_statement_counts::server_address(&self.host.name)
     }
 
     async fn mark(&mut self) -> Result<String> {

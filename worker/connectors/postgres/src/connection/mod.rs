@@ -3,12 +3,12 @@
 
 pub mod copy_format;
 pub(crate) mod load_probe;
-pub(crate) mod lock_waits;
+pub(crate) mod lock_holders;
 pub(crate) mod managed_services;
+pub(crate) mod pg_stat_visibility;
 pub(crate) mod quote;
 pub(crate) mod replication;
 pub(crate) mod session;
 pub(crate) mod session_settings;
 pub(crate) mod startup;
-pub(crate) mod stats_visibility;
-mod tls;
+mod tls_options;

@@ -9,11 +9,11 @@
 //! already held its lock may not. Those transactions are awaited, as CREATE INDEX CONCURRENTLY
 //! does. LOCK TABLE would also work, but it could wait hours for VACUUM.
 
-pub(crate) mod external_writes;
-mod late_schema_changes;
 mod read_only_mode;
 mod readiness_checks;
 mod sequences;
+pub(crate) mod target_write_detection;
+mod unreported_schema_changes;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -36,8 +36,8 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use crate::Postgres;
-use crate::catalog::queries::query_as;
-use crate::connection::lock_waits;
+use crate::catalog::table_queries::query_as;
+use crate::connection::lock_holders;
 use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::error::{LOCK_NOT_AVAILABLE, UNDEFINED_TABLE};
@@ -288,7 +288,7 @@ async fn run_with_lock_retries(
             break;
         }
         if Instant::now() >= deadline {
-            let open = lock_waits::open_transactions(session).await?;
+            let open = lock_holders::open_transactions(session).await?;
             let blockers: Vec<String> = open.into_iter().map(|open| open.description).collect();
             return Err(work.in_the_way(action, &blockers));
         }
@@ -489,11 +489,11 @@ impl WriteBlocker for Postgres {
 
     async fn columns(&self, work: &WriteBlockRequest) -> Result<Vec<(TableRef, String)>> {
         let mut session = open_session(&self.host, work).await?;
-        late_schema_changes::read_column_names(&mut session, &self.host).await
+        unreported_schema_changes::read_column_names(&mut session, &self.host).await
     }
 
     async fn unlisted_children(&self, work: &WriteBlockRequest) -> Result<Vec<ChildTable>> {
-        late_schema_changes::find_unlisted_children(&self.host, work).await
+        unreported_schema_changes::find_unlisted_children(&self.host, work).await
     }
 
     async fn open(&self, work: &WriteBlockRequest) -> Result<()> {
@@ -530,10 +530,10 @@ impl WriteBlocker for Postgres {
         work: &WriteBaselineRequest,
         baseline: Option<&str>,
     ) -> Result<Option<String>> {
-        external_writes::take_baseline(&self.host, work, baseline).await
+        target_write_detection::take_baseline(&self.host, work, baseline).await
     }
 
     async fn others(&self, work: &WriteBlockRequest) -> Result<ExternalWrites> {
-        external_writes::detect_external_writes(&self.host, work).await
+        target_write_detection::detect_external_writes(&self.host, work).await
     }
 }

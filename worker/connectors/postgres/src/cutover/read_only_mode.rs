@@ -13,12 +13,12 @@ use common::base::fault_injection::Fault;
 use common::base::limits;
 use common::plan::preflight_result::Check;
 use connector_base::shared::fault_injection;
-use connector_base::shared::preflight::check_results::{format_name_list, with_fixes};
+use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 use connector_base::{Error, Result, WriteBlockRequest};
 use tokio::time::{Instant, sleep};
 
 use super::{block_function_name, function_location, replace_function};
-use crate::connection::lock_waits::DESCRIBE_SESSION;
+use crate::connection::lock_holders::DESCRIBE_SESSION;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession};
 

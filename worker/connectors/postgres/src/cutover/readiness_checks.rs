@@ -7,16 +7,16 @@ use common::base::error_code::Code;
 use common::cutover::WriteBlockMethod;
 use common::plan::preflight_result::Check;
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
-use connector_base::shared::preflight::check_results::{
+use connector_base::shared::preflight::check_result_builders::{
     check_not_run, format_name_list, with_fixes,
 };
 use connector_base::{CutoverRole, Error, Probed, Result, WriteBlockRequest};
 
 use super::{BlockedTable, IS_WRITE_LOCK, read_only_mode, tables_to_block};
-use crate::connection::lock_waits::{DESCRIBE_PREPARED, DESCRIBE_SESSION};
+use crate::connection::lock_holders::{DESCRIBE_PREPARED, DESCRIBE_SESSION};
+use crate::connection::pg_stat_visibility;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession};
-use crate::connection::stats_visibility;
 use crate::load::metadata_tables;
 
 /// Age after which an open transaction fails the check, because it could extend write downtime
@@ -190,7 +190,7 @@ impl PgCutoverChecker<'_> {
                 self.oids
             );
             let subject = "the age of transactions that write to the tables";
-            let ages = stats_visibility::probe_session_visibility(
+            let ages = pg_stat_visibility::probe_session_visibility(
                 &mut self.session,
                 self.host,
                 &writing,

@@ -11,8 +11,8 @@ use connector_base::{Result, WriteBlockRequest};
 use serde::Deserialize;
 
 use super::table_names_array;
-use crate::catalog::queries::{USER_SCHEMAS, not_in_extension, query_as};
 use crate::catalog::sequence_privileges::IS_READABLE;
+use crate::catalog::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
 use crate::connection::session::{PgEndpoint, PgSession};
 use crate::ddl::sequence_advance::{continue_at, sequence_columns};
 

@@ -10,16 +10,16 @@ use common::plan::TablePlan;
 use common::schema::{Engine, ObjectStage, SchemaObject};
 use common::spec::job::{JobSpec, TargetMode};
 use connector_base::shared::fault_injection;
-use connector_base::shared::preflight::check_results::label_target_fix;
+use connector_base::shared::preflight::check_result_builders::label_target_fix;
 use connector_base::shared::preflight::object_conflicts::{
     self, KindConflict, reject_kind_conflicts,
 };
 use connector_base::{DdlRequest, Error, Result};
 
-use super::staging_tables::{BOUNDS_CONSTRAINT, partition_bounds};
+use super::reload_staging_tables::{BOUNDS_CONSTRAINT, partition_bounds};
 use super::{
-    CreateOutcome, DdlSession, create_table, enum_values, outdated_types, sequence_values,
-    sql_builder,
+    CreateOutcome, DdlSession, alter_enum, create_table, rename_replaced_types,
+    sequences_after_copy, sql_builder,
 };
 use crate::catalog::objects;
 use crate::connection::quote::quote_literal;
@@ -84,7 +84,9 @@ async fn accept_changed_objects(
         };
         let is_replaced = object.kind == "type" && found.first() != object.statements.first();
         found.clone_from(&object.statements);
-        if is_replaced && outdated_types::rename_outdated_type(ddl, object, &work.tables).await? {
+        if is_replaced
+            && rename_replaced_types::rename_outdated_type(ddl, object, &work.tables).await?
+        {
             existing.remove(&object_key(object));
         }
     }
@@ -108,7 +110,7 @@ async fn sync_enum_values(
         if before == now {
             continue;
         }
-        if let Some(statements) = enum_values::alter_enum_statements(before, now) {
+        if let Some(statements) = alter_enum::alter_enum_statements(before, now) {
             for statement in &statements {
                 ddl.execute(statement).await?;
             }
@@ -214,7 +216,7 @@ pub async fn create_post_data_objects(ddl: &mut DdlSession, work: &DdlRequest) -
     sync_enum_values(ddl, work, &mut existing).await?;
     let late =
         objects_in_stage(work, ObjectStage::BeforeTables).filter(|object| can_be_postponed(object));
-    let adjusted = sequence_values::with_safe_sequence_values(ddl, work).await?;
+    let adjusted = sequences_after_copy::with_safe_sequence_values(ddl, work).await?;
     let all = late.chain(
         adjusted
             .iter()

@@ -8,15 +8,15 @@ use common::base::error_code::Code;
 use common::base::remedy::{Remedy, StepKind};
 use common::schema::{ObjectStage, SchemaObject};
 use common::spec::job::JobSpec;
-use common::verify::schema_drift;
-use connector_base::shared::preflight::check_results::format_name_list;
+use common::verify::schema_drift_and_failures;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{DdlRequest, Error, Result};
 use serde::Deserialize;
 
 use super::create_objects::{is_same_definition, object_key};
 use super::{DdlSession, query_first_column, sql_builder};
 use crate::catalog::objects::{self, CatalogObject};
-use crate::catalog::queries::query_as;
+use crate::catalog::table_queries::query_as;
 use crate::connection::session::PgSession;
 
 /// `pg_depend` condition that leads from an internal component to its owner, such as from a view's
@@ -170,7 +170,7 @@ async fn dependents_error(
             dependency_closure_cte(roots, TO_TABLES)
         );
         let together = query_first_column(session, &together).await?.join(",");
-        let together = schema_drift::recopy_remedy(&together, spec, false);
+        let together = schema_drift_and_failures::recopy_remedy(&together, spec, false);
         let steps = [
             format!("-- if the dependent objects were also copied from the source, run {together}"),
             "-- or copy the whole database with --target-mode recreate".to_owned(),

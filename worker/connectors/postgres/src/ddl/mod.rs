@@ -5,16 +5,16 @@
 //! object is created in its own transaction. The task first registers its session in the fence and
 //! terminates the sessions of older epochs, so that a stale worker cannot run a late DROP.
 
+mod alter_enum;
 pub(crate) mod create_objects;
 pub(crate) mod drop_existing;
 pub(crate) mod dry_run;
-mod enum_values;
 pub(crate) mod foreign_keys;
-pub(crate) mod outdated_types;
+pub(crate) mod reload_staging_tables;
+pub(crate) mod rename_replaced_types;
 pub(crate) mod sequence_advance;
-mod sequence_values;
+mod sequences_after_copy;
 pub(crate) mod sql_builder;
-pub(crate) mod staging_tables;
 pub(crate) mod truncate;
 
 use common::base::error_code::{Code, ErrorClass};
@@ -27,7 +27,7 @@ use common::schema::{Engine, PartitionRole, TableRef, TableSchema};
 use common::spec::job::TargetMode;
 use connector_base::shared::fault_injection;
 use connector_base::shared::recovery::metadata_tables::metadata_missing_error;
-use connector_base::shared::recovery::{self, job_lock};
+use connector_base::shared::recovery::{self, table_creation_lock};
 use connector_base::{DdlRequest, Error, LeaseCheck, Result, TargetTableState};
 
 use self::foreign_keys::create_foreign_keys;
@@ -72,7 +72,7 @@ pub async fn run_ddl_task(host: &PgEndpoint, work: DdlRequest) -> Result<()> {
                 }
                 result => result,
             }?;
-            sequence_values::advance_sequences(&mut ddl, &work, table).await
+            sequences_after_copy::advance_sequences(&mut ddl, &work, table).await
         }
         TaskKind::ForeignKeys { table } => {
             create_foreign_keys(&mut ddl, task_table(&work, table.0)?).await
@@ -486,7 +486,7 @@ pub async fn register_in_fence(
         return Ok(());
     }
     fault_injection::point(Fault::CreateBeforeBooks).await?;
-    job_lock::acquire(session, &work.job, &work.current).await?;
+    table_creation_lock::acquire(session, &work.job, &work.current).await?;
     let metadata = metadata_tables::ensure(session, host, &work.current).await?;
     recovery::register_ddl_session(session, &metadata, work).await?;
     fault_injection::point(Fault::CreateAfterBooks).await

@@ -6,7 +6,7 @@
 use connector_base::Result;
 use serde::Deserialize;
 
-use crate::catalog::queries::query_as;
+use crate::catalog::table_queries::query_as;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::PgSession;
 

@@ -5,5 +5,5 @@ pub(crate) mod discard_partitions;
 pub(crate) mod large_objects;
 pub(crate) mod metadata_tables;
 pub(crate) mod partition_writer;
+pub(crate) mod prepared_transaction_recovery;
 mod text_to_binary;
-pub(crate) mod two_phase_commit;

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use super::copy_in::{CopyIn, CopyInSpec, ShortCopyPolicy};
 use super::text_to_binary::{self, BinaryConverter};
-use super::{metadata_tables, two_phase_commit};
+use super::{metadata_tables, prepared_transaction_recovery};
 use crate::connection::copy_format::column_codec;
 use crate::connection::copy_format::text_copy::CopyField;
 use crate::connection::quote::{idents, qualified, quote_literal};
@@ -268,11 +268,14 @@ impl LoadBackend for PostgresLoader {
         if !supports_prepare(session) {
             return Ok(());
         }
-        let prepare = format!("PREPARE TRANSACTION {}", two_phase_commit::gid_literal(txn));
+        let prepare = format!(
+            "PREPARE TRANSACTION {}",
+            prepared_transaction_recovery::gid_literal(txn)
+        );
         session
             .run_within(&prepare, limits::BEGIN_DEADLINE_MS)
             .await?;
-        if !two_phase_commit::list_prepared(session)
+        if !prepared_transaction_recovery::list_prepared(session)
             .await?
             .contains(txn)
         {
@@ -305,7 +308,7 @@ impl LoadBackend for PostgresLoader {
         if rollback.await.is_err() {
             return false;
         }
-        match two_phase_commit::list_prepared(session).await {
+        match prepared_transaction_recovery::list_prepared(session).await {
             Ok(listed) if !listed.contains(txn) => true,
             Ok(_) => matches!(session.end_prepared(txn, Decision::Abort).await, Ok(true)),
             Err(_) => false,

@@ -6,7 +6,7 @@ use common::cdc::FollowMode;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::schema::TableSchema;
 use common::spec::job::JobPurpose;
-use connector_base::shared::preflight::check_results::check_not_run;
+use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{CheckRequest, Result, Role};
 
 use crate::connection::quote::{qualified, quote_literal};

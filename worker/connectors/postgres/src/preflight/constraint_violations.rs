@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use common::plan::preflight_result::Check;
 use common::schema::{Column, Engine, ForeignKey, TableSchema};
 use connector_base::Role;
-use connector_base::shared::preflight::row_checks::RowCounter;
+use connector_base::shared::preflight::invalid_row_counts::RowCounter;
 use connector_base::shared::preflight::{constraint_violations, long_index_keys};
 
 use super::check_context::open_check_session;

@@ -4,11 +4,11 @@
 use common::base::error_code::Code;
 use common::plan::preflight_result::Check;
 use connector_base::Result;
-use connector_base::shared::preflight::check_results::{format_name_list, with_fixes};
+use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 
 use super::check_context::PostgresChecker;
 use crate::cdc::replica_identity;
-use crate::cdc::replication_slot::has_running_job_sql;
+use crate::cdc::slot_and_publication::has_running_job_sql;
 use crate::connection::quote::{ident, quote_literal};
 
 pub async fn check_leftovers(checker: &mut PostgresChecker<'_>) -> Result<Check> {

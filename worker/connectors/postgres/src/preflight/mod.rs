@@ -17,7 +17,7 @@ mod target;
 mod target_triggers;
 
 use common::plan::preflight_result::{Check, CheckScope};
-use connector_base::shared::preflight::check_results::check_not_run;
+use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{CheckRequest, Role};
 
 use self::check_context::{PostgresChecker, open_check_session};

@@ -7,7 +7,7 @@ use common::plan::preflight_result::Check;
 use common::schema::SchemaObject;
 use common::spec::job;
 use connector_base::Result;
-use connector_base::shared::preflight::check_results::{
+use connector_base::shared::preflight::check_result_builders::{
     format_name_list, object_conflict_check, with_fixes,
 };
 

@@ -7,7 +7,7 @@ use common::base::error_code::Code;
 use common::plan::preflight_result::Check;
 use common::schema::SchemaObject;
 use connector_base::Result;
-use connector_base::shared::preflight::check_results::{format_name_list, with_fixes};
+use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 
 use super::check_context::PostgresChecker;
 use crate::connection::quote::{ident, qualified, quote_literal};

@@ -4,12 +4,12 @@
 use common::base::error_code::Code;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::throttle::{self, Replica};
-use connector_base::shared::preflight::check_results::{format_name_list, with_fixes};
+use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 use connector_base::{NotVisible, Probed, Result};
 
 use super::check_context::PostgresChecker;
+use crate::connection::pg_stat_visibility;
 use crate::connection::quote::ident;
-use crate::connection::stats_visibility;
 
 /// Oldest supported server version, as `server_version_num`.
 const VERSION_MIN: u32 = 140_000;
@@ -60,7 +60,7 @@ async fn check_throttle_statistics(checker: &mut PostgresChecker<'_>) -> Result<
     if !is_limited || checker.query_row(sql).await?.is_true(0) {
         return Ok(None);
     }
-    let unknown = stats_visibility::missing_stats_privilege(
+    let unknown = pg_stat_visibility::missing_stats_privilege(
         checker.host,
         "the load of other roles or replica lag",
     );
@@ -312,7 +312,7 @@ async fn check_long_transactions(checker: &mut PostgresChecker<'_>) -> Result<Ch
                     pid IN (SELECT pid FROM pg_catalog.pg_locks)";
         let subject = "the age of open transactions";
         return Ok(
-            match stats_visibility::probe_session_visibility(
+            match pg_stat_visibility::probe_session_visibility(
                 &mut checker.session,
                 checker.host,
                 open,

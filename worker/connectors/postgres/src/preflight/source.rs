@@ -4,7 +4,7 @@
 use common::base::error_code::{Code, Failure};
 use common::plan::preflight_result::Check;
 use connector_base::Result;
-use connector_base::shared::preflight::check_results::{format_name_list, with_fixes};
+use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 
 use super::check_context::{PostgresChecker, WalRequirement};
 use crate::connection::quote::{ident, idents, quote_literal};

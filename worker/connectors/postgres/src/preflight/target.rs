@@ -4,7 +4,7 @@
 use common::base::error_code::Code;
 use common::plan::preflight_result::Check;
 use common::spec::job::{JobPurpose, TargetMode};
-use connector_base::shared::preflight::check_results::{format_name_list, with_fixes};
+use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 use connector_base::{Error, Result};
 
 use super::check_context::PostgresChecker;

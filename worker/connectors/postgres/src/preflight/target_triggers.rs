@@ -6,7 +6,7 @@ use common::base::error_code::Code;
 use common::plan::preflight_result::Check;
 use connector_base::Result;
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
-use connector_base::shared::preflight::check_results::{format_name_list, with_fixes};
+use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 
 use super::check_context::PostgresChecker;
 use crate::connection::quote::ident;

@@ -1,9 +1,9 @@
 //! Reads rows from PostgreSQL: key sampling, bulk reads, snapshots, checksums and write detection.
 
-mod bulk_connection;
+mod bulk_read_client;
 pub(crate) mod checksum;
 pub(crate) mod key_sampling;
 mod portal_fetch;
 pub(crate) mod reader;
 pub(crate) mod snapshot;
-pub(crate) mod write_detection;
+pub(crate) mod source_write_detection;

@@ -16,10 +16,10 @@ use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
 use connector_base::api::snapshot::{
     Snapshot, SnapshotRequest, snapshot_lost_error, table_invalidated_error,
 };
-use connector_base::shared::read::snapshot_pool::SnapshotPool;
+use connector_base::shared::read::snapshot_session_pool::SnapshotPool;
 use connector_base::{Error, ReadRequest, Result, Role, SourceReader};
 
-use super::bulk_connection::PgBulkConnection;
+use super::bulk_read_client::PgBulkConnection;
 use super::reader::{BEGIN_SNAPSHOT, PostgresReader, row_count};
 use crate::connection::copy_format::column_codec::VALUE_FORMAT_SETTINGS;
 use crate::connection::quote::{qualified, quote_literal};

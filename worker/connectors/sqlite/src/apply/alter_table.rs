@@ -3,13 +3,13 @@
 
 use common::base::error_code::Code;
 use common::plan::TablePlan;
-use connector_base::api::change_stream::{changed_defaults, obsolete_indexes};
+use connector_base::api::change_stream_and_applier::{changed_defaults, obsolete_indexes};
 use connector_base::{Error, Result};
 
 use crate::catalog::rowid::is_hidden_rowid;
 use crate::connection::session::{SqliteSession, args, cell, quote};
+use crate::ddl::column_and_key_clauses::column_clause;
 use crate::ddl::schema_tasks::{create_table_sql, is_explicit_index};
-use crate::ddl::sql_builder::column_clause;
 
 /// Creates the target table, or adds columns and drops indexes so that it matches `plan`. Runs in
 /// the open transaction and is idempotent.

@@ -11,7 +11,7 @@ use common::sql::condition;
 use common::sql::lexer::Syntax;
 use connector_base::Result;
 
-use super::types::canonical_type;
+use super::type_mapping::canonical_type;
 use super::virtual_tables;
 use crate::connection::session::{SqliteParams, SqliteRow, SqliteSession, args, bind, cell};
 use crate::load::metadata_tables::is_internal_name;

@@ -14,7 +14,7 @@ use connector_base::{DdlRequest, Result};
 
 use super::virtual_tables;
 use crate::connection::session::{SqliteSession, args, cell};
-use crate::ddl::sql_builder::drop_statement;
+use crate::ddl::column_and_key_clauses::drop_statement;
 use crate::load::metadata_tables::{is_internal_name, run_leased};
 
 /// Returns the schema objects in a valid creation order, and a note for each object that is not

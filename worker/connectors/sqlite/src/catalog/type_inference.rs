@@ -9,10 +9,10 @@
 use common::schema::{CanonicalType, TableSchema};
 use connector_base::Result;
 
+use super::canonical_text_validation::check_limits;
 use super::rowid::rowid_name;
-use super::types::{Affinity, canonical_type};
+use super::type_mapping::{Affinity, canonical_type};
 use super::value_conversion::write_canonical;
-use super::value_validation::check_limits;
 use crate::connection::session::{SqliteSession, args, quote};
 use crate::connection::value_types::{SqliteRowAccess, SqliteValueRef};
 

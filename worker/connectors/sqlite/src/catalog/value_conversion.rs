@@ -4,8 +4,8 @@
 
 use common::schema::CanonicalType;
 
-use super::types::Affinity;
-use super::value_validation;
+use super::canonical_text_validation;
+use super::type_mapping::Affinity;
 use crate::connection::value_types::{SqliteValue, SqliteValueRef};
 
 /// Appends a non-NULL value as a storage class tag and a payload, the cell format of
@@ -99,7 +99,9 @@ pub fn write_canonical(
         {
             out.extend_from_slice(digits);
         }
-        (_, SqliteValueRef::Text(text)) if value_validation::is_valid_text(canonical, text) => {
+        (_, SqliteValueRef::Text(text))
+            if canonical_text_validation::is_valid_text(canonical, text) =>
+        {
             out.extend_from_slice(text);
         }
         _ => return wrong(),
@@ -112,7 +114,10 @@ pub fn write_canonical(
 fn is_oversized_number(canonical: &CanonicalType, digits: &[u8]) -> bool {
     match canonical {
         CanonicalType::Int { .. } => parse::<u64>(digits).is_ok_and(|n| i64::try_from(n).is_err()),
-        _ => value_validation::is_valid_text(canonical, digits) && read_number(digits).is_err(),
+        _ => {
+            canonical_text_validation::is_valid_text(canonical, digits)
+                && read_number(digits).is_err()
+        }
     }
 }
 
@@ -201,7 +206,7 @@ pub fn read_canonical<'c>(
         T::Any => read_tagged(cell),
         T::Bytes { .. } => Ok(SqliteValueRef::Blob(cell)),
         T::Time { .. } | T::DateTime { .. } | T::Timestamp { .. } => Ok(SqliteValueRef::Text(
-            value_validation::trim_fraction_zeros(cell),
+            canonical_text_validation::trim_fraction_zeros(cell),
         )),
         T::Float32 | T::Float64 => read_float(canonical, cell),
         // TEXT affinity preserves every digit.
@@ -245,8 +250,8 @@ fn read_number(cell: &[u8]) -> Result<SqliteValueRef<'_>, String> {
         return Ok(SqliteValueRef::Int(int));
     }
     let real: f64 = parse(cell)?;
-    let exact =
-        real.is_finite() && value_validation::decimals_equal(cell, format!("{real}").as_bytes());
+    let exact = real.is_finite()
+        && canonical_text_validation::decimals_equal(cell, format!("{real}").as_bytes());
     if exact {
         Ok(SqliteValueRef::Real(real))
     } else {
@@ -299,7 +304,7 @@ fn parse<T: std::str::FromStr>(cell: &[u8]) -> Result<T, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::types::canonical_type;
+    use crate::catalog::type_mapping::canonical_type;
 
     fn canonical_text(declared: &str, stored: SqliteValueRef<'_>) -> Result<String, String> {
         let mut out = Vec::new();
@@ -406,8 +411,8 @@ mod tests {
         };
         let back = canonical_text("FLOAT4", SqliteValueRef::Real(wide)).expect("finite");
         assert_eq!(back.parse::<f32>().map(f32::to_bits), Ok(0.1f32.to_bits()));
-        assert!(value_validation::check_limits(&single, back.as_bytes()).is_ok());
-        assert!(value_validation::check_limits(&single, b"0.1").is_err());
+        assert!(canonical_text_validation::check_limits(&single, back.as_bytes()).is_ok());
+        assert!(canonical_text_validation::check_limits(&single, b"0.1").is_err());
     }
 
     #[test]
@@ -476,7 +481,8 @@ mod tests {
     #[test]
     fn declared_size_limits_are_enforced() {
         let check = |declared: &str, cell: &str| {
-            value_validation::check_limits(&canonical_type(declared), cell.as_bytes()).is_ok()
+            canonical_text_validation::check_limits(&canonical_type(declared), cell.as_bytes())
+                .is_ok()
         };
         assert!(check("VARCHAR(3)", "äöü") && !check("VARCHAR(3)", "abcd"));
         assert!(check("VARBINARY(2)", "ab") && !check("VARBINARY(2)", "abc"));

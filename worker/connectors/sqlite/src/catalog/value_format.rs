@@ -2,9 +2,9 @@
 //! storage class tag, and canonical cells.
 
 use common::schema::{CanonicalType, Column, SchemaObject};
-use connector_base::api::value_format::{FormatStyle, ValueFormat};
+use connector_base::api::native_value_conversion::{FormatStyle, ValueFormat};
 
-use super::types::Affinity;
+use super::type_mapping::Affinity;
 use super::value_conversion::{read_canonical, read_tagged, write_canonical, write_tagged};
 
 struct SqliteValueFormat {

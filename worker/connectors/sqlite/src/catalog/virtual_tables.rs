@@ -11,7 +11,7 @@ use common::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
 use connector_base::Result;
 
 use crate::connection::session::{SqliteSession, args, cell, quote};
-use crate::ddl::sql_builder::drop_statement;
+use crate::ddl::column_and_key_clauses::drop_statement;
 
 /// The schema object kind of a virtual table.
 pub const VIRTUAL_TABLE_KIND: &str = "virtual table";

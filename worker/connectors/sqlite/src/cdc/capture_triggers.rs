@@ -10,7 +10,7 @@ use common::plan::TablePlan;
 use common::schema::TableSchema;
 use connector_base::Result;
 
-use super::replace_conflicts::{UniqueConflict, unique_conflicts};
+use super::replace_conflict_capture::{UniqueConflict, unique_conflicts};
 use crate::catalog::rowid::rowid_name;
 use crate::connection::session::{SqliteSession, quote};
 

@@ -11,7 +11,7 @@ use common::plan::TablePlan;
 use connector_base::{ReadRequest, Result};
 
 use super::capture_triggers::{CHANGES_TABLE, OP_CONFLICT, OP_DELETE, OP_INSERT, TableCapture};
-use super::change_batches::{ChangeIdRange, PendingChangeBatch, SinkClosed, TransactionSink};
+use super::net_change_reader::{ChangeIdRange, PendingChangeBatch, SinkClosed, TransactionSink};
 use crate::catalog::rowid::rowid_name;
 use crate::connection::session::{SqliteSession, args, bind, cell, quote};
 use crate::read::row_decoder::{SqliteRowDecoder, subquery_alias};

@@ -10,12 +10,12 @@
 //! Writes by connections that disable triggers (`SQLITE_DBCONFIG_ENABLE_TRIGGER`) are not captured.
 
 mod capture_triggers;
-mod change_batches;
+mod change_stream;
 mod keyless_changes;
+mod net_change_reader;
 mod position;
-mod replace_conflicts;
+mod replace_conflict_capture;
 mod schema_drift;
-mod stream;
 
 use std::path::Path;
 
@@ -26,7 +26,7 @@ use common::base::shell_quoting::shell_word;
 use common::cdc::{CdcAvailability, LogOrder, LogState, Position, StartPosition};
 use common::plan::TablePlan;
 use common::schema::{SchemaObject, TableSchema};
-use connector_base::shared::preflight::cdc_blockers::CdcBlockers;
+use connector_base::shared::preflight::cdc_problem_collector::CdcBlockers;
 use connector_base::{
     CaptureSetupRequest, ChangeStream, Error, Result, Role, SourceTransaction, StreamRequest,
 };
@@ -430,7 +430,7 @@ pub async fn open_change_stream(
     request: StreamRequest,
 ) -> Result<Box<dyn ChangeStream>> {
     Ok(Box::new(
-        stream::SqliteChangeStream::start(path, request).await?,
+        change_stream::SqliteChangeStream::start(path, request).await?,
     ))
 }
 

@@ -5,7 +5,7 @@ use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::base::limits;
 use common::engine::type_name_parser::contains_word;
-use connector_base::api::change_stream::DdlEffect;
+use connector_base::api::change_stream_and_applier::DdlEffect;
 use connector_base::{Error, Result};
 
 use super::capture_triggers::{

@@ -1,5 +1,5 @@
 //! SQLite sessions, SQL quoting, parameter and result values, and lock wait diagnostics.
 
-pub(crate) mod lock_waits;
+pub(crate) mod lock_holders;
 pub(crate) mod session;
 pub(crate) mod value_types;

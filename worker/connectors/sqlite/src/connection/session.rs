@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::lock_waits::LockWaitGuard;
+use super::lock_holders::LockWaitGuard;
 use super::value_types::SqliteValue;
 pub use super::value_types::{SqliteParams, SqliteRow, args, bind, cell};
 use crate::error::{classify, is_busy};

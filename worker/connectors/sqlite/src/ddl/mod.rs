@@ -1,4 +1,4 @@
 //! Generates and runs the DDL that creates tables and indexes on a target.
 
+pub(crate) mod column_and_key_clauses;
 pub(crate) mod schema_tasks;
-pub(crate) mod sql_builder;

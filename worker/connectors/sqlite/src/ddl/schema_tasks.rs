@@ -14,7 +14,7 @@ use common::spec::job::TargetMode;
 use connector_base::shared::fault_injection;
 use connector_base::{DdlRequest, Error, Result};
 
-use super::sql_builder::{column_clause, foreign_key_clause, quoted_list};
+use super::column_and_key_clauses::{column_clause, foreign_key_clause, quoted_list};
 use crate::catalog::inspection::{AUTO_INDEX_PREFIX, read_create_statements, read_indexes};
 use crate::catalog::rowid::is_hidden_rowid;
 use crate::catalog::schema_objects;

@@ -10,7 +10,7 @@ use common::schema::{CanonicalType, CellForm};
 use connector_base::{Error, Result};
 use rusqlite::Connection;
 
-use crate::catalog::types::Affinity;
+use crate::catalog::type_mapping::Affinity;
 use crate::catalog::value_conversion::{read_canonical, read_tagged};
 use crate::connection::session::{SqliteErrorContext, SqliteSession, quote};
 use crate::connection::value_types::{SqliteValue, SqliteValueRef};

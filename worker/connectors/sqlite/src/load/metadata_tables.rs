@@ -14,7 +14,7 @@ use common::base::id::{JobUid, PartitionNo};
 use common::cdc::Checkpoint;
 use common::plan::LoadSummary;
 use common::protocol::lease::{Epoch, TxnId};
-use connector_base::api::change_stream::{StoredCheckpoints, parse_checkpoint};
+use connector_base::api::change_stream_and_applier::{StoredCheckpoints, parse_checkpoint};
 use connector_base::{DdlRequest, Error, Result};
 
 use crate::connection::session::{SqliteSession, args, bind, cell};

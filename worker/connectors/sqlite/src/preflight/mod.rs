@@ -2,19 +2,21 @@
 //! [`Check`]. The source is opened read-only. On the target, the write lock is acquired briefly and
 //! released.
 
-pub(crate) mod constraint_violations;
+pub(crate) mod index_key_size;
 
 use std::path::Path;
 
 use common::base::error_code::{Code, ErrorClass};
 use common::cdc::FollowMode;
 use common::plan::preflight_result::{Check, CheckScope};
-use connector_base::shared::preflight::check_results::{check_not_run, object_conflict_check};
+use connector_base::shared::preflight::check_result_builders::{
+    check_not_run, object_conflict_check,
+};
 use connector_base::{CheckRequest, Error, Result, Role};
 
+use crate::catalog::adapt_source_tables::describe_orphans;
 use crate::catalog::rowid::rowid_name;
 use crate::catalog::schema_objects::check_object_conflicts;
-use crate::catalog::table_adaptation::describe_orphans;
 use crate::connection::session::{OpenMode, SqliteSession, args, cell, literal, quote};
 use crate::error::{is_corruption, needs_app_extension};
 use crate::{SqliteConnector, file_bytes};

@@ -6,13 +6,13 @@ use common::base::error_code::Code;
 use common::row::batch::{CellCursor, RowBatch};
 use common::schema::{Column, Engine, TableSchema};
 use common::spec::job::JobSpec;
-use connector_base::api::value_format::BatchConverter;
+use connector_base::api::native_value_conversion::BatchConverter;
 use connector_base::{Error, ReadRequest, Result};
 use rusqlite::{Connection, params_from_iter};
 
 use super::row_decoder::{SqliteRowDecoder, subquery_alias};
+use crate::catalog::adapt_source_tables::{demote_primary_key, restore_dynamic_types};
 use crate::catalog::rowid::rowid_name;
-use crate::catalog::table_adaptation::{demote_primary_key, restore_dynamic_types};
 use crate::catalog::type_inference::infer_types_from_rows;
 use crate::catalog::value_conversion::read_tagged;
 use crate::connection::value_types::{self, SqliteRowAccess, SqliteValueRef};

@@ -5,4 +5,4 @@ pub(crate) mod key_sampling;
 pub(crate) mod reader;
 pub(crate) mod row_decoder;
 pub(crate) mod snapshot;
-pub(crate) mod write_detection;
+pub(crate) mod source_write_detection;

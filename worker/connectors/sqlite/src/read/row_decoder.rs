@@ -12,10 +12,10 @@ use common::row::batch::RowBatch;
 use common::schema::{CanonicalType, CellForm};
 use connector_base::{Error, ReadRequest, Result};
 
+use crate::catalog::canonical_text_validation::check_limits;
 use crate::catalog::rowid::rowid_name;
-use crate::catalog::types::Affinity;
+use crate::catalog::type_mapping::Affinity;
 use crate::catalog::value_conversion::{cast_expression, excerpt, write_canonical, write_tagged};
-use crate::catalog::value_validation::check_limits;
 use crate::connection::session::quote;
 use crate::connection::value_types::{SqliteRowAccess, SqliteValueRef};
 

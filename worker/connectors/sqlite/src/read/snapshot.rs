@@ -12,11 +12,11 @@ use common::schema::WriteCounters;
 use connector_base::api::snapshot::{
     Snapshot, SnapshotRequest, snapshot_lost_error, table_invalidated_error,
 };
-use connector_base::shared::read::snapshot_pool::{BorrowedSession, SnapshotPool};
+use connector_base::shared::read::snapshot_session_pool::{BorrowedSession, SnapshotPool};
 use connector_base::{ReadRequest, Result, Role, SourceReader};
 
 use super::reader::{SqliteReader, row_count};
-use super::write_detection;
+use super::source_write_detection;
 use crate::connection::session::{OpenMode, SqliteSession};
 
 /// A consistent view of a SQLite database: either open read transactions, or a change marker that
@@ -33,7 +33,7 @@ pub enum SqliteSnapshot {
 pub async fn open_snapshot(path: &Path, request: &SnapshotRequest) -> Result<SqliteSnapshot> {
     let mut first = open_snapshot_session(path).await?;
     if request.protected.is_empty() && !first.is_wal_mode().await? {
-        let marker = write_detection::change_marker(path).await?;
+        let marker = source_write_detection::change_marker(path).await?;
         first.close().await;
         return Ok(SqliteSnapshot::WhileUnchanged {
             path: path.to_owned(),
@@ -63,7 +63,7 @@ impl SqliteSnapshot {
             SqliteSnapshot::Held(pool) => Arc::clone(pool),
             SqliteSnapshot::WhileUnchanged { path, mark, .. } => {
                 let session = open_snapshot_session(path).await?;
-                if write_detection::change_marker(path).await? != *mark {
+                if source_write_detection::change_marker(path).await? != *mark {
                     return Err(table_invalidated_error(
                         &request.table,
                         "the database was modified after the snapshot was taken",

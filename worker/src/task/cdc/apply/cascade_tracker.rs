@@ -21,11 +21,11 @@ use common::cdc::foreign_key_cascade::{self, Cascade, Cascades, PendingCascades,
 use common::cdc::net_changes::OwnedRow;
 use common::plan::TablePlan;
 use common::schema::{CanonicalType, TableSchema};
-use connector_base::api::row_search::columns_at;
+use connector_base::api::foreign_key_row_search::columns_at;
 use connector_base::{Error, Result};
 
-use super::keyless_tables::KeylessSnapshots;
-use crate::runtime::unit_context::TaskContext;
+use super::keyless_snapshot_filter::KeylessSnapshots;
+use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::{ReplicatedTables, RowChange};
 
 /// Maximum number of parent values to remember. Verification finds differences caused by any others.

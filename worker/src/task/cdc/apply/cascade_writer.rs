@@ -9,7 +9,7 @@ use common::cdc::foreign_key_cascade::{Cascade, CascadeEffect, PendingCascades, 
 use common::cdc::net_changes::{NetChanges, OwnedRow};
 use common::row::batch::RowBatch;
 use connector_base::Result;
-use connector_base::api::row_search::{RowSearch, SearchCondition};
+use connector_base::api::foreign_key_row_search::{RowSearch, SearchCondition};
 
 use super::cascade_tracker::{CascadeTracker, has_text_column};
 use super::target_session::ApplySession;

@@ -7,14 +7,14 @@ use common::base::fault_injection::Fault;
 use common::base::id::Millis;
 use common::cdc::{Checkpoint, LogOrder, Position, StartPosition, UnreplicatedTables};
 use common::plan::TablePlan;
-use connector_base::api::change_stream::{SKIP_ALL_CHANGES, WRITE_BASELINE_LANE};
+use connector_base::api::change_stream_and_applier::{SKIP_ALL_CHANGES, WRITE_BASELINE_LANE};
 use connector_base::shared::clock::now_ms;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result, StreamRequest};
 
 use super::source_clock::SourceClock;
 use super::target_session::ApplySession;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 
 /// Tracks the committed checkpoint and builds the next one.
 pub struct Checkpointer {

@@ -5,7 +5,7 @@ use connector_base::Result;
 use connector_base::shared::clock::now_ms;
 
 use crate::runtime::progress_meter::WaitOn;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 
 /// Tolerance for logs with one-second resolution, whose timestamps are reported as mid-second.
 const TOLERANCE_MS: u64 = 1_000;

@@ -9,14 +9,14 @@ use common::cdc::{Checkpoint, FollowMode, StartPosition};
 use common::plan::TablePlan;
 use common::protocol::lease::WorkUnit;
 use common::spec::job::JobSpec;
-use connector_base::api::change_stream::{
+use connector_base::api::change_stream_and_applier::{
     StoredCheckpoints, WRITE_BASELINE_LANE, parse_checkpoint,
 };
 use connector_base::{ApplierRequest, Error, Result, TargetApplier, WriteBaselineRequest};
 
 use super::table_errors::with_table_context;
 use crate::runtime::progress_meter::{ProgressMeter, WaitOn};
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables};
 
 /// The values of a row's key columns.

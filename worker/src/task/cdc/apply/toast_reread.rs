@@ -14,7 +14,7 @@ use common::base::limits;
 use common::cdc::LogOrder;
 use common::cdc::net_changes::{NetChanges, RowPatch};
 use common::row::batch::RowBatch;
-use connector_base::api::change_stream::SourceTransaction;
+use connector_base::api::change_stream_and_applier::SourceTransaction;
 use connector_base::{CdcSource, Connector, Error, FetchRequest, LookupSnapshot, Result};
 use tokio::time::{Instant, sleep};
 

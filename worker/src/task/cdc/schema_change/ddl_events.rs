@@ -15,16 +15,16 @@ use common::plan::{Plan, TablePlan};
 use common::schema::{
     Column, ColumnDefault, ExistingObjects, PartitionRole, TableRef, TableSchema,
 };
-use common::verify::{schema_diff, schema_drift};
-use connector_base::api::change_stream::{AddedColumn, DdlEffect, SchemaChangeEvent};
+use common::verify::{schema_diff, schema_drift_and_failures};
+use connector_base::api::change_stream_and_applier::{AddedColumn, DdlEffect, SchemaChangeEvent};
 use connector_base::{Connector, Error, Result, Role};
 
 use super::indexes_and_constraints::{
     self, columns_changed, dropped_unique_key, has_same_row_layout, replan_table,
 };
 use super::new_tables;
-use crate::runtime::unit_context::TaskContext;
-use crate::task::cdc::apply::ApplyBuffer;
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::cdc::apply::buffer::ApplyBuffer;
 
 /// Maximum length of a DDL statement in messages, in characters.
 const STATEMENT_CHARS_MAX: usize = 200;
@@ -331,7 +331,7 @@ fn drift_error_with_remedies(
             ctx,
             drift,
             "the table no longer exists on the source",
-            schema_drift::RELOAD_DROPPED_HINT,
+            schema_drift_and_failures::RELOAD_DROPPED_HINT,
             created,
         );
     }

@@ -6,19 +6,23 @@
 
 use common::base::error_code::ErrorClass;
 use common::base::id::TableNo;
-use common::cdc::plan_revision;
+use common::cdc::refresh_planned_objects;
 use common::protocol::task::TaskKind;
 use common::schema::{CanonicalType, Column, SchemaObject, TableSchema};
 use common::spec::job::DriftMode;
 use connector_base::{Error, Result, Role};
 
 use super::ddl_events;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::{ApplyBuffer, CdcTask};
 
 /// Returns the user-defined types that the job created on the target.
 pub fn planned_types(ctx: &TaskContext) -> Vec<SchemaObject> {
-    let objects = ctx.job.plan.iter().flat_map(plan_revision::former_objects);
+    let objects = ctx
+        .job
+        .plan
+        .iter()
+        .flat_map(refresh_planned_objects::former_objects);
     let types = objects.filter(|object| object.kind == "type");
     types.cloned().collect()
 }

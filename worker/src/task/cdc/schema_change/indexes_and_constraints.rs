@@ -18,8 +18,8 @@ use common::schema::{
 };
 use connector_base::Result;
 
-use crate::runtime::unit_context::TaskContext;
-use crate::task::cdc::apply::ApplyBuffer;
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::cdc::apply::buffer::ApplyBuffer;
 use crate::task::inspect::table_selection;
 
 /// The reason shown for reloading a table that cannot be altered in place.

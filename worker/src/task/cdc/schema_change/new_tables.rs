@@ -6,7 +6,7 @@ use common::plan::{TablePlan, naming};
 use common::schema::TableSchema;
 use connector_base::Result;
 
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 
 /// Returns the source tables that match the job's patterns but are not in its plan.
 pub fn find_new_tables(

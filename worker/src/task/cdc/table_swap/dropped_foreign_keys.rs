@@ -9,7 +9,7 @@ use common::schema::{ForeignKey, TableSchema};
 use connector_base::Result;
 
 use crate::connector;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 
 /// Describes the unplanned foreign keys from and to the tables that the job `reload` copied.
 pub async fn find_unplanned_keys(

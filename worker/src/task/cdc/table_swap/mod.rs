@@ -26,7 +26,7 @@ use connector_base::{Error, Result, TableSwap};
 use super::ApplyBuffer;
 use crate::connector;
 use crate::runtime::progress_meter::ProgressMeter;
-use crate::runtime::unit_context::TaskContext;
+use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc;
 
 pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {

@@ -13,8 +13,8 @@ use connector_base::{Connector, Result};
 use tokio::time::sleep;
 
 use crate::runtime::progress_meter::WaitOn;
-use crate::runtime::unit_context::TaskContext;
-use crate::task::schema::drift_detection;
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::inspect::schema_drift;
 
 /// Attempts to open several sessions while nothing is committed, and the pause after each.
 const ATTEMPTS: u32 = 4;
@@ -29,7 +29,7 @@ pub async fn take(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<Sn
         .await
     {
         Ok(taken) => Ok(register_snapshot(ctx, taken)),
-        Err(error) => Err(drift_detection::explain_snapshot_error(ctx, error).await),
+        Err(error) => Err(schema_drift::explain_snapshot_error(ctx, error).await),
     }
 }
 

@@ -18,8 +18,8 @@ use connector_base::{Error, Result};
 
 use self::row_writer::{RepairOperation, RepairWriter};
 use super::range_comparison::{self, RangeComparer};
-use super::range_reader::RangeReader;
-use crate::runtime::unit_context::TaskContext;
+use super::range_hashing::RangeReader;
+use crate::runtime::work_unit_context::TaskContext;
 
 pub async fn run(
     ctx: &TaskContext,

@@ -16,7 +16,7 @@ use common::verify::row_diff::RowMismatch;
 use connector_base::{ApplierRequest, Error, Result, TargetApplier};
 use tokio::time::Instant;
 
-use crate::task::verify::range_reader::RangeReader;
+use crate::task::verify::range_hashing::RangeReader;
 
 /// The operation that a repair applies to rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use std::time::Duration;
 use common::base::id::JobUid;
 use common::cdc::{ChangeOp, Position, StartPosition};
 use common::plan::TablePlan;
-use connector_base::api::change_stream::{
+use connector_base::api::change_stream_and_applier::{
     CaptureSetupRequest, ChangeEvent, ChangeStream, StreamRequest,
 };
 use connector_base::{CdcSource, LeaseCheck};

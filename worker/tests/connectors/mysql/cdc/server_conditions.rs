@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use common::base::error_code::{Code, ErrorClass};
 use connector_base::CdcSource;
-use connector_base::api::change_stream::ChangeEvent;
+use connector_base::api::change_stream_and_applier::ChangeEvent;
 use mysql_async::prelude::Queryable;
 use test_support::servers::mysql9::Mysql9;
 use test_support::wait::{secs, until};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use common::cdc::Position;
 use common::plan::TablePlan;
-use connector_base::api::change_stream::{ChangeEvent, DdlEffect, StreamRequest};
+use connector_base::api::change_stream_and_applier::{ChangeEvent, DdlEffect, StreamRequest};
 use connector_base::{CdcSource, Connector, Role};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;

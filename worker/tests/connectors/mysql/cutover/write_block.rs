@@ -9,7 +9,7 @@ use common::base::id::TableNo;
 use common::cutover::SequenceValue;
 use common::plan::preflight_result::{CheckOutcome, CheckScope};
 use common::schema::TableSchema;
-use connector_base::api::change_stream::WRITE_BASELINE_LANE;
+use connector_base::api::change_stream_and_applier::WRITE_BASELINE_LANE;
 use connector_base::{
     CdcSource, CutoverRole, ExternalWrites, WriteBaselineRequest, WriteBlockRequest, WriteBlocker,
 };

@@ -10,7 +10,7 @@ use common::protocol::lease::Epoch;
 use common::protocol::task::TaskKind;
 use common::schema::CellForm;
 use common::spec::job::JobSpec;
-use connector_base::api::change_stream::WRITE_BASELINE_LANE;
+use connector_base::api::change_stream_and_applier::WRITE_BASELINE_LANE;
 use connector_base::{
     ApplierRequest, Connector, DdlRequest, ExternalWrites, LeaseCheck, Role, TargetApplier,
     TargetConnector, WriteBaselineRequest,

@@ -3,7 +3,7 @@
 
 use common::base::id::TableNo;
 use common::schema::CellForm;
-use connector_base::api::change_stream::{ChangeEvent, DdlEffect};
+use connector_base::api::change_stream_and_applier::{ChangeEvent, DdlEffect};
 use connector_base::{CdcSource, FetchRequest};
 
 use super::{

@@ -17,7 +17,7 @@ use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use common::schema::{CellForm, Engine};
 use common::spec::job::JobSpec;
-use connector_base::api::change_stream::ChangeEvent;
+use connector_base::api::change_stream_and_applier::ChangeEvent;
 use connector_base::{
     CaptureSetupRequest, CdcSource, ChangeStream, Connector, LeaseCheck, ReadRequest, Role,
     StreamRequest,

@@ -9,7 +9,7 @@ use common::cdc::{CdcAvailability, LogOrder, StartPosition};
 use common::row::batch::RowBatch;
 use common::schema::{CellForm, TableSchema};
 use common::spec::job::{Endpoint, JobSpec};
-use connector_base::api::change_stream::ChangeEvent;
+use connector_base::api::change_stream_and_applier::ChangeEvent;
 use connector_base::{
     CdcSource, ChangeStream, Connector, Error, FetchRequest, ReadRequest, WaitCondition,
 };

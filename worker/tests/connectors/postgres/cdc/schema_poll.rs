@@ -6,7 +6,7 @@ use common::base::id::JobUid;
 use common::cdc::{Position, StartPosition};
 use common::plan::TablePlan;
 use common::schema::CellForm;
-use connector_base::api::change_stream::{
+use connector_base::api::change_stream_and_applier::{
     ChangeEvent, DdlEffect, SKIP_ALL_CHANGES, SchemaChangeEvent,
 };
 use connector_base::{CdcSource, ChangeStream};

@@ -2,7 +2,7 @@
 //! of docs/reference/ddl-statements.md.
 
 use common::schema::CellForm;
-use connector_base::api::change_stream::{ChangeEvent, DdlEffect};
+use connector_base::api::change_stream_and_applier::{ChangeEvent, DdlEffect};
 use connector_base::{CdcSource, ChangeStream};
 use tokio::time::timeout;
 

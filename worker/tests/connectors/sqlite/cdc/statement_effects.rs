@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use common::cdc::LogOrder;
 use connector_base::ChangeStream;
-use connector_base::api::change_stream::{ChangeEvent, DdlEffect};
+use connector_base::api::change_stream_and_applier::{ChangeEvent, DdlEffect};
 use tokio::time::timeout;
 
 use super::fixture::initial_copy;

@@ -22,7 +22,7 @@ use connector_base::shared::clock::now_ms;
 use connector_base::{Error, Result};
 use futures::{StreamExt, TryStreamExt};
 
-use super::job_records::BackupJobRecords;
+use super::two_phase_commit_records::BackupJobRecords;
 use crate::incremental::change_file_writer::CHANGES_PREFIX;
 use crate::store::object_operations::{ListedObject, ObjectCreateOutcome, StoreFolder};
 

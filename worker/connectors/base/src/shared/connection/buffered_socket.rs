@@ -15,7 +15,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
 use super::lazy_timeout::with_lazy_timeout;
-use crate::shared::read::memory_budget::MemoryReservation;
+use crate::shared::read::large_row_memory_budget::MemoryReservation;
 use crate::shared::tls::TlsConfig;
 
 /// Idle time before a TCP keepalive probe. NAT gateways and firewalls drop connections that are idle for minutes.

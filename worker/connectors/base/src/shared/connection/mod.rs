@@ -2,9 +2,9 @@
 //! statement counts.
 
 pub mod buffered_socket;
-pub mod instance_pin;
 pub mod lazy_timeout;
+pub mod own_statement_counts;
 pub mod percent_decoding;
 pub mod secrets;
+pub mod server_instance_pin;
 pub mod socket_relay;
-pub mod statement_counts;

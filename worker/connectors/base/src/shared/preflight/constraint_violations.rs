@@ -4,7 +4,7 @@
 use common::plan::preflight_result::Check;
 use common::schema::{ForeignKey, TableSchema};
 
-use super::row_checks::{self, RowCheckMessages, RowCheckQuery, RowCounter};
+use super::invalid_row_counts::{self, RowCheckMessages, RowCheckQuery, RowCounter};
 
 const MESSAGES: RowCheckMessages = RowCheckMessages {
     name: "broken-rows",
@@ -20,7 +20,7 @@ const MESSAGES: RowCheckMessages = RowCheckMessages {
 /// of the foreign keys among them.
 pub async fn check(counter: &mut dyn RowCounter, tables: &[TableSchema]) -> Check {
     let questions = violation_queries(counter, tables);
-    row_checks::check(counter, questions, MESSAGES).await
+    invalid_row_counts::check(counter, questions, MESSAGES).await
 }
 
 fn violation_queries(counter: &dyn RowCounter, tables: &[TableSchema]) -> Vec<RowCheckQuery> {

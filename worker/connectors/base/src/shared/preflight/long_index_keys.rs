@@ -6,7 +6,7 @@
 use common::plan::preflight_result::Check;
 use common::schema::{CanonicalType, Column, Engine, TableSchema};
 
-use super::row_checks::{self, RowCheckMessages, RowCheckQuery, RowCounter};
+use super::invalid_row_counts::{self, RowCheckMessages, RowCheckQuery, RowCounter};
 
 const MESSAGES: RowCheckMessages = RowCheckMessages {
     name: "long-keys",
@@ -57,7 +57,7 @@ pub async fn check(
     if queries.is_empty() {
         return None;
     }
-    Some(row_checks::check(counter, queries, MESSAGES).await)
+    Some(invalid_row_counts::check(counter, queries, MESSAGES).await)
 }
 
 /// Returns the description and columns of the primary key and of each index on complete column

@@ -9,7 +9,7 @@ use common::plan::naming::shell_word;
 use common::schema::SchemaObject;
 use common::spec::job;
 
-use super::check_results::format_name_list;
+use super::check_result_builders::format_name_list;
 use crate::{Error, Result};
 
 const NAMES_SHOWN_MAX: usize = 10;

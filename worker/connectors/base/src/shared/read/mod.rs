@@ -2,6 +2,6 @@
 //! sessions.
 
 pub mod batch_channel;
-pub(crate) mod memory_budget;
+pub(crate) mod large_row_memory_budget;
 pub mod row_count;
-pub mod snapshot_pool;
+pub mod snapshot_session_pool;

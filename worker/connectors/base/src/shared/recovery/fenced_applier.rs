@@ -20,8 +20,10 @@ use super::{
     RecoverySession, StatementErrorKind, StatementResult, kill_session, recovery_deadline,
     wait_before_retry,
 };
-use crate::api::change_stream::{ApplierRequest, StoredCheckpoints, TableSwap, TargetApplier};
-use crate::api::row_search::RowSearch;
+use crate::api::change_stream_and_applier::{
+    ApplierRequest, StoredCheckpoints, TableSwap, TargetApplier,
+};
+use crate::api::foreign_key_row_search::RowSearch;
 use crate::shared::fault_injection;
 use crate::{Error, Result};
 

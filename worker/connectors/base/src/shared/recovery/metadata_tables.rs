@@ -16,7 +16,7 @@ use common::plan::LoadSummary;
 use common::protocol::lease::{Epoch, TxnId};
 
 use super::{RecoverySession, SessionId, StatementErrorKind, StatementResult};
-use crate::api::change_stream::parse_checkpoint;
+use crate::api::change_stream_and_applier::parse_checkpoint;
 use crate::shared::fault_injection;
 use crate::{Error, Result};
 

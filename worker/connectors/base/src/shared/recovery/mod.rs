@@ -12,10 +12,10 @@
 //! prepared transactions, never from a statement's response alone.
 
 pub mod discard_partitions;
+pub mod end_of_job_cleanup;
 pub mod fenced_applier;
-pub mod job_lock;
 pub mod metadata_tables;
-pub mod resolve_transactions;
+pub mod table_creation_lock;
 pub mod two_phase_writer;
 
 use std::time::{Duration, Instant};

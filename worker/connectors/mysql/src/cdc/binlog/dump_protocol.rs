@@ -17,12 +17,12 @@ use mysql_common::proto::MySerialize;
 use zstd::stream::read::Decoder;
 
 use super::position::BinlogCoordinates;
+use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::packet_framing::{
     END, ERROR, HEADER, OK, PACKET_MAX, parse_error_packet, payload_length, read_packet,
     send_packet,
 };
 use crate::connection::session::MysqlHost;
-use crate::connection::text_protocol::TextProtocolClient;
 
 /// A binlog dump connection that decompresses transactions incrementally.
 pub struct BinlogDump {

@@ -1,5 +1,5 @@
 //! Decodes binlog rows events into batches of row changes.
 
-pub mod change_batches;
 pub mod rows_event;
+pub mod transaction_decoder;
 pub mod value;

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use connector_base::api::change_stream::{AddedColumn, DdlEffect};
+use connector_base::api::change_stream_and_applier::{AddedColumn, DdlEffect};
 
 use super::{AffectedTables, REASON_DROPPED, REASON_UNKNOWN, StatementClass, StatementClassifier};
 

@@ -11,7 +11,7 @@ mod xid;
 use std::ops::Range;
 
 use common::base::id::TableNo;
-use connector_base::api::change_stream::{AddedColumn, DdlEffect};
+use connector_base::api::change_stream_and_applier::{AddedColumn, DdlEffect};
 
 pub use self::table_resolver::TableResolver;
 pub use self::xid::Xid;

@@ -10,7 +10,7 @@ use super::{BinlogChangeStream, GroupOutcome};
 use crate::cdc::binlog::decompression::decompress_event;
 use crate::cdc::binlog::position::BinlogCoordinates;
 use crate::cdc::binlog::query_event::BinlogStatement;
-use crate::cdc::decode::change_batches::{self, RowEventKind};
+use crate::cdc::decode::transaction_decoder::{self, RowEventKind};
 use crate::cdc::prerequisites::binlog_unusable_error;
 use crate::cdc::statement_classifier::{StatementClass, Xid, classify_statement};
 
@@ -42,7 +42,7 @@ impl BinlogChangeStream {
         if !inner {
             self.advance_position(&header);
         }
-        match change_batches::row_event_kind(number) {
+        match transaction_decoder::row_event_kind(number) {
             RowEventKind::Map => {
                 let found = self.table_ids.note(&self.names, &mut self.decoder, data)?;
                 if let (Some((table, misfit)), Some(group)) = (found, &mut self.group) {
@@ -235,9 +235,10 @@ impl BinlogChangeStream {
             },
             StatementClass::Truncate(table) => {
                 match self.group.as_mut().filter(|_| in_transaction) {
-                    Some(group) => {
-                        group.push(change_batches::TRUNCATE, &u64::from(table.0).to_le_bytes())
-                    }
+                    Some(group) => group.push(
+                        transaction_decoder::TRUNCATE,
+                        &u64::from(table.0).to_le_bytes(),
+                    ),
                     None => self.emit_truncate(table, seconds),
                 }
                 Ok(())

@@ -16,7 +16,7 @@ use common::base::error_code::Code;
 use common::base::id::{Millis, TableNo};
 use common::base::limits;
 use common::cdc::{ChangeOp, LogOrder, Position};
-use connector_base::api::change_stream::{
+use connector_base::api::change_stream_and_applier::{
     ChangeEvent, ChangeStream, SchemaChangeEvent, SourceTransaction,
 };
 use connector_base::{Error, Result, Role};
@@ -26,7 +26,7 @@ use self::transaction_buffer::{BufferedEvents, EventGroup, Gtid};
 use super::binlog::event_receiver::BinlogReceiver;
 use super::binlog::position::{BinlogCoordinates, BinlogPosition};
 use super::binlog::status_queries;
-use super::decode::change_batches::{ChangeBatchDecoder, TableIdCache};
+use super::decode::transaction_decoder::{ChangeBatchDecoder, TableIdCache};
 use super::indirect_writes::StoredPrograms;
 use super::statement_classifier::{TableResolver, Xid};
 use crate::connection::session::{MysqlHost, SessionUse};

@@ -10,7 +10,9 @@ use std::collections::BTreeSet;
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
 use common::cdc::Position;
-use connector_base::api::change_stream::{DdlEffect, SchemaChangeEvent, is_change_skipped};
+use connector_base::api::change_stream_and_applier::{
+    DdlEffect, SchemaChangeEvent, is_change_skipped,
+};
 use connector_base::{Error, Result};
 
 use super::BinlogChangeStream;

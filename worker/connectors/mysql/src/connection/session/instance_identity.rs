@@ -1,7 +1,7 @@
 //! Identifies the MySQL or MariaDB server behind a connection. The members of a Galera cluster count as one server,
 //! because every session waits for the commits of the other members.
 
-use connector_base::shared::connection::instance_pin::{InstanceObservation, number_column};
+use connector_base::shared::connection::server_instance_pin::{InstanceObservation, number_column};
 
 use super::{MysqlHost, MysqlSession};
 use crate::error::MysqlError;

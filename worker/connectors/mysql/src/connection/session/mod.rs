@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::limits;
 use connector_base::shared::connection::lazy_timeout::with_lazy_timeout;
-use connector_base::shared::connection::statement_counts;
+use connector_base::shared::connection::own_statement_counts;
 use connector_base::{Error, Role};
 use futures::FutureExt;
 use mysql_async::prelude::Queryable;
@@ -131,7 +131,7 @@ impl MysqlHost {
             Ok(Ok(conn)) => conn,
         };
         // Count the driver's eventual COM_QUIT, which the server includes in `Questions`.
-        statement_counts::record_statement(&self.name);
+        own_statement_counts::record_statement(&self.name);
         let mut session = MysqlSession {
             conn: Some(conn),
             name: self.name.clone(),
@@ -221,7 +221,7 @@ impl MysqlSession {
         named: &str,
         deadline_ms: u64,
     ) -> Result<StatementOutcome, MysqlError> {
-        statement_counts::record_statement(&self.name);
+        own_statement_counts::record_statement(&self.name);
         let conn = self.conn()?;
         let ran = timeout(Duration::from_millis(deadline_ms), conn.query_drop(sql)).await;
         let done = StatementOutcome::from_conn(conn);
@@ -239,7 +239,7 @@ impl MysqlSession {
         let conn = self.conn()?;
         let ran = timeout(Duration::from_millis(deadline_ms), async {
             // The server counts each statement separately in `Questions`.
-            statement_counts::record_statement(&name);
+            own_statement_counts::record_statement(&name);
             let mut result = conn.query_iter(sql).await?;
             let mut all = Vec::new();
             loop {
@@ -251,7 +251,7 @@ impl MysqlSession {
                     result.drop_result().await?;
                     return Ok(all);
                 }
-                statement_counts::record_statement(&name);
+                own_statement_counts::record_statement(&name);
                 result.next().await?;
             }
         })
@@ -261,7 +261,7 @@ impl MysqlSession {
 
     /// Starts a statement whose rows are then fetched by [`MysqlSession::next_row`].
     pub async fn start(&mut self, sql: &str) -> Result<(), MysqlError> {
-        statement_counts::record_statement(&self.name);
+        own_statement_counts::record_statement(&self.name);
         let deadline = Duration::from_millis(self.read_deadline_ms);
         let conn = self.conn()?;
         let ran = timeout(deadline, async {
@@ -331,7 +331,7 @@ impl MysqlSession {
         sql: &str,
         deadline_ms: u64,
     ) -> Result<Vec<mysql_async::Row>, MysqlError> {
-        statement_counts::record_statement(&self.name);
+        own_statement_counts::record_statement(&self.name);
         let conn = self.conn()?;
         let deadline = Duration::from_millis(deadline_ms);
         let rows = timeout(deadline, conn.query(sql)).await;
@@ -572,7 +572,7 @@ impl MysqlSession {
         rows: Vec<Vec<Value>>,
         named: &str,
     ) -> Result<StatementOutcome, MysqlError> {
-        statement_counts::record_statement(&self.name);
+        own_statement_counts::record_statement(&self.name);
         let conn = self.conn()?;
         let deadline = Duration::from_millis(limits::TRANSFER_DEADLINE_MS);
         // The driver would copy a plain vector.

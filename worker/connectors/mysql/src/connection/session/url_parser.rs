@@ -12,7 +12,7 @@ use url::Url;
 
 use super::MysqlHost;
 use crate::connection::handshake::MysqlConnectOptions;
-use crate::connection::tls::MysqlSslMode;
+use crate::connection::tls_options::MysqlSslMode;
 
 impl MysqlHost {
     /// Parses a URL of the form

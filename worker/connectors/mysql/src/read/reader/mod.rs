@@ -17,11 +17,11 @@ use connector_base::{
 };
 use mysql_async::Value;
 
-use super::snapshot_position;
-use crate::catalog::types;
+use super::keyless_table_snapshot;
+use crate::catalog::type_mapping;
+use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::quote::{push_hex, quote_ident, table_name};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
-use crate::connection::text_protocol::TextProtocolClient;
 use crate::error::MysqlError;
 
 /// Maximum number of bytes of a value shown in an error message.
@@ -187,7 +187,10 @@ impl MysqlReader {
         request.room.make_as_estimated().await;
         let mut session = host.open(Role::Source, SessionUse::Read).await?;
         let snapshot = if request.pinned {
-            Some(snapshot_position::begin_table_snapshot(host, &mut session, &request.table).await?)
+            Some(
+                keyless_table_snapshot::begin_table_snapshot(host, &mut session, &request.table)
+                    .await?,
+            )
         } else {
             None
         };
@@ -239,7 +242,7 @@ fn append_driver_row(
 impl ReadValidator {
     fn from_request(request: &ReadRequest) -> Result<ReadValidator> {
         let converted = |column| match request.form {
-            CellForm::Canonical => types::non_utf8_charset(column).map(str::to_owned),
+            CellForm::Canonical => type_mapping::non_utf8_charset(column).map(str::to_owned),
             CellForm::Native => None,
         };
         let columns: Vec<ValidatedColumn> = request
@@ -342,7 +345,7 @@ fn select_sql(database: &str, request: &ReadRequest) -> String {
     let list: Vec<String> = request
         .table
         .copied_columns()
-        .map(|column| types::select_expression(column, request.form))
+        .map(|column| type_mapping::select_expression(column, request.form))
         .collect();
     format!(
         "SELECT /* sterna */ {} FROM {}",

@@ -5,9 +5,9 @@ use connector_base::shared::read::row_count::{self, Coverage, deadline_ms};
 use connector_base::{ReadRequest, Result, Role};
 
 use super::range_condition;
+use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::quote::table_name;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
-use crate::connection::text_protocol::TextProtocolClient;
 
 /// Counts the rows in the requested ranges, within the session's transaction if one is open.
 pub async fn count_on_session(

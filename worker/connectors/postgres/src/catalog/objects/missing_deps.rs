@@ -8,7 +8,7 @@ use connector_base::Result;
 use serde::Deserialize;
 
 use super::pre_data_queries::IS_PLAIN_AGGREGATE;
-use crate::catalog::queries::{USER_SCHEMAS, not_in_extension, query_as};
+use crate::catalog::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
 use crate::connection::session::PgSession;
 
 /// For each affected object or table OID, the server's description of one dependency that is not

@@ -15,8 +15,8 @@ use serde::Deserialize;
 
 use self::missing_deps::MissingDependencies;
 use self::pre_data_queries::{IS_PLAIN_AGGREGATE, IS_SUPERUSER_CAST, ObjectQuery};
-use super::queries::{USER_SCHEMAS, not_in_extension, query_as};
 use super::sequence_privileges::IS_READABLE;
+use super::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
 use super::tables::CatalogTable;
 use crate::connection::quote::quote_literal;
 use crate::connection::session::PgSession;

@@ -7,7 +7,7 @@ use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
 use super::pre_data_queries::{
     FIRST_USER_OID, ObjectQuery, comment_sql, select_list, strip_default_schema, user_object_filter,
 };
-use crate::catalog::queries::{index_definition, options_sql};
+use crate::catalog::table_queries::{index_definition, options_sql};
 
 /// Returns the queries for objects that are created after the copy, in approximate dependency
 /// order.

@@ -5,7 +5,7 @@
 //! "undo". Queries for views add "own" (the view's OID) and "needs" (the relations that it reads).
 //! The server generates the DDL, so its own quoting and expression formatting apply throughout.
 
-use crate::catalog::queries::{USER_SCHEMAS, not_in_extension};
+use crate::catalog::table_queries::{USER_SCHEMAS, not_in_extension};
 
 /// Returns an SQL expression that removes the schema name after the prefix `start` from a DDL
 /// statement, if it is the default schema.

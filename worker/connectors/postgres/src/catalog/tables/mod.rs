@@ -15,9 +15,9 @@ use serde::Deserialize;
 
 use self::catalog_rows::{ColumnRow, ConstraintRow, RelationRow};
 use self::native_ddl::TableCatalogRows;
-use super::queries::{self, ENUM_VALUES_QUERY, query_as};
 use super::sequence_privileges::{self, UnreadableSequence};
-use super::types::{PgBaseType, canonical_type, parse_default};
+use super::table_queries::{self, ENUM_VALUES_QUERY, query_as};
+use super::type_mapping::{PgBaseType, canonical_type, parse_default};
 use crate::connection::session::PgSession;
 
 /// Separator in native DDL between CREATE INDEX and the statement that attaches the index to its
@@ -75,15 +75,17 @@ pub async fn read_tables(
     flatten: bool,
     notes: &mut Vec<String>,
 ) -> Result<Vec<CatalogTable>> {
-    let relations: Vec<RelationRow> = query_as(session, &queries::tables_query()).await?;
-    let mut columns: Vec<ColumnRow> = query_as(session, &queries::columns_query(None)).await?;
+    let relations: Vec<RelationRow> = query_as(session, &table_queries::tables_query()).await?;
+    let mut columns: Vec<ColumnRow> =
+        query_as(session, &table_queries::columns_query(None)).await?;
     if columns.iter().any(ColumnRow::is_money) {
         let digits = read_money_scale(session).await?;
         let money = columns.iter_mut().filter(|column| column.is_money());
         money.for_each(|column| column.typmod = digits.into());
     }
-    let constraints: Vec<ConstraintRow> = query_as(session, &queries::constraints_query()).await?;
-    let indexes: Vec<IndexRow> = query_as(session, &queries::indexes_query()).await?;
+    let constraints: Vec<ConstraintRow> =
+        query_as(session, &table_queries::constraints_query()).await?;
+    let indexes: Vec<IndexRow> = query_as(session, &table_queries::indexes_query()).await?;
     let enum_values: Vec<EnumValuesRow> = query_as(session, ENUM_VALUES_QUERY).await?;
     let enum_values: EnumValuesByType = enum_values
         .into_iter()
@@ -254,7 +256,7 @@ pub async fn read_columns(session: &mut PgSession, relation: &str) -> Result<Vec
         "to_regclass({})",
         crate::connection::quote::quote_literal(relation)
     );
-    query_as(session, &queries::columns_query(Some(&relation))).await
+    query_as(session, &table_queries::columns_query(Some(&relation))).await
 }
 
 /// Reads the next value of a table's first serial or identity column. Implements

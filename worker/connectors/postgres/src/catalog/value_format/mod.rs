@@ -2,16 +2,16 @@
 //! for use with archives. The results match those of the reader's SELECT list and of the CDC
 //! stream.
 
-pub(crate) mod text_conversion;
+pub(crate) mod pgoutput_text_conversion;
 
 use common::schema::{CanonicalType, CellForm, Column, SchemaObject};
-use connector_base::api::value_format::{FormatStyle, ValueFormat};
+use connector_base::api::native_value_conversion::{FormatStyle, ValueFormat};
 use connector_base::shared::byte_search;
 
-use self::text_conversion::{
+use self::pgoutput_text_conversion::{
     TextConversion, parse_money, select_conversion, strip_utc_offset, trim_padding,
 };
-use super::types::MONEY_DIGITS;
+use super::type_mapping::MONEY_DIGITS;
 use crate::connection::copy_format::column_codec::{TypeCategory, bit_width, type_category};
 use crate::connection::copy_format::text_copy::{escape, needs_escape, unescape};
 

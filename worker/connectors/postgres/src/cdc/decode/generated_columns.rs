@@ -13,12 +13,12 @@ use common::base::id::TableNo;
 use common::base::limits;
 use common::cdc::{ChangeBatch, ChangeOp};
 use common::row::batch::RowBatch;
-use connector_base::api::change_stream::{ChangeEvent, DdlEffect, SchemaChangeEvent};
+use connector_base::api::change_stream_and_applier::{ChangeEvent, DdlEffect, SchemaChangeEvent};
 use connector_base::{Error, Result};
 use serde::Deserialize;
 
 use super::pgoutput::RelationColumn;
-use crate::catalog::value_format::text_conversion::{self, TextConversion};
+use crate::catalog::value_format::pgoutput_text_conversion::{self, TextConversion};
 use crate::cdc::PgChangeStream;
 use crate::connection::quote::ident;
 use crate::connection::session::PgSession;
@@ -161,7 +161,7 @@ impl GeneratedColumns {
                 match (value, cell) {
                     (Some(((cell, column), text)), _) => {
                         let (table, name) = (&self.table, &column.name);
-                        text_conversion::push_converted(
+                        pgoutput_text_conversion::push_converted(
                             table,
                             name,
                             cell.conversion,
@@ -273,7 +273,7 @@ impl GeneratedColumns {
             );
             return Err(Error::permanent(Code::LogUnusable, what));
         }
-        Ok(text_conversion::to_sql_literal(
+        Ok(pgoutput_text_conversion::to_sql_literal(
             cell.conversion,
             cell.width,
             bytes,

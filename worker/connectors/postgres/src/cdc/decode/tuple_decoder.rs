@@ -11,7 +11,7 @@ use connector_base::{Error, Result};
 
 use super::generated_columns::{BatchColumn, GeneratedColumnRow, GeneratedColumns};
 use super::pgoutput::{RelationMessage, TupleValue};
-use crate::catalog::value_format::text_conversion::{self, TextConversion};
+use crate::catalog::value_format::pgoutput_text_conversion::{self, TextConversion};
 use crate::connection::copy_format::column_codec;
 
 /// The resolved type of a column in a Relation message.
@@ -81,7 +81,7 @@ impl TupleDecoder {
         for (column, at) in planned.into_iter().zip(indexes) {
             let base = types.get(at).and_then(|facts| facts.base.as_deref());
             let canonical = &column.canonical;
-            let render = text_conversion::select_conversion(
+            let render = pgoutput_text_conversion::select_conversion(
                 column,
                 canonical,
                 plan.form,
@@ -233,7 +233,13 @@ impl TupleDecoder {
     }
 
     fn push_value(&self, field: &DecodedColumn, text: &[u8], rows: &mut RowBatch) -> Result<()> {
-        text_conversion::push_converted(&self.name, &field.name, field.conversion, text, rows)
+        pgoutput_text_conversion::push_converted(
+            &self.name,
+            &field.name,
+            field.conversion,
+            text,
+            rows,
+        )
     }
 
     fn too_few_columns(&self) -> Error {

@@ -19,7 +19,7 @@ use common::cdc::{LogOrder, Position};
 use common::plan::TablePlan;
 use common::schema::{CanonicalType, CellForm, PartitionRole};
 use connector_base::Result;
-use connector_base::api::change_stream::{DdlEffect, SchemaChangeEvent};
+use connector_base::api::change_stream_and_applier::{DdlEffect, SchemaChangeEvent};
 use serde::Deserialize;
 use tokio::time::Instant;
 
@@ -27,7 +27,7 @@ use super::catalog_lookup::StreamCatalog;
 use super::decode::tuple_decoder::describe_columns;
 use super::position::{self, PolledCatalogState};
 use super::wal_end::current_wal_end;
-use crate::catalog::queries::query_as;
+use crate::catalog::table_queries::query_as;
 use crate::connection::session::PgEndpoint;
 
 /// Minimum interval between polls. The interval is also at least [`POLL_DURATION_FACTOR`] times the

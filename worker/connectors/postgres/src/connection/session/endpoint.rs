@@ -7,9 +7,9 @@ use common::base::error_code::Code;
 use common::base::id::JobUid;
 use common::base::limits;
 use common::spec::job::Endpoint;
+use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::connection::percent_decoding::decode;
 use connector_base::shared::connection::secrets::Password;
-use connector_base::shared::connection::statement_counts;
 use connector_base::{Error, Role};
 use tokio::time::{Instant, sleep, timeout};
 use url::Url;
@@ -18,7 +18,7 @@ use super::pool::{self, PoolTicket};
 use super::{PgPurpose, PgSession, pooler_detection};
 use crate::connection::quote::ident;
 use crate::connection::startup::{DriverConnection, PostgresConnectOptions};
-use crate::connection::tls::TlsOptions;
+use crate::connection::tls_options::TlsOptions;
 use crate::error::{PgError, TOO_MANY_CONNECTIONS};
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -125,7 +125,7 @@ impl PgEndpoint {
     /// Opens a driver connection without applying any session settings.
     async fn connect(&self, role: Role) -> Result<DriverConnection, PgError> {
         // The server counts session startup as a transaction.
-        statement_counts::record_statement(&self.name);
+        own_statement_counts::record_statement(&self.name);
         let connected = Box::pin(self.options.connect_driver()).await;
         connected.map_err(|error| error.classify(&self.name, role))
     }

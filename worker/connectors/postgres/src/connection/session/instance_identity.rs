@@ -1,7 +1,7 @@
 //! Identifies the PostgreSQL server behind a connection. Standbys share the system identifier of
 //! their primary, so running servers are distinguished by the postmaster's start time.
 
-use connector_base::shared::connection::instance_pin::{
+use connector_base::shared::connection::server_instance_pin::{
     InstanceObservation, number_column, text_column,
 };
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use common::base::limits;
 use connector_base::shared::connection::lazy_timeout::with_lazy_timeout;
-use connector_base::shared::connection::statement_counts;
+use connector_base::shared::connection::own_statement_counts;
 use connector_base::{Error, Role};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -310,10 +310,10 @@ impl PgSession {
     /// so that throttling can exclude them.
     fn track_transaction(&mut self, sql: &str) {
         if !self.in_transaction {
-            statement_counts::record_statement(&self.name);
+            own_statement_counts::record_statement(&self.name);
         }
         if sets_savepoint(sql) {
-            statement_counts::record_savepoint(&self.name);
+            own_statement_counts::record_savepoint(&self.name);
         }
         self.in_transaction = leaves_transaction_open(sql, self.in_transaction);
     }

@@ -12,7 +12,7 @@ use common::base::id::JobUid;
 use common::row::digest::RowHasher;
 use common::spec::job::Endpoint;
 use connector_base::shared::connection::buffered_socket::BufferedSocket;
-use connector_base::shared::connection::statement_counts;
+use connector_base::shared::connection::own_statement_counts;
 use secrecy::{ExposeSecret, SecretString};
 use sqlx::PgConnection;
 use tokio::runtime::{Handle, Id};
@@ -196,7 +196,7 @@ async fn reset_connection(
     name: &str,
     version_num: u32,
 ) -> sqlx::Result<bool> {
-    statement_counts::record_statement(name);
+    own_statement_counts::record_statement(name);
     // DISCARD ALL fails inside a transaction, which prevents reuse.
     trusted_sql("DISCARD ALL").execute(&mut *conn).await?;
     // Flush the statistics as a disconnect would, because write detection on the target relies on
@@ -208,7 +208,7 @@ async fn reset_connection(
     // A session that started in a read-only database stays read-only after the database setting is
     // reset.
     let sql = format!("SELECT pg_catalog.current_setting('default_transaction_read_only'){counts}");
-    statement_counts::record_statement(name);
+    own_statement_counts::record_statement(name);
     let row = trusted_sql(&sql).fetch_one(conn).await?;
     Ok(to_text_row(&row).into_iter().next().flatten().as_deref() == Some("off"))
 }

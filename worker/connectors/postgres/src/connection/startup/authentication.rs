@@ -16,7 +16,7 @@ use postgres_protocol::message::frontend;
 use secrecy::ExposeSecret;
 
 use super::{ConnectError, HEADER_BYTES, PostgresConnectOptions, protocol_violation, receive};
-use crate::connection::tls::SecurityPolicy;
+use crate::connection::tls_options::SecurityPolicy;
 
 /// Types of authentication messages.
 const OK: u32 = 0;

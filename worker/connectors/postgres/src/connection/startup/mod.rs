@@ -20,7 +20,7 @@ use postgres_protocol::message::frontend;
 use sqlx::ConnectOptions;
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
 
-use super::tls::{PgTlsSettings, SecurityPolicy};
+use super::tls_options::{PgTlsSettings, SecurityPolicy};
 use crate::error::{PgError, classify, classify_response};
 
 /// The port in the name of a relay's socket file.

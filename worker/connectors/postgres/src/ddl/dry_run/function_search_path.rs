@@ -8,7 +8,7 @@ use common::plan::{Plan, TablePlan};
 use connector_base::{RejectedDefinition, Result};
 use serde::Deserialize;
 
-use crate::catalog::queries::query_as;
+use crate::catalog::table_queries::query_as;
 use crate::connection::quote::quote_literal;
 use crate::ddl::DdlSession;
 

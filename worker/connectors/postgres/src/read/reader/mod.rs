@@ -18,7 +18,7 @@ use common::schema::{CellForm, Column, KeyBound, KeyRange, PartitionRole};
 use connector_base::{BatchSize, Error, ReadRequest, Result, Role, SourceReader};
 use tokio::sync::mpsc;
 
-use super::bulk_connection::{FillStatus, PgBulkConnection};
+use super::bulk_read_client::{FillStatus, PgBulkConnection};
 use crate::connection::copy_format::text_copy::{CopyField, adopt_row, decode_row};
 use crate::connection::copy_format::{binary_copy, column_codec};
 use crate::connection::quote::{ident, idents, qualified};

@@ -8,7 +8,7 @@ use connector_base::{ReadRequest, Result, Role};
 use super::range_condition;
 use crate::connection::quote::qualified;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
-use crate::read::bulk_connection::PgBulkConnection;
+use crate::read::bulk_read_client::PgBulkConnection;
 
 /// Counts the rows of the requested ranges, in the session's transaction if one is open. Implements
 /// `Connector::count_rows`.

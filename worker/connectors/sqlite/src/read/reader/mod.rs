@@ -8,7 +8,7 @@ use common::base::error_code::Code;
 use common::row::batch::RowBatch;
 use common::schema::{KeyBound, KeyRange, TableSchema};
 use connector_base::shared::read::batch_channel;
-use connector_base::shared::read::snapshot_pool::BorrowedSession;
+use connector_base::shared::read::snapshot_session_pool::BorrowedSession;
 use connector_base::{BatchSize, Error, ReadRequest, Result, SourceReader};
 use rusqlite::{Connection, params_from_iter};
 use tokio_util::task::AbortOnDropHandle;

@@ -21,7 +21,7 @@ use self::column_encoding::{
 pub use self::column_encoding::{BinlogEncoding, LONGLONG, TIMESTAMP2};
 use self::temporal::old;
 use crate::catalog::charset_conversion::Charset;
-use crate::catalog::types::{TypeClass, non_utf8_charset, type_class};
+use crate::catalog::type_mapping::{TypeClass, non_utf8_charset, type_class};
 use crate::cdc::binlog::decompression::decompress_value;
 
 /// The output format of a column's decoded values.

@@ -1,0 +1,637 @@
+//! Plans reverse replication by inverting a job's table and column mapping. The original source
+//! keeps its column types, and replicated values are checked against them. Renames are inverted;
+//! rules and casts that cannot be inverted are reported.
+
+use super::{CutoverOptions, ReverseReplication, Side};
+use crate::base::error_code::{Code, Failure};
+use crate::base::id::{JobId, TableNo};
+use crate::engine::type_name_parser;
+use crate::plan::data_loss::{Fidelity, Loss, LossAcceptance};
+use crate::plan::preflight_result::{Check, CheckOutcome, CheckScope};
+use crate::plan::{self, Plan, TablePlan};
+use crate::schema::{
+    Catalog, CdcAvailability, CellForm, Column, EndpointFacts, ExistingObjects, InspectedTable,
+    KeySample, TableSchema,
+};
+use crate::spec::job::{
+    DriftMode, DroppedTablePolicy, FollowMode, JobSpec, TargetMode, VerifyMode, exact_pattern,
+};
+use crate::spec::transform_rules::{ColumnRule, TableRule};
+
+/// Maximum number of names listed in one message.
+const SHOWN_MAX: usize = 10;
+const DISABLE_REVERSE_REMEDY: &str = "to cut over without reverse replication or failback, set `reverse = false` under \
+     [cutover] in the job file and run `sterna apply -f FILE`";
+/// Losses that affect only rare values. The check lists them without raising a warning.
+const RARE_LOSSES: [Loss; 7] = [
+    Loss::ZeroDate,
+    Loss::DateRange,
+    Loss::NulInText,
+    Loss::NotANumber,
+    Loss::NegativeZero,
+    Loss::StorageClass,
+    Loss::InvalidText,
+];
+
+/// Returns whether rows are converted during the copy, because of a different engine, rules or
+/// casts.
+pub fn converts_rows(plan: &Plan) -> bool {
+    let mut tables = plan.tables.iter();
+    !is_same_engine(plan) || tables.any(|table| table.form == CellForm::Canonical)
+}
+
+fn is_same_engine(plan: &Plan) -> bool {
+    plan.source.engine == plan.target.engine
+}
+
+/// Returns a failed check that lists the rules and casts that cannot be inverted, or `None` if
+/// there are none.
+pub fn check_irreversible(plan: &Plan) -> Option<Check> {
+    let changes: Vec<String> = plan.tables.iter().flat_map(irreversible_changes).collect();
+    let found = abbreviate_list(&changes)?;
+    let impact = "data that the job omits or changes cannot be replicated back to the source";
+    Some(
+        Check::failed("way-back", CheckScope::Both, Code::CutoverRefused, found)
+            .means(impact)
+            .fix(DISABLE_REVERSE_REMEDY),
+    )
+}
+
+/// Removes the reverse replication checks unless reverse replication is requested (`requested`).
+/// Otherwise adds the remedy of disabling it to each one that failed.
+pub fn filter_reverse_checks(found: &mut Vec<Check>, requested: bool) {
+    let is_reverse = |check: &Check| check.name.starts_with("way-back-");
+    found.retain(|check| requested || !is_reverse(check));
+    for check in found {
+        let has_remedy = check.fixes.iter().any(|fix| fix == DISABLE_REVERSE_REMEDY);
+        if is_reverse(check) && check.grade == CheckOutcome::Failed && !has_remedy {
+            check.fixes.push(DISABLE_REVERSE_REMEDY.to_owned());
+        }
+    }
+}
+
+fn irreversible_changes(table: &TablePlan) -> Vec<String> {
+    let name = table.source.full_name();
+    let mut found = Vec::new();
+    if let Some(rule) = &table.rule {
+        if rule.filter.is_some() {
+            found.push(format!("{name} has a row filter"));
+        }
+        for change in &rule.columns {
+            let column = &change.column;
+            if change.drop {
+                found.push(format!("{name}.{column} is not copied"));
+            } else if change.changes_values() {
+                found.push(format!("values of {name}.{column} are changed by its rule"));
+            }
+        }
+        let computed = rule.computed.iter();
+        found.extend(computed.map(|added| format!("{name}.{} is a computed column", added.column)));
+    }
+    let lossy = { table.columns.iter() }.filter(|column| column.verdict == Fidelity::Lossy);
+    found.extend(lossy.map(|column| {
+        let (from, to) = (&column.from, &column.to);
+        format!(
+            "values of {name}.{} are changed by a cast ({from} to {to})",
+            column.column
+        )
+    }));
+    found
+}
+
+/// Joins the first few names and appends the number of remaining ones. Returns `None` for an empty
+/// list.
+fn abbreviate_list(all: &[String]) -> Option<String> {
+    let mut text = all.get(..all.len().min(SHOWN_MAX))?.join(", ");
+    if all.len() > SHOWN_MAX {
+        text.push_str(&format!(" and {} more", all.len() - SHOWN_MAX));
+    }
+    (!all.is_empty()).then_some(text)
+}
+
+/// Builds the specification of the job that replicates to the inactive side, for the tables
+/// selected by `is_included`.
+pub fn replication_job_spec(
+    spec: &JobSpec,
+    plan: &Plan,
+    is_included: impl Fn(TableNo) -> bool,
+    reverse: ReverseReplication,
+) -> JobSpec {
+    let tables = (0u32..).map(TableNo).zip(&plan.tables);
+    let tables = tables.filter(|(no, _)| is_included(*no));
+    let tables: Vec<&TablePlan> = tables.map(|(_, table)| table).collect();
+    let to_source = reverse.feeds == Side::Source;
+    let name = if to_source { "reverse" } else { "forward" };
+    let mut stream = JobSpec {
+        name: format!("{}/{name}", spec.name),
+        include: Vec::new(),
+        exclude: Vec::new(),
+        target_mode: TargetMode::Append,
+        verify: VerifyMode::None,
+        follow: FollowMode::Live,
+        drift: DriftMode::Stop,
+        dropped: DroppedTablePolicy::Keep,
+        from: None,
+        cutover: CutoverOptions::default(),
+        reverse: Some(reverse),
+        ..spec.clone()
+    };
+    if to_source {
+        invert_spec(&mut stream, plan, &tables);
+        return stream;
+    }
+    let names: Vec<String> = { tables.iter() }
+        .map(|table| table.source.full_name())
+        .collect();
+    stream.include = names.iter().map(|name| exact_pattern(name)).collect();
+    // A rule for a table that is no longer included would fail validation.
+    stream.rules.retain(|rule| names.contains(&rule.table));
+    if let Some(reverse) = &mut stream.reverse {
+        reverse.unlike = tables
+            .iter()
+            .flat_map(|table| source_generated_columns(table))
+            .collect();
+    }
+    if converts_rows(plan) {
+        // The target's columns were created for these values, so their types are safe.
+        stream.accept.push(LossAcceptance {
+            loss: Loss::TypeCast,
+            column: "*".to_owned(),
+        });
+    }
+    stream
+}
+
+fn invert_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
+    stream.exchange_ends();
+    // Accepted losses and casts apply only to the forward direction; the source keeps its own
+    // types.
+    stream.accept.clear();
+    stream.casts.clear();
+    let names = tables
+        .iter()
+        .map(|table| stored_target_table(table, plan).full_name());
+    stream.include = names.map(|name| exact_pattern(&name)).collect();
+    let rules = tables.iter().filter_map(|table| inverse_rule(table, plan));
+    stream.rules = rules.collect();
+    if let Some(reverse) = &mut stream.reverse {
+        reverse.unlike = { tables.iter() }
+            .flat_map(|table| columns_with_accepted_loss(table, plan))
+            .collect();
+    }
+}
+
+/// Returns the target table under the name that the server stores. A server configured to fold
+/// names stores them in lower case; an engine that is always case-insensitive preserves their case.
+fn stored_target_table(table: &TablePlan, plan: &Plan) -> TableSchema {
+    let mut stored = table.target.clone();
+    let names = &plan.target.engine.facts().names;
+    if plan.target.folds_names && !names.folds_tables {
+        stored.name = names.folded(&stored.name);
+        stored.schema = stored.schema.map(|schema| names.folded(&schema));
+    }
+    stored
+}
+
+/// Pairs the source name of each copied column with its target column.
+pub(super) fn column_pairs(table: &TablePlan) -> impl Iterator<Item = (&str, &Column)> {
+    let rows = table.rows().copied_columns();
+    rows.zip(table.target.copied_columns())
+        .map(move |(row, target)| {
+            let rule = { table.rule.as_ref() }.and_then(|rule| rule.behind(&row.name));
+            let name = rule.map_or(&row.name, |rule| &rule.column);
+            (name.as_str(), target)
+        })
+}
+
+/// Returns the rule that maps a target table back to its source table, or `None` if no rule is
+/// needed.
+fn inverse_rule(table: &TablePlan, plan: &Plan) -> Option<TableRule> {
+    let stored = stored_target_table(table, plan);
+    let mut columns = Vec::new();
+    for (index, (name, target)) in column_pairs(table).enumerate() {
+        let verdict = table.columns.get(index);
+        let drop = verdict.is_some_and(|verdict| verdict.generated);
+        let rename = (name != target.name && !drop).then(|| name.to_owned());
+        if drop || rename.is_some() {
+            columns.push(ColumnRule {
+                column: target.name.clone(),
+                rename,
+                // The source server generates this column's values.
+                drop,
+                ..ColumnRule::default()
+            });
+        }
+    }
+    let rename = (stored.name != table.source.name).then(|| table.source.name.clone());
+    // Between databases of the same engine, values are checked only in tables that have a rule.
+    let is_changed = is_same_engine(plan) && table.form == CellForm::Canonical;
+    (is_changed || rename.is_some() || !columns.is_empty()).then(|| TableRule {
+        table: stored.full_name(),
+        rename,
+        columns,
+        ..TableRule::default()
+    })
+}
+
+/// Returns the non-key columns with an accepted loss. The source still holds their original values,
+/// so the two sides may differ.
+fn columns_with_accepted_loss(table: &TablePlan, plan: &Plan) -> Vec<(String, String)> {
+    let (name, key) = (
+        stored_target_table(table, plan).full_name(),
+        table.change_key(),
+    );
+    let columns = column_pairs(table)
+        .zip(table.rows().copied_columns())
+        .zip(&table.columns);
+    let changed = columns.filter(|((_, row), verdict)| {
+        let mut losses = verdict.losses.iter();
+        losses.any(|possible| possible.accepted) && !key.contains(&row.name)
+    });
+    changed
+        .map(|(((_, target), _), _)| (name.clone(), target.name.clone()))
+        .collect()
+}
+
+/// Returns the columns that are generated on the source but ordinary on the target, where they hold
+/// whatever applications wrote.
+fn source_generated_columns(table: &TablePlan) -> Vec<(String, String)> {
+    let columns = column_pairs(table).zip(&table.columns);
+    let columns = columns.filter(|(_, verdict)| verdict.generated);
+    columns
+        .map(|((name, _), _)| (table.source.full_name(), name.to_owned()))
+        .collect()
+}
+
+/// Converts a replication job's specification into one for a standalone verification, which skips
+/// the columns that are known to differ.
+pub fn verification_spec(mut stream: JobSpec) -> JobSpec {
+    let excluded = stream.reverse.take().map(|reverse| reverse.unlike);
+    for (table, column) in excluded.unwrap_or_default() {
+        let known = { stream.rules.iter() }.position(|rule| rule.table == table);
+        let index = known.unwrap_or_else(|| {
+            stream.rules.push(TableRule {
+                table,
+                ..TableRule::default()
+            });
+            stream.rules.len() - 1
+        });
+        let columns = &mut stream.rules[index].columns;
+        columns.retain(|rule| rule.column != column);
+        columns.push(ColumnRule {
+            column,
+            drop: true,
+            ..ColumnRule::default()
+        });
+    }
+    stream
+}
+
+/// Predicts the reverse replication check from the job's plan alone, before the target tables
+/// exist.
+pub fn predict_reverse_check(spec: &JobSpec, plan: &Plan) -> Check {
+    if let Some(closed) = check_irreversible(plan) {
+        return closed;
+    }
+    let reverse = ReverseReplication {
+        of: JobId(0),
+        round: 1,
+        feeds: Side::Source,
+        unlike: Vec::new(),
+    };
+    let stream = replication_job_spec(spec, plan, |_| true, reverse);
+    let inspected = plan.tables.iter().map(|table| InspectedTable {
+        schema: expected_target_table(table, plan),
+        key: KeySample::default(),
+    });
+    let own = plan.tables.iter().map(|table| table.source.clone());
+    let catalog = Catalog {
+        source: plan.target.clone(),
+        target: plan.source.clone(),
+        tables: inspected.collect(),
+        objects: Vec::new(),
+        mark: None,
+        log: Some(CdcAvailability::Usable),
+        there: Some(Box::new(ExistingObjects {
+            tables: own.collect(),
+            objects: Vec::new(),
+        })),
+        notes: Vec::new(),
+        servers: None,
+    };
+    check_reverse_plan(plan::build_plan(catalog, &stream, 0, 1))
+}
+
+/// Returns the target table as the target's catalog will describe it once it is created.
+fn expected_target_table(table: &TablePlan, plan: &Plan) -> TableSchema {
+    let mut expected = stored_target_table(table, plan);
+    let EndpointFacts { engine, .. } = plan.target;
+    for column in expected
+        .columns
+        .iter_mut()
+        .filter(|_| !is_same_engine(plan))
+    {
+        if let Some(canonical) = type_name_parser::parse_canonical_type(engine, &column.native_type)
+        {
+            column.canonical = canonical;
+        }
+    }
+    expected
+}
+
+/// Builds the `way-back` check from the reverse replication plan. It lists the target values that
+/// the source could not store.
+pub fn check_reverse_plan(planned: Result<Plan, Failure>) -> Check {
+    let (name, scope) = ("way-back", CheckScope::Both);
+    let plan = match planned {
+        Ok(plan) => plan,
+        Err(failure) => {
+            return Check::failed(name, scope, failure.code, failure.what)
+                .means("writes to the target could not be replicated back to the source")
+                .fix(DISABLE_REVERSE_REMEDY);
+        }
+    };
+    let mut kinds = Vec::new();
+    let mut is_usual = false;
+    for loss in Loss::ALL {
+        let columns = matching_columns(&plan, |column| {
+            let mut losses = column.verdict.losses.iter();
+            losses.any(|possible| possible.loss == *loss)
+        });
+        if let Some(columns) = abbreviate_list(&columns) {
+            is_usual |= !RARE_LOSSES.contains(loss);
+            kinds.push(format!("{loss} ({columns})"));
+        }
+    }
+    let nulls = matching_columns(&plan, |column| {
+        column.row.nullable && !column.target.nullable && column.verdict.unlike
+    });
+    if let Some(columns) = abbreviate_list(&nulls) {
+        is_usual = true;
+        kinds.push(format!("NULL ({columns})"));
+    }
+    if kinds.is_empty() {
+        return Check::passed(
+            name,
+            scope,
+            "the source can store every value that the target accepts",
+        );
+    }
+    let found = format!(
+        "the target accepts values that the source columns cannot store: {}",
+        kinds.join(", ")
+    );
+    let impact = "writing such a value to the target stops reverse replication with an error; \
+         applications keep running";
+    if is_usual {
+        Check::warning(name, scope, Code::NotRepresentable, found).means(impact)
+    } else {
+        Check::passed(name, scope, found).means(impact)
+    }
+}
+
+struct MappedColumn<'a> {
+    row: &'a Column,
+    target: &'a Column,
+    verdict: &'a crate::plan::data_loss::ColumnVerdict,
+}
+
+/// Returns the qualified names, on the original target, of the columns that match the predicate.
+fn matching_columns(plan: &Plan, predicate: impl Fn(&MappedColumn<'_>) -> bool) -> Vec<String> {
+    let mut names = Vec::new();
+    for table in &plan.tables {
+        let pairs = { table.rows().copied_columns() }.zip(table.target.copied_columns());
+        for ((row, target), verdict) in pairs.zip(&table.columns) {
+            let mapped = MappedColumn {
+                row,
+                target,
+                verdict,
+            };
+            if predicate(&mapped) {
+                let origin = { table.rule.as_ref() }.and_then(|rule| rule.behind(&row.name));
+                let name = origin.map_or(&row.name, |rule| &rule.column);
+                names.push(format!("{}.{name}", table.source.full_name()));
+            }
+        }
+    }
+    names
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::engine::mapping::documented_type_list;
+    use crate::plan::preflight_result::CheckOutcome;
+    use crate::schema::{CanonicalType, Engine};
+    use crate::spec::job::Endpoint;
+
+    /// Returns a job that renames a table and its auto-increment column.
+    pub fn renaming_job(from: Engine, to: Engine) -> JobSpec {
+        let mut spec = plain_job(from, to);
+        spec.rules = vec![TableRule {
+            table: "customer".to_owned(),
+            rename: Some("client".to_owned()),
+            columns: vec![ColumnRule {
+                column: "id".to_owned(),
+                rename: Some("no".to_owned()),
+                ..ColumnRule::default()
+            }],
+            ..TableRule::default()
+        }];
+        spec
+    }
+
+    fn plain_job(from: Engine, to: Engine) -> JobSpec {
+        let end = |engine: Engine| Endpoint::new(engine.facts().page.2);
+        let mut spec = JobSpec::new("shop", end(from), end(to));
+        spec.follow = FollowMode::Live;
+        spec
+    }
+
+    fn column(name: &str, native: &str, canonical: CanonicalType) -> Column {
+        Column {
+            name: name.to_owned(),
+            native_type: native.to_owned(),
+            canonical,
+            nullable: true,
+            default: None,
+            auto_increment: false,
+            charset: None,
+            collation: None,
+            updates_itself: false,
+            generated: None,
+            comment: String::new(),
+        }
+    }
+
+    /// Plans a table `customer` with an auto-increment key, a name column and the columns in `more`.
+    fn plan_with_columns(spec: &JobSpec, more: Vec<Column>) -> Plan {
+        let engines =
+            [&spec.source, &spec.target].map(|endpoint| endpoint.engine().expect("a database"));
+        let facts = engines.map(|engine| EndpointFacts {
+            engine,
+            version: engine.facts().flavours[0].version.to_owned(),
+            durable_prepare: true,
+            writers_max: 1,
+            folds_names: false,
+            archive: None,
+            schema: None,
+        });
+        let int = CanonicalType::Int {
+            bits: 32,
+            unsigned: false,
+        };
+        let name = CanonicalType::Text {
+            max_chars: Some(20),
+        };
+        let mut columns = vec![
+            column("id", "int", int),
+            column("name", "varchar(20)", name),
+        ];
+        (columns[0].nullable, columns[0].auto_increment) = (false, true);
+        columns.extend(more);
+        let schema = TableSchema {
+            name: "customer".to_owned(),
+            schema: None,
+            member: None,
+            columns,
+            primary_key: vec!["id".to_owned()],
+            indexes: Vec::new(),
+            foreign_keys: Vec::new(),
+            auto_increment: Some(5),
+            native_options: String::new(),
+            native_ddl: None,
+            native_key: None,
+            non_transactional: false,
+            checks: Vec::new(),
+            comment: String::new(),
+            rows_estimate: 0,
+            bytes_estimate: 0,
+        };
+        let key = KeySample::default();
+        let [source, target] = facts;
+        let catalog = Catalog {
+            source,
+            target,
+            tables: vec![InspectedTable { schema, key }],
+            objects: Vec::new(),
+            mark: None,
+            log: Some(CdcAvailability::Usable),
+            there: None,
+            notes: Vec::new(),
+            servers: None,
+        };
+        plan::build_plan(catalog, spec, 0, 1).expect("planning succeeds")
+    }
+
+    pub fn customer_plan(spec: &JobSpec) -> Plan {
+        plan_with_columns(spec, Vec::new())
+    }
+
+    #[test]
+    fn renames_are_inverted() {
+        for (from, to) in [
+            (Engine::Mysql, Engine::Postgres),
+            (Engine::Postgres, Engine::Mysql),
+            (Engine::Sqlite, Engine::Postgres),
+            (Engine::Mysql, Engine::Mysql),
+        ] {
+            let spec = renaming_job(from, to);
+            let plan = customer_plan(&spec);
+            let reverse = ReverseReplication {
+                of: JobId(1),
+                round: 1,
+                feeds: Side::Source,
+                unlike: Vec::new(),
+            };
+            let back = replication_job_spec(&spec, &plan, |_| true, reverse);
+            assert_eq!(back.include, ["client"]);
+            assert_eq!(back.source.url, spec.target.url);
+            let [rule] = back.rules.as_slice() else {
+                panic!("{:?}", back.rules);
+            };
+            assert_eq!(
+                (&*rule.table, rule.rename.as_deref()),
+                ("client", Some("customer"))
+            );
+            let [column] = rule.columns.as_slice() else {
+                panic!("{rule:?}");
+            };
+            assert_eq!(
+                (&*column.column, column.rename.as_deref()),
+                ("no", Some("id"))
+            );
+            let check = predict_reverse_check(&spec, &plan);
+            assert_ne!(check.grade, CheckOutcome::Failed, "{check:?}");
+        }
+    }
+
+    #[test]
+    fn irreversible_rules_are_reported() {
+        let (from, to) = (Engine::Mysql, Engine::Postgres);
+        let closed_by = |change: fn(&mut TableRule)| {
+            let mut spec = renaming_job(from, to);
+            change(&mut spec.rules[0]);
+            check_irreversible(&customer_plan(&spec)).map(|check| check.found)
+        };
+        assert_eq!(closed_by(|_| {}), None);
+        let found = closed_by(|rule| rule.filter = Some("id > 1".to_owned()));
+        assert_eq!(found.as_deref(), Some("customer has a row filter"));
+        let found = closed_by(|rule| {
+            rule.columns.push(ColumnRule {
+                column: "name".to_owned(),
+                drop: true,
+                ..ColumnRule::default()
+            });
+        });
+        assert_eq!(found.as_deref(), Some("customer.name is not copied"));
+    }
+
+    /// The source keeps the original values of columns with accepted losses, which must not be reported
+    /// as differences.
+    #[test]
+    fn accepted_losses_are_not_compared() {
+        let mut spec = plain_job(Engine::Mysql, Engine::Postgres);
+        spec.accept = vec!["zero-date:customer.born".parse().expect("valid")];
+        let mut born = column("born", "date", CanonicalType::Date);
+        born.nullable = false;
+        let plan = plan_with_columns(&spec, vec![born]);
+        let reverse = ReverseReplication {
+            of: JobId(1),
+            round: 1,
+            feeds: Side::Source,
+            unlike: Vec::new(),
+        };
+        let back = replication_job_spec(&spec, &plan, |_| true, reverse);
+        let unlike = back.reverse.as_ref().map(|reverse| reverse.unlike.clone());
+        assert_eq!(
+            unlike,
+            Some(vec![("customer".to_owned(), "born".to_owned())])
+        );
+        assert!(verification_spec(back).rules[0].columns[0].drop);
+        let check = predict_reverse_check(&spec, &plan);
+        assert!(check.found.contains("NULL (customer.born)"), "{check:?}");
+    }
+
+    #[test]
+    fn every_type_supports_reverse_replication() {
+        let mut lost = std::collections::BTreeSet::new();
+        for from in Engine::ALL {
+            for to in Engine::ALL.into_iter().filter(|to| *to != from) {
+                for entry in documented_type_list::engine_types(from) {
+                    if entry.canonical == CanonicalType::Any {
+                        // This type cannot be mapped to another engine without a cast.
+                        continue;
+                    }
+                    let spec = plain_job(from, to);
+                    let plan =
+                        plan_with_columns(&spec, vec![column("c", entry.native, entry.canonical)]);
+                    if predict_reverse_check(&spec, &plan).grade == CheckOutcome::Failed {
+                        lost.insert(entry.native);
+                    }
+                }
+            }
+        }
+        assert!(lost.is_empty(), "{lost:?}");
+    }
+}

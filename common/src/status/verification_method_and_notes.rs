@@ -1,0 +1,97 @@
+//! Reports how each table of a migration was verified, and collects the notes shown with a job's
+//! status.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::TableNo;
+use crate::plan::TablePlan;
+use crate::row::batch::StoredAs;
+use crate::state::{CopyConsistency, Job, TableTotals};
+use crate::verify::schema_drift_and_failures;
+
+/// The data against which a target table was verified.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum VerificationBasis {
+    /// The table has not been verified.
+    #[default]
+    None,
+    /// The target matches a second read of the source table.
+    Compared,
+    /// The target matches the copied rows, and write detection shows that the source table has not
+    /// changed since.
+    Unchanged,
+    /// The target matches the copied rows. The source table may have changed since.
+    AsCopied,
+    /// The target matches a consistent snapshot of the source, which may have been written to
+    /// afterwards.
+    Snapshot,
+}
+
+pub(super) fn verification_basis(
+    job: &Job,
+    table: TableNo,
+    totals: &TableTotals,
+) -> VerificationBasis {
+    if !totals.verified {
+        return VerificationBasis::None;
+    }
+    match job.source_proof {
+        CopyConsistency::Replayed if !job.is_as_copied(table) => VerificationBasis::Compared,
+        CopyConsistency::Replayed | CopyConsistency::Unmoved => VerificationBasis::Unchanged,
+        CopyConsistency::Reread => VerificationBasis::Compared,
+        CopyConsistency::Snapshot if job.unstable_tables().contains(&table) => {
+            VerificationBasis::AsCopied
+        }
+        CopyConsistency::Snapshot => VerificationBasis::Snapshot,
+        CopyConsistency::Waived | CopyConsistency::Open => VerificationBasis::AsCopied,
+    }
+}
+
+/// Returns the columns for which verification checks only whether values are NULL.
+pub(super) fn uncompared_columns(table: &TablePlan) -> Vec<String> {
+    let stored = table.held().into_iter();
+    let skipped = stored.filter(|(_, stored)| matches!(stored, StoredAs::Otherwise));
+    let columns = skipped.filter_map(|(index, _)| table.written().nth(index));
+    columns.map(|column| column.name.clone()).collect()
+}
+
+/// Returns the plan's notes, followed by the notes that arose while the job ran.
+pub(super) fn job_notes(job: &Job) -> Vec<String> {
+    let planned = job.plan.as_ref().map(|plan| plan.notes.clone());
+    let mut notes = planned.unwrap_or_default();
+    let tables = { job.plan.iter() }.flat_map(|plan| &plan.tables);
+    let written = tables
+        .zip(&job.totals)
+        .filter(|(_, totals)| totals.written_since);
+    notes.extend(written.map(|(table, _)| {
+        format!(
+            "{}: not verified: some rows changed on the source after the target's replication \
+             position; all other rows match",
+            table.source.full_name()
+        )
+    }));
+    let unstable = job
+        .unstable_tables()
+        .iter()
+        .filter_map(|no| Some(job.plan.as_ref()?.table(*no)));
+    notes.extend(unstable.map(|table| {
+        format!(
+            "{}: may be inconsistent: snapshots do not cover non-transactional tables or foreign partitions, and \
+             this table was written to during the copy",
+            table.source.full_name()
+        )
+    }));
+    notes.extend(job.noted.values().flatten().cloned());
+    notes.extend(job.dropped_foreign_keys.iter().map(|key| {
+        format!("a reload dropped the target's foreign key {key}: add it again if it is needed")
+    }));
+    notes.extend(
+        job.changed
+            .iter()
+            .map(schema_drift_and_failures::drift_note),
+    );
+    notes.extend(super::cdc::suspended_table_notes(job));
+    notes.extend(job.left.iter().cloned());
+    notes
+}

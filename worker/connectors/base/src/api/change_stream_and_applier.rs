@@ -1,0 +1,313 @@
+//! Types and traits for change data capture (CDC): the events that a source's [`ChangeStream`]
+//! delivers, and the [`TargetApplier`] that writes them to a target. The CDC task determines the
+//! order of calls.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use common::base::error_code::Code;
+use common::base::id::{JobUid, Millis, PartitionNo, TableNo, TaskNo};
+use common::cdc::net_changes::NetChanges;
+use common::cdc::{ChangeBatch, Checkpoint, LogOrder, Position};
+use common::plan::TablePlan;
+use common::protocol::lease::Epoch;
+use common::row::batch::RowBatch;
+use common::schema::{Column, Index, TableSchema};
+use common::spec::job::JobSpec;
+
+use super::foreign_key_row_search::RowSearch;
+use crate::{Error, LeaseCheck, Result};
+
+/// A request to start retaining the source's change log for a job's tables.
+#[derive(Clone, Debug)]
+pub struct CaptureSetupRequest {
+    pub job: JobUid,
+    pub tables: Vec<TablePlan>,
+    /// Whether to set `REPLICA IDENTITY FULL`, for as long as changes are captured, on tables that
+    /// log too little of their old rows.
+    pub sets_identity: bool,
+    /// Lease check to run before every statement that creates or drops an object on the source.
+    pub current: LeaseCheck,
+}
+
+/// The tables and the start position of a change stream.
+#[derive(Clone, Debug)]
+pub struct StreamRequest {
+    pub job: JobUid,
+    /// All tables of the plan, indexed by [`TableNo`].
+    pub tables: Vec<TablePlan>,
+    /// The start position. Only transactions after this position are delivered.
+    pub after: Position,
+    /// The server identity recorded with the start position (`StartPosition`). Opening the stream
+    /// fails with a specific error if the server differs or its change log has a gap.
+    pub identity: String,
+    /// For each listed table, the position up to and including which its changes are skipped,
+    /// whatever its definition was at that time.
+    pub since: BTreeMap<TableNo, LogOrder>,
+    /// The job whose table patterns decide which newly created tables are reported. With `None`, no
+    /// new table is reported.
+    pub choice: Option<JobSpec>,
+    /// Tables that may appear in the job's change log although they are not in `tables`.
+    pub strangers: BTreeSet<String>,
+    /// A position from which other readers may need to start. The stream never confirms a later
+    /// position, so the source retains its change log from here.
+    pub kept_from: Option<LogOrder>,
+}
+
+/// The value in [`StreamRequest::since`] that skips all changes of a table.
+pub const SKIP_ALL_CHANGES: LogOrder = LogOrder(u64::MAX, u64::MAX);
+
+/// Returns whether a change to `table` at log position `order` must be skipped.
+pub fn is_change_skipped(
+    since: &BTreeMap<TableNo, LogOrder>,
+    table: TableNo,
+    order: LogOrder,
+) -> bool {
+    since.get(&table).is_some_and(|since| order <= *since)
+}
+
+/// An event of a change stream, in log order. Each committed transaction is delivered as `Begin`,
+/// any number of `Rows`, and `Commit`. `Idle` occurs only between transactions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ChangeEvent {
+    Begin(SourceTransaction),
+    /// Row changes of one table, with at most about `BATCH_BYTES` of data.
+    Rows(ChangeBatch),
+    Commit {
+        /// The log position just after this transaction.
+        position: Position,
+        /// The commit time on the source.
+        at: Millis,
+    },
+    /// A statement altered a table of the job. No further event is delivered: the caller reopens
+    /// the stream with the new table definitions, or the job stops.
+    ///
+    /// If the statement is part of a transaction, the event's position precedes that whole
+    /// transaction.
+    Drift(SchemaChangeEvent),
+    /// The change log has no further changes for the job up to this position. Sent on reaching the
+    /// end of the log, and about once per second while idle.
+    Idle {
+        position: Position,
+    },
+}
+
+/// The id and log position of a source transaction.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SourceTransaction {
+    /// The transaction id, if the engine has one (PostgreSQL's xid). See `CdcSource::is_in`.
+    pub xid: u64,
+    /// The transaction's order in the change log: greater than every position that excludes it, and
+    /// not greater than any position that includes it.
+    pub order: common::cdc::LogOrder,
+}
+
+/// A change to tables other than a row change, usually a DDL statement, found in the change log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SchemaChangeEvent {
+    /// The position just after the statement, from which CDC resumes once the schema change is
+    /// handled.
+    pub position: Position,
+    /// The job's tables that the statement affects.
+    pub tables: Vec<TableNo>,
+    /// New tables that match the job's table patterns.
+    pub new: Vec<String>,
+    pub effect: DdlEffect,
+    /// The added column, for [`DdlEffect::Columns`], if the change log describes it.
+    pub added: Option<AddedColumn>,
+    /// The display names of the affected tables. `statement` is the logged DDL, or a description of
+    /// the change if the log contains no DDL text.
+    pub name: String,
+    pub statement: String,
+    /// A short explanation of the statement's effect on existing rows.
+    pub why: String,
+}
+
+/// A single column that a statement added, with the value that existing rows received.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AddedColumn {
+    pub column: String,
+    /// The value in existing rows as a decimal integer, or `None` for NULL.
+    pub holds: Option<String>,
+}
+
+/// The possible effect of a DDL statement on the rows of the affected tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DdlEffect {
+    /// Row values and their meaning are unchanged. Only keys, defaults or CHECK constraints
+    /// changed.
+    Beside,
+    /// Columns were added, and the change log does not contain their values for existing rows.
+    /// Everything else is unchanged.
+    Columns,
+    /// Row values or their meaning may have changed without row events, so the tables must be
+    /// reloaded.
+    Rows,
+}
+
+/// A stream of changes from a source's change log. Dropping it closes its server session.
+#[async_trait]
+pub trait ChangeStream: Send {
+    /// Waits for the next event. An error ends the stream. Not cancel safe, so the caller must run
+    /// it in a dedicated task.
+    async fn next(&mut self) -> Result<ChangeEvent>;
+
+    /// Requests an [`ChangeEvent::Idle`] as soon as the stream reaches position `position`, even while
+    /// unrelated writes continue. Needed only for streams that otherwise report progress
+    /// infrequently.
+    fn tell_at(&mut self, position: LogOrder) {
+        let _ = position;
+    }
+
+    /// Tells the source that all changes up to `position` are durable on the target and need not be
+    /// retained.
+    async fn confirm(&mut self, position: &Position) -> Result<()>;
+}
+
+/// Parameters for opening a [`TargetApplier`].
+#[derive(Clone, Debug)]
+pub struct ApplierRequest {
+    pub job: JobUid,
+    pub task: TaskNo,
+    pub epoch: Epoch,
+    /// Zero-based number of the apply lane. Each lane has its own session, fence row and
+    /// checkpoint.
+    pub lane: u32,
+    /// All tables of the plan, indexed by [`TableNo`].
+    pub tables: Vec<TablePlan>,
+    pub current: LeaseCheck,
+}
+
+impl ApplierRequest {
+    /// Returns the fencing token, which increases with the task number and then with the epoch.
+    /// Each of the two parts saturates at 65,535.
+    pub fn fence(&self) -> Epoch {
+        Epoch(self.task.0.min(0xffff) << 16 | self.epoch.0.min(0xffff))
+    }
+
+    /// Returns the key of the lane's fence row, which all CDC tasks of a job share. Like the key of
+    /// every task, it starts with `t`.
+    pub fn unit(&self) -> String {
+        format!("tf{}", self.lane)
+    }
+}
+
+/// The reserved lane number whose row stores, instead of a checkpoint, the baseline for detecting
+/// external writes to the target. See `WriteBlocker::watch`.
+pub const WRITE_BASELINE_LANE: u32 = u32::MAX;
+
+/// A job's CDC state as stored on the target.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredCheckpoints {
+    /// The checkpoint ([`Checkpoint`]) of each lane, as JSON.
+    pub lanes: BTreeMap<u32, String>,
+    /// The source snapshot in which each partition of a keyless table was read, as recorded in the
+    /// ledger.
+    pub snapshots: BTreeMap<PartitionNo, String>,
+}
+
+/// Parses a checkpoint from the JSON stored on the target.
+pub fn parse_checkpoint(text: &str) -> Result<Checkpoint> {
+    serde_json::from_str(text).map_err(|error| {
+        let what = format!("cannot parse the CDC checkpoint stored on the target: {error}");
+        Error::permanent(Code::Internal, what)
+    })
+}
+
+/// Applies changes to a target. The call order is `begin, (apply* (commit | rollback))*`.
+///
+/// After any error the applier must be dropped. The next applier's `begin` reads which changes were
+/// committed.
+#[async_trait]
+pub trait TargetApplier: Send {
+    /// Registers this session in the fence row, terminates the sessions of previous owners, and
+    /// returns the stored checkpoints.
+    async fn begin(&mut self) -> Result<StoredCheckpoints>;
+
+    /// Applies all changes or fails, starting a transaction if none is open. In non-strict mode,
+    /// returns the keys of partial updates that matched no row.
+    async fn apply(&mut self, changes: NetChanges) -> Result<Vec<Vec<Vec<u8>>>>;
+
+    /// Returns the matching target rows, including this applier's uncommitted changes, in the value
+    /// format used for writing.
+    async fn search(&mut self, search: &RowSearch) -> Result<RowBatch> {
+        let _ = search;
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "this target does not support searching rows by column value",
+        ))
+    }
+
+    /// Marks the end of a source transaction. Called only for incremental backups, which store each
+    /// transaction separately.
+    async fn ended(&mut self, position: &Position, at: Millis) -> Result<()> {
+        let _ = (position, at);
+        Ok(())
+    }
+
+    /// Verifies that this applier still holds the fence, writes the given lanes' checkpoints as the
+    /// last statements, and commits.
+    async fn commit(&mut self, checkpoints: &[(u32, String)]) -> Result<()>;
+
+    async fn rollback(&mut self) -> Result<()>;
+
+    /// Alters a target table from `before` to `table`: adds a column (or creates the table),
+    /// updates changed defaults, and drops changed indexes and foreign keys without creating new
+    /// ones. Idempotent; runs outside a transaction.
+    async fn alter(&mut self, before: Option<&TablePlan>, table: &TablePlan) -> Result<()>;
+
+    /// Swaps reloaded staging tables in for the live tables. Readers see the old table until the
+    /// swap; afterwards, foreign keys and views refer to the new one.
+    ///
+    /// Idempotent: a staging table that no longer exists was already swapped. Runs outside a
+    /// transaction.
+    async fn exchange(&mut self, tables: &[TableSwap]) -> Result<()>;
+
+    /// Detaches a table partition from its parent, on engines where partitions are tables.
+    /// Idempotent; runs outside a transaction.
+    async fn detach(&mut self, partition: &TablePlan) -> Result<()> {
+        let _ = partition;
+        Ok(())
+    }
+}
+
+/// Returns the indexes of `before` that were dropped or redefined in `table`.
+pub fn obsolete_indexes<'a>(before: &'a TablePlan, table: &TablePlan) -> Vec<&'a Index> {
+    let is_lost = |index: &&Index| !table.target.indexes.contains(index);
+    before.target.indexes.iter().filter(is_lost).collect()
+}
+
+/// Returns the old and new definition of each column whose default or `ON UPDATE` clause changed.
+pub fn changed_defaults<'a>(
+    before: &'a TablePlan,
+    table: &'a TablePlan,
+) -> Vec<(&'a Column, &'a Column)> {
+    let other = |now: &'a Column| {
+        let was = before.target.column(&now.name)?;
+        (was.default != now.default || was.updates_itself != now.updates_itself)
+            .then_some((was, now))
+    };
+    table.target.columns.iter().filter_map(other).collect()
+}
+
+/// A reloaded staging table and the live table that it replaces.
+#[derive(Clone, Debug)]
+pub struct TableSwap {
+    /// The table under its staging name.
+    pub beside: TablePlan,
+    /// The table under its final name.
+    pub table: TablePlan,
+    /// Target tables that are no longer replicated, such as tables renamed on the source. Their
+    /// indexes and keys are renamed or dropped if the names conflict with those of the new table.
+    pub left: Arc<[TableSchema]>,
+}
+
+/// A request for rows by key.
+#[derive(Clone, Debug)]
+pub struct FetchRequest {
+    pub table: TablePlan,
+    pub no: TableNo,
+    /// Values of the key that identifies rows in CDC, in the same format as the table's rows.
+    pub keys: RowBatch,
+}

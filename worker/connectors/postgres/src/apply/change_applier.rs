@@ -1,0 +1,213 @@
+//! Applies CDC changes to a PostgreSQL target in batches. Rows are deleted by key list and inserted
+//! with COPY, or with INSERT if there are only a few. The shared [`FencedApplier`] handles step
+//! order, fencing and checkpoints.
+//!
+//! The session uses `session_replication_role = replica`, which disables triggers and foreign key
+//! checks, so tables can be changed in any order. That setting also disables deferrable unique
+//! constraints; on tables that have one, duplicates are detected by counting the rows with the
+//! inserted keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use async_trait::async_trait;
+use common::base::error_code::Code;
+use common::base::id::TableNo;
+use common::base::limits;
+use common::cdc::net_changes::NetChanges;
+use common::plan::TablePlan;
+use common::row::batch::RowBatch;
+use connector_base::api::foreign_key_row_search::RowSearch;
+use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
+use connector_base::shared::recovery;
+use connector_base::shared::recovery::fenced_applier::{ApplyBackend, FencedApplier, MissingKeys};
+use connector_base::shared::recovery::metadata_tables::MetadataTables;
+use connector_base::{ApplierRequest, Error, Result, TableSwap, TargetApplier};
+
+pub use super::reload_table_swap::drop_staging_schemas;
+use super::table_applier::{TableApplier, flush_begin};
+use super::{alter_table, foreign_key_row_lookup, reload_table_swap};
+use crate::connection::quote::quote_literal;
+use crate::connection::session::{PgEndpoint, PgSession};
+use crate::cutover::target_write_detection;
+use crate::ddl::DdlSession;
+use crate::error::PgError;
+use crate::load::partition_writer;
+
+pub fn open_applier(host: &PgEndpoint, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
+    let sets = PostgresApplier {
+        host: host.clone(),
+        work: work.clone(),
+        tables: BTreeMap::new(),
+        changed_tables: BTreeSet::new(),
+    };
+    Ok(Box::new(FencedApplier::new(sets, work)))
+}
+
+struct PostgresApplier {
+    host: PgEndpoint,
+    work: ApplierRequest,
+    tables: BTreeMap<TableNo, TableApplier>,
+    /// Tables modified in the open transaction.
+    changed_tables: BTreeSet<TableNo>,
+}
+
+/// Fails if a job table has an enabled trigger or foreign key. Called when the role is not allowed
+/// to set `session_replication_role`.
+async fn ensure_no_triggers(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    work: &ApplierRequest,
+) -> Result<()> {
+    let names = work.tables.iter().map(|plan| {
+        let table = &plan.target;
+        let schema = host.schema_of(table.schema.as_deref());
+        quote_literal(&crate::connection::quote::qualified(schema, &table.name))
+    });
+    let names = names.collect::<Vec<_>>().join(", ");
+    let sql = format!(
+        "SELECT g.tgrelid::regclass::text FROM pg_catalog.pg_trigger g JOIN pg_catalog.pg_proc p \
+         ON p.oid = g.tgfoid WHERE g.tgenabled IN ('O', 'R') AND p.proname <> 'unique_key_recheck' \
+         AND g.tgname !~ '^{BLOCK_TRIGGER_PREFIX}' AND g.tgrelid = ANY (ARRAY(SELECT to_regclass(n) FROM unnest(ARRAY[{names}]::text[]) n)) \
+         LIMIT 1"
+    );
+    let Some(table) = session.scalar(&sql).await? else {
+        return Ok(());
+    };
+    let what = format!(
+        "table {table} has foreign keys or triggers that would fire again for replicated \
+         changes, and the target user lacks the privilege to disable them with \
+         session_replication_role"
+    );
+    let mut error = Error::permanent(Code::Privileges, what);
+    let user = crate::connection::quote::ident(&host.options.user);
+    error
+        .failure
+        .fixes
+        .push(if session.server.version_num >= 150_000 {
+            format!("GRANT SET ON PARAMETER session_replication_role TO {user}")
+        } else {
+            format!("ALTER ROLE {user} SUPERUSER; -- required before PostgreSQL 15")
+        });
+    Err(error)
+}
+
+#[async_trait]
+impl ApplyBackend for PostgresApplier {
+    type Session = PgSession;
+
+    const BEGIN: &'static str = "BEGIN";
+
+    async fn connect(&self) -> Result<(PgSession, Option<MetadataTables>)> {
+        partition_writer::connect_target(&self.host).await
+    }
+
+    async fn configure_session(&mut self, session: &mut PgSession) -> Result<()> {
+        let quiet: std::result::Result<u64, PgError> =
+            session.run("SET session_replication_role = replica").await;
+        match quiet {
+            Ok(_) => Ok(()),
+            Err(failed) if failed.error.failure.code == Code::Privileges => {
+                ensure_no_triggers(session, &self.host, &self.work).await
+            }
+            Err(failed) => Err(failed.into()),
+        }
+    }
+
+    async fn apply(
+        &mut self,
+        session: &mut PgSession,
+        begin: &str,
+        changes: NetChanges,
+    ) -> Result<MissingKeys> {
+        let mut begin = begin.to_owned();
+        let no = changes.table;
+        if !self.tables.contains_key(&no) {
+            let Some(plan) = self.work.tables.get(no.0 as usize) else {
+                let what = format!("the plan has no table {}", no.0);
+                return Err(Error::permanent(Code::Internal, what));
+            };
+            let table = TableApplier::new(session, &self.host, plan).await?;
+            self.tables.insert(no, table);
+        }
+        self.changed_tables.insert(no);
+        let table = &self.tables[&no];
+        if changes.truncate {
+            let sql = format!("{begin}DELETE FROM {}", table.relation);
+            session.run_all(&sql, limits::TRANSFER_DEADLINE_MS).await?;
+            begin.clear();
+        }
+        if !changes.deletes.is_empty() {
+            table.delete(session, &mut begin, &changes).await?;
+        }
+        if !changes.inserts.is_empty() {
+            table.insert(session, &mut begin, &changes).await?;
+        }
+        let missed = table.apply_patches(session, &mut begin, &changes).await?;
+        flush_begin(session, &mut begin).await?;
+        Ok(missed)
+    }
+
+    async fn search(&self, session: &mut PgSession, search: &RowSearch) -> Result<RowBatch> {
+        foreign_key_row_lookup::search_rows(session, &self.host, &self.work.tables, search).await
+    }
+
+    fn fence_increment(&mut self, session: &PgSession) -> String {
+        let changed = std::mem::take(&mut self.changed_tables);
+        let tables = changed.iter().filter_map(|no| self.tables.get(no));
+        target_write_detection::transaction_writes_sql(session, tables.map(TableApplier::name))
+    }
+
+    async fn run_all(
+        &self,
+        session: &mut PgSession,
+        sql: &str,
+    ) -> std::result::Result<Vec<u64>, recovery::StatementError> {
+        Ok(session.run_all(sql, limits::BEGIN_DEADLINE_MS).await?)
+    }
+
+    async fn alter(
+        &mut self,
+        session: PgSession,
+        before: Option<&TablePlan>,
+        table: &TablePlan,
+    ) -> Result<PgSession> {
+        let name = before.unwrap_or(table).target.full_name();
+        let known = |plan: &TablePlan| plan.target.full_name() == name;
+        match self.work.tables.iter().position(known) {
+            Some(index) => self.work.tables[index] = table.clone(),
+            None => self.work.tables.push(table.clone()),
+        }
+        self.tables.clear();
+        let mut ddl = DdlSession {
+            session,
+            lease: self.work.current.clone(),
+            schema: self.host.schema.clone(),
+            same_engine: has_postgres_ddl(table),
+        };
+        alter_table::alter_table(&mut ddl, before, table, &self.work.tables).await?;
+        Ok(ddl.session)
+    }
+
+    async fn swap_tables(&mut self, session: PgSession, tables: &[TableSwap]) -> Result<PgSession> {
+        let mut at = DdlSession {
+            session,
+            lease: self.work.current.clone(),
+            schema: self.host.schema.clone(),
+            same_engine: tables
+                .iter()
+                .any(|exchange| has_postgres_ddl(&exchange.table)),
+        };
+        reload_table_swap::swap_tables(&mut at, tables, &self.work.tables).await?;
+        Ok(at.session)
+    }
+
+    async fn detach(&mut self, session: &mut PgSession, partition: &TablePlan) -> Result<()> {
+        alter_table::detach_from_parents(session, &partition.target, &self.host.schema).await
+    }
+}
+
+/// Returns whether the table is transferred in native form, in which case the source's DDL is valid
+/// PostgreSQL.
+fn has_postgres_ddl(table: &TablePlan) -> bool {
+    table.form == common::schema::CellForm::Native
+}

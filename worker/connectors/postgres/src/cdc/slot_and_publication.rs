@@ -1,0 +1,549 @@
+//! Creates, validates and drops a job's publication and logical replication slot on the source.
+//! Both are named after the job. The publication is created first, because logical decoding looks
+//! it up as of each change.
+
+use std::time::Duration;
+
+use common::base::error_code::Code;
+use common::base::id::JobUid;
+use common::base::limits;
+use common::base::remedy::{Action, Remedy};
+use common::cdc::{Position, StartPosition};
+use common::plan::TablePlan;
+use common::schema::{PartitionRole, TableSchema};
+use connector_base::{CaptureSetupRequest, CdcResource, Error, LeaseCheck, Result, Role};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::catalog_lookup::{self, StreamCatalog};
+pub use super::position::slot_name;
+use super::position::{self, SlotIdentity, XidSnapshot};
+use super::schema_poll::SchemaPoller;
+use super::{prerequisites, replica_identity};
+use crate::connection::lock_holders;
+use crate::connection::quote::{ident, qualified, quote_literal};
+use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+use crate::error::PgError;
+
+/// SQLSTATE for a replication slot that another session is using.
+const SLOT_IN_USE: &str = "55006";
+/// SQLSTATE for a replication slot that does not exist.
+const SLOT_MISSING: &str = "42704";
+/// Maximum number of transactions listed in an error message.
+const LISTED_MAX: usize = 5;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between liveness checks of the session that holds the job's advisory lock.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Creates the job's publication and replication slot, and returns the start position for CDC.
+/// Removes both again on failure. Implements `CdcSource::secure`.
+pub async fn set_up_replication(
+    host: &PgEndpoint,
+    work: CaptureSetupRequest,
+) -> Result<StartPosition> {
+    let mut session = host.open(Role::Source, PgPurpose::Ddl).await?;
+    let schemas: Vec<TableSchema> = work.tables.iter().map(|t| t.source.clone()).collect();
+    let (name, current) = (slot_name(&work.job), &work.current);
+    // Drop the leftovers of an earlier attempt, which is safe because nothing has been copied yet.
+    drop_slot_and_publication(&mut session, &name, current).await?;
+    if let Some(failure) =
+        prerequisites::unmet_prerequisites(&mut session, host, &schemas, work.sets_identity).await?
+    {
+        return Err(Error {
+            class: common::base::error_code::ErrorClass::Permanent,
+            failure,
+        });
+    }
+    let result = create_publication_and_slot(host, &mut session, &name, &work).await;
+    match result {
+        Ok(start) => Ok(start),
+        Err(error) => {
+            // An abandoned slot would retain WAL indefinitely.
+            let mut other = host.open(Role::Source, PgPurpose::Ddl).await?;
+            drop_slot_and_publication(&mut other, &name, current).await?;
+            Err(error)
+        }
+    }
+}
+
+async fn create_publication_and_slot(
+    host: &PgEndpoint,
+    session: &mut PgSession,
+    name: &str,
+    work: &CaptureSetupRequest,
+) -> Result<StartPosition> {
+    let deadline = Instant::now() + Duration::from_millis(limits::OPEN_TRANSACTIONS_WAIT_MS);
+    replica_identity::set_identity_lock(session, true).await?;
+    let published = create_publication(host, session, name, work).await;
+    // Release the lock even after a failure, because cleanup needs it.
+    let unlocked = replica_identity::set_identity_lock(session, false).await;
+    published.and(unlocked)?;
+    // Poll the catalog before the start position, so that every later schema change is detected.
+    let mut poller = SchemaPoller::new(host, Some(name.to_owned()), &Position::default());
+    let mut catalog = StreamCatalog::new(host, catalog_lookup::open_catalog_session(host).await?);
+    poller.poll(&mut catalog, &work.tables).await?;
+    drop(catalog);
+    work.current.still_ours().await?;
+    let lsn = create_slot(host, session, name, deadline).await?;
+    wait_for_open_transactions(session, deadline).await?;
+    Ok(StartPosition {
+        position: poller.position(lsn),
+        identity: read_identity(session, host, name).await?.encode(),
+    })
+}
+
+async fn create_publication(
+    host: &PgEndpoint,
+    session: &mut PgSession,
+    name: &str,
+    work: &CaptureSetupRequest,
+) -> Result<()> {
+    let tables: Vec<TableSchema> = work.tables.iter().map(|t| t.source.clone()).collect();
+    let mut statements = vec![create_publication_sql(host, session, name, &work.tables).await?];
+    statements.extend(
+        replica_identity::set_identity_statements(session, host, name, &tables, work.sets_identity)
+            .await?,
+    );
+    work.current.still_ours().await?;
+    session.run(&statements.join("; ")).await?;
+    Ok(())
+}
+
+/// Returns the CREATE PUBLICATION statement. A partitioned table is listed only if the job includes
+/// all its partitions. Listing it also publishes future partitions, so that they are reported as
+/// schema changes instead of being missed.
+async fn create_publication_sql(
+    host: &PgEndpoint,
+    session: &mut PgSession,
+    name: &str,
+    tables: &[TablePlan],
+) -> Result<String> {
+    let sql_of = |table: &TableSchema| {
+        let schema = host.schema_of(table.schema.as_deref());
+        qualified(schema, &table.name)
+    };
+    let known: Vec<(String, String)> = tables
+        .iter()
+        .map(|plan| {
+            let schema = host.schema_of(plan.source.schema.as_deref());
+            (schema.to_owned(), plan.source.name.clone())
+        })
+        .collect();
+    let mut published = Vec::with_capacity(tables.len());
+    for plan in tables {
+        let table = sql_of(&plan.source);
+        let native = plan.form == common::schema::CellForm::Native;
+        if plan.source.member == Some(PartitionRole::Root) && native {
+            let leaves = format!(
+                "SELECT n.nspname::text, c.relname::text FROM \
+                 pg_catalog.pg_partition_tree({}::regclass) t JOIN pg_catalog.pg_class c ON c.oid \
+                 = t.relid JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace WHERE t.isleaf",
+                quote_literal(&table)
+            );
+            let leaves = session.rows(&leaves).await?;
+            let all = leaves.into_iter().all(|row| {
+                let mut cells = row.into_iter().flatten();
+                let leaf = cells.next().zip(cells.next());
+                leaf.is_some_and(|leaf| known.contains(&leaf))
+            });
+            if !all {
+                continue;
+            }
+        }
+        published.push(format!("ONLY {table}"));
+    }
+    let tables = if published.is_empty() {
+        String::new()
+    } else {
+        format!(" FOR TABLE {}", published.join(", "))
+    };
+    // Otherwise PostgreSQL 18 rejects updates to tables with stored generated columns and REPLICA
+    // IDENTITY FULL.
+    let generated = if session.server.version_num >= 180_000 {
+        ", publish_generated_columns = stored"
+    } else {
+        ""
+    };
+    Ok(format!(
+        "CREATE PUBLICATION {}{tables} WITH (publish = 'insert, update, delete, truncate', \
+         publish_via_partition_root = false{generated})",
+        ident(name)
+    ))
+}
+
+/// Creates the replication slot and returns its LSN. The server waits for open and prepared
+/// transactions even after the client disconnects, so on timeout the backend is terminated from a
+/// second session.
+async fn create_slot(
+    host: &PgEndpoint,
+    session: &mut PgSession,
+    name: &str,
+    deadline: Instant,
+) -> Result<u64> {
+    // Slot creation waits on transaction locks, which `lock_timeout` would interrupt.
+    session.run("SET lock_timeout = 0").await?;
+    let sql = format!(
+        "SELECT lsn::text FROM pg_catalog.pg_create_logical_replication_slot({}, 'pgoutput')",
+        quote_literal(name)
+    );
+    let pid = session.server.pid;
+    let longer_ms = limits::OPEN_TRANSACTIONS_WAIT_MS * 2;
+    let created = timeout_at(deadline, session.rows_within(&sql, longer_ms)).await;
+    match created {
+        Some(rows) => {
+            let cell = rows?
+                .into_iter()
+                .next()
+                .and_then(|row| row.into_iter().next());
+            position::require_lsn(cell.flatten())
+        }
+        None => {
+            let mut other = host.open(Role::Source, PgPurpose::Ddl).await?;
+            let error = open_transactions_error(&mut other, None).await?;
+            let end = format!("SELECT pg_catalog.pg_terminate_backend({pid}::int4)::text");
+            other.scalar(&end).await?;
+            wait_for_backend_exit(&mut other, pid).await?;
+            Err(error)
+        }
+    }
+}
+
+async fn timeout_at<T>(deadline: Instant, future: impl Future<Output = T>) -> Option<T> {
+    tokio::time::timeout_at(deadline, future).await.ok()
+}
+
+async fn wait_for_backend_exit(session: &mut PgSession, pid: u64) -> Result<()> {
+    let exists_sql = format!("SELECT pid::text FROM pg_catalog.pg_stat_activity WHERE pid = {pid}");
+    let exited = async {
+        while session.scalar(&exists_sql).await?.is_some() {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok::<(), PgError>(())
+    };
+    match timeout(Duration::from_millis(limits::BEGIN_DEADLINE_MS), exited).await {
+        Ok(exited) => Ok(exited?),
+        Err(_) => {
+            let what = format!("source session {pid} was terminated but has not exited");
+            Err(Error::transient(Code::SourceFailed, what))
+        }
+    }
+}
+
+/// Waits for the end of all transactions now in progress. One of them may have written its commit
+/// record before the slot existed and still be invisible, so both the copy and CDC would miss it.
+async fn wait_for_open_transactions(session: &mut PgSession, deadline: Instant) -> Result<()> {
+    let sql = "SELECT pg_catalog.pg_current_snapshot()::text";
+    let open = |text: Option<String>| -> Result<Vec<u64>> {
+        Ok(XidSnapshot::parse(&text.unwrap_or_default())?.in_progress)
+    };
+    let mut left = open(session.scalar(sql).await?)?;
+    while !left.is_empty() {
+        if Instant::now() >= deadline {
+            return Err(open_transactions_error(session, Some(&left)).await?);
+        }
+        sleep(POLL_INTERVAL).await;
+        let now = open(session.scalar(sql).await?)?;
+        left.retain(|xid| now.contains(xid));
+    }
+    Ok(())
+}
+
+/// Returns the timeout error that lists the open transactions, restricted to `xids` if given, with
+/// statements that end them.
+async fn open_transactions_error(session: &mut PgSession, xids: Option<&[u64]>) -> Result<Error> {
+    let is_selected = |xid: &str| match xids {
+        None => true,
+        Some(xids) => xids.iter().any(|full| (*full as u32).to_string() == xid),
+    };
+    let mut named = Vec::new();
+    let mut fixes = Vec::new();
+    for open in lock_holders::open_transactions(session).await? {
+        if is_selected(&open.xid) && named.len() < LISTED_MAX {
+            named.push(format!("{}, transaction {}", open.description, open.xid));
+            fixes.push(open.fix);
+        }
+    }
+    let minutes = limits::OPEN_TRANSACTIONS_WAIT_MS / 60_000;
+    let what = if named.is_empty() {
+        format!(
+            "cannot start CDC: an open transaction on the source did not end within {minutes} \
+             minutes"
+        )
+    } else {
+        format!(
+            "cannot start CDC: open transactions on the source did not end within {minutes} \
+             minutes: {}",
+            named.join("; ")
+        )
+    };
+    let mut error = Error::permanent(Code::OpenTransaction, what);
+    error.failure.fixes = fixes;
+    Ok(error)
+}
+
+/// Drops the job's replication slot and publication. Implements `CdcSource::release`.
+pub async fn tear_down_replication(host: &PgEndpoint, job: &JobUid) -> Result<()> {
+    let mut session = host.open(Role::Source, PgPurpose::Ddl).await?;
+    drop_slot_and_publication(&mut session, &slot_name(job), &LeaseCheck::always()).await
+}
+
+/// Holds a shared advisory lock derived from the slot name, which shows that the job is running
+/// even while the slot is inactive. Returns only on error. Implements `CdcSource::attend`.
+pub async fn hold_liveness_lock(host: &PgEndpoint, job: &JobUid) -> Result<()> {
+    let mut session = host.open(Role::Source, PgPurpose::Read).await?;
+    let lock = format!(
+        "SELECT pg_catalog.pg_advisory_lock_shared(pg_catalog.hashtextextended({}, 0))",
+        quote_literal(&slot_name(job))
+    );
+    session.run(&lock).await?;
+    loop {
+        sleep(PING_INTERVAL).await;
+        session.run("SELECT 1").await?;
+    }
+}
+
+/// Returns an SQL condition that holds if a running job has the advisory lock for the slot named by
+/// the expression `slot`.
+pub fn has_running_job_sql(slot: &str) -> String {
+    format!(
+        "EXISTS (SELECT FROM pg_catalog.pg_locks l WHERE l.locktype = 'advisory' AND l.objsubid = 1 AND \
+         (l.classid::int8 << 32) | l.objid::int8 = hashtextextended({slot}, 0))"
+    )
+}
+
+/// Lists Sterna's replication slots and publications in this database, with the WAL that each
+/// retains. Implements `CdcSource::kept`.
+pub async fn list_slots(host: &PgEndpoint) -> Result<Vec<CdcResource>> {
+    let mut session = host.open(Role::Source, PgPurpose::Read).await?;
+    let sql = format!(
+        "SELECT name, (active OR {})::text, greatest(coalesce(pg_wal_lsn_diff(pg_current_wal_lsn(), \
+         restart_lsn), 0), 0)::int8::text FROM (SELECT coalesce(slot_name::text, pubname::text) AS \
+         name, coalesce(active, false) AS active, restart_lsn FROM (SELECT * FROM \
+         pg_catalog.pg_replication_slots WHERE database = current_database()) s FULL JOIN \
+         pg_catalog.pg_publication ON pubname::text = slot_name::text) kept WHERE name ~ \
+         '^sterna_[0-9a-f]{{32}}$' ORDER BY 1",
+        has_running_job_sql("name")
+    );
+    let rows = session.rows(&sql).await?;
+    let to_resource = |row: Vec<Option<String>>| {
+        let mut cells = row.into_iter().map(Option::unwrap_or_default);
+        let name = cells.next()?;
+        Some(CdcResource {
+            job: JobUid(name.strip_prefix("sterna_")?.to_owned()),
+            in_use: cells.next()? == "true",
+            bytes: cells.next()?.parse().unwrap_or(0),
+            name,
+        })
+    };
+    Ok(rows.into_iter().filter_map(to_resource).collect())
+}
+
+/// Terminates the session that uses the slot, drops the slot and publication, and restores changed
+/// replica identities. Succeeds if neither exists.
+async fn drop_slot_and_publication(
+    session: &mut PgSession,
+    name: &str,
+    current: &LeaseCheck,
+) -> Result<()> {
+    let exists_sql = format!(
+        "SELECT 1::text FROM pg_catalog.pg_replication_slots WHERE slot_name = {}",
+        quote_literal(name)
+    );
+    let drop = format!(
+        "SELECT pg_catalog.pg_drop_replication_slot({})",
+        quote_literal(name)
+    );
+    let deadline = Instant::now() + Duration::from_millis(limits::BEGIN_DEADLINE_MS);
+    while session.scalar(&exists_sql).await?.is_some() {
+        current.still_ours().await?;
+        terminate_slot_user(session, name).await?;
+        match session.run(&drop).await {
+            Ok(_) => break,
+            Err(failed) if failed.sqlstate == SLOT_MISSING => break,
+            Err(failed) if failed.sqlstate == SLOT_IN_USE && Instant::now() < deadline => {
+                sleep(POLL_INTERVAL).await;
+            }
+            Err(failed) => {
+                return Err(failed
+                    .context(&format!("cannot drop replication slot {name}"))
+                    .into());
+            }
+        }
+    }
+    let exists_sql = format!(
+        "SELECT 1::text FROM pg_catalog.pg_publication WHERE pubname = {}",
+        quote_literal(name)
+    );
+    if session.scalar(&exists_sql).await?.is_some() {
+        replica_identity::set_identity_lock(session, true).await?;
+        let mut drop = vec![format!("DROP PUBLICATION IF EXISTS {}", ident(name))];
+        drop.extend(replica_identity::restore_identity_statements(session, name).await?);
+        current.still_ours().await?;
+        session.run(&drop.join("; ")).await?;
+        replica_identity::set_identity_lock(session, false).await?;
+    }
+    Ok(())
+}
+
+/// Returns whether a session is using the replication slot.
+pub async fn is_slot_active(session: &mut PgSession, name: &str) -> Result<bool> {
+    let sql = format!(
+        "SELECT active::text FROM pg_catalog.pg_replication_slots WHERE slot_name = {}",
+        quote_literal(name)
+    );
+    Ok(session.scalar(&sql).await?.as_deref() == Some("true"))
+}
+
+/// Terminates the session that is using the replication slot, if any.
+pub async fn terminate_slot_user(session: &mut PgSession, name: &str) -> Result<()> {
+    let sql = format!(
+        "SELECT pg_catalog.pg_terminate_backend(active_pid)::text FROM \
+         pg_catalog.pg_replication_slots WHERE slot_name = {} AND active_pid IS NOT NULL",
+        quote_literal(name)
+    );
+    session.scalar(&sql).await?;
+    Ok(())
+}
+
+/// Reads the server's system identifier and timeline, and combines them with the database and slot
+/// name.
+pub async fn read_identity(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    slot: &str,
+) -> Result<SlotIdentity> {
+    // Take the timeline from the current WAL file name, because the last checkpoint may be on an
+    // older timeline.
+    let sql = "SELECT system_identifier::text, ('x' || substr(pg_catalog.pg_walfile_name(\
+         pg_catalog.pg_current_wal_lsn()), 1, 8))::bit(32)::int8::text FROM \
+         pg_catalog.pg_control_system()";
+    if session.server.in_recovery {
+        let what = format!(
+            "{} has become a standby, and CDC requires a primary",
+            host.name
+        );
+        return Err(Error::permanent(Code::SourceOther, what));
+    }
+    let row = session.row(sql).await?.unwrap_or_default();
+    let mut cells = row.into_iter().map(Option::unwrap_or_default);
+    Ok(SlotIdentity {
+        system: cells.next().unwrap_or_default(),
+        timeline: cells.next().unwrap_or_default(),
+        slot: slot.to_owned(),
+        database: host.database.clone(),
+    })
+}
+
+/// Fails unless the publication still publishes all operations for all `tables`. Changes made while
+/// a table is unpublished would be lost silently.
+pub async fn check_publication(
+    session: &mut PgSession,
+    name: &str,
+    tables: &[String],
+) -> Result<()> {
+    let lost = |why: String| {
+        let what = format!("publication {name} {why}, so source changes may have been missed");
+        Err(Error::permanent(Code::LogLost, what))
+    };
+    let sql = format!(
+        "SELECT (pubinsert AND pubupdate AND pubdelete AND pubtruncate AND NOT pubviaroot)::text, \
+         puballtables::text FROM pg_catalog.pg_publication WHERE pubname = {}",
+        quote_literal(name)
+    );
+    let Some(row) = session.row(&sql).await? else {
+        return lost("no longer exists".to_owned());
+    };
+    let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
+    if cell(0) != "true" {
+        return lost(
+            "does not publish all operations or has publish_via_partition_root enabled".to_owned(),
+        );
+    }
+    if cell(1) == "true" {
+        return Ok(());
+    }
+    for some in tables.chunks(500) {
+        let list: Vec<String> = some
+            .iter()
+            .map(|table| format!("({})", quote_literal(table)))
+            .collect();
+        // `pg_publication_tables` expands a partitioned table to its partitions, so only those are
+        // checked.
+        let sql = format!(
+            "SELECT v.name FROM (VALUES {}) v(name) JOIN pg_class c ON c.oid = \
+             to_regclass(v.name) WHERE c.relkind = 'r' AND NOT EXISTS (SELECT FROM \
+             pg_publication_tables p WHERE p.pubname = {} AND format('%I.%I', p.schemaname, \
+             p.tablename)::regclass = c.oid)",
+            list.join(", "),
+            quote_literal(name)
+        );
+        let missing = session.rows(&sql).await?;
+        let missing: Vec<String> = missing.into_iter().flatten().flatten().collect();
+        if !missing.is_empty() {
+            return lost(format!("no longer includes {}", missing.join(", ")));
+        }
+    }
+    Ok(())
+}
+
+/// Fails with [`Code::LogLost`] unless the replication slot is valid and can still deliver all
+/// changes from the given LSN.
+pub async fn check_slot(session: &mut PgSession, slot: &str, from: u64) -> Result<()> {
+    let lost = |problem: &str, step: &str| {
+        let mut error =
+            Error::permanent(Code::LogLost, format!("replication slot {slot} {problem}"));
+        error.failure = error
+            .failure
+            .remedy(Remedy::step(step).then(Action::Recreate));
+        error
+    };
+    let check_source = "check whether the source failed over or another tool dropped the slot";
+    let retain_wal = "increase max_slot_wal_keep_size on the source";
+    // Columns that exist only in newer server versions are read through JSON.
+    let sql = format!(
+        "SELECT slot_type, plugin::text, database::text, coalesce(wal_status, 'lost'), \
+         confirmed_flush_lsn::text, coalesce(row_to_json(s) ->> 'conflicting', 'false'), \
+         row_to_json(s) ->> 'invalidation_reason', current_database()::text FROM \
+         pg_catalog.pg_replication_slots s WHERE slot_name = {}",
+        quote_literal(slot)
+    );
+    let Some(row) = session.row(&sql).await? else {
+        return Err(lost("no longer exists", check_source));
+    };
+    let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
+    if cell(0) != "logical" || cell(1) != "pgoutput" || cell(2) != cell(7) {
+        let problem = format!(
+            "was replaced by a {} slot with plugin {} in database {}",
+            cell(0),
+            cell(1),
+            cell(2)
+        );
+        return Err(lost(&problem, check_source));
+    }
+    let reason = cell(6);
+    if !reason.is_empty() {
+        let step = match reason.as_str() {
+            "idle_timeout" => "increase idle_replication_slot_timeout on the source",
+            _ => retain_wal,
+        };
+        return Err(lost(&format!("was invalidated: {reason}"), step));
+    }
+    if cell(3) == "lost" || cell(5) == "true" {
+        return Err(lost(
+            "was invalidated: the server removed required WAL",
+            retain_wal,
+        ));
+    }
+    match position::parse_lsn(&cell(4)) {
+        Some(confirmed) if confirmed <= from => Ok(()),
+        _ => {
+            let problem = format!(
+                "was moved to {}, past the target's checkpoint {}",
+                cell(4),
+                position::format_lsn(from)
+            );
+            let step = "check whether the target lost commits in a failover or restore, or another \
+                        client advanced the slot";
+            Err(lost(&problem, step))
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Sets sequence values on the target after a copy. Rewinding a sequence that other applications
+//! use would generate duplicate keys, so only sequences exclusive to the job are set to the exact
+//! source value; shared sequences only move forward.
+
+use std::collections::BTreeMap;
+
+use common::base::error_code::Code;
+use common::base::limits;
+use common::plan::TablePlan;
+use common::schema::{SchemaObject, TableSchema};
+use common::spec::job::{FollowMode, TargetMode};
+use connector_base::{DdlRequest, Error, Result};
+use serde::Deserialize;
+
+use super::sequence_advance::{continue_at, sequence_columns};
+use super::{DdlSession, sql_builder};
+use crate::catalog::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
+use crate::connection::quote::quote_literal;
+
+/// A target sequence and its relationship to the job's tables.
+#[derive(Debug, Deserialize)]
+struct TargetSequence {
+    /// The sequence name, quoted for SQL.
+    name: String,
+    /// True if a job table owns the sequence, or `None` if no table owns it.
+    is_own: Option<bool>,
+    /// True if a column default of a job table uses the sequence.
+    is_asked: bool,
+    step: i64,
+}
+
+/// Returns the job's objects with their sequence values made safe for the target. Values of
+/// sequences that serve only other tables are omitted, and possibly shared sequences only move
+/// forward.
+pub async fn with_safe_sequence_values(
+    ddl: &mut DdlSession,
+    work: &DdlRequest,
+) -> Result<Vec<SchemaObject>> {
+    let mut objects = work.objects.clone();
+    if !objects.iter().any(SchemaObject::is_value) {
+        return Ok(objects);
+    }
+    let tables = sql_builder::oid_array(work.tables.iter().map(|plan| &plan.target), &ddl.schema);
+    let existing = read_target_sequences(ddl, &tables).await?;
+    let others = format!(
+        "SELECT 1::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind IN ('r', 'p') AND \
+         {USER_SCHEMAS} AND {} AND c.oid <> ALL ({tables}) LIMIT 1",
+        not_in_extension("pg_class", "c.oid")
+    );
+    let is_alone = ddl.session.scalar(&others).await?.is_none();
+    let sequence_of =
+        |object: &SchemaObject| existing.get(&object.name).filter(|_| object.is_value());
+    objects.retain(|object| {
+        sequence_of(object)
+            .is_none_or(|sequence| sequence.is_own != Some(false) || sequence.is_asked)
+    });
+    let appends = work.spec.target_mode == TargetMode::Append;
+    for object in &mut objects {
+        let is_shared =
+            |sequence: &&TargetSequence| appends || !sequence.is_own.unwrap_or(is_alone);
+        let Some(sequence) = sequence_of(object).filter(is_shared) else {
+            continue;
+        };
+        for statement in &mut object.statements {
+            *statement = forward_only_setval(sequence, statement).ok_or_else(|| {
+                let what = format!(
+                    "cannot parse the value of sequence {} from the statement: {statement}",
+                    sequence.name
+                );
+                Error::permanent(Code::Internal, what)
+            })?;
+        }
+    }
+    Ok(objects)
+}
+
+/// Reads all target sequences, keyed by name. `tables` is an SQL array of the OIDs of the job's
+/// tables.
+async fn read_target_sequences(
+    ddl: &mut DdlSession,
+    tables: &str,
+) -> Result<BTreeMap<String, TargetSequence>> {
+    let sql = format!(
+        "WITH own AS MATERIALIZED (SELECT oid FROM pg_class WHERE oid = ANY ({tables})) SELECT \
+         q.seqrelid::regclass::text AS name, CASE WHEN d.refobjid IS NOT NULL THEN d.refobjid IN (TABLE own) END AS \
+         is_own, EXISTS (SELECT FROM pg_depend u JOIN pg_attrdef a ON a.oid = u.objid WHERE u.classid = \
+         'pg_attrdef'::regclass AND u.refclassid = 'pg_class'::regclass AND u.refobjid = q.seqrelid AND a.adrelid IN \
+         (TABLE own)) AS is_asked, q.seqincrement AS step FROM pg_sequence q LEFT JOIN pg_depend d ON d.classid = \
+         'pg_class'::regclass AND d.objid = q.seqrelid AND d.refclassid = 'pg_class'::regclass AND d.refobjsubid > 0 \
+         AND d.deptype IN ('a', 'i')"
+    );
+    let found: Vec<TargetSequence> = query_as(&mut ddl.session, &sql).await?;
+    Ok(found
+        .into_iter()
+        .map(|sequence| (sequence.name.clone(), sequence))
+        .collect())
+}
+
+/// Rewrites a planned `setval(…, 5, true)` so that it does nothing if the sequence is already
+/// further ahead. The value is parsed from the statement, because plans and archives store nothing
+/// else.
+fn forward_only_setval(sequence: &TargetSequence, setval: &str) -> Option<String> {
+    let (end, is_called) = [true, false]
+        .into_iter()
+        .filter_map(|is_called| Some((setval.rfind(&format!(", {is_called})"))?, is_called)))
+        .max()?;
+    let value: i64 = setval[..end].rsplit_once(", ")?.1.parse().ok()?;
+    let TargetSequence { name, step, .. } = sequence;
+    let next = i128::from(value) + i128::from(if is_called { *step } else { 0 });
+    let behind = if *step > 0 { "<" } else { ">" };
+    Some(format!(
+        "SELECT pg_catalog.setval({}, {value}, {is_called}) FROM {name} WHERE last_value::numeric + CASE WHEN \
+         is_called THEN {step} ELSE 0 END {behind} {next}",
+        quote_literal(name)
+    ))
+}
+
+/// Advances the sequences used by a table's columns, except those whose values are set by the
+/// plan's schema objects.
+pub async fn advance_sequences(
+    at: &mut DdlSession,
+    work: &DdlRequest,
+    plan: &TablePlan,
+) -> Result<()> {
+    let table = &plan.target;
+    let first_counter = |table: &TableSchema| {
+        table
+            .columns
+            .iter()
+            .position(|column| column.auto_increment)
+    };
+    let (at_source, at_target) = (first_counter(plan.rows()), first_counter(table));
+    // The counter of a live job was just read, and the source may have renamed its sequence since planning.
+    let is_live = work.spec.follow == FollowMode::Live && work.spec.reload.is_none();
+    let is_exact = is_live && at.same_engine && at_source.is_some();
+    let (is_native, is_own) = (sql_builder::uses_native_ddl(plan), work.spec.makes_tables());
+    if is_own && (at_target.is_none() || (is_native && !is_exact)) {
+        return Ok(());
+    }
+    let counted = at_target
+        .or(at_source)
+        .and_then(|position| table.columns.get(position));
+    let tables = format!(
+        "ARRAY[{}]::text[]",
+        quote_literal(&sql_builder::qualified_table_name(table, &at.schema))
+    );
+    for column in sequence_columns(&mut at.session, &tables).await? {
+        let is_counted = counted.is_some_and(|counted| counted.name == column.column);
+        let carries = |object: &SchemaObject| object.is_value() && object.name == column.sequence;
+        let sql = match table.auto_increment.filter(|_| is_counted) {
+            Some(next) if is_exact => Some(continue_at(&column.sequence, next.into(), false)),
+            _ if is_native && (is_own || work.objects.iter().any(carries)) => None,
+            counter => column.advance(counter, true),
+        };
+        if let Some(sql) = sql {
+            at.lease.still_ours().await?;
+            at.session.run_all(&sql, limits::DDL_DEADLINE_MS).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,411 @@
+//! A minimal protocol client for bulk reads. It parses COPY TO STDOUT data in the socket buffer
+//! ([`BufferedSocket`]) without allocating a message per row, and can fetch a SELECT in portions
+//! through a [`Portal`].
+//!
+//! It supports only session settings and sequential reads. If [`PgBulkConnection::open`] fails, the
+//! caller opens a driver session, which reports the error.
+
+use std::io;
+use std::time::Duration;
+
+use common::base::limits;
+use connector_base::shared::connection::buffered_socket::BufferedSocket;
+use connector_base::shared::connection::own_statement_counts;
+use connector_base::shared::connection::server_instance_pin::InstanceObservation;
+use connector_base::{MemoryReservation, Result, Role};
+use pgwire_replication::protocol::framing;
+use tokio::time::{Instant, timeout};
+
+use super::portal_fetch::{self, Portal};
+use crate::connection::session::instance_identity::RUNTIME_ID_QUERY;
+use crate::connection::session::pool::{self, BULK_POOL, PoolTicket};
+use crate::connection::session::{PgEndpoint, PgPurpose, pooler_detection};
+use crate::connection::session_settings::{
+    RESTORE_SEARCH_PATH, server_specific_settings, session_settings,
+};
+use crate::connection::startup::Protocol;
+use crate::error::{PgError, classify_response};
+
+/// Size of a protocol message header: one type byte and a four-byte length.
+const HEADER_BYTES: usize = 5;
+/// Number of round trips used to measure network latency. The fastest one counts.
+const LATENCY_SAMPLES: u32 = 3;
+
+/// A connection for bulk reads that bypasses the SQL driver.
+pub struct PgBulkConnection {
+    wire: BufferedSocket,
+    name: String,
+    role: Role,
+    portal: Option<Portal>,
+    /// The network round-trip time, once it has been measured.
+    round_trip: Option<Duration>,
+    ticket: PoolTicket,
+    /// The SET statements that depend on the server's version and encoding.
+    server_settings: String,
+}
+
+/// The reason why [`PgBulkConnection::fill`] returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FillStatus {
+    /// The consumer has enough data; more rows may follow.
+    Enough,
+    /// The portal is suspended until more rows are requested.
+    Suspended,
+    /// The statement has completed.
+    Ended,
+}
+
+impl PgBulkConnection {
+    /// Takes a pooled connection or opens a new one, with the session settings of
+    /// [`PgPurpose::Read`]. Returns `None` if the caller must use the SQL driver instead.
+    pub async fn open(host: &PgEndpoint, role: Role) -> Option<PgBulkConnection> {
+        // Settings must not leak to other clients of a transaction pooler, so the driver must first
+        // rule out such a pooler.
+        if !pooler_detection::has_dedicated_sessions(&host.name) {
+            return None;
+        }
+        if let Some(((wire, pins), ticket)) = BULK_POOL.take(host.pool_key, None) {
+            let woken = PgBulkConnection::new(host, role, wire, pins, ticket).configure(host);
+            if let Ok(Some(rows)) = timeout(pool::REUSE_TIMEOUT, woken).await {
+                return Some(rows);
+            }
+            // If one pooled connection is dead, the others probably are too.
+            pool::close_idle(host.pool_key);
+        }
+        let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
+        let connecting = Box::pin(host.options.connect(Protocol::Sql));
+        let established = timeout(deadline, connecting).await.ok()?.ok()?;
+        let mut server = StartupParameters::default();
+        established
+            .parameters()
+            .for_each(|body| server.record(body));
+        let wire = established.wire;
+        // The server counts session startup as a transaction.
+        own_statement_counts::record_statement(&host.name);
+        let mut more = server_specific_settings(server.version_num, &server.encoding);
+        more.push(RESTORE_SEARCH_PATH);
+        let rows = PgBulkConnection::new(
+            host,
+            role,
+            wire,
+            more.join("; "),
+            PoolTicket::new(host.pool_key),
+        );
+        rows.configure(host).await
+    }
+
+    fn new(
+        host: &PgEndpoint,
+        role: Role,
+        wire: BufferedSocket,
+        pins: String,
+        ticket: PoolTicket,
+    ) -> PgBulkConnection {
+        PgBulkConnection {
+            wire,
+            name: host.name.clone(),
+            role,
+            portal: None,
+            round_trip: None,
+            ticket,
+            server_settings: pins,
+        }
+    }
+
+    async fn configure(mut self, host: &PgEndpoint) -> Option<PgBulkConnection> {
+        self.run(&session_settings(PgPurpose::Read, Role::Source))
+            .await
+            .ok()?;
+        self.confirm_instance(host).await?;
+        let pins = self.server_settings.clone();
+        self.run(&pins).await.ok().map(|()| self)
+    }
+
+    /// Sets the memory budget from which large rows reserve space before they are read.
+    pub fn with_memory_budget(mut self, reservation: MemoryReservation) -> PgBulkConnection {
+        self.wire.reservation = reservation;
+        self
+    }
+
+    /// Runs statements and discards their results.
+    pub async fn run(&mut self, sql: &str) -> Result<()> {
+        self.send_query(sql).await?;
+        self.drain().await
+    }
+
+    /// Returns `None` unless this connection reached the server instance that the job is pinned to.
+    async fn confirm_instance(&mut self, host: &PgEndpoint) -> Option<()> {
+        let Some(pin) = host.instance.as_ref().filter(|pin| !pin.is_unidentified()) else {
+            return Some(());
+        };
+        let row = self
+            .row_within(RUNTIME_ID_QUERY, limits::STATEMENT_DEADLINE_MS)
+            .await
+            .ok()?;
+        pin.recognizes(&InstanceObservation::parse(&row))
+            .then_some(())
+    }
+
+    /// Runs a SELECT of one row whose values need no escaping in COPY's text format.
+    pub async fn row_within(
+        &mut self,
+        select: &str,
+        deadline_ms: u64,
+    ) -> Result<Vec<Option<String>>> {
+        let usual_ms = std::mem::replace(&mut self.wire.read_deadline_ms, deadline_ms);
+        self.send_query(&format!("COPY ({select}) TO STDOUT"))
+            .await?;
+        let mut line = Vec::new();
+        let reading = self.fill(|chunk| {
+            line.extend_from_slice(chunk);
+            Ok(false)
+        });
+        reading.await?;
+        self.wire.read_deadline_ms = usual_ms;
+        let line = String::from_utf8_lossy(line.trim_ascii_end());
+        Ok(line
+            .split('\t')
+            .map(|cell| (cell != "\\N").then(|| cell.to_owned()))
+            .collect())
+    }
+
+    async fn drain(&mut self) -> Result<()> {
+        while self.fill(|_| Ok(false)).await? != FillStatus::Ended {}
+        Ok(())
+    }
+
+    /// Sends a query, usually COPY TO STDOUT, whose rows are then read with
+    /// [`PgBulkConnection::fill`].
+    pub async fn send_query(&mut self, sql: &str) -> Result<()> {
+        own_statement_counts::record_statement(&self.name);
+        let mut query = Vec::with_capacity(sql.len() + 16);
+        let sent = async {
+            framing::write_query(&mut query, sql)
+                .await
+                .map_err(to_io_error)?;
+            self.wire.send(&query).await
+        };
+        Ok(sent.await.map_err(|error| self.io_error(&error))?)
+    }
+
+    /// Opens a portal for a SELECT. [`PgBulkConnection::request_rows`] requests its rows, and
+    /// [`PgBulkConnection::fill`] returns them in the COPY format.
+    pub async fn open_portal(&mut self, select: &str, binary: bool) -> Result<()> {
+        if self.round_trip.is_none() {
+            for _ in 0..LATENCY_SAMPLES {
+                let sent_at = Instant::now();
+                self.send(&portal_fetch::SYNC).await?;
+                self.drain().await?;
+                let fastest = self.round_trip.unwrap_or(Duration::MAX);
+                self.round_trip = Some(fastest.min(sent_at.elapsed()));
+            }
+        }
+        own_statement_counts::record_statement(&self.name);
+        self.portal = Some(Portal::new(binary));
+        self.send(&portal_fetch::parse_and_bind(select, binary))
+            .await
+    }
+
+    /// Requests the next `rows` rows from the portal, or all remaining rows for 0.
+    pub async fn request_rows(&mut self, rows: u32) -> Result<()> {
+        self.send(&portal_fetch::execute_and_flush(rows)).await
+    }
+
+    /// Returns the measured network round-trip time.
+    pub fn round_trip(&self) -> Duration {
+        self.round_trip.unwrap_or_default()
+    }
+
+    async fn send(&mut self, message: &[u8]) -> Result<()> {
+        let sent = self.wire.send(message).await;
+        Ok(sent.map_err(|error| self.io_error(&error))?)
+    }
+
+    /// Passes chunks of row data to the callback until it returns `true`, the portal is suspended
+    /// or the statement ends.
+    pub async fn fill(
+        &mut self,
+        mut take: impl FnMut(&[u8]) -> Result<bool>,
+    ) -> Result<FillStatus> {
+        let mut copied = Vec::new();
+        loop {
+            let (mut taken, mut enough, mut is_over) = (0, false, false);
+            let mut outcome = None;
+            while let Some((kind, body)) = parse_message(&self.wire.buffered()[taken..]) {
+                taken += HEADER_BYTES + body.len();
+                match (kind, &mut self.portal) {
+                    (b'd', _) => enough = take(body)?,
+                    (b'D', Some(portal)) => {
+                        if portal.convert_row(body, &mut copied) == body.len()
+                            && portal.is_between_rows()
+                        {
+                            enough = take(&copied)?;
+                        } else {
+                            outcome = Some(Err(self.io_error(&protocol_error())));
+                        }
+                    }
+                    (b's', _) => outcome = Some(Ok(FillStatus::Suspended)),
+                    (b'C', Some(_)) => is_over = true,
+                    (b'E', _) => outcome = Some(Err(self.server_error(body))),
+                    (b'Z', _) => outcome = Some(Ok(FillStatus::Ended)),
+                    // Ignore notices and other messages without row data.
+                    _ => {}
+                }
+                if enough || is_over || outcome.is_some() {
+                    break;
+                }
+            }
+            self.wire.consume(taken);
+            if let Some(outcome) = outcome {
+                return Ok(outcome?);
+            }
+            if enough {
+                return Ok(FillStatus::Enough);
+            }
+            if is_over && let Some(portal) = self.portal.take() {
+                take(&portal.into_trailer())?;
+                self.send(&portal_fetch::SYNC).await?;
+            }
+            if taken > 0 {
+                continue;
+            }
+            if self.wait_for_data(&mut take).await? {
+                return Ok(FillStatus::Enough);
+            }
+        }
+    }
+
+    /// Waits for a complete message. A large row is instead streamed to the callback as it arrives,
+    /// so that it is not buffered twice. Returns `true` if the callback has enough data.
+    async fn wait_for_data(
+        &mut self,
+        take: &mut impl FnMut(&[u8]) -> Result<bool>,
+    ) -> Result<bool> {
+        let waited = self.wire.fill_to(HEADER_BYTES).await;
+        waited.map_err(|error| self.io_error(&error))?;
+        let header = self.wire.buffered();
+        let is_long_row =
+            |length: &usize| matches!(header[0], b'd' | b'D') && *length > limits::LONG_ROW_BYTES;
+        let Some(mut left) = body_length(header).filter(is_long_row) else {
+            let waited = wait_for_message(&mut self.wire).await;
+            waited.map_err(|error| self.io_error(&error))?;
+            return Ok(false);
+        };
+        self.wire.reservation.make(HEADER_BYTES + left).await;
+        self.wire.consume(HEADER_BYTES);
+        let mut copied = Vec::new();
+        loop {
+            let waited = self
+                .wire
+                .fill_to(left.min(portal_fetch::LENGTH_FIELD_BYTES))
+                .await;
+            waited.map_err(|error| self.io_error(&error))?;
+            let chunk = &self.wire.buffered()[..left.min(self.wire.buffered().len())];
+            let (taken, enough) = match &mut self.portal {
+                Some(portal) => (portal.convert_row(chunk, &mut copied), take(&copied)?),
+                None => (chunk.len(), take(chunk)?),
+            };
+            self.wire.consume(taken);
+            left -= taken;
+            if left == 0 && self.portal.as_ref().is_none_or(Portal::is_between_rows) {
+                return Ok(enough);
+            }
+            if left == 0 || taken == 0 {
+                return Err(self.io_error(&protocol_error()).into());
+            }
+        }
+    }
+
+    /// Returns the connection to the pool. Every statement must have been read to its end.
+    pub fn return_to_pool(mut self) {
+        self.wire.reservation = MemoryReservation::default();
+        BULK_POOL.put((self.wire, self.server_settings), self.ticket);
+    }
+
+    fn server_error(&self, body: &[u8]) -> PgError {
+        classify_response(body, &self.name, self.role)
+    }
+
+    fn io_error(&self, error: &io::Error) -> PgError {
+        PgError::unreachable(format!("{}: {error}", self.name))
+    }
+}
+
+/// The parameters that the server reports during connection startup.
+#[derive(Default)]
+struct StartupParameters {
+    /// The major version in `server_version_num` format, such as 150000 for 15.20.
+    version_num: u32,
+    encoding: String,
+}
+
+impl StartupParameters {
+    /// Records a ParameterStatus message, whose body is a NUL-terminated name and value.
+    fn record(&mut self, body: &[u8]) {
+        let text = String::from_utf8_lossy(body);
+        let mut parts = text.split('\0');
+        let (name, value) = (parts.next(), parts.next().unwrap_or_default());
+        match name {
+            Some("server_version") => {
+                let major = value.split(|c: char| !c.is_ascii_digit()).next();
+                self.version_num = major.unwrap_or_default().parse().unwrap_or(0) * 10_000;
+            }
+            Some("server_encoding") => value.clone_into(&mut self.encoding),
+            _ => {}
+        }
+    }
+}
+
+async fn wait_for_message(wire: &mut BufferedSocket) -> io::Result<()> {
+    wire.fill_to(HEADER_BYTES).await?;
+    let length = body_length(wire.buffered()).ok_or_else(protocol_error)?;
+    wire.fill_to(HEADER_BYTES + length).await
+}
+
+/// Returns the type and body of the first message in `bytes`, if it is complete.
+fn parse_message(bytes: &[u8]) -> Option<(u8, &[u8])> {
+    let length = body_length(bytes.get(..HEADER_BYTES)?)?;
+    Some((bytes[0], bytes.get(HEADER_BYTES..HEADER_BYTES + length)?))
+}
+
+/// Returns the length of a message body. The length field in the header includes its own four
+/// bytes.
+fn body_length(header: &[u8]) -> Option<usize> {
+    let length = u32::from_be_bytes([header[1], header[2], header[3], header[4]]);
+    (length as usize).checked_sub(4)
+}
+
+fn protocol_error() -> io::Error {
+    io::ErrorKind::InvalidData.into()
+}
+
+fn to_io_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
+    io::Error::other(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_only_complete_messages() {
+        let bytes = [b'd', 0, 0, 0, 6, b'a', b'\n', b'd'];
+        assert_eq!(parse_message(&bytes), Some((b'd', &b"a\n"[..])));
+        assert_eq!(parse_message(&bytes[..6]), None);
+        assert_eq!(parse_message(&bytes[7..]), None);
+        assert_eq!(
+            parse_message(&[b'd', 0, 0, 0, 3, 0]),
+            None,
+            "a length field below 4 is invalid"
+        );
+    }
+
+    #[test]
+    fn parses_version_and_encoding_from_startup_parameters() {
+        let mut server = StartupParameters::default();
+        server.record(b"server_version\x0017.2 (Debian 17.2-1)\0");
+        server.record(b"server_encoding\0SQL_ASCII\0");
+        assert_eq!(server.version_num, 170_000);
+        assert_eq!(server.encoding, "SQL_ASCII");
+    }
+}

@@ -1,0 +1,221 @@
+//! The inputs, context and result of a work unit. Tasks access the worker only through these types.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use common::base::error_code::{Code, ErrorClass, Failure};
+use common::base::id::TableNo;
+use common::plan::{LoadSummary, Plan, TablePlan};
+use common::protocol::lease::{Epoch, Lease, TxnId, WorkUnit};
+use common::protocol::messages::{Directive, JobContext, WorkUnitOutcome};
+use common::protocol::task::{TaskKind, TaskResult};
+use common::schema::SchemaObject;
+use common::throttle::MonitoredSide;
+use connector_base::api::snapshot::Snapshot;
+use connector_base::shared::commit_and_stop_signals::UnitSignal;
+use connector_base::shared::connection::secrets::Secrets;
+use connector_base::shared::lease_validity::LeaseValidity;
+use connector_base::{Connector, DdlRequest, Error, LeaseCheck, Result, Role};
+use tokio::sync::{mpsc, watch};
+
+use super::job_cache::JobContextCache;
+use super::metrics::WorkerMetrics;
+use super::progress_meter::{ProgressMeter, WaitOn};
+use super::server_instance_pins::ServerPins;
+use super::slot_in_use_session::SourcePresence;
+use super::snapshot_registry::SnapshotRegistry;
+use crate::throttle::load_monitor::LoadMonitor;
+use crate::throttle::rate_limiter::{JobThrottles, UnitThrottle};
+
+/// The services shared by all work units of a worker.
+pub struct WorkerServices {
+    pub contexts: JobContextCache,
+    pub secrets: Secrets,
+    pub metrics: WorkerMetrics,
+    /// The period for which this worker's leases are known to be valid.
+    pub lease_validity: LeaseValidity,
+    pub presence: SourcePresence,
+    pub snapshots: SnapshotRegistry,
+    /// The throttles of the jobs that run on this worker.
+    pub throttles: JobThrottles,
+    pub load_monitor: LoadMonitor,
+    /// Whether this worker may run hook programs specified by jobs.
+    pub exec_hooks: bool,
+}
+
+/// The way in which a work unit ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum UnitExit {
+    Report(WorkUnitOutcome),
+    /// The transaction remains prepared on the target until the leader directs a worker to resolve
+    /// it.
+    LeftPrepared,
+}
+
+/// The inputs with which a work unit is started.
+pub struct UnitInput {
+    pub directive: Directive,
+    pub shared: Arc<WorkerServices>,
+    pub meter: Arc<ProgressMeter>,
+    pub signal: watch::Receiver<UnitSignal>,
+    /// The channel on which the work unit reports its prepared transaction before it waits for the
+    /// commit decision.
+    pub prepared: mpsc::Sender<(Lease, LoadSummary)>,
+}
+
+/// The lease, job and worker services available to a running work unit.
+pub struct TaskContext {
+    pub lease: Lease,
+    pub job: Arc<JobContext>,
+    pub shared: Arc<WorkerServices>,
+    pub meter: Arc<ProgressMeter>,
+    pub signal: watch::Receiver<UnitSignal>,
+    pub prepared: mpsc::Sender<(Lease, LoadSummary)>,
+    pub throttle: Arc<UnitThrottle>,
+    pub pins: ServerPins,
+}
+
+/// Converts an error into the failed outcome of a work unit.
+pub fn exit_with_error(error: Error) -> UnitExit {
+    let Error { class, failure } = error;
+    UnitExit::Report(WorkUnitOutcome::Failed { class, failure })
+}
+
+/// Returns the transient failure of a work unit that panicked or was aborted inside this process.
+pub fn exit_aborted(what: impl Into<String>) -> UnitExit {
+    UnitExit::Report(WorkUnitOutcome::Failed {
+        class: ErrorClass::Transient,
+        failure: Failure::new(Code::Internal, what),
+    })
+}
+
+impl TaskContext {
+    pub fn source(&self) -> Result<Box<dyn Connector>> {
+        self.pins
+            .open(Role::Source, &self.job.spec, &self.shared.secrets)
+    }
+
+    pub fn target(&self) -> Result<Box<dyn Connector>> {
+        self.pins
+            .open(Role::Target, &self.job.spec, &self.shared.secrets)
+    }
+
+    pub fn plan(&self) -> Result<&Plan> {
+        let missing = || Error::transient(Code::Internal, "the job has no plan yet");
+        self.job.plan.as_ref().ok_or_else(missing)
+    }
+
+    /// Returns the snapshot in which the source must be read, or `None` unless the job is in
+    /// snapshot mode.
+    pub fn snapshot(&self) -> Result<Option<Arc<dyn Snapshot>>> {
+        self.plan()?
+            .snapshot
+            .then(|| self.shared.snapshots.for_job(self.lease.job))
+            .transpose()
+    }
+
+    /// Returns the plan of one table.
+    pub fn table(&self, no: TableNo) -> Result<TablePlan> {
+        let missing = || {
+            Error::permanent(
+                Code::Internal,
+                format!("table {no} is not in the job's plan"),
+            )
+        };
+        let table = self.plan()?.tables.get(no.0 as usize);
+        table.cloned().ok_or_else(missing)
+    }
+
+    /// Returns a handle for checking that this work unit's lease is still valid.
+    pub fn lease_check(&self) -> LeaseCheck {
+        self.shared.lease_validity.check_for(self.signal.clone())
+    }
+
+    /// Waits until the job's throttle allows the next batch. Call it once per batch, with the
+    /// working time since the previous call.
+    pub async fn wait_for_throttle(
+        &self,
+        worked: Duration,
+        sides: &[MonitoredSide],
+        size: (u64, u64),
+    ) {
+        self.throttle
+            .wait(&self.shared.lease_validity, worked, sides, size)
+            .await;
+    }
+
+    /// Returns the transaction id of this work unit. Fails if the unit is not a partition.
+    pub fn txn(&self) -> Result<TxnId> {
+        match self.lease.unit {
+            WorkUnit::Partition(partition) => Ok(TxnId {
+                job: self.job.uid.clone(),
+                partition,
+                epoch: self.lease.epoch,
+            }),
+            WorkUnit::Task(no) => {
+                let what =
+                    format!("copying requires a partition lease, but work unit {no} is a task");
+                Err(Error::permanent(Code::Internal, what))
+            }
+        }
+    }
+
+    /// Runs a DDL task on the target with the plan's tables and objects.
+    pub async fn run_ddl(&self, kind: TaskKind) -> Result<TaskResult> {
+        let plan = self.plan()?;
+        let (tables, objects) = (plan.tables.clone(), plan.objects.clone());
+        self.run_ddl_with(kind, tables, objects).await
+    }
+
+    /// Runs a DDL task on the target with the given tables and objects, which may be newer than the
+    /// plan's.
+    pub async fn run_ddl_with(
+        &self,
+        kind: TaskKind,
+        tables: Vec<TablePlan>,
+        objects: Vec<SchemaObject>,
+    ) -> Result<TaskResult> {
+        let work = self.ddl_request(kind, tables, objects)?;
+        let target = self.target()?;
+        self.meter
+            .timed(WaitOn::Target, target.writable()?.define(work))
+            .await?;
+        Ok(TaskResult::Done)
+    }
+
+    /// Builds the connector request for a DDL task.
+    pub fn ddl_request(
+        &self,
+        kind: TaskKind,
+        tables: Vec<TablePlan>,
+        objects: Vec<SchemaObject>,
+    ) -> Result<DdlRequest> {
+        let WorkUnit::Task(task) = self.lease.unit else {
+            let what = format!(
+                "DDL requires a task lease, but work unit {} is a partition",
+                self.lease.unit
+            );
+            return Err(Error::permanent(Code::Internal, what));
+        };
+        Ok(DdlRequest {
+            job: self.job.uid.clone(),
+            task,
+            epoch: self.lease.epoch,
+            kind,
+            spec: self.job.spec.clone(),
+            tables,
+            objects,
+            current: self.lease_check(),
+        })
+    }
+
+    /// Reports the prepared transaction (`PrepareAck`) while the work unit keeps running.
+    pub async fn report_prepared(&self, loaded: LoadSummary) {
+        // Sending fails only if the whole worker has stopped.
+        let _ = self.prepared.send((self.lease, loaded)).await;
+    }
+
+    pub fn committed(epoch: Epoch) -> UnitExit {
+        UnitExit::Report(WorkUnitOutcome::Committed(epoch))
+    }
+}

@@ -1,0 +1,165 @@
+//! Changes the replicated tables during CDC: alters, suspends and detaches tables, records new source
+//! tables, and swaps in reloaded copies. The state of every table is stored in the checkpoint.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::base::error_code::ErrorClass;
+use common::base::id::TableNo;
+use common::cdc::{PendingSwap, TableSuspension, UnreplicatedTables, detach_dropped_partitions};
+use common::plan::TablePlan;
+use connector_base::Result;
+use connector_base::api::change_stream_and_applier::TableSwap;
+
+use super::cascade_tracker::{CascadeTracker, unlogged_cascades};
+use super::checkpoint::Checkpointer;
+use super::orphan_row_cleanup;
+use super::target_session::{ApplySession, update_plans};
+use crate::runtime::work_unit_context::TaskContext;
+
+/// The reason for suspending a table during a swap. Stored checkpoints are compared with this text,
+/// so it must not change.
+const SWAP_REASON: &str = "its new copy was being put in place";
+
+/// Changes table definitions and suspension state. Use it only while no row changes are buffered.
+pub struct TableEditor<'s, 'a> {
+    pub(super) session: &'s mut ApplySession<'a>,
+    pub(super) checkpoints: &'s mut Checkpointer,
+    pub(super) cascades: &'s mut CascadeTracker,
+}
+
+impl TableEditor<'_, '_> {
+    /// Detaches the target partitions that were removed from their table on the source.
+    pub async fn detach_removed_partitions(&mut self, ctx: &TaskContext) -> Result<()> {
+        if self.checkpoints.committed().apart.aside.is_empty() {
+            return Ok(());
+        }
+        let (plans, target) = (self.session.plans(), ctx.plan()?.target.engine);
+        for no in detach_dropped_partitions::partitions_to_detach(
+            &ctx.job.spec,
+            target,
+            &plans,
+            &self.checkpoints.committed().apart,
+        ) {
+            self.session.applier.detach(&plans[no.0 as usize]).await?;
+        }
+        Ok(())
+    }
+
+    /// Records the source tables that match the job's patterns but are not in its plan.
+    pub async fn record_new_tables(&mut self, new_table_names: BTreeSet<String>) -> Result<()> {
+        self.checkpoints.pending.apart.newcomers = new_table_names;
+        if self.checkpoints.pending.apart == self.checkpoints.committed().apart {
+            Ok(())
+        } else {
+            self.checkpoints.commit(self.session).await
+        }
+    }
+
+    /// Records definition changes that do not affect how rows are applied, and the tables suspended for
+    /// other changes. Returns whether there were any; the caller must then open a new buffer.
+    pub async fn record_definitions(
+        &mut self,
+        altered: BTreeMap<TableNo, TablePlan>,
+        unreplicated: &UnreplicatedTables,
+    ) -> Result<bool> {
+        if altered.is_empty() && unreplicated.aside.is_empty() {
+            return Ok(false);
+        }
+        self.checkpoints.pending.altered.extend(altered);
+        self.checkpoints.pending.apart.merge(unreplicated);
+        self.checkpoints.commit(self.session).await?;
+        Ok(true)
+    }
+
+    /// Alters the target table from the definition `before` to `table`.
+    pub async fn alter(&mut self, before: &TablePlan, table: &TablePlan) -> Result<()> {
+        self.session.applier.alter(Some(before), table).await
+    }
+
+    /// Like [`Self::alter`], but returns false if the target rejects the change.
+    pub async fn try_alter(
+        &mut self,
+        ctx: &TaskContext,
+        before: &TablePlan,
+        table: &TablePlan,
+    ) -> Result<bool> {
+        match self.alter(before, table).await {
+            Err(error) if error.class == ErrorClass::Permanent => {
+                tracing::info!(lease = %ctx.lease, %error, "could not alter the table in place");
+                // The error closed the session.
+                self.session.reconnect(ctx).await?;
+                Ok(false)
+            }
+            altered => altered.map(|()| true),
+        }
+    }
+
+    /// Records that reloaded copies are about to replace their tables.
+    pub async fn begin_swap(&mut self, joining: PendingSwap) -> Result<()> {
+        for no in joining.tables.keys() {
+            // Stop replicating to the old copy while the outcome of the swap is unknown.
+            let suspension = TableSuspension {
+                why: SWAP_REASON.to_owned(),
+                gone: false,
+            };
+            self.checkpoints
+                .pending
+                .apart
+                .aside
+                .entry(*no)
+                .or_insert(suspension);
+        }
+        self.checkpoints.pending.joining = Some(Box::new(joining));
+        self.checkpoints.commit(self.session).await
+    }
+
+    /// Resumes replication to the old copies after a swap that replaced no table.
+    pub async fn abort_swap(&mut self) -> Result<()> {
+        self.checkpoints.pending.joining = None;
+        self.checkpoints
+            .pending
+            .apart
+            .aside
+            .retain(|_, suspension| suspension.why != SWAP_REASON);
+        self.checkpoints.commit(self.session).await
+    }
+
+    /// Replaces target tables with their reloaded copies.
+    pub async fn swap(&mut self, tables: &[TableSwap]) -> Result<()> {
+        self.session.applier.exchange(tables).await
+    }
+
+    /// Records that the reloaded copies are in place and resumes their replication.
+    pub async fn finish_swap(
+        &mut self,
+        ctx: &TaskContext,
+        dropped_foreign_keys: Vec<String>,
+    ) -> Result<()> {
+        let Some(mut joining) = self.checkpoints.pending.joining.take() else {
+            return Ok(());
+        };
+        let reloaded: Vec<TableNo> = joining.tables.keys().copied().collect();
+        for (no, table) in std::mem::take(&mut joining.tables) {
+            self.checkpoints.pending.apart.aside.remove(&no);
+            self.checkpoints
+                .pending
+                .apart
+                .newcomers
+                .remove(&table.source.full_name());
+            self.checkpoints.pending.touched.insert(no);
+            self.checkpoints.pending.since.insert(no, joining.at);
+            self.checkpoints.pending.altered.insert(no, table);
+        }
+        let mut plans = self.session.plans();
+        update_plans(&mut plans, &self.checkpoints.pending);
+        self.cascades.foreign_keys = unlogged_cascades(ctx, &plans).await?;
+        orphan_row_cleanup::schedule_cleanup(
+            &self.cascades.foreign_keys,
+            &mut self.checkpoints.pending,
+            &reloaded,
+        );
+        joining.foreign_keys = dropped_foreign_keys;
+        self.checkpoints.pending.joining = Some(joining);
+        self.checkpoints.commit(self.session).await
+    }
+}

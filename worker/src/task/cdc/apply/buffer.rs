@@ -1,0 +1,483 @@
+//! The CDC apply buffer: reduces source changes to one net change per row and flushes them to the target.
+//!
+//! Invariant: a target transaction contains whole source transactions and the checkpoint after them. A
+//! source transaction too large for memory is flushed in parts within one target transaction.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use common::base::error_code::{Code, ErrorClass};
+use common::base::fault_injection::Fault;
+use common::base::id::{Millis, TableNo};
+use common::base::limits;
+use common::cdc::net_changes::{InconsistentChange, NetChangeBuilder};
+use common::cdc::{ChangeBatch, ChangeOp, Checkpoint, Position, StartPosition, UnreplicatedTables};
+use common::plan::TablePlan;
+use common::schema::TableSchema;
+use common::spec::job::JobSpec;
+use connector_base::api::change_stream_and_applier::SourceTransaction;
+use connector_base::shared::fault_injection;
+use connector_base::shared::row_spool::RowSpool;
+use connector_base::{CdcSource, Connector, Error, LookupSnapshot, Result};
+
+use super::alter_and_swap_tables::TableEditor;
+pub use super::cascade_tracker::unlogged_cascades;
+use super::cascade_tracker::{self, CascadeTracker};
+use super::cascade_writer::CascadeWriter;
+use super::checkpoint::Checkpointer;
+use super::keyless_snapshot_filter::KeylessSnapshots;
+use super::target_session::{self, ApplySession, RowKey};
+pub use super::target_session::{take_fence, update_plans};
+use super::toast_reread::Rereader;
+use super::{cascade_recopy, deferrable_keys, orphan_row_cleanup, table_errors};
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::cdc::row_transform::RowChange;
+use crate::task::cdc::schema_change::ddl_events::SchemaChangeOutcome;
+
+/// Buffers source changes and applies them through one target session.
+pub struct ApplyBuffer<'a> {
+    session: ApplySession<'a>,
+    pub(crate) checkpoints: Checkpointer,
+    pub(crate) rereader: Rereader,
+    pub(crate) cascades: CascadeTracker,
+    keyless: KeylessSnapshots,
+    /// The net changes of each table since the last flush.
+    nets: BTreeMap<TableNo, NetChangeBuilder>,
+    /// Rows with a deferrable key that are held back until the source transaction commits.
+    deferred: RowSpool,
+    /// Bytes buffered since the last flush.
+    bytes: usize,
+    /// Row changes buffered since the last flush.
+    rows: u64,
+    /// Tables whose changes are applied in log order.
+    ordered_tables: BTreeSet<TableNo>,
+    order_conflict: Option<TableNo>,
+    /// False during catch-up after the initial copy, when target rows may be newer than the changes.
+    strict: bool,
+    /// True for an incremental backup, which stores each source transaction separately.
+    keeps_transactions: bool,
+}
+
+impl<'a> ApplyBuffer<'a> {
+    /// Takes the CDC fence and resumes at the target's checkpoint, or at `from` if there is none.
+    pub async fn open(
+        ctx: &'a TaskContext,
+        strict: bool,
+        from: &StartPosition,
+        suspended: &UnreplicatedTables,
+    ) -> Result<Self> {
+        let (applier, stored, committed, plans) =
+            target_session::connect_at_checkpoint(ctx, from).await?;
+        let baseline = Box::pin(target_session::start_write_detection(
+            ctx, strict, &plans, &stored,
+        ))
+        .await;
+        let foreign_keys = Box::pin(unlogged_cascades(ctx, &plans)).await?;
+        let mut session = ApplySession::new(ctx, applier, plans)?;
+        let snapshots = stored.snapshots.into_iter();
+        let snapshots =
+            snapshots.filter_map(|(no, snapshot)| Some((ctx.job.table_of(no)?, snapshot)));
+        let keyless = KeylessSnapshots::new(snapshots.collect());
+        let mut checkpoints = Box::pin(Checkpointer::resume(
+            ctx, committed, from, suspended, baseline,
+        ))
+        .await?;
+        if checkpoints.pending != *checkpoints.committed() {
+            // The stored checkpoint must be current even if no change ever arrives.
+            checkpoints.commit(&mut session).await?;
+        }
+        Ok(Self {
+            session,
+            checkpoints,
+            rereader: Rereader::new(strict),
+            cascades: CascadeTracker::new(foreign_keys),
+            keyless,
+            nets: BTreeMap::new(),
+            deferred: RowSpool::default(),
+            bytes: 0,
+            rows: 0,
+            ordered_tables: BTreeSet::new(),
+            order_conflict: None,
+            strict,
+            keeps_transactions: ctx.job.spec.since().is_some(),
+        })
+    }
+
+    /// Sets the snapshot for re-reading omitted values, and the tables to apply in log order.
+    pub fn prepare(&mut self, snapshot: Option<LookupSnapshot>, ordered_tables: BTreeSet<TableNo>) {
+        self.rereader.set_snapshot(snapshot);
+        self.ordered_tables = ordered_tables;
+    }
+
+    pub fn table_editor(&mut self) -> TableEditor<'_, 'a> {
+        TableEditor {
+            session: &mut self.session,
+            checkpoints: &mut self.checkpoints,
+            cascades: &mut self.cascades,
+        }
+    }
+
+    fn cascade_writer(&mut self) -> CascadeWriter<'_, 'a> {
+        CascadeWriter {
+            session: &mut self.session,
+            tracker: &self.cascades,
+            checkpoint: &mut self.checkpoints.pending,
+            strict: self.strict,
+        }
+    }
+
+    /// Returns the table whose net changes were rejected but may succeed in log order.
+    pub fn order_conflict(&self) -> Option<TableNo> {
+        self.order_conflict
+    }
+
+    /// Returns the committed checkpoint.
+    pub fn checkpoint(&self) -> &Checkpoint {
+        self.checkpoints.committed()
+    }
+
+    /// Returns the checkpoint that the next commit writes.
+    pub fn pending(&self) -> &Checkpoint {
+        &self.checkpoints.pending
+    }
+
+    /// Returns the number of uncommitted rows and of buffered bytes.
+    pub fn size(&self) -> (u64, u64) {
+        (self.checkpoints.uncommitted_rows(), self.bytes as u64)
+    }
+
+    /// Returns the current plans of all tables, in table number order.
+    pub fn plans(&self) -> Vec<TablePlan> {
+        self.session.plans()
+    }
+
+    pub fn plan(&self, no: TableNo) -> Option<&TablePlan> {
+        self.session.plan(no)
+    }
+
+    /// Returns the plans without the tables dropped on the source, whose names new tables may reuse.
+    pub fn existing_plans(&self) -> Vec<TablePlan> {
+        let suspended = &self.checkpoints.pending.apart.aside;
+        let is_dropped = |no: &TableNo| suspended.get(no).is_some_and(|suspended| suspended.gone);
+        let existing = self.session.tables.iter().filter(|(no, _)| !is_dropped(no));
+        existing.map(|(_, table)| table.plan.clone()).collect()
+    }
+
+    /// Returns the target definitions of the suspended tables.
+    pub fn suspended_targets(&self) -> Arc<[TableSchema]> {
+        let suspended = self.checkpoints.pending.apart.aside.keys();
+        let plans = suspended.filter_map(|no| self.plan(*no));
+        plans.map(|plan| plan.target.clone()).collect()
+    }
+
+    /// Returns whether any change is buffered or uncommitted.
+    pub fn has_work(&self) -> bool {
+        self.session.in_transaction
+            || self.cascades.has_pending()
+            || self.nets.values().any(|net| !net.is_empty())
+    }
+
+    /// Returns whether the buffer must be committed at the end of the source transaction.
+    pub fn is_full(&self) -> bool {
+        if self.keeps_transactions {
+            return self.session.uncommitted_bytes >= limits::APPLY_BUFFER_BYTES;
+        }
+        self.session.in_transaction
+            || self.bytes >= limits::APPLY_BUFFER_BYTES
+            || self.rows >= limits::APPLY_BUFFER_ROWS
+    }
+
+    /// Returns whether to commit now. An incremental backup waits until it can write a large file.
+    pub fn should_commit(&self) -> bool {
+        self.has_work() && (!self.keeps_transactions || self.is_full())
+    }
+
+    /// Returns whether the table's copy may already contain upcoming changes, which are then skipped.
+    pub fn copy_may_be_ahead(&self, no: TableNo) -> bool {
+        !self.strict && self.keyless.contains(no)
+    }
+
+    /// Returns whether the pending position covers all rows that were read ahead of the log.
+    pub fn covers_rereads(&self) -> bool {
+        self.rereader.is_covered_by(self.pending().position.order)
+    }
+
+    /// Starts a source transaction.
+    pub fn begin_transaction(
+        &mut self,
+        source: &dyn Connector,
+        origin: &SourceTransaction,
+    ) -> Result<()> {
+        self.rereader.begin_transaction(source, origin)?;
+        self.keyless.begin_transaction(source, origin)
+    }
+
+    /// Buffers row changes of the current source transaction, and flushes at the memory limit.
+    pub async fn add_batch(&mut self, source: &dyn Connector, batch: ChangeBatch) -> Result<()> {
+        let no = batch.table;
+        if self.keyless.skips(no) || self.checkpoints.pending.apart.aside.contains_key(&no) {
+            return Ok(());
+        }
+        if !batch.unknown.is_empty() {
+            self.ensure_snapshot(source.followable()?).await?;
+        }
+        let Some(table) = self.session.tables.get_mut(&no) else {
+            let message = format!("received changes for {no}, which is not in the plan");
+            return Err(Error::permanent(Code::Internal, message));
+        };
+        if self
+            .session
+            .reloadable_job
+            .is_some_and(JobSpec::shares_tables)
+            && batch.ops.contains(&ChangeOp::Truncate)
+        {
+            return Err(table_errors::shared_table_truncated(&table.plan));
+        }
+        let images = table
+            .row_changes(&batch, &mut self.checkpoints.pending.counts)
+            .and_then(|images| {
+                deferrable_keys::reorder(table, images, batch.old_is_key, &mut self.deferred)
+            });
+        let images = images.map_err(|error| self.session.table_error(no, error))?;
+        self.checkpoints.pending.touched.insert(no);
+        for image in images {
+            if self.cascades.foreign_keys.keys().is_empty() {
+                self.add_change(no, image).await?;
+            } else {
+                Box::pin(self.add_with_cascades(source, no, image, !batch.unchecked)).await?;
+            }
+        }
+        if self.bytes >= limits::APPLY_BUFFER_BYTES {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Ensures that values omitted from the current transaction can be re-read.
+    async fn ensure_snapshot(&mut self, source: &dyn CdcSource) -> Result<()> {
+        if let Some(snapshot) = self.rereader.open_snapshot(source).await? {
+            // The changes buffered so far may still need the previous snapshot.
+            self.flush().await?;
+            self.rereader.switch_snapshot(snapshot);
+            // Querying the end of the log makes an idle log advance past the snapshot.
+            source.log_end().await?;
+        }
+        Ok(())
+    }
+
+    /// Buffers a change and its foreign key actions. `checked` is whether the source enforced foreign keys.
+    async fn add_with_cascades(
+        &mut self,
+        source: &dyn Connector,
+        no: TableNo,
+        image: RowChange,
+        checked: bool,
+    ) -> Result<()> {
+        let is_ordered = self.ordered_tables.contains(&no);
+        let may_reorder = self.strict && checked && !is_ordered;
+        if self
+            .cascades
+            .must_run_before(&self.session.tables, no, &image, may_reorder)
+        {
+            self.flush().await?;
+        }
+        let mut actions = self.cascades.triggered_by(no, &image, checked);
+        let resumed = self.cascades.take_deferred(no, image.new.as_ref());
+        let op = image.op;
+        let added = self.add_change(no, image).await;
+        if added.is_err() && self.cascades.affects(no) && !is_ordered {
+            self.order_conflict.get_or_insert(no);
+        }
+        added?;
+        self.bytes += self.cascades.schedule(resumed);
+        let keys = self.cascades.foreign_keys.keys();
+        actions.retain(|(number, _), _| !self.keyless.skips(keys[*number].child));
+        if self.checkpoints.is_for_archive()
+            && let Some((number, _)) = actions.keys().next()
+        {
+            return Err(cascade_tracker::unsupported_in_archive(
+                &self.session.tables,
+                &keys[*number],
+            ));
+        }
+        if !self.strict {
+            self.cascades.record_vacated(&actions);
+        }
+        if op == ChangeOp::Delete {
+            if !self.strict {
+                self.cascades
+                    .defer(&mut actions, &self.keyless, &mut self.checkpoints.pending);
+            }
+            self.bytes += self.cascades.schedule(actions);
+        } else if !actions.is_empty() {
+            // The actions may change the keys by which later changes identify the child rows.
+            self.flush().await?;
+            let mut writer = self.cascade_writer();
+            writer.run(actions.clone()).await?;
+            if !writer.strict {
+                let copying =
+                    cascade_recopy::recopy_children(&mut writer, source.followable()?, &actions);
+                if let Some(position) = copying.await? {
+                    self.rereader.record_read_ahead(position);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Merges a change into the table's net changes, flushing first if they cannot be combined.
+    async fn add_change(&mut self, no: TableNo, image: RowChange) -> Result<()> {
+        let RowChange {
+            op,
+            old,
+            new,
+            unchanged,
+            unknown,
+        } = image;
+        let Some(table) = self.session.tables.get(&no) else {
+            return Ok(());
+        };
+        let strict = table.is_strict(self.is_strict(no));
+        let key = { new.as_ref().filter(|_| !unknown.is_empty()) }.map(|new| table.key_of(new));
+        let fits = |net: &NetChangeBuilder| {
+            net.is_strict() == strict && net.has_room(old.as_ref(), new.as_ref(), &unchanged)
+        };
+        if !self.nets.get(&no).is_some_and(fits) {
+            let net = table.new_accumulator(strict, self.ordered_tables.contains(&no));
+            if self.nets.get(&no).is_some_and(|net| !net.is_empty()) {
+                self.flush().await?;
+            }
+            self.nets.insert(no, net);
+        }
+        let Some(net) = self.nets.get_mut(&no) else {
+            return Ok(());
+        };
+        let before = net.bytes();
+        let added = net.add(op, old, new, &unchanged);
+        self.bytes += net.bytes().saturating_sub(before);
+        self.rows += 1;
+        if let Some(key) = key {
+            self.rereader.schedule(no, key, unknown);
+        }
+        added.map_err(|contradiction| self.mismatch_error(no, &contradiction))
+    }
+
+    /// Returns whether changes must match the target rows exactly. A table without a key is exact from
+    /// its snapshot on. An incremental backup is always strict, because a row from a later snapshot
+    /// would be wrong in a restore to an earlier time.
+    fn is_strict(&self, no: TableNo) -> bool {
+        self.rereader.is_exact() || self.keeps_transactions || self.keyless.contains(no)
+    }
+
+    fn mismatch_error(&self, no: TableNo, contradiction: &InconsistentChange) -> Error {
+        let plan = self.plan(no);
+        let table = plan.map_or_else(|| no.to_string(), |plan| plan.source.full_name());
+        let message = format!("table {table}: the change log contains {contradiction}");
+        let error = Error::permanent(Code::ReplayMismatch, message);
+        self.session.table_error(no, error)
+    }
+
+    /// Ends the source transaction, which committed at `position` with the timestamp `logged_at`.
+    pub async fn end_transaction(&mut self, position: Position, logged_at: Millis) -> Result<()> {
+        while let Some((no, insert)) = deferrable_keys::next_insert(&mut self.deferred)? {
+            Box::pin(self.add_change(no, insert)).await?;
+            if self.bytes >= limits::APPLY_BUFFER_BYTES {
+                Box::pin(self.flush()).await?;
+            }
+        }
+        let committed_at = self.checkpoints.commit_time(logged_at);
+        if self.keeps_transactions {
+            self.flush().await?;
+            self.session.applier.ended(&position, committed_at).await?;
+        }
+        self.checkpoints.record_transaction(position, committed_at);
+        Ok(())
+    }
+
+    /// Advances over a part of the log that has no changes to apply.
+    pub fn advance(&mut self, position: Position) {
+        self.checkpoints.advance(position);
+        self.rereader
+            .advance(self.checkpoints.pending.position.order);
+    }
+
+    /// Writes the buffered changes to the target transaction without committing it.
+    async fn flush(&mut self) -> Result<()> {
+        fault_injection::point(Fault::FollowBeforeApply).await?;
+        let mut missing = Vec::new();
+        for (no, net) in &mut self.nets {
+            if net.is_empty() {
+                continue;
+            }
+            let changes = net.take();
+            let rows = changes.inserts.rows() as u64;
+            let bytes = changes.inserts.bytes() as u64;
+            let has_patches = !changes.patches.is_empty();
+            let rekeyed = changes.patches.iter().filter(|patch| patch.came);
+            let rekeyed: BTreeSet<RowKey> = rekeyed.map(|patch| patch.key.clone()).collect();
+            let applied = self.session.apply(changes).await;
+            if let Err(error) = &applied
+                && error.class == ErrorClass::Permanent
+                && (has_patches || self.cascades.affects(*no))
+                && !self.ordered_tables.contains(no)
+            {
+                self.order_conflict = Some(*no);
+            }
+            let mut not_found = applied?;
+            self.session.meter.add_rows(rows, bytes);
+            not_found.retain(|key| rekeyed.contains(key));
+            if !not_found.is_empty() {
+                missing.push((*no, not_found));
+            }
+        }
+        self.rereader.flush(&mut self.session, missing).await?;
+        if self.cascades.has_pending() {
+            let actions = self.cascades.take_pending();
+            Box::pin(self.cascade_writer().run(actions)).await?;
+        }
+        self.rereader.release_passed_snapshot();
+        self.session.uncommitted_bytes += std::mem::take(&mut self.bytes);
+        self.rows = 0;
+        fault_injection::point(Fault::FollowAfterApply).await
+    }
+
+    /// Commits the buffered changes together with the checkpoint.
+    pub async fn commit(&mut self) -> Result<()> {
+        self.flush().await?;
+        self.checkpoints.commit(&mut self.session).await
+    }
+
+    /// Commits a checkpoint after a DDL statement, with its outcome. Later changes need a new buffer.
+    pub async fn commit_ddl(&mut self, to: &Position, outcome: SchemaChangeOutcome) -> Result<()> {
+        self.advance(to.clone());
+        match outcome {
+            SchemaChangeOutcome::Skipped | SchemaChangeOutcome::IgnoredTables(_) => {}
+            SchemaChangeOutcome::Altered(no, table) => {
+                // The copied rows had other columns, so verification must compare source and target.
+                self.checkpoints.pending.touched.insert(no);
+                self.checkpoints.pending.altered.insert(no, *table);
+            }
+            SchemaChangeOutcome::Suspended(unreplicated) => {
+                self.checkpoints.pending.apart.merge(&unreplicated)
+            }
+        }
+        self.checkpoints.commit(&mut self.session).await
+    }
+
+    /// Runs and commits any scheduled orphan cleanup. The buffer must be empty.
+    pub async fn clean_up_orphans(&mut self, source: &dyn CdcSource) -> Result<()> {
+        if orphan_row_cleanup::clean_up(&mut self.cascade_writer(), source).await? {
+            self.checkpoints.commit(&mut self.session).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the final checkpoint once all changes up to the end position are committed.
+    pub async fn finish(&mut self) -> Result<Checkpoint> {
+        if self.checkpoints.pending.clock != self.checkpoint().clock {
+            // An archive records the later end time even if nothing changed since the last attempt.
+            self.checkpoints.commit(&mut self.session).await?;
+        }
+        Ok(self.checkpoint().clone())
+    }
+}

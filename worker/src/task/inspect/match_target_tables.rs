@@ -1,0 +1,49 @@
+//! Matches the job's tables with tables that already exist on the target.
+
+use common::base::error_code::{Code, Failure};
+use common::plan::naming;
+use common::schema::{Engine, TableRef, TableSchema};
+use common::spec::job::{JobSpec, TargetMode};
+use connector_base::TargetTableState;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
+
+/// Returns the job with its table names mapped to existing target tables. Adds a note if the job
+/// would create tables whose names differ from existing ones only in case, which is probably a
+/// mistake.
+pub fn map_to_existing_names(
+    spec: &JobSpec,
+    tables: &[TableSchema],
+    existing: &[TableSchema],
+    from: Engine,
+    to: Engine,
+    notes: &mut Vec<String>,
+) -> JobSpec {
+    let tables: Vec<&TableSchema> = tables.iter().collect();
+    let spec = naming::add_case_renames(spec, &tables, existing, (from, to));
+    if from != to && spec.target_mode == TargetMode::RequireEmpty && spec.purpose.is_migration() {
+        let names: Vec<TableRef> = { tables.iter() }
+            .map(|table| naming::target_table_ref(&spec, table, from, to))
+            .collect();
+        let missed = naming::case_mismatched_tables(&names, existing, to);
+        if !missed.is_empty() {
+            notes.push(format!(
+                "the target has tables whose names differ from the job's only in letter case, \
+                 and they will not be used: {}; to empty and load them instead, use \
+                 --target-mode truncate",
+                missed.join(", ")
+            ));
+        }
+    }
+    spec
+}
+
+/// Returns a failure if any of the tables is missing on the target. Used by jobs that skip the
+/// copy.
+pub fn missing_tables_failure(names: &[String], occupied: &[TargetTableState]) -> Option<Failure> {
+    let states = names.iter().zip(occupied);
+    let absent: Vec<String> = states
+        .filter(|(_, occupied)| **occupied == TargetTableState::Absent)
+        .map(|(name, _)| name.clone())
+        .collect();
+    (!absent.is_empty()).then(|| Failure::new(Code::TargetMissing, format_name_list(&absent)))
+}

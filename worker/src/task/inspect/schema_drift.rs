@@ -1,0 +1,224 @@
+//! Detects source tables that were altered, renamed or dropped after the job was planned, either to
+//! explain a failure or as an explicit catalog check.
+
+use std::collections::BTreeMap;
+
+use common::base::error_code::{Code, ErrorClass, Failure};
+use common::base::id::TableNo;
+use common::base::remedy::{Action, Remedy};
+use common::cdc::{FollowMode, UnreplicatedTables};
+use common::plan::TablePlan;
+use common::schema::{CanonicalType, Column, TableSchema};
+use common::spec::job::DriftMode;
+use connector_base::{Error, Result, Role};
+
+use crate::runtime::work_unit_context::TaskContext;
+
+/// Replaces a permanent error with a specific one if the table was altered after planning, or if
+/// two partitions read the same unique value at different times. Both causes produce many different
+/// server errors. With CDC, only this table needs a reload.
+pub async fn explain_table_error(
+    ctx: &TaskContext,
+    plan: &TablePlan,
+    error: Error,
+    is_duplicate: bool,
+) -> Error {
+    let Ok(source) = ctx.source() else {
+        return error;
+    };
+    if error.class != ErrorClass::Permanent {
+        return error;
+    }
+    let Ok(seen) = source.inspect(Role::Source, &ctx.job.spec).await else {
+        return error;
+    };
+    let name = plan.source.full_name();
+    let mut tables = seen.tables.iter();
+    let follows = ctx.plan().is_ok_and(|plan| plan.follow != FollowMode::Off);
+    // The source has the same unique key and values are copied unchanged, so the two rows never
+    // existed there at the same time.
+    let has_moved = is_duplicate
+        && follows
+        && ctx.job.spec.makes_tables()
+        && plan.rule.is_none()
+        && have_same_columns(&plan.source, &plan.target);
+    let what = match tables.find(|table| table.full_name() == name) {
+        Some(now) if !have_same_columns(now, &plan.source) => "was altered",
+        Some(now) if now.primary_key != plan.source.primary_key => "had its primary key changed",
+        Some(_) if has_moved => "had a unique value moved to another row",
+        Some(_) => return error,
+        None => "was dropped or renamed",
+    };
+    let mut what = format!(
+        "table {name} {what} after the job was planned: {}",
+        error.failure.what
+    );
+    let failure = if follows {
+        let others = other_altered_tables(ctx, &name, &seen.tables);
+        if !others.is_empty() {
+            what += &format!(
+                "; these tables also differ from the plan: {}",
+                others.join(", ")
+            );
+        }
+        let all = [vec![name.clone()], others].concat().join(",");
+        let mut failure = Failure::new(Code::SchemaDrift, what)
+            .remedy(ctx.job.spec.reload_remedy(&all))
+            .remedy(Remedy::apply_drift());
+        failure.table = Some(name);
+        failure
+    } else {
+        Failure::new(Code::SourceChanged, what).remedy(Action::Recreate)
+    };
+    Error::refused(failure)
+}
+
+/// Replaces a permanent error with a specific one if any planned table was altered. Used by
+/// snapshot steps that involve all tables.
+pub async fn explain_snapshot_error(ctx: &TaskContext, error: Error) -> Error {
+    let (Ok(source), ErrorClass::Permanent) = (ctx.source(), error.class) else {
+        return error;
+    };
+    let Ok(seen) = source.inspect(Role::Source, &ctx.job.spec).await else {
+        return error;
+    };
+    match ensure_same_columns(ctx, &seen.tables, false) {
+        Ok(()) => ensure_same_types(ctx, &seen.tables).err().unwrap_or(error),
+        Err(changed) => Error::refused(changed.failure.remedy(Action::Recreate)),
+    }
+}
+
+/// Returns the planned tables other than `name` that were dropped or whose columns changed. Empty
+/// unless the job would stop for each of them in turn.
+fn other_altered_tables(ctx: &TaskContext, name: &str, tables: &[TableSchema]) -> Vec<String> {
+    let spec = &ctx.job.spec;
+    let stops = spec.drift == DriftMode::Stop && spec.reload.is_none();
+    let present = by_name(tables);
+    // Ignore the canonical type, which may be inferred from values or set by a cast.
+    let declared = |table: &TableSchema| {
+        let columns = table.columns.iter();
+        Vec::from_iter(columns.map(|item| (item.name.clone(), item.native_type.clone())))
+    };
+    let planned = ctx.job.plan.iter().filter(|_| stops);
+    let planned = planned
+        .flat_map(|plan| &plan.tables)
+        .map(|item| &item.source);
+    let changed = planned.filter(|table| {
+        let now = present.get(&table.full_name());
+        now.is_none_or(|now| declared(now) != declared(table))
+    });
+    let names = changed.map(TableSchema::full_name);
+    names
+        .filter(|other| other != name && !spec.excludes(other))
+        .collect()
+}
+
+fn by_name(tables: &[TableSchema]) -> BTreeMap<String, &TableSchema> {
+    tables.iter().map(|one| (one.full_name(), one)).collect()
+}
+
+/// Returns whether both tables have the same columns. Also compares canonical types, because a new
+/// enum value does not change the declared type.
+fn have_same_columns(a: &TableSchema, b: &TableSchema) -> bool {
+    let same = |(a, b): (&Column, &Column)| {
+        (&a.name, &a.native_type, &a.canonical, &a.charset)
+            == (&b.name, &b.native_type, &b.canonical, &b.charset)
+    };
+    a.columns.len() == b.columns.len() && a.columns.iter().zip(&b.columns).all(same)
+}
+
+/// Fails if the column names of a source table differ from the plan. `after_snapshot` allows
+/// changes that cannot have affected a snapshot read: appended columns and dropped tables.
+pub fn ensure_same_columns(
+    ctx: &TaskContext,
+    tables: &[TableSchema],
+    after_snapshot: bool,
+) -> Result<()> {
+    let names = |table: &TableSchema| -> Vec<String> {
+        { table.columns.iter().map(|column| column.name.clone()) }.collect()
+    };
+    for planned in ctx.plan()?.tables.iter().map(|table| &table.source) {
+        let same = |now: &&TableSchema| now.name == planned.name && now.schema == planned.schema;
+        let fits = match tables.iter().find(same).map(names) {
+            now if after_snapshot => now.is_none_or(|now| now.starts_with(&names(planned))),
+            now => now == Some(names(planned)),
+        };
+        if !fits {
+            let what = format!(
+                "table {} was altered on the source during the copy: its columns differ from \
+                 the plan",
+                planned.full_name()
+            );
+            return Err(Error::permanent(Code::SourceChanged, what));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the type or character set of a source column differs incompatibly from the plan.
+pub fn ensure_same_types(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
+    let Some((_, what)) = find_type_change(&ctx.plan()?.tables, tables) else {
+        return Ok(());
+    };
+    let mut error = Error::permanent(Code::SourceChanged, what);
+    error.failure = error.failure.remedy(Action::Recreate);
+    Err(error)
+}
+
+/// Fails if a column type of a replicated table differs from the plan. Runs in the final
+/// verification of a CDC job, because the change log may omit type changes.
+pub fn ensure_replicated_types(
+    ctx: &TaskContext,
+    tables: &[TableSchema],
+    unreplicated: &UnreplicatedTables,
+) -> Result<()> {
+    let spec = &ctx.job.spec;
+    if spec.shares_tables() || spec.target.is_archive() {
+        return ensure_same_types(ctx, tables);
+    }
+    let planned = (0u32..).map(TableNo).zip(&ctx.plan()?.tables);
+    let followed = planned.filter(|(no, _)| !unreplicated.aside.contains_key(no));
+    let Some((name, what)) = find_type_change(followed.map(|(_, plan)| plan), tables) else {
+        return Ok(());
+    };
+    let mut error = Error::permanent(Code::SchemaDrift, what);
+    error.failure = error.failure.remedy(ctx.job.spec.reload_remedy(&name));
+    Err(error)
+}
+
+/// Finds a column whose type differs from the plan, and returns its table name and an error
+/// message.
+///
+/// Verification cannot detect such a change, because it also reads the column as the planned type.
+/// For example, the bytes of a float are read as an integer, and both sides look equal.
+fn find_type_change<'a>(
+    plans: impl IntoIterator<Item = &'a TablePlan>,
+    tables: &[TableSchema],
+) -> Option<(String, String)> {
+    let present = by_name(tables);
+    plans.into_iter().find_map(|plan| {
+        let name = plan.source.full_name();
+        let now = present.get(&name)?;
+        let is_other = |before: &&Column| {
+            let now = now.column(&before.name);
+            now.is_some_and(|now| !is_read_compatible(before, now, plan.binary))
+        };
+        let column = &plan.source.copied_columns().find(is_other)?.name;
+        let what = format!(
+            "the type or character set of column {name}.{column} changed after the job was \
+             planned: its copied values may be wrong"
+        );
+        Some((name, what))
+    })
+}
+
+/// Returns whether a column can still be read as its planned type. A change of text length, or of
+/// integer size in text format, is safe, because the target rejects values that do not fit.
+fn is_read_compatible(before: &Column, now: &Column, binary: bool) -> bool {
+    let is_compatible = match (&before.canonical, &now.canonical) {
+        (CanonicalType::Text { .. }, CanonicalType::Text { .. }) => true,
+        (CanonicalType::Int { .. }, CanonicalType::Int { .. }) if !binary => true,
+        _ => before.native_type == now.native_type,
+    };
+    is_compatible && before.charset == now.charset
+}

@@ -1,0 +1,428 @@
+//! Inspects source and target before planning. Collects the selected tables with their key samples,
+//! the source's write counters, and any problems that block the job. Used by the inspect task and
+//! by `sterna plan`.
+
+use std::collections::BTreeSet;
+
+use common::base::error_code::{Code, Failure};
+use common::base::fault_injection::Fault;
+use common::base::remedy::{Remedy, StepKind};
+use common::cdc::FollowMode;
+use common::plan::preflight_result::Check;
+use common::plan::{mapping, naming};
+use common::protocol::task::TaskResult;
+use common::schema::{
+    Catalog, CdcAvailability, EndpointFacts, Engine, ExistingObjects, InspectedTable, SchemaObject,
+    TableRef, TableSchema,
+};
+use common::spec::job::{JobPurpose, JobSpec, TargetMode};
+use connector_base::shared::fault_injection;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
+use connector_base::{Connector, Error, Inspection, Result, Role, TargetTableState};
+
+use super::key_sampling::{sample_tables, try_join_prioritized};
+use super::match_target_tables::{map_to_existing_names, missing_tables_failure};
+use super::table_selection::{self, remove_dangling_keys};
+use crate::preflight::{self, ddl_dry_run, same_database};
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::copy::transforming_reader;
+
+pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
+    let (source, target) = (ctx.source()?, ctx.target()?);
+    let spec = &ctx.job.spec;
+    for rule in &spec.rules {
+        // Detect a missing salt before any table is created.
+        transforming_reader::resolve_salts(rule, &ctx.shared.secrets)?;
+    }
+    let mut seen = inspect_both(&*source, &*target, spec).await?;
+    if let Some(failure) = seen.target_conflict.take() {
+        return Err(Error::refused(failure));
+    }
+    if spec.reverse.is_some() {
+        source.followable()?.identify(&seen.tables).await?;
+    }
+    let checking = Box::pin(async {
+        let checks = seen.run_checks(&*source, &*target, spec).await;
+        preflight::blocking_error(&checks)
+            .map_or_else(|| Ok(preflight::warning_notes(&checks)), Err)
+    });
+    let (notes, sampled) = try_join_prioritized(
+        checking,
+        Box::pin(seen.sample_source(&*source, spec, slots)),
+    )
+    .await?;
+    seen.notes.extend(notes);
+    let mut catalog = seen.into_catalog(sampled);
+    let dry_run = Box::pin(ddl_dry_run::check(&*target, spec, &catalog)).await;
+    if let Some(error) = preflight::blocking_error(dry_run.as_slice()) {
+        return Err(error);
+    }
+    if let Some(backup) = catalog
+        .target
+        .archive
+        .as_mut()
+        .filter(|name| name.is_empty())
+    {
+        *backup = connector_archive::new_backup_name(&ctx.job.uid, spec).await;
+    }
+    ctx.pins.record(&mut catalog);
+    Ok(TaskResult::Inspected(Box::new(catalog)))
+}
+
+/// The source's CDC availability and the key samples of its tables.
+struct SampledSource {
+    log: Option<CdcAvailability>,
+    tables: Vec<InspectedTable>,
+    notes: Vec<String>,
+}
+
+/// The result of inspecting both databases, before keys are sampled.
+pub struct InspectedPair {
+    at_source: Inspection,
+    target: EndpointFacts,
+    tables: Vec<TableSchema>,
+    /// Notes that apply only if the source's change log omits foreign key cascades.
+    cascade_notes: Vec<String>,
+    /// The names of all tables on the target.
+    target_tables: Vec<TableRef>,
+    notes: Vec<String>,
+    /// Notes about target properties that affect how the job runs.
+    pub target_notes: Vec<String>,
+    existing: Option<Box<ExistingObjects>>,
+    /// The failure for target tables that exist, or are missing, contrary to the target mode. It
+    /// stops a job but not `sterna plan`.
+    pub target_conflict: Option<Failure>,
+}
+
+/// Inspects source and target concurrently and selects the job's tables.
+pub async fn inspect_both(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+) -> Result<InspectedPair> {
+    let spec = &spec.known_ends();
+    let (mut at_source, mut at_target) = read_catalogs(source, target, spec).await?;
+    at_target.facts = at_target.facts.after(&at_source.facts);
+    let spec = &spec.reading(&at_source.facts);
+    let mut notes = std::mem::take(&mut at_source.notes);
+    let (from, to) = (at_source.facts.engine, at_target.facts.engine);
+    let tables = naming::selectable_tables(std::mem::take(&mut at_source.tables), from, to);
+    notes.extend(table_selection::unmatched_exclude_notes(
+        spec,
+        &tables,
+        &at_source.objects,
+    ));
+    let others = table_selection::parent_job_tables(spec, from, &tables);
+    let other_flavour = mapping::flavors_differ(&at_source.facts, &at_target.facts);
+    let migrated = if from == to && !other_flavour {
+        at_source.objects.len()
+    } else {
+        0
+    };
+    table_selection::ensure_parents_exist(spec, from, to, &tables, &at_target.tables)?;
+    let mut tables = table_selection::select_tables(spec, from, tables, migrated)?;
+    same_database::ensure_distinct(source, target, spec, &tables).await?;
+    let cascaded = table_selection::external_cascade_notes(&tables, &others);
+    notes.extend(remove_dangling_keys(&mut tables, &others));
+    let spec = &map_to_existing_names(spec, &tables, &at_target.tables, from, to, &mut notes);
+    let target_tables = at_target.tables.iter().map(TableSchema::place).collect();
+    let existing = match (spec.purpose.is_migration(), is_read_only(spec)) {
+        (true, _) if from == to && !other_flavour && !is_reverse_with_rules(spec) => None,
+        (true, _) => {
+            existing_target_tables(target, spec, &tables, from, to, at_target.tables).await?
+        }
+        (false, true) => Some((at_target.tables, at_target.objects)),
+        (false, false) => {
+            let full = target.inspect(Role::Source, spec).await?;
+            Some((full.tables, full.objects))
+        }
+    };
+    let existing = existing.map(|(tables, objects)| Box::new(ExistingObjects { tables, objects }));
+    let target_conflict = find_target_conflict(target, spec, &tables, from, to).await?;
+    Ok(InspectedPair {
+        at_source,
+        target: at_target.facts,
+        tables,
+        cascade_notes: cascaded,
+        target_tables,
+        notes,
+        target_notes: if spec.purpose.is_migration() {
+            at_target.notes
+        } else {
+            Vec::new()
+        },
+        target_conflict,
+        existing,
+    })
+}
+
+/// Inspects source and target concurrently. If both fail, the error reports both failures.
+async fn read_catalogs(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+) -> Result<(Inspection, Inspection)> {
+    let at_source = async {
+        let inspection = source.inspect(Role::Source, spec).await?;
+        fault_injection::point(Fault::InspectMidway).await?;
+        Ok(inspection)
+    };
+    // A job that only compares needs no write access to the target. A repair does.
+    let role = if is_read_only(spec) {
+        Role::Source
+    } else {
+        Role::Target
+    };
+    let inspecting = futures::future::join(at_source, target.inspect(role, spec));
+    match inspecting.await {
+        (Ok(at_source), Ok(at_target)) => Ok((at_source, at_target)),
+        (Err(first), Err(second)) => Err(combine_errors(first, second)),
+        (Err(error), _) | (_, Err(error)) => Err(error),
+    }
+}
+
+/// Returns a failure if target tables already exist in `require-empty` mode, or are missing for a
+/// job that skips the copy.
+async fn find_target_conflict(
+    target: &dyn Connector,
+    spec: &JobSpec,
+    tables: &[TableSchema],
+    from: Engine,
+    to: Engine,
+) -> Result<Option<Failure>> {
+    // Verify and repair jobs use existing tables, and reloads use staging tables.
+    let is_initial_copy = spec.purpose.is_migration() && spec.reload.is_none();
+    if !is_initial_copy || (spec.target_mode != TargetMode::RequireEmpty && !spec.has_rows()) {
+        return Ok(None);
+    }
+    let names: Vec<TableRef> = tables
+        .iter()
+        .map(|table| naming::target_table_ref(spec, table, from, to))
+        .collect();
+    let occupied = target.writable()?.occupied(&names).await?;
+    let names: Vec<String> = names.into_iter().map(|table| table.to_string()).collect();
+    Ok(if spec.has_rows() {
+        missing_tables_failure(&names, &occupied)
+    } else {
+        existing_tables_failure(&names, &occupied)
+    })
+}
+
+/// Returns whether the job is the reverse replication of a job with transformation rules.
+fn is_reverse_with_rules(spec: &JobSpec) -> bool {
+    spec.reverse.is_some() && !spec.rules.is_empty()
+}
+
+/// Returns the existing target tables into which the job loads differently defined source tables.
+/// Their column types determine the mapping.
+async fn existing_target_tables(
+    target: &dyn Connector,
+    spec: &JobSpec,
+    tables: &[TableSchema],
+    from: Engine,
+    to: Engine,
+    seen: Vec<TableSchema>,
+) -> Result<Option<(Vec<TableSchema>, Vec<SchemaObject>)>> {
+    let modes = [TargetMode::Append, TargetMode::Truncate];
+    let filled = modes.contains(&spec.target_mode) || spec.has_rows();
+    if !filled || spec.reload.is_some() {
+        return Ok(None);
+    }
+    let names: BTreeSet<String> = { tables.iter() }
+        .map(|table| naming::target_table_ref(spec, table, from, to))
+        .map(|table_ref| table_ref.name.to_ascii_lowercase())
+        .collect();
+    let inspected = if to.facts().takes_any_value {
+        // Another inspection would add nothing for this engine, and the database file may not exist
+        // yet.
+        seen
+    } else {
+        target.inspect(Role::Source, spec).await?.tables
+    };
+    let is_filled = |table: &TableSchema| names.contains(&table.name.to_ascii_lowercase());
+    let mut own: Vec<TableSchema> = inspected.into_iter().filter(is_filled).collect();
+    for table in &mut own {
+        table.native_ddl = None;
+    }
+    Ok(Some((own, Vec::new())))
+}
+
+fn is_read_only(spec: &JobSpec) -> bool {
+    match &spec.purpose {
+        JobPurpose::Migrate => false,
+        JobPurpose::Verify(_) => true,
+        JobPurpose::Repair(options) => options.dry_run,
+    }
+}
+
+/// Combines a source error and a target error into one. The first determines the error class and
+/// code.
+fn combine_errors(mut first: Error, second: Error) -> Error {
+    let fixes = second.failure.remedies();
+    let Failure { code, what, .. } = second.failure;
+    let other = format!("\nthe target also failed: {}: {what}", code.title());
+    first.failure.what.push_str(&other);
+    if !fixes.is_empty() && first.failure.fixes.is_empty() {
+        first.failure.add_remedies([first.failure.code.remedy()]);
+    }
+    first.failure.add_remedies(fixes);
+    first
+}
+
+impl InspectedPair {
+    /// Runs the preflight checks for these databases and tables. A read-only job checks only for
+    /// objects that the accounts cannot see.
+    pub async fn run_checks(
+        &self,
+        source: &dyn Connector,
+        target: &dyn Connector,
+        spec: &JobSpec,
+    ) -> Vec<Check> {
+        if is_read_only(spec) {
+            return preflight::before_comparison(source, target, spec, &self.tables).await;
+        }
+        let (from, to) = (&self.at_source.facts, &self.target);
+        let existing = self.existing.as_ref();
+        let existing = existing.map_or(&[][..], |existing| &existing.tables);
+        let tables: Vec<&TableSchema> = self.tables.iter().collect();
+        let spec = &naming::add_case_renames(
+            &spec.reading(from),
+            &tables,
+            existing,
+            (from.engine, to.engine),
+        );
+        let objects = &self.at_source.objects;
+        let tables = (&self.tables[..], &self.target_tables[..]);
+        preflight::before_job((source, from), (target, to), spec, tables, objects).await
+    }
+
+    /// Runs the preflight checks that scan source rows. See [`Connector::check_rows`].
+    pub async fn check_rows(&self, source: &dyn Connector) -> Vec<Check> {
+        let to = self.target.engine;
+        source.check_rows(self.tables.clone(), to).await
+    }
+
+    /// Samples the keys of the selected tables and returns the catalog from which the plan is
+    /// built.
+    pub async fn build_catalog(
+        self,
+        source: &dyn Connector,
+        spec: &JobSpec,
+        slots: u32,
+    ) -> Result<Catalog> {
+        let sampled = self.sample_source(source, spec, slots).await?;
+        Ok(self.into_catalog(sampled))
+    }
+
+    /// Determines whether CDC is possible for the selected tables, and samples their keys.
+    async fn sample_source(
+        &self,
+        source: &dyn Connector,
+        spec: &JobSpec,
+        slots: u32,
+    ) -> Result<SampledSource> {
+        let log = match spec.follow {
+            _ if !spec.purpose.is_migration() => None,
+            // An archive does not change.
+            _ if self.at_source.facts.archive.is_some() => None,
+            FollowMode::Off => None,
+            // Without tables, there are no changes to replay.
+            _ if self.tables.is_empty() => None,
+            FollowMode::Auto if spec.snapshot.always => Some(CdcAvailability::OnRequest),
+            _ => Some(match source.followable() {
+                Ok(log) => log.log_facts(&self.tables, spec).await?,
+                Err(error) => CdcAvailability::Unusable(error.failure),
+            }),
+        };
+        let mut notes = self.cascade_notes.clone();
+        if log != Some(CdcAvailability::Usable)
+            || notes.is_empty()
+            || source.followable()?.logs_cascades().await?
+        {
+            notes.clear();
+        }
+        Ok(SampledSource {
+            log,
+            notes,
+            tables: sample_tables(source, self.tables.clone(), spec, slots).await?,
+        })
+    }
+
+    fn into_catalog(self, sampled: SampledSource) -> Catalog {
+        let mut notes = self.notes;
+        notes.extend(sampled.notes.into_iter().chain(self.target_notes));
+        Catalog {
+            log: sampled.log,
+            there: self.existing,
+            source: self.at_source.facts,
+            target: self.target,
+            tables: sampled.tables,
+            objects: self.at_source.objects,
+            mark: self.at_source.mark,
+            notes,
+            servers: None,
+        }
+    }
+}
+
+/// Returns a failure if any of the tables exists on the target. An empty table counts too, because
+/// its columns may differ.
+fn existing_tables_failure(names: &[String], occupied: &[TargetTableState]) -> Option<Failure> {
+    let existing: Vec<(&String, TargetTableState)> = names
+        .iter()
+        .zip(occupied.iter().copied())
+        .filter(|(_, occupied)| *occupied != TargetTableState::Absent)
+        .collect();
+    if existing.is_empty() {
+        return None;
+    }
+    let shown = existing.iter().map(|(name, occupied)| match occupied {
+        TargetTableState::HoldsRows => format!("{name} (not empty)"),
+        TargetTableState::Empty | TargetTableState::Absent => format!("{name} (empty)"),
+    });
+    let what = format_name_list(&shown.collect::<Vec<_>>());
+    let mut failure = Failure::new(Code::TargetNotEmpty, what);
+    if existing
+        .iter()
+        .all(|(_, occupied)| *occupied == TargetTableState::Empty)
+    {
+        failure = failure
+            .fix(
+                "--target-mode truncate: keeps the definitions of the empty tables and loads \
+                 rows into them",
+            )
+            .remedy(Remedy::new(
+                StepKind::RecreateTables,
+                "--target-mode recreate: drops the tables and recreates them from the \
+                 source's definitions",
+            ));
+    }
+    Some(failure)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_lists_at_most_ten_existing_tables() {
+        let names: Vec<String> = (0..12).map(|no| format!("t{no}")).collect();
+        assert_eq!(
+            existing_tables_failure(&names, &[TargetTableState::Absent; 12]),
+            None
+        );
+        let failure =
+            existing_tables_failure(&names, &[TargetTableState::HoldsRows; 12]).expect("occupied");
+        assert_eq!(failure.code, Code::TargetNotEmpty);
+        assert!(
+            failure.what.ends_with("t9 (not empty) and 2 more"),
+            "{failure}"
+        );
+        assert!(failure.fixes.is_empty());
+        let mut states = [TargetTableState::Absent; 12];
+        states[3] = TargetTableState::Empty;
+        let failure = existing_tables_failure(&names, &states).expect("occupied");
+        assert_eq!(failure.what, "t3 (empty)");
+        assert_eq!(failure.fixes.len(), 2);
+    }
+}

@@ -1,0 +1,349 @@
+//! Reads and hashes one key range of a table on the source or the target. A read succeeds only if
+//! it returns as many rows as the server counts in the same transaction.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use common::base::error_code::{Code, ErrorClass};
+use common::plan::TablePlan;
+use common::row::batch::RowBatch;
+use common::row::digest::Digest;
+use common::schema::{CellForm, Engine, KeyBound, KeyRange};
+use common::spec::job::JobPurpose;
+use common::throttle::MonitoredSide;
+use common::verify::RowDifference;
+use common::verify::checksum::{CellEncoding, RowChecksummer, RowHashes, cell_encoding};
+use common::verify::row_diff::{self, RowMismatch, RowPreview};
+use connector_base::{Error, MemoryReservation, ReadRequest, Result, SourceReader};
+use tokio::time::Instant;
+
+use super::throttled_range_reader::RangeScan;
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::copy::transforming_reader;
+
+/// Number of times that a range without a snapshot is read again before a row count mismatch is an
+/// error.
+const RECOUNTS: usize = 8;
+
+/// Reads the same key ranges of one table from source and target in a comparable format.
+pub(crate) struct RangeReader<'a> {
+    pub ctx: &'a TaskContext,
+    pub table: TablePlan,
+    columns: Vec<String>,
+    ranges: Vec<KeyRange>,
+    key: Vec<String>,
+    /// Rate limit in rows per second, for both sides combined.
+    rows_per_second: Option<u64>,
+}
+
+impl<'a> RangeReader<'a> {
+    pub fn new(
+        ctx: &'a TaskContext,
+        table: TablePlan,
+        columns: Vec<String>,
+        ranges: Vec<KeyRange>,
+        rows_per_second: Option<u64>,
+    ) -> Result<RangeReader<'a>> {
+        let key = table.change_key();
+        Ok(RangeReader {
+            ctx,
+            table,
+            columns,
+            ranges,
+            key,
+            rows_per_second,
+        })
+    }
+
+    pub fn hasher(&self) -> RowChecksummer {
+        let encoding = cell_encoding(self.ctx.job.spec.source.engine(), self.table.form);
+        let folder = RowChecksummer::new(self.table.rows(), self.table.form, encoding, &self.key);
+        folder.holding(&self.table.held())
+    }
+
+    /// Returns a rough estimate of the number of rows on one side, for choosing the number of
+    /// buckets.
+    pub fn rows_estimate(&self) -> u64 {
+        if self.ranges.is_empty() {
+            // Assume the maximum for a whole table, because its statistics may be stale or missing.
+            u64::MAX
+        } else {
+            // A range holds a few megabytes.
+            256 << 10
+        }
+    }
+
+    /// Estimates the size of `rows` rows in bytes from the source's statistics.
+    fn estimate_bytes(&self, rows: u64) -> u64 {
+        let source = &self.table.source;
+        rows.saturating_mul(source.bytes_estimate / source.rows_estimate.max(1))
+    }
+
+    fn request(&self, end: MonitoredSide) -> ReadRequest {
+        match end {
+            MonitoredSide::Source => {
+                ReadRequest::source(&self.table, self.columns.clone(), self.ranges.clone())
+            }
+            MonitoredSide::Target => {
+                target_read_request(self.ctx, &self.table, &self.columns, &self.ranges)
+            }
+        }
+    }
+
+    /// Opens a reader on one side. The number of source rows that the job's filter excludes is
+    /// added to `filtered`.
+    async fn open(
+        &self,
+        end: MonitoredSide,
+        reservation: &MemoryReservation,
+        filtered: Arc<AtomicU64>,
+    ) -> Result<Box<dyn SourceReader>> {
+        let mut request = self.request(end);
+        request.portion = self.ctx.throttle.batch_size.clone();
+        request.room = reservation.clone();
+        // In a migration, rows that the target's reader loses are reported as missing.
+        request.counted = end == MonitoredSide::Source || !self.ctx.job.spec.purpose.is_migration();
+        if end == MonitoredSide::Target {
+            return self.ctx.target()?.read(request).await;
+        }
+        let transform = transforming_reader::compile_transform(self.ctx, &self.table)?;
+        let (source, unit_throttle) = (self.ctx.source()?, Arc::clone(&self.ctx.throttle));
+        let left_out = move |(rows, bytes)| {
+            filtered.fetch_add(rows, Ordering::Relaxed);
+            unit_throttle.record_filtered(rows, bytes);
+        };
+        transforming_reader::read_transformed(&*source, request, transform, left_out).await
+    }
+
+    /// Fails a read whose number of rows differs from the server's count, unless a concurrent write
+    /// explains it.
+    async fn reject_miscount(
+        &self,
+        end: MonitoredSide,
+        reservation: &MemoryReservation,
+        rows_read: u64,
+        counted: u64,
+    ) -> Result<()> {
+        let (plan, mut request) = (self.ctx.plan()?, self.request(end));
+        let (connector, facts, side) = match end {
+            MonitoredSide::Source => (self.ctx.source()?, &plan.source, "source"),
+            MonitoredSide::Target => (self.ctx.target()?, &plan.target, "target"),
+        };
+        let what = format!(
+            "table {}: {rows_read} rows were read from a range in which the {side} counts {counted}",
+            request.table.full_name()
+        );
+        // A storage engine without transactions has no snapshot: only a difference that repeats exactly is an error.
+        let has_snapshot = facts.engine.dialect().marks(&request.table);
+        request.counted = true;
+        request.room = reservation.clone();
+        for _ in 0..if has_snapshot { 0 } else { RECOUNTS } {
+            let mut reader = connector.read(request.clone()).await?;
+            let mut rows = 0;
+            while let Some(batch) = reader.next().await? {
+                rows += batch.rows() as u64;
+            }
+            if (rows, reader.server_count()) != (rows_read, Some(counted)) {
+                return Ok(());
+            }
+        }
+        Err(Error::permanent(Code::RowCountMismatch, what))
+    }
+
+    /// Passes all rows of one side to `visit` in batches, subject to throttling.
+    pub async fn for_each_batch(
+        &self,
+        end: MonitoredSide,
+        visit: impl FnMut(&RowBatch),
+    ) -> Result<()> {
+        let read = self.read(end, visit).await;
+        match end {
+            MonitoredSide::Source => read,
+            MonitoredSide::Target => read.map_err(Error::of_target),
+        }
+    }
+
+    async fn read(&self, end: MonitoredSide, mut visit: impl FnMut(&RowBatch)) -> Result<()> {
+        let reservation = MemoryReservation::for_rows_of(&self.table.source);
+        let filtered = Arc::new(AtomicU64::new(0));
+        let opening = Box::pin(self.open(end, &reservation, Arc::clone(&filtered)));
+        let mut scan = RangeScan::open(self.ctx, end, self.rows_per_second, opening).await?;
+        while let Some(batch) = scan.next_batch().await? {
+            self.check_width(&batch)?;
+            let (rows, bytes) = (batch.rows() as u64, batch.bytes() as u64);
+            visit(&batch);
+            if end == MonitoredSide::Source {
+                self.ctx.meter.add_rows(rows, bytes);
+            }
+            scan.record(rows, bytes).await?;
+            scan.throttle(rows, bytes).await;
+        }
+        let rows_read = scan.rows_read() + filtered.load(Ordering::Relaxed);
+        match scan.server_count() {
+            Some(counted) if counted != rows_read => {
+                Box::pin(self.reject_miscount(end, &reservation, rows_read, counted)).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Passes the hashes of every row of one side to `visit`.
+    pub async fn for_each_hash(
+        &self,
+        end: MonitoredSide,
+        mut visit: impl FnMut(RowHashes),
+    ) -> Result<()> {
+        let mut folder = self.hasher();
+        self.for_each_batch(end, |batch| folder.each(batch, |row, _| visit(row)))
+            .await
+    }
+
+    /// Fails if a batch has a different number of columns than the plan, which would misalign all
+    /// values.
+    fn check_width(&self, batch: &RowBatch) -> Result<()> {
+        let columns = self.table.rows().copied_columns().count();
+        if batch.columns() == columns {
+            return Ok(());
+        }
+        let found = batch.columns();
+        let what = format!("the reader returned {found} columns, but the plan has {columns}");
+        Err(Error::permanent(Code::Internal, what))
+    }
+
+    /// Reads one row for each differing key from one side, for display. If several rows share a
+    /// key, any one is returned, because the unmatched one cannot be identified.
+    pub async fn read_display_rows(
+        &self,
+        side: MonitoredSide,
+        mismatches: &[RowMismatch],
+    ) -> Result<BTreeMap<u128, RowPreview>> {
+        let keys: BTreeSet<u128> = mismatches.iter().map(|mismatch| mismatch.key).collect();
+        let (mut hasher, formatter) = (self.hasher(), self.hasher());
+        let mut found = BTreeMap::new();
+        self.for_each_batch(side, |batch| {
+            hasher.each(batch, |row, cells| {
+                if keys.contains(&row.key) {
+                    let shown = || RowPreview::of(&formatter, self.table.rows(), cells);
+                    found.entry(row.key).or_insert_with(shown);
+                }
+            });
+        })
+        .await?;
+        Ok(found)
+    }
+
+    pub fn describe_difference(
+        &self,
+        mismatch: RowMismatch,
+        source: Option<&RowPreview>,
+        target: Option<&RowPreview>,
+    ) -> RowDifference {
+        let (folder, rows) = (self.hasher(), self.table.rows());
+        row_diff::describe_mismatch(mismatch, &folder, rows, source, target)
+    }
+
+    /// Returns the range's checksum if both servers can compute it themselves and their results are
+    /// equal.
+    pub async fn matching_server_checksum(&self) -> Result<Option<Digest>> {
+        let fast = match &self.ctx.job.spec.purpose {
+            JobPurpose::Verify(options) => options.fast,
+            JobPurpose::Migrate => {
+                let engine = self.ctx.job.spec.source.engine();
+                engine.is_some_and(|engine| engine.facts().folds_cheaply)
+            }
+            JobPurpose::Repair(_) => false,
+        };
+        if !fast || self.table.form != CellForm::Native || self.table.rule.is_some() {
+            return Ok(None);
+        }
+        let (request, target_request) = (
+            self.request(MonitoredSide::Source),
+            self.request(MonitoredSide::Target),
+        );
+        let (source, target) = (self.ctx.source()?, self.ctx.target()?);
+        let started = Instant::now();
+        let checksums = tokio::try_join!(source.fold(request), target.fold(target_request));
+        if let Ok((Some(digest), _)) = &checksums {
+            let size = (digest.rows, self.estimate_bytes(digest.rows));
+            let sides = MonitoredSide::ALL;
+            self.ctx
+                .wait_for_throttle(started.elapsed(), &sides, size)
+                .await;
+        }
+        match checksums {
+            Ok((at_source, at_target)) => Ok(at_source.filter(|digest| at_target == Some(*digest))),
+            // If a server cannot compute the checksum (a row is too long, or a type has no text
+            // form), the worker reads the rows instead.
+            Err(error) if error.class == ErrorClass::Permanent => {
+                tracing::info!(%error, "the server-side checksum failed; reading the range's rows instead");
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Returns the target name of a source key column.
+fn target_name(table: &TablePlan, name: &str) -> String {
+    let rule = table.rule.as_ref().and_then(|rule| rule.of(name));
+    let renamed = rule.and_then(|rule| rule.rename.as_deref()).unwrap_or(name);
+    let rows = table.rows();
+    let index = rows
+        .copied_columns()
+        .position(|column| column.name == renamed);
+    let found = index.and_then(|index| table.written().nth(index));
+    found.map_or_else(|| renamed.to_owned(), |column| column.name.clone())
+}
+
+/// Builds a request for the target rows in the given source key ranges, translating column names
+/// and bounds.
+pub(crate) fn target_read_request(
+    ctx: &TaskContext,
+    table: &TablePlan,
+    columns: &[String],
+    ranges: &[KeyRange],
+) -> ReadRequest {
+    let spec = &ctx.job.spec;
+    let engines = (spec.source.engine(), spec.target.engine());
+    let mut request = ReadRequest::target(table);
+    let names = columns.iter().map(|name| target_name(table, name));
+    request.key = names.collect();
+    let bound =
+        |bound: &KeyBound| KeyBound(bound.0.iter().map(|b| convert_bound(b, engines)).collect());
+    let range = |range: &KeyRange| KeyRange {
+        from: range.from.as_ref().map(bound),
+        until: range.until.as_ref().map(bound),
+    };
+    request.ranges = ranges.iter().map(range).collect();
+    request
+}
+
+/// Converts a source key bound to the target's notation, which for SQLite starts with the storage
+/// class. Between different engines, bounds are always integers.
+fn convert_bound(bound: &str, (source, target): (Option<Engine>, Option<Engine>)) -> String {
+    let classed = |engine| cell_encoding(engine, CellForm::Native) == CellEncoding::Classed;
+    match (classed(source), classed(target)) {
+        (true, false) => bound.strip_prefix('i').unwrap_or(bound).to_owned(),
+        (false, true) => format!("i{}", bound.trim_matches('\'')),
+        _ => bound.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bounds_are_converted_to_the_target_notation() {
+        let (lite, my, pg) = (
+            Some(Engine::Sqlite),
+            Some(Engine::Mysql),
+            Some(Engine::Postgres),
+        );
+        assert_eq!(convert_bound("i5", (lite, my)), "5");
+        assert_eq!(convert_bound("'-5'", (pg, lite)), "i-5");
+        assert_eq!(convert_bound("'5'", (pg, my)), "'5'");
+        assert_eq!(convert_bound("i5", (lite, lite)), "i5");
+    }
+}
