@@ -238,7 +238,7 @@ name = "a"
 13: schema_map.other is a number, but must be a schema name
 21: table[1].filter is a number, but must be a string
 22: table[1].column[1].name is missing
-27: table[1].column[2].trim "botth" is not a valid value; did you mean "both"?
+27: table[1].column[2].trim cannot be "botth"; did you mean "both"?
 30: table[1].column[3].drop cannot be combined with rename, cast, trim, null_if or mask
 34: table[1].column[4].mask.hash.salt must be a reference that the worker resolves: { file = "/path" } or { env = "NAME" }
 36: table[1].column[5].name column "z" has more than one rule

@@ -70,12 +70,12 @@ pub fn progress_fields(status: &JobStatus) -> Vec<String> {
     parts
 }
 
-/// Formats the replication lag, for example `0.1 s, 12 KiB`.
+/// Formats the replication lag, for example `0.1 s (12 kB of change log)`.
 fn format_lag(follow: &FollowStatus) -> Option<String> {
     let ms = follow.lag_ms?;
     let mut text = format_seconds(ms);
     if let Some(bytes) = follow.lag_bytes.filter(|bytes| *bytes > 0) {
-        text.push_str(&format!(", {}", output::format_bytes(bytes)));
+        text.push_str(&format!(" ({} of change log)", output::format_bytes(bytes)));
     }
     Some(text)
 }
@@ -95,6 +95,9 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
     };
     let mut lines = Vec::new();
     let paused = status.intent == Intent::Pause && !status.phase.is_ended();
+    let reverse = { status.cutover.as_ref() }.and_then(|cutover| cutover.reverse.as_ref());
+    let reverse_runs = reverse.is_some_and(|reverse| reverse.closed_since_ms.is_none())
+        && !status.phase.is_ended();
     let stage = match follow.stage {
         FollowStage::Following if paused => "paused",
         FollowStage::Securing => "establishing the start position in the source's change log",
@@ -103,6 +106,7 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
         FollowStage::Following if follow.in_sync => "in sync",
         FollowStage::Following => "catching up",
         FollowStage::Finishing => "applying the last changes",
+        FollowStage::Standing if reverse_runs => "replication continues; see the failback line",
         FollowStage::Standing => "not applying changes",
     };
     let mut line = format!("follow      {stage}");

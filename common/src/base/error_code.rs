@@ -120,7 +120,7 @@ codes! {
         "accept the reported loss with --accept, choose another type with --cast, or drop the column in the job file";
     LogUnusable = "ST2012", 8, "the source's change log cannot be used for change data capture (CDC)",
         "nothing was changed",
-        "make the reported changes on the source, or copy without CDC by adding --no-replay";
+        "change the reported settings or grant the missing replication privileges on the source; use --no-replay only if nothing writes to the source";
     LogLost = "ST2013", 1, "the source's change log no longer contains the required position",
         "the target keeps all changes up to the last checkpoint; later changes cannot be replayed",
         "increase binlog or WAL retention on the source if the log was purged" then Recreate;

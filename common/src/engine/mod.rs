@@ -91,7 +91,8 @@ pub fn flavors_differ(source: &EndpointFacts, target: &EndpointFacts) -> bool {
 /// Shows the engine and version, and for an archive the backup.
 impl fmt::Display for EndpointFacts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (title, version) = (self.engine.title(), &self.version);
+        let version = &self.version;
+        let title = self.engine.dialect().flavour(version);
         match self.archive.as_deref() {
             None => write!(f, "{title} {version}"),
             Some("") => f.write_str("an archive"),

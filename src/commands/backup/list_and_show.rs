@@ -105,7 +105,8 @@ fn state_name(state: &BackupState) -> &'static str {
 
 fn describe_source(summary: &BackupSummary) -> String {
     let source = &summary.source;
-    format!("{} {}", source.engine.title(), source.version)
+    let product = source.engine.dialect().flavour(&source.version);
+    format!("{product} {}", source.version)
 }
 
 fn backup_to_json(found: &ListedBackup) -> Value {

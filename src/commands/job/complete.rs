@@ -1,6 +1,7 @@
 //! `sterna complete`: finishes a CDC job. After a cutover, first lists what will be removed and
 //! kept on each side, and asks for confirmation.
 
+use common::cutover::Side;
 use common::state::Phase;
 use common::status::JobStatus;
 
@@ -56,6 +57,10 @@ fn describe_forced_completion(status: &JobStatus) -> String {
 fn describe_cleanup(status: &JobStatus, lift: bool) -> String {
     let authority = status.authority.unwrap_or_default();
     let other = authority.other();
+    let consequence = match authority {
+        Side::Source => "this job can no longer cut over",
+        Side::Target => "failback will no longer be possible",
+    };
     let write_block = if lift {
         format!("and on the {other}, which accepts writes again but no longer receives changes")
     } else {
@@ -65,7 +70,7 @@ fn describe_cleanup(status: &JobStatus, lift: bool) -> String {
         )
     };
     format!(
-        "the {authority} remains the active side, and failback will no longer be possible\n\
+        "the {authority} remains the active side, and {consequence}\n\
          to be removed: any replication slot or capture triggers on the {authority}, and \
          Sterna's metadata tables on both sides\n\
          to be removed: the write block on the {authority}, {write_block}"

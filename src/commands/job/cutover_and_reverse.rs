@@ -190,7 +190,7 @@ fn print_status(status: &JobStatus, global: &GlobalArgs) -> Result<u8> {
 fn warning_lines(cutover: &CutoverStatus) -> Vec<String> {
     let checks = cutover.checks.iter();
     let warnings = checks.filter(|check| check.grade == CheckOutcome::Warning);
-    let line = |check: &Check| format!("warning: {} {}: {}", check.name, check.found, check.means);
+    let line = |check: &Check| format!("warning: {}: {}; {}", check.name, check.found, check.means);
     warnings.map(line).collect()
 }
 

@@ -205,7 +205,10 @@ fn append_columns(plan: &Plan, all: bool, page: &mut WrappedText) {
     }
     for loss in legend {
         let (values, then) = (loss.title(), loss.accepted());
-        page.wrap(2, &format!("{loss}: {values}; if accepted: {then}"));
+        page.wrap(
+            2,
+            &format!("{loss}: {values}; if accepted, the value {then}"),
+        );
     }
 }
 

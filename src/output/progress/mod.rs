@@ -182,9 +182,14 @@ fn verify_fields(status: &JobStatus, meter: &RateMeter, number: fn(u64) -> Strin
     let reads_less = status.verify.as_ref().is_some_and(|v| v.sampled)
         || matches!(status.phase, Phase::Repairing | Phase::Completed);
     let mut parts = vec![if reads_less {
-        format!("{} rows compared", number(done))
+        format!("{} {} compared", number(done), row_noun(done))
     } else {
-        format!("{} of ~{} rows compared", number(done), number(total))
+        format!(
+            "{} of ~{} {} compared",
+            number(done),
+            number(total),
+            row_noun(total)
+        )
     }];
     if let Some(rate) = meter.rate() {
         parts.push(format!("{} rows/s", output::format_compact(rate)));
@@ -197,6 +202,10 @@ fn verify_fields(status: &JobStatus, meter: &RateMeter, number: fn(u64) -> Strin
     parts
 }
 
+fn row_noun(count: u64) -> &'static str {
+    if count == 1 { "row" } else { "rows" }
+}
+
 /// Returns the progress fields of a copy: rows, rate, ETA and retried partitions.
 fn copy_fields(status: &JobStatus, meter: &RateMeter, number: fn(u64) -> String) -> Vec<String> {
     let mut parts = Vec::new();
@@ -204,11 +213,11 @@ fn copy_fields(status: &JobStatus, meter: &RateMeter, number: fn(u64) -> String)
     let done = number(share.done);
     match (status.tables.is_empty(), share.finished) {
         (true, _) => {}
-        (_, true) => parts.push(format!("{done} rows")),
+        (_, true) => parts.push(format!("{done} {}", row_noun(share.done))),
         _ => {
             // `~` because the number of rows is the source's estimate.
             let total = number(share.total);
-            parts.push(format!("{done} of ~{total} rows"));
+            parts.push(format!("{done} of ~{total} {}", row_noun(share.total)));
         }
     }
     let has_open_tasks = status.tasks.done < status.tasks.total;

@@ -86,14 +86,13 @@ pub fn check_disk_space(
     let stat = directory.and_then(|at| Some((rustix::fs::statvfs(at).ok()?, at)));
     let Some((stat, directory)) = stat else {
         let found = format!(
-            "about {needed_mib} MiB of disk space are needed; free space on the target cannot \
+            "about {needed_mib} MiB of disk space is needed; free space on the target cannot \
              be measured from this host"
         );
         return Some(Check::passed(NAME, CheckScope::Target, found));
     };
     let free_mib = stat.f_bavail.saturating_mul(stat.f_frsize) >> 20;
-    let found =
-        format!("{free_mib} MiB are free in {directory}; about {needed_mib} MiB are needed");
+    let found = format!("{free_mib} MiB is free in {directory}; about {needed_mib} MiB is needed");
     if free_mib >= needed_mib {
         return Some(Check::passed(NAME, CheckScope::Target, found));
     }

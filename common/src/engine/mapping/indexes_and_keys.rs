@@ -81,10 +81,10 @@ pub fn note_collations(
         .collect();
     if !looser.is_empty() {
         mapping.notes.push(format!(
-            "{}: on the target, the unique keys on {} accept values that differ only in case, \
+            "{}: on the target, a unique key on {} accepts values that differ only in case, \
              accents or trailing spaces, which the source treats as duplicates",
             source.name,
-            looser.join(", ")
+            looser.join(" or ")
         ));
     }
 }

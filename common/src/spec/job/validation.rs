@@ -113,8 +113,8 @@ impl JobSpec {
             (
                 self.grants && self.source.engine() != self.target.engine(),
                 "grants",
-                "accounts and privileges can be migrated only between servers of the same \
-                 engine",
+                "works only between servers of the same engine; create the accounts on the \
+                 target yourself",
             ),
         ];
         let found = found.into_iter().filter(|(is_found, ..)| *is_found);

@@ -243,7 +243,7 @@ impl JobFileParser {
                 Some(near) => format!("did you mean {near:?}?"),
                 None => format!("use one of {}", names.join(", ")),
             };
-            self.report_at(path, format!("{text:?} is not a valid value; {hint}"));
+            self.report_at(path, format!("cannot be {text:?}; {hint}"));
         }
         found.map(|(_, value)| *value)
     }

@@ -150,18 +150,23 @@ impl Job {
     ) -> Failure {
         let plan = self.plan.as_ref().expect("verifying follows planning");
         let name = plan.table(table).source.full_name();
+        let copied = match expected.rows {
+            1 => "1 row was".to_owned(),
+            rows => format!("{rows} rows were"),
+        };
         if at_source {
             let what = format!(
-                "table {name} changed on the source during the copy: {} rows were copied, the \
+                "table {name} changed on the source during the copy: {copied} copied, the \
                  source now has {}, and the checksums differ",
-                expected.rows, found.rows
+                found.rows
             );
             return Failure::new(Code::SourceChanged, what);
         }
+        let noun = if found.rows == 1 { "row" } else { "rows" };
         let what = format!(
-            "table {name}: {} rows were copied and the target has {} rows (expected digest \
+            "table {name}: {copied} copied and the target has {} {noun} (expected digest \
              {expected}, found {found})",
-            expected.rows, found.rows
+            found.rows
         );
         let mut failure = Failure::new(Code::Differences, what);
         failure.add_remedies(self.reload_remedy(table));

@@ -314,7 +314,7 @@ fn unsupported_indexes_are_noted() {
         "words",
         "whole values",
         "bytewise",
-        "unique keys on short",
+        "unique key on short",
         "NOT ENFORCED CHECK constraints",
     ] {
         assert!(

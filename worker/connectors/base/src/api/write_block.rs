@@ -217,9 +217,7 @@ impl WriteBlockRequest {
                 "clients that your hook or manual procedure does not stop"
             }
         };
-        format!(
-            "only {past} can bypass the write block; such writes are detected in the change log"
-        )
+        format!("only {past} can bypass the write block")
     }
 
     /// Returns the failed check for a database on which `stop = "read-only"` cannot be used.

@@ -131,7 +131,7 @@ impl MysqlCutoverChecker<'_> {
         let is = |value: &Option<String>, expected: &str| value.as_deref() == Some(expected);
         let is_super = grants.might_allow_globally("SUPER");
         if is(&logged, "ON") && !is(&trusted, "ON") && !is_super {
-            lacking.push("SUPER (required for triggers when binary logging is enabled)".to_owned());
+            lacking.push("SUPER (not needed with log_bin_trust_function_creators = 1)".to_owned());
             fixes.push(TRUST_FUNCTION_CREATORS.to_owned());
         }
         if lacking.is_empty() {

@@ -258,7 +258,7 @@ impl PgCutoverChecker<'_> {
         let (subscriptions, fixes) = self.query_pairs(sql).await?;
         if subscriptions.is_empty() {
             let found = self.work.gaps(
-                "DDL run by a table owner",
+                "DDL, large object writes and sessions with session_replication_role = replica",
                 "sessions that set default_transaction_read_only = off or use BEGIN READ WRITE",
             );
             return Ok(self.passed(name, found));

@@ -461,8 +461,7 @@ impl SqliteCheckContext<'_> {
         let free = found.f_bavail.saturating_mul(found.f_frsize);
         let shown = self.directory().display();
         let (free_mib, needed_mib) = (free >> 20, needed.div_ceil(1 << 20));
-        let found =
-            format!("{free_mib} MiB are free in {shown}; about {needed_mib} MiB are needed");
+        let found = format!("{free_mib} MiB is free in {shown}; about {needed_mib} MiB is needed");
         if free >= needed || !self.request.writes() {
             return Ok(self.passed(name, found));
         }
