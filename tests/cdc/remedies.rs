@@ -78,8 +78,7 @@ async fn all_unsupported_tables_are_reported_at_once() {
         source.exec(tables).await;
         let follow = || lab.follow(&source, &target, &["--complete"]);
         let refused = follow().run().await;
-        let remedy = { refused.stderr.lines() }
-            .find_map(|line| line.split_once("exclude them from the job: "));
+        let remedy = { refused.stderr.lines() }.find_map(|line| line.split_once(" from the job: "));
         let (_, options) = remedy.unwrap_or_else(|| panic!("{refused}"));
         let options: Vec<&str> = options.split(' ').collect();
         assert_eq!(options.len(), 6, "{refused}");
@@ -201,7 +200,7 @@ async fn new_keyless_table_requires_a_replica_identity() {
     job.source.exec(&new).await;
     job.assert_stops(
         &APPLY_DRIFT_ARGS,
-        &["w could not be reloaded", "--set-replica-identity"],
+        &["w could not be copied", "--set-replica-identity"],
     )
     .await;
     job.assert_completes_equal(&[&APPLY_DRIFT_ARGS[..], &["--set-replica-identity"]].concat())

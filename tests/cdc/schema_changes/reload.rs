@@ -394,7 +394,9 @@ async fn reload_with_a_foreign_key_to_a_new_table() {
         let is_left = remedy == "-x";
         assert_eq!(target.query_bool(keys).await, Ok(!is_left));
         assert_eq!(
-            ended.stdout.contains("paid_by of bill references payer"),
+            ended
+                .stdout
+                .contains("paid_by of table bill was not created"),
             is_left,
             "{ended}"
         );
