@@ -202,7 +202,7 @@ async fn rate_limit_applies_from_the_start_and_can_be_changed() {
         ("throttle.max_rat=1", "did you mean"),
         ("throttle.max_rat=?", "did you mean"),
         ("--unset=throttle.max_rat", "did you mean"),
-        ("tables.include=x", "run `sterna apply`"),
+        ("tables.include=x", "edit the job file"),
         ("throttle", "expected KEY=VALUE"),
     ] {
         let refused = set(&[setting]).run().await;

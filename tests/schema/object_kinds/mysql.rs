@@ -109,8 +109,8 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     (
         "TABLES, COLUMNS",
         "table or column comment",
-        "CREATE TABLE k_remark (id INT PRIMARY KEY) COMMENT 'of k_remark'",
-        "of k_remark",
+        "CREATE TABLE k_remark (id INT PRIMARY KEY) COMMENT 'on k_remark'",
+        "on k_remark",
         [CREATED, CREATED, CREATED, REPORTED],
     ),
     (

@@ -129,8 +129,8 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     (
         "pg_description",
         "table or column comment",
-        "CREATE TABLE k_remark (id int PRIMARY KEY); COMMENT ON TABLE k_remark IS 'of k_remark'",
-        "of k_remark",
+        "CREATE TABLE k_remark (id int PRIMARY KEY); COMMENT ON TABLE k_remark IS 'on k_remark'",
+        "on k_remark",
         [CREATED, CREATED, CREATED, REPORTED],
     ),
     (

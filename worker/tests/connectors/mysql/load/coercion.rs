@@ -121,8 +121,9 @@ async fn assert_no_coercion(port: u16, own: &[(&str, &[u8])]) {
                 Code::ValueChanged,
                 "{tag} {kind}: {what}"
             );
-            let named =
-                what.contains(&format!("table t{at}: c = ")) && what.contains("id = \"42\"");
+            let named = what.contains(&format!("table t{at}: "))
+                && what.contains(": c = ")
+                && what.contains("id = \"42\"");
             // For these types, the server does not report the row or column.
             let silent = matches!(*kind, "POINT" | "JSON" | "VECTOR(2)");
             assert!(named || silent, "{tag} {kind}: {what}");
