@@ -323,6 +323,26 @@ fn declared_metrics() -> BTreeMap<String, Vec<String>> {
     found
 }
 
+/// A name that matches no test would silently lengthen the default run.
+#[test]
+fn tests_listed_as_exhaustive_exist() {
+    let sources = rust_sources();
+    let exists = |test: &str| {
+        let (module, name) = test.rsplit_once("::").unwrap_or_default();
+        let module = module.replace("::", "/");
+        let files = [format!("/{module}.rs"), format!("/{module}/mod.rs")];
+        sources.iter().any(|(path, text)| {
+            files.iter().any(|file| path.ends_with(file)) && contains_word(text, name)
+        })
+    };
+    let found: Vec<String> = read(&root().join("tests/full_only.txt"))
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#') && !exists(line))
+        .map(str::to_owned)
+        .collect();
+    assert_no_findings(&found);
+}
+
 #[test]
 fn every_error_code_has_a_manual_page() {
     let mut found = Vec::new();
