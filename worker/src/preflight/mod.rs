@@ -57,23 +57,15 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
         _ => Vec::new(),
     };
     let facts = |end: &Result<Inspection>| end.as_ref().ok().map(|found| found.facts.clone());
+    let request = |role, other_end| CheckRequest {
+        objects: objects.clone(),
+        ..build_check_request(spec, role, &tables, facts(other_end))
+    };
+    let source_request = request(Role::Source, &at_target);
+    let target_request = request(Role::Target, &at_source);
     let (mut checks, others) = tokio::join!(
-        check_endpoint(
-            &source,
-            &at_source,
-            CheckRequest {
-                objects: objects.clone(),
-                ..build_check_request(spec, Role::Source, &tables, facts(&at_target))
-            }
-        ),
-        check_endpoint(
-            &target,
-            &at_target,
-            CheckRequest {
-                objects,
-                ..build_check_request(spec, Role::Target, &tables, facts(&at_source))
-            }
-        )
+        check_endpoint(&source, &at_source, source_request),
+        check_endpoint(&target, &at_target, target_request)
     );
     if let (Ok(source), Ok(from)) = (&source, &at_source) {
         let to = facts(&at_target).map_or(from.facts.engine, |to| to.after(&from.facts).engine);
