@@ -6,7 +6,7 @@
 use common::base::error_code::{Code, Failure};
 use common::state::Phase;
 use common::status::API_VERSION;
-use worker::replication_slot_cleanup;
+use worker::replication_slot_admin;
 
 use crate::cli::{GlobalArgs, OutputFormat, SlotCommand};
 use crate::cluster_client::ClusterClient;
@@ -21,7 +21,7 @@ pub async fn run(command: SlotCommand, global: &GlobalArgs) -> Result<u8> {
         SlotCommand::Drop { source, name } => {
             let (endpoint, secrets) = job_builder::parse_source(&source)?;
             require_orphaned(&name, global).await?;
-            let dropped = replication_slot_cleanup::drop(&endpoint, &secrets, &name).await;
+            let dropped = replication_slot_admin::drop(&endpoint, &secrets, &name).await;
             dropped.map_err(|error| error.failure)?;
             output::print_line(&format!("slot/{name} dropped"))?;
         }
@@ -69,7 +69,7 @@ async fn require_orphaned(name: &str, global: &GlobalArgs) -> Result<()> {
 
 async fn print_slots(source: &str, global: &GlobalArgs) -> Result<()> {
     let (endpoint, secrets) = job_builder::parse_source(source)?;
-    let found = replication_slot_cleanup::list(&endpoint, &secrets).await;
+    let found = replication_slot_admin::list(&endpoint, &secrets).await;
     let found = found.map_err(|error| error.failure)?;
     if global.output == OutputFormat::Json {
         let line = |slot: &connector_base::CdcResource| {

@@ -312,5 +312,5 @@ pub mod secret {
 }
 
 pub mod slots {
-    pub use crate::replication_slot_cleanup::{drop, list};
+    pub use crate::replication_slot_admin::{drop, list};
 }

@@ -7,7 +7,7 @@
 pub mod compat;
 pub mod connector;
 pub mod preflight;
-pub mod replication_slot_cleanup;
+pub mod replication_slot_admin;
 mod runtime;
 pub mod task;
 mod throttle;

@@ -59,7 +59,8 @@ impl NetChanges {
 /// An update of only some columns of a row; see [`NetChanges::patches`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowPatch {
-    /// The row's key before the update.
+    /// The key of the target row to update. If the update changed the key, this is the old key in
+    /// strict mode and the new key otherwise.
     pub key: Vec<Vec<u8>>,
     /// Pairs of copied column index and new value.
     pub cells: Vec<(u32, Option<Vec<u8>>)>,

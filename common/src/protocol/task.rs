@@ -53,7 +53,7 @@ pub enum TaskKind {
     Drain(Box<DrainTask>),
     /// Remove the replication slot or triggers that `Secure` created on the source.
     Release,
-    /// A step of a job in snapshot mode.
+    /// Open or hold the source snapshot, or check the copy against it.
     Snapshot(Box<SnapshotTask>),
     /// Check whether the source's write counters differ from `mark`.
     Settle { mark: Option<WriteCounters> },

@@ -283,8 +283,7 @@ fn incompatible_columns<'a>(
     )
 }
 
-/// Returns the column's type name in lower case, without its length, which does not matter for
-/// foreign keys.
+/// Returns the column's native type in lower case, up to the first parenthesis.
 pub fn type_name(column: &Column) -> String {
     let native = column.native_type.to_ascii_lowercase();
     let name = native.split('(').next();

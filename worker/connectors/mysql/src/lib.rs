@@ -32,7 +32,7 @@ use connector_base::api::native_value_conversion::ArchiveSupport;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::privileged_query_result::NotVisible;
-use connector_base::shared::recovery::{end_of_job_cleanup, table_creation_lock};
+use connector_base::shared::recovery::{resolve_and_fence_job, table_creation_lock};
 use connector_base::{
     ApplierRequest, CaptureSetupRequest, CdcSource, ChangeStream, CheckRequest, Connector,
     ConnectorDescriptor, DatabaseIdentity, DdlRequest, HostInfo, IdentityMarker, Inspection,
@@ -271,7 +271,7 @@ impl TargetConnector for MysqlConnector {
         // First kill any create task, which may be about to create the metadata tables.
         table_creation_lock::kill_holder(&mut session, &work.job).await?;
         let metadata = metadata_tables::find_metadata(&mut session, &self.host.database).await?;
-        end_of_job_cleanup::run(session, metadata, work).await
+        resolve_and_fence_job::run(session, metadata, work).await
     }
 
     async fn discard(&self, staging: &str) -> Result<()> {

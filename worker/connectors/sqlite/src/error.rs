@@ -28,7 +28,7 @@ fn primary_code(error: &Driver) -> Option<u32> {
     u32::try_from(code & 0xff).ok()
 }
 
-/// Returns whether another connection holds a conflicting lock, so that a retry may succeed.
+/// Returns whether the error is a lock conflict, so that a retry may succeed.
 pub fn is_busy(error: &Driver) -> bool {
     matches!(primary_code(error), Some(BUSY | LOCKED))
 }

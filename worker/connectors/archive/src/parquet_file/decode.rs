@@ -276,7 +276,8 @@ fn append_typed_value(
     column.value_format.write_native(canonical, cell)
 }
 
-/// Converts `text` from the first of `forms` to the second and appends it to `cell`.
+/// Appends `text` to `cell`, converted between the native and the canonical text format if the two
+/// `forms` (stored, requested) differ.
 fn append_raw_cell(
     column: &ParquetColumn,
     forms: (CellForm, CellForm),

@@ -166,7 +166,7 @@ impl ValueFormat for MysqlValueFormat {
 fn parse_member_number(cell: &[u8]) -> Result<u64, String> {
     let text = std::str::from_utf8(cell).unwrap_or_default();
     text.parse()
-        .map_err(|_| "contains an ENUM or SET value that is not a valid member number".to_owned())
+        .map_err(|_| "contains an ENUM index or SET bitmask that is not an integer".to_owned())
 }
 
 fn label_at(texts: &[String], at: u64) -> Result<&[u8], String> {

@@ -283,7 +283,7 @@ async fn is_partitioned(at: &mut DdlSession, table: &TableSchema) -> Result<bool
     Ok(at.session.scalar(&sql).await?.as_deref() == Some("true"))
 }
 
-/// The outcome of an attempt to create an object.
+/// Whether a schema object was created or must be retried once its dependency exists.
 #[derive(Debug)]
 pub enum CreateOutcome {
     Done,

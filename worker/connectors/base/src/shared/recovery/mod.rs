@@ -12,9 +12,9 @@
 //! prepared transactions, never from a statement's response alone.
 
 pub mod discard_partitions;
-pub mod end_of_job_cleanup;
 pub mod fenced_applier;
 pub mod metadata_tables;
+pub mod resolve_and_fence_job;
 pub mod table_creation_lock;
 pub mod two_phase_writer;
 
