@@ -1,5 +1,5 @@
 """Measures the impact of a copy on a busy source, the cost of automatic throttling on an idle
-source, and the accuracy of a rate limit. Prints two Markdown tables for docs/performance.md."""
+source, and the accuracy of a rate limit. Prints two Markdown tables."""
 
 import argparse
 import json
