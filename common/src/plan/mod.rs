@@ -8,6 +8,7 @@ pub mod naming;
 pub mod partitioner;
 pub mod preflight_result;
 pub mod split_and_loss_summary;
+pub mod strategy;
 mod table_reload_planning;
 
 use std::collections::BTreeSet;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use self::data_loss::{ColumnVerdict, Loss};
 use self::mapping::MappedTables;
 use self::partitioner::{TableSplit, bucket_count, partition_count};
+use self::strategy::PlanStrategy;
 pub use self::table_reload_planning::with_planned_rules;
 use self::table_reload_planning::{merge_tables, without_dropped_tables};
 use crate::base::error_code::{Code, Failure};
@@ -62,6 +64,8 @@ pub struct Plan {
     /// The job reads one consistent snapshot of the source; `follow` is `Off`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub snapshot: bool,
+    #[serde(default, skip_serializing_if = "PlanStrategy::is_default")]
+    pub strategy: PlanStrategy,
 }
 
 fn not_followed() -> FollowMode {
@@ -196,6 +200,7 @@ impl Plan {
             schema_differences: self.schema_differences.clone(),
             surveyed: self.surveyed,
             snapshot: self.snapshot,
+            strategy: self.strategy.clone(),
         }
     }
 
@@ -362,6 +367,7 @@ pub fn build_plan_among(
         schema_differences: Vec::new(),
         surveyed: true,
         snapshot,
+        strategy: PlanStrategy::current(),
     })))
 }
 

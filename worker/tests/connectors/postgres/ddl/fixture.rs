@@ -73,6 +73,7 @@ impl SchemaOnlyJob {
             schema_differences: Vec::new(),
             surveyed: true,
             snapshot: false,
+            strategy: Default::default(),
         };
         SchemaOnlyJob {
             target,

@@ -1,0 +1,23 @@
+//! The planner's choices on how a job's work is divided and scheduled.
+
+use serde::{Deserialize, Serialize};
+
+/// How a plan's work is divided into partitions and tasks.
+///
+/// The default is the behavior of older versions. Their Raft logs name work units by number, so
+/// replaying them must create the same units.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PlanStrategy {}
+
+impl PlanStrategy {
+    /// Returns the strategy of a new plan.
+    pub fn current() -> PlanStrategy {
+        PlanStrategy {}
+    }
+
+    pub(super) fn is_default(&self) -> bool {
+        *self == PlanStrategy::default()
+    }
+}
