@@ -18,6 +18,7 @@ mod faults;
 mod manual;
 mod preflight;
 mod random;
+mod scale;
 mod schema;
 mod support_selftest;
 mod transform;

@@ -13,4 +13,3 @@ mod row_differences;
 mod schema_differences;
 mod server_identity;
 mod summary;
-mod tcp_relay;

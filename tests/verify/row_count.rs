@@ -4,8 +4,7 @@ use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{CommandOutput, Sterna, TestDir, short_wait};
 use test_support::servers::postgres::PgServer;
 use test_support::test_env::{Database, Kind, TestEnv};
-
-use super::tcp_relay::Relay;
+use test_support::traffic::TrafficProxy;
 
 const ITEMS: &str = "CREATE TABLE item (id int PRIMARY KEY, v text); \
     INSERT INTO item SELECT g, CASE WHEN g = 700 THEN 'LOST' ELSE md5(g::text) END FROM generate_series(1, 3000) g; ANALYZE item;";
@@ -34,7 +33,7 @@ async fn a_reader_that_loses_a_row_fails_clone_backup_verify_and_repair() {
     let (server, dir) = (PgServer::start(&[]), TestDir::new());
     server.create("shop");
     server.sql("shop", ITEMS);
-    let relay = Relay::start(server.port, Some("LOST")).await;
+    let relay = TrafficProxy::start(server.port, Some("LOST")).await;
     let direct = server.url("shop");
     let lossy = format!("{}?sslmode=disable", relay.url(&direct));
     let file = dir.file("copy.db");

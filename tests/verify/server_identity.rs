@@ -7,10 +7,10 @@ use test_support::processes::sterna_command::{Sterna, SternaProcess, TestDir, sh
 use test_support::servers::mariadb;
 use test_support::servers::postgres::PgServer;
 use test_support::test_env::{Kind, TestEnv};
+use test_support::traffic::TrafficProxy;
 use test_support::wait::until;
 
 use super::row_count::{assert_fails, command};
-use super::tcp_relay::Relay;
 
 const ITEMS: &str = "CREATE TABLE item (id integer PRIMARY KEY, v text); \
     INSERT INTO item WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 900) \
@@ -65,7 +65,7 @@ async fn a_postgres_source_may_restart_but_not_become_its_standby() {
     primary.create("shop");
     primary.sql("shop", &format!("{ITEMS} ANALYZE item;"));
     let standby = primary.standby();
-    let relay = Relay::start(primary.port, None).await;
+    let relay = TrafficProxy::start(primary.port, None).await;
     let source = relay.url(&primary.url("shop"));
     let clone = |name: &str| {
         let target = format!("sqlite:{}.db", dir.file(name));
@@ -100,7 +100,7 @@ async fn a_mariadb_source_with_the_same_server_id_is_another_server() {
             .exec("shop", &[ITEMS, "ANALYZE TABLE item", account])
             .await;
     }
-    let relay = Relay::start(first.port, None).await;
+    let relay = TrafficProxy::start(first.port, None).await;
     let source = relay
         .url(&first.url("shop"))
         .replace("root@", "plain:secret@");
@@ -131,7 +131,7 @@ async fn a_new_target_is_accepted_only_with_every_committed_partition() {
             .script(&ITEMS.replace("repeat('x', 400)", "hex(zeroblob(200))"))
             .await;
         primary.create(name);
-        let relay = Relay::start(primary.port, None).await;
+        let relay = TrafficProxy::start(primary.port, None).await;
         let target = relay.url(&primary.url(name));
         let clone = || {
             command(

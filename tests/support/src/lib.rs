@@ -11,5 +11,6 @@ pub mod servers;
 pub mod skip;
 pub mod test_env;
 pub mod tmpfs;
+pub mod traffic;
 pub mod wait;
 pub mod workload;

@@ -1,0 +1,1 @@
+//! Round trips and table scans of the CDC applier.

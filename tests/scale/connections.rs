@@ -1,0 +1,1 @@
+//! Connection reuse, keepalive, compression and the connection budget.

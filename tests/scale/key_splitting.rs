@@ -1,0 +1,1 @@
+//! Splitting MySQL and SQLite tables by key and by hash.

@@ -1,0 +1,1 @@
+//! Plans and catalogs of very many tables.

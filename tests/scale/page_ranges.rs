@@ -1,0 +1,1 @@
+//! Copying PostgreSQL tables by page ranges.

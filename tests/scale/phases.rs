@@ -1,0 +1,1 @@
+//! Batched tasks, overlapping phases and planner statistics.

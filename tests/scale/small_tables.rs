@@ -1,0 +1,1 @@
+//! Copying many small tables in one partition.

@@ -1,0 +1,1 @@
+//! Splitting and cost of the verification of large tables.
