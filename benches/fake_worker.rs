@@ -103,6 +103,7 @@ fn acknowledge(directive: &Directive, partitions: u32) -> Ack {
             ..
         } => WorkUnitOutcome::Committed(*epoch),
         WorkOrder::Prepare { spec, .. } => WorkUnitOutcome::Prepared(load_result(spec.partition)),
+        WorkOrder::PrepareGroup { .. } => unreachable!("the job has too few tables for groups"),
         WorkOrder::Commit => WorkUnitOutcome::Committed(lease.epoch),
         WorkOrder::Run { task } => WorkUnitOutcome::Task(task_result(task, partitions)),
     };

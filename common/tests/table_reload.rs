@@ -109,6 +109,7 @@ impl ReloadCluster {
                 let loaded = ClusterModel::load_result(spec.partition);
                 Command::RecordPrepared { lease, loaded }
             }
+            WorkOrder::PrepareGroup { .. } => unreachable!("the job has too few tables for groups"),
             WorkOrder::Commit => Command::RecordCommitted {
                 lease,
                 committed: lease.epoch,

@@ -396,6 +396,7 @@ fn format_directives(state: &State, worker: WorkerId) -> Vec<String> {
                     directive.lease, spec.table
                 )
             }
+            WorkOrder::PrepareGroup { .. } => unreachable!("the job has too few tables for groups"),
             WorkOrder::Commit => format!("{} commit", directive.lease),
             WorkOrder::Run { task } => format!("{} run {}", directive.lease, task.name()),
         });
@@ -417,6 +418,7 @@ fn format_state(state: &State) -> Vec<String> {
     for (no, partition) in (0u32..).zip(partitions) {
         let stage = match &partition.stage {
             PartitionStage::Waiting => "waiting".to_owned(),
+            PartitionStage::Grouped { head, .. } => format!("grouped with {head}"),
             PartitionStage::Leased {
                 worker,
                 decided: None,

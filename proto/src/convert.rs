@@ -192,6 +192,12 @@ pub(crate) fn encode_directive(directive: Directive, resource: &str) -> v1::Dire
             x: Some(spec.into()),
             decided: decided.map(|epoch| epoch.0),
         }),
+        WorkOrder::PrepareGroup { specs, decided } => Wire::PrepareGroup(v1::PrepareGroup {
+            t: Some(encode_txn_id(lease, &uid, lease.epoch)),
+            v: resource.to_owned(),
+            x: specs.into_iter().map(Into::into).collect(),
+            decided: decided.map(|epoch| epoch.0),
+        }),
         WorkOrder::Commit => {
             let t = encode_txn_id(lease, &uid, lease.epoch);
             let x = t.partition;
@@ -239,6 +245,10 @@ impl TryFrom<v1::Directive> for Directive {
         let order = match required("order", directive.order)? {
             Wire::Prepare(prepare) => WorkOrder::Prepare {
                 spec: required("x", prepare.x)?.into(),
+                decided: prepare.decided.map(Epoch),
+            },
+            Wire::PrepareGroup(prepare) => WorkOrder::PrepareGroup {
+                specs: prepare.x.into_iter().map(Into::into).collect(),
                 decided: prepare.decided.map(Epoch),
             },
             Wire::Commit(_) => WorkOrder::Commit,
@@ -289,6 +299,11 @@ impl From<AckParts<'_>> for v1::Ack {
                 v,
                 x: Some(loaded.into()),
             }),
+            WorkUnitOutcome::PreparedGroup(loads) => Wire::PreparedGroup(v1::PrepareGroupAck {
+                t: Some(encode_txn_id(lease, job, lease.epoch)),
+                v,
+                x: loads.into_iter().map(Into::into).collect(),
+            }),
             WorkUnitOutcome::Committed(epoch) => {
                 let t = encode_txn_id(lease, job, epoch);
                 let x = t.partition;
@@ -314,6 +329,10 @@ impl TryFrom<v1::Ack> for Ack {
         use crate::v1::ack::Outcome as Wire;
         let outcome = match required("outcome", ack.outcome)? {
             Wire::Prepared(ack) => WorkUnitOutcome::Prepared(required("x", ack.x)?.try_into()?),
+            Wire::PreparedGroup(ack) => {
+                let loads = ack.x.into_iter().map(LoadSummary::try_from);
+                WorkUnitOutcome::PreparedGroup(loads.collect::<Result<_>>()?)
+            }
             Wire::Committed(ack) => WorkUnitOutcome::Committed(Epoch(required("t", ack.t)?.epoch)),
             Wire::Task(result) => WorkUnitOutcome::Task(from_json("task result", &result)?),
             Wire::Failed(failed) => WorkUnitOutcome::Failed {

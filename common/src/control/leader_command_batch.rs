@@ -72,6 +72,7 @@ fn allows_lookahead(command: &Command) -> bool {
         | Command::AssignPartition { .. }
         | Command::CutPartition { .. }
         | Command::RecordPrepared { .. }
+        | Command::RecordGroupPrepared { .. }
         | Command::Decide { .. }
         | Command::RecordCommitted { .. } => true,
         Command::RecordTask { result, .. } => !matches!(result, TaskResult::Inspected(_)),

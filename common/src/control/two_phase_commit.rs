@@ -81,7 +81,10 @@ fn command_from_ack(state: &State, worker: WorkerId, ack: &Ack) -> Option<Comman
                         loaded: *loaded,
                     })
                 }
-                (WorkUnitOutcome::Prepared(_), _) => None,
+                (WorkUnitOutcome::PreparedGroup(loads), PartitionStage::Leased { .. }) => {
+                    let loads = loads.clone();
+                    Some(Command::RecordGroupPrepared { lease, loads })
+                }
                 (WorkUnitOutcome::Committed(committed), _) => Some(Command::RecordCommitted {
                     lease,
                     committed: *committed,
@@ -116,8 +119,9 @@ fn failure_or_release(
             failure: failure.clone(),
         }),
         WorkUnitOutcome::Released => Some(Command::Release { lease }),
-        WorkUnitOutcome::Prepared(_) | WorkUnitOutcome::Committed(_) | WorkUnitOutcome::Task(_) => {
-            None
-        }
+        WorkUnitOutcome::Prepared(_)
+        | WorkUnitOutcome::PreparedGroup(_)
+        | WorkUnitOutcome::Committed(_)
+        | WorkUnitOutcome::Task(_) => None,
     }
 }

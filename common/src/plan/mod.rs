@@ -9,6 +9,7 @@ pub mod partitioner;
 pub mod preflight_result;
 pub mod split_and_loss_summary;
 pub mod strategy;
+mod table_groups;
 mod table_reload_planning;
 
 use std::collections::BTreeSet;
@@ -369,6 +370,15 @@ pub fn build_plan_among(
         snapshot,
         strategy: PlanStrategy::current(),
     })))
+    .map(|plan| with_table_groups(plan, spec, writers))
+}
+
+fn with_table_groups(mut plan: Plan, spec: &JobSpec, writers: u32) -> Plan {
+    if spec.copies() {
+        plan.strategy.table_groups =
+            table_groups::group_small_tables(&plan, spec.partition_bytes, writers);
+    }
+    plan
 }
 
 /// Adapts each source table to the way it is read for the target engine.

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::id::TableNo;
+
 /// How a plan's work is divided into partitions and tasks.
 ///
 /// The default is the behavior of older versions. Their Raft logs name work units by number, so
@@ -9,12 +11,18 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
-pub struct PlanStrategy {}
+pub struct PlanStrategy {
+    /// Small tables that are copied together, one transaction per group.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub table_groups: Vec<Vec<TableNo>>,
+}
 
 impl PlanStrategy {
     /// Returns the strategy of a new plan.
     pub fn current() -> PlanStrategy {
-        PlanStrategy {}
+        PlanStrategy {
+            table_groups: Vec::new(),
+        }
     }
 
     pub(super) fn is_default(&self) -> bool {

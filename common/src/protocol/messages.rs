@@ -14,7 +14,7 @@ use crate::base::id::{JobUid, PartitionNo, TableNo, WorkerId};
 use crate::cdc::FollowProgress;
 use crate::engine::archive;
 use crate::plan::{LoadSummary, PartitionSpec};
-use crate::state::{PartitionStage, State, WorkerHello};
+use crate::state::{Job, PartitionStage, State, WorkerHello};
 
 /// One work unit that a worker should be running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +35,11 @@ pub enum WorkOrder {
     /// `decided` is the only older epoch to commit; all others are aborted.
     Prepare {
         spec: PartitionSpec,
+        decided: Option<Epoch>,
+    },
+    /// Like `Prepare`, for small tables that share one transaction. The lease is that of the first.
+    PrepareGroup {
+        specs: Vec<PartitionSpec>,
         decided: Option<Epoch>,
     },
     /// Commit the prepared transaction. The decision is already in the Raft log.
@@ -106,6 +111,8 @@ pub struct Ack {
 pub enum WorkUnitOutcome {
     /// The partition is loaded and its transaction is prepared.
     Prepared(LoadSummary),
+    /// The tables of a `PrepareGroup` order are loaded and their transaction is prepared.
+    PreparedGroup(Vec<LoadSummary>),
     /// The partition is committed; its ledger row has this epoch.
     Committed(Epoch),
     Task(TaskResult),
@@ -188,21 +195,15 @@ pub fn worker_directives(state: &State, worker: WorkerId) -> Vec<Directive> {
                 epoch,
             };
             let order = match &partition.stage {
-                PartitionStage::Leased { decided, .. } => WorkOrder::Prepare {
-                    spec: job
-                        .partition_spec(no)
-                        .expect("a leased partition has a plan"),
-                    decided: decided.map(|decided| decided.txn),
-                },
+                PartitionStage::Leased { decided, .. } => {
+                    prepare_order(job, no, decided.map(|decided| decided.txn))
+                }
                 // The worker keeps the prepared transaction until the decision is in the Raft log.
-                PartitionStage::Prepared { .. } => WorkOrder::Prepare {
-                    spec: job
-                        .partition_spec(no)
-                        .expect("a prepared partition has a plan"),
-                    decided: None,
-                },
+                PartitionStage::Prepared { .. } => prepare_order(job, no, None),
                 PartitionStage::Committing { .. } => WorkOrder::Commit,
-                PartitionStage::Waiting | PartitionStage::Committed { .. } => continue,
+                PartitionStage::Waiting
+                | PartitionStage::Committed { .. }
+                | PartitionStage::Grouped { .. } => continue,
             };
             directives.push(Directive {
                 lease,
@@ -244,6 +245,18 @@ pub fn worker_directives(state: &State, worker: WorkerId) -> Vec<Directive> {
         }
     }
     directives
+}
+
+fn prepare_order(job: &Job, head: PartitionNo, decided: Option<Epoch>) -> WorkOrder {
+    let spec_of = |no| {
+        job.partition_spec(no)
+            .expect("a leased partition has a plan")
+    };
+    let specs: Vec<PartitionSpec> = job.group_of(head).into_iter().map(spec_of).collect();
+    match <[PartitionSpec; 1]>::try_from(specs) {
+        Ok([spec]) => WorkOrder::Prepare { spec, decided },
+        Err(specs) => WorkOrder::PrepareGroup { specs, decided },
+    }
 }
 
 /// Returns a cheap summary of a worker's directives: each lease, and whether it is to be committed.

@@ -157,6 +157,12 @@ pub enum Command {
         lease: Lease,
         loaded: LoadSummary,
     },
+    /// Like `RecordPrepared`, for a group of small tables: one summary per table, in the order of
+    /// the directive.
+    RecordGroupPrepared {
+        lease: Lease,
+        loads: Vec<LoadSummary>,
+    },
     /// Record the decision for a prepared transaction. This is **the commit point**, and is logged
     /// before any worker is told to commit.
     Decide {

@@ -72,6 +72,17 @@ fn check_transactions(id: JobId, job: &Job, found: &mut Vec<Violation>) {
     for (no, partition) in (0u32..).zip(job.partitions()) {
         let txn = match &partition.stage {
             PartitionStage::Waiting => None,
+            PartitionStage::Grouped { head, .. } => {
+                let stage = job.partition(*head).map(|head| &head.stage);
+                if matches!(
+                    stage,
+                    None | Some(PartitionStage::Committed { .. } | PartitionStage::Grouped { .. })
+                ) {
+                    let what = format!("{id}/p{no}: its group's head {head} will never copy it");
+                    found.push(violation("no_lost_key", what));
+                }
+                None
+            }
             PartitionStage::Prepared { .. } => Some(partition.epoch),
             PartitionStage::Leased { decided, .. } => {
                 if decided.is_some_and(|decided| decided.txn >= partition.epoch) {

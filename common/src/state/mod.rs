@@ -103,7 +103,8 @@ impl State {
                 kept,
             } => self.split_partition(job, partition, kept),
             Command::AssignTask { job, task, worker } => self.assign_task(job, task, worker),
-            Command::RecordPrepared { lease, loaded } => self.record_prepared(lease, loaded),
+            Command::RecordPrepared { lease, loaded } => self.record_prepared(lease, &[loaded]),
+            Command::RecordGroupPrepared { lease, loads } => self.record_prepared(lease, &loads),
             Command::Decide {
                 job,
                 partition,

@@ -325,6 +325,7 @@ pub fn transactions_status(state: &State) -> TransactionsStatus {
                 partition: no,
                 epoch,
             };
+            let loads = job.group_loads(no, *loaded);
             transactions.push(TransactionListEntry {
                 job: job.spec.name.clone(),
                 t: t.to_string(),
@@ -332,7 +333,7 @@ pub fn transactions_status(state: &State) -> TransactionsStatus {
                 epoch,
                 state: state.to_owned(),
                 worker: partition.stage.worker(),
-                rows: loaded.digest.rows,
+                rows: loads.iter().map(|(_, loaded)| loaded.digest.rows).sum(),
             });
         }
     }

@@ -156,6 +156,7 @@ fn unit_from_directive(directive: &Directive) -> WorkUnit {
         WorkOrder::Prepare { decided, .. } => {
             WorkUnit::copying(no, epoch, decided.map_or(0, |decided| decided.0 as u8))
         }
+        WorkOrder::PrepareGroup { .. } => unreachable!("the job has too few tables for groups"),
         WorkOrder::Commit => WorkUnit::finishing(no, epoch),
         WorkOrder::Run { task } => {
             let TaskKind::Resolve {

@@ -277,6 +277,7 @@ fn outcome(manner: &FakeWorkerConfig, directive: &Directive) -> Option<WorkUnitO
     Some(match &directive.order {
         WorkOrder::Prepare { .. } if manner.never_prepares => return None,
         WorkOrder::Prepare { .. } => WorkUnitOutcome::Prepared(load_result(directive.lease.unit)),
+        WorkOrder::PrepareGroup { .. } => unreachable!("the job has too few tables for groups"),
         WorkOrder::Commit => WorkUnitOutcome::Committed(directive.lease.epoch),
         WorkOrder::Run { task } => WorkUnitOutcome::Task(match task {
             TaskKind::Inspect { slots } => {

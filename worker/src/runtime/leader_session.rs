@@ -416,8 +416,9 @@ mod tests {
             let lease = input.directive.lease;
             let mut signal = input.signal;
             match (input.directive.order, lease.unit) {
-                (WorkOrder::Prepare { .. }, _) => {
-                    let sent = input.prepared.send((lease, LoadSummary::default())).await;
+                (WorkOrder::Prepare { .. } | WorkOrder::PrepareGroup { .. }, _) => {
+                    let outcome = WorkUnitOutcome::Prepared(LoadSummary::default());
+                    let sent = input.prepared.send((lease, outcome)).await;
                     sent.expect("the runner is receiving");
                     let received = signal
                         .wait_for(|signal| signal.commit || signal.stop.is_some())

@@ -60,7 +60,7 @@ pub struct UnitInput {
     pub signal: watch::Receiver<UnitSignal>,
     /// The channel on which the work unit reports its prepared transaction before it waits for the
     /// commit decision.
-    pub prepared: mpsc::Sender<(Lease, LoadSummary)>,
+    pub prepared: mpsc::Sender<(Lease, WorkUnitOutcome)>,
 }
 
 /// The lease, job and worker services available to a running work unit.
@@ -70,7 +70,7 @@ pub struct TaskContext {
     pub shared: Arc<WorkerServices>,
     pub meter: Arc<ProgressMeter>,
     pub signal: watch::Receiver<UnitSignal>,
-    pub prepared: mpsc::Sender<(Lease, LoadSummary)>,
+    pub prepared: mpsc::Sender<(Lease, WorkUnitOutcome)>,
     pub throttle: Arc<UnitThrottle>,
     pub pins: ServerPins,
 }
@@ -210,9 +210,13 @@ impl TaskContext {
     }
 
     /// Reports the prepared transaction (`PrepareAck`) while the work unit keeps running.
-    pub async fn report_prepared(&self, loaded: LoadSummary) {
+    pub async fn report_prepared(&self, loads: Vec<LoadSummary>) {
+        let outcome = match loads[..] {
+            [loaded] => WorkUnitOutcome::Prepared(loaded),
+            _ => WorkUnitOutcome::PreparedGroup(loads),
+        };
         // Sending fails only if the whole worker has stopped.
-        let _ = self.prepared.send((self.lease, loaded)).await;
+        let _ = self.prepared.send((self.lease, outcome)).await;
     }
 
     pub fn committed(epoch: Epoch) -> UnitExit {

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use common::base::id::{JobId, JobUid};
 use common::base::limits;
-use common::plan::LoadSummary;
 use common::protocol::lease::{Epoch, Lease, WorkUnit as UnitNo};
 use common::protocol::messages::{
     Ack, Directive, UnitProgress, WorkOrder, WorkUnitOutcome, reconcile,
@@ -90,8 +89,8 @@ pub struct UnitRunner {
     history: RevokedLeases,
     tasks: JoinSet<UnitExit>,
     leases: HashMap<Id, Lease>,
-    prepared: mpsc::Receiver<(Lease, LoadSummary)>,
-    prepared_sender: mpsc::Sender<(Lease, LoadSummary)>,
+    prepared: mpsc::Receiver<(Lease, WorkUnitOutcome)>,
+    prepared_sender: mpsc::Sender<(Lease, WorkUnitOutcome)>,
     shared: Arc<WorkerServices>,
     run: RunUnit,
     /// Whether new work units are released instead of started.
@@ -125,7 +124,10 @@ impl UnitRunner {
         // To commit a unit that was left prepared or never started, treat it as unknown, which
         // starts it.
         let known = self.units.iter().filter(|(lease, unit)| {
-            let left = matches!(unit.outcome, Some(WorkUnitOutcome::Prepared(_))) || unit.refused;
+            let left = matches!(
+                unit.outcome,
+                Some(WorkUnitOutcome::Prepared(_) | WorkUnitOutcome::PreparedGroup(_))
+            ) || unit.refused;
             !(left && !unit.running && commits.contains(lease))
         });
         let known: BTreeMap<Lease, ()> = known.map(|(lease, _)| (*lease, ())).collect();
@@ -237,14 +239,14 @@ impl UnitRunner {
         // The order matters: a unit reports that it is prepared before it finishes.
         tokio::select! {
             biased;
-            Some((lease, loaded)) = self.prepared.recv() => self.on_prepared(lease, loaded),
+            Some((lease, outcome)) = self.prepared.recv() => self.on_prepared(lease, outcome),
             Some(ended) = self.tasks.join_next_with_id() => self.on_finished(ended),
         }
     }
 
-    fn on_prepared(&mut self, lease: Lease, loaded: LoadSummary) {
+    fn on_prepared(&mut self, lease: Lease, outcome: WorkUnitOutcome) {
         if let Some(unit) = self.units.get_mut(&lease) {
-            unit.outcome = Some(WorkUnitOutcome::Prepared(loaded));
+            unit.outcome = Some(outcome);
         }
     }
 
@@ -335,7 +337,7 @@ fn signal_stop(unit: &mut TrackedUnit, stop: UnitStopReason) {
 
 fn kind_of(order: &WorkOrder) -> &'static str {
     match order {
-        WorkOrder::Prepare { .. } => "partition",
+        WorkOrder::Prepare { .. } | WorkOrder::PrepareGroup { .. } => "partition",
         WorkOrder::Commit => "finish",
         WorkOrder::Run { task } => task.name(),
     }

@@ -84,7 +84,12 @@ pub fn run(input: UnitInput) -> BoxFuture<'static, UnitExit> {
         };
         let work = async {
             match input.directive.order {
-                WorkOrder::Prepare { spec, decided } => partition::run(&ctx, spec, decided).await,
+                WorkOrder::Prepare { spec, decided } => {
+                    partition::run(&ctx, vec![spec], decided).await
+                }
+                WorkOrder::PrepareGroup { specs, decided } => {
+                    partition::run(&ctx, specs, decided).await
+                }
                 WorkOrder::Commit => partition::commit_prepared(&ctx).await,
                 WorkOrder::Run { task } => run_task(&ctx, task).await,
             }
@@ -104,7 +109,7 @@ async fn fetch_job(
     shared: &WorkerServices,
 ) -> Result<(Arc<JobContext>, ServerPins)> {
     let planned = match &directive.order {
-        WorkOrder::Prepare { .. } | WorkOrder::Commit => true,
+        WorkOrder::Prepare { .. } | WorkOrder::PrepareGroup { .. } | WorkOrder::Commit => true,
         WorkOrder::Run { task } => needs_plan(task),
     };
     let (id, required) = (directive.lease.job, (directive.revision, planned));

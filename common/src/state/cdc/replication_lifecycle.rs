@@ -120,7 +120,7 @@ impl State {
             return failure;
         };
         let (kind, table) = match lease.unit {
-            WorkUnit::Partition(no) => (None, job.table_of(no)),
+            WorkUnit::Partition(no) => (None, job.failed_table(no, &failure)),
             WorkUnit::Task(no) => {
                 let kind = job.task(no).map(|task| &task.kind);
                 (kind, kind.and_then(TaskKind::table))

@@ -329,7 +329,7 @@ impl State {
             return false;
         };
         let table = match lease.unit {
-            WorkUnit::Partition(no) => job.table_of(no),
+            WorkUnit::Partition(no) => job.failed_table(no, failure),
             WorkUnit::Task(no) => match job.tasks[no.0 as usize].kind {
                 TaskKind::Key { table } if failure.code == Code::SchemaDrift => Some(table),
                 _ => None,

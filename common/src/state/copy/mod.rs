@@ -1,5 +1,6 @@
 //! State transitions of the bulk copy: partitions, their two-phase commit, and snapshot mode.
 
+mod partition_groups;
 mod partition_ranges;
 mod partition_split;
 pub(super) mod partition_state;

@@ -96,6 +96,13 @@ pub enum PartitionStage {
     /// The transaction is committed and has its ledger row.
     #[serde(rename = "C")]
     Committed { txn: Epoch, loaded: LoadSummary },
+    /// Copied in the transaction of partition `head`, and committed with it. `loaded` is this
+    /// partition's part of the transaction that `head` prepared last.
+    #[serde(rename = "G")]
+    Grouped {
+        head: PartitionNo,
+        loaded: LoadSummary,
+    },
 }
 
 impl PartitionStage {
@@ -106,7 +113,9 @@ impl PartitionStage {
             PartitionStage::Prepared { worker, .. } | PartitionStage::Committing { worker, .. } => {
                 *worker
             }
-            PartitionStage::Waiting | PartitionStage::Committed { .. } => None,
+            PartitionStage::Waiting
+            | PartitionStage::Committed { .. }
+            | PartitionStage::Grouped { .. } => None,
         }
     }
 }

@@ -46,6 +46,7 @@ impl State {
         };
         job.partitions[no.0 as usize].epoch = epoch;
         job.set_partition_stage(no, PartitionStage::Leased { worker, decided }, Millis(0));
+        let group = job.group_of(no);
         if aborted {
             job.redone += 1;
             let kind = EventKind::Decided {
@@ -55,14 +56,14 @@ impl State {
             };
             self.log(Some(id), kind);
         }
-        self.log(
-            Some(id),
-            EventKind::Assigned {
-                partition: no,
+        for partition in group {
+            let kind = EventKind::Assigned {
+                partition,
                 epoch,
                 worker,
-            },
-        );
+            };
+            self.log(Some(id), kind);
+        }
         Ok(Applied::Lease(Lease {
             job: id,
             unit: WorkUnit::Partition(no),
@@ -73,7 +74,7 @@ impl State {
     pub(crate) fn record_prepared(
         &mut self,
         lease: Lease,
-        loaded: LoadSummary,
+        loads: &[LoadSummary],
     ) -> Result<Applied, Rejected> {
         let (job, no) = self.check_partition_lease(lease)?;
         let PartitionStage::Leased { worker, .. } = job.partitions[no.0 as usize].stage else {
@@ -81,6 +82,7 @@ impl State {
                 "partition {no} is already prepared"
             )));
         };
+        let loaded = job.record_group_loads(no, loads)?;
         // If an older epoch was decided as Commit, the owner has found that transaction lost (it
         // was only held open) and has fenced it. The new transaction replaces it.
         job.set_partition_stage(
@@ -92,13 +94,15 @@ impl State {
             Millis(0),
         );
         job.partitions[no.0 as usize].attempts = 0;
-        let kind = EventKind::Prepared {
-            partition: no,
-            epoch: lease.epoch,
-            rows: loaded.digest.rows,
-            digest: loaded.digest,
-        };
-        self.log(Some(lease.job), kind);
+        for (partition, loaded) in job.group_loads(no, loaded) {
+            let kind = EventKind::Prepared {
+                partition,
+                epoch: lease.epoch,
+                rows: loaded.digest.rows,
+                digest: loaded.digest,
+            };
+            self.log(Some(lease.job), kind);
+        }
         Ok(Applied::Done)
     }
 
@@ -125,6 +129,7 @@ impl State {
                 "partition {no} is not prepared"
             )));
         };
+        let group = job.group_of(no);
         match decision {
             Decision::Commit => {
                 let decided = DecidedTransaction { txn: epoch, loaded };
@@ -136,14 +141,14 @@ impl State {
             }
             Decision::Abort => job.set_partition_stage(no, PartitionStage::Waiting, now),
         }
-        self.log(
-            Some(id),
-            EventKind::Decided {
-                partition: no,
+        for partition in group {
+            let kind = EventKind::Decided {
+                partition,
                 epoch,
                 decision,
-            },
-        );
+            };
+            self.log(Some(id), kind);
+        }
         Ok(Applied::Done)
     }
 
@@ -171,20 +176,26 @@ impl State {
             );
             return Err(Rejected::WrongState(what));
         }
-        job.set_partition_stage(no, PartitionStage::Committed { txn, loaded }, Millis(0));
-        job.partitions[no.0 as usize].attempts = 0;
-        let table = job.table_of(no).expect("partitions have a table");
-        let totals = &mut job.totals[table.0 as usize];
-        totals.committed += 1;
-        totals.bytes += loaded.bytes;
-        totals.digest += loaded.digest;
-        job.add_primary_key(table);
-        let kind = EventKind::Committed {
-            partition: no,
-            epoch: txn,
-            by: lease.epoch,
-        };
-        self.log(Some(lease.job), kind);
+        let group = job.group_loads(no, loaded);
+        for &(no, loaded) in &group {
+            job.set_partition_stage(no, PartitionStage::Committed { txn, loaded }, Millis(0));
+            let partition = &mut job.partitions[no.0 as usize];
+            (partition.epoch, partition.attempts) = (lease.epoch, 0);
+            let table = job.table_of(no).expect("partitions have a table");
+            let totals = &mut job.totals[table.0 as usize];
+            totals.committed += 1;
+            totals.bytes += loaded.bytes;
+            totals.digest += loaded.digest;
+            job.add_primary_key(table);
+        }
+        for (partition, _) in group {
+            let kind = EventKind::Committed {
+                partition,
+                epoch: txn,
+                by: lease.epoch,
+            };
+            self.log(Some(lease.job), kind);
+        }
         self.advance(lease.job);
         Ok(Applied::Done)
     }

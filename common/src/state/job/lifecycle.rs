@@ -211,6 +211,7 @@ impl State {
         }
         job.catalog = None;
         job.reindex();
+        job.form_groups();
         self.enter_phase(id, Phase::Creating);
         Ok(Applied::Done)
     }

@@ -206,6 +206,8 @@ pub(crate) struct JobIndex {
     /// then by table rank.
     pub waiting: BTreeSet<(Millis, u32, PartitionNo)>,
     pub prepared: BTreeSet<PartitionNo>,
+    /// The (head, member) pairs of all groups that are not committed.
+    pub group_members: BTreeSet<(PartitionNo, PartitionNo)>,
     pub tasks: OpenTasks,
     /// Number of row differences stored across all ranges.
     pub stored_differences: usize,
@@ -235,6 +237,9 @@ impl JobIndex {
                 let table = self.layout.get(no.0 as usize).map(|(table, _, _)| *table);
                 let key = (partition.not_before, self.rank_of(table), no);
                 set_membership(&mut self.waiting, key, add);
+            }
+            PartitionStage::Grouped { head, .. } => {
+                set_membership(&mut self.group_members, (*head, no), add)
             }
             PartitionStage::Prepared { .. } => set_membership(&mut self.prepared, no, add),
             PartitionStage::Committed { .. } => {

@@ -265,6 +265,9 @@ fn start_work(directive: &Directive, now: u64, work_ms: impl Fn(&Lease) -> u64) 
                 now,
             ))
         }
+        (WorkOrder::PrepareGroup { .. }, _) => {
+            unreachable!("the job has too few tables for groups")
+        }
         (WorkOrder::Commit, UnitId::Partition(no)) => {
             UnitWork::Copy(CopyUnit::finishing(no, lease.epoch, now))
         }

@@ -16,7 +16,7 @@ mod preflight;
 mod read;
 
 use async_trait::async_trait;
-use common::base::id::JobUid;
+use common::base::id::{JobUid, PartitionNo};
 use common::cdc::{CdcAvailability, Checkpoint, LogState, Position, StartPosition};
 use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
@@ -252,8 +252,17 @@ impl TargetConnector for MysqlConnector {
     }
 
     async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>> {
+        let tables = [(txn.partition, table)];
+        self.group_writer(txn, &tables)
+    }
+
+    fn group_writer(
+        &self,
+        txn: TxnId,
+        tables: &[(PartitionNo, TablePlan)],
+    ) -> Result<Box<dyn TargetWriter>> {
         Ok(Box::new(partition_writer::open_writer(
-            &self.host, txn, &table,
+            &self.host, txn, tables,
         )))
     }
 

@@ -1,5 +1,5 @@
-//! Copies one partition with two-phase commit: recovers older transactions, reads and loads the
-//! rows, prepares, waits for the leader's decision, and commits.
+//! Copies one partition, or one group of small tables, with two-phase commit: recovers older
+//! transactions, reads and loads the rows, prepares, waits for the leader's decision, and commits.
 //!
 //! Invariants:
 //!
@@ -26,6 +26,8 @@ use connector_base::{
     BatchSize, Error, MemoryReservation, ReadRequest, RecoveryOutcome, Result, SourceReader,
     TargetWriter,
 };
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -41,21 +43,26 @@ use crate::task::inspect::schema_drift;
 enum PrepareOutcome {
     /// The ledger shows that an older epoch already committed the partition.
     Committed(Epoch),
-    Prepared(LoadSummary),
+    /// One summary per table.
+    Prepared(Vec<LoadSummary>),
     Stopped,
 }
 
-/// Copies one partition under its lease.
-pub async fn run(ctx: &TaskContext, spec: PartitionSpec, decided: Option<Epoch>) -> UnitExit {
-    let mut writer = match open_writer(ctx, spec.table).await {
+/// Copies the partitions of one lease in one transaction.
+pub async fn run(ctx: &TaskContext, specs: Vec<PartitionSpec>, decided: Option<Epoch>) -> UnitExit {
+    let opened = match &specs[..] {
+        [spec] => open_writer(ctx, spec.table).await,
+        group => open_group_writer(ctx, group),
+    };
+    let mut writer = match opened {
         Ok(writer) => writer,
         Err(error) => return exit_with_error(error),
     };
-    let (table, left_out) = (spec.table, spec.left_out);
-    match prepare(ctx, &mut *writer, spec, decided).await {
+    let mut current = 0;
+    match prepare(ctx, &mut *writer, &specs, decided, &mut current).await {
         Ok(PrepareOutcome::Committed(epoch)) => TaskContext::committed(epoch),
-        Ok(PrepareOutcome::Prepared(loaded)) => {
-            ctx.report_prepared(loaded).await;
+        Ok(PrepareOutcome::Prepared(loads)) => {
+            ctx.report_prepared(loads).await;
             match fault_injection::point(Fault::WorkerAfterAck).await {
                 Ok(()) => await_decision(ctx, writer).await,
                 // Rollback is safe because the work unit is released at the same time.
@@ -66,11 +73,15 @@ pub async fn run(ctx: &TaskContext, spec: PartitionSpec, decided: Option<Epoch>)
             roll_back(ctx, &mut *writer).await;
             UnitExit::Report(WorkUnitOutcome::Released)
         }
-        Err(error) => {
+        Err(mut error) => {
             roll_back(ctx, &mut *writer).await;
-            match ctx.table(table) {
+            match ctx.table(specs[current].table) {
                 // An excluded table was not read, so a schema change cannot be the cause.
-                Ok(plan) if !left_out => {
+                Ok(plan) if !specs[current].left_out => {
+                    if specs.len() > 1 && error.failure.code == Code::TargetRejected {
+                        // The leader suggests reloading the table, which the lease does not identify.
+                        error.failure.table = Some(plan.source.full_name());
+                    }
                     let is_duplicate = writer.met_duplicate(&error);
                     exit_with_error(
                         schema_drift::explain_table_error(ctx, &plan, error, is_duplicate).await,
@@ -111,11 +122,21 @@ async fn open_writer(ctx: &TaskContext, table: TableNo) -> Result<Box<dyn Target
     ctx.meter.timed(WaitOn::Target, opening).await
 }
 
+fn open_group_writer(ctx: &TaskContext, specs: &[PartitionSpec]) -> Result<Box<dyn TargetWriter>> {
+    let tables = specs
+        .iter()
+        .map(|spec| Ok((spec.partition, ctx.table(spec.table)?)));
+    let tables: Vec<_> = tables.collect::<Result<_>>()?;
+    ctx.target()?.writable()?.group_writer(ctx.txn()?, &tables)
+}
+
+/// Loads and prepares the transaction. After an error, `current` is the index of the table at fault.
 async fn prepare(
     ctx: &TaskContext,
     writer: &mut dyn TargetWriter,
-    spec: PartitionSpec,
+    specs: &[PartitionSpec],
     decided: Option<Epoch>,
+    current: &mut usize,
 ) -> Result<PrepareOutcome> {
     fault_injection::point(Fault::WorkerBeforeBegin).await?;
     let beginning = writer.begin(decided);
@@ -124,22 +145,73 @@ async fn prepare(
         RecoveryOutcome::Absent => {}
     }
     fault_injection::point(Fault::WorkerAfterBegin).await?;
-    // Keep the memory reservation, because the writer may buffer a row until it has prepared.
-    let reservation;
-    let loaded = if spec.left_out {
-        Some(LoadSummary::default())
-    } else {
-        reservation = MemoryReservation::for_rows_of(&ctx.table(spec.table)?.source);
-        load(ctx, writer, spec, reservation.clone()).await?
-    };
-    let Some(loaded) = loaded else {
-        return Ok(PrepareOutcome::Stopped);
-    };
-    fault_injection::point(Fault::WorkerBeforePrepare).await?;
-    let preparing = writer.prepare(loaded);
-    ctx.meter.timed(WaitOn::Target, preparing).await?;
+    let mut reads = Vec::with_capacity(specs.len());
+    for (at, spec) in specs.iter().enumerate() {
+        *current = at;
+        reads.push(plan_read(ctx, spec.clone())?);
+    }
+    writer.keep_to(ctx.throttle.batch_size.clone());
+    let (sender, mut queue) = mpsc::channel(limits::BATCH_QUEUE);
+    let mut reading = JoinSet::new();
+    reading.spawn(read_tables(reads, ctx.throttle.batch_size.clone(), sender));
+    let outcome = load_and_prepare(ctx, writer, &mut queue, specs.len(), current).await;
+    reading.shutdown().await;
+    outcome
+}
+
+async fn load_and_prepare(
+    ctx: &TaskContext,
+    writer: &mut dyn TargetWriter,
+    queue: &mut mpsc::Receiver<Queued>,
+    tables: usize,
+    current: &mut usize,
+) -> Result<PrepareOutcome> {
+    let mut loads = Vec::with_capacity(tables);
+    let mut load_time = Duration::ZERO;
+    for at in 0..tables {
+        *current = at;
+        let Some(end) = load_batches(ctx, writer, queue, &mut load_time).await? else {
+            return Ok(PrepareOutcome::Stopped);
+        };
+        if let Some(snapshot) = end.snapshot {
+            writer.note_snapshot(snapshot);
+        }
+        let started = Instant::now();
+        let ending = if at + 1 < tables {
+            writer.end_table(end.loaded)
+        } else {
+            fault_injection::point(Fault::WorkerBeforePrepare).await?;
+            writer.prepare(end.loaded)
+        };
+        ctx.meter.timed(WaitOn::Target, ending).await?;
+        load_time += started.elapsed();
+        drop(end.reservation);
+        loads.push(end.loaded);
+    }
     fault_injection::point(Fault::WorkerAfterPrepare).await?;
-    Ok(PrepareOutcome::Prepared(loaded))
+    Ok(PrepareOutcome::Prepared(loads))
+}
+
+/// A read of one table that has not started.
+struct TableRead {
+    opening: BoxFuture<'static, Result<Box<dyn SourceReader>>>,
+    fingerprint: DigestBuilder,
+    reservation: MemoryReservation,
+}
+
+/// A message from the reader to the writer.
+enum Queued {
+    Batch(QueuedBatch),
+    End(Result<TableEnd>),
+}
+
+/// The result of reading one table.
+#[derive(Default)]
+struct TableEnd {
+    loaded: LoadSummary,
+    snapshot: Option<String>,
+    /// Kept until the writer has ended the table, because it may buffer a row until then.
+    reservation: MemoryReservation,
 }
 
 /// A batch queued between the reader and the writer.
@@ -151,20 +223,18 @@ struct QueuedBatch {
     work_time: Duration,
 }
 
-/// Reads and loads the partition concurrently. Returns `None` if the work unit must stop.
-async fn load(
-    ctx: &TaskContext,
-    writer: &mut dyn TargetWriter,
-    spec: PartitionSpec,
-    reservation: MemoryReservation,
-) -> Result<Option<LoadSummary>> {
+/// Returns the read of a partition, or `None` if its table is suspended.
+fn plan_read(ctx: &TaskContext, spec: PartitionSpec) -> Result<Option<TableRead>> {
+    if spec.left_out {
+        return Ok(None);
+    }
     let table = ctx.table(spec.table)?;
+    let reservation = MemoryReservation::for_rows_of(&table.source);
     let fingerprint = DigestBuilder::new(&table);
     let mut request = ReadRequest::source(&table, spec.columns, spec.ranges);
     request.binary = table.binary;
     request.portion = ctx.throttle.batch_size.clone();
-    request.room = reservation;
-    writer.keep_to(ctx.throttle.batch_size.clone());
+    request.room = reservation.clone();
     request.pinned = ctx.plan()?.follow != FollowMode::Off && table.change_key().is_empty();
     request.counted = needs_count(ctx.plan()?, &table);
     let transform = transforming_reader::compile_transform(ctx, &table)?;
@@ -173,37 +243,12 @@ async fn load(
         shared.metrics.add_rows(RowStage::Filtered, rows, 0);
         unit_throttle.record_filtered(rows, bytes);
     };
-    let portion = request.portion.clone();
     let opening = transforming_reader::read_for_copy(ctx, request, transform, left_out)?;
-    let (sender, mut batches) = mpsc::channel(limits::BATCH_QUEUE);
-    let mut reading = JoinSet::new();
-    reading.spawn(read_batches(opening, portion, fingerprint, sender));
-    let passed = load_batches(ctx, writer, &mut batches).await;
-    drop(batches);
-    match passed {
-        Ok(true) => {}
-        Ok(false) => {
-            reading.shutdown().await;
-            return Ok(None);
-        }
-        Err(error) => {
-            reading.shutdown().await;
-            return Err(error);
-        }
-    }
-    match reading.join_next().await {
-        Some(Ok(read)) => {
-            let (loaded, snapshot) = read?;
-            if let Some(snapshot) = snapshot {
-                writer.note_snapshot(snapshot);
-            }
-            Ok(Some(loaded))
-        }
-        _ => Err(Error::transient(
-            Code::Internal,
-            "the source reader panicked or was cancelled",
-        )),
-    }
+    Ok(Some(TableRead {
+        opening: opening.boxed(),
+        fingerprint,
+        reservation,
+    }))
 }
 
 /// Returns whether the server must count each partition as it is read. With CDC, verification
@@ -214,16 +259,17 @@ fn needs_count(plan: &Plan, table: &TablePlan) -> bool {
     plan.follow == FollowMode::Off && (!plan.snapshot || table.has_filter()) && is_transactional
 }
 
-/// Loads all queued batches into the target. Returns false if the work unit must stop.
+/// Loads the queued batches of one table. Returns `None` if the work unit must stop.
+///
+/// Reading overlaps with loading and waiting, but throttling counts both read time and load time as
+/// work. `load_time` is the load time that the throttle has not been charged for yet.
 async fn load_batches(
     ctx: &TaskContext,
     writer: &mut dyn TargetWriter,
-    batches: &mut mpsc::Receiver<QueuedBatch>,
-) -> Result<bool> {
+    batches: &mut mpsc::Receiver<Queued>,
+    load_time: &mut Duration,
+) -> Result<Option<TableEnd>> {
     let mut signal = ctx.signal.clone();
-    // Reading overlaps with loading and waiting, but throttling counts both read time and load time
-    // as work.
-    let mut loaded = Duration::ZERO;
     loop {
         let next = async {
             tokio::select! {
@@ -233,18 +279,23 @@ async fn load_batches(
             }
         };
         let Some(next) = ctx.meter.timed(WaitOn::Source, next).await else {
-            return Ok(false);
+            return Ok(None);
         };
-        let Some(next) = next else {
-            return Ok(true);
+        let next = match next {
+            Some(Queued::Batch(next)) => next,
+            Some(Queued::End(end)) => return end.map(Some),
+            None => {
+                let what = "the source reader panicked or was cancelled";
+                return Err(Error::transient(Code::Internal, what));
+            }
         };
-        let (batch, worked) = (next.batch, next.work_time + loaded);
+        let (batch, worked) = (next.batch, next.work_time + *load_time);
         let (rows, bytes) = (batch.rows() as u64, batch.bytes() as u64);
         ctx.shared.metrics.add_rows(RowStage::Read, rows, bytes);
         tokio::select! {
             biased;
-            () = wait_for_stop(&mut signal) => return Ok(false),
-            () = ctx.throttle.pause_expired() => return Ok(false),
+            () = wait_for_stop(&mut signal) => return Ok(None),
+            () = ctx.throttle.pause_expired() => return Ok(None),
             () = ctx.wait_for_throttle(worked, &common::throttle::MonitoredSide::ALL, (rows, bytes)) => {}
         }
         let started = Instant::now();
@@ -253,11 +304,31 @@ async fn load_batches(
         if !batch.is_empty() {
             ctx.meter.timed(WaitOn::Target, writer.load(batch)).await?;
         }
-        loaded = started.elapsed();
+        *load_time = started.elapsed();
         drop(next.permit);
         ctx.meter.add_rows(rows, bytes);
         ctx.shared.metrics.add_rows(RowStage::Written, rows, bytes);
         fault_injection::point(Fault::WorkerMidLoad).await?;
+    }
+}
+
+/// Reads the tables one after another, up to the first error. The next table is read while the
+/// writer loads the previous one.
+async fn read_tables(
+    reads: Vec<Option<TableRead>>,
+    batch_size: BatchSize,
+    queue: mpsc::Sender<Queued>,
+) {
+    let budget = Arc::new(Semaphore::new(limits::BATCHES_IN_FLIGHT));
+    for read in reads {
+        let end = match read {
+            Some(read) => read_batches(read, &batch_size, &budget, &queue).await,
+            None => Ok(TableEnd::default()),
+        };
+        let has_failed = end.is_err();
+        if queue.send(Queued::End(end)).await.is_err() || has_failed {
+            return;
+        }
     }
 }
 
@@ -266,18 +337,26 @@ async fn load_batches(
 /// Memory for one normal batch is reserved before each read. A larger batch reserves the remainder
 /// before it is queued, so a huge batch is the only one in flight.
 async fn read_batches(
-    opening: impl Future<Output = Result<Box<dyn SourceReader>>>,
-    batch_size: BatchSize,
-    mut fingerprint: DigestBuilder,
-    batches: mpsc::Sender<QueuedBatch>,
-) -> Result<(LoadSummary, Option<String>)> {
-    let budget = Arc::new(Semaphore::new(limits::BATCHES_IN_FLIGHT));
+    read: TableRead,
+    batch_size: &BatchSize,
+    budget: &Arc<Semaphore>,
+    batches: &mpsc::Sender<Queued>,
+) -> Result<TableEnd> {
+    let TableRead {
+        opening,
+        mut fingerprint,
+        reservation,
+    } = read;
     let mut reader = opening.await?;
     loop {
-        let mut permit = acquire(&budget, 1).await?;
+        let mut permit = acquire(budget, 1).await?;
         let started = Instant::now();
         let Some(batch) = reader.next().await? else {
-            return Ok((fingerprint.finish(), reader.snapshot()));
+            return Ok(TableEnd {
+                loaded: fingerprint.finish(),
+                snapshot: reader.snapshot(),
+                reservation,
+            });
         };
         let (added, batch) = fingerprint.add(batch).await?;
         fingerprint = added;
@@ -286,14 +365,14 @@ async fn read_batches(
         let worked = batch_size.worked(started.elapsed());
         let weight = (batch.bytes() / limits::BATCH_BYTES).min(limits::BATCHES_IN_FLIGHT);
         if weight > 1 {
-            permit.merge(acquire(&budget, weight - 1).await?);
+            permit.merge(acquire(budget, weight - 1).await?);
         }
         let read = QueuedBatch {
             batch,
             permit,
             work_time: worked,
         };
-        if batches.send(read).await.is_err() {
+        if batches.send(Queued::Batch(read)).await.is_err() {
             let what = "the target writer stopped before all source rows were read";
             return Err(Error::transient(Code::Internal, what));
         }

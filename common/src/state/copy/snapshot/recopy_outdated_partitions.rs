@@ -12,7 +12,7 @@ use crate::protocol::task::TaskKind;
 use crate::row::batch::StoredAs;
 use crate::row::digest::Digest;
 use crate::state::copy::snapshot_state::SnapshotStep;
-use crate::state::{DecidedTransaction, Job, PartitionStage};
+use crate::state::{Job, PartitionStage};
 use crate::verify::planner::{ranges_apply_to_target, use_rowid_alias};
 
 impl Job {
@@ -70,6 +70,7 @@ impl Job {
             if let Some(first) = outdated.first().filter(|_| self.spec.shares_tables()) {
                 return Err(cannot_replace(plan.table(first.table)));
             }
+            self.dissolve_decided_groups();
             for group in &outdated {
                 for (no, _) in &group.partitions {
                     self.reset_partition(group.table, *no);
@@ -86,15 +87,6 @@ impl Job {
             });
         }
         Ok(SnapshotStep::Discarding)
-    }
-
-    /// Returns the partition's transaction if it is committed or decided as Commit.
-    fn committed_transaction(&self, no: PartitionNo) -> Option<DecidedTransaction> {
-        match self.partition(no)?.stage {
-            PartitionStage::Committed { txn, loaded } => Some(DecidedTransaction { txn, loaded }),
-            PartitionStage::Committing { decided, .. } => Some(decided),
-            _ => None,
-        }
     }
 
     fn copied_by_table(&self) -> BTreeMap<TableNo, Vec<(PartitionNo, Epoch)>> {

@@ -3,7 +3,7 @@
 
 use async_trait::async_trait;
 use common::base::error_code::Code;
-use common::base::id::{JobUid, TaskNo};
+use common::base::id::{JobUid, PartitionNo, TaskNo};
 use common::cdc::Checkpoint;
 use common::plan::{LoadSummary, Plan, TablePlan};
 use common::protocol::lease::{Epoch, TxnId};
@@ -64,6 +64,17 @@ pub trait TargetConnector: Send + Sync {
     /// Creates a writer for one partition's transaction, without modifying the target.
     async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>>;
 
+    /// Creates a writer that loads several small tables in one transaction, in the given order. See
+    /// [`TargetWriter::end_table`]. Plans for files and archives have no groups.
+    fn group_writer(
+        &self,
+        txn: TxnId,
+        tables: &[(PartitionNo, TablePlan)],
+    ) -> Result<Box<dyn TargetWriter>> {
+        let _ = (txn, tables);
+        Err(no_groups_error())
+    }
+
     /// Deletes committed partitions, whose rows are `rows`, together with their ledger rows.
     /// Idempotent: it never deletes a later copy of them.
     async fn discard_partitions(
@@ -99,6 +110,13 @@ pub trait TargetConnector: Send + Sync {
 
     /// Lists Sterna's prepared transactions on the server, for `operator txn list` and tests.
     async fn prepared(&self) -> Result<Vec<TxnId>>;
+}
+
+fn no_groups_error() -> Error {
+    Error::permanent(
+        Code::NotBuilt,
+        "this target loads one table per transaction",
+    )
 }
 
 /// The result of testing a plan's DDL on the target. See [`TargetConnector::rehearse`].
@@ -212,6 +230,12 @@ pub trait TargetWriter: Send {
     /// Records the source snapshot of the rows for the ledger. Must be called before the
     /// transaction is prepared.
     fn note_snapshot(&mut self, snapshot: String);
+
+    /// Completes the current table of a group and moves to the next one. The last table is completed
+    /// by [`TargetWriter::prepare`] instead.
+    async fn end_table(&mut self, _loaded: LoadSummary) -> Result<()> {
+        Err(no_groups_error())
+    }
 
     /// Checks the server's count of loaded rows against `loaded`, updates the fence row (which must
     /// match exactly one row), inserts the ledger row, and prepares the transaction.

@@ -8,6 +8,7 @@
 
 use async_trait::async_trait;
 use common::base::error_code::Code;
+use common::base::id::PartitionNo;
 use common::base::limits;
 use common::plan::TablePlan;
 use common::protocol::lease::TxnId;
@@ -22,10 +23,16 @@ use super::{BulkInsert, MysqlTableLoader, metadata_tables, prepared_transaction_
 use crate::connection::galera;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 
-/// The target server and table loader for one partition's transaction.
+/// Size up to which a batch of a grouped table is sent with `INSERT`, which takes one round trip
+/// less than `LOAD DATA`.
+const SMALL_BATCH_BYTES: usize = 128 << 10;
+
+/// The target server and table loaders of one transaction.
 pub struct XaPartitionLoader {
     host: MysqlHost,
-    loader: MysqlTableLoader,
+    loaders: Vec<MysqlTableLoader>,
+    /// Index of the table that is being loaded.
+    current: usize,
     /// The bulk `INSERT` prepared on the load session, if supported.
     bulk: Option<BulkInsert>,
 }
@@ -33,14 +40,18 @@ pub struct XaPartitionLoader {
 pub fn open_writer(
     host: &MysqlHost,
     txn: TxnId,
-    table: &TablePlan,
+    tables: &[(PartitionNo, TablePlan)],
 ) -> TwoPhaseWriter<XaPartitionLoader> {
     let branch = XaPartitionLoader {
         host: host.clone(),
-        loader: MysqlTableLoader::new(&host.database, &table.target, table.form),
+        loaders: tables
+            .iter()
+            .map(|(_, table)| MysqlTableLoader::new(&host.database, &table.target, table.form))
+            .collect(),
+        current: 0,
         bulk: None,
     };
-    TwoPhaseWriter::new(branch, txn)
+    TwoPhaseWriter::new(branch, txn, tables.iter().map(|(no, _)| *no).collect())
 }
 
 /// Opens a load session on the target and locates the metadata tables, if they exist.
@@ -59,10 +70,13 @@ impl LoadBackend for XaPartitionLoader {
     }
 
     async fn open(&mut self, session: &mut MysqlSession, txn: &TxnId) -> Result<()> {
-        self.loader.configure_session(session).await?;
+        self.loaders[0].configure_session(session).await?;
         galera::enable_streaming_replication(session).await?;
-        if !self.host.no_infile {
-            self.bulk = self.loader.prepare_bulk(session).await?;
+        // For a group's small tables, a bulk statement would not repay the round trips to prepare it.
+        if let [loader] = &self.loaders[..]
+            && !self.host.no_infile
+        {
+            self.bulk = loader.prepare_bulk(session).await?;
         }
         let begin = if session.info.galera {
             "START TRANSACTION".to_owned()
@@ -77,10 +91,24 @@ impl LoadBackend for XaPartitionLoader {
     }
 
     async fn load(&mut self, session: &mut MysqlSession, batch: RowBatch) -> Result<()> {
+        let loader = &self.loaders[self.current];
+        let is_small = self.loaders.len() > 1
+            && batch.bytes() <= SMALL_BATCH_BYTES
+            && session.info.max_allowed_packet >= 8 * SMALL_BATCH_BYTES;
         match &mut self.bulk {
-            Some(bulk) => self.loader.load_bulk(bulk, session, batch).await,
-            None => self.loader.load_batch(session, batch).await,
+            Some(bulk) => loader.load_bulk(bulk, session, batch).await,
+            None if is_small => loader.load_small_batch(session, batch).await,
+            None => loader.load_batch(session, batch).await,
         }
+    }
+
+    async fn next_table(&mut self, session: &mut MysqlSession) -> Result<()> {
+        if self.loaders[self.current].has_generated_columns {
+            // In other tables, a rounding note means that a value was changed.
+            session.run("SET SESSION sql_notes = 1").await?;
+        }
+        self.current += 1;
+        self.loaders[self.current].configure_session(session).await
     }
 
     async fn check(&mut self, _session: &mut MysqlSession) -> Result<()> {

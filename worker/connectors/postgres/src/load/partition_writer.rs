@@ -1,4 +1,4 @@
-//! Loads one partition into the target with COPY, in a single transaction. The shared
+//! Loads a partition or a group of small tables with COPY, in a single transaction. The shared
 //! [`TwoPhaseWriter`] handles step order and recovery.
 //!
 //! If the server allows prepared transactions, the transaction is prepared and any worker can
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use common::base::error_code::Code;
-use common::base::id::JobUid;
+use common::base::id::{JobUid, PartitionNo};
 use common::base::limits;
 use common::plan::TablePlan;
 use common::protocol::lease::TxnId;
@@ -79,31 +79,6 @@ impl CopyInSpec {
         self
     }
 
-    /// Disables triggers and foreign key checks for this session, and returns whether it did.
-    /// Triggers could modify rows, and foreign keys would impose a table order. They stay enabled
-    /// if the table has a deferrable unique constraint, whose check is a trigger and would be
-    /// disabled too (measured).
-    async fn try_disable_triggers(&self, session: &mut PgSession) -> bool {
-        let relation = quote_literal(&self.relation);
-        let sql = format!(
-            "SELECT set_config('session_replication_role', 'replica', false) WHERE NOT EXISTS \
-             (SELECT FROM pg_constraint WHERE condeferrable AND contype IN ('p', 'u', 'x') AND \
-             conrelid IN (SELECT relid FROM pg_partition_tree({relation}::regclass) UNION ALL \
-             SELECT {relation}::regclass))"
-        );
-        // Without the privilege to change the setting, triggers fire as defined.
-        matches!(session.row(&sql).await, Ok(Some(_)))
-    }
-
-    async fn has_foreign_keys(&self, session: &mut PgSession) -> Result<bool> {
-        let relation = quote_literal(&self.relation);
-        let sql = format!(
-            "SELECT '1' FROM pg_catalog.pg_constraint WHERE contype = 'f' AND \
-             conrelid = to_regclass({relation}) LIMIT 1"
-        );
-        Ok(session.row(&sql).await?.is_some())
-    }
-
     /// Sends a batch through the COPY in progress, or starts a new one.
     async fn send_batch(
         self: &Arc<CopyInSpec>,
@@ -139,11 +114,28 @@ impl CopyInSpec {
     }
 }
 
-/// The loader of one partition into a PostgreSQL target table.
+/// Disables triggers, which could modify rows, and foreign key checks, which would impose a table
+/// order.
+const DISABLE_TRIGGERS: &str = "SET session_replication_role = replica";
+
+/// A table of the transaction, with the constraints that determine how it is loaded.
+struct LoadedTable {
+    load: Arc<CopyInSpec>,
+    /// The check of a deferrable unique constraint is a trigger, so triggers must stay enabled.
+    has_deferrable_key: bool,
+    has_foreign_keys: bool,
+}
+
+/// The loader of one transaction's tables.
 pub struct PostgresLoader {
     host: PgEndpoint,
     job: JobUid,
-    load: Arc<CopyInSpec>,
+    tables: Vec<LoadedTable>,
+    /// Index of the table that is being loaded.
+    current: usize,
+    /// Without the privilege to disable them, triggers fire as defined.
+    may_disable_triggers: bool,
+    triggers_disabled: bool,
     /// The converter and statement for sending text rows in the binary format. Cleared at the first
     /// value that only the server can parse.
     binary: Option<(BinaryConverter, Arc<CopyInSpec>)>,
@@ -156,6 +148,41 @@ pub struct PostgresLoader {
 }
 
 impl PostgresLoader {
+    async fn read_constraints(&mut self, session: &mut PgSession) -> Result<()> {
+        let names = self
+            .tables
+            .iter()
+            .map(|table| quote_literal(&table.load.relation));
+        let sql = format!(
+            "SELECT EXISTS (SELECT FROM pg_catalog.pg_constraint WHERE condeferrable AND contype IN \
+             ('p', 'u', 'x') AND conrelid = ANY (ARRAY(SELECT relid::oid FROM \
+             pg_partition_tree(r.id)) || r.id::oid))::text, EXISTS (SELECT FROM \
+             pg_catalog.pg_constraint WHERE contype = 'f' AND conrelid = r.id)::text \
+             FROM unnest(ARRAY[{}]) WITH ORDINALITY t(name, n), to_regclass(t.name) r(id) ORDER BY n",
+            Vec::from_iter(names).join(", ")
+        );
+        for (table, row) in self.tables.iter_mut().zip(session.rows(&sql).await?) {
+            let is_true = |at: usize| row.get(at).and_then(Option::as_deref) == Some("true");
+            (table.has_deferrable_key, table.has_foreign_keys) = (is_true(0), is_true(1));
+        }
+        Ok(())
+    }
+
+    /// Enables or disables triggers as the current table requires.
+    async fn begin_table(&mut self, session: &mut PgSession) -> Result<()> {
+        let table = &self.tables[self.current];
+        let disable = self.may_disable_triggers && !table.has_deferrable_key;
+        if disable != self.triggers_disabled {
+            let enable = "RESET session_replication_role";
+            session
+                .run(if disable { DISABLE_TRIGGERS } else { enable })
+                .await?;
+            self.triggers_disabled = disable;
+        }
+        self.short_copies = (disable || !table.has_foreign_keys).then(ShortCopyPolicy::default);
+        Ok(())
+    }
+
     /// Converts a batch to the binary format if possible, and returns it with the matching COPY
     /// statement.
     fn encode_batch(&mut self, batch: RowBatch) -> (Arc<CopyInSpec>, RowBatch) {
@@ -166,25 +193,33 @@ impl PostgresLoader {
             }
             self.binary = None;
         }
-        (Arc::clone(&self.load), batch)
+        (Arc::clone(&self.tables[self.current].load), batch)
     }
 }
 
 pub fn open_writer(
     host: &PgEndpoint,
     txn: TxnId,
-    table: &TablePlan,
+    tables: &[(PartitionNo, TablePlan)],
 ) -> TwoPhaseWriter<PostgresLoader> {
+    let loaded = tables.iter().map(|(_, table)| LoadedTable {
+        load: Arc::new(CopyInSpec::for_bulk_load(host, table)),
+        has_deferrable_key: false,
+        has_foreign_keys: false,
+    });
     let copying = PostgresLoader {
         host: host.clone(),
         job: txn.job.clone(),
-        load: Arc::new(CopyInSpec::for_bulk_load(host, table)),
+        tables: loaded.collect(),
+        current: 0,
+        may_disable_triggers: false,
+        triggers_disabled: false,
         binary: None,
         copy: None,
         portion: BatchSize::default(),
         short_copies: None,
     };
-    TwoPhaseWriter::new(copying, txn)
+    TwoPhaseWriter::new(copying, txn, tables.iter().map(|(no, _)| *no).collect())
 }
 
 /// Opens a target session for writing, and locates the metadata tables if they exist.
@@ -213,20 +248,31 @@ impl LoadBackend for PostgresLoader {
     }
 
     async fn open(&mut self, session: &mut PgSession, _txn: &TxnId) -> Result<()> {
-        let is_quiet = self.load.try_disable_triggers(session).await;
-        if is_quiet || !self.load.has_foreign_keys(session).await? {
-            self.short_copies = Some(ShortCopyPolicy::default());
-        }
-        if !self.load.binary {
-            let CopyInSpec {
-                relation, fields, ..
-            } = &*self.load;
-            let packing = BinaryConverter::for_table(session, relation, fields).await;
-            let load = || Arc::new(CopyInSpec::clone(&self.load).into_binary());
+        self.read_constraints(session).await?;
+        // For a group's small tables, conversion would not repay the lookup of their types.
+        if let [LoadedTable { load, .. }] = &self.tables[..]
+            && !load.binary
+        {
+            let packing = BinaryConverter::for_table(session, &load.relation, &load.fields).await;
+            let load = || Arc::new(CopyInSpec::clone(load).into_binary());
             self.binary = packing.map(|packing| (packing, load()));
         }
-        session.run("BEGIN").await?;
-        Ok(())
+        // If SET fails, the server skips BEGIN.
+        let begin = format!("{DISABLE_TRIGGERS}; BEGIN");
+        self.may_disable_triggers = session.run(&begin).await.is_ok();
+        self.triggers_disabled = self.may_disable_triggers;
+        if !self.may_disable_triggers {
+            session.run("BEGIN").await?;
+        }
+        self.begin_table(session).await
+    }
+
+    async fn next_table(&mut self, session: &mut PgSession) -> Result<()> {
+        if let Some(copy) = self.copy.take() {
+            copy.finish(session).await?;
+        }
+        self.current += 1;
+        self.begin_table(session).await
     }
 
     fn set_batch_size(&mut self, portion: BatchSize) {

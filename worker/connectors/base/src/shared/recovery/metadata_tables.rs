@@ -9,7 +9,7 @@
 
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
-use common::base::id::JobUid;
+use common::base::id::{JobUid, PartitionNo};
 use common::base::remedy::{Action, Remedy};
 use common::cdc::Checkpoint;
 use common::plan::LoadSummary;
@@ -19,6 +19,14 @@ use super::{RecoverySession, SessionId, StatementErrorKind, StatementResult};
 use crate::api::change_stream_and_applier::parse_checkpoint;
 use crate::shared::fault_injection;
 use crate::{Error, Result};
+
+/// The ledger's record of one loaded partition.
+pub struct LedgerRow {
+    pub partition: PartitionNo,
+    pub loaded: LoadSummary,
+    /// The source snapshot in which a table without a key was read.
+    pub snapshot: Option<String>,
+}
 
 /// The quoted names of Sterna's metadata tables on a target.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,6 +75,29 @@ pub fn metadata_missing_error() -> Error {
 }
 
 impl MetadataTables {
+    fn ledger_insert_sql<S: RecoverySession>(&self, txn: &TxnId, rows: &[LedgerRow]) -> String {
+        // Ledgers of older versions lack this column, and their jobs never record a snapshot.
+        let has_snapshots = rows.iter().any(|row| row.snapshot.is_some());
+        let values = |row: &LedgerRow| {
+            let snapshot = match &row.snapshot {
+                Some(snapshot) => format!(", {}", S::string_literal(snapshot)),
+                None if has_snapshots => ", NULL".to_owned(),
+                None => String::new(),
+            };
+            let LoadSummary { bytes, digest } = row.loaded;
+            format!(
+                "('{}', {}, {}, {}, {bytes}, '{:032x}'{snapshot})",
+                txn.job, row.partition.0, txn.epoch.0, digest.rows, digest.sum
+            )
+        };
+        format!(
+            "INSERT INTO {} (job, part, epoch, row_count, byte_count, digest{}) VALUES {}",
+            self.ledger,
+            if has_snapshots { ", snapshot" } else { "" },
+            Vec::from_iter(rows.iter().map(values)).join(", ")
+        )
+    }
+
     /// Returns whether the fence table has any row for the job.
     pub async fn contains_job<S: RecoverySession>(
         &self,
@@ -220,8 +251,7 @@ impl MetadataTables {
         &self,
         server: &mut S,
         txn: &TxnId,
-        loaded: &LoadSummary,
-        snapshot: Option<&str>,
+        rows: &[LedgerRow],
     ) -> Result<()> {
         fault_injection::point(Fault::TargetBeforeBooks).await?;
         let (job, unit) = (&txn.job, txn.partition.to_string());
@@ -242,22 +272,8 @@ impl MetadataTables {
                 Error::fenced(held.epoch, txn.epoch)
             }));
         }
-        // Ledgers of older versions lack this column, and their jobs never record a snapshot.
-        let (column, value) = match snapshot {
-            Some(snapshot) => (", snapshot", format!(", {}", S::string_literal(snapshot))),
-            None => ("", String::new()),
-        };
-        let insert = format!(
-            "INSERT INTO {} (job, part, epoch, row_count, byte_count, digest{column}) VALUES \
-             ('{job}', {}, {}, {}, {}, '{:032x}'{value})",
-            self.ledger,
-            txn.partition.0,
-            txn.epoch.0,
-            loaded.digest.rows,
-            loaded.bytes,
-            loaded.digest.sum
-        );
-        if server.execute(&insert).await? != 1 {
+        let insert = self.ledger_insert_sql::<S>(txn, rows);
+        if server.execute(&insert).await? != rows.len() as u64 {
             let what = format!(
                 "transaction {txn}: the target did not insert the row into Sterna's ledger \
                  table"

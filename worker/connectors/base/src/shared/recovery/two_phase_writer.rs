@@ -4,11 +4,12 @@
 use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
+use common::base::id::PartitionNo;
 use common::plan::LoadSummary;
 use common::protocol::lease::{Epoch, TxnId};
 use common::row::batch::RowBatch;
 
-use super::metadata_tables::{FenceClaim, MetadataTables, metadata_missing_error};
+use super::metadata_tables::{FenceClaim, LedgerRow, MetadataTables, metadata_missing_error};
 use super::{RecoverySession, commit_in_doubt, force_rollback, take_over};
 use crate::shared::fault_injection;
 use crate::{BatchSize, Error, RecoveryOutcome, Result, TargetWriter};
@@ -29,6 +30,9 @@ pub trait LoadBackend: Send {
 
     /// Loads a batch. A rejected row is reported either here or by [`LoadBackend::check`].
     async fn load(&mut self, session: &mut Self::Session, batch: RowBatch) -> Result<()>;
+
+    /// Completes the current table of a group, reporting any rejected row, and moves to the next.
+    async fn next_table(&mut self, session: &mut Self::Session) -> Result<()>;
 
     /// Reports any errors that the engine defers until the end of loading.
     async fn check(&mut self, session: &mut Self::Session) -> Result<()>;
@@ -78,12 +82,17 @@ pub struct TwoPhaseWriter<L: LoadBackend> {
     /// begins.
     claim: Option<FenceClaim>,
     metadata: Option<MetadataTables>,
+    /// The transaction's partitions, one per table, in load order.
+    partitions: Vec<PartitionNo>,
+    /// The ledger rows of the completed tables.
+    completed: Vec<LedgerRow>,
+    /// Number of rows loaded into the current table.
     rows: u64,
     snapshot: Option<String>,
 }
 
 impl<L: LoadBackend> TwoPhaseWriter<L> {
-    pub fn new(loader: L, txn: TxnId) -> TwoPhaseWriter<L> {
+    pub fn new(loader: L, txn: TxnId, partitions: Vec<PartitionNo>) -> TwoPhaseWriter<L> {
         TwoPhaseWriter {
             loader,
             txn,
@@ -91,6 +100,8 @@ impl<L: LoadBackend> TwoPhaseWriter<L> {
             session: None,
             claim: None,
             metadata: None,
+            partitions,
+            completed: Vec::new(),
             rows: 0,
             snapshot: None,
         }
@@ -107,6 +118,33 @@ impl<L: LoadBackend> TwoPhaseWriter<L> {
             self.txn
         );
         Err(Error::transient(Code::Internal, what))
+    }
+
+    /// Checks the current table's row count and keeps its ledger row.
+    fn complete_table(&mut self, loaded: LoadSummary, is_last: bool) -> Result<()> {
+        if self.rows != loaded.digest.rows {
+            let (txn, taken, read) = (&self.txn, self.rows, loaded.digest.rows);
+            let what = format!(
+                "transaction {txn}: {read} rows were read from the source, but {taken} were \
+                 loaded into the target"
+            );
+            return Err(Error::permanent(Code::TargetRejected, what));
+        }
+        let partition = match &self.partitions[self.completed.len()..] {
+            [partition, rest @ ..] if rest.is_empty() == is_last => *partition,
+            _ => {
+                let what = format!("transaction {} must load each of its tables once", self.txn);
+                return Err(Error::permanent(Code::Internal, what));
+            }
+        };
+        let snapshot = self.snapshot.take();
+        self.completed.push(LedgerRow {
+            partition,
+            loaded,
+            snapshot,
+        });
+        self.rows = 0;
+        Ok(())
     }
 
     /// Rolls back the transaction from a new session.
@@ -164,23 +202,24 @@ impl<L: LoadBackend> TargetWriter for TwoPhaseWriter<L> {
         self.snapshot = Some(snapshot);
     }
 
+    async fn end_table(&mut self, loaded: LoadSummary) -> Result<()> {
+        self.begin_step()?;
+        self.complete_table(loaded, false)?;
+        let session = self.session.as_mut().ok_or_else(metadata_missing_error)?;
+        self.loader.next_table(session).await?;
+        self.state = WriterState::Open;
+        Ok(())
+    }
+
     async fn prepare(&mut self, loaded: LoadSummary) -> Result<()> {
         self.begin_step()?;
-        if self.rows != loaded.digest.rows {
-            let (txn, taken, read) = (&self.txn, self.rows, loaded.digest.rows);
-            let what = format!(
-                "transaction {txn}: {read} rows were read from the source, but {taken} were \
-                 loaded into the target"
-            );
-            return Err(Error::permanent(Code::TargetRejected, what));
-        }
+        self.complete_table(loaded, true)?;
         let (Some(session), Some(metadata)) = (&mut self.session, &self.metadata) else {
             return Err(metadata_missing_error());
         };
         self.loader.check(session).await?;
-        let snapshot = self.snapshot.as_deref();
         metadata
-            .record_partition(session, &self.txn, &loaded, snapshot)
+            .record_partition(session, &self.txn, &self.completed)
             .await?;
         self.loader.prepare(session, &self.txn).await?;
         self.state = WriterState::Prepared;
