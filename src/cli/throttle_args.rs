@@ -18,6 +18,7 @@ use super::JobArg;
   throttle.replicas='[\"mysql://me@replica1/shop\", \"target:standby1\"]'
   throttle.http=http://oncall.internal/ok-to-copy     pause unless the URL returns 2xx
   throttle.command='test ! -e /run/no-copy'           pause unless the command exits with 0
+  throttle.min_speed=25%                              limit automatic throttling
   throttle.governor=false                             disable automatic throttling
   windows='[{ days = \"mon-fri\", from = \"08:00\", to = \"19:00\", tz = \"UTC\", pause = true }]'
 

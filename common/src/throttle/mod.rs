@@ -40,6 +40,7 @@ use crate::spec::endpoint::Endpoint;
 const CHECKS_MAX: usize = 32;
 /// Default time for which a load must stay critical before the job is paused.
 const RECHECK_MS: u64 = 2_500;
+const MIN_SPEED_PERCENT: u8 = 1;
 
 /// The database, source or target, on which a metric is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -193,10 +194,17 @@ pub struct ThrottleSettings {
     /// Command to run as a check. The job pauses while its exit status is not 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
-    /// Enables automatic throttling, which slows the job when read latency on the source rises.
+    /// Enables automatic throttling, which slows the job when it harms other sessions.
     pub governor: bool,
+    /// The speed below which automatic throttling does not slow the job.
+    #[serde(skip_serializing_if = "is_default_min_speed")]
+    pub min_speed_percent: u8,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub windows: Vec<TimeWindow>,
+}
+
+fn is_default_min_speed(percent: &u8) -> bool {
+    *percent == MIN_SPEED_PERCENT
 }
 
 impl Default for ThrottleSettings {
@@ -211,6 +219,7 @@ impl Default for ThrottleSettings {
             http: None,
             command: None,
             governor: true,
+            min_speed_percent: MIN_SPEED_PERCENT,
             windows: Vec::new(),
         }
     }

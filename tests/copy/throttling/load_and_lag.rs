@@ -24,7 +24,7 @@ fn throttle_reason(status: &Value) -> &str {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copy_is_throttled_while_the_source_is_slow() {
+async fn copy_is_throttled_while_it_slows_the_source() {
     let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
     let source = lab.database(Kind::Mariadb, "src").await;
     let target = lab.database(Kind::Sqlite, "dst").await;
@@ -56,23 +56,16 @@ async fn copy_is_throttled_while_the_source_is_slow() {
         .url
         .replace(&port.to_string(), &proxy.port.to_string());
     let cluster = Cluster::with_env(1, 1, &[("STERNA_NO_GOVERNOR", "false")]).await;
-    let limits = "[throttle]\nmax_rate = { rows = \"4k/s\" }";
+    let limits = "[throttle]\nmax_rate = { rows = \"1k/s\" }\nmin_speed = \"3%\"";
     let applied = cluster.apply("shop", &url, &target.url, limits).await;
     applied.expect_ok();
-    let has_baseline = |status: &Value| throttle_reason(status).contains("without this job");
-    cluster
-        .wait_status(
-            "shop",
-            "the baseline read latency",
-            short_wait(),
-            has_baseline,
-        )
-        .await;
-
-    proxy.delay(Duration::from_millis(40));
+    // The source is slow whenever the job exceeds its minimum speed.
     let slows_down = |status: &Value| {
-        let percent = status["throttle"]["speed_percent"].as_u64();
-        has_baseline(status) && percent.is_some_and(|percent| percent <= 1)
+        let percent = status["throttle"]["speed_percent"].as_u64().unwrap_or(100);
+        assert!(percent >= 3, "{status}");
+        let is_harmful = (4..100).contains(&percent);
+        proxy.delay(Duration::from_millis(if is_harmful { 40 } else { 0 }));
+        throttle_reason(status).contains("without this job") && percent < 10
     };
     let status = cluster
         .wait_status("shop", "the job to slow down", short_wait(), slows_down)

@@ -31,6 +31,9 @@ const BURST_SECONDS: f64 = 0.5;
 const SLEEP_MIN: Duration = Duration::from_millis(2);
 /// Batch size below a 50% duty cycle, which is less than a millisecond of server work.
 const SMALL_BATCH_BYTES: usize = 16 << 10;
+/// A batch that takes longer than this is mostly waiting for the network. The next one is larger in
+/// proportion, or round trips rather than the duty cycle would determine the speed.
+const SMALL_BATCH_MS: usize = 2;
 /// Batch size of a throttled job whose duty cycle is at least 50%.
 const MEDIUM_BATCH_BYTES: usize = 256 << 10;
 /// Minimum number of batches into which one second's rate allowance is divided.
@@ -183,13 +186,16 @@ impl JobRateLimiter {
     }
 }
 
-/// Returns the batch size in bytes for the given duty cycle and rate limit.
-fn throttled_batch_bytes(pace: &WorkerAllowance, row_bytes: u64) -> usize {
+/// Returns the batch size in bytes for the given duty cycle and rate limit, after a batch that took
+/// `batch_time`.
+fn throttled_batch_bytes(pace: &WorkerAllowance, row_bytes: u64, batch_time: Duration) -> usize {
+    let by_latency = SMALL_BATCH_BYTES * (batch_time.as_millis() as usize / SMALL_BATCH_MS);
     let by_load = match pace.open {
         1_000.. => limits::BATCH_BYTES,
         500.. => MEDIUM_BATCH_BYTES,
         _ => SMALL_BATCH_BYTES,
     };
+    let by_load = by_load.max(by_latency.min(MEDIUM_BATCH_BYTES));
     let rows = pace.rate.rows.map(|rows| rows.saturating_mul(row_bytes));
     let by_rate = rows.into_iter().chain(pace.rate.bytes).min();
     let by_rate = by_rate.map_or(u64::MAX, |bytes| bytes / BATCHES_PER_SECOND);
@@ -205,6 +211,8 @@ pub struct UnitThrottle {
     pending_work: Mutex<Duration>,
     /// Rows and bytes that were read from the source but filtered out, and are not charged yet.
     filtered: Mutex<(u64, u64)>,
+    /// The end of the previous wait.
+    resumed_at: Mutex<Instant>,
     max_pause: Duration,
     release: watch::Sender<bool>,
     /// The batch size that the work unit must use.
@@ -218,6 +226,7 @@ impl UnitThrottle {
             policy: obeys,
             pending_work: Mutex::new(Duration::ZERO),
             filtered: Mutex::new((0, 0)),
+            resumed_at: Mutex::new(Instant::now()),
             max_pause: PAUSE_MAX,
             release: watch::Sender::new(false),
             batch_size: BatchSize::default(),
@@ -240,9 +249,10 @@ impl UnitThrottle {
     fn update_batch_size(&self, (rows, bytes): (u64, u64)) {
         let row_bytes = bytes.checked_div(rows);
         let row_bytes = row_bytes.map_or(DEFAULT_ROW_BYTES, |bytes| bytes.max(ROW_BYTES_MIN));
+        let batch_time = lock_unpoisoned(&self.resumed_at).elapsed();
         let latest = *self.job.limits.borrow();
         let bytes = latest.map_or(limits::BATCH_BYTES, |(_, allowance)| {
-            throttled_batch_bytes(&allowance, row_bytes)
+            throttled_batch_bytes(&allowance, row_bytes, batch_time)
         });
         self.batch_size.set(bytes);
     }
@@ -269,11 +279,23 @@ impl UnitThrottle {
         };
         let read = (rows + filtered.0, bytes + filtered.1);
         self.update_batch_size(read);
-        if self.policy == ThrottleClass::Never || self.job.limits.borrow().is_none() {
-            return;
+        if self.policy != ThrottleClass::Never && self.job.limits.borrow().is_some() {
+            let mut latest = self.job.limits.subscribe();
+            self.sleep_for_duty_cycle(&mut latest, worked).await;
+            self.wait_for_rate(&mut latest, validity, sides, [read, (rows, bytes)])
+                .await;
         }
-        let mut latest = self.job.limits.subscribe();
-        self.sleep_for_duty_cycle(&mut latest, worked).await;
+        *lock_unpoisoned(&self.resumed_at) = Instant::now();
+    }
+
+    /// Charges the rows and bytes of each side to the rate limit, and waits until it allows them.
+    async fn wait_for_rate(
+        &self,
+        latest: &mut watch::Receiver<LatestLimits>,
+        validity: &LeaseValidity,
+        sides: &[MonitoredSide],
+        sizes: [(u64, u64); 2],
+    ) {
         let rate = |latest: &LatestLimits| {
             latest
                 .map(|(_, allowance)| allowance.rate)
@@ -283,7 +305,7 @@ impl UnitThrottle {
         if now.is_free() {
             return;
         }
-        let due = self.job.charge(sides, now, [read, (rows, bytes)]);
+        let due = self.job.charge(sides, now, sizes);
         loop {
             let now = rate(&latest.borrow_and_update());
             // This worker's share of the rate is valid only while the leader cannot have reassigned
@@ -438,22 +460,27 @@ mod tests {
     #[test]
     fn throttled_units_use_small_batches() {
         assert_eq!(
-            throttled_batch_bytes(&pace(1_000, None), 100),
+            throttled_batch_bytes(&pace(1_000, None), 100, Duration::ZERO),
             limits::BATCH_BYTES
         );
         assert_eq!(
-            throttled_batch_bytes(&pace(700, None), 100),
+            throttled_batch_bytes(&pace(700, None), 100, Duration::ZERO),
             MEDIUM_BATCH_BYTES
         );
         assert_eq!(
-            throttled_batch_bytes(&pace(60, None), 100),
+            throttled_batch_bytes(&pace(60, None), 100, Duration::ZERO),
             SMALL_BATCH_BYTES
         );
         assert_eq!(
-            throttled_batch_bytes(&pace(1_000, Some(2_000)), 100),
+            throttled_batch_bytes(&pace(1_000, Some(2_000)), 100, Duration::ZERO),
             10_000
         );
-        assert_eq!(throttled_batch_bytes(&pace(60, Some(0)), 100), 1);
+        assert_eq!(
+            throttled_batch_bytes(&pace(60, Some(0)), 100, Duration::ZERO),
+            1
+        );
+        let distant = throttled_batch_bytes(&pace(60, None), 100, Duration::from_millis(40));
+        assert_eq!(distant, MEDIUM_BATCH_BYTES);
         let paces = JobThrottles::default();
         paces.update(1, &[pace(60, None)]);
         let unit = UnitThrottle::new(paces.for_job(JobId(1)), ThrottleClass::AsWork);

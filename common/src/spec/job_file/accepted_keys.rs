@@ -177,6 +177,8 @@ sections! {
             "Pause unless this command exits with 0. Cluster workers need `--allow-commands`.";
         "governor": "boolean" = Bool(true), ["--no-governor"],
             "Throttle automatically when the job slows other queries on the source.";
+        "min_speed": "string" = Text("1%"), [],
+            "Automatic throttling never slows the job below this share of its full speed.";
     }
     MAX_LOAD = "`[throttle.max_load]`", "The job slows down while a threshold is exceeded." {
         "source": "thresholds" = Unset, [], "Thresholds for the source.";

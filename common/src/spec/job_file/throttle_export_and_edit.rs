@@ -67,6 +67,12 @@ pub fn throttle_to_tree(throttle: &ThrottleSettings) -> ConfigNode {
     add("http", throttle.http.as_ref().map(text));
     add("command", throttle.command.as_ref().map(text));
     add("governor", Some(ConfigValue::Bool(throttle.governor)));
+    if throttle.min_speed_percent != ThrottleSettings::default().min_speed_percent {
+        add(
+            "min_speed",
+            Some(text(format!("{}%", throttle.min_speed_percent))),
+        );
+    }
     let mut root = vec![("throttle".to_owned(), map(all))];
     if !throttle.windows.is_empty() {
         let windows = throttle.windows.iter().map(window_value).map(node);

@@ -40,6 +40,15 @@ fn check_throttle(root: &ConfigNode) -> (ThrottleSettings, JobFileParser) {
     (throttle, check)
 }
 
+fn parse_percent(text: &str) -> Result<u8, String> {
+    let percent = text
+        .strip_suffix('%')
+        .and_then(|number| number.trim().parse().ok());
+    percent
+        .filter(|percent| (1..=100).contains(percent))
+        .ok_or_else(|| format!("{text:?} is not a whole percentage from 1% to 100%"))
+}
+
 impl JobFileParser {
     pub(super) fn read_throttle_sections(&mut self, root: &Fields<'_>) -> ThrottleSettings {
         let mut throttle = ThrottleSettings::default();
@@ -64,6 +73,9 @@ impl JobFileParser {
             throttle.command = self.read_string(&fields, "throttle.command", false);
             if fields.contains_key("governor") {
                 throttle.governor = self.read_bool(&fields, "throttle.governor");
+            }
+            if let Some(percent) = self.read_parsed(&fields, "throttle.min_speed", parse_percent) {
+                throttle.min_speed_percent = percent;
             }
         }
         for (path, node) in self.read_items(root, "windows") {
@@ -390,6 +402,7 @@ mod tests {
             ("throttle.http", "ftp://x", "must be an HTTP URL"),
             ("throttle.http", "http://a:b@x/y", "contains a password"),
             ("throttle.governor", "no", "true or false"),
+            ("throttle.min_speed", "0%", "from 1% to 100%"),
             ("windows", "mon", "a list of tables"),
         ] {
             let message = first_error(path, value);

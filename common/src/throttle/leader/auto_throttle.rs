@@ -1,159 +1,118 @@
-//! Automatic throttling: slows a job when it increases read latency or reduces the throughput of
-//! other sessions on the source. Like delay-based congestion control, it needs no configured limit.
+//! Automatic throttling: slows a job when an experiment shows that it harms other sessions on the
+//! source.
 //!
-//! On an otherwise idle source the job runs at full speed. On a busy source the job first almost
-//! pauses to measure a baseline. It then speeds up in steps, and backs off as soon as latency or
-//! throughput is notably worse than the baseline. Near the speed of the last backoff the steps are
-//! smaller, because an impact takes several probes to detect. The baseline is measured again
-//! periodically, since the application load changes.
+//! On a busy source the job alternates between measuring a baseline at its minimum speed and
+//! speeding up. When performance falls below the baseline, it measures the baseline again. Only if
+//! performance then recovers was the job the cause, and only then does it continue more slowly.
 
 use super::duty_cycle::FULL_DUTY;
-use super::impact_detection::{BaselineSamples, Impact, ImpactDetector, SourcePerformance};
+use super::impact_detection::{Noise, SourcePerformance};
 use crate::base::id::Millis;
 use crate::throttle::LatencyProbe;
 
 /// Statements per second from other sessions at which the source counts as busy, and below which it
-/// counts as idle again.
-const BUSY_RATE: u64 = 20;
-const IDLE_RATE: u64 = 10;
-/// Statements per second at which the source counts as busy in the first probe, which covers only a
-/// short interval.
-const FIRST_PROBE_BUSY_RATE: u64 = 80;
-/// A change between busy and idle must persist for this long, which spans at least two samples of
-/// the server's statement counter.
-const CONFIRM_MS: u64 = 2_200;
-/// Replaces [`CONFIRM_MS`] if workers run in other processes. Their statements are sampled over
-/// different intervals than the server's counter, so for a second or two they look like application
-/// traffic.
-const CONFIRM_CLUSTER_MS: u64 = 3_000;
-/// Duty cycle, in thousandths, until the first probe shows whether the source is busy.
-const UNPROBED_DUTY: u32 = FULL_DUTY / 10;
-/// Duty cycle, in thousandths, while the baseline is measured. It must be too low to affect the
-/// measurement.
-const BASELINE_DUTY: u32 = 1;
-/// Initial and minimum duty cycles on a busy source, in thousandths. Only baseline measurement goes
-/// lower. With source and target on two cores, other sessions still lose a few percent.
-const INITIAL_DUTY: u32 = 20;
-const MIN_DUTY: u32 = 5;
-/// After a probe that detects no impact, the duty cycle grows by `duty / STEP_DIVISOR`.
-const STEP_DIVISOR: u32 = 20;
-/// Replaces [`STEP_DIVISOR`] near the speed at which the job last had to slow down.
-const SMALL_STEP_DIVISOR: u32 = 60;
-/// Factor from thousandths to millionths. Duty cycles are stored in millionths so that small steps
-/// are not rounded away.
-const DUTY_SCALE: u32 = 1_000;
-/// Time allowed for running statements to finish before baseline samples are taken.
-const SETTLE_MS: u64 = 400;
-const BASELINE_DURATION_MS: u64 = 1_600;
-const BASELINE_INTERVAL_MS: u64 = 20_000;
+/// counts as idle again. Both exceed what a few other Sterna jobs send.
+const BUSY_RATE: u64 = 40;
+const IDLE_RATE: u64 = 30;
+/// Replaces [`BUSY_RATE`] in the first probe, which covers only a short interval.
+const FIRST_PROBE_BUSY_RATE: u64 = 120;
+/// A change between busy and idle must persist for this long. Workers and servers count statements
+/// over different intervals, so for a second or two the job's own look like application traffic.
+const CONFIRM_MS: u64 = 3_000;
+/// Duty cycle, in thousandths, before the first probe and after the first baseline.
+const INITIAL_DUTY: u32 = 100;
+/// Duration of a sample, which is the interval at which workers count the server's statements.
+const SAMPLE_MS: u64 = 1_000;
+/// Number of recent samples that are averaged and compared with the baseline.
+const WINDOW_SAMPLES: usize = 3;
+/// Number of samples after which the baseline is measured again in any case.
+const BASELINE_INTERVAL_SAMPLES: usize = 30;
+/// Growth of the duty cycle per sample, normally and after the job was found to cause harm.
+const FAST_GROWTH_PERCENT: u32 = 40;
+const SLOW_GROWTH_PERCENT: u32 = 10;
+/// The most by which one experiment divides the duty cycle.
+const BACKOFF_MAX: u64 = 8;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum AutoThrottleState {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Mode {
     /// No probe has been received yet.
+    #[default]
     Unknown,
-    /// The source has no significant activity from other sessions.
     SourceIdle,
-    MeasuringBaseline {
-        since: Millis,
-        samples: BaselineSamples,
-    },
-    Adapting {
-        since: Millis,
-        /// Highest duty cycle since the baseline was measured, in millionths.
-        peak_duty: u32,
-        /// True if the job has slowed other sessions since the baseline was measured.
-        had_impact: bool,
-    },
+    MeasuringBaseline,
+    Working,
 }
 
 /// State machine that adapts a job's duty cycle to the job's measured impact on the source.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct AutoThrottle {
-    state: AutoThrottleState,
-    /// Current duty cycle, in millionths.
+    mode: Mode,
+    /// The duty cycle while working, and its minimum, in thousandths.
     duty: u32,
-    /// Duty cycle at which the job last slowed other sessions, in millionths, or 0 if none is
-    /// known.
-    backoff_duty: u32,
-    detector: ImpactDetector,
+    floor: u32,
     /// True if a worker is probing the source, so that a result will arrive soon.
     probe_expected: bool,
     last_probe_no: u64,
-    /// Time since which probes have contradicted the current classification of the source as busy
-    /// or idle.
+    /// Time since which probes have contradicted the classification of the source as busy or idle.
     contradicted_since: Option<Millis>,
-}
-
-impl Default for AutoThrottle {
-    fn default() -> AutoThrottle {
-        AutoThrottle {
-            state: AutoThrottleState::Unknown,
-            duty: FULL_DUTY * DUTY_SCALE,
-            backoff_duty: 0,
-            detector: ImpactDetector::default(),
-            probe_expected: false,
-            last_probe_no: 0,
-            contradicted_since: None,
-        }
-    }
+    /// The start of the current sample, and its read latencies so far.
+    sample_since: Millis,
+    reads_us: Vec<u64>,
+    /// The samples in the current mode. The first still shows the effect of the previous mode.
+    samples: Vec<SourcePerformance>,
+    noise: Noise,
+    baseline: Option<SourcePerformance>,
+    /// The latest performance while the job was working.
+    with_job: SourcePerformance,
+    /// The performance with and without the job, if the last experiment showed harm.
+    harm: Option<[SourcePerformance; 2]>,
 }
 
 impl AutoThrottle {
-    /// Returns the fraction of the time that the job may work, in thousandths.
-    pub fn open(&self) -> u32 {
-        match self.state {
-            AutoThrottleState::Unknown if self.probe_expected => UNPROBED_DUTY,
-            AutoThrottleState::Unknown | AutoThrottleState::SourceIdle => FULL_DUTY,
-            AutoThrottleState::MeasuringBaseline { .. } => BASELINE_DUTY,
-            AutoThrottleState::Adapting { .. } => self.duty / DUTY_SCALE,
-        }
+    /// Sets the minimum duty cycle, in thousandths.
+    pub fn set_floor(&mut self, floor: u32) {
+        self.floor = floor.clamp(1, FULL_DUTY);
+        self.duty = self.duty.max(self.floor);
     }
 
-    /// Returns true if the job is throttled below 95% of full speed, not counting baseline
-    /// measurements.
-    pub fn holds(&self) -> bool {
-        self.is_source_busy() && self.duty < FULL_DUTY * DUTY_SCALE / 100 * 95
+    /// Returns the fraction of the time that the job may work, in thousandths.
+    pub fn duty(&self) -> u32 {
+        match self.mode {
+            Mode::Unknown if self.probe_expected => INITIAL_DUTY.max(self.floor),
+            Mode::Unknown | Mode::SourceIdle => FULL_DUTY,
+            Mode::MeasuringBaseline => self.floor,
+            Mode::Working => self.duty,
+        }
     }
 
     /// Returns true until the first probe has shown whether the source is busy.
     pub fn is_new(&self) -> bool {
-        self.state == AutoThrottleState::Unknown
+        self.mode == Mode::Unknown
     }
 
     fn is_source_busy(&self) -> bool {
-        !matches!(
-            self.state,
-            AutoThrottleState::Unknown | AutoThrottleState::SourceIdle
-        )
+        matches!(self.mode, Mode::MeasuringBaseline | Mode::Working)
     }
 
-    /// Describes the current measurements for status output.
-    pub fn told(&self) -> String {
-        let describe = |measured: SourcePerformance| {
-            let (ms, rest) = (measured.read_us / 1_000, measured.read_us % 1_000 / 10);
-            format!(
-                "{} statements/s at {ms}.{rest:02} ms read latency",
-                measured.others
-            )
-        };
-        match (self.state, self.detector.felt()) {
-            (AutoThrottleState::Adapting { .. }, Some([with, without])) => format!(
-                "automatic throttling: other sessions on the source run {}, compared with {} \
-                 without this job",
-                describe(with),
-                describe(without)
+    /// Explains why the job is throttled. A baseline measurement alone does not count.
+    pub fn reason(&self) -> Option<String> {
+        (self.is_source_busy() && self.duty < FULL_DUTY).then(|| match self.harm {
+            Some([with, without]) => format!(
+                "automatic throttling: other sessions on the source run {with}, compared with \
+                 {without} without this job"
             ),
-            _ => "automatic throttling: the source is busy, so the job is slowed to measure \
-                 baseline read latency"
+            None => "automatic throttling: the source is busy, so the job speeds up gradually"
                 .to_owned(),
-        }
+        })
     }
 
     /// Discards the baseline. Called when another worker takes over probing, because its network
     /// latency differs.
-    pub fn forget(&mut self) {
-        self.last_probe_no = 0;
-        self.detector = ImpactDetector::default();
+    pub fn reset_baseline(&mut self) {
+        self.baseline = None;
+        if self.is_source_busy() {
+            self.enter(Mode::MeasuringBaseline);
+        }
     }
 
     /// Sets whether a worker is probing the source's read latency.
@@ -163,103 +122,99 @@ impl AutoThrottle {
 
     /// Updates the duty cycle from a probe. `own_rate` is the statement rate of workers in other
     /// processes, if any, which the probe counted as application traffic.
-    pub fn feel(&mut self, now: Millis, probe: &LatencyProbe, own_rate: Option<u64>) {
-        if probe.no == self.last_probe_no {
+    pub fn record_probe(&mut self, now: Millis, probe: &LatencyProbe, own_rate: Option<u64>) {
+        if std::mem::replace(&mut self.last_probe_no, probe.no) == probe.no {
             return;
         }
-        let is_first = std::mem::replace(&mut self.last_probe_no, probe.no) == 0;
-        if is_first && self.is_source_busy() {
-            self.start_baseline(now);
+        let own_rate = own_rate.unwrap_or(0);
+        let others = probe.others.saturating_sub(own_rate);
+        self.classify_source(now, others, own_rate);
+        self.reads_us.push(probe.read_us);
+        if now.since(self.sample_since) >= SAMPLE_MS {
+            // The median ignores a single lock wait.
+            self.reads_us.sort_unstable();
+            let read_us = self.reads_us[self.reads_us.len() / 2];
+            self.reads_us.clear();
+            self.sample_since = now;
+            self.record_sample(SourcePerformance { read_us, others });
         }
-        let others = probe.others.saturating_sub(own_rate.unwrap_or(0));
-        let (wrong, confirm_ms) = match self.state {
-            AutoThrottleState::Unknown => (
-                others >= FIRST_PROBE_BUSY_RATE.max(own_rate.unwrap_or(0)),
-                0,
-            ),
-            AutoThrottleState::SourceIdle => (
-                others >= BUSY_RATE,
-                own_rate.map_or(CONFIRM_MS, |_| CONFIRM_CLUSTER_MS),
-            ),
-            _ => (
-                others < IDLE_RATE,
-                own_rate.map_or(CONFIRM_MS, |_| CONFIRM_CLUSTER_MS),
-            ),
+    }
+
+    fn classify_source(&mut self, now: Millis, others: u64, own_rate: u64) {
+        let busy_rate = match self.mode {
+            Mode::Unknown => FIRST_PROBE_BUSY_RATE.max(own_rate),
+            Mode::SourceIdle => BUSY_RATE,
+            Mode::MeasuringBaseline | Mode::Working => IDLE_RATE,
         };
-        let since = wrong.then(|| self.contradicted_since.unwrap_or(now));
-        self.contradicted_since = since;
-        if since.is_some_and(|since| now.since(since) >= confirm_ms) {
-            self.contradicted_since = None;
-            match self.state {
-                AutoThrottleState::Unknown | AutoThrottleState::SourceIdle => {
-                    (self.duty, self.backoff_duty) = (INITIAL_DUTY * DUTY_SCALE, 0);
-                    self.start_baseline(now);
-                }
-                _ => self.state = AutoThrottleState::SourceIdle,
-            }
+        let is_busy = others >= busy_rate;
+        let since = self.contradicted_since.unwrap_or(now);
+        self.contradicted_since = (is_busy != self.is_source_busy()).then_some(since);
+        let is_confirmed = self.contradicted_since.is_some() && now.since(since) >= CONFIRM_MS;
+        if self.is_new() || is_confirmed {
+            *self = AutoThrottle {
+                mode: if is_busy {
+                    Mode::MeasuringBaseline
+                } else {
+                    Mode::SourceIdle
+                },
+                duty: INITIAL_DUTY.max(self.floor),
+                floor: self.floor,
+                last_probe_no: self.last_probe_no,
+                sample_since: now,
+                ..AutoThrottle::default()
+            };
+        }
+    }
+
+    fn enter(&mut self, mode: Mode) {
+        self.mode = mode;
+        self.samples.clear();
+    }
+
+    fn record_sample(&mut self, sample: SourcePerformance) {
+        match (self.mode, self.baseline) {
+            (Mode::Unknown | Mode::SourceIdle, _) => {}
+            _ if self.samples.is_empty() => self.samples.push(sample),
+            (Mode::Working, Some(baseline)) => self.compare_with_baseline(sample, baseline),
+            _ => self.conclude_experiment(sample),
+        }
+    }
+
+    fn compare_with_baseline(&mut self, sample: SourcePerformance, baseline: SourcePerformance) {
+        if let [_, .., previous] = self.samples[..] {
+            self.noise.record(previous, sample);
+        }
+        self.samples.push(sample);
+        let Some(window) = self.samples[1..].last_chunk::<WINDOW_SAMPLES>() else {
             return;
-        }
-        self.advance(now, probe.read_us, others);
-    }
-
-    fn start_baseline(&mut self, now: Millis) {
-        self.state = AutoThrottleState::MeasuringBaseline {
-            since: now,
-            samples: BaselineSamples::default(),
         };
+        self.with_job = SourcePerformance::mean(window);
+        let is_worse = self.noise.degradation(self.with_job, baseline) > 0;
+        // A baseline that is much worse than the present would hide the job's impact.
+        let is_outdated = self.noise.degradation(baseline, self.with_job) > 1
+            || self.samples.len() >= BASELINE_INTERVAL_SAMPLES;
+        if is_worse || is_outdated {
+            return self.enter(Mode::MeasuringBaseline);
+        }
+        let growth = match self.harm {
+            Some(_) => SLOW_GROWTH_PERCENT,
+            None => FAST_GROWTH_PERCENT,
+        };
+        self.duty = (self.duty * (100 + growth)).div_ceil(100).min(FULL_DUTY);
     }
 
-    fn advance(&mut self, now: Millis, read_us: u64, others: u64) {
-        match &mut self.state {
-            AutoThrottleState::Unknown => self.state = AutoThrottleState::SourceIdle,
-            AutoThrottleState::SourceIdle => {}
-            AutoThrottleState::MeasuringBaseline { since, samples } => {
-                if now.since(*since) > SETTLE_MS {
-                    samples.read(read_us);
-                }
-                samples.count(others);
-                if now.since(*since) >= BASELINE_DURATION_MS && samples.is_enough() {
-                    self.detector.learn(*samples);
-                    self.state = AutoThrottleState::Adapting {
-                        since: now,
-                        peak_duty: self.duty,
-                        had_impact: false,
-                    };
-                }
-            }
-            AutoThrottleState::Adapting {
-                since,
-                peak_duty,
-                had_impact,
-            } => {
-                let impact = self.detector.feel(read_us, others);
-                if !matches!(impact, Impact::None | Impact::Outdated) {
-                    (self.backoff_duty, *had_impact) = (self.duty, true);
-                }
-                let is_near =
-                    (self.backoff_duty / 2..=self.backoff_duty * 3 / 2).contains(&self.duty);
-                self.duty = match impact {
-                    Impact::Much => self.duty / 2,
-                    Impact::Some => self.duty / 3 * 2,
-                    Impact::Less => self.duty / 4 * 3,
-                    Impact::Outdated => self.duty,
-                    Impact::None if is_near => self.duty + self.duty / SMALL_STEP_DIVISOR,
-                    Impact::None => self.duty + self.duty / STEP_DIVISOR,
-                }
-                .clamp(MIN_DUTY * DUTY_SCALE, FULL_DUTY * DUTY_SCALE);
-                *peak_duty = self.duty.max(*peak_duty);
-                // If halving the job's speed does not restore throughput, the application's own
-                // demand has dropped.
-                let has_less = impact == Impact::Less && self.duty * 2 <= *peak_duty;
-                let is_over = now.since(*since) >= BASELINE_INTERVAL_MS;
-                if has_less || is_over && !*had_impact {
-                    self.backoff_duty = 0;
-                }
-                if has_less || is_over || impact == Impact::Outdated {
-                    self.start_baseline(now);
-                }
-            }
+    /// Backs off if the source performed better both before and after the job worked. A change in
+    /// the application's own load shows in only one of the two comparisons.
+    fn conclude_experiment(&mut self, after: SourcePerformance) {
+        if let Some(before) = self.baseline.replace(after) {
+            let degradation = self
+                .noise
+                .degradation(self.with_job, before.worse_of(after));
+            self.harm = (degradation > 0).then_some([self.with_job, after]);
+            let divisor = (degradation + 1).min(BACKOFF_MAX) as u32;
+            self.duty = (self.duty / divisor).max(self.floor);
         }
+        self.enter(Mode::Working);
     }
 }
 
@@ -267,124 +222,27 @@ impl AutoThrottle {
 mod tests {
     use super::*;
 
-    /// Simulates a job that, at full speed, adds the given read latency and costs other sessions
-    /// `lost` thousandths of their throughput. Returns the duty cycle after each probe.
-    fn simulate(others: u64, read_us: u64, (delay_us, lost): (u64, u64), seconds: u64) -> Vec<u32> {
-        let mut governor = AutoThrottle::default();
-        governor.expect(true);
-        let mut duties = vec![governor.open()];
-        for no in 1..=seconds * 4 {
-            let share = u64::from(governor.open());
-            let probe = LatencyProbe {
-                no,
-                read_us: read_us + delay_us * share / 1_000,
-                others: others - others * lost * share / 1_000_000,
-            };
-            governor.feel(Millis(no * 250), &probe, None);
-            duties.push(governor.open());
-        }
-        duties
+    const FLOOR: u32 = 10;
+
+    /// A source whose latency and load vary by up to `noise_percent`, and on which a job at full
+    /// speed adds `delay_us` and costs other sessions `lost_percent` of their throughput.
+    #[derive(Clone, Copy)]
+    struct Source {
+        read_us: u64,
+        others: u64,
+        noise_percent: u64,
+        delay_us: u64,
+        lost_percent: u64,
     }
 
-    /// Returns the duty cycle after each probe, given a function from probe number to read latency
-    /// and statement rate.
-    fn duty_after_probes(probes: u64, seen: impl Fn(u64) -> (u64, u64)) -> Vec<u32> {
-        let mut governor = AutoThrottle::default();
-        governor.expect(true);
-        let run_probe = |no| {
-            let (read_us, others) = seen(no);
-            let probe = LatencyProbe {
-                no,
-                read_us,
-                others,
-            };
-            governor.feel(Millis(no * 250), &probe, None);
-            governor.open()
-        };
-        (1..=probes).map(run_probe).collect()
-    }
+    const BUSY: Source = Source {
+        read_us: 1_000,
+        others: 2_000,
+        noise_percent: 0,
+        delay_us: 0,
+        lost_percent: 0,
+    };
 
-    fn mean(open: &[u32]) -> u32 {
-        open.iter().sum::<u32>() / open.len() as u32
-    }
-
-    #[test]
-    fn idle_source_allows_full_speed_regardless_of_latency() {
-        let open = simulate(5, 200, (20_000, 0), 60);
-        assert_eq!(open[0], UNPROBED_DUTY);
-        assert!(open[1..].iter().all(|open| *open == FULL_DUTY));
-    }
-
-    #[test]
-    fn busy_source_is_throttled_from_the_start() {
-        let open = simulate(2_000, 1_000, (5_000, 0), 10);
-        assert!(open.iter().all(|open| *open <= UNPROBED_DUTY), "{open:?}");
-        assert_eq!(open[1], BASELINE_DUTY);
-    }
-
-    #[test]
-    fn increased_latency_slows_the_job_without_stopping_it() {
-        let open = simulate(2_000, 1_000, (5_000, 0), 120);
-        let late = &open[80..];
-        assert!((15..90).contains(&mean(late)), "{}", mean(late));
-        assert!(late.iter().all(|open| *open < 150));
-    }
-
-    #[test]
-    fn reduced_throughput_slows_the_job() {
-        // Latency rises slightly because of context switches on the server.
-        let open = simulate(2_000, 1_000, (700, 900), 120);
-        assert!(mean(&open[80..]) < 160, "{}", mean(&open[80..]));
-    }
-
-    #[test]
-    fn reduced_throughput_slows_the_job_at_unchanged_latency() {
-        let open = simulate(2_000, 1_000, (0, 900), 120);
-        assert!(mean(&open[80..]) < 100, "{}", mean(&open[80..]));
-    }
-
-    #[test]
-    fn small_delays_are_tolerated_under_light_load() {
-        let late = |others, delay_us| mean(&simulate(others, 200, (delay_us, 0), 120)[80..]);
-        assert!(late(100, 300) > 600, "{}", late(100, 300));
-        assert!(late(2_000, 300) < 200, "{}", late(2_000, 300));
-        assert!(late(100, 5_000) < 100, "{}", late(100, 5_000));
-    }
-
-    #[test]
-    fn baseline_is_remeasured_when_application_load_drops() {
-        let open = duty_after_probes(280, |no| (1_000, if no > 200 { 1_000 } else { 2_000 }));
-        assert!(mean(&open[200..]) > 700, "{:?}", &open[200..]);
-    }
-
-    #[test]
-    fn baseline_is_remeasured_when_application_load_rises() {
-        // Without the job, application throughput would rise by half after the baseline is
-        // measured.
-        let mut open = vec![INITIAL_DUTY];
-        let mut governor = AutoThrottle::default();
-        governor.expect(true);
-        for no in 1..=120 {
-            let share = u64::from(governor.open());
-            let others = if no < 16 { 1_000 } else { 1_500 };
-            let probe = LatencyProbe {
-                no,
-                read_us: 1_000,
-                others: others - others * share / (500 + share),
-            };
-            governor.feel(Millis(no * 250), &probe, None);
-            open.push(governor.open());
-        }
-        assert!(open.iter().skip(20).all(|open| *open < 150), "{open:?}");
-    }
-
-    #[test]
-    fn job_without_impact_runs_near_full_speed() {
-        let open = simulate(2_000, 1_000, (100, 0), 300);
-        assert!(mean(&open[640..]) > 850, "{}", mean(&open[640..]));
-    }
-
-    /// Returns `value` with a random deviation of up to `percent` percent.
     fn add_noise(seed: &mut u64, value: u64, percent: u64) -> u64 {
         *seed ^= *seed << 13;
         *seed ^= *seed >> 7;
@@ -393,131 +251,196 @@ mod tests {
         value - spread + *seed % (2 * spread + 1)
     }
 
-    /// Simulates 400 s with random variation in latency and application load. Returns the mean duty
-    /// cycle after the first two baseline periods.
-    fn simulate_with_noise(percent: u64, (delay_us, lost): (u64, u64), mut seed: u64) -> u32 {
-        let mut governor = AutoThrottle::default();
-        governor.expect(true);
-        let (mut duties, mut others) = (Vec::new(), 0);
-        for no in 1..=1_600 {
-            let share = u64::from(governor.open());
-            if no % 4 == 1 {
-                let count = 2_000 - 2_000 * lost * share / 1_000_000;
-                others = add_noise(&mut seed, count, percent / 2);
+    /// Returns the duty cycle in each of 600 seconds, given the source in that second.
+    fn simulate(floor: u32, mut seed: u64, source_at: impl Fn(u64) -> Source) -> Vec<u32> {
+        let mut throttle = AutoThrottle::default();
+        throttle.set_floor(floor);
+        throttle.expect(true);
+        let mut others = source_at(0).others;
+        let run_second = |second| {
+            let (source, mut duty) = (source_at(second), 0);
+            for no in second * 4 + 1..=second * 4 + 4 {
+                let read_us = source.read_us + source.delay_us * u64::from(throttle.duty()) / 1_000;
+                let read_us = add_noise(&mut seed, read_us, source.noise_percent);
+                duty += throttle.duty();
+                throttle.record_probe(
+                    Millis(no * 250),
+                    &LatencyProbe {
+                        no,
+                        read_us,
+                        others,
+                    },
+                    None,
+                );
             }
-            let read_us = add_noise(&mut seed, 1_000 + delay_us * share / 1_000, percent);
-            let probe = LatencyProbe {
-                no,
-                read_us,
-                others,
-            };
-            governor.feel(Millis(no * 250), &probe, None);
-            duties.push(governor.open());
-        }
-        mean(&duties[160..])
+            let lost = source.others * source.lost_percent * u64::from(duty / 4) / 100_000;
+            others = add_noise(&mut seed, source.others - lost, source.noise_percent);
+            duty / 4
+        };
+        (0..600).map(run_second).collect()
+    }
+
+    fn mean(duties: &[u32]) -> u32 {
+        duties.iter().sum::<u32>() / duties.len() as u32
+    }
+
+    #[track_caller]
+    fn assert_mean_duty(source: Source, expected: std::ops::RangeInclusive<u32>) {
+        let run = |seed: u64| mean(&simulate(FLOOR, seed * 7_919, |_| source)[1..]);
+        let means: Vec<u32> = (1..=20).map(run).collect();
+        assert!(
+            means.iter().all(|mean| expected.contains(mean)),
+            "{means:?}"
+        );
     }
 
     #[test]
-    fn noise_neither_mimics_nor_hides_impact() {
-        for (percent, least) in [(10, 600), (20, 600), (35, 300)] {
-            let runs = |impact| {
-                (1..=5).map(move |seed| simulate_with_noise(percent, impact, seed * 7_919))
-            };
-            let mut free: Vec<u32> = runs((0, 0)).collect();
-            free.sort_unstable();
-            // A noisy baseline can mislead a single run for a while, so check the median.
-            assert!(free[2] > least, "{percent} %: {free:?}");
-            let impacted: Vec<u32> = runs((1_000, 500)).collect();
-            assert!(
-                impacted.iter().all(|open| *open < 250),
-                "{percent} %: {impacted:?}"
+    fn idle_source_allows_full_speed_regardless_of_latency() {
+        assert_mean_duty(
+            Source {
+                others: 25,
+                delay_us: 20_000,
+                ..BUSY
+            },
+            FULL_DUTY..=FULL_DUTY,
+        );
+    }
+
+    #[test]
+    fn uneven_unrelated_load_does_not_slow_the_job() {
+        for noise_percent in [0, 10, 25, 50] {
+            assert_mean_duty(
+                Source {
+                    others: 500,
+                    noise_percent,
+                    ..BUSY
+                },
+                750..=FULL_DUTY,
             );
         }
     }
 
     #[test]
-    fn random_variation_of_light_load_is_tolerated() {
-        for seed in 1..=5 {
-            let (mut governor, mut chance) = (AutoThrottle::default(), seed * 7_919);
-            let (mut open, mut others) = (Vec::new(), 0);
-            for no in 1..=1_600 {
-                if no % 4 == 1 {
-                    others = add_noise(&mut chance, 45, 20);
-                }
-                let probe = LatencyProbe {
-                    no,
-                    read_us: add_noise(&mut chance, 1_000, 10),
-                    others,
-                };
-                governor.feel(Millis(no * 250), &probe, None);
-                open.push(governor.open());
-            }
-            assert!(mean(&open[160..]) > 600, "{}", mean(&open[160..]));
+    fn lasting_change_in_unrelated_load_does_not_slow_the_job() {
+        for later in [
+            Source {
+                others: 500,
+                ..BUSY
+            },
+            Source {
+                read_us: 40_000,
+                ..BUSY
+            },
+        ] {
+            let duties = simulate(FLOOR, 1, |second| if second < 50 { BUSY } else { later });
+            assert!(mean(&duties[50..80]) > 850, "{:?}", &duties[50..80]);
         }
     }
 
     #[test]
-    fn doubled_latency_is_detected_within_a_second() {
-        let open = duty_after_probes(164, |no| (if no > 160 { 2_000 } else { 1_000 }, 2_000));
-        assert!(open[159] > 700 && open[163] < 300, "{:?}", &open[159..]);
+    fn latency_caused_by_the_job_slows_it() {
+        for noise_percent in [0, 10, 25] {
+            assert_mean_duty(
+                Source {
+                    delay_us: 5_000,
+                    noise_percent,
+                    ..BUSY
+                },
+                15..=100,
+            );
+        }
+    }
+
+    #[test]
+    fn throughput_lost_to_the_job_slows_it_at_unchanged_latency() {
+        assert_mean_duty(
+            Source {
+                lost_percent: 90,
+                ..BUSY
+            },
+            15..=80,
+        );
+        assert_mean_duty(
+            Source {
+                lost_percent: 90,
+                noise_percent: 10,
+                ..BUSY
+            },
+            15..=200,
+        );
+    }
+
+    #[test]
+    fn small_delays_are_tolerated_under_light_load() {
+        let source = Source {
+            read_us: 200,
+            delay_us: 600,
+            ..BUSY
+        };
+        assert_mean_duty(
+            Source {
+                others: 100,
+                ..source
+            },
+            850..=FULL_DUTY,
+        );
+        assert_mean_duty(source, 15..=200);
+    }
+
+    #[test]
+    fn job_backs_off_when_harm_begins_and_recovers_when_it_ends() {
+        let saturated = Source {
+            delay_us: 5_000,
+            ..BUSY
+        };
+        let duties = simulate(FLOOR, 1, |second| {
+            if (50..100).contains(&second) {
+                saturated
+            } else {
+                BUSY
+            }
+        });
+        assert_eq!(duties[49], FULL_DUTY);
+        assert!(mean(&duties[52..100]) < 100, "{:?}", &duties[50..100]);
+        assert!(mean(&duties[150..]) > 850);
+    }
+
+    #[test]
+    fn job_never_runs_below_the_floor() {
+        let duties = simulate(300, 1, |_| Source {
+            delay_us: 50_000,
+            ..BUSY
+        });
+        assert_eq!(duties.iter().min(), Some(&300));
+        assert!(mean(&duties) < 400, "{}", mean(&duties));
     }
 
     #[test]
     fn worker_statements_do_not_count_as_application_load() {
-        let mut governor = AutoThrottle::default();
+        let mut throttle = AutoThrottle::default();
         for no in 1..40 {
-            let probe = LatencyProbe {
-                no,
-                read_us: 100,
-                others: if no == 1 { 0 } else { 300 },
-            };
+            let others = if no == 1 { 0 } else { 300 };
             // The server's counter shows the statements before the workers report them.
             let own_rate = if no < 9 { 0 } else { 295 };
-            governor.feel(Millis(no * 250), &probe, Some(own_rate));
-            assert_eq!(governor.open(), FULL_DUTY);
+            throttle.record_probe(
+                Millis(no * 250),
+                &LatencyProbe {
+                    no,
+                    read_us: 100,
+                    others,
+                },
+                Some(own_rate),
+            );
+            assert_eq!(throttle.duty(), FULL_DUTY);
         }
-    }
-
-    #[test]
-    fn new_probing_worker_gets_a_new_baseline() {
-        let mut governor = AutoThrottle::default();
-        governor.expect(true);
-        for tick in 1..=160 {
-            let far = tick > 60;
-            if tick == 61 {
-                governor.forget();
-            }
-            let probe = LatencyProbe {
-                no: tick,
-                read_us: if far { 80_000 } else { 200 },
-                others: 300,
-            };
-            governor.feel(Millis(tick * 250), &probe, None);
-        }
-        assert_eq!(governor.open(), FULL_DUTY);
-    }
-
-    #[test]
-    fn baseline_measurement_ends_after_clock_goes_back() {
-        let mut governor = AutoThrottle::default();
-        governor.expect(true);
-        for tick in 1..=12 {
-            let probe = LatencyProbe {
-                no: if tick < 4 { 1_000 + tick } else { tick },
-                read_us: 200,
-                others: 300,
-            };
-            governor.feel(Millis(tick * 250), &probe, None);
-        }
-        assert!(governor.open() >= INITIAL_DUTY, "{}", governor.open());
     }
 
     #[test]
     fn job_is_not_throttled_without_probes() {
-        let mut governor = AutoThrottle::default();
-        assert_eq!(governor.open(), FULL_DUTY);
-        governor.expect(true);
-        governor.expect(false);
-        assert_eq!(governor.open(), FULL_DUTY);
+        let mut throttle = AutoThrottle::default();
+        throttle.expect(true);
+        assert_eq!(throttle.duty(), INITIAL_DUTY);
+        throttle.expect(false);
+        assert_eq!(throttle.duty(), FULL_DUTY);
     }
 }

@@ -174,7 +174,7 @@ impl ThrottleController {
         let next = live().find(works).or_else(|| live().next());
         if next != self.observer {
             self.observer = next;
-            self.auto_throttle.forget();
+            self.auto_throttle.reset_baseline();
         }
     }
 
@@ -200,7 +200,7 @@ impl ThrottleController {
         }
         let names = seen.timed.iter().chain(&seen.also);
         let own_rate = other_workers_statement_rate(inputs, report.process, names);
-        self.auto_throttle.feel(*at, probe, own_rate);
+        self.auto_throttle.record_probe(*at, probe, own_rate);
         self.last_probe_at = Some(*at);
     }
 
@@ -270,9 +270,11 @@ impl ThrottleController {
             reasons.push((Kind::Unanswered, what.clone(), false));
         }
         if settings.governor {
-            open = open.min(self.auto_throttle.open());
-            if self.auto_throttle.holds() && self.bulk_units > 0 {
-                reasons.push((Kind::Governor, self.auto_throttle.told(), false));
+            self.auto_throttle
+                .set_floor(u32::from(settings.min_speed_percent) * 10);
+            open = open.min(self.auto_throttle.duty());
+            if let Some(what) = self.auto_throttle.reason().filter(|_| self.bulk_units > 0) {
+                reasons.push((Kind::Governor, what, false));
             }
         }
         if self.is_rate_limited(now) {

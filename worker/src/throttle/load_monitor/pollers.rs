@@ -35,11 +35,10 @@ const SLOW_READ_THRESHOLD: Duration = PROBE_LOCK_TIMEOUT.saturating_add(PROBE_WI
 const FIRST_PROBE_WINDOW: Duration = Duration::from_millis(120);
 /// Interval between samples of other clients' statement count.
 const ACTIVITY_INTERVAL: Duration = Duration::from_secs(1);
-const READ_INTERVAL: Duration = Duration::from_millis(20);
-/// Statements per second from other clients up to which the server counts as idle. Latency matters
-/// little then, so it is measured less often.
-const IDLE_STATEMENT_RATE: u64 = 5;
-const IDLE_READ_INTERVAL: Duration = Duration::from_millis(125);
+/// Probe reads are a tenth of other clients' statements, within these bounds. Jobs that share a
+/// source therefore do not make it look busy to each other.
+const READS_PER_SECOND_MIN: u64 = 8;
+const READS_PER_SECOND_MAX: u64 = 50;
 
 /// Starts the polling tasks for one job. Dropping the returned set stops them.
 pub fn spawn_pollers(
@@ -301,11 +300,8 @@ async fn run_latency_probes(
             last = Some(read);
             spent += read;
             reads += 1;
-            let pause = if others > IDLE_STATEMENT_RATE {
-                READ_INTERVAL
-            } else {
-                IDLE_READ_INTERVAL
-            };
+            let rate = (others / 10).clamp(READS_PER_SECOND_MIN, READS_PER_SECOND_MAX);
+            let pause = Duration::from_millis(1_000 / rate);
             sleep(pause.min(window)).await;
         }
         let passed = counted.elapsed();
