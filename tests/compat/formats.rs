@@ -114,11 +114,18 @@ const _: fn(SplitSummary, TableSplit, CanonicalType) = |cut, split, column_type|
     use CanonicalType::*;
 
     let (SplitSummary::ByKey { columns: _ }
+    | SplitSummary::ByPages
     | SplitSummary::Small
     | SplitSummary::NoKey
     | SplitSummary::Elsewhere) = cut;
     let (TableSplit::Whole
     | TableSplit::Elsewhere
+    | TableSplit::Pages(common::plan::page_ranges::PageSplit {
+        pages: _,
+        buckets: _,
+        n: _,
+        file: _,
+    })
     | TableSplit::Bucketed {
         columns: _,
         bounds: _,

@@ -12,7 +12,8 @@
 //! - If the target has the row, it keeps the values that were copied. Any later update of them was
 //!   logged and will be replayed.
 //! - If the row is missing and its key did not change, the row was removed before it could be
-//!   copied. That removal follows in the log, so the values are not needed.
+//!   copied. That removal follows in the log, so the values are not needed. A table that was
+//!   read by page ranges without a snapshot can lack any updated row, so the next case applies.
 //! - If the row is missing and its key changed ([`RowPatch::came`]), the new key may have been
 //!   copied before the change, and the old key may now belong to another row. The row is read from
 //!   V and treated as copied at V. If V lacks it too, the previous case applies.

@@ -5,6 +5,8 @@ pub mod data_loss;
 mod generated_columns;
 pub mod mapping;
 pub mod naming;
+pub mod page_ranges;
+mod page_split_selection;
 pub mod partitioner;
 pub mod preflight_result;
 pub mod split_and_loss_summary;
@@ -18,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use self::data_loss::{ColumnVerdict, Loss};
 use self::mapping::MappedTables;
+use self::page_split_selection::HeapLayouts;
 use self::partitioner::{TableSplit, bucket_count, partition_count};
 use self::strategy::PlanStrategy;
 pub use self::table_reload_planning::with_planned_rules;
@@ -182,7 +185,7 @@ impl Plan {
     pub fn without_bounds(&self) -> Plan {
         let unsplit = |table: &TablePlan| TablePlan {
             source: table.source.clone(),
-            split: TableSplit::Whole,
+            split: table.split.without_bounds(),
             shaped: table.shaped.clone(),
             target: table.target.clone(),
             form: table.form,
@@ -318,6 +321,7 @@ pub fn build_plan_among(
     let (from, to) = (catalog.source.engine, catalog.target.engine);
     let mut notes = std::mem::take(&mut catalog.notes);
     table_schema::reject_mask_leaks(&catalog, spec)?;
+    let heaps = HeapLayouts::take_from(&mut catalog);
     let generated = generated_columns::materialized_columns(&catalog);
     prepare_canonical_reads(&mut catalog, spec, &mut notes);
     let snapshot = reads_snapshot(spec, catalog.log.as_ref());
@@ -357,7 +361,7 @@ pub fn build_plan_among(
         .collect();
     let copied = tables.iter_mut().zip(&generated);
     copied.for_each(|(table, generated)| table.mark_generated(generated));
-    check_partition_limit(unsplit_keyless_tables(adapt_to_target_version(Plan {
+    let plan = unsplit_keyless_tables(adapt_to_target_version(Plan {
         source: catalog.source,
         target: catalog.target,
         tables,
@@ -369,8 +373,9 @@ pub fn build_plan_among(
         surveyed: true,
         snapshot,
         strategy: PlanStrategy::current(),
-    })))
-    .map(|plan| with_table_groups(plan, spec, writers))
+    }));
+    check_partition_limit(heaps.split_by_pages(plan, spec, writers))
+        .map(|plan| with_table_groups(plan, spec, writers))
 }
 
 fn with_table_groups(mut plan: Plan, spec: &JobSpec, writers: u32) -> Plan {

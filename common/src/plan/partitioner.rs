@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::page_ranges::PageSplit;
 use crate::row::key_range::PackedBounds;
 use crate::schema::KeyRange;
 
@@ -47,14 +48,36 @@ pub enum TableSplit {
     },
     /// A reload job copied the table, so this job has no partitions for it.
     Elsewhere,
+    /// The buckets are ranges of the source table's pages.
+    Pages(PageSplit),
 }
 
 impl TableSplit {
+    /// Returns whether all partitions must be read in one snapshot.
+    pub fn needs_snapshot(&self) -> bool {
+        matches!(self, TableSplit::Pages(split) if split.file.is_none())
+    }
+
+    /// Returns whether a row that is updated during the copy may be copied several times or not at
+    /// all; see [`PageSplit::file`].
+    pub fn reads_live_pages(&self) -> bool {
+        matches!(self, TableSplit::Pages(split) if split.file.is_some())
+    }
+
+    /// Returns the split as workers receive it.
+    pub fn without_bounds(&self) -> TableSplit {
+        match self {
+            TableSplit::Pages(split) => TableSplit::Pages(*split),
+            _ => TableSplit::Whole,
+        }
+    }
+
     /// Returns the number of partition classes.
     pub fn n(&self) -> u32 {
         match self {
             TableSplit::Whole => 1,
             TableSplit::Bucketed { n, .. } => *n,
+            TableSplit::Pages(split) => split.n,
             TableSplit::Elsewhere => 0,
         }
     }
@@ -63,6 +86,7 @@ impl TableSplit {
         match self {
             TableSplit::Whole => 1,
             TableSplit::Bucketed { bounds, .. } => bounds.len() as u32 + 1,
+            TableSplit::Pages(split) => split.buckets,
             TableSplit::Elsewhere => 0,
         }
     }
@@ -73,6 +97,7 @@ impl TableSplit {
         match self {
             TableSplit::Whole | TableSplit::Elsewhere => KeyRange::default(),
             TableSplit::Bucketed { bounds, .. } => bounds.range(bucket as usize),
+            TableSplit::Pages(split) => split.range(bucket),
         }
     }
 
@@ -81,6 +106,7 @@ impl TableSplit {
         let (n, seed, dealt) = match self {
             TableSplit::Whole => (1, 0, false),
             TableSplit::Elsewhere => return Vec::new(),
+            TableSplit::Pages(split) => return split.classes(),
             TableSplit::Bucketed { n, seed, dealt, .. } => (*n, *seed, *dealt),
         };
         let buckets = self.buckets();

@@ -23,6 +23,8 @@ pub enum SplitSummary {
     NoKey,
     /// Copied later by a separate reload job.
     Elsewhere,
+    /// Split into ranges of heap pages.
+    ByPages,
 }
 
 impl SplitSummary {
@@ -31,6 +33,7 @@ impl SplitSummary {
             TableSplit::Bucketed { columns, .. } => SplitSummary::ByKey {
                 columns: columns.clone(),
             },
+            TableSplit::Pages(_) => SplitSummary::ByPages,
             TableSplit::Elsewhere => SplitSummary::Elsewhere,
             TableSplit::Whole if !has_key(&table.source) => SplitSummary::NoKey,
             TableSplit::Whole if table.source.bytes_estimate < spec.split_bytes_min => {
@@ -53,6 +56,7 @@ impl fmt::Display for SplitSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             SplitSummary::ByKey { columns } => write!(f, "by key {}", columns.join(", ")),
+            SplitSummary::ByPages => f.write_str("by page ranges"),
             SplitSummary::Small => f.write_str("not split: small table"),
             SplitSummary::NoKey => f.write_str("not split: no usable key, read in one snapshot"),
             SplitSummary::Elsewhere => f.write_str("by a separate reload job"),

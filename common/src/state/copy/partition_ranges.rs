@@ -3,6 +3,7 @@
 use crate::base::id::{PartitionNo, TableNo};
 use crate::base::limits::COVERAGE_RANGES_MAX;
 use crate::plan::PartitionSpec;
+use crate::plan::page_ranges::PageGuard;
 use crate::plan::partitioner::TableSplit;
 use crate::protocol::task::PartitionRun;
 use crate::schema::KeyRange;
@@ -48,13 +49,13 @@ impl Job {
             .copied()
             .collect();
         buckets.sort_unstable();
+        let runs = adjacent_runs(&buckets).map(|(a, b)| key_range_of_run(split, a, b));
         let (columns, ranges) = match split {
             TableSplit::Whole | TableSplit::Elsewhere => (Vec::new(), Vec::new()),
-            TableSplit::Bucketed { columns, .. } => (
-                columns.clone(),
-                adjacent_runs(&buckets)
-                    .map(|(a, b)| key_range_of_run(split, a, b))
-                    .collect(),
+            TableSplit::Bucketed { columns, .. } => (columns.clone(), runs.collect()),
+            TableSplit::Pages(pages) => (
+                PageGuard::key_columns(self.page_guard(*table, pages)),
+                runs.collect(),
             ),
         };
         Some(PartitionSpec {

@@ -1,4 +1,4 @@
-//! The stored state of a job's source snapshot in snapshot mode.
+//! The stored state of a job's source snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,6 +49,9 @@ pub(crate) struct SnapshotState {
     pub(super) unstable: BTreeSet<TableNo>,
     /// Whether the single catch-up pass for a source that has become idle has started.
     pub(super) catching_up: bool,
+    /// Outside snapshot mode, the unfinished tables whose page ranges are read in the snapshot.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) page_tables: BTreeSet<TableNo>,
 }
 
 impl SnapshotState {
@@ -58,7 +61,7 @@ impl SnapshotState {
 
     /// Resets the snapshot when the job enters the Copying phase, at which point it has no open
     /// tasks.
-    pub(crate) fn restart(&mut self) {
+    pub(super) fn restart(&mut self) {
         self.step = SnapshotStep::Closed;
         self.members.clear();
         self.failures = 0;

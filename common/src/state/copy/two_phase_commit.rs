@@ -217,6 +217,7 @@ impl State {
                 job.partitions[no.0 as usize].attempts = attempt;
                 let not_before = now.plus(retry::backoff_ms(attempt, u64::from(no.0)));
                 job.unassign_partition(no, not_before);
+                job.recopy_if_rewritten(no, &failure);
                 (attempt, unit_name(Some(no), None))
             }
             WorkUnit::Task(no) => {

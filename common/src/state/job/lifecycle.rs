@@ -362,7 +362,7 @@ impl Job {
             Phase::Copying => {
                 // A result from before the job stopped may be stale.
                 self.source_proof = CopyConsistency::Open;
-                self.snapshot.restart();
+                self.restart_snapshot();
                 (0..self.totals.len() as u32)
                     .for_each(|table| self.add_primary_key(TableNo(table)));
             }

@@ -401,8 +401,13 @@ impl Job {
 
     fn rank_tables(&self) -> Vec<u32> {
         let tables = self.plan.iter().flat_map(|plan| &plan.tables).enumerate();
-        let mut order: Vec<(Reverse<u64>, usize)> = tables
-            .map(|(table, plan)| (Reverse(plan.source.bytes_estimate), table))
+        // Tables that alone keep a snapshot open come first.
+        let priority = |plan: &crate::plan::TablePlan| {
+            let holds_snapshot = plan.split.needs_snapshot() && !self.uses_snapshot();
+            Reverse((holds_snapshot, plan.source.bytes_estimate))
+        };
+        let mut order: Vec<_> = tables
+            .map(|(table, plan)| (priority(plan), table))
             .collect();
         order.sort_unstable();
         let mut ranks = vec![0; order.len()];

@@ -18,6 +18,7 @@ mod read;
 use async_trait::async_trait;
 use common::base::id::{JobUid, PartitionNo};
 use common::cdc::{CdcAvailability, Checkpoint, LogOrder, LogState, Position, StartPosition};
+use common::plan::page_ranges::HeapLayout;
 use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
 use common::protocol::lease::TxnId;
@@ -91,6 +92,11 @@ impl Connector for Postgres {
         let key =
             key_sampling::sample_key_bounds(&mut session, &self.host, &table, buckets).await?;
         Ok(InspectedTable { schema: table, key })
+    }
+
+    async fn heap_layout(&self, table: &InspectedTable) -> Result<Option<HeapLayout>> {
+        let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
+        read::heap_layout::inspect_heap(&mut session, &self.host, table).await
     }
 
     async fn sample_target(&self, table: TableSchema, parts: u32) -> Result<KeySample> {

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::cdc::FollowMode;
 use common::plan::TablePlan;
+use common::plan::page_ranges::PageGuard;
 use common::row::batch::RowBatch;
 use common::spec::transform_rules::{Mask, TableRule};
 use common::transform::{NotNullRemedy, Transform};
@@ -77,7 +78,11 @@ pub fn read_for_copy<F: Fn((u64, u64)) + Send + 'static>(
     transform: Option<Transform>,
     left_out: F,
 ) -> Result<impl Future<Output = Result<Box<dyn SourceReader>>> + use<F>> {
-    let (source, snapshot) = (ctx.source()?, ctx.snapshot()?);
+    let source = ctx.source()?;
+    let snapshot = match PageGuard::from_key_columns(&request.key) {
+        Some(PageGuard::Snapshot) => Some(ctx.shared.snapshots.for_job(ctx.lease.job)?),
+        _ => ctx.snapshot()?,
+    };
     Ok(async move {
         let table = request.table.full_name();
         let reader = match snapshot {

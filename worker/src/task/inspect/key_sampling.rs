@@ -31,6 +31,23 @@ fn skips_sampling(spec: &JobSpec) -> bool {
     !spec.copies() || matches!(spec.purpose, JobPurpose::Repair(_))
 }
 
+/// Adds the heap layout of a large table that the job copies, from which the planner may choose page
+/// ranges.
+async fn with_heap_layout(
+    source: &dyn Connector,
+    mut table: InspectedTable,
+    spec: &JobSpec,
+) -> Result<InspectedTable> {
+    if spec.purpose.is_migration()
+        && spec.copies()
+        && table.schema.bytes_estimate >= spec.split_bytes_min
+        && let Some(heap) = source.heap_layout(&table).await?
+    {
+        heap.attach_to(&mut table.key);
+    }
+    Ok(table)
+}
+
 pub async fn sample_tables(
     source: &dyn Connector,
     tables: Vec<TableSchema>,
@@ -49,6 +66,7 @@ pub async fn sample_tables(
             }
             buckets => source.sample(table, buckets).await?,
         };
+        let sampled = with_heap_layout(source, sampled, spec).await?;
         fault_injection::point(Fault::InspectMidSample).await?;
         Ok::<InspectedTable, Error>(sampled)
     });

@@ -111,13 +111,13 @@ impl Job {
                     .saturating_sub(self.snapshot_reads_of(worker)),
             ),
         };
-        self.uses_snapshot()
+        self.needs_holders()
             .then(|| self.holders().map(free).collect())
     }
 
     /// Refuses a read for a worker that does not hold the job's snapshot.
     pub(crate) fn check_holds_snapshot(&self, worker: WorkerId) -> Result<(), Rejected> {
-        if self.uses_snapshot() && self.held_by(worker).is_none() {
+        if self.needs_holders() && self.held_by(worker).is_none() {
             return Err(Rejected::WrongState(format!(
                 "{worker} does not hold the snapshot"
             )));
@@ -162,17 +162,20 @@ impl Job {
     pub(super) fn close_snapshot(&mut self) {
         for no in self.index.tasks.iter().collect::<Vec<_>>() {
             let kind = &self.tasks[no.0 as usize].kind;
-            if kind.reads_snapshot() || !kind.takes_slot() {
+            let is_take = matches!(kind.snapshot(), Some(SnapshotTask::Take(_)));
+            if is_take || kind.reads_snapshot() || !kind.takes_slot() {
                 self.set_task_stage(no, TaskStage::Dropped);
             }
         }
         let in_flight: Vec<PartitionNo> =
             self.index.by_worker.values().flatten().copied().collect();
         for no in in_flight {
-            if matches!(
-                self.partitions[no.0 as usize].stage,
-                PartitionStage::Leased { .. }
-            ) {
+            if self.partition_reads_snapshot(no)
+                && matches!(
+                    self.partitions[no.0 as usize].stage,
+                    PartitionStage::Leased { .. }
+                )
+            {
                 self.unassign_partition(no, Millis(0));
             }
         }

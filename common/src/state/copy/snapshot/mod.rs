@@ -9,30 +9,41 @@
 //! alone.
 
 mod holding_workers;
+mod page_range_tables;
 mod recopy_outdated_partitions;
 
 use std::collections::BTreeSet;
 
 use super::snapshot_state::SnapshotStep;
 use crate::base::error_code::{Code, Failure};
-use crate::base::id::{Millis, TableNo, TaskNo};
+use crate::base::id::{Millis, PartitionNo, TableNo, TaskNo};
 use crate::base::limits;
 use crate::protocol::snapshot_task::{SnapshotResult, SnapshotTask, SourceActivity};
 use crate::protocol::task::{TaskKind, TaskResult};
 use crate::state::{CopyConsistency, Job, Phase, State};
 
 impl State {
-    /// Advances every job that is copying in snapshot mode.
+    /// Advances every job that is copying from a snapshot.
     pub(crate) fn step_snapshots(&mut self) {
-        let copying = self.jobs().filter(|(_, job)| job.is_copying_snapshot());
+        let copying = self
+            .jobs()
+            .filter(|(_, job)| job.is_copying_snapshot() || job.is_copying_page_tables());
         for id in copying.map(|(id, _)| id).collect::<Vec<_>>() {
             self.update_holders(id);
             let now = self.now;
             let Some(job) = self.jobs.get_mut(&id) else {
                 continue;
             };
-            if let Err(failure) = job.step_snapshot(now) {
-                self.fail(id, failure);
+            let released = if job.uses_snapshot() {
+                job.step_snapshot(now).map(|()| false)
+            } else {
+                job.step_page_snapshot(now)
+            };
+            match released {
+                // The Hold tasks may have been the last open tasks.
+                Ok(true) => self.advance(id),
+                Ok(false) => {}
+                Err(failure) => self.fail(id, failure),
             }
         }
     }
@@ -42,6 +53,20 @@ impl Job {
     /// Whether the job reads a consistent snapshot instead of using CDC.
     pub fn uses_snapshot(&self) -> bool {
         self.plan.as_ref().is_some_and(|plan| plan.snapshot)
+    }
+
+    /// Whether reads are currently assigned only to workers that hold the job's snapshot.
+    fn needs_holders(&self) -> bool {
+        self.uses_snapshot() || self.is_copying_page_tables()
+    }
+
+    fn is_read_in_snapshot(&self, table: TableNo) -> bool {
+        self.uses_snapshot() || self.snapshot.page_tables.contains(&table)
+    }
+
+    fn partition_reads_snapshot(&self, no: PartitionNo) -> bool {
+        self.table_of(no)
+            .is_some_and(|table| self.is_read_in_snapshot(table))
     }
 
     pub(crate) fn is_copying_snapshot(&self) -> bool {
@@ -54,7 +79,7 @@ impl Job {
     /// Returns whether partitions may be copied, which is false while a snapshot is being taken or
     /// outdated rows are being replaced.
     pub(crate) fn snapshot_allows_copying(&self) -> bool {
-        !self.uses_snapshot() || self.snapshot.step == SnapshotStep::Copying
+        !self.needs_holders() || self.snapshot.step == SnapshotStep::Copying
     }
 
     /// Tables that snapshots do not cover and that were written to during the copy.
@@ -71,13 +96,17 @@ impl Job {
         self.add_task(TaskKind::Snapshot(Box::new(task)));
     }
 
+    fn begin_taking(&mut self) -> SnapshotStep {
+        self.snapshot.declined.clear();
+        let mut request = self.open_request(self.session_budget());
+        request.mark = request.mark.or_else(|| self.mark.clone());
+        self.add_snapshot_task(SnapshotTask::Take(request));
+        SnapshotStep::Taking
+    }
+
     fn step_snapshot(&mut self, now: Millis) -> Result<(), Failure> {
         if self.snapshot.step == SnapshotStep::Closed {
-            self.snapshot.declined.clear();
-            self.snapshot.step = SnapshotStep::Taking;
-            let mut request = self.open_request(self.session_budget());
-            request.mark = request.mark.or_else(|| self.mark.clone());
-            self.add_snapshot_task(SnapshotTask::Take(request));
+            self.snapshot.step = self.begin_taking();
         }
         while self.is_snapshot_step_done() {
             self.snapshot.step = match self.snapshot.step {

@@ -28,7 +28,13 @@ impl Job {
                     partitions: self.partitions.len() as u32,
                 });
             }
-            self.add_rechecks(|_| true);
+            if self.is_followed() {
+                // The replay skips the changes of one snapshot per table, so equal rows do not suffice.
+                let copied = self.copied_by_table().into_values().flatten();
+                self.snapshot.changed = copied.map(|(no, _)| no).collect();
+            } else {
+                self.add_rechecks(|_| true);
+            }
         }
         SnapshotStep::Rechecking
     }
@@ -89,10 +95,13 @@ impl Job {
         Ok(SnapshotStep::Discarding)
     }
 
+    /// Returns the copied partitions of the tables that are read in the snapshot.
     fn copied_by_table(&self) -> BTreeMap<TableNo, Vec<(PartitionNo, Epoch)>> {
         let mut tables: BTreeMap<TableNo, Vec<_>> = BTreeMap::new();
         for (no, (table, ..)) in (0u32..).map(PartitionNo).zip(&self.index.layout) {
-            if let Some(copied) = self.committed_transaction(no) {
+            if let Some(copied) = self.committed_transaction(no)
+                && self.is_read_in_snapshot(*table)
+            {
                 tables.entry(*table).or_default().push((no, copied.txn));
             }
         }
@@ -137,7 +146,7 @@ fn outdated_groups(
     if plan.target.archive.is_some() {
         vec![group(stale, None)]
     } else if key.is_none() {
-        // The target orders the key differently, so a range does not identify a partition's rows there.
+        // Neither pages nor a key that the target orders differently identify a partition's rows there.
         vec![group(copied, None)]
     } else if plan.target.engine.facts().keys.after_rows {
         // Without a primary key each DELETE scans the table.

@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::plan::Plan;
+use common::plan::page_ranges::HeapLayout;
 use common::plan::preflight_result::Check;
 use common::row::digest::Digest;
 use common::schema::{
@@ -56,6 +57,13 @@ pub trait Connector: Send + Sync {
     /// the same bucket however its row is modified.
     async fn sample_living(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
         self.sample(table, buckets).await
+    }
+
+    /// Returns the physical layout of a sampled source table, or `None` if the table cannot be read
+    /// by page ranges.
+    async fn heap_layout(&self, table: &InspectedTable) -> Result<Option<HeapLayout>> {
+        let _ = table;
+        Ok(None)
     }
 
     /// Splits a fully loaded target table, which receives no writes, into about `parts` key ranges

@@ -10,6 +10,7 @@ pub(crate) mod create_objects;
 pub(crate) mod drop_existing;
 pub(crate) mod dry_run;
 pub(crate) mod foreign_keys;
+mod moved_rows;
 pub(crate) mod reload_staging_tables;
 pub(crate) mod rename_replaced_types;
 pub(crate) mod sequence_advance;
@@ -393,7 +394,7 @@ async fn create_primary_key(ddl: &mut DdlSession, plan: &TablePlan) -> Result<()
     );
     if ddl.session.scalar(&exists_sql).await?.is_none() {
         let shorten = "shorten the long keys on the source or exclude the table with -x";
-        let result = ddl.execute(&add_key).await;
+        let result = moved_rows::add_key_removing_copies(ddl, plan, &add_key).await;
         result.map_err(|failed| {
             with_key_size_remedy(failed, Remedy::step(shorten).then(Action::Recreate))
         })?;

@@ -3,16 +3,18 @@
 //! order in the client would lose rows.
 
 use common::base::limits;
-use common::schema::{KeyBound, KeySample, PartitionRole, TableSchema};
+use common::schema::{KeyBound, KeySample, TableSchema};
 use connector_base::Result;
 
+use super::heap_layout::{TID_RANGE_SCAN_VERSION, page_sample};
 use crate::connection::quote::{ident, idents, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession, TextRow};
 
-/// Number of rows sampled per bucket.
-const ROWS_PER_BUCKET: f64 = 60.0;
-const SAMPLE_ROWS_MIN: f64 = 10_000.0;
-const SAMPLE_ROWS_MAX: f64 = 400_000.0;
+/// Number of pages sampled per bucket. The sample is measured in pages, because a row estimate may
+/// be missing or outdated.
+const PAGES_PER_BUCKET: u32 = 8;
+const SAMPLE_PAGES_MIN: u32 = 256;
+const SAMPLE_PAGES_MAX: u32 = 16_384;
 
 /// Returns about `buckets - 1` ascending key bounds, or no bounds if the table has no usable key.
 pub async fn sample_key_bounds(
@@ -27,18 +29,16 @@ pub async fn sample_key_bounds(
     if buckets < 2 {
         return Ok(KeySample::default());
     }
-    let rows = (table.rows_estimate as f64).max(1.0);
-    let sample_rows = f64::from(buckets) * ROWS_PER_BUCKET;
-    let mut percent = sample_rows.clamp(SAMPLE_ROWS_MIN, SAMPLE_ROWS_MAX) / rows * 100.0;
+    let mut pages = buckets.saturating_mul(PAGES_PER_BUCKET);
     loop {
-        percent = percent.clamp(0.000_1, 100.0);
-        let sql = sample_query(host, table, &columns, buckets, percent);
+        pages = pages.clamp(SAMPLE_PAGES_MIN, SAMPLE_PAGES_MAX);
+        let sql = sample_query(&page_sample(host, table, pages), &columns, buckets);
         let rows = session
             .rows_within(&sql, limits::TRANSFER_DEADLINE_MS)
             .await?;
-        // The row estimate was too high, or the sampled pages were empty.
-        if rows.len() < buckets as usize / 2 && percent < 100.0 {
-            percent *= 10.0;
+        // Most sampled pages were empty.
+        if rows.len() < buckets as usize / 2 && pages < SAMPLE_PAGES_MAX {
+            pages *= 10;
             continue;
         }
         let literals = |row: TextRow| row.into_iter().collect::<Option<Vec<String>>>();
@@ -70,7 +70,7 @@ pub async fn ctid_bounds(
     table: &TableSchema,
     parts: u32,
 ) -> Result<KeySample> {
-    if session.server.version_num < 140_000 {
+    if session.server.version_num < TID_RANGE_SCAN_VERSION {
         return Ok(KeySample::default());
     }
     let relation = quote_literal(&qualified(
@@ -92,13 +92,7 @@ pub async fn ctid_bounds(
 
 /// Returns the query for every n-th key of a sample. The server quotes the keys, so the client
 /// never parses them. The literals are untyped and take the column's type in comparisons.
-fn sample_query(
-    host: &PgEndpoint,
-    table: &TableSchema,
-    columns: &[String],
-    buckets: u32,
-    percent: f64,
-) -> String {
+fn sample_query(sample: &str, columns: &[String], buckets: u32) -> String {
     let literals: Vec<String> = (0..columns.len())
         .map(|at| format!("format('%L', k{at})"))
         .collect();
@@ -106,18 +100,13 @@ fn sample_query(
         .zip(columns)
         .map(|(at, name)| format!("{} AS k{at}", ident(name)))
         .collect();
-    let only = match table.member {
-        Some(PartitionRole::Root) => "",
-        _ => "ONLY ",
-    };
     format!(
         "SELECT {} FROM (SELECT {}, row_number() OVER (ORDER BY {}) AS at, count(*) OVER () AS n \
-         FROM {only}{} TABLESAMPLE SYSTEM ({percent}) REPEATABLE (1)) AS drawn \
+         FROM {sample}) AS drawn \
          WHERE at > 1 AND (at - 1) * {buckets} / n <> (at - 2) * {buckets} / n ORDER BY at",
         literals.join(", "),
         keys.join(", "),
         idents(columns.iter().map(String::as_str)),
-        qualified(host.schema_of(table.schema.as_deref()), &table.name)
     )
 }
 

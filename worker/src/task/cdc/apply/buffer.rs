@@ -413,7 +413,16 @@ impl<'a> ApplyBuffer<'a> {
             let rows = changes.inserts.rows() as u64;
             let bytes = changes.inserts.bytes() as u64;
             let has_patches = !changes.patches.is_empty();
-            let rekeyed = changes.patches.iter().filter(|patch| patch.came);
+            // A copy by page ranges can miss any updated row, even if its key did not change.
+            let may_be_missed = !changes.strict
+                && self
+                    .session
+                    .plan(*no)
+                    .is_some_and(|plan| plan.split.reads_live_pages());
+            let rekeyed = changes
+                .patches
+                .iter()
+                .filter(|patch| patch.came || may_be_missed);
             let rekeyed: BTreeSet<RowKey> = rekeyed.map(|patch| patch.key.clone()).collect();
             let applied = self.session.apply(changes).await;
             if let Err(error) = &applied

@@ -19,6 +19,7 @@ use connector_base::{BatchSize, Error, ReadRequest, Result, Role, SourceReader};
 use tokio::sync::mpsc;
 
 use super::bulk_read_client::{FillStatus, PgBulkConnection};
+use super::heap_layout::RewriteCheck;
 use crate::connection::copy_format::text_copy::{CopyField, adopt_row, decode_row};
 use crate::connection::copy_format::{binary_copy, column_codec};
 use crate::connection::quote::{ident, idents, qualified};
@@ -64,6 +65,7 @@ struct BulkRead {
     portion: BatchSize,
     /// Average row size of the last batch.
     row_bytes: usize,
+    rewrite_check: Option<RewriteCheck>,
 }
 
 /// A read through the SQL driver. It makes progress only while the caller awaits a batch.
@@ -114,9 +116,10 @@ impl PostgresReader {
         let mut copies =
             BulkRead::new(rows, lines, selects, request.form == CellForm::Canonical).await?;
         copies.portion = request.portion.clone();
+        copies.rewrite_check = RewriteCheck::for_request(host, request);
         let mut snapshot = None;
         if request.pinned {
-            snapshot = Some(copies.pin_snapshot().await?);
+            snapshot = Some(copies.pin_snapshot(in_transaction).await?);
         } else if request.counted && !in_transaction {
             copies.conn.run(BEGIN_SNAPSHOT).await?;
         }
@@ -163,10 +166,16 @@ impl PostgresReader {
             selects,
             portion: request.portion.clone(),
         };
+        let rewrite_check = RewriteCheck::for_request(host, request);
         let (full, batches) = mpsc::channel(1);
         let pump = DriverRead {
             transfer: Some(Box::pin(async move {
-                stream_batches(&mut session, work, full).await
+                stream_batches(&mut session, work, full).await?;
+                let Some(check) = rewrite_check else {
+                    return Ok(());
+                };
+                let row = session.row(&check.query).await?;
+                check.evaluate(&row.unwrap_or_default())
             })),
             batches,
         };
@@ -255,12 +264,14 @@ impl BulkRead {
             decoder: lines,
             portion: BatchSize::default(),
             row_bytes: INITIAL_ROW_BYTES,
+            rewrite_check: None,
         })
     }
 
-    /// Begins the transaction for all following reads, and returns its snapshot.
-    async fn pin_snapshot(&mut self) -> Result<String> {
-        let sql = format!("{BEGIN_SNAPSHOT}; COPY ({SNAPSHOT_QUERY}) TO STDOUT");
+    /// Begins the transaction for all following reads if necessary, and returns its snapshot.
+    async fn pin_snapshot(&mut self, in_transaction: bool) -> Result<String> {
+        let begin = if in_transaction { "" } else { BEGIN_SNAPSHOT };
+        let sql = format!("{begin}; COPY ({SNAPSHOT_QUERY}) TO STDOUT");
         self.conn.send_query(&sql).await?;
         let mut line = Vec::new();
         let reading = self.conn.fill(|chunk| {
@@ -308,6 +319,13 @@ impl BulkRead {
         if let Some(bytes) = batch.bytes().checked_div(batch.rows()) {
             // Empty values also take space in a batch.
             self.row_bytes = bytes.max(batch.columns() * 8).max(1);
+        }
+        if let Some(check) = self.rewrite_check.take_if(|_| batch.is_empty()) {
+            let row = self
+                .conn
+                .row_within(&check.query, limits::STATEMENT_DEADLINE_MS)
+                .await?;
+            check.evaluate(&row)?;
         }
         Ok((!batch.is_empty()).then_some(batch))
     }
