@@ -5,6 +5,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "sterna/v1/worker.proto",
         "sterna/v1/admin.proto",
         "sterna/v1/raft.proto",
+        "sterna/v1/transfer.proto",
     ];
     for file in files {
         println!("cargo::rerun-if-changed={file}");

@@ -11,6 +11,7 @@ use common::spec::job::JobSpec;
 use common::status::{JobStatus, JobsStatus, SpecStatus};
 use proto::v1;
 use proto::v1::admin_client::AdminClient;
+use proto::v1::transfer_client::TransferClient;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::transport::{Channel, Endpoint};
@@ -27,11 +28,12 @@ const NO_LEADER_DEADLINE: Duration = Duration::from_secs(15);
 /// probably wrong.
 const UNREACHABLE_DEADLINE: Duration = Duration::from_secs(4);
 const REQUEST_DEADLINE: Duration = Duration::from_millis(CONNECT_DEADLINE_MS);
+const POLL_DELAY_PER_TABLE: Duration = Duration::from_micros(250);
 const RETRY_DELAY: Duration = Duration::from_millis(150);
 
 /// An admin API client that fails over between the coordinators of one cluster.
 pub struct ClusterClient {
-    peers: Vec<(String, AdminStub)>,
+    peers: Vec<(String, Channel)>,
 }
 
 /// A failed request, classified by whether it can be retried.
@@ -61,8 +63,7 @@ impl ClusterClient {
             let channel = endpoint
                 .connect_timeout(Duration::from_secs(2))
                 .connect_lazy();
-            let admin = AdminClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-            peers.push((address.clone(), admin));
+            peers.push((address.clone(), channel));
         }
         Ok(ClusterClient { peers })
     }
@@ -73,22 +74,23 @@ impl ClusterClient {
         &self,
         request: impl AsyncFn(AdminStub) -> std::result::Result<Response<v1::JsonReply>, Status>,
     ) -> Result<T> {
-        let reply = self.try_each(&request).await?.into_inner();
-        proto::from_json("response", &reply.json)
-            .map_err(|error| Failure::new(Code::Internal, error.to_string()))
+        let reply = self
+            .try_each(&async |channel: Channel| request(admin_stub(channel)).await)
+            .await?;
+        decode_reply(&reply.into_inner())
     }
 
     async fn try_each<R>(
         &self,
-        request: &impl AsyncFn(AdminStub) -> std::result::Result<Response<R>, Status>,
+        request: &impl AsyncFn(Channel) -> std::result::Result<Response<R>, Status>,
     ) -> Result<Response<R>> {
         let started = Instant::now();
         loop {
             let mut last =
                 Failure::new(Code::NoCoordinator, "no coordinator address was specified");
-            for (address, admin) in &self.peers {
+            for (address, channel) in &self.peers {
                 let deadline = Instant::now() + REQUEST_DEADLINE;
-                let status = match timeout_at(deadline, request(admin.clone())).await {
+                let status = match timeout_at(deadline, request(channel.clone())).await {
                     Ok(Ok(response)) => return Ok(response),
                     Ok(Err(status)) => status,
                     Err(_) => Status::deadline_exceeded("the request timed out"),
@@ -115,12 +117,10 @@ impl ClusterClient {
     }
 
     pub async fn job_status(&self, name: &str) -> Result<JobStatus> {
-        let job = name.to_owned();
-        self.call(async |mut admin: AdminStub| {
-            let job = job.clone();
-            admin.get_job(v1::GetJobRequest { job }).await
-        })
-        .await
+        let reply = self
+            .try_each(&async |channel: Channel| Box::pin(fetch_status(channel, name)).await)
+            .await?;
+        decode_reply(&reply.into_inner())
     }
 
     /// Returns the job's current options.
@@ -217,10 +217,49 @@ impl ClusterClient {
     /// Opens a stream of events, with one JSON object in each message.
     pub async fn events(&self, request: v1::EventsRequest) -> Result<Streaming<v1::JsonReply>> {
         let response = self
-            .try_each(&async |mut admin: AdminStub| admin.events(request.clone()).await)
+            .try_each(&async |channel: Channel| admin_stub(channel).events(request.clone()).await)
             .await?;
         Ok(response.into_inner())
     }
+}
+
+fn admin_stub(channel: Channel) -> AdminStub {
+    AdminClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+fn decode_reply<T: DeserializeOwned>(reply: &v1::JsonReply) -> Result<T> {
+    proto::from_json("response", &reply.json)
+        .map_err(|error| Failure::new(Code::Internal, error.to_string()))
+}
+
+/// Fetches a job's status in pages, or in one message from a coordinator of an older version.
+async fn fetch_status(
+    channel: Channel,
+    job: &str,
+) -> std::result::Result<Response<v1::JsonReply>, Status> {
+    let request = v1::GetJobRequest {
+        job: job.to_owned(),
+    };
+    let mut pages = match TransferClient::new(channel.clone())
+        .get_job_status(request.clone())
+        .await
+    {
+        Err(status) if status.code() == tonic::Code::Unimplemented => {
+            return admin_stub(channel).get_job(request).await;
+        }
+        pages => pages?.into_inner(),
+    };
+    let mut json = Vec::new();
+    while let Some(page) = proto::next_page(&mut pages).await? {
+        json.extend(page);
+    }
+    Ok(Response::new(v1::JsonReply { json }))
+}
+
+/// Returns the delay before a job's status is polled again: `usual`, or longer for a job with many
+/// tables, so that polling takes a constant share of the CPU.
+pub fn poll_interval(status: &JobStatus, usual: Duration) -> Duration {
+    usual.max(POLL_DELAY_PER_TABLE * status.tables.len() as u32)
 }
 
 /// Generates a unique job uid of 32 hexadecimal digits.

@@ -17,10 +17,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
+use common::base::id::JobUid;
 use common::base::limits::{Limits, MESSAGE_BYTES_MAX, REPORT_INBOX_MAX};
+use common::plan::Plan;
 use common::state::State;
 use futures::StreamExt;
 use proto::v1::admin_server::AdminServer;
+use proto::v1::transfer_server::TransferServer;
 use proto::v1::worker_server::WorkerServer;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -32,7 +35,9 @@ use tonic::service::InterceptorLayer;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
-use self::api::{admin_service, http_monitoring, local_user_auth, worker_service};
+use self::api::{
+    admin_service, http_monitoring, local_user_auth, transfer_service, worker_service,
+};
 use self::leader::worker_sessions;
 use self::raft::{Consensus, RaftConfig, RaftRole};
 use self::shared_context::{CoordinatorContext, LogClock};
@@ -206,12 +211,16 @@ async fn serve_grpc(
     };
     let raft = shared.consensus.service();
     let sessions = WorkerServer::new(worker_service::WorkerService::new(shared.clone(), inbox));
+    let transfer = TransferServer::new(transfer_service::TransferService::new(shared.clone()))
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let admin = AdminServer::new(admin_service::AdminService::new(shared));
     let router = Server::builder()
         .layer(InterceptorLayer::new(guard))
         .http2_keepalive_interval(Some(KEEPALIVE))
         .http2_keepalive_timeout(Some(KEEPALIVE))
         .add_service(raft)
+        .add_service(transfer)
         .add_service(
             sessions
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -274,6 +283,18 @@ impl Coordinator {
             if applied.changed().await.is_err() {
                 return;
             }
+        }
+    }
+
+    /// Returns a function that finds the plan of a job at a given revision, for workers that run in
+    /// the same process.
+    pub fn plan_lookup(&self) -> impl Fn(&JobUid, u32) -> Option<Arc<Plan>> + use<> {
+        let consensus = self.shared.consensus.clone();
+        move |uid, revision| {
+            consensus.with_state(|state| {
+                let (_, job) = state.jobs().find(|(_, job)| job.uid == *uid)?;
+                job.plan.clone().filter(|_| job.revision == revision)
+            })
         }
     }
 

@@ -39,3 +39,18 @@ pub fn failure_from_status(status: &tonic::Status) -> Option<common::base::error
     let value = status.metadata().get_bin(FAILURE_KEY)?;
     from_json("failure", &value.to_bytes().ok()?).ok()
 }
+
+/// Reads the next page of a stream, or returns `None` after the last one. Fails if the stream was
+/// cut short.
+pub async fn next_page(
+    pages: &mut tonic::Streaming<v1::Page>,
+) -> Result<Option<Vec<u8>>, tonic::Status> {
+    match pages.message().await? {
+        Some(page) if !page.data.is_empty() => Ok(Some(page.data)),
+        // Read the trailers too: a server closes a connection on which many streams are reset.
+        Some(_) => pages.message().await.map(|_| None),
+        None => Err(tonic::Status::unavailable(
+            "the stream ended before its last page",
+        )),
+    }
+}

@@ -79,7 +79,10 @@ impl EmbeddedCluster {
                 ..WorkerConfig::new(format!("local-{number}"), embedded.addresses(), slots)
             };
             match worker::start(config).await {
-                Ok(worker) => embedded.workers.push(worker),
+                Ok(worker) => {
+                    worker.share_plans(embedded.coordinator.plan_lookup());
+                    embedded.workers.push(worker);
+                }
                 Err(error) => {
                     embedded.stop().await;
                     return Err(Failure::new(Code::Usage, error.to_string()));

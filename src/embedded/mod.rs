@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::cluster::EmbeddedCluster;
 use self::state_dir::StateDir;
 use crate::cli::{GlobalArgs, ProgressMode};
-use crate::cluster_client::ClusterClient;
+use crate::cluster_client::{ClusterClient, poll_interval};
 use crate::config::endpoint_url;
 use crate::output::error::{self, Result};
 use crate::output::progress::ProgressDisplay;
@@ -325,7 +325,7 @@ async fn watch_job(
             progress.print_message(&cdc_status::in_sync_line(follow));
         }
         let interval = (started.elapsed() / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_STEADY);
-        let pause = interval.max(polled_at.elapsed() * 5);
+        let pause = poll_interval(&status, interval).max(polled_at.elapsed() * 5);
         if status.phase.is_ended() {
             return Ok(status);
         }

@@ -15,8 +15,9 @@ mod throttle;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use common::base::id::WorkerId;
+use common::base::id::{JobUid, WorkerId};
 use common::base::limits;
+use common::plan::Plan;
 use common::state::WorkerHello;
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::fault_injection;
@@ -231,6 +232,18 @@ impl WorkerHandle {
     /// Returns the id assigned by the leader, or `None` before registration.
     pub fn id(&self) -> Option<WorkerId> {
         self.stats.borrow().worker
+    }
+
+    /// Lets the worker share large plans with a coordinator in the same process, instead of holding
+    /// a second copy. `find` returns the plan of a job at the given revision.
+    pub fn share_plans(
+        &self,
+        find: impl Fn(&JobUid, u32) -> Option<Arc<Plan>> + Send + Sync + 'static,
+    ) {
+        self.shared
+            .contexts
+            .local_plans
+            .get_or_init(|| Box::new(find));
     }
 
     pub fn figures(&self) -> WorkerStats {

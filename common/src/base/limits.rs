@@ -45,7 +45,15 @@ pub const COMMANDS_PER_ENTRY_MAX: usize = 1_000;
 pub const EVENTS_MAX: usize = 20_000;
 /// Number of finished jobs retained for `sterna jobs`.
 pub const ENDED_JOBS_MAX: usize = 100;
-/// Maximum size of a gRPC message, enough for a catalog with tens of thousands of tables.
+/// Maximum number of tables in a job, including table partitions. Every coordinator holds the plan
+/// in memory, at about 1 KiB per column.
+pub const TABLES_MAX: usize = 100_000;
+/// Number of tables above which a plan is too large to copy or rebuild within a leader tick.
+pub const LARGE_PLAN_TABLES: usize = 1_000;
+/// Size, as JSON, of the pages in which a catalog, a plan or a job's status is transferred. Encoding
+/// one page takes a few milliseconds, which delays no heartbeat.
+pub const PAGE_BYTES: usize = 1 << 20;
+/// Maximum size of a gRPC message. Older versions send a whole catalog or plan in one message.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Size of the chunks in which a Raft snapshot is transferred.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;

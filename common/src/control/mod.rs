@@ -3,5 +3,6 @@
 pub mod cluster_observations;
 pub mod failure_detector;
 pub mod leader_command_batch;
+pub mod planning;
 pub mod scheduler;
 pub mod two_phase_commit;

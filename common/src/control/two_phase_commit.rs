@@ -1,15 +1,15 @@
 //! The leader's side of two-phase commit: decides prepared transactions and converts worker reports
-//! into commands. Also builds the plan of an inspected job.
+//! into commands.
 
-use crate::base::id::{JobId, WorkerId};
+use super::planning::plan_small_job;
+use crate::base::id::WorkerId;
 use crate::base::limits::COMMANDS_PER_ENTRY_MAX;
-use crate::plan;
 use crate::protocol::lease::WorkUnit;
 use crate::protocol::messages::{Ack, WorkUnitOutcome, WorkerReport};
-use crate::state::{Command, Decision, Intent, Job, PartitionStage, Phase, State, TaskStage};
+use crate::state::{Command, Decision, Intent, PartitionStage, Phase, State, TaskStage};
 
-/// Returns a Commit decision for each prepared partition and a plan for each inspected job. `seed`
-/// is fresh entropy, used only for planning.
+/// Returns a Commit decision for each prepared partition and a plan for each small inspected job.
+/// `seed` is fresh entropy, used only for planning.
 pub fn decide_commits_and_plans(state: &State, seed: u64) -> Vec<Command> {
     let mut commands = Vec::new();
     for (id, job) in state.active_jobs() {
@@ -17,7 +17,7 @@ pub fn decide_commits_and_plans(state: &State, seed: u64) -> Vec<Command> {
             continue;
         }
         if job.phase == Phase::Planning && job.intent == Intent::Run {
-            commands.extend(make_plan(state, id, job, seed));
+            commands.extend(plan_small_job(state, id, job, seed));
         }
         for no in &job.index.prepared {
             if commands.len() >= COMMANDS_PER_ENTRY_MAX {
@@ -34,22 +34,6 @@ pub fn decide_commits_and_plans(state: &State, seed: u64) -> Vec<Command> {
         }
     }
     commands
-}
-
-fn make_plan(state: &State, id: JobId, job: &Job, seed: u64) -> Option<Command> {
-    let catalog = job.catalog.as_deref()?.clone();
-    let others = { job.spec.reload.as_ref() }
-        .and_then(|reload| state.job(reload.of)?.plan.as_deref())
-        .map_or(&[][..], |plan| &plan.tables);
-    let planned = if job.spec.purpose.is_migration() {
-        plan::build_plan_among(catalog, &job.spec, seed, state.slots(), others)
-    } else {
-        crate::verify::planner::plan_verification(catalog, &job.spec, seed, state.slots())
-    };
-    Some(match planned {
-        Ok(plan) => Command::AdoptPlan { job: id, plan },
-        Err(failure) => Command::RefusePlan { job: id, failure },
-    })
 }
 
 /// Converts a worker's report into commands. Reports repeat their acknowledgments, so those that

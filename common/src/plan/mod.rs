@@ -7,6 +7,7 @@ pub mod mapping;
 pub mod naming;
 pub mod page_ranges;
 mod page_split_selection;
+pub mod pagination;
 pub mod partitioner;
 pub mod preflight_result;
 pub mod split_and_loss_summary;
@@ -137,6 +138,20 @@ impl TablePlan {
             .collect()
     }
 
+    /// Returns a copy without key bounds; see [`Plan::without_bounds`].
+    pub fn without_bounds(&self) -> TablePlan {
+        TablePlan {
+            source: self.source.clone(),
+            split: self.split.without_bounds(),
+            shaped: self.shaped.clone(),
+            target: self.target.clone(),
+            form: self.form,
+            binary: self.binary,
+            columns: self.columns.clone(),
+            rule: self.rule.clone(),
+        }
+    }
+
     /// Returns whether the table's rule has a row filter.
     pub fn has_filter(&self) -> bool {
         self.rule.as_ref().is_some_and(|rule| rule.filter.is_some())
@@ -183,28 +198,13 @@ impl Plan {
     /// Returns a copy without key bounds, for sending to workers. A large table can have a million
     /// bounds.
     pub fn without_bounds(&self) -> Plan {
-        let unsplit = |table: &TablePlan| TablePlan {
-            source: table.source.clone(),
-            split: table.split.without_bounds(),
-            shaped: table.shaped.clone(),
-            target: table.target.clone(),
-            form: table.form,
-            binary: table.binary,
-            columns: table.columns.clone(),
-            rule: table.rule.clone(),
-        };
         Plan {
-            source: self.source.clone(),
-            target: self.target.clone(),
-            tables: self.tables.iter().map(unsplit).collect(),
+            tables: self.tables.iter().map(TablePlan::without_bounds).collect(),
             objects: self.objects.clone(),
             former: self.former.clone(),
             notes: self.notes.clone(),
-            follow: self.follow,
             schema_differences: self.schema_differences.clone(),
-            surveyed: self.surveyed,
-            snapshot: self.snapshot,
-            strategy: self.strategy.clone(),
+            ..self.header()
         }
     }
 

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::error_code::{ErrorClass, Failure};
 use crate::base::id::{JobId, JobUid, Millis, PartitionNo, TaskNo, WorkerId};
 use crate::cutover::Side;
+use crate::plan::pagination::{CatalogPage, PlanPage};
 use crate::plan::{LoadSummary, Plan};
 use crate::protocol::lease::{Epoch, Lease};
 use crate::protocol::task::TaskResult;
@@ -48,6 +49,15 @@ pub struct WorkerHello {
     pub incarnation: u64,
     pub slots: u32,
     pub version: String,
+}
+
+/// Identifies one run of the planner for a large job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanAttempt {
+    pub job: JobId,
+    /// The job's number of tasks, which grows with every new inspection.
+    pub tasks: u32,
+    pub seed: u64,
 }
 
 /// A change to the replicated state. Every command either takes effect or is rejected without
@@ -197,6 +207,24 @@ pub enum Command {
     AdoptPlan {
         job: JobId,
         plan: Plan,
+    },
+    /// Store one page of a large catalog. The result of the inspect task then holds only the header.
+    StageCatalogPage {
+        lease: Lease,
+        index: u32,
+        page: CatalogPage,
+    },
+    /// Store one page of a large plan.
+    StagePlanPage {
+        attempt: PlanAttempt,
+        index: u32,
+        page: PlanPage,
+    },
+    /// Adopt the plan that consists of `header` and exactly this many staged pages.
+    AdoptStagedPlan {
+        attempt: PlanAttempt,
+        pages: u32,
+        header: Plan,
     },
     /// Fail a job because planning found errors. No database has been changed.
     RefusePlan {

@@ -11,6 +11,7 @@ mod cutover;
 mod event;
 mod invariants;
 mod job;
+mod staged_pages;
 mod verify;
 mod worker_membership;
 
@@ -18,7 +19,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::command::{Applied, Command, Decision, Entry, Intent, Rejected, WorkerHello};
+pub use self::command::{
+    Applied, Command, Decision, Entry, Intent, PlanAttempt, Rejected, WorkerHello,
+};
 pub use self::copy::partition_state::{DecidedTransaction, Partition, PartitionStage};
 pub use self::cutover::attempt::{CutoverAttempt, CutoverStep};
 pub use self::cutover::{cutover_refusal, downtime_exceeded};
@@ -28,6 +31,7 @@ pub use self::job::ended_job_retention::RetiredJob;
 pub use self::job::phase::{Ending, Phase};
 pub use self::job::task_state::{Task, TaskStage};
 pub use self::job::{CopyConsistency, Job, TableTotals};
+use self::staged_pages::{StagedCatalog, StagedPlan};
 pub use self::worker_membership::Worker;
 use crate::base::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
 use crate::base::limits::EVENTS_MAX;
@@ -45,6 +49,11 @@ pub struct State {
     /// Completed migrations that were evicted from `jobs`, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     retired: BTreeMap<String, RetiredJob>,
+    /// The pages of large catalogs and plans, kept until planning ends.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    staged_catalogs: BTreeMap<JobId, StagedCatalog>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    staged_plans: BTreeMap<JobId, StagedPlan>,
     workers: BTreeMap<WorkerId, Worker>,
     /// An index of the workers by their unique names.
     #[serde(skip)]
@@ -64,7 +73,12 @@ impl State {
         entry
             .commands
             .into_iter()
-            .map(|command| self.apply(command).inspect(|_| self.step_snapshots()))
+            .map(|command| {
+                self.apply(command).inspect(|_| {
+                    self.step_snapshots();
+                    self.discard_unused_pages();
+                })
+            })
             .collect()
     }
 
@@ -122,6 +136,19 @@ impl State {
             Command::Release { lease } => self.release(lease),
             Command::RecordTask { lease, result } => self.record_task(lease, result),
             Command::AdoptPlan { job, plan } => self.adopt_plan(job, plan),
+            Command::StageCatalogPage { lease, index, page } => {
+                self.stage_catalog_page(lease, index, page)
+            }
+            Command::StagePlanPage {
+                attempt,
+                index,
+                page,
+            } => self.stage_plan_page(attempt, index, page),
+            Command::AdoptStagedPlan {
+                attempt,
+                pages,
+                header,
+            } => self.adopt_staged_plan(attempt, pages, header),
             Command::RefusePlan { job, failure } => self.refuse_plan(job, failure),
         }
     }
@@ -143,6 +170,8 @@ impl State {
             jobs: self.jobs.clone(),
             // No command depends on retired jobs.
             retired: BTreeMap::new(),
+            staged_catalogs: self.staged_catalogs.clone(),
+            staged_plans: self.staged_plans.clone(),
             workers: self.workers.clone(),
             names: self.names.clone(),
             next_job: self.next_job,

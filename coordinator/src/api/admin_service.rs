@@ -269,7 +269,7 @@ impl AdminService {
         self.job_status_reply(job)
     }
 
-    async fn show_job(&self, request: v1::GetJobRequest) -> Reply {
+    pub(super) async fn show_job(&self, request: v1::GetJobRequest) -> Reply {
         self.shared.confirm_leadership().await?;
         let retired = |state: &State| {
             let job = state.retired_job(&request.job)?;
@@ -277,7 +277,7 @@ impl AdminService {
         };
         match self.shared.consensus.with_state(retired) {
             Some(reply) => Ok(reply),
-            None => self.job_status_reply(self.find_job(&request.job)?),
+            None => Ok(json_reply(&self.job_status(self.find_job(&request.job)?)?)),
         }
     }
 
@@ -412,16 +412,29 @@ impl AdminService {
         found.ok_or_else(|| no_such_job(name))
     }
 
+    /// Builds the response to a command. The command has taken effect, so the response omits the
+    /// tables and notes rather than exceed the message size.
     fn job_status_reply(&self, id: JobId) -> Reply {
+        let mut status = self.job_status(id)?;
+        let reply = json_reply(&status);
+        if reply.get_ref().json.len() < MESSAGE_BYTES_MAX {
+            return Ok(reply);
+        }
+        status.tables.clear();
+        status.notes = vec!["run `sterna status` for the tables and notes of this job".to_owned()];
+        Ok(json_reply(&status))
+    }
+
+    fn job_status(&self, id: JobId) -> Result<status::JobStatus, Status> {
         let read = |state: &State| {
             let job = state.job(id)?;
             let status = |view: &_| status::job_status(state, id, job, Some(view));
             Some(self.shared.with_view(status))
         };
-        match self.shared.consensus.with_state(read) {
-            Some(status) => Ok(json_reply(&status)),
-            None => Err(no_such_job(&id.to_string())),
-        }
+        self.shared
+            .consensus
+            .with_state(read)
+            .ok_or_else(|| no_such_job(&id.to_string()))
     }
 
     fn stream_events(&self, request: v1::EventsRequest) -> Result<Response<EventStream>, Status> {

@@ -8,4 +8,5 @@ mod leader_forwarding;
 pub(crate) mod local_user_auth;
 pub(crate) mod request_validation;
 mod socket_owner;
+pub(crate) mod transfer_service;
 pub(crate) mod worker_service;

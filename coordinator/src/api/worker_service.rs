@@ -13,6 +13,7 @@ use common::base::id::{JobId, JobUid, TableNo};
 use common::base::limits::MESSAGE_BYTES_MAX;
 use common::plan::Plan;
 use common::protocol::messages::{JobContext, WorkerReport};
+use common::state::Job;
 use futures::{Stream, stream};
 use proto::v1;
 use proto::v1::worker_client::WorkerClient;
@@ -123,27 +124,34 @@ fn find_job_context(
     request: &v1::FetchJobRequest,
 ) -> Option<JobContext> {
     let uid = JobUid::parse(&request.job_uid)?;
-    shared.consensus.with_state(|state| {
+    let (mut context, plan) = shared.consensus.with_state(|state| {
         let job = state.job(JobId(request.job)).filter(|job| job.uid == uid)?;
-        Some(JobContext {
-            uid,
-            revision: job.revision,
-            spec: job.spec.clone(),
-            plan: job.plan.as_deref().map(Plan::without_bounds),
-            partitions: (0..job.totals.len() as u32)
-                .map(|table| {
-                    let (first, end) = job.planned_of(TableNo(table));
-                    end - first
-                })
-                .collect(),
-            servers: job.expected_servers(),
-            committed_partitions: (job.committed() as usize == job.partitions().len())
-                .then(|| job.committed()),
-        })
-    })
+        Some((job_header(job), job.plan.clone()))
+    })?;
+    context.plan = plan.as_deref().map(Plan::without_bounds);
+    Some(context)
 }
 
-fn job_context_reply(context: &JobContext) -> Response<v1::FetchJobReply> {
+/// Returns the context of a job with only the header of its plan.
+pub(super) fn job_header(job: &Job) -> JobContext {
+    JobContext {
+        uid: job.uid.clone(),
+        revision: job.revision,
+        spec: job.spec.clone(),
+        plan: job.plan.as_deref().map(Plan::header),
+        partitions: (0..job.totals.len() as u32)
+            .map(|table| {
+                let (first, end) = job.planned_of(TableNo(table));
+                end - first
+            })
+            .collect(),
+        servers: job.expected_servers(),
+        committed_partitions: (job.committed() as usize == job.partitions().len())
+            .then(|| job.committed()),
+    }
+}
+
+pub(super) fn job_context_reply(context: &JobContext) -> Response<v1::FetchJobReply> {
     Response::new(v1::FetchJobReply {
         context: proto::to_json(context),
     })

@@ -5,6 +5,7 @@
 //! is kept between terms: the replicated state holds everything durable, and workers repeat their
 //! reports.
 
+mod background_planning;
 pub(crate) mod worker_sessions;
 
 use std::sync::atomic::Ordering;
@@ -71,10 +72,12 @@ impl LeaderLoop {
             let role = self.role.borrow_and_update().clone();
             if role.leading {
                 tracing::info!(term = role.term, "became the leader");
+                let planning = background_planning::plan_large_jobs(self.shared.clone());
                 // Cancelling is safe: the next leader derives any unfinished work from the state.
                 tokio::select! {
                     () = stop.cancelled() => {}
                     () = self.run_term(role.term) => {}
+                    () = planning => {}
                 }
                 self.shared.with_view_mut(|view| {
                     view.workers.clear();

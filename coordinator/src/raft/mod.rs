@@ -265,7 +265,10 @@ impl Consensus {
         let large = |command: &Command| {
             matches!(
                 command,
-                Command::AdoptPlan { .. } | Command::RecordTask { .. }
+                Command::AdoptPlan { .. }
+                    | Command::StageCatalogPage { .. }
+                    | Command::StagePlanPage { .. }
+                    | Command::RecordTask { .. }
             )
         };
         let entry = Entry { at, commands };

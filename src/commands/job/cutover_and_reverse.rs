@@ -13,7 +13,7 @@ use common::status::{CutoverStatus, JobStatus};
 use tokio::time::sleep;
 
 use crate::cli::{CutoverAction, CutoverArgs, GlobalArgs, OutputFormat, SwitchArgs};
-use crate::cluster_client::ClusterClient;
+use crate::cluster_client::{ClusterClient, poll_interval};
 use crate::output::error::Result;
 use crate::output::{self, cdc_status, confirmation};
 use crate::signals::Signals;
@@ -289,7 +289,7 @@ async fn wait_for_cutover(
             }
             None => return Ok(status),
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(poll_interval(&status, POLL_INTERVAL)).await;
     }
 }
 

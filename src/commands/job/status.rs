@@ -7,7 +7,7 @@ use common::state::{Intent, Phase};
 use common::status::JobStatus;
 
 use crate::cli::{GlobalArgs, OutputFormat, StatusArgs};
-use crate::cluster_client::ClusterClient;
+use crate::cluster_client::{ClusterClient, poll_interval};
 use crate::output::error::{self, Result};
 use crate::output::{self, cdc_status, note_merging, verify_report};
 use crate::signals::Signals;
@@ -30,7 +30,7 @@ pub async fn run(
             return Ok(0);
         }
         tokio::select! {
-            () = tokio::time::sleep(WATCH_INTERVAL) => {}
+            () = tokio::time::sleep(poll_interval(&status, WATCH_INTERVAL)) => {}
             stop = signals.wait_for_stop() => return Ok(stop.exit_code()),
         }
     }

@@ -10,7 +10,7 @@ use common::status::JobStatus;
 use tokio::time::{Instant, sleep_until};
 
 use crate::cli::{GlobalArgs, OutputFormat, WaitArgs};
-use crate::cluster_client::ClusterClient;
+use crate::cluster_client::{ClusterClient, poll_interval};
 use crate::output;
 use crate::output::error::Result;
 use crate::signals::Signals;
@@ -88,7 +88,10 @@ async fn poll_until_phase(
             let what = format!("job {job} has not reached phase {phase}; its phase is {at}");
             return Err(Failure::new(Code::TimedOut, what));
         }
-        sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
+        let delay = last
+            .as_ref()
+            .map_or(POLL_INTERVAL, |last| poll_interval(last, POLL_INTERVAL));
+        sleep_until(deadline.min(Instant::now() + delay)).await;
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{report_result, to_verify_spec, validate_spec, verify_options};
 use crate::cli::{GlobalArgs, VerifyArgs};
-use crate::cluster_client::{ClusterClient, new_uid};
+use crate::cluster_client::{ClusterClient, new_uid, poll_interval};
 use crate::config::job_builder;
 use crate::output::error::{self, Result};
 use crate::output::progress::ProgressDisplay;
@@ -203,9 +203,11 @@ async fn wait_for_end(
 ) -> Result<JobStatus> {
     let deadline = Instant::now() + timeout;
     let lost = |failure: &Failure| matches!(failure.code, Code::NoLeader | Code::NoCoordinator);
+    let mut delay = POLL_INTERVAL;
     loop {
         match client.job_status(name).await {
             Ok(status) => {
+                delay = poll_interval(&status, POLL_INTERVAL);
                 progress.update(&status);
                 if status.phase.is_ended() {
                     return Ok(status);
@@ -220,7 +222,7 @@ async fn wait_for_end(
             let fix = format!("the job is still running; to keep waiting: sterna verify -j {name}");
             return Err(Failure::new(Code::TimedOut, what).fix(fix));
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(delay).await;
     }
 }
 

@@ -1,33 +1,38 @@
-//! Caches job contexts (specification and plan). A context is fetched from the leader when a work
-//! unit first needs it, and is evicted some time after the job's last work unit. Fetching waits
-//! through a leader change, up to a deadline.
+//! Caches jobs and their plans. A job's header is fetched from the leader when a work unit first
+//! needs it, and is evicted some time after the job's last work unit. The whole plan is fetched
+//! only if it is small or a task needs it; other work units fetch just their own tables.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use common::base::error_code::Code;
-use common::base::id::{JobId, JobUid};
-use common::base::limits;
+use common::base::id::{JobId, JobUid, TableNo};
+use common::base::limits::LARGE_PLAN_TABLES;
+use common::plan::Plan;
 use common::protocol::messages::JobContext;
-use connector_base::{Error, Result};
-use proto::v1;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use connector_base::Result;
+use tokio::sync::{OnceCell, watch};
+use tokio::time::Instant;
+use tonic::Status;
 use tonic::transport::Channel;
 
-use super::leader_discovery;
+use super::loaded_job::{LoadedJob, PlanScope, TablePlans};
 use super::server_instance_pins::ServerPins;
+use super::transfer_client::{Retry, RpcResult, TransferClient};
 
-const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Time for which an unused context stays cached, to bridge the gaps between a job's work units.
-/// Refetching a plan with thousands of small tables took longer than copying their rows.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A plan of at most this many tables is fetched whole, which saves a round trip per work unit.
+const SMALL_PLAN_TABLES: usize = 128;
 
-/// A cached job context, and the time at which this worker last had a work unit of the job.
+/// Looks up a plan, by job and revision, in a coordinator that runs in the same process.
+pub type LocalPlans = Box<dyn Fn(&JobUid, u32) -> Option<Arc<Plan>> + Send + Sync>;
+
+/// One revision of a job, and the time at which this worker last had a work unit of the job.
+#[derive(Clone)]
 struct CachedJob {
-    context: Arc<JobContext>,
+    header: LoadedJob,
+    whole_plan: Arc<OnceCell<Arc<Plan>>>,
     last_used: Instant,
     /// The pinned servers, shared by the job's work units so that all of them learn of a server
     /// restart.
@@ -37,9 +42,10 @@ struct CachedJob {
 /// A cache of job contexts. The worker's session supplies the channel to the current leader.
 pub struct JobContextCache {
     cache: Mutex<BTreeMap<(JobId, JobUid), CachedJob>>,
-    /// Lock held during a fetch, so that concurrent work units of a new job cause only one request.
+    /// Lock held while a header is fetched, so that concurrent work units cause only one request.
     fetching: tokio::sync::Mutex<()>,
-    leader: watch::Receiver<Option<Channel>>,
+    pub transfer: TransferClient,
+    pub local_plans: OnceLock<LocalPlans>,
 }
 
 impl JobContextCache {
@@ -47,40 +53,120 @@ impl JobContextCache {
         JobContextCache {
             cache: Mutex::new(BTreeMap::new()),
             fetching: tokio::sync::Mutex::new(()),
-            leader,
+            transfer: TransferClient::new(leader),
+            local_plans: OnceLock::new(),
         }
     }
 
-    /// Returns the job's context at `revision` or later. If `planned` is true, waits for a context
-    /// that includes the plan.
+    /// Returns the job at `revision` or later, with at least the part of its plan in `scope`.
     pub async fn get(
         &self,
         job: JobId,
         uid: &JobUid,
-        (revision, planned): (u32, bool),
-    ) -> Result<Arc<JobContext>> {
-        let deadline = Instant::now() + Duration::from_millis(limits::CONTEXT_DEADLINE_MS);
-        let timed_out = |_| {
-            let what = format!("timed out fetching job {job} from the coordinator");
-            Error::transient(Code::NoLeader, what)
-        };
-        if let Some(known) = self.get_cached(job, uid, (revision, planned)) {
+        revision: u32,
+        scope: &PlanScope,
+    ) -> Result<Arc<LoadedJob>> {
+        let mut retry = Retry::new("fetch the plan of", job);
+        let required = (revision, *scope != PlanScope::Unplanned);
+        let mut refresh = false;
+        loop {
+            let loaded = match Box::pin(self.header(job, uid, required, refresh)).await {
+                Ok(known) => Box::pin(self.load(job, &known, scope)).await,
+                Err(status) => Err(status),
+            };
+            match loaded {
+                Ok(loaded) => return Ok(Arc::new(loaded)),
+                Err(status) => retry.wait_after(status).await?,
+            }
+            // The job may have a new revision, or the cluster a new leader.
+            refresh = true;
+        }
+    }
+
+    async fn header(
+        &self,
+        job: JobId,
+        uid: &JobUid,
+        required: (u32, bool),
+        refresh: bool,
+    ) -> RpcResult<CachedJob> {
+        let cached = || self.get_cached(job, uid, required).filter(|_| !refresh);
+        if let Some(known) = cached() {
             return Ok(known);
         }
-        let lock = timeout_at(deadline, self.fetching.lock());
-        let _guard = lock.await.map_err(timed_out)?;
-        if let Some(known) = self.get_cached(job, uid, (revision, planned)) {
+        let _guard = self.fetching.lock().await;
+        if let Some(known) = cached() {
             return Ok(known);
         }
-        let fetched = timeout_at(deadline, self.fetch(job, uid, (revision, planned)));
-        let context = Arc::new(fetched.await.map_err(timed_out)??);
-        let known = CachedJob {
-            context: Arc::clone(&context),
-            last_used: Instant::now(),
-            pins: pins_of(&context),
+        let (context, whole_plan) = self.transfer.fetch_header(job, uid).await?;
+        let is_known = self
+            .get_cached(job, uid, (context.revision, context.plan.is_some()))
+            .is_some();
+        if !is_known || whole_plan.is_some() {
+            let fetched = CachedJob {
+                pins: pins_of(&context),
+                header: LoadedJob::from_header(context),
+                whole_plan: Arc::new(OnceCell::new_with(whole_plan.map(Arc::new))),
+                last_used: Instant::now(),
+            };
+            self.cache().insert((job, uid.clone()), fetched);
+        }
+        self.get_cached(job, uid, required)
+            .ok_or_else(older_revision)
+    }
+
+    async fn load(&self, job: JobId, known: &CachedJob, scope: &PlanScope) -> RpcResult<LoadedJob> {
+        let header = &known.header;
+        let Some(plan) = header
+            .plan
+            .as_deref()
+            .filter(|_| *scope != PlanScope::Unplanned)
+        else {
+            return Ok(header.clone());
         };
-        self.cache().insert((job, uid.clone()), known);
-        Ok(context)
+        let tables: Vec<TableNo> = match scope {
+            // The staging tables of a reload are derived from its whole plan.
+            PlanScope::Tables(tables) if header.spec.reload.is_none() => {
+                tables.iter().copied().collect()
+            }
+            _ => return Ok(header.with_whole_plan(self.whole_plan(job, known, plan).await?)),
+        };
+        let own: TablePlans = if tables.is_empty() {
+            TablePlans::new()
+        } else if known.whole_plan.initialized() || header.partitions.len() <= SMALL_PLAN_TABLES {
+            let whole = self.whole_plan(job, known, plan).await?;
+            let copy = |no: TableNo| Some((no, whole.tables.get(no.0 as usize)?.without_bounds()));
+            tables.into_iter().filter_map(copy).collect()
+        } else {
+            let fetched = self.transfer.fetch_tables(job, header, &tables).await?;
+            tables.into_iter().zip(fetched).collect()
+        };
+        Ok(header.with_tables(own))
+    }
+
+    async fn whole_plan(
+        &self,
+        job: JobId,
+        known: &CachedJob,
+        plan_header: &Plan,
+    ) -> RpcResult<Arc<Plan>> {
+        let header = &known.header;
+        let fetch = || async move {
+            let local = self
+                .local_plans
+                .get()
+                .and_then(|find| find(&header.uid, header.revision));
+            // The coordinator's plan includes the key bounds, which can outweigh a few tables.
+            match local.filter(|plan| plan.tables.len() > LARGE_PLAN_TABLES) {
+                Some(plan) => Ok(plan),
+                None => self
+                    .transfer
+                    .fetch_plan(job, header, plan_header.clone())
+                    .await
+                    .map(Arc::new),
+            }
+        };
+        known.whole_plan.get_or_try_init(fetch).await.cloned()
     }
 
     /// Returns the server instances that the job's connections must reach.
@@ -100,20 +186,19 @@ impl JobContextCache {
         if context.committed_partitions.is_some() {
             return Ok(context.committed_partitions);
         }
-        let deadline = Duration::from_millis(limits::CONTEXT_DEADLINE_MS);
-        let fetching = self.fetch(job, &context.uid, (context.revision, true));
-        let late = |_| {
-            Error::transient(
-                Code::NoLeader,
-                format!("timed out fetching job {job} from the coordinator"),
-            )
+        let mut retry = Retry::new("fetch the progress of", job);
+        let committed = loop {
+            let status = match Box::pin(self.transfer.fetch_header(job, &context.uid)).await {
+                Ok((now, _)) if now.revision >= context.revision && now.plan.is_some() => {
+                    break now.committed_partitions;
+                }
+                Ok(_) => older_revision(),
+                Err(status) => status,
+            };
+            retry.wait_after(status).await?;
         };
-        let committed = timeout(deadline, fetching)
-            .await
-            .map_err(late)??
-            .committed_partitions;
         if let Some(known) = self.cache().get_mut(&(job, context.uid.clone())) {
-            Arc::make_mut(&mut known.context).committed_partitions = committed;
+            known.header.set_committed_partitions(committed);
         }
         Ok(committed)
     }
@@ -123,7 +208,7 @@ impl JobContextCache {
     pub fn target_url(&self, job: JobId, uid: &JobUid) -> String {
         let known = self.get_cached(job, uid, (0, false));
         known
-            .map(|context| context.spec.target.url.clone())
+            .map(|known| known.header.spec.target.url.clone())
             .unwrap_or_default()
     }
 
@@ -146,59 +231,16 @@ impl JobContextCache {
         &self,
         job: JobId,
         uid: &JobUid,
-        required: (u32, bool),
-    ) -> Option<Arc<JobContext>> {
+        (revision, planned): (u32, bool),
+    ) -> Option<CachedJob> {
         let cache = self.cache();
-        let known = &cache.get(&(job, uid.clone()))?.context;
-        is_recent_enough(known, required).then(|| Arc::clone(known))
+        let known = cache.get(&(job, uid.clone()))?;
+        let header = &known.header;
+        (header.revision >= revision && (header.plan.is_some() || !planned)).then(|| known.clone())
     }
 
     fn cache(&self) -> MutexGuard<'_, BTreeMap<(JobId, JobUid), CachedJob>> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    async fn fetch(&self, job: JobId, uid: &JobUid, required: (u32, bool)) -> Result<JobContext> {
-        let mut leader = self.leader.clone();
-        loop {
-            let channel = match leader.wait_for(Option::is_some).await {
-                Ok(channel) => channel.clone(),
-                Err(_) => {
-                    let what = "this worker is stopping";
-                    return Err(Error::transient(Code::NoLeader, what));
-                }
-            };
-            let Some(channel) = channel else { continue };
-            let request = v1::FetchJobRequest {
-                job: job.0,
-                job_uid: uid.to_string(),
-            };
-            let answer = timeout(
-                FETCH_TIMEOUT,
-                leader_discovery::client(channel).fetch_job(request),
-            )
-            .await;
-            match answer {
-                Ok(Ok(reply)) => {
-                    let bytes = reply.into_inner().context;
-                    let context: JobContext = proto::from_json("context", &bytes)
-                        .map_err(|error| Error::permanent(Code::Internal, error.to_string()))?;
-                    let context = context.as_planned();
-                    // A lagging coordinator may return an older revision of the job.
-                    if is_recent_enough(&context, required) {
-                        return Ok(context);
-                    }
-                }
-                Ok(Err(status)) if status.code() == tonic::Code::NotFound => {
-                    let what = format!("job {job} does not exist on the leader");
-                    return Err(Error::transient(Code::NoSuchJob, what));
-                }
-                Ok(Err(status)) => {
-                    tracing::debug!(%job, %status, "cannot fetch the job context; retrying")
-                }
-                Err(_) => tracing::debug!(%job, "timed out fetching the job context; retrying"),
-            }
-            sleep(RETRY_DELAY).await;
-        }
     }
 }
 
@@ -210,8 +252,8 @@ fn pins_of(context: &JobContext) -> ServerPins {
         .unwrap_or_default()
 }
 
-fn is_recent_enough(context: &JobContext, (revision, planned): (u32, bool)) -> bool {
-    context.revision >= revision && (context.plan.is_some() || !planned)
+fn older_revision() -> Status {
+    Status::aborted("the coordinator has only an older revision of the job")
 }
 
 #[cfg(test)]
@@ -239,7 +281,8 @@ mod tests {
             committed_partitions: None,
         };
         let known = CachedJob {
-            context: Arc::new(context),
+            header: LoadedJob::from_header(context),
+            whole_plan: Arc::default(),
             last_used: started,
             pins: ServerPins::default(),
         };

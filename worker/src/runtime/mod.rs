@@ -4,6 +4,7 @@
 pub(crate) mod job_cache;
 pub(crate) mod leader_discovery;
 pub(crate) mod leader_session;
+pub(crate) mod loaded_job;
 pub(crate) mod lock_wait_monitor;
 pub(crate) mod metrics;
 pub(crate) mod progress_meter;
@@ -11,5 +12,6 @@ mod replication_lag;
 pub(crate) mod server_instance_pins;
 pub(crate) mod slot_in_use_session;
 pub(crate) mod snapshot_registry;
+pub(crate) mod transfer_client;
 pub(crate) mod work_unit_context;
 pub(crate) mod work_unit_runner;

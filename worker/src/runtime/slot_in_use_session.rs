@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use common::base::id::{JobId, JobUid};
 use common::cdc::FollowMode;
-use common::protocol::messages::JobContext;
 use connector_base::{Connector, Result};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+
+use super::loaded_job::LoadedJob;
 
 /// Delay before reconnecting to an unreachable source.
 const RECONNECT_DELAY: Duration = Duration::from_secs(2);
@@ -39,7 +40,7 @@ impl SourcePresence {
     pub fn ensure_session(
         &self,
         no: JobId,
-        job: &JobContext,
+        job: &LoadedJob,
         open: impl FnOnce() -> Result<Box<dyn Connector>>,
     ) {
         let off = FollowMode::Off;

@@ -7,7 +7,7 @@ use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::TableNo;
 use common::plan::{LoadSummary, Plan, TablePlan};
 use common::protocol::lease::{Epoch, Lease, TxnId, WorkUnit};
-use common::protocol::messages::{Directive, JobContext, WorkUnitOutcome};
+use common::protocol::messages::{Directive, WorkUnitOutcome};
 use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::SchemaObject;
 use common::throttle::MonitoredSide;
@@ -19,6 +19,7 @@ use connector_base::{Connector, DdlRequest, Error, LeaseCheck, Result, Role};
 use tokio::sync::{mpsc, watch};
 
 use super::job_cache::JobContextCache;
+use super::loaded_job::{LoadedJob, PlanScope};
 use super::metrics::WorkerMetrics;
 use super::progress_meter::{ProgressMeter, WaitOn};
 use super::server_instance_pins::ServerPins;
@@ -66,7 +67,7 @@ pub struct UnitInput {
 /// The lease, job and worker services available to a running work unit.
 pub struct TaskContext {
     pub lease: Lease,
-    pub job: Arc<JobContext>,
+    pub job: Arc<LoadedJob>,
     pub shared: Arc<WorkerServices>,
     pub meter: Arc<ProgressMeter>,
     pub signal: watch::Receiver<UnitSignal>,
@@ -100,9 +101,23 @@ impl TaskContext {
             .open(Role::Target, &self.job.spec, &self.shared.secrets)
     }
 
+    /// Returns the job with its whole plan, which is fetched if it is outside the unit's scope.
+    pub async fn whole_job(&self) -> Result<Arc<LoadedJob>> {
+        let job = &self.job;
+        if job.own_tables.is_none() {
+            return Ok(Arc::clone(job));
+        }
+        self.shared
+            .contexts
+            .get(self.lease.job, &job.uid, job.revision, &PlanScope::Whole)
+            .await
+    }
+
+    /// Returns the plan. Its lists are empty unless the work unit has [`PlanScope::Whole`]; other
+    /// units use [`TaskContext::table`].
     pub fn plan(&self) -> Result<&Plan> {
         let missing = || Error::transient(Code::Internal, "the job has no plan yet");
-        self.job.plan.as_ref().ok_or_else(missing)
+        self.job.plan.as_deref().ok_or_else(missing)
     }
 
     /// Returns the snapshot in which the source must be read, or `None` unless the job is in
@@ -122,8 +137,10 @@ impl TaskContext {
                 format!("table {no} is not in the job's plan"),
             )
         };
-        let table = self.plan()?.tables.get(no.0 as usize);
-        table.cloned().ok_or_else(missing)
+        self.job
+            .table(no)
+            .map(TablePlan::without_bounds)
+            .ok_or_else(missing)
     }
 
     /// Returns a handle for checking that this work unit's lease is still valid.

@@ -6,6 +6,7 @@ mod cleanup;
 mod copy;
 pub mod cutover;
 pub(crate) mod inspect;
+mod plan_scope;
 mod schema;
 mod verify;
 
@@ -15,7 +16,7 @@ use common::base::fault_injection::Fault;
 use common::cdc::FollowMode;
 use common::cutover::CutoverOperation;
 use common::plan::Plan;
-use common::protocol::messages::{Directive, JobContext, WorkOrder, WorkUnitOutcome};
+use common::protocol::messages::{Directive, WorkOrder, WorkUnitOutcome};
 use common::protocol::task::{TaskKind, TaskResult};
 use common::throttle::{self, ThrottleClass};
 use connector_base::shared::commit_and_stop_signals::wait_for_stop;
@@ -38,6 +39,7 @@ use self::verify::{
     table_digest,
 };
 use crate::connector;
+use crate::runtime::loaded_job::{LoadedJob, TablePlans};
 use crate::runtime::lock_wait_monitor;
 use crate::runtime::server_instance_pins::ServerPins;
 use crate::runtime::work_unit_context::{
@@ -107,13 +109,12 @@ pub fn run(input: UnitInput) -> BoxFuture<'static, UnitExit> {
 async fn fetch_job(
     directive: &Directive,
     shared: &WorkerServices,
-) -> Result<(Arc<JobContext>, ServerPins)> {
-    let planned = match &directive.order {
-        WorkOrder::Prepare { .. } | WorkOrder::PrepareGroup { .. } | WorkOrder::Commit => true,
-        WorkOrder::Run { task } => needs_plan(task),
-    };
-    let (id, required) = (directive.lease.job, (directive.revision, planned));
-    let job = shared.contexts.get(id, &directive.uid, required).await?;
+) -> Result<(Arc<LoadedJob>, ServerPins)> {
+    let (id, scope) = (directive.lease.job, plan_scope::for_order(&directive.order));
+    let job = shared
+        .contexts
+        .get(id, &directive.uid, directive.revision, &scope)
+        .await?;
     fault_injection::point(Fault::WorkerAfterContext).await?;
     let pins = shared.contexts.pins(id, &job).for_order(&directive.order);
     let job = match &directive.order {
@@ -218,10 +219,10 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
 /// with the schema changes applied during CDC.
 async fn context_for_task(
     task: &TaskKind,
-    job: Arc<JobContext>,
+    job: Arc<LoadedJob>,
     shared: &WorkerServices,
     pins: &ServerPins,
-) -> Result<Arc<JobContext>> {
+) -> Result<Arc<LoadedJob>> {
     match task {
         // If the target is unreachable, use the tables of the original plan.
         TaskKind::Cutover(step) if matches!(step.act, CutoverOperation::Lift { .. }) => {
@@ -235,24 +236,24 @@ async fn context_for_task(
 }
 
 /// Redirects the plan of a reload job to its staging tables. Other jobs are returned unchanged.
-fn with_staging_tables(job: Arc<JobContext>) -> Arc<JobContext> {
-    let (Some(reload), Some(plan)) = (&job.spec.reload, &job.plan) else {
+fn with_staging_tables(job: Arc<LoadedJob>) -> Arc<LoadedJob> {
+    let (Some(reload), None) = (&job.spec.reload, &job.own_tables) else {
         return job;
     };
-    let mut staged = JobContext::clone(&job);
-    staged.plan = Some(connector::staging_plan(plan, reload));
-    Arc::new(staged)
+    Arc::new(job.with_derived_plan(&TablePlans::new(), |plan| {
+        connector::staging_plan(plan, reload)
+    }))
 }
 
 /// Updates the job's plan with the altered and added tables recorded in the target's CDC
 /// checkpoint.
 async fn with_altered_tables(
-    job: Arc<JobContext>,
+    job: Arc<LoadedJob>,
     shared: &WorkerServices,
     pins: &ServerPins,
-) -> Result<Arc<JobContext>> {
+) -> Result<Arc<LoadedJob>> {
     let follows = |plan: &Plan| plan.follow != FollowMode::Off;
-    if !job.plan.as_ref().is_some_and(follows) || job.spec.reload.is_some() {
+    if !job.plan.as_deref().is_some_and(follows) || job.spec.reload.is_some() {
         return Ok(with_staging_tables(job));
     }
     let target = pins.open(Role::Target, &job.spec, &shared.secrets)?;
@@ -260,38 +261,18 @@ async fn with_altered_tables(
     let Some(checkpoint) = checkpoint.filter(|checkpoint| !checkpoint.altered.is_empty()) else {
         return Ok(job);
     };
-    let mut job = JobContext::clone(&job);
-    if let Some(plan) = &mut job.plan {
-        cdc::update_plans(&mut plan.tables, &checkpoint);
+    if let Some(own) = &job.own_tables {
+        let tables = own.clone().into_iter().chain(checkpoint.altered);
+        return Ok(Arc::new(job.with_tables(tables.collect())));
     }
-    Ok(Arc::new(job))
-}
-
-fn needs_plan(kind: &TaskKind) -> bool {
-    match kind {
-        TaskKind::Inspect { .. } | TaskKind::Resolve { .. } | TaskKind::Release => false,
-        TaskKind::Create
-        | TaskKind::Secure
-        | TaskKind::Follow { .. }
-        | TaskKind::Join(_)
-        | TaskKind::Cutover(_)
-        | TaskKind::Drain(_)
-        | TaskKind::Settle { .. }
-        | TaskKind::Snapshot(_)
-        | TaskKind::Key { .. }
-        | TaskKind::Index { .. }
-        | TaskKind::ForeignKeys { .. }
-        | TaskKind::Drop { .. }
-        | TaskKind::Objects
-        | TaskKind::TakeBack
-        | TaskKind::LargeObjects { .. }
-        | TaskKind::Verify { .. }
-        | TaskKind::Catalogue { .. }
-        | TaskKind::Compare { .. }
-        | TaskKind::CountRows(_)
-        | TaskKind::Examine { .. }
-        | TaskKind::Repair { .. } => true,
-    }
+    Ok(Arc::new(job.with_derived_plan(
+        &checkpoint.altered,
+        |plan| {
+            let mut plan = plan.clone();
+            cdc::update_plans(&mut plan.tables, &checkpoint);
+            plan
+        },
+    )))
 }
 
 /// Returns whether the task works on tables that may have been altered or added during CDC.

@@ -105,7 +105,8 @@ pub struct Job {
     pub submitted_at: Millis,
     pub phase_since: Millis,
     pub ended_at: Option<Millis>,
-    /// The inspected catalog, kept only until planning ends.
+    /// The inspected catalog, kept only until planning ends. Of a large catalog, this is only the
+    /// header; the state holds its pages separately.
     pub catalog: Option<Box<Catalog>>,
     #[serde(with = "shared")]
     pub plan: Option<Arc<Plan>>,

@@ -9,7 +9,8 @@ use std::ops::{Bound, RangeBounds};
 use crate::raft::types_and_encoding::LogEntry;
 
 const ENTRIES_MAX: usize = 512;
-const BYTES_MAX: usize = 32 << 20;
+/// Limit of the encoded size. Decoded pages of a plan take three times as much memory.
+const BYTES_MAX: usize = 8 << 20;
 
 /// A contiguous sequence of Raft log entries that ends with the newest.
 #[derive(Default)]

@@ -196,17 +196,19 @@ impl StateMachine {
         answers
     }
 
-    /// Serializes the applied state and saves it as a snapshot. Serialization blocks new entries,
-    /// but not readers.
+    /// Serializes the applied state and saves it as a snapshot. It serializes a clone, which
+    /// shares the plans, so that entries can be applied meanwhile.
     fn take_snapshot(&self) -> Result<(SnapshotMeta, Vec<u8>), DiskError> {
         let image = self
             .shared
             .current
             .read()
             .unwrap_or_else(PoisonError::into_inner);
-        let data = encode(&image.state);
+        let state = image.state.clone();
         let (last_log_id, last_membership) = (image.last_applied, image.membership.clone());
         drop(image);
+        let data = encode(&state);
+        drop(state);
         let index = last_log_id.map_or(0, |id| id.index);
         let meta = SnapshotMeta {
             last_log_id,

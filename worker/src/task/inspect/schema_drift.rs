@@ -12,6 +12,7 @@ use common::schema::{CanonicalType, Column, TableSchema};
 use common::spec::job::DriftMode;
 use connector_base::{Error, Result, Role};
 
+use crate::runtime::loaded_job::LoadedJob;
 use crate::runtime::work_unit_context::TaskContext;
 
 /// Replaces a permanent error with a specific one if the table was altered after planning, or if
@@ -54,7 +55,10 @@ pub async fn explain_table_error(
         error.failure.what
     );
     let failure = if follows {
-        let others = other_altered_tables(ctx, &name, &seen.tables);
+        let job = ctx.whole_job().await;
+        let others = job
+            .map(|job| other_altered_tables(&job, &name, &seen.tables))
+            .unwrap_or_default();
         if !others.is_empty() {
             what += &format!(
                 "; these tables also differ from the plan: {}",
@@ -90,8 +94,8 @@ pub async fn explain_snapshot_error(ctx: &TaskContext, error: Error) -> Error {
 
 /// Returns the planned tables other than `name` that were dropped or whose columns changed. Empty
 /// unless the job would stop for each of them in turn.
-fn other_altered_tables(ctx: &TaskContext, name: &str, tables: &[TableSchema]) -> Vec<String> {
-    let spec = &ctx.job.spec;
+fn other_altered_tables(job: &LoadedJob, name: &str, tables: &[TableSchema]) -> Vec<String> {
+    let spec = &job.spec;
     let stops = spec.drift == DriftMode::Stop && spec.reload.is_none();
     let present = by_name(tables);
     // Ignore the canonical type, which may be inferred from values or set by a cast.
@@ -99,7 +103,7 @@ fn other_altered_tables(ctx: &TaskContext, name: &str, tables: &[TableSchema]) -
         let columns = table.columns.iter();
         Vec::from_iter(columns.map(|item| (item.name.clone(), item.native_type.clone())))
     };
-    let planned = ctx.job.plan.iter().filter(|_| stops);
+    let planned = job.plan.iter().filter(|_| stops);
     let planned = planned
         .flat_map(|plan| &plan.tables)
         .map(|item| &item.source);
@@ -137,9 +141,9 @@ pub fn ensure_same_columns(
     let names = |table: &TableSchema| -> Vec<String> {
         { table.columns.iter().map(|column| column.name.clone()) }.collect()
     };
+    let present: BTreeMap<_, _> = tables.iter().map(|table| (table.place(), table)).collect();
     for planned in ctx.plan()?.tables.iter().map(|table| &table.source) {
-        let same = |now: &&TableSchema| now.name == planned.name && now.schema == planned.schema;
-        let fits = match tables.iter().find(same).map(names) {
+        let fits = match present.get(&planned.place()).copied().map(names) {
             now if after_snapshot => now.is_none_or(|now| now.starts_with(&names(planned))),
             now => now == Some(names(planned)),
         };

@@ -66,6 +66,8 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
         *backup = connector_archive::new_backup_name(&ctx.job.uid, spec).await;
     }
     ctx.pins.record(&mut catalog);
+    let transfer = &ctx.shared.contexts.transfer;
+    Box::pin(transfer.upload_catalog(ctx.lease, &ctx.job.uid, &mut catalog)).await?;
     Ok(TaskResult::Inspected(Box::new(catalog)))
 }
 

@@ -22,7 +22,7 @@ pub fn planned_types(ctx: &TaskContext) -> Vec<SchemaObject> {
         .job
         .plan
         .iter()
-        .flat_map(refresh_planned_objects::former_objects);
+        .flat_map(|plan| refresh_planned_objects::former_objects(plan));
     let types = objects.filter(|object| object.kind == "type");
     types.cloned().collect()
 }

@@ -209,7 +209,7 @@ pub fn replan_table(
     present: &TableSchema,
 ) -> std::result::Result<TablePlan, Failure> {
     let missing = || Failure::new(Code::Internal, "the job has no plan");
-    let plan = ctx.job.plan.as_ref().ok_or_else(missing)?;
+    let plan = ctx.job.plan.as_deref().ok_or_else(missing)?;
     let others = buffer.plans();
     // Omit foreign keys to dropped tables, as a reload does. Otherwise the table would differ again
     // after every reload.
@@ -245,7 +245,7 @@ pub fn replan_table(
     let table = plan.tables.into_iter().next().ok_or_else(missing)?;
     // Keep the partitions of the initial copy.
     Ok(TablePlan {
-        split: before.split.clone(),
+        split: before.split.without_bounds(),
         ..table
     })
 }

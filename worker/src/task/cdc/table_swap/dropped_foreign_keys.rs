@@ -4,18 +4,18 @@
 use std::collections::BTreeSet;
 
 use common::plan::TablePlan;
-use common::protocol::messages::JobContext;
 use common::schema::{ForeignKey, TableSchema};
 use connector_base::Result;
 
 use crate::connector;
+use crate::runtime::loaded_job::LoadedJob;
 use crate::runtime::work_unit_context::TaskContext;
 
 /// Describes the unplanned foreign keys from and to the tables that the job `reload` copied.
 pub async fn find_unplanned_keys(
     ctx: &TaskContext,
     followed: &[TablePlan],
-    reload: &JobContext,
+    reload: &LoadedJob,
 ) -> Result<Vec<String>> {
     let tables = ctx.target()?.writable()?.definitions().await?;
     let plan = super::reload_plan(reload)?;

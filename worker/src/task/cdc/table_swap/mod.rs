@@ -17,7 +17,6 @@ use common::cdc::{PendingSwap, Position, UnreplicatedTables};
 use common::plan::partitioner::TableSplit;
 use common::plan::{Plan, TablePlan};
 use common::protocol::lease::{Lease, WorkUnit};
-use common::protocol::messages::JobContext;
 use common::protocol::task::{CdcStopPoint, TableSwapTask, TaskResult};
 use common::schema::TableSchema;
 use connector_base::shared::fault_injection;
@@ -25,13 +24,16 @@ use connector_base::{Error, Result, TableSwap};
 
 use super::ApplyBuffer;
 use crate::connector;
+use crate::runtime::loaded_job::{LoadedJob, PlanScope};
 use crate::runtime::progress_meter::ProgressMeter;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc;
 
 pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
     let contexts = &ctx.shared.contexts;
-    let job = contexts.get(join.job, &join.uid, (0, true)).await?;
+    let job = contexts
+        .get(join.job, &join.uid, 0, &PlanScope::Whole)
+        .await?;
     let mut buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
     // Finish a swap that a previous owner of this task started.
     let known =
@@ -85,9 +87,9 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
     Ok(TaskResult::Followed(Box::new(buffer.checkpoint().clone())))
 }
 
-fn reload_plan(job: &JobContext) -> Result<&Plan> {
+fn reload_plan(job: &LoadedJob) -> Result<&Plan> {
     let missing = || Error::transient(Code::Internal, "the reload job has no plan");
-    job.plan.as_ref().ok_or_else(missing)
+    job.plan.as_deref().ok_or_else(missing)
 }
 
 /// Assigns each reloaded table its number in the main job: its existing number, or the next free
@@ -136,7 +138,7 @@ fn tables_after_swap(
 async fn catch_up_staging(
     ctx: &TaskContext,
     join: &TableSwapTask,
-    job: &Arc<JobContext>,
+    job: &Arc<LoadedJob>,
 ) -> Result<Position> {
     let WorkUnit::Task(own) = ctx.lease.unit else {
         return Err(Error::permanent(
@@ -190,7 +192,7 @@ async fn catch_up_live_tables(ctx: &TaskContext, join: &TableSwapTask, at: Posit
 }
 
 fn build_swaps(
-    job: &JobContext,
+    job: &LoadedJob,
     pending: &PendingSwap,
     left: &Arc<[TableSchema]>,
 ) -> Result<Vec<TableSwap>> {

@@ -1,0 +1,114 @@
+//! Turns an inspected job into the commands that adopt or refuse its plan.
+//!
+//! A small job is planned within a leader tick. A large one takes seconds, so the leader copies its
+//! [`PlanningInput`] out of the state, plans it on another thread and proposes the plan in pages.
+
+use std::sync::Arc;
+
+use crate::base::error_code::Failure;
+use crate::base::id::JobId;
+use crate::base::limits::LARGE_PLAN_TABLES;
+use crate::plan::pagination::CatalogPage;
+use crate::plan::{self, Plan};
+use crate::schema::Catalog;
+use crate::spec::job::JobSpec;
+use crate::state::{Command, Job, PlanAttempt, State};
+use crate::verify::planner::plan_verification;
+
+/// Everything that planning a job reads from the replicated state.
+pub struct PlanningInput {
+    pub attempt: PlanAttempt,
+    spec: JobSpec,
+    catalog: Catalog,
+    pages: Vec<Arc<CatalogPage>>,
+    /// For a reload, the plan of the job whose tables it replaces.
+    parent: Option<Arc<Plan>>,
+    slots: u32,
+}
+
+/// Returns the command that adopts or refuses the plan of a small job that waits for one.
+pub(super) fn plan_small_job(state: &State, id: JobId, job: &Job, seed: u64) -> Option<Command> {
+    if is_large(state, id, job) {
+        return None;
+    }
+    Some(match PlanningInput::new(state, id, job, seed)?.build() {
+        Ok(plan) => Command::AdoptPlan { job: id, plan },
+        Err(failure) => Command::RefusePlan { job: id, failure },
+    })
+}
+
+fn is_large(state: &State, id: JobId, job: &Job) -> bool {
+    state.catalog_pages(id).next().is_some()
+        || parent_plan(state, job).is_some_and(|plan| plan.tables.len() > LARGE_PLAN_TABLES)
+}
+
+fn parent_plan<'a>(state: &'a State, job: &Job) -> Option<&'a Arc<Plan>> {
+    state.job(job.spec.reload.as_ref()?.of)?.plan.as_ref()
+}
+
+impl PlanningInput {
+    /// Returns the input of the oldest large job that waits for a plan. `seed` is fresh entropy.
+    pub fn next_large_job(state: &State, seed: u64) -> Option<PlanningInput> {
+        let mut large = state
+            .active_jobs()
+            .filter(|(id, job)| is_large(state, *id, job));
+        large.find_map(|(id, job)| PlanningInput::new(state, id, job, seed))
+    }
+
+    fn new(state: &State, id: JobId, job: &Job, seed: u64) -> Option<PlanningInput> {
+        let catalog = job.catalog.as_deref()?;
+        let attempt = PlanAttempt {
+            job: id,
+            tasks: job.tasks.len() as u32,
+            seed,
+        };
+        state.check_plan_attempt(attempt).ok()?;
+        Some(PlanningInput {
+            attempt,
+            spec: job.spec.clone(),
+            catalog: catalog.clone(),
+            pages: state.catalog_pages(id).cloned().collect(),
+            parent: parent_plan(state, job).cloned(),
+            slots: state.slots(),
+        })
+    }
+
+    /// Plans the job. Returns the commands to propose, in order and in one Raft log entry each.
+    pub fn into_commands(self) -> Vec<Command> {
+        let attempt = self.attempt;
+        let mut header = match self.build() {
+            Ok(plan) => plan,
+            Err(failure) => {
+                return vec![Command::RefusePlan {
+                    job: attempt.job,
+                    failure,
+                }];
+            }
+        };
+        let stage = |(index, page)| Command::StagePlanPage {
+            attempt,
+            index,
+            page,
+        };
+        let mut commands: Vec<Command> = (0u32..).zip(header.take_pages()).map(stage).collect();
+        let pages = commands.len() as u32;
+        commands.push(Command::AdoptStagedPlan {
+            attempt,
+            pages,
+            header,
+        });
+        commands
+    }
+
+    fn build(self) -> Result<Plan, Failure> {
+        let (mut catalog, seed) = (self.catalog, self.attempt.seed);
+        for page in self.pages {
+            catalog.append_page(Arc::unwrap_or_clone(page));
+        }
+        if !self.spec.purpose.is_migration() {
+            return plan_verification(catalog, &self.spec, seed, self.slots);
+        }
+        let others = self.parent.as_ref().map_or(&[][..], |plan| &plan.tables);
+        plan::build_plan_among(catalog, &self.spec, seed, self.slots, others)
+    }
+}

@@ -1,0 +1,96 @@
+//! A job as one work unit sees it: the specification, and the part of the plan that the unit needs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use common::base::id::TableNo;
+use common::plan::{Plan, TablePlan};
+use common::protocol::messages::JobContext;
+
+pub type TablePlans = BTreeMap<TableNo, TablePlan>;
+/// A modified copy of a whole plan, with the altered tables that it reflects.
+type DerivedPlan = (TablePlans, Arc<Plan>);
+
+/// The part of a job's plan that a work unit needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PlanScope {
+    /// The job need not have a plan.
+    Unplanned,
+    /// The plan's header and these tables.
+    Tables(BTreeSet<TableNo>),
+    Whole,
+}
+
+/// A job context with the plan for one [`PlanScope`].
+#[derive(Clone)]
+pub struct LoadedJob {
+    context: Arc<JobContext>,
+    /// The whole plan, or only its header if `own_tables` is set.
+    pub plan: Option<Arc<Plan>>,
+    pub own_tables: Option<TablePlans>,
+    /// Shared by the job's work units, so that they do not each copy the plan.
+    derived: Arc<Mutex<Option<DerivedPlan>>>,
+}
+
+impl Deref for LoadedJob {
+    type Target = JobContext;
+
+    fn deref(&self) -> &JobContext {
+        &self.context
+    }
+}
+
+impl LoadedJob {
+    pub fn from_header(mut context: JobContext) -> LoadedJob {
+        LoadedJob {
+            plan: context.plan.take().map(Arc::new),
+            context: Arc::new(context),
+            own_tables: Some(TablePlans::new()),
+            derived: Arc::default(),
+        }
+    }
+
+    pub fn with_whole_plan(&self, plan: Arc<Plan>) -> LoadedJob {
+        LoadedJob {
+            plan: Some(plan),
+            own_tables: None,
+            ..self.clone()
+        }
+    }
+
+    pub fn with_tables(&self, tables: TablePlans) -> LoadedJob {
+        LoadedJob {
+            own_tables: Some(tables),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the job with a modified copy of its whole plan. `derive` runs only if `altered`
+    /// differs from that of the previous call.
+    pub fn with_derived_plan(
+        &self,
+        altered: &TablePlans,
+        derive: impl FnOnce(&Plan) -> Plan,
+    ) -> LoadedJob {
+        let Some(plan) = &self.plan else {
+            return self.clone();
+        };
+        let mut derived = self.derived.lock().unwrap_or_else(PoisonError::into_inner);
+        derived.take_if(|(known, _)| *known != *altered);
+        let (_, plan) = derived.get_or_insert_with(|| (altered.clone(), Arc::new(derive(plan))));
+        self.with_whole_plan(Arc::clone(plan))
+    }
+
+    /// Returns the plan of a table, if it is within the work unit's scope.
+    pub fn table(&self, no: TableNo) -> Option<&TablePlan> {
+        match &self.own_tables {
+            Some(tables) => tables.get(&no),
+            None => self.plan.as_ref()?.tables.get(no.0 as usize),
+        }
+    }
+
+    pub fn set_committed_partitions(&mut self, committed: Option<u32>) {
+        Arc::make_mut(&mut self.context).committed_partitions = committed;
+    }
+}
