@@ -13,8 +13,8 @@ import shutil
 import subprocess
 import typing
 
-import servers
 import sets
+from local_cluster import Cluster
 
 STREAMS = max(2, os.cpu_count())
 CHUNK_ROWS = 400_000
@@ -84,23 +84,9 @@ def sterna(*options):
 def cluster(workers):
     """Copies on a temporary cluster: one coordinator and `workers` processes with two slots each."""
     def act(bench):
-        state = bench.folder / "state"
-        shutil.rmtree(state, ignore_errors=True)
-        address, http = (f"127.0.0.1:{servers.free_port()}" for _ in range(2))
-        commands = [["coordinator", "--name", "c1", "--listen", address, "--http", http, "--join", address,
-                     "--bootstrap-expect", "1", "--data-dir", state]]
-        commands += [["worker", "--join", address, "--slots", "2"]] * workers
-        job = bench.folder / "job.toml"
-        job.write_text(f'version = 1\nname = "bench"\n[source]\nurl = "{bench.source.url(bench.database)}"\n'
-                       f'[target]\nurl = "{bench.target.url(bench.database)}"\n')
-        quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
-        members = [subprocess.Popen([bench.sterna, *command], **quiet) for command in commands]
-        try:
-            shell(f"{bench.sterna} apply -f {job} --cluster {address} --wait-for Completed")
-        finally:
-            for member in reversed(members):
-                member.terminate()
-                member.wait()
+        with Cluster(bench.sterna, bench.folder) as members:
+            members.add_workers(workers, slots=2)
+            members.apply(bench.source.url(bench.database), bench.target.url(bench.database), "Completed")
 
     return act
 

@@ -9,6 +9,7 @@ import queue
 import socket
 import threading
 import time
+from typing import Self
 
 HOST = "127.0.0.1"
 READ_BYTES = 1 << 20
@@ -89,7 +90,7 @@ class Link:
                 self.process = multiprocessing.get_context("fork").Process(target=serve, args=arguments)
                 self.process.start()
 
-    def __enter__(self) -> "Link":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -3,8 +3,11 @@
 settings. Every cell runs once per round. See README.md."""
 
 import argparse
+import contextlib
+import copy
 import dataclasses
 import pathlib
+import re
 import shutil
 import signal
 import subprocess
@@ -16,6 +19,7 @@ import dumps
 import measure
 import servers
 import sets
+from link import Link
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 STUDIES = {**cells.STUDIES, **dumps.STUDIES}
@@ -25,10 +29,11 @@ def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("--pair", action="append", choices=cells.PAIRS, help="only this pair (may be repeated)")
     parser.add_argument("--set", action="append", choices=sets.SETS, help="only this data set (may be repeated)")
-    parser.add_argument("--cell", action="append", help="only cells whose name contains this (may be repeated)")
+    parser.add_argument("--cell", action="append", help="only cells whose name matches this regex (may be repeated)")
     parser.add_argument("--study", choices=STUDIES, help="run a study instead: two-phase commit overhead, "
                         "scaling with slots and workers, or backup and restore")
     parser.add_argument("--scale", type=float, default=1.0, help="size of the data sets")
+    parser.add_argument("--latency", type=float, default=0, help="round-trip time to each server, in ms")
     parser.add_argument("--runs", type=int, default=5, help="number of rounds")
     parser.add_argument("--slow", action="store_true", help="include tools that take minutes")
     parser.add_argument("--dir", type=pathlib.Path, help="keep server data here instead of in a temporary directory")
@@ -43,7 +48,7 @@ def chosen(options, pair):
     known = STUDIES[options.study].get(pair, []) if options.study else cells.PAIRS[pair]
     if options.slow and not options.study:
         known = known + cells.SLOW.get(pair, [])
-    wanted = [cell for cell in known if not options.cell or any(part in cell.name for part in options.cell)]
+    wanted = [cell for cell in known if not options.cell or any(re.search(part, cell.name) for part in options.cell)]
     missing = [cell for cell in wanted if cell.needs and not shutil.which(cell.needs)]
     for cell in missing:
         print(f"not measured, {cell.needs} is missing: {cell.name}", file=sys.stderr)
@@ -66,10 +71,18 @@ def with_build(cell, binary):
 
 def check_rows(bench, cell):
     """Exits if a table on the target has the wrong row count."""
-    for table in bench.tables:
-        found = int(bench.target.sql(f"SELECT COUNT(*) FROM {table.name}", bench.database))
+    counts = bench.target.sql("".join(f"SELECT COUNT(*) FROM {table.name};" for table in bench.tables), bench.database)
+    for table, found in zip(bench.tables, map(int, counts.split()), strict=True):
         if found != table.rows:
             raise SystemExit(f"{cell.name}: {found} rows of {table.rows} in {table.name}")
+
+
+def behind_link(server: servers.Server, latency: float, links: contextlib.ExitStack) -> servers.Server:
+    """Returns `server` as seen through a link with the given latency. A file has no link."""
+    distant = copy.copy(server)
+    if isinstance(server, servers.Server):
+        distant.port = links.enter_context(Link(server.port, latency)).port
+    return distant
 
 
 def run_pair(options, folder, pair, name):
@@ -78,15 +91,18 @@ def run_pair(options, folder, pair, name):
     database = f"{name}_bench"
     source = servers.ENGINES[one](folder / f"{one}-source", True)
     target = servers.ENGINES[two](folder / f"{two}-target", False)
+    links = contextlib.ExitStack()
     try:
         tables = sets.SETS[name](one, options.scale)
         sets.make(source, database, tables)
         bench = cells.Bench(source, target, database, tables, folder, options.sterna)
+        distant = dataclasses.replace(bench, source=behind_link(source, options.latency, links),
+                                      target=behind_link(target, options.latency, links))
         runs = {cell.name: [] for cell in chosen(options, pair)}
         for turn in range(options.runs):
             for cell in chosen(options, pair):
                 cell.prepare(bench)
-                run = measure.measure(lambda c=cell: c.act(bench), source, target)
+                run = measure.measure(lambda c=cell: c.act(distant), source, target)
                 run.size = cell.size(bench)
                 runs[cell.name].append(run)
                 print(f"{pair} {name} {turn + 1}/{options.runs} {cell.name}: {run.wall:.2f} s, CPU {run.tool:.1f} + "
@@ -95,6 +111,7 @@ def run_pair(options, folder, pair, name):
                     check_rows(bench, cell)
         return runs
     finally:
+        links.close()
         source.stop()
         target.stop()
 
@@ -103,7 +120,8 @@ def format_table(pair, name, tables, runs):
     """Formats one table of the report."""
     if not runs:
         return f"## {pair}, {name}: nothing to measure\n"
-    base = next((cell for cell in runs if cell.startswith("limit: pipe") or "ATTACH" in cell), next(iter(runs)))
+    peers = [cell for cell in runs if not cell.startswith(("sterna", "before:", "limit:", "load,"))]
+    base = min(peers, key=lambda cell: measure.median(runs[cell], lambda run: run.wall), default=next(iter(runs)))
     lines = [f"## {pair}, {name} ({sum(t.rows for t in tables):,} rows)", "",
              f"| cell | wall s, median [min-max] | quiet runs | ratio to `{base}` | CPU: tool | source | target | "
              "tool's share | MB written |", "|---|---|---|---|---|---|---|---|---|"]
@@ -132,7 +150,7 @@ def main():
     folder.mkdir(parents=True, exist_ok=True)
     folder.chmod(0o755)
     parts = [f"# {version} compared with other tools: {options.runs} rounds, scale {options.scale}, "
-             f"{measure.CORES} cores, {cells.STREAMS} streams in the baselines\n"]
+             f"{options.latency:g} ms latency, {measure.CORES} cores, {cells.STREAMS} streams in the baselines\n"]
     for pair in options.pair or (cells.STUDIED if options.study else cells.PAIRS):
         for name in options.set or sets.SETS:
             runs = run_pair(options, folder, pair, name)

@@ -109,7 +109,22 @@ def wide(engine, scale):
     return [Table("wide", columns, "id", rows, what, ("id", 1, rows))]
 
 
-SETS = {"employees": employees, "sbtest": sbtest, "wide": wide}
+def small(engine: str, scale: float) -> list[Table]:
+    """100 tables at scale 1, each with 100 rows and one secondary index."""
+    table = sbtest(engine, 1)[0]
+    return [dataclasses.replace(table, name=f"t{n}", rows=100, split=None) for n in range(int(100 * scale))]
+
+
+def uuid(engine: str, scale: float) -> list[Table]:
+    """Like `sbtest`, with a random UUID as the key."""
+    table = sbtest(engine, scale)[0]
+    kind, key = {"mariadb": ("BINARY(16)", "UNHEX(MD5(n))"), "postgres": ("uuid", "md5(n::text)::uuid"),
+                 "sqlite": ("BLOB", "randomblob(16)")}[engine]
+    return [dataclasses.replace(table, columns=table.columns.replace("id INT", f"id {kind}"),
+                                what=table.what.replace("n + 1", key, 1), split=None)]
+
+
+SETS = {"employees": employees, "sbtest": sbtest, "wide": wide, "small": small, "uuid": uuid}
 
 
 def create(table, engine, key=True):
