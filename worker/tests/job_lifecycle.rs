@@ -159,8 +159,8 @@ impl WorkerFixture {
         let spec = |(no, (table, class, buckets)): (u32, (TableNo, u32, Vec<u32>))| {
             let split = &plan.table(table).split;
             let columns = match split {
-                TableSplit::Whole | TableSplit::Elsewhere => Vec::new(),
                 TableSplit::Bucketed { columns, .. } => columns.clone(),
+                _ => Vec::new(),
             };
             PartitionSpec {
                 partition: PartitionNo(no),

@@ -209,7 +209,7 @@ pub async fn copy(spec: &JobSpec) -> CopySummary {
                 class,
                 columns: match &table.split {
                     TableSplit::Bucketed { columns, .. } => columns.clone(),
-                    TableSplit::Whole | TableSplit::Elsewhere => Vec::new(),
+                    _ => Vec::new(),
                 },
                 ranges: buckets.iter().map(|b| table.split.range(*b)).collect(),
                 left_out: false,
