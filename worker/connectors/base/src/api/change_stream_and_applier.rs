@@ -181,9 +181,25 @@ pub struct ApplierRequest {
 
 impl ApplierRequest {
     /// Returns the fencing token, which increases with the task number and then with the epoch.
-    /// Each of the two parts saturates at 65,535.
+    /// Each of the two parts saturates at 65,535; see [`ApplierRequest::fence_rows`].
     pub fn fence(&self) -> Epoch {
         Epoch(self.task.0.min(0xffff) << 16 | self.epoch.0.min(0xffff))
+    }
+
+    /// Returns the key and token of each fence row that the applier must hold, starting with the
+    /// lane's row. Once that row's token saturates, two more rows order the owners by their full
+    /// task number and epoch.
+    pub fn fence_rows(&self) -> Vec<(String, Epoch)> {
+        let token = match (self.task.0, self.epoch.0) {
+            (..0xffff, ..0xffff) => return vec![(self.unit(), self.fence())],
+            (..0xffff, _) => self.fence(),
+            _ => Epoch(u32::MAX),
+        };
+        vec![
+            (self.unit(), token),
+            (format!("tn{}", self.lane), Epoch(self.task.0)),
+            (format!("te{}", self.task.0), self.epoch),
+        ]
     }
 
     /// Returns the key of the lane's fence row, which all CDC tasks of a job share. Like the key of
@@ -215,6 +231,42 @@ pub fn parse_checkpoint(text: &str) -> Result<Checkpoint> {
     })
 }
 
+/// For each table, the keys of the partial updates that matched no row.
+pub type MissingRows = BTreeMap<TableNo, Vec<Vec<Vec<u8>>>>;
+
+/// The error of a batch of changes, with the table that caused it, if any.
+#[derive(Clone, Debug)]
+pub struct BatchError {
+    pub table: Option<TableNo>,
+    pub error: Box<Error>,
+}
+
+pub type BatchResult<T> = std::result::Result<T, BatchError>;
+
+impl BatchError {
+    pub fn in_table(table: TableNo, error: Error) -> BatchError {
+        BatchError {
+            table: Some(table),
+            error: Box::new(error),
+        }
+    }
+}
+
+impl From<Error> for BatchError {
+    fn from(error: Error) -> BatchError {
+        BatchError {
+            table: None,
+            error: Box::new(error),
+        }
+    }
+}
+
+impl From<BatchError> for Error {
+    fn from(failed: BatchError) -> Error {
+        *failed.error
+    }
+}
+
 /// Applies changes to a target. The call order is `begin, (apply* (commit | rollback))*`.
 ///
 /// After any error the applier must be dropped. The next applier's `begin` reads which changes were
@@ -228,6 +280,27 @@ pub trait TargetApplier: Send {
     /// Applies all changes or fails, starting a transaction if none is open. In non-strict mode,
     /// returns the keys of partial updates that matched no row.
     async fn apply(&mut self, changes: NetChanges) -> Result<Vec<Vec<Vec<u8>>>>;
+
+    /// Applies the changes of several tables, in order, like [`TargetApplier::apply`].
+    ///
+    /// `checkpoints` announces the argument of a [`TargetApplier::commit`] that follows
+    /// immediately, so that the applier can write them in the same round trip.
+    async fn apply_batch(
+        &mut self,
+        batch: Vec<NetChanges>,
+        checkpoints: Option<&[(u32, String)]>,
+    ) -> BatchResult<MissingRows> {
+        let _ = checkpoints;
+        let mut missing = MissingRows::new();
+        for changes in batch {
+            let table = changes.table;
+            let applied = self.apply(changes).await;
+            for key in applied.map_err(|error| BatchError::in_table(table, error))? {
+                missing.entry(table).or_default().push(key);
+            }
+        }
+        Ok(missing)
+    }
 
     /// Returns the matching target rows, including this applier's uncommitted changes, in the value
     /// format used for writing.

@@ -6,3 +6,4 @@ pub(crate) mod change_applier;
 mod foreign_key_row_lookup;
 mod reload_table_swap;
 mod row_conditions;
+mod table_applier;

@@ -3,6 +3,8 @@
 //! Literals are written so that the server compares them in the column's own type and collation.
 //! This allows index lookups and avoids false matches.
 
+use std::collections::BTreeSet;
+
 use common::plan::TablePlan;
 use common::schema::{CellForm, Column};
 
@@ -11,6 +13,9 @@ use crate::connection::quote::{
     charset_literal, push_hex, quote_ident, scalar_literal, text_literal,
 };
 use crate::load::display_value;
+
+/// Size of the longest value that is repeated in an `IN` filter.
+const FILTER_VALUE_BYTES_MAX: usize = 512;
 
 /// A column that is compared to locate rows.
 struct MatchColumn {
@@ -28,21 +33,31 @@ struct MatchColumn {
     numbered: bool,
     /// The `SELECT` expression that yields the column's value in native form.
     select_expression: String,
+    /// Whether an `IN` list finds every value that the exact comparison finds.
+    is_filterable: bool,
+    /// Whether the column is the first column of a planned index.
+    is_indexed: bool,
 }
 
 /// A builder of row-matching conditions over a fixed list of columns.
 pub struct RowMatcher {
     fields: Vec<MatchColumn>,
-    /// False if the table has no key and rows are matched on all copied columns.
-    pub has_key: bool,
 }
 
 fn match_column(column: &Column, form: CellForm) -> MatchColumn {
     let lower = column.native_type.trim().to_ascii_lowercase();
     let native = column.charset.clone().filter(|_| form == CellForm::Native);
+    let kind = type_class(&column.native_type);
     MatchColumn {
         name: column.name.clone(),
-        kind: type_class(&column.native_type),
+        kind,
+        is_filterable: match kind {
+            TypeClass::Float | TypeClass::Json | TypeClass::EnumOrSet => false,
+            // This class includes the spatial types.
+            TypeClass::Binary => lower.contains("binary") || lower.contains("blob"),
+            _ => true,
+        },
+        is_indexed: false,
         charset: native.unwrap_or_else(|| "utf8mb4".to_owned()),
         is_single_precision: lower.starts_with("float"),
         is_year: lower.starts_with("year"),
@@ -53,25 +68,39 @@ fn match_column(column: &Column, form: CellForm) -> MatchColumn {
     }
 }
 
+/// Returns the positions of the table's replication key among the copied columns, or all positions
+/// if there is no key.
+pub fn match_positions(plan: &TablePlan) -> Vec<usize> {
+    let key = plan.change_key();
+    if key.is_empty() {
+        return (0..plan.target.copied_columns().count()).collect();
+    }
+    let rows: Vec<&Column> = plan.rows().copied_columns().collect();
+    let index_of = |name: &String| rows.iter().position(|column| column.name == *name);
+    key.iter().filter_map(index_of).collect()
+}
+
 impl RowMatcher {
     /// Creates a matcher on the table's replication key, or on all copied columns if there is no
     /// key.
     pub fn from_plan(plan: &TablePlan) -> RowMatcher {
-        let key = plan.change_key();
-        let rows: Vec<&Column> = plan.rows().copied_columns().collect();
-        let columns: Vec<&Column> = plan.target.copied_columns().collect();
-        let index_of = |name: &String| rows.iter().position(|column| column.name == *name);
-        let indexes: Vec<usize> = if key.is_empty() {
-            (0..columns.len()).collect()
-        } else {
-            key.iter().filter_map(index_of).collect()
-        };
-        let found = indexes.into_iter().filter_map(|at| columns.get(at));
+        let table = &plan.target;
+        let columns: Vec<&Column> = table.copied_columns().collect();
+        let indexed: Vec<&String> = table
+            .indexes
+            .iter()
+            .filter_map(|index| Some(&index.columns.first()?.name))
+            .chain(table.primary_key.first())
+            .collect();
+        let fields = match_positions(plan)
+            .into_iter()
+            .filter_map(|at| columns.get(at))
+            .map(|column| MatchColumn {
+                is_indexed: indexed.contains(&&column.name),
+                ..match_column(column, plan.form)
+            });
         RowMatcher {
-            fields: found
-                .map(|column| match_column(column, plan.form))
-                .collect(),
-            has_key: !key.is_empty(),
+            fields: fields.collect(),
         }
     }
 
@@ -82,12 +111,49 @@ impl RowMatcher {
                 .iter()
                 .map(|column| match_column(column, form))
                 .collect(),
-            has_key: true,
         }
     }
 
-    pub fn column_count(&self) -> usize {
-        self.fields.len()
+    /// Returns an assignment that changes nothing, for an `UPDATE` that only counts its row.
+    pub fn self_assignment(&self) -> Option<String> {
+        let name = quote_ident(&self.fields.first()?.name);
+        Some(format!("{name} = {name}"))
+    }
+
+    /// Returns a cheap condition that all of `rows` satisfy: an `IN` list for the column in which
+    /// they have the most distinct values.
+    pub fn selective_filter(&self, rows: &[&[Option<&[u8]>]]) -> String {
+        self.column_filter(rows, false)
+    }
+
+    /// Like [`RowMatcher::selective_filter`], but prefers a column with an index.
+    pub fn indexed_filter(&self, rows: &[&[Option<&[u8]>]]) -> String {
+        self.column_filter(rows, true)
+    }
+
+    fn column_filter(&self, rows: &[&[Option<&[u8]>]], prefers_index: bool) -> String {
+        let candidates = self.fields.iter().enumerate().filter_map(|(at, field)| {
+            let values: BTreeSet<Option<&[u8]>> = rows.iter().map(|row| row[at]).collect();
+            let longest = values.iter().flatten().map(|value| value.len()).max()?;
+            (field.is_filterable && longest <= FILTER_VALUE_BYTES_MAX).then_some((field, values))
+        });
+        // The first column wins a tie.
+        let best = candidates
+            .rev()
+            .max_by_key(|(field, values)| (prefers_index && field.is_indexed, values.len()));
+        let Some((field, values)) = best else {
+            return "TRUE".to_owned();
+        };
+        let (name, mut list) = (quote_ident(&field.name), String::new());
+        for value in values.iter().filter(|value| value.is_some()) {
+            list.push_str(if list.is_empty() { "" } else { ", " });
+            push_typed_literal(*value, field, &mut list);
+        }
+        if values.contains(&None) {
+            format!("({name} IN ({list}) OR {name} IS NULL)")
+        } else {
+            format!("{name} IN ({list})")
+        }
     }
 
     /// Returns a condition that matches rows with any of the given keys.

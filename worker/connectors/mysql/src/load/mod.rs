@@ -216,6 +216,32 @@ impl MysqlTableLoader {
         self.run_insert(session, &batch).await
     }
 
+    /// Returns whether the batch has invalid `ENUM` values. Fails on the first value that the server
+    /// would change without a warning.
+    pub fn needs_non_strict_mode(&self, batch: &RowBatch) -> Result<bool> {
+        self.check_values(batch)?;
+        Ok(self.count_invalid_enums(batch, 0, batch.rows()) > 0)
+    }
+
+    /// Returns the `INSERT` statement for `rows`. Values that are not UTF-8 are in hexadecimal.
+    pub fn insert_text(&self, rows: &[Vec<Option<&[u8]>>]) -> String {
+        let (mut sql, mut literal) = (self.insert.clone(), Vec::new());
+        for (no, row) in rows.iter().enumerate() {
+            sql.push_str(if no > 0 { ",(" } else { "(" });
+            for (at, (cell, field)) in row.iter().zip(&self.fields).enumerate() {
+                sql.push_str(if at > 0 { "," } else { "" });
+                literal.clear();
+                push_raw_literal(*cell, field, &mut literal);
+                match std::str::from_utf8(&literal) {
+                    Ok(text) => sql.push_str(text),
+                    Err(_) => push_literal(*cell, field, &mut sql),
+                }
+            }
+            sql.push(')');
+        }
+        sql
+    }
+
     /// Returns the `column = value` assignment of an `UPDATE` for the copied column at index `at`.
     pub fn assignment(&self, at: usize, cell: Option<&[u8]>) -> Result<String> {
         let Some(field) = self.fields.get(at) else {

@@ -1,5 +1,5 @@
 //! Applies CDC changes to a PostgreSQL target in batches. Rows are deleted by key list and inserted
-//! with COPY, or with INSERT if there are only a few. The shared [`FencedApplier`] handles step
+//! with INSERT, or with COPY if there are very many. The shared [`FencedApplier`] handles step
 //! order, fencing and checkpoints.
 //!
 //! The session uses `session_replication_role = replica`, which disables triggers and foreign key
@@ -7,24 +7,23 @@
 //! constraints; on tables that have one, duplicates are detected by counting the rows with the
 //! inserted keys.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::id::TableNo;
-use common::base::limits;
-use common::cdc::net_changes::NetChanges;
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
-use connector_base::api::foreign_key_row_search::RowSearch;
+use connector_base::api::foreign_key_row_search::{RowSearch, find_table_plan};
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
-use connector_base::shared::recovery;
-use connector_base::shared::recovery::fenced_applier::{ApplyBackend, FencedApplier, MissingKeys};
+use connector_base::shared::recovery::StatementResult;
+use connector_base::shared::recovery::change_pipeline::statement::{
+    PipelineSession, StatementCounts,
+};
+use connector_base::shared::recovery::fenced_applier::{ApplyBackend, FencedApplier};
 use connector_base::shared::recovery::metadata_tables::MetadataTables;
 use connector_base::{ApplierRequest, Error, Result, TableSwap, TargetApplier};
 
 pub use super::reload_table_swap::drop_staging_schemas;
-use super::table_applier::{TableApplier, flush_begin};
+use super::table_applier::TableApplier;
 use super::{alter_table, foreign_key_row_lookup, reload_table_swap};
 use crate::connection::quote::quote_literal;
 use crate::connection::session::{PgEndpoint, PgSession};
@@ -37,8 +36,6 @@ pub fn open_applier(host: &PgEndpoint, work: ApplierRequest) -> Result<Box<dyn T
     let sets = PostgresApplier {
         host: host.clone(),
         work: work.clone(),
-        tables: BTreeMap::new(),
-        changed_tables: BTreeSet::new(),
     };
     Ok(Box::new(FencedApplier::new(sets, work)))
 }
@@ -46,9 +43,23 @@ pub fn open_applier(host: &PgEndpoint, work: ApplierRequest) -> Result<Box<dyn T
 struct PostgresApplier {
     host: PgEndpoint,
     work: ApplierRequest,
-    tables: BTreeMap<TableNo, TableApplier>,
-    /// Tables modified in the open transaction.
-    changed_tables: BTreeSet<TableNo>,
+}
+
+#[async_trait]
+impl PipelineSession for PgSession {
+    async fn run_request(
+        &mut self,
+        sql: &str,
+        deadline_ms: u64,
+    ) -> StatementResult<Vec<StatementCounts>> {
+        let rows = self.run_all(sql, deadline_ms).await?;
+        let counts = |rows| StatementCounts { rows, warnings: 0 };
+        Ok(rows.into_iter().map(counts).collect())
+    }
+
+    fn is_duplicate_key(error: &Error) -> bool {
+        crate::error::is_duplicate_key(error)
+    }
 }
 
 /// Fails if a job table has an enabled trigger or foreign key. Called when the role is not allowed
@@ -94,8 +105,7 @@ async fn ensure_no_triggers(
 #[async_trait]
 impl ApplyBackend for PostgresApplier {
     type Session = PgSession;
-
-    const BEGIN: &'static str = "BEGIN";
+    type Table = TableApplier;
 
     async fn connect(&self) -> Result<(PgSession, Option<MetadataTables>)> {
         partition_writer::connect_target(&self.host).await
@@ -113,56 +123,25 @@ impl ApplyBackend for PostgresApplier {
         }
     }
 
-    async fn apply(
-        &mut self,
+    async fn open_tables(
+        &self,
         session: &mut PgSession,
-        begin: &str,
-        changes: NetChanges,
-    ) -> Result<MissingKeys> {
-        let mut begin = begin.to_owned();
-        let no = changes.table;
-        if !self.tables.contains_key(&no) {
-            let Some(plan) = self.work.tables.get(no.0 as usize) else {
-                let what = format!("the plan has no table {}", no.0);
-                return Err(Error::permanent(Code::Internal, what));
-            };
-            let table = TableApplier::new(session, &self.host, plan).await?;
-            self.tables.insert(no, table);
+        tables: &[TableNo],
+    ) -> Result<Vec<TableApplier>> {
+        let mut plans = Vec::with_capacity(tables.len());
+        for no in tables {
+            plans.push(find_table_plan(&self.work.tables, *no)?);
         }
-        self.changed_tables.insert(no);
-        let table = &self.tables[&no];
-        if changes.truncate {
-            let sql = format!("{begin}DELETE FROM {}", table.relation);
-            session.run_all(&sql, limits::TRANSFER_DEADLINE_MS).await?;
-            begin.clear();
-        }
-        if !changes.deletes.is_empty() {
-            table.delete(session, &mut begin, &changes).await?;
-        }
-        if !changes.inserts.is_empty() {
-            table.insert(session, &mut begin, &changes).await?;
-        }
-        let missed = table.apply_patches(session, &mut begin, &changes).await?;
-        flush_begin(session, &mut begin).await?;
-        Ok(missed)
+        TableApplier::open_all(session, &self.host, &plans).await
     }
 
     async fn search(&self, session: &mut PgSession, search: &RowSearch) -> Result<RowBatch> {
         foreign_key_row_lookup::search_rows(session, &self.host, &self.work.tables, search).await
     }
 
-    fn fence_increment(&mut self, session: &PgSession) -> String {
-        let changed = std::mem::take(&mut self.changed_tables);
-        let tables = changed.iter().filter_map(|no| self.tables.get(no));
-        target_write_detection::transaction_writes_sql(session, tables.map(TableApplier::name))
-    }
-
-    async fn run_all(
-        &self,
-        session: &mut PgSession,
-        sql: &str,
-    ) -> std::result::Result<Vec<u64>, recovery::StatementError> {
-        Ok(session.run_all(sql, limits::BEGIN_DEADLINE_MS).await?)
+    fn fence_increment(session: &PgSession, changed: &[&TableApplier]) -> String {
+        let names = changed.iter().map(|table| table.name());
+        target_write_detection::transaction_writes_sql(session, names)
     }
 
     async fn alter(
@@ -177,7 +156,6 @@ impl ApplyBackend for PostgresApplier {
             Some(index) => self.work.tables[index] = table.clone(),
             None => self.work.tables.push(table.clone()),
         }
-        self.tables.clear();
         let mut ddl = DdlSession {
             session,
             lease: self.work.current.clone(),

@@ -49,7 +49,10 @@ pub fn cell_literal(table: &str, field: &CopyField, cell: Option<&[u8]>) -> Resu
         }
         CopyCodec::Text => quote_bytes(cell),
         CopyCodec::Hex => {
-            let digits: String = cell.iter().map(|byte| format!("{byte:02x}")).collect();
+            let nibbles = cell.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+            let digits: String = nibbles
+                .filter_map(|nibble| char::from_digit(nibble.into(), 16))
+                .collect();
             format!(" E'\\\\x{digits}'")
         }
         CopyCodec::Bits(width) => {
@@ -130,10 +133,6 @@ impl RowMatcher {
         }
     }
 
-    pub fn column_count(&self) -> usize {
-        self.columns.len()
-    }
-
     fn cast(&self, part: &MatchColumn, cell: Option<&[u8]>) -> Result<String> {
         let literal = cell_literal(&self.table, &part.field, cell)?;
         Ok(format!("CAST({literal} AS {})", part.r#type))
@@ -200,26 +199,29 @@ impl RowMatcher {
     }
 
     /// Returns the condition that matches rows of `t` exactly against the list from
-    /// [`RowMatcher::counted_rows_sql`]. All listed rows must have NULL in the same columns as
-    /// `like`.
+    /// [`RowMatcher::counted_rows_sql`].
     ///
     /// Values are compared as text, which distinguishes all values of every type (`json` has no
     /// equality operator, and the float -0 equals 0). Indexed columns are also compared directly,
     /// so that the index can be used.
-    pub fn full_row_condition(&self, like: &[Option<&[u8]>]) -> String {
+    pub fn full_row_condition(&self, rows: &[Vec<Option<&[u8]>>]) -> String {
         let mut all = vec!["true".to_owned()];
-        for (at, (part, cell)) in self.columns.iter().zip(like).enumerate() {
+        for (at, part) in self.columns.iter().enumerate() {
             let name = ident(&part.field.name);
-            if cell.is_none() {
-                all.push(format!("t.{name} IS NULL"));
-                continue;
-            }
-            if part.is_indexed {
-                all.push(format!("t.{name} = {}", part.typed_value(at)));
-            }
             let text = |value: &str| format!("{value}::text COLLATE \"C\"");
             let (stored, given) = (text(&format!("t.{name}")), text(&part.typed_value(at)));
-            all.push(format!("{stored} = {given}"));
+            let nulls = rows.iter().filter(|row| row[at].is_none()).count();
+            if nulls == rows.len() {
+                all.push(format!("t.{name} IS NULL"));
+            } else if nulls > 0 {
+                // NULL elements of arrays are equal. IS NOT DISTINCT FROM would prevent a hash join.
+                all.push(format!("ARRAY[{stored}] = ARRAY[{given}]"));
+            } else {
+                if part.is_indexed {
+                    all.push(format!("t.{name} = {}", part.typed_value(at)));
+                }
+                all.push(format!("{stored} = {given}"));
+            }
         }
         all.join(" AND ")
     }

@@ -85,20 +85,23 @@ pub fn transaction_writes_sql<'a>(
     if session.server.version_num < XACT_STATS_VERSION_MIN {
         return "1".to_owned();
     }
-    let mut sql = "(SELECT 0 FROM pg_catalog.pg_stat_force_next_flush())".to_owned();
+    let (mut plain, mut partitioned) = (Vec::new(), Vec::new());
     for (name, is_partitioned) in tables {
-        let table = format!("{}::regclass", quote_literal(name));
-        sql.push_str(" + ");
-        if is_partitioned {
-            let rows = written_rows_sql("_xact", "p.relid");
-            sql.push_str(&format!(
-                "(SELECT coalesce(sum({rows}), 0)::int8 FROM pg_catalog.pg_partition_tree({table}) p)"
-            ));
+        let names = if is_partitioned {
+            &mut partitioned
         } else {
-            sql.push_str(&written_rows_sql("_xact", &table));
-        }
+            &mut plain
+        };
+        names.push(quote_literal(name));
     }
-    sql
+    format!(
+        "(SELECT 0 FROM pg_catalog.pg_stat_force_next_flush()) + (SELECT coalesce(sum({}), 0)::int8 \
+         FROM (SELECT unnest(ARRAY[{}]::regclass[]) UNION SELECT p.relid FROM \
+         unnest(ARRAY[{}]::regclass[]) r, pg_catalog.pg_partition_tree(r) p) w(relid))",
+        written_rows_sql("_xact", "w.relid"),
+        plain.join(", "),
+        partitioned.join(", ")
+    )
 }
 
 /// Reads the written-row count of each job table. A table partition that is itself a job table is

@@ -100,11 +100,19 @@ impl SqliteApplier {
             return Err(Error::permanent(Code::TargetRejected, what));
         }
         fault_injection::point(Fault::TargetBeforeFence).await?;
-        let (unit, epoch) = (self.work.unit(), self.work.fence());
-        metadata_tables::raise_fence(&mut self.session, job, &unit, epoch).await?;
+        for (unit, epoch) in self.work.fence_rows() {
+            metadata_tables::raise_fence(&mut self.session, job, &unit, epoch).await?;
+        }
         // A target set up by an older Sterna version may lack some metadata tables.
         metadata_tables::create_tables(&mut self.session).await?;
         metadata_tables::read_checkpoints(&mut self.session, job).await
+    }
+
+    async fn confirm_fence(&mut self) -> Result<()> {
+        for (unit, epoch) in self.work.fence_rows() {
+            metadata_tables::confirm_fence(&mut self.session, &self.work.job, &unit, epoch).await?;
+        }
+        Ok(())
     }
 
     /// Rolls back and releases the write lock if `done` is an error. Returns `done`.
@@ -124,8 +132,7 @@ impl SqliteApplier {
         for (lane, checkpoint) in checkpoints {
             metadata_tables::save_checkpoint(&mut self.session, job, *lane, checkpoint).await?;
         }
-        let (unit, epoch) = (self.work.unit(), self.work.fence());
-        metadata_tables::confirm_fence(&mut self.session, job, &unit, epoch).await?;
+        self.confirm_fence().await?;
         fault_injection::point(Fault::TargetAfterBooks).await?;
         self.commit_transaction().await
     }
@@ -275,8 +282,7 @@ impl TargetApplier for SqliteApplier {
         self.begin_write().await?;
         let altered = async {
             // The fence prevents a stalled worker with an old epoch from running the DDL.
-            let (unit, epoch) = (self.work.unit(), self.work.fence());
-            metadata_tables::confirm_fence(&mut self.session, &self.work.job, &unit, epoch).await?;
+            self.confirm_fence().await?;
             self.work.current.still_ours().await?;
             alter_table::alter_table(&mut self.session, before, table).await
         };
@@ -303,8 +309,7 @@ impl TargetApplier for SqliteApplier {
         self.rollback().await?;
         self.begin_write().await?;
         let exchanged = async {
-            let (unit, epoch) = (self.work.unit(), self.work.fence());
-            metadata_tables::confirm_fence(&mut self.session, &self.work.job, &unit, epoch).await?;
+            self.confirm_fence().await?;
             fault_injection::point(Fault::JoinMidway).await?;
             self.work.current.still_ours().await?;
             reload_table_swap::swap_tables(&mut self.session, tables).await

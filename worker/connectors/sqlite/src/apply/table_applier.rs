@@ -14,6 +14,12 @@ use crate::connection::session::{SqliteParams, SqliteSession, args, quote};
 use crate::connection::value_types::SqliteValue;
 use crate::load::batch_insert::{BatchInserter, PARAMETERS_MAX};
 
+/// SQLite's limit on the parameters of a statement. A statement that may scan its table uses all.
+const SCAN_PARAMETERS_MAX: usize = 32_766;
+/// Maximum number of columns for which keyless rows are matched by a join. SQLite limits the depth
+/// of an expression to 1,000.
+const JOIN_COLUMNS_MAX: usize = 100;
+
 /// Inserts, updates, deletes and looks up the rows of one target table.
 pub struct SqliteTableApplier {
     pub insert: BatchInserter,
@@ -143,7 +149,88 @@ impl SqliteTableApplier {
             return Err(Error::permanent(Code::ReplayMismatch, what));
         };
         let values = self.insert.decode_batch(rows)?;
-        for row in values.chunks(self.column_names.len().max(1)) {
+        let width = self.column_names.len().max(1);
+        let rows: Vec<&[SqliteValue]> = values.chunks(width).collect();
+        for chunk in rows.chunks(SCAN_PARAMETERS_MAX / width) {
+            if chunk.len() == 1
+                || width > JOIN_COLUMNS_MAX
+                || !self.delete_by_join(session, &rowid, chunk).await?
+            {
+                self.delete_individually(session, &rowid, chunk, strict)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes one target row for each of `rows` in at most one scan. Deletes nothing and returns
+    /// false unless all are found.
+    async fn delete_by_join(
+        &self,
+        session: &mut SqliteSession,
+        rowid: &str,
+        rows: &[&[SqliteValue]],
+    ) -> Result<bool> {
+        let (sql, arguments) = self.delete_by_join_sql(rowid, rows);
+        session.run("SAVEPOINT sterna_delete", args([])).await?;
+        let found_all = session.run(&sql, arguments).await? == rows.len() as u64;
+        if !found_all {
+            session.run("ROLLBACK TO sterna_delete", args([])).await?;
+        }
+        session.run("RELEASE sterna_delete", args([])).await?;
+        Ok(found_all)
+    }
+
+    /// Builds a DELETE that collects candidates with one `IN` filter per column, which can use an
+    /// index, and compares only those with `rows`.
+    fn delete_by_join_sql(&self, rowid: &str, rows: &[&[SqliteValue]]) -> (String, SqliteParams) {
+        let (mut list, mut arguments) = (Vec::new(), SqliteParams::new());
+        let placeholders = ",?".repeat(self.column_names.len());
+        for (no, same) in rows.chunk_by(|left, right| left == right).enumerate() {
+            list.push(format!("({no},{}{placeholders})", same.len()));
+            arguments.extend_from_slice(same[0]);
+        }
+        let (mut aliases, mut columns) = (String::new(), String::new());
+        let (mut filters, mut matches) = (Vec::new(), Vec::new());
+        for (at, name) in self.column_names.iter().enumerate() {
+            let name = quote(name);
+            aliases.push_str(&format!(", c{at}"));
+            columns.push_str(&format!(", t.{name}"));
+            let mut filter = format!("t.{name} COLLATE BINARY IN (SELECT +c{at} FROM sterna_old)");
+            if rows.iter().any(|row| row[at] == SqliteValue::Null) {
+                filter = format!("({filter} OR t.{name} IS NULL)");
+            }
+            filters.push(filter);
+            // The unary plus removes affinity, so that the value is compared like a parameter.
+            matches.push(format!("f.c{at} COLLATE BINARY IS +o.c{at}"));
+            if self.insert.is_native() {
+                matches.push(format!("typeof(f.c{at}) = typeof(o.c{at})"));
+            }
+        }
+        let table = quote(self.insert.table());
+        let sql = format!(
+            "WITH sterna_old (no, copies{aliases}) AS MATERIALIZED (VALUES {}), sterna_found \
+             (id{aliases}) AS MATERIALIZED (SELECT t.{rowid}{columns} FROM {table} AS t WHERE {}) \
+             DELETE FROM {table} WHERE {rowid} IN (SELECT id FROM (SELECT f.id, o.copies, \
+             row_number() OVER (PARTITION BY o.no) AS copy FROM sterna_old AS o CROSS JOIN \
+             sterna_found AS f ON {}) WHERE copy <= copies)",
+            list.join(","),
+            filters.join(" AND "),
+            matches.join(" AND ")
+        );
+        (sql, arguments)
+    }
+
+    /// Deletes each of `rows` with its own statement, which identifies a missing row.
+    async fn delete_individually(
+        &self,
+        session: &mut SqliteSession,
+        rowid: &str,
+        rows: &[&[SqliteValue]],
+        strict: bool,
+    ) -> Result<()> {
+        let table = quote(self.insert.table());
+        for &row in rows {
             let mut arguments = SqliteParams::default();
             let mut terms = Vec::new();
             for (name, value) in self.column_names.iter().zip(row) {

@@ -7,21 +7,25 @@
 //! the previous session to end before reading the checkpoints, so they reflect every transaction
 //! that can ever commit.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
-use common::base::id::PartitionNo;
+use common::base::id::{PartitionNo, TableNo};
 use common::cdc::net_changes::NetChanges;
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 
+use super::change_pipeline::statement::{PipelineSession, TableWriter};
+use super::change_pipeline::{self, Transaction};
 use super::metadata_tables::{FenceClaim, MetadataTables, RaiseOutcome, metadata_missing_error};
 use super::{
-    RecoverySession, StatementErrorKind, StatementResult, kill_session, recovery_deadline,
-    wait_before_retry,
+    RecoverySession, SessionId, StatementErrorKind, StatementResult, kill_session,
+    recovery_deadline, wait_before_retry,
 };
 use crate::api::change_stream_and_applier::{
-    ApplierRequest, StoredCheckpoints, TableSwap, TargetApplier,
+    ApplierRequest, BatchResult, MissingRows, StoredCheckpoints, TableSwap, TargetApplier,
 };
 use crate::api::foreign_key_row_search::RowSearch;
 use crate::shared::fault_injection;
@@ -33,11 +37,8 @@ pub type MissingKeys = Vec<Vec<Vec<u8>>>;
 /// The engine-specific operations for applying changes.
 #[async_trait]
 pub trait ApplyBackend: Send + Sync {
-    type Session: RecoverySession;
-
-    /// The statement that starts a transaction. It must also work at the start of a multi-statement
-    /// query.
-    const BEGIN: &'static str;
+    type Session: PipelineSession;
+    type Table: TableWriter<Session = Self::Session>;
 
     /// Opens a session and locates the metadata tables, if they exist.
     async fn connect(&self) -> Result<(Self::Session, Option<MetadataTables>)>;
@@ -45,28 +46,22 @@ pub trait ApplyBackend: Send + Sync {
     /// Configures the session for writing, after it has acquired the fence.
     async fn configure_session(&mut self, session: &mut Self::Session) -> Result<()>;
 
-    /// Applies the changes in the current transaction. The SQL text `begin` must be sent before the
-    /// first statement.
-    async fn apply(
-        &mut self,
+    /// Returns a writer for each of `tables`, using at most one round trip for all of them.
+    async fn open_tables(
+        &self,
         session: &mut Self::Session,
-        begin: &str,
-        changes: NetChanges,
-    ) -> Result<MissingKeys>;
+        tables: &[TableNo],
+    ) -> Result<Vec<Self::Table>>;
 
     /// Returns the matching target rows. See [`TargetApplier::search`].
     async fn search(&self, session: &mut Self::Session, search: &RowSearch) -> Result<RowBatch>;
 
     /// Returns the SQL expression added to the fence row's counter at commit. It must be positive
-    /// on servers that skip updates which leave a row unchanged.
-    fn fence_increment(&mut self, session: &Self::Session) -> String {
-        let _ = session;
+    /// on servers that skip updates which leave a row unchanged. The transaction wrote to `changed`.
+    fn fence_increment(session: &Self::Session, changed: &[&Self::Table]) -> String {
+        let _ = (session, changed);
         "1".to_owned()
     }
-
-    /// Runs several statements in one round trip and returns the number of rows that each matched
-    /// or inserted.
-    async fn run_all(&self, session: &mut Self::Session, sql: &str) -> StatementResult<Vec<u64>>;
 
     /// Alters a target table and returns the session. See [`TargetApplier::alter`].
     async fn alter(
@@ -98,6 +93,8 @@ enum ApplierState {
     Ready,
     /// A transaction is open.
     Open,
+    /// The open transaction has updated the fence and the checkpoints, and can only end.
+    Checkpointed,
     /// An operation failed or was cancelled, so the applier is unusable.
     Poisoned,
 }
@@ -109,6 +106,11 @@ pub struct FencedApplier<E: ApplyBackend> {
     state: ApplierState,
     /// The session, the metadata tables, and the claim recorded in the fence row.
     connection: Option<(E::Session, MetadataTables, FenceClaim)>,
+    /// The writers of the tables that have received changes.
+    tables: BTreeMap<TableNo, E::Table>,
+    transaction: Transaction,
+    /// Tables modified in the open transaction.
+    changed_tables: BTreeSet<TableNo>,
 }
 
 impl<E: ApplyBackend> FencedApplier<E> {
@@ -118,6 +120,9 @@ impl<E: ApplyBackend> FencedApplier<E> {
             work,
             state: ApplierState::Fresh,
             connection: None,
+            tables: BTreeMap::new(),
+            transaction: Transaction::default(),
+            changed_tables: BTreeSet::new(),
         }
     }
 
@@ -134,6 +139,131 @@ impl<E: ApplyBackend> FencedApplier<E> {
         );
         Err(Error::transient(Code::Internal, what))
     }
+
+    /// Records that `batch` changes its tables, and opens the writers that are still missing.
+    async fn register_tables(&mut self, batch: &[NetChanges]) -> Result<()> {
+        let (session, ..) = self
+            .connection
+            .as_mut()
+            .ok_or_else(metadata_missing_error)?;
+        let mut tables: Vec<TableNo> = batch.iter().map(|changes| changes.table).collect();
+        self.changed_tables.extend(&tables);
+        tables.retain(|no| !self.tables.contains_key(no));
+        if !tables.is_empty() {
+            let writers = self.engine.open_tables(session, &tables).await?;
+            self.tables.extend(tables.into_iter().zip(writers));
+        }
+        Ok(())
+    }
+
+    /// Returns the last statements of a transaction: the update of the fence row, then one for each
+    /// checkpoint.
+    fn checkpoint_statements(&self, checkpoints: &[(u32, String)]) -> Result<Vec<String>> {
+        let (session, metadata, claim) = self
+            .connection
+            .as_ref()
+            .ok_or_else(metadata_missing_error)?;
+        let (job, unit) = (&self.work.job, self.work.unit());
+        let changed: Vec<_> = self
+            .changed_tables
+            .iter()
+            .map(|no| &self.tables[no])
+            .collect();
+        let increment = E::fence_increment(session, &changed);
+        let mut statements = vec![format!(
+            "UPDATE {} SET n = n + {increment} WHERE job = '{job}' AND unit = '{unit}' AND \
+             epoch = {} AND session = {} AND session_start = {}",
+            metadata.fence, claim.epoch.0, claim.session.number, claim.session.started
+        )];
+        for (lane, checkpoint) in checkpoints {
+            statements.push(format!(
+                "UPDATE {} SET mark = {} WHERE job = '{job}' AND lane = {lane}",
+                metadata.checkpoints,
+                E::Session::string_literal(checkpoint)
+            ));
+        }
+        Ok(statements)
+    }
+
+    /// Checks the row `counts` of [`Self::checkpoint_statements`]. Fails if the applier has lost the
+    /// fence, and inserts the checkpoints that have no row yet.
+    async fn confirm_checkpoints(
+        &mut self,
+        checkpoints: &[(u32, String)],
+        counts: &[u64],
+    ) -> Result<()> {
+        let (session, metadata, claim) = self
+            .connection
+            .as_mut()
+            .ok_or_else(metadata_missing_error)?;
+        let (job, unit) = (&self.work.job, self.work.unit());
+        if counts.first() != Some(&1) {
+            let held = metadata
+                .fence_owner(session, job, &unit)
+                .await?
+                .ok_or_else(metadata_missing_error)?;
+            if held.epoch > claim.epoch {
+                return Err(Error::fenced(held.epoch, claim.epoch));
+            }
+            let what = format!("another session has taken over work unit {unit} of job {job}");
+            return Err(Error::transient(Code::InDoubt, what));
+        }
+        for (at, (lane, checkpoint)) in checkpoints.iter().enumerate() {
+            if counts.get(at + 1) == Some(&1) {
+                continue;
+            }
+            let insert = format!(
+                "INSERT INTO {} (job, lane, mark) VALUES ('{job}', {lane}, {})",
+                metadata.checkpoints,
+                E::Session::string_literal(checkpoint)
+            );
+            if session.execute(&insert).await? != 1 {
+                let what = format!(
+                    "the target did not store the CDC checkpoint of work unit {unit} of job \
+                     {job}"
+                );
+                return Err(Error::permanent(Code::TargetRejected, what));
+            }
+        }
+        fault_injection::point(Fault::TargetAfterBooks).await
+    }
+
+    /// Ends the open transaction, if any, with `statement`.
+    async fn end_transaction(&mut self, statement: &str) -> Result<()> {
+        self.changed_tables.clear();
+        if std::mem::take(&mut self.transaction).is_open
+            && let Some((session, ..)) = &mut self.connection
+        {
+            session.execute(statement).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Raises the additional fence rows of an applier whose token has saturated. See
+/// [`ApplierRequest::fence_rows`].
+async fn raise_overflow_rows<S: RecoverySession>(
+    server: &mut S,
+    metadata: &MetadataTables,
+    work: &ApplierRequest,
+) -> Result<()> {
+    for (unit, epoch) in work.fence_rows().into_iter().skip(1) {
+        let session = SessionId::default();
+        let claim = FenceClaim { epoch, session };
+        match metadata
+            .raise(server, &work.job, &unit, claim, false)
+            .await?
+        {
+            RaiseOutcome::Done => {}
+            RaiseOutcome::Higher(held) => return Err(Error::fenced(held, epoch)),
+            RaiseOutcome::MetadataMissing => return Err(metadata_missing_error()),
+            RaiseOutcome::Locked => {
+                let what = format!("the target's fence row of work unit {unit} is locked");
+                return Err(Error::transient(Code::TargetRejected, what));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Takes ownership of an apply lane. If the previous session has locked the fence row, its
@@ -145,7 +275,7 @@ async fn claim_lane<S: RecoverySession>(
 ) -> Result<FenceClaim> {
     let (deadline, unit) = (recovery_deadline(), work.unit());
     let claim = FenceClaim {
-        epoch: work.fence(),
+        epoch: work.fence_rows()[0].1,
         session: server.id().await?,
     };
     loop {
@@ -211,7 +341,10 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
         self.begin_step(&[ApplierState::Fresh, ApplierState::Ready])?;
         let (mut session, metadata) = self.engine.connect().await?;
         let metadata = metadata.ok_or_else(metadata_missing_error)?;
+        raise_overflow_rows(&mut session, &metadata, &self.work).await?;
         let claim = claim_lane(&mut session, &metadata, &self.work).await?;
+        // A newer owner with the same saturated token may have started in between.
+        raise_overflow_rows(&mut session, &metadata, &self.work).await?;
         let checkpoints = match read_checkpoints(&mut session, &metadata, &self.work).await {
             Err(failed) if failed.kind == Some(StatementErrorKind::NoSuchTable) => {
                 return Err(metadata_missing_error());
@@ -225,16 +358,40 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
     }
 
     async fn apply(&mut self, changes: NetChanges) -> Result<MissingKeys> {
-        let begin = match self.begin_step(&[ApplierState::Ready, ApplierState::Open])? {
-            ApplierState::Open => String::new(),
-            _ => format!("{}; ", E::BEGIN),
+        let missing = self.apply_batch(vec![changes], None).await?;
+        Ok(missing.into_values().flatten().collect())
+    }
+
+    async fn apply_batch(
+        &mut self,
+        batch: Vec<NetChanges>,
+        checkpoints: Option<&[(u32, String)]>,
+    ) -> BatchResult<MissingRows> {
+        self.begin_step(&[ApplierState::Ready, ApplierState::Open])?;
+        self.register_tables(&batch).await?;
+        let mut trailing = Vec::new();
+        if let Some(checkpoints) = checkpoints {
+            fault_injection::point(Fault::TargetBeforeBooks).await?;
+            trailing = self.checkpoint_statements(checkpoints)?;
+        }
+        let (session, ..) = self
+            .connection
+            .as_mut()
+            .ok_or_else(metadata_missing_error)?;
+        let batch: Vec<_> = batch
+            .into_iter()
+            .map(|changes| (&self.tables[&changes.table], changes))
+            .collect();
+        let (missing, counts) =
+            change_pipeline::apply(session, &mut self.transaction, batch, &trailing).await?;
+        self.state = match checkpoints {
+            Some(checkpoints) => {
+                self.confirm_checkpoints(checkpoints, &counts).await?;
+                ApplierState::Checkpointed
+            }
+            None => ApplierState::Open,
         };
-        let Some((session, ..)) = &mut self.connection else {
-            return Err(metadata_missing_error());
-        };
-        let missed = self.engine.apply(session, &begin, changes).await?;
-        self.state = ApplierState::Open;
-        Ok(missed)
+        Ok(missing)
     }
 
     async fn search(&mut self, search: &RowSearch) -> Result<RowBatch> {
@@ -249,77 +406,23 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
     }
 
     async fn commit(&mut self, checkpoints: &[(u32, String)]) -> Result<()> {
-        let begin = match self.begin_step(&[ApplierState::Ready, ApplierState::Open])? {
-            ApplierState::Open => String::new(),
-            _ => format!("{}; ", E::BEGIN),
-        };
-        let Some((session, metadata, claim)) = &mut self.connection else {
-            return Err(metadata_missing_error());
-        };
-        fault_injection::point(Fault::TargetBeforeBooks).await?;
-        let (job, unit) = (&self.work.job, self.work.unit());
-        let counted = self.engine.fence_increment(session);
-        let mut sql = format!(
-            "{begin}UPDATE {} SET n = n + {counted} WHERE job = '{job}' AND unit = '{unit}' AND \
-             epoch = {} AND session = {} AND session_start = {}",
-            metadata.fence, claim.epoch.0, claim.session.number, claim.session.started
-        );
-        for (lane, checkpoint) in checkpoints {
-            sql.push_str(&format!(
-                "; UPDATE {} SET mark = {} WHERE job = '{job}' AND lane = {lane}",
-                metadata.checkpoints,
-                E::Session::string_literal(checkpoint)
-            ));
+        if self.state != ApplierState::Checkpointed {
+            self.apply_batch(Vec::new(), Some(checkpoints)).await?;
         }
-        let counts = match self.engine.run_all(session, &sql).await {
-            Err(failed) if failed.kind == Some(StatementErrorKind::NoSuchTable) => {
-                return Err(metadata_missing_error());
-            }
-            counts => counts?,
-        };
-        let counts = counts.get(usize::from(!begin.is_empty())..).unwrap_or(&[]);
-        if counts.first() != Some(&1) {
-            let held = metadata
-                .fence_owner(session, job, &unit)
-                .await?
-                .ok_or_else(metadata_missing_error)?;
-            if held.epoch > claim.epoch {
-                return Err(Error::fenced(held.epoch, claim.epoch));
-            }
-            let what = format!("another session has taken over work unit {unit} of job {job}");
-            return Err(Error::transient(Code::InDoubt, what));
-        }
-        for (at, (lane, checkpoint)) in checkpoints.iter().enumerate() {
-            if counts.get(at + 1) == Some(&1) {
-                continue;
-            }
-            let insert = format!(
-                "INSERT INTO {} (job, lane, mark) VALUES ('{job}', {lane}, {})",
-                metadata.checkpoints,
-                E::Session::string_literal(checkpoint)
-            );
-            if session.execute(&insert).await? != 1 {
-                let what = format!(
-                    "the target did not store the CDC checkpoint of work unit {unit} of job \
-                     {job}"
-                );
-                return Err(Error::permanent(Code::TargetRejected, what));
-            }
-        }
-        fault_injection::point(Fault::TargetAfterBooks).await?;
-        session.execute("COMMIT").await?;
+        self.begin_step(&[ApplierState::Checkpointed])?;
+        self.end_transaction("COMMIT").await?;
         fault_injection::point(Fault::TargetInDoubt).await?;
         self.state = ApplierState::Ready;
         Ok(())
     }
 
     async fn rollback(&mut self) -> Result<()> {
-        if let (ApplierState::Open, Some((session, ..))) = (
-            self.begin_step(&[ApplierState::Ready, ApplierState::Open])?,
-            &mut self.connection,
-        ) {
-            session.execute("ROLLBACK").await?;
-        }
+        self.begin_step(&[
+            ApplierState::Ready,
+            ApplierState::Open,
+            ApplierState::Checkpointed,
+        ])?;
+        self.end_transaction("ROLLBACK").await?;
         self.state = ApplierState::Ready;
         Ok(())
     }
@@ -330,6 +433,7 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
             return Err(metadata_missing_error());
         };
         self.work.current.still_ours().await?;
+        self.tables.clear();
         let session = self.engine.alter(session, before, table).await?;
         self.connection = Some((session, metadata, claim));
         self.state = ApplierState::Ready;

@@ -11,6 +11,7 @@
 //! A transaction's outcome is determined from the ledger and then from the server's list of
 //! prepared transactions, never from a statement's response alone.
 
+pub mod change_pipeline;
 pub mod discard_partitions;
 pub mod fenced_applier;
 pub mod metadata_tables;
