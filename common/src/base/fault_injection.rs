@@ -63,8 +63,8 @@ faults! {
     IndexMidway = "index-midway": "Some indexes of a table have been created (MySQL creates all but full-text indexes \
          at once).";
     FollowBeforeApply = "follow-before-apply": "Changes are buffered but not yet sent to the target.";
-    FollowAfterApply = "follow-after-apply": "Changes are applied in the open target transaction, but the checkpoint is not yet \
-         written.";
+    FollowAfterApply = "follow-after-apply": "Changes are applied in the open target transaction, but the checkpoint may not be \
+         written yet.";
     FollowBeforeCommit = "follow-before-commit": "Changes are applied, but their transaction is not yet committed.";
     FollowAfterCommit = "follow-after-commit": "The changes and the checkpoint are committed, but the worker has not yet seen the \
          result.";

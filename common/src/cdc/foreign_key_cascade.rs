@@ -238,11 +238,17 @@ impl Cascades {
     /// column that is not copied.
     pub fn of(tables: &[TablePlan]) -> Cascades {
         let mut all = Cascades::default();
+        let mut by_folded_name: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+        for (at, table) in tables.iter().enumerate() {
+            let name = table.source.name.to_ascii_lowercase();
+            by_folded_name.entry(name).or_default().push(at);
+        }
         for (child, table) in (0u32..).map(TableNo).zip(tables) {
             let found = |key: &ForeignKey| {
                 cascading_clause(key)?;
-                let sources = tables.iter().map(|table| &table.source);
-                let parent = find_table_index(sources, &key.references_table)?;
+                let similar = by_folded_name.get(&key.references_table.to_ascii_lowercase())?;
+                let sources = similar.iter().map(|at| &tables[*at].source);
+                let parent = similar[find_table_index(sources, &key.references_table)?];
                 Some(Cascade {
                     parent: TableNo(parent as u32),
                     referenced: column_indexes(&tables[parent], &key.references_columns)?,

@@ -319,6 +319,8 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
     };
     let step = match cutover.step {
         CutoverStep::Done if cutover.dry_run => "dry run, nothing was changed",
+        // The title of this step describes its result, which may be minutes away.
+        CutoverStep::Nearing => "waiting for replication to catch up",
         step => step.title(),
     };
     let mut line = format!(

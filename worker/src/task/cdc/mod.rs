@@ -93,6 +93,16 @@ enum StreamExit {
     Reopen,
 }
 
+/// The way in which a group of buffered events ended.
+#[derive(Default)]
+struct GroupEnd {
+    /// Whether the stream has no further events.
+    idle: bool,
+    /// Whether the next event lies beyond an exact stop position.
+    beyond: bool,
+    exit: Option<StreamExit>,
+}
+
 pub async fn run(
     ctx: &TaskContext,
     from: StartPosition,
@@ -248,6 +258,9 @@ impl<'a> CdcTask<'a> {
         }
         let mut reading = BackgroundReader::start(stream);
         let followed = self.apply_events(&mut buffer, &mut reading).await;
+        // An error of the batch that is still being committed comes first in the log.
+        let committed = self.finish_commit(&mut buffer, &reading).await;
+        let followed = committed.and(followed);
         reading.close().await;
         if let Some(no) = buffer.order_conflict() {
             self.in_order.insert(no);
@@ -397,44 +410,28 @@ impl<'a> CdcTask<'a> {
     ) -> Result<StreamExit> {
         let mut flushed_at = Instant::now();
         loop {
-            let mut next = Some(self.ctx.meter.timed(WaitOn::Source, reading.next()).await?);
-            // Buffer events until a transaction ends and either no event is ready or the buffer is
-            // full.
-            let (mut idle, mut within) = (false, false);
-            let (mut pause, mut beyond) = (None, false);
-            let gathering = Instant::now();
-            while let Some(mut event) = next.take() {
-                if self.stop_exactly && !within && !self.limit_to_end(&mut event)? {
-                    beyond = true;
-                    break;
-                }
-                let ended = matches!(event, ChangeEvent::Commit { .. } | ChangeEvent::Idle { .. });
-                idle = matches!(event, ChangeEvent::Idle { .. });
-                pause = self.check_schema_change(&event, within);
-                match pause {
-                    Some(StreamExit::Reopen) => return Ok(StreamExit::Reopen),
-                    Some(_) => break,
-                    None => within = !ended,
-                }
-                self.buffer_event(buffer, event).await?;
-                let enough = ended && (buffer.is_full() || self.is_done(buffer));
-                if !enough {
-                    next = if ended {
-                        let committed_at = buffer.pending().committed_at;
-                        let behind = buffer.has_work() && self.progress.is_behind(committed_at);
-                        next_ready_event(reading, gathering, behind).await
-                    } else {
-                        Some(self.ctx.meter.timed(WaitOn::Source, reading.next()).await?)
-                    };
-                }
+            let GroupEnd {
+                idle,
+                beyond,
+                exit: pause,
+            } = self.buffer_group(buffer, reading).await?;
+            if matches!(pause, Some(StreamExit::Reopen)) {
+                return Ok(StreamExit::Reopen);
             }
+            self.finish_commit(buffer, reading).await?;
             self.progress.record_read(buffer.pending().counts);
             let due = flushed_at.elapsed() >= Duration::from_millis(limits::IDLE_CHECKPOINT_MS)
                 || (idle && self.checkpoint_when_idle);
             let finished = beyond || self.is_done(buffer);
             let wants_checkpoint = due || finished || pause.is_some();
             if buffer.should_commit() || (wants_checkpoint && buffer.checkpoints.has_advanced()) {
-                self.flush(buffer, reading).await?;
+                let starting = buffer.start_commit();
+                self.ctx.meter.timed(WaitOn::Target, starting).await?;
+                // With a backlog, the next batch is buffered while the target applies this one.
+                let behind = self.progress.is_behind(buffer.pending().committed_at);
+                if !behind || idle || finished || pause.is_some() {
+                    self.finish_commit(buffer, reading).await?;
+                }
                 flushed_at = Instant::now();
             }
             let caught_up = self.report_progress(buffer, idle);
@@ -442,6 +439,7 @@ impl<'a> CdcTask<'a> {
                 Some(pause) => return Ok(pause),
                 None if finished => return Ok(StreamExit::Finished),
                 None if caught_up && self.is_schema_poll_due(idle) => {
+                    self.finish_commit(buffer, reading).await?;
                     if self.poll_schema(buffer).await? {
                         return Ok(StreamExit::Reopen);
                     }
@@ -452,6 +450,47 @@ impl<'a> CdcTask<'a> {
                 None => {}
             }
         }
+    }
+
+    /// Buffers events until a transaction ends and either no event is ready or the buffer is full.
+    /// The group is empty if a background commit ends before the first event arrives.
+    async fn buffer_group(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        reading: &mut BackgroundReader,
+    ) -> Result<GroupEnd> {
+        let mut next = if buffer.is_committing() {
+            next_event_during_commit(buffer, reading).await?
+        } else {
+            Some(self.ctx.meter.timed(WaitOn::Source, reading.next()).await?)
+        };
+        let (mut end, mut within) = (GroupEnd::default(), false);
+        let gathering = Instant::now();
+        while let Some(mut event) = next.take() {
+            if self.stop_exactly && !within && !self.limit_to_end(&mut event)? {
+                end.beyond = true;
+                break;
+            }
+            end.idle = matches!(event, ChangeEvent::Idle { .. });
+            end.exit = self.check_schema_change(&event, within);
+            if end.exit.is_some() {
+                break;
+            }
+            within = !matches!(event, ChangeEvent::Commit { .. } | ChangeEvent::Idle { .. });
+            self.buffer_event(buffer, event).await?;
+            next = if within {
+                Some(self.ctx.meter.timed(WaitOn::Source, reading.next()).await?)
+            } else if buffer.is_full() || self.is_done(buffer) {
+                None
+            } else if buffer.is_committing() {
+                next_event_during_commit(buffer, reading).await?
+            } else {
+                let committed_at = buffer.pending().committed_at;
+                let behind = buffer.has_work() && self.progress.is_behind(committed_at);
+                next_ready_event(reading, gathering, behind).await
+            };
+        }
+        Ok(end)
     }
 
     /// Reports progress after a group of events. Returns whether the target has caught up.
@@ -533,22 +572,21 @@ impl<'a> CdcTask<'a> {
         }
     }
 
-    /// Commits all buffered changes and the checkpoint in one target transaction, then confirms the
-    /// position to the source.
-    async fn flush(
+    /// Waits for the commit that was started last, if any, then confirms its position to the source.
+    async fn finish_commit(
         &mut self,
         buffer: &mut ApplyBuffer<'_>,
         reading: &BackgroundReader,
     ) -> Result<()> {
-        let (started, size) = (Instant::now(), buffer.size());
-        let writing = buffer.commit();
-        self.ctx.meter.timed(WaitOn::Target, writing).await?;
+        let Some(cost) = buffer.finish_commit().await? else {
+            return Ok(());
+        };
         self.last_progress = Instant::now();
         reading.confirm(&buffer.checkpoint().position);
         self.progress.record_applied(buffer.checkpoint());
         self.progress.set_warning(None);
         self.ctx
-            .wait_for_throttle(started.elapsed(), &[MonitoredSide::Target], size)
+            .wait_for_throttle(cost.duration, &[MonitoredSide::Target], cost.size)
             .await;
         Ok(())
     }
@@ -579,6 +617,18 @@ impl<'a> CdcTask<'a> {
         self.last_progress = Instant::now();
         self.progress.record_applied(buffer.checkpoint());
         Ok(())
+    }
+}
+
+/// Returns the next event, or `None` if the background commit or the stream ends first.
+async fn next_event_during_commit(
+    buffer: &mut ApplyBuffer<'_>,
+    reading: &mut BackgroundReader,
+) -> Result<Option<ChangeEvent>> {
+    tokio::select! {
+        biased;
+        event = reading.recv() => Ok(event),
+        committed = buffer.wait_for_commit() => committed.map(|()| None),
     }
 }
 

@@ -2,6 +2,7 @@
 //! delivers, and the [`TargetApplier`] that writes them to a target. The CDC task determines the
 //! order of calls.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -216,19 +217,48 @@ pub const WRITE_BASELINE_LANE: u32 = u32::MAX;
 /// A job's CDC state as stored on the target.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredCheckpoints {
-    /// The checkpoint ([`Checkpoint`]) of each lane, as JSON.
+    /// The checkpoint ([`Checkpoint`]) of each lane; see [`format_checkpoint`].
     pub lanes: BTreeMap<u32, String>,
     /// The source snapshot in which each partition of a keyless table was read, as recorded in the
     /// ledger.
     pub snapshots: BTreeMap<PartitionNo, String>,
 }
 
-/// Parses a checkpoint from the JSON stored on the target.
-pub fn parse_checkpoint(text: &str) -> Result<Checkpoint> {
-    serde_json::from_str(text).map_err(|error| {
-        let what = format!("cannot parse the CDC checkpoint stored on the target: {error}");
+/// Maximum number of changed tables that a stored checkpoint lists in its JSON.
+const LISTED_TABLES_MAX: usize = 1_024;
+
+/// Returns the text that stores a checkpoint on the target, which is JSON. Every commit rewrites
+/// it, so a long list of changed tables becomes a hexadecimal bitmap in front of the JSON.
+pub fn format_checkpoint(checkpoint: &Checkpoint) -> Result<String> {
+    let (mut checkpoint, mut nibbles) = (Cow::Borrowed(checkpoint), Vec::<u32>::new());
+    if checkpoint.touched.len() > LISTED_TABLES_MAX {
+        for TableNo(no) in std::mem::take(&mut checkpoint.to_mut().touched) {
+            nibbles.resize(no as usize / 4 + 1, 0);
+            nibbles[no as usize / 4] |= 1 << (no % 4);
+        }
+    }
+    let json = serde_json::to_string(&*checkpoint).map_err(|error| {
+        let what = format!("could not serialize the checkpoint: {error}");
         Error::permanent(Code::Internal, what)
-    })
+    })?;
+    let digits = nibbles
+        .iter()
+        .filter_map(|bits| char::from_digit(*bits, 16));
+    Ok(digits.chain(json.chars()).collect())
+}
+
+/// Parses the output of [`format_checkpoint`].
+pub fn parse_checkpoint(text: &str) -> Result<Checkpoint> {
+    let nibbles: Vec<u32> = text.chars().map_while(|digit| digit.to_digit(16)).collect();
+    let mut checkpoint: Checkpoint =
+        serde_json::from_str(&text[nibbles.len()..]).map_err(|error| {
+            let what = format!("cannot parse the CDC checkpoint stored on the target: {error}");
+            Error::permanent(Code::Internal, what)
+        })?;
+    let is_set = |no: &u32| nibbles[*no as usize / 4] & (1 << (no % 4)) != 0;
+    let tables = (0..nibbles.len() as u32 * 4).filter(is_set);
+    checkpoint.touched.extend(tables.map(TableNo));
+    Ok(checkpoint)
 }
 
 /// For each table, the keys of the partial updates that matched no row.

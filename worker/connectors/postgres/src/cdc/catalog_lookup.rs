@@ -1,6 +1,8 @@
 //! Catalog lookups for the change stream: type names, generated columns and partition hierarchies.
 //! They use a separate SQL session, which reconnects after a failure.
 
+use std::collections::BTreeMap;
+
 use connector_base::{Result, Role};
 use serde::Deserialize;
 
@@ -10,14 +12,19 @@ use super::decode::tuple_decoder::ColumnTypeRow;
 use crate::catalog::table_queries::query_as;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 
+/// The lowest OID of a user-defined object.
+const FIRST_USER_OID: u32 = 16_384;
+
 /// A reconnecting session for the change stream's catalog lookups.
 pub struct StreamCatalog {
     host: PgEndpoint,
     session: Option<PgSession>,
+    /// Built-in types by OID and modifier. Other types are not cached, because they can be renamed.
+    builtin_types: BTreeMap<(u32, i32), ColumnTypeRow>,
 }
 
 /// A schema-qualified table name.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub struct RelationName {
     pub schema: String,
     pub name: String,
@@ -33,6 +40,7 @@ impl StreamCatalog {
         StreamCatalog {
             host: host.clone(),
             session: Some(session),
+            builtin_types: BTreeMap::new(),
         }
     }
 
@@ -47,8 +55,16 @@ impl StreamCatalog {
 
     /// Returns the type of each column, formatted as during inspection.
     pub async fn column_types(&mut self, columns: &[RelationColumn]) -> Result<Vec<ColumnTypeRow>> {
-        if columns.is_empty() {
-            return Ok(Vec::new());
+        let keys: Vec<(u32, i32)> = columns
+            .iter()
+            .map(|column| (column.type_oid, column.modifier))
+            .collect();
+        let cached: Option<Vec<_>> = keys
+            .iter()
+            .map(|key| self.builtin_types.get(key).cloned())
+            .collect();
+        if let Some(types) = cached {
+            return Ok(types);
         }
         let list: Vec<String> = columns
             .iter()
@@ -64,7 +80,11 @@ impl StreamCatalog {
              type, modifier) ORDER BY v.at",
             list.join(", ")
         );
-        query_as(self.session().await?, &sql).await
+        let types: Vec<ColumnTypeRow> = query_as(self.session().await?, &sql).await?;
+        let found = keys.into_iter().zip(types.iter().cloned());
+        self.builtin_types
+            .extend(found.filter(|((oid, _), _)| *oid < FIRST_USER_OID));
+        Ok(types)
     }
 
     /// Returns the current definitions of a relation's generated columns.

@@ -37,7 +37,7 @@ use self::catalog_lookup::{RelationName, StreamCatalog};
 use self::decode::batching::PgChangeBatcher;
 use self::decode::generated_columns::{GeneratedColumnRow, GeneratedColumns};
 use self::decode::pgoutput::{self, PgOutputMessage, RelationMessage};
-use self::decode::tuple_decoder::{self, RelationMismatch, TupleDecoder};
+use self::decode::tuple_decoder::{RelationMismatch, TupleDecoder};
 use self::position::SlotIdentity;
 pub use self::replica_identity::add_to_publication;
 use self::schema_poll::SchemaPoller;
@@ -61,6 +61,8 @@ pub struct PgChangeStream {
     poller: SchemaPoller,
     default_schema: String,
     tables: Vec<TablePlan>,
+    /// The index of each table in `tables`.
+    table_indexes: BTreeMap<RelationName, usize>,
     since: BTreeMap<TableNo, LogOrder>,
     ignored_tables: BTreeSet<String>,
     slot: String,
@@ -154,6 +156,7 @@ pub async fn open_stream(
         catalog,
         poller,
         default_schema: host.schema.clone(),
+        table_indexes: index_by_name(host, &request.tables),
         tables: request.tables,
         since: request.since,
         ignored_tables: request.strangers,
@@ -171,6 +174,19 @@ pub async fn open_stream(
         last_received: Instant::now(),
         last_emitted: Instant::now(),
     }))
+}
+
+/// Maps source table names to indexes in `tables`. The first of equal names wins.
+fn index_by_name(host: &PgEndpoint, tables: &[TablePlan]) -> BTreeMap<RelationName, usize> {
+    let mut indexes = BTreeMap::new();
+    for (at, plan) in tables.iter().enumerate() {
+        let name = RelationName {
+            schema: host.schema_of(plan.source.schema.as_deref()).to_owned(),
+            name: plan.source.name.clone(),
+        };
+        indexes.entry(name).or_insert(at);
+    }
+    indexes
 }
 
 #[async_trait]
@@ -448,8 +464,11 @@ impl PgChangeStream {
     /// Maps a Relation message to a job table, and checks its columns against the plan.
     async fn resolve_relation(&mut self, relation: &RelationMessage) -> Result<RelationMapping> {
         let mut is_part = false;
-        let mut at =
-            tuple_decoder::find_planned_table(&self.tables, &self.default_schema, relation);
+        let logged_name = RelationName {
+            schema: relation.schema.clone(),
+            name: relation.name.clone(),
+        };
+        let mut at = self.table_indexes.get(&logged_name).copied();
         if at.is_none() {
             let above = self.catalog.partition_ancestors(relation.oid).await?;
             at = self.find_planned_root(&above);
@@ -491,16 +510,14 @@ impl PgChangeStream {
     /// Returns the index of the job table among the ancestors `ancestors` that is copied together with
     /// all its partitions.
     fn find_planned_root(&self, ancestors: &[RelationName]) -> Option<usize> {
-        self.tables.iter().position(|plan| {
-            let schema = plan.source.schema.as_ref();
-            let name = RelationName {
-                schema: schema.unwrap_or(&self.default_schema).clone(),
-                name: plan.source.name.clone(),
-            };
-            let is_flattened =
-                plan.form == CellForm::Canonical && plan.source.member == Some(PartitionRole::Root);
-            is_flattened && ancestors.contains(&name)
-        })
+        let is_flattened = |at: &usize| {
+            let plan = &self.tables[*at];
+            plan.form == CellForm::Canonical && plan.source.member == Some(PartitionRole::Root)
+        };
+        let planned = ancestors
+            .iter()
+            .filter_map(|name| self.table_indexes.get(name));
+        planned.copied().filter(is_flattened).min()
     }
 
     /// After a long silence, fails if the replication slot is no longer active or a transaction has

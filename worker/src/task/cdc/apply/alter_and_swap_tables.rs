@@ -40,7 +40,12 @@ impl TableEditor<'_, '_> {
             &plans,
             &self.checkpoints.committed().apart,
         ) {
-            self.session.applier.detach(&plans[no.0 as usize]).await?;
+            self.session
+                .applier
+                .lock()
+                .await
+                .detach(&plans[no.0 as usize])
+                .await?;
         }
         Ok(())
     }
@@ -73,7 +78,12 @@ impl TableEditor<'_, '_> {
 
     /// Alters the target table from the definition `before` to `table`.
     pub async fn alter(&mut self, before: &TablePlan, table: &TablePlan) -> Result<()> {
-        self.session.applier.alter(Some(before), table).await
+        self.session
+            .applier
+            .lock()
+            .await
+            .alter(Some(before), table)
+            .await
     }
 
     /// Like [`Self::alter`], but returns false if the target rejects the change.
@@ -126,7 +136,7 @@ impl TableEditor<'_, '_> {
 
     /// Replaces target tables with their reloaded copies.
     pub async fn swap(&mut self, tables: &[TableSwap]) -> Result<()> {
-        self.session.applier.exchange(tables).await
+        self.session.applier.lock().await.exchange(tables).await
     }
 
     /// Records that the reloaded copies are in place and resumes their replication.

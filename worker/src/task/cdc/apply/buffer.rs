@@ -5,22 +5,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::base::id::{Millis, TableNo};
 use common::base::limits;
-use common::cdc::net_changes::{InconsistentChange, NetChangeBuilder};
+use common::cdc::net_changes::{InconsistentChange, NetChangeBuilder, NetChanges};
 use common::cdc::{ChangeBatch, ChangeOp, Checkpoint, Position, StartPosition, UnreplicatedTables};
 use common::plan::TablePlan;
 use common::schema::TableSchema;
 use common::spec::job::JobSpec;
-use connector_base::api::change_stream_and_applier::SourceTransaction;
+use connector_base::api::change_stream_and_applier::{BatchResult, SourceTransaction};
 use connector_base::shared::fault_injection;
 use connector_base::shared::row_spool::RowSpool;
 use connector_base::{CdcSource, Connector, Error, LookupSnapshot, Result};
 
 use super::alter_and_swap_tables::TableEditor;
+use super::background_commit::BackgroundCommit;
 pub use super::cascade_tracker::unlogged_cascades;
 use super::cascade_tracker::{self, CascadeTracker};
 use super::cascade_writer::CascadeWriter;
@@ -30,9 +32,33 @@ use super::target_session::{self, ApplySession, RowKey};
 pub use super::target_session::{take_fence, update_plans};
 use super::toast_reread::Rereader;
 use super::{cascade_recopy, deferrable_keys, orphan_row_cleanup, table_errors};
+use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::RowChange;
 use crate::task::cdc::schema_change::ddl_events::SchemaChangeOutcome;
+
+/// Number of changed tables at which a batch is committed. A PostgreSQL transaction locks every table
+/// and index that it writes, and the server has about 6,400 locks by default.
+const BATCH_TABLES_MAX: usize = 500;
+
+/// The work that a commit caused on the target, for throttling.
+#[derive(Clone, Copy)]
+pub struct CommitCost {
+    pub duration: Duration,
+    /// The number of rows and bytes.
+    pub size: (u64, u64),
+}
+
+/// The facts about a batch that are needed once the target has responded.
+#[derive(Default)]
+struct BatchSummary {
+    inserted_rows: u64,
+    inserted_bytes: u64,
+    /// Tables whose changes may succeed in log order if the target rejects them.
+    reordered: BTreeSet<TableNo>,
+    /// Patched rows that the copy may have missed. They are read from the source in that case.
+    required: BTreeMap<TableNo, BTreeSet<RowKey>>,
+}
 
 /// Buffers source changes and applies them through one target session.
 pub struct ApplyBuffer<'a> {
@@ -41,7 +67,10 @@ pub struct ApplyBuffer<'a> {
     pub(crate) rereader: Rereader,
     pub(crate) cascades: CascadeTracker,
     keyless: KeylessSnapshots,
-    /// The net changes of each table since the last flush.
+    committing: Option<Box<(BackgroundCommit, BatchSummary, CommitCost)>>,
+    /// The cost of the last commit, until [`ApplyBuffer::finish_commit`] returns it.
+    committed: Option<CommitCost>,
+    /// The net changes of each changed table since the last flush.
     nets: BTreeMap<TableNo, NetChangeBuilder>,
     /// Rows with a deferrable key that are held back until the source transaction commits.
     deferred: RowSpool,
@@ -92,6 +121,8 @@ impl<'a> ApplyBuffer<'a> {
             rereader: Rereader::new(strict),
             cascades: CascadeTracker::new(foreign_keys),
             keyless,
+            committing: None,
+            committed: None,
             nets: BTreeMap::new(),
             deferred: RowSpool::default(),
             bytes: 0,
@@ -141,9 +172,9 @@ impl<'a> ApplyBuffer<'a> {
         &self.checkpoints.pending
     }
 
-    /// Returns the number of uncommitted rows and of buffered bytes.
-    pub fn size(&self) -> (u64, u64) {
-        (self.checkpoints.uncommitted_rows(), self.bytes as u64)
+    /// Returns whether a commit is running in the background.
+    pub fn is_committing(&self) -> bool {
+        self.committing.is_some()
     }
 
     /// Returns the current plans of all tables, in table number order.
@@ -173,6 +204,7 @@ impl<'a> ApplyBuffer<'a> {
     /// Returns whether any change is buffered or uncommitted.
     pub fn has_work(&self) -> bool {
         self.session.in_transaction
+            || self.is_committing()
             || self.cascades.has_pending()
             || self.nets.values().any(|net| !net.is_empty())
     }
@@ -185,6 +217,7 @@ impl<'a> ApplyBuffer<'a> {
         self.session.in_transaction
             || self.bytes >= limits::APPLY_BUFFER_BYTES
             || self.rows >= limits::APPLY_BUFFER_ROWS
+            || self.nets.len() >= BATCH_TABLES_MAX
     }
 
     /// Returns whether to commit now. An incremental backup waits until it can write a large file.
@@ -388,7 +421,8 @@ impl<'a> ApplyBuffer<'a> {
         let committed_at = self.checkpoints.commit_time(logged_at);
         if self.keeps_transactions {
             self.flush().await?;
-            self.session.applier.ended(&position, committed_at).await?;
+            let mut applier = self.session.applier.lock().await;
+            applier.ended(&position, committed_at).await?;
         }
         self.checkpoints.record_transaction(position, committed_at);
         Ok(())
@@ -401,42 +435,74 @@ impl<'a> ApplyBuffer<'a> {
             .advance(self.checkpoints.pending.position.order);
     }
 
-    /// Writes the buffered changes to the target transaction without committing it.
-    async fn flush(&mut self) -> Result<()> {
-        fault_injection::point(Fault::FollowBeforeApply).await?;
-        let mut missing = Vec::new();
-        for (no, net) in &mut self.nets {
+    /// Removes and returns the net changes of all tables.
+    fn take_batch(&mut self) -> (Vec<NetChanges>, BatchSummary) {
+        let (mut batch, mut summary) = (Vec::new(), BatchSummary::default());
+        for (no, mut net) in std::mem::take(&mut self.nets) {
             if net.is_empty() {
                 continue;
             }
             let changes = net.take();
-            let rows = changes.inserts.rows() as u64;
-            let bytes = changes.inserts.bytes() as u64;
-            let has_patches = !changes.patches.is_empty();
+            summary.inserted_rows += changes.inserts.rows() as u64;
+            summary.inserted_bytes += changes.inserts.bytes() as u64;
+            if (!changes.patches.is_empty() || self.cascades.affects(no))
+                && !self.ordered_tables.contains(&no)
+            {
+                summary.reordered.insert(no);
+            }
             // A copy by page ranges can miss any updated row, even if its key did not change.
             let may_be_missed = !changes.strict
                 && self
-                    .session
-                    .plan(*no)
+                    .plan(no)
                     .is_some_and(|plan| plan.split.reads_live_pages());
-            let rekeyed = changes
-                .patches
-                .iter()
-                .filter(|patch| patch.came || may_be_missed);
-            let rekeyed: BTreeSet<RowKey> = rekeyed.map(|patch| patch.key.clone()).collect();
-            let applied = self.session.apply(changes).await;
-            if let Err(error) = &applied
-                && error.class == ErrorClass::Permanent
-                && (has_patches || self.cascades.affects(*no))
-                && !self.ordered_tables.contains(no)
-            {
-                self.order_conflict = Some(*no);
+            let patches = changes.patches.iter();
+            for patch in patches.filter(|patch| patch.came || may_be_missed) {
+                let keys = summary.required.entry(no).or_default();
+                keys.insert(patch.key.clone());
             }
-            let mut not_found = applied?;
-            self.session.meter.add_rows(rows, bytes);
-            not_found.retain(|key| rekeyed.contains(key));
-            if !not_found.is_empty() {
-                missing.push((*no, not_found));
+            batch.push(changes);
+        }
+        self.session.uncommitted_bytes += std::mem::take(&mut self.bytes);
+        self.rows = 0;
+        (batch, summary)
+    }
+
+    /// Counts the rows of a batch that succeeded, or attributes its error to a table.
+    fn record_outcome<T>(&mut self, summary: &BatchSummary, outcome: BatchResult<T>) -> Result<T> {
+        let failed = match outcome {
+            Ok(value) => {
+                let meter = self.session.meter;
+                meter.add_rows(summary.inserted_rows, summary.inserted_bytes);
+                return Ok(value);
+            }
+            Err(failed) => failed,
+        };
+        let Some(no) = failed.table else {
+            return Err(failed.into());
+        };
+        if failed.error.class == ErrorClass::Permanent && summary.reordered.contains(&no) {
+            self.order_conflict = Some(no);
+        }
+        Err(self.session.table_error(no, failed.into()))
+    }
+
+    /// Writes the buffered changes to the target transaction without committing it.
+    async fn flush(&mut self) -> Result<()> {
+        self.wait_for_commit().await?;
+        let (batch, summary) = self.take_batch();
+        self.write_batch(batch, summary).await
+    }
+
+    /// Applies a batch, followed by the re-read values and foreign key actions that depend on it.
+    async fn write_batch(&mut self, batch: Vec<NetChanges>, summary: BatchSummary) -> Result<()> {
+        fault_injection::point(Fault::FollowBeforeApply).await?;
+        let applied = self.session.apply_batch(batch).await;
+        let mut missing = Vec::new();
+        for (no, mut keys) in self.record_outcome(&summary, applied)? {
+            let required = summary.required.get(&no);
+            keys.retain(|key| required.is_some_and(|required| required.contains(key)));
+            if !keys.is_empty() {
+                missing.push((no, keys));
             }
         }
         self.rereader.flush(&mut self.session, missing).await?;
@@ -445,15 +511,56 @@ impl<'a> ApplyBuffer<'a> {
             Box::pin(self.cascade_writer().run(actions)).await?;
         }
         self.rereader.release_passed_snapshot();
-        self.session.uncommitted_bytes += std::mem::take(&mut self.bytes);
-        self.rows = 0;
         fault_injection::point(Fault::FollowAfterApply).await
     }
 
-    /// Commits the buffered changes together with the checkpoint.
-    pub async fn commit(&mut self) -> Result<()> {
-        self.flush().await?;
-        self.checkpoints.commit(&mut self.session).await
+    /// Starts committing the buffered changes together with the checkpoint. Until
+    /// [`Self::finish_commit`], the buffer may only be given further events.
+    pub async fn start_commit(&mut self) -> Result<()> {
+        self.wait_for_commit().await?;
+        let started = Instant::now();
+        let size = (self.checkpoints.uncommitted_rows(), self.bytes as u64);
+        let (mut batch, mut summary) = self.take_batch();
+        if !summary.required.is_empty()
+            || self.rereader.has_scheduled()
+            || self.cascades.has_pending()
+        {
+            // Further changes depend on the result, so they cannot share the batch's request.
+            self.write_batch(std::mem::take(&mut batch), std::mem::take(&mut summary))
+                .await?;
+        }
+        self.rereader.release_passed_snapshot();
+        let lanes = self.checkpoints.pending_lanes()?;
+        let checkpoint = self.checkpoints.pending.clone();
+        let applier = Arc::clone(&self.session.applier).lock_owned().await;
+        let commit = BackgroundCommit::start(applier, batch, checkpoint, lanes);
+        self.session.in_transaction = false;
+        self.session.uncommitted_bytes = 0;
+        let duration = started.elapsed();
+        self.committing = Some(Box::new((commit, summary, CommitCost { duration, size })));
+        Ok(())
+    }
+
+    /// Waits until no commit is in progress. Cancel safe.
+    pub async fn wait_for_commit(&mut self) -> Result<()> {
+        let Some(committing) = &mut self.committing else {
+            return Ok(());
+        };
+        let waiting = committing.0.wait();
+        let outcome = self.session.meter.timed(WaitOn::Target, waiting).await;
+        if let Some(committing) = self.committing.take() {
+            let (commit, summary, mut cost) = *committing;
+            cost.duration += self.record_outcome(&summary, outcome)?;
+            self.checkpoints.record_committed(commit.checkpoint);
+            self.committed = Some(cost);
+        }
+        Ok(())
+    }
+
+    /// Waits for the last commit that was started, and returns its cost once.
+    pub async fn finish_commit(&mut self) -> Result<Option<CommitCost>> {
+        self.wait_for_commit().await?;
+        Ok(self.committed.take())
     }
 
     /// Commits a checkpoint after a DDL statement, with its outcome. Later changes need a new buffer.

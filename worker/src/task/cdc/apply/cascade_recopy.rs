@@ -57,11 +57,8 @@ async fn copy_matching_rows(
     let mut reader = source.having(request, &key.key.columns, &values).await?;
     while let Some(read) = reader.next().await? {
         let read: Vec<OwnedRow> = to_rows(&table.transform_rows(read)?).collect();
-        writer
-            .session
-            .applier
-            .apply(replace_rows(table, &[], &read, false))
-            .await?;
+        let changes = replace_rows(table, &[], &read, false);
+        writer.session.applier.lock().await.apply(changes).await?;
         writer.session.in_transaction = true;
     }
     writer.checkpoint.touched.insert(key.child);

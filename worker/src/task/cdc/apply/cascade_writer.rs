@@ -112,7 +112,8 @@ impl CascadeWriter<'_, '_> {
     /// Returns the matching rows, with NULL in unread columns, and whether this is the last page.
     /// Increases the page size while memory permits.
     pub async fn next_page(&mut self, search: &mut RowSearch) -> Result<(Vec<OwnedRow>, bool)> {
-        let searching = self.session.applier.search(search);
+        let mut applier = self.session.applier.lock().await;
+        let searching = applier.search(search);
         let found = self.session.meter.timed(WaitOn::Target, searching).await;
         let table = &self.session.tables[&search.table];
         let found = found.map_err(|error| self.session.table_error(table.no, error))?;

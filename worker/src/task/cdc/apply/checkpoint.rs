@@ -2,16 +2,16 @@
 //!
 //! Invariant: a checkpoint is committed in the same target transaction as the changes that it covers.
 
-use common::base::error_code::Code;
-use common::base::fault_injection::Fault;
 use common::base::id::Millis;
 use common::cdc::{Checkpoint, LogOrder, Position, StartPosition, UnreplicatedTables};
 use common::plan::TablePlan;
-use connector_base::api::change_stream_and_applier::{SKIP_ALL_CHANGES, WRITE_BASELINE_LANE};
+use connector_base::api::change_stream_and_applier::{
+    SKIP_ALL_CHANGES, WRITE_BASELINE_LANE, format_checkpoint,
+};
 use connector_base::shared::clock::now_ms;
-use connector_base::shared::fault_injection;
-use connector_base::{Error, Result, StreamRequest};
+use connector_base::{Result, StreamRequest};
 
+use super::background_commit;
 use super::source_clock::SourceClock;
 use super::target_session::ApplySession;
 use crate::runtime::work_unit_context::TaskContext;
@@ -136,25 +136,28 @@ impl Checkpointer {
         }
     }
 
-    /// Commits the target transaction together with the pending checkpoint.
-    pub async fn commit(&mut self, session: &mut ApplySession<'_>) -> Result<()> {
+    /// Returns the rows of the checkpoint table that store the pending checkpoint.
+    pub fn pending_lanes(&mut self) -> Result<Vec<(u32, String)>> {
         let order = self.pending.position.order;
         self.pending.since.retain(|_, since| *since > order);
-        let text = serde_json::to_string(&self.pending).map_err(|error| {
-            Error::permanent(
-                Code::Internal,
-                format!("could not serialize the checkpoint: {error}"),
-            )
-        })?;
-        fault_injection::point(Fault::FollowBeforeCommit).await?;
-        let mut checkpoints = vec![(0, text)];
+        let mut checkpoints = vec![(0, format_checkpoint(&self.pending)?)];
         checkpoints.extend(
             self.write_baseline
                 .take()
                 .map(|baseline| (WRITE_BASELINE_LANE, baseline)),
         );
-        session.applier.commit(&checkpoints).await?;
-        fault_injection::point(Fault::FollowAfterCommit).await?;
+        Ok(checkpoints)
+    }
+
+    pub fn record_committed(&mut self, checkpoint: Checkpoint) {
+        self.committed = checkpoint;
+    }
+
+    /// Commits the target transaction together with the pending checkpoint. No background commit
+    /// may be in progress.
+    pub async fn commit(&mut self, session: &mut ApplySession<'_>) -> Result<()> {
+        let lanes = self.pending_lanes()?;
+        background_commit::commit(&mut **session.applier.lock().await, &lanes).await?;
         session.in_transaction = false;
         session.uncommitted_bytes = 0;
         self.committed.clone_from(&self.pending);

@@ -2,6 +2,7 @@
 //! alterations.
 
 mod alter_and_swap_tables;
+mod background_commit;
 pub(super) mod buffer;
 mod cascade_recopy;
 mod cascade_tracker;

@@ -2,6 +2,8 @@
 //!
 //! Opening a session takes the CDC fence: no earlier session of the job can commit afterwards.
 
+use std::sync::Arc;
+
 use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::cdc::net_changes::NetChanges;
@@ -10,9 +12,10 @@ use common::plan::TablePlan;
 use common::protocol::lease::WorkUnit;
 use common::spec::job::JobSpec;
 use connector_base::api::change_stream_and_applier::{
-    StoredCheckpoints, WRITE_BASELINE_LANE, parse_checkpoint,
+    BatchResult, MissingRows, StoredCheckpoints, WRITE_BASELINE_LANE, parse_checkpoint,
 };
 use connector_base::{ApplierRequest, Error, Result, TargetApplier, WriteBaselineRequest};
+use tokio::sync::Mutex;
 
 use super::table_errors::with_table_context;
 use crate::runtime::progress_meter::{ProgressMeter, WaitOn};
@@ -28,7 +31,8 @@ pub struct ApplySession<'a> {
     /// never reloads them.
     pub reloadable_job: Option<&'a JobSpec>,
     pub meter: &'a ProgressMeter,
-    pub applier: Box<dyn TargetApplier>,
+    /// The applier, which a background commit holds while it runs.
+    pub applier: Arc<Mutex<Box<dyn TargetApplier>>>,
     pub tables: ReplicatedTables,
     /// Whether the target transaction contains uncommitted changes.
     pub in_transaction: bool,
@@ -48,7 +52,7 @@ impl<'a> ApplySession<'a> {
         Ok(Self {
             reloadable_job: Some(spec).filter(|_| spec.reverse.is_none()),
             meter: &ctx.meter,
-            applier,
+            applier: Arc::new(Mutex::new(applier)),
             tables: tables.collect::<Result<_>>()?,
             in_transaction: false,
             uncommitted_bytes: 0,
@@ -57,7 +61,8 @@ impl<'a> ApplySession<'a> {
 
     /// Replaces the connection after an error. Fails if the task has lost the fence.
     pub async fn reconnect(&mut self, ctx: &TaskContext) -> Result<()> {
-        (self.applier, _) = connect(ctx, &self.plans()).await?;
+        let (applier, _) = connect(ctx, &self.plans()).await?;
+        self.applier = Arc::new(Mutex::new(applier));
         Ok(())
     }
 
@@ -81,12 +86,22 @@ impl<'a> ApplySession<'a> {
         }
     }
 
-    /// Applies changes in the target transaction. Returns the keys of partial updates that found no row.
-    pub async fn apply(&mut self, changes: NetChanges) -> Result<Vec<RowKey>> {
+    /// Applies the changes of one table in the target transaction.
+    pub async fn apply(&mut self, changes: NetChanges) -> Result<()> {
         let no = changes.table;
-        let applying = self.applier.apply(changes);
-        let applied = self.meter.timed(WaitOn::Target, applying).await;
-        let missing = applied.map_err(|error| self.table_error(no, error))?;
+        let applied = self.apply_batch(vec![changes]).await;
+        applied.map_err(|failed| self.table_error(no, failed.into()))?;
+        Ok(())
+    }
+
+    /// Applies changes in the target transaction. Returns the partial updates that found no row.
+    pub async fn apply_batch(&mut self, batch: Vec<NetChanges>) -> BatchResult<MissingRows> {
+        if batch.is_empty() {
+            return Ok(MissingRows::new());
+        }
+        let mut applier = self.applier.lock().await;
+        let applying = applier.apply_batch(batch, None);
+        let missing = self.meter.timed(WaitOn::Target, applying).await?;
         self.in_transaction = true;
         Ok(missing)
     }

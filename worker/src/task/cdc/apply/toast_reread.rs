@@ -108,6 +108,11 @@ impl Rereader {
         omitted.columns.extend(columns);
     }
 
+    /// Returns whether values must be re-read at the next flush.
+    pub fn has_scheduled(&self) -> bool {
+        !self.omitted.is_empty()
+    }
+
     /// Opens a snapshot that includes the current transaction. Returns `None` if none is needed.
     pub async fn open_snapshot(
         &mut self,
@@ -215,7 +220,7 @@ impl Rereader {
                 patches: patches.unwrap_or_default(),
                 strict: false,
             };
-            session.applier.apply(changes).await?;
+            session.applier.lock().await.apply(changes).await?;
         }
         Ok(())
     }

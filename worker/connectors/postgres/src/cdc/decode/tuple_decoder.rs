@@ -310,18 +310,6 @@ pub fn source_key(plan: &TablePlan) -> Vec<String> {
     plan.change_key().into_iter().map(behind).collect()
 }
 
-/// Returns the index of the planned table that has the relation's schema and name.
-pub fn find_planned_table(
-    tables: &[TablePlan],
-    default_schema: &str,
-    relation: &RelationMessage,
-) -> Option<usize> {
-    tables.iter().position(|plan| {
-        let schema = plan.source.schema.as_deref().unwrap_or(default_schema);
-        plan.source.name == relation.name && schema == relation.schema
-    })
-}
-
 /// Describes a table's current column names and types for a schema change message.
 pub fn describe_columns<'a>(columns: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     let columns: Vec<String> = columns
