@@ -21,6 +21,13 @@ pub const BUCKET_BYTES: u64 = 16 << 20;
 /// Default table size below which a table is copied as one partition, because splitting would not
 /// pay off.
 pub const SPLIT_BYTES_MIN: u64 = 8 << 20;
+/// Size below which a table's tasks are batched with those of other tables.
+pub const SMALL_TABLE_BYTES: u64 = 4 << 20;
+/// Number of small tables from which their tasks and DDL statements are batched.
+pub const BATCH_TABLES_MIN: usize = 16;
+/// Maximum number of tables in one batch. PostgreSQL's lock table has about 6,400 entries by
+/// default, and a table needs several.
+pub const BATCH_TABLES_MAX: usize = 64;
 /// Maximum number of buckets per table. This limits the size of the plan in the Raft log, at about
 /// 20 bytes per bound.
 pub const BUCKETS_PER_TABLE_MAX: u32 = 1 << 20;

@@ -338,6 +338,27 @@ pub trait Dialect: Sync {
         true
     }
 
+    /// Returns whether several index builds and readers can use one table at the same time.
+    fn builds_indexes_concurrently(&self) -> bool {
+        false
+    }
+
+    /// Returns whether an index is created as a constraint, which locks its table exclusively.
+    fn is_constraint_index(&self, _: &Index) -> bool {
+        false
+    }
+
+    /// Returns whether a table's partitions are separate tables with their own indexes.
+    fn is_partitioned(&self, _: &TableSchema) -> bool {
+        false
+    }
+
+    /// Returns whether a target table can be read back before the load ends. Its rows must survive
+    /// a crash, and a stalled reader must not block the creation of its foreign keys.
+    fn allows_early_read_back(&self, table: &TableSchema) -> bool {
+        table.foreign_keys.is_empty()
+    }
+
     /// Describes the impact of snapshot mode on a source of this engine, for `sterna plan`.
     fn snapshot_cost(&self) -> &'static str {
         "a read transaction stays open during the copy"

@@ -12,6 +12,10 @@ use crate::base::id::TableNo;
 #[serde(default)]
 #[non_exhaustive]
 pub struct PlanStrategy {
+    /// Whether tables are indexed and read back during the copy, small tables share tasks, and the
+    /// target is analyzed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub overlaps_phases: bool,
     /// Small tables that are copied together, one transaction per group.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub table_groups: Vec<Vec<TableNo>>,
@@ -21,6 +25,7 @@ impl PlanStrategy {
     /// Returns the strategy of a new plan.
     pub fn current() -> PlanStrategy {
         PlanStrategy {
+            overlaps_phases: true,
             table_groups: Vec::new(),
         }
     }

@@ -219,22 +219,8 @@ pub fn worker_directives(state: &State, worker: WorkerId) -> Vec<Directive> {
                 epoch,
             };
             let mut task = job.task(no).expect("indexed tasks exist").kind.clone();
-            match &mut task {
-                TaskKind::Inspect { slots } => *slots = state.slots(),
-                TaskKind::Examine { range, spec, pace } => {
-                    *spec = job.partition_spec(crate::base::id::PartitionNo(*range));
-                    *pace = job.pace(state.slots());
-                }
-                TaskKind::CountRows(count) => count.spec = job.coverage_spec(count.table),
-                TaskKind::Snapshot(task) => {
-                    let slots = state.worker(worker).map_or(1, |record| record.hello.slots);
-                    job.complete_snapshot_task(task, slots);
-                }
-                TaskKind::Repair { range, spec } => *spec = job.range(*range).map(Box::new),
-                TaskKind::Verify { part, spec, .. } | TaskKind::Compare { part, spec, .. } => {
-                    *spec = part.and_then(|part| job.spec_of(part)).map(Box::new);
-                }
-                _ => {}
+            for member in task.members_mut() {
+                fill_in_parameters(member, state, job, worker);
             }
             directives.push(Directive {
                 lease,
@@ -256,6 +242,27 @@ fn prepare_order(job: &Job, head: PartitionNo, decided: Option<Epoch>) -> WorkOr
     match <[PartitionSpec; 1]>::try_from(specs) {
         Ok([spec]) => WorkOrder::Prepare { spec, decided },
         Err(specs) => WorkOrder::PrepareGroup { specs, decided },
+    }
+}
+
+/// Fills in the task parameters that the Raft log does not store.
+fn fill_in_parameters(task: &mut TaskKind, state: &State, job: &Job, worker: WorkerId) {
+    match task {
+        TaskKind::Inspect { slots } => *slots = state.slots(),
+        TaskKind::Examine { range, spec, pace } => {
+            *spec = job.partition_spec(crate::base::id::PartitionNo(*range));
+            *pace = job.pace(state.slots());
+        }
+        TaskKind::CountRows(count) => count.spec = job.coverage_spec(count.table),
+        TaskKind::Snapshot(task) => {
+            let slots = state.worker(worker).map_or(1, |record| record.hello.slots);
+            job.complete_snapshot_task(task, slots);
+        }
+        TaskKind::Repair { range, spec } => *spec = job.range(*range).map(Box::new),
+        TaskKind::Verify { part, spec, .. } | TaskKind::Compare { part, spec, .. } => {
+            *spec = part.and_then(|part| job.spec_of(part)).map(Box::new);
+        }
+        _ => {}
     }
 }
 

@@ -61,6 +61,18 @@ pub enum TaskKind {
     Key { table: TableNo },
     /// Build one table's secondary and unique indexes, then set its auto-increment value.
     Index { table: TableNo },
+    /// Build the named indexes of a fully copied table during the Copying phase.
+    EarlyIndexes {
+        table: TableNo,
+        indexes: Vec<String>,
+    },
+    /// Gather planner statistics for one target table.
+    Analyze { table: TableNo },
+    /// Check whether the source's write counters still equal `mark`. If not, the table will be
+    /// compared with the source, and reading it back early would be wasted.
+    ProbeWrites { table: TableNo, mark: WriteCounters },
+    /// Run tasks of one kind, each for a small table, under one lease.
+    Batch(Vec<TaskKind>),
     /// Create one table's foreign keys.
     ForeignKeys { table: TableNo },
     /// Drop a target table whose source table was dropped during CDC.
@@ -224,9 +236,30 @@ pub struct ResolveUnit {
 }
 
 impl TaskKind {
+    /// Returns the tasks of a batch, or else the task itself.
+    pub fn members(&self) -> &[TaskKind] {
+        match self {
+            TaskKind::Batch(members) => members,
+            kind => std::slice::from_ref(kind),
+        }
+    }
+
+    pub(crate) fn members_mut(&mut self) -> &mut [TaskKind] {
+        match self {
+            TaskKind::Batch(members) => members,
+            kind => std::slice::from_mut(kind),
+        }
+    }
+
+    /// Returns the first task of a batch, whose kind all members share, or else the task itself.
+    pub fn first_member(&self) -> &TaskKind {
+        self.members().first().unwrap_or(self)
+    }
+
     /// Returns the task's name for logs, events and metrics.
     pub fn name(&self) -> &'static str {
-        match self {
+        match self.first_member() {
+            TaskKind::Batch(_) => "batch",
             TaskKind::Inspect { .. } => "inspect",
             TaskKind::Create => "create",
             TaskKind::Secure => "secure",
@@ -239,6 +272,9 @@ impl TaskKind {
             TaskKind::Settle { .. } => "settle",
             TaskKind::Key { .. } => "key",
             TaskKind::Index { .. } => "index",
+            TaskKind::EarlyIndexes { .. } => "early_indexes",
+            TaskKind::Analyze { .. } => "analyze",
+            TaskKind::ProbeWrites { .. } => "probe_writes",
             TaskKind::ForeignKeys { .. } => "foreign_keys",
             TaskKind::Drop { .. } => "drop",
             TaskKind::Objects => "objects",
@@ -292,8 +328,9 @@ impl TaskKind {
 
     /// Returns the number of source and target connections that the task needs.
     pub fn connections(&self) -> (u32, u32) {
-        match self {
+        match self.first_member() {
             TaskKind::Secure
+            | TaskKind::ProbeWrites { .. }
             | TaskKind::Release
             | TaskKind::Settle { .. }
             | TaskKind::Verify {
@@ -302,6 +339,9 @@ impl TaskKind {
             TaskKind::Create
             | TaskKind::Key { .. }
             | TaskKind::Index { .. }
+            | TaskKind::EarlyIndexes { .. }
+            | TaskKind::Analyze { .. }
+            | TaskKind::Batch(_)
             | TaskKind::ForeignKeys { .. }
             | TaskKind::Objects
             | TaskKind::TakeBack
@@ -326,8 +366,9 @@ impl TaskKind {
     /// Returns whether the task may run alongside a writing task on a single-writer target.
     pub fn is_reading(&self) -> bool {
         let reads = matches!(
-            self,
+            self.first_member(),
             TaskKind::Settle { .. }
+                | TaskKind::ProbeWrites { .. }
                 | TaskKind::Verify { .. }
                 | TaskKind::Catalogue { .. }
                 | TaskKind::Compare { .. }
@@ -378,6 +419,9 @@ impl TaskKind {
         match self {
             TaskKind::Key { table }
             | TaskKind::Index { table }
+            | TaskKind::EarlyIndexes { table, .. }
+            | TaskKind::Analyze { table }
+            | TaskKind::ProbeWrites { table, .. }
             | TaskKind::ForeignKeys { table }
             | TaskKind::Verify { table, .. }
             | TaskKind::Compare { table, .. } => Some(*table),
@@ -392,6 +436,8 @@ impl TaskKind {
 #[serde(rename_all = "snake_case")]
 pub enum TaskResult {
     Done,
+    /// The result of each member of a [`TaskKind::Batch`], in order.
+    Batch(Vec<TaskResult>),
     /// The task succeeded, with notes about its table for the job's report.
     Noted(Vec<String>),
     Inspected(Box<Catalog>),

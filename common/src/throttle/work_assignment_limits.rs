@@ -57,6 +57,9 @@ pub fn throttle_class(kind: &TaskKind) -> ThrottleClass {
     match kind {
         TaskKind::Key { .. }
         | TaskKind::Index { .. }
+        | TaskKind::EarlyIndexes { .. }
+        | TaskKind::Analyze { .. }
+        | TaskKind::Batch(_)
         | TaskKind::ForeignKeys { .. }
         | TaskKind::Objects
         | TaskKind::TakeBack
@@ -78,6 +81,7 @@ pub fn throttle_class(kind: &TaskKind) -> ThrottleClass {
         | TaskKind::Release
         | TaskKind::Snapshot(_)
         | TaskKind::Settle { .. }
+        | TaskKind::ProbeWrites { .. }
         | TaskKind::Drop { .. }
         | TaskKind::Catalogue { .. }
         | TaskKind::Resolve { .. } => ThrottleClass::Never,

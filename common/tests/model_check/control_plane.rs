@@ -346,6 +346,7 @@ fn complete_other_tasks(state: &mut State) {
         };
         let result = match task.kind {
             TaskKind::Settle { .. } => TaskResult::Settled(WriteDetectionResult::Unmoved),
+            TaskKind::Batch(members) => TaskResult::Batch(vec![TaskResult::Done; members.len()]),
             TaskKind::Verify { expected, .. } => TaskResult::Digested(expected),
             TaskKind::Catalogue { .. } => TaskResult::Surveyed(SchemaCheckResult {
                 unmoved: (0..PARTITIONS as u32).map(TableNo).collect(),

@@ -155,6 +155,7 @@ impl ClusterModel {
         for command in commands.iter_mut().filter(|_| self.legacy_plans) {
             if let Command::AdoptPlan { plan, .. } = command {
                 plan.surveyed = false;
+                plan.strategy = Default::default();
             }
         }
         for command in commands.clone() {
@@ -236,7 +237,11 @@ impl ClusterModel {
                 }
                 TaskResult::Inspected(Box::new(catalog))
             }
-            TaskKind::Settle { .. } if !unmoved => {
+            TaskKind::Batch(members) => {
+                let results = members.iter().map(|kind| self.task_result(kind, unmoved));
+                TaskResult::Batch(results.collect())
+            }
+            TaskKind::Settle { .. } | TaskKind::ProbeWrites { .. } if !unmoved => {
                 TaskResult::Settled(WriteDetectionResult::Unknown)
             }
             TaskKind::Secure => {

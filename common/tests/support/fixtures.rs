@@ -80,7 +80,12 @@ pub fn copy_task_result(task: &TaskKind) -> TaskResult {
         | TaskKind::Examine { .. }
         | TaskKind::Repair { .. } => unreachable!("{task:?} has no default result"),
         TaskKind::Catalogue { .. } => TaskResult::Surveyed(SchemaCheckResult::default()),
-        TaskKind::Settle { .. } => TaskResult::Settled(WriteDetectionResult::Unmoved),
+        TaskKind::Batch(members) => {
+            TaskResult::Batch(members.iter().map(copy_task_result).collect())
+        }
+        TaskKind::Settle { .. } | TaskKind::ProbeWrites { .. } => {
+            TaskResult::Settled(WriteDetectionResult::Unmoved)
+        }
         TaskKind::Verify { expected, .. } => TaskResult::Digested(*expected),
         TaskKind::Resolve { .. } => TaskResult::Resolved {
             committed: 0,
@@ -90,6 +95,8 @@ pub fn copy_task_result(task: &TaskKind) -> TaskResult {
         | TaskKind::Release
         | TaskKind::Key { .. }
         | TaskKind::Index { .. }
+        | TaskKind::EarlyIndexes { .. }
+        | TaskKind::Analyze { .. }
         | TaskKind::ForeignKeys { .. }
         | TaskKind::Drop { .. }
         | TaskKind::LargeObjects { .. }

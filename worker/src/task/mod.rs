@@ -128,7 +128,9 @@ async fn run_task(ctx: &TaskContext, kind: TaskKind) -> UnitExit {
     let mut signal = ctx.signal.clone();
     let work = async {
         fault_injection::point(Fault::WorkerBeforeTask).await?;
-        lost_commits::check_before(ctx, &kind).boxed().await?;
+        lost_commits::check_before(ctx, kind.first_member())
+            .boxed()
+            .await?;
         let result = dispatch(ctx, kind).await?;
         fault_injection::point(Fault::WorkerAfterTask).await?;
         Ok(result)
@@ -143,6 +145,31 @@ async fn run_task(ctx: &TaskContext, kind: TaskKind) -> UnitExit {
             Err(error) => exit_with_error(error),
         },
     }
+}
+
+/// Runs a batch, or a single task of a kind that handles many tables at once.
+fn run_members(ctx: &TaskContext, kind: TaskKind) -> BoxFuture<'_, Result<TaskResult>> {
+    async move {
+        let members = kind.members();
+        let mut results = vec![TaskResult::Done; members.len()];
+        match kind.first_member() {
+            TaskKind::Key { .. }
+            | TaskKind::Index { .. }
+            | TaskKind::EarlyIndexes { .. }
+            | TaskKind::Analyze { .. } => create_indexes::run(ctx, &kind).await?,
+            TaskKind::ForeignKeys { .. } => results = create_foreign_keys::run(ctx, &kind).await?,
+            _ => {
+                for (member, result) in members.iter().zip(&mut results) {
+                    *result = dispatch(ctx, member.clone()).await?;
+                }
+            }
+        }
+        Ok(match kind {
+            TaskKind::Batch(_) => TaskResult::Batch(results),
+            _ => results.remove(0),
+        })
+    }
+    .boxed()
 }
 
 async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
@@ -165,9 +192,13 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
         TaskKind::Settle { mark } => source_write_check::run(ctx, mark).await,
         TaskKind::Snapshot(task) => hold_and_recheck::run(ctx, *task).boxed().await,
         TaskKind::Create => create_tables::run(ctx).await,
-        TaskKind::Key { table } => create_indexes::create_primary_key(ctx, table).boxed().await,
-        TaskKind::Index { table } => create_indexes::run(ctx, table).await,
-        TaskKind::ForeignKeys { table } => create_foreign_keys::run(ctx, table).await,
+        TaskKind::ProbeWrites { mark, .. } => source_write_check::probe(ctx, mark).await,
+        TaskKind::Key { .. }
+        | TaskKind::Index { .. }
+        | TaskKind::EarlyIndexes { .. }
+        | TaskKind::ForeignKeys { .. }
+        | TaskKind::Analyze { .. }
+        | TaskKind::Batch(_) => run_members(ctx, kind).await,
         TaskKind::Drop { table } => replicate_drop_table::run(ctx, table).await,
         TaskKind::Objects => create_objects::run(ctx).boxed().await,
         TaskKind::TakeBack => create_objects::drop_active_objects(ctx).boxed().await,
@@ -230,9 +261,17 @@ async fn context_for_task(
                 .await
                 .unwrap_or(job))
         }
+        task if task.first_member().table().is_some() && is_plan_revised(&job) => {
+            Ok(with_staging_tables(job))
+        }
         task if runs_after_cdc(task) => with_altered_tables(job, shared, pins).await,
         _ => Ok(with_staging_tables(job)),
     }
+}
+
+/// Returns whether the plan includes the tables that finished CDC tasks altered.
+fn is_plan_revised(job: &LoadedJob) -> bool {
+    job.plan.iter().any(|plan| plan.strategy.overlaps_phases)
 }
 
 /// Redirects the plan of a reload job to its staging tables. Other jobs are returned unchanged.

@@ -420,6 +420,23 @@ impl Dialect for PostgresDialect {
         BINARY_COPY_TYPES.contains(&bare.as_str())
     }
 
+    fn builds_indexes_concurrently(&self) -> bool {
+        true
+    }
+
+    fn is_constraint_index(&self, index: &Index) -> bool {
+        { index.native.iter() }.any(|ddl| ddl.starts_with("ALTER TABLE"))
+    }
+
+    fn is_partitioned(&self, table: &TableSchema) -> bool {
+        table.member.is_some() && { table.native_ddl.iter() }
+            .any(|ddl| ddl.contains(") PARTITION BY "))
+    }
+
+    fn allows_early_read_back(&self, table: &TableSchema) -> bool {
+        !{ table.native_ddl.iter() }.any(|ddl| ddl.starts_with("CREATE UNLOGGED"))
+    }
+
     fn snapshot_cost(&self) -> &'static str {
         "all workers share the snapshot; until the copy ends, VACUUM cannot remove newer dead \
          rows, and a standby needs hot_standby_feedback = on"

@@ -277,7 +277,7 @@ impl Job {
             return false;
         }
         let last = self.live_tasks().last();
-        match last.map(|task| &task.kind) {
+        match last.map(|task| task.kind.first_member()) {
             // AUTO_INCREMENT values have advanced since they were first set.
             Some(TaskKind::Follow { .. }) => {
                 let before = self.tasks.len();

@@ -425,6 +425,8 @@ impl Job {
             }
         }
         if is_new {
+            // Tasks on single tables use the revised plan instead of reading the checkpoint.
+            self.revision += u32::from(self.overlaps_phases());
             self.reindex();
         }
     }

@@ -186,7 +186,7 @@ impl State {
             totals.committed += 1;
             totals.bytes += loaded.bytes;
             totals.digest += loaded.digest;
-            job.add_primary_key(table);
+            job.on_partitions_committed([table]);
         }
         for (partition, _) in group {
             let kind = EventKind::Committed {
@@ -256,7 +256,10 @@ impl State {
         if let Some(worker) = holder {
             stop |= self.job_mut(lease.job)?.lose_holder(worker, &failure);
         }
-        if stop && self.suspend_failed_table(lease, &failure) {
+        if stop
+            && (self.suspend_failed_table(lease, &failure)
+                || self.replace_failed_task(lease, class, &failure))
+        {
             return Ok(Applied::Done);
         }
         match (stop, reload) {

@@ -29,11 +29,11 @@ impl Job {
     /// Adds the step's next tasks: indexes, then foreign keys, then a schema comparison. Returns
     /// false when all are done.
     pub(super) fn add_schema_sync_tasks(&mut self) -> bool {
-        let has_more = match self.tasks.last().map(|task| &task.kind) {
+        let has_more = match self.tasks.last().map(|task| task.kind.first_member()) {
             Some(TaskKind::Follow { .. }) => {
-                self.add_late_indexes() || self.add_final_foreign_keys()
+                self.batched(|job| job.add_late_indexes() || job.add_final_foreign_keys())
             }
-            Some(TaskKind::Index { .. }) => self.add_final_foreign_keys(),
+            Some(TaskKind::Index { .. }) => self.batched(Job::add_final_foreign_keys),
             Some(TaskKind::ForeignKeys { .. }) => false,
             Some(TaskKind::Catalogue { .. }) => {
                 self.update_definitions_check();

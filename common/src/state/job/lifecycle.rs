@@ -64,6 +64,7 @@ impl State {
         let failed = job.phase == Phase::Failed;
         if job.intent != intent {
             job.intent = intent;
+            job.early.forget_read_backs();
             self.log(Some(id), EventKind::IntentChanged { intent });
         }
         if intent != Intent::Cancel {
@@ -170,7 +171,7 @@ impl State {
             return self.record_opened(lease.job, no, opened);
         }
         let kind = job.tasks[no.0 as usize].kind.clone();
-        let outcome = job.apply_task_result(&kind, result)?;
+        let outcome = job.batched(|job| job.apply_task_result(&kind, result))?;
         job.set_task_stage(no, TaskStage::Done);
         let done = EventKind::TaskDone {
             task: no,
@@ -232,7 +233,7 @@ impl State {
             .expect("the caller checked that the job exists");
         let from = std::mem::replace(&mut job.phase, to);
         job.phase_since = now;
-        job.begin_phase();
+        job.batched(Job::begin_phase);
         if to.is_ended() {
             job.ended_at = Some(now);
         }
@@ -297,16 +298,17 @@ impl State {
                     CopyConsistency::Open => job.source_proof = CopyConsistency::Reread,
                     _ => self.enter_phase(id, Phase::Indexing),
                 },
-                Phase::Indexing if job.add_foreign_keys() => {}
+                Phase::Indexing if job.batched(Job::add_foreign_keys) || job.add_statistics() => {}
                 // Triggers are created only at the end, because they would fire on replicated
                 // changes.
                 Phase::Indexing if job.needs_following_phase() => {
                     self.enter_phase(id, Phase::Following)
                 }
                 Phase::Indexing if job.add_objects() => {}
-                Phase::Following if job.add_following() => {}
+                Phase::Following if job.batched(Job::add_following) => {}
                 Phase::Indexing | Phase::Following => self.enter_phase(id, Phase::Verifying),
-                Phase::Verifying if job.add_row_verification() || job.add_row_counts() => {}
+                Phase::Verifying if job.batched(Job::add_row_verification) => {}
+                Phase::Verifying if job.batched(Job::add_row_counts) => {}
                 Phase::Verifying if job.add_drop() => {}
                 Phase::Verifying | Phase::Repairing => {
                     self.end_job(id, Ending::Completed);
@@ -363,8 +365,7 @@ impl Job {
                 // A result from before the job stopped may be stale.
                 self.source_proof = CopyConsistency::Open;
                 self.restart_snapshot();
-                (0..self.totals.len() as u32)
-                    .for_each(|table| self.add_primary_key(TableNo(table)));
+                self.restart_early_work();
             }
             Phase::Indexing => self.add_indexes(),
             Phase::Verifying if self.spec.purpose.is_migration() => self.add_final_verification(),

@@ -2,10 +2,12 @@
 //! in-memory indexes so that a leader tick need not scan every partition.
 
 mod change_options;
+mod early_work;
 mod end_and_resume;
 pub(super) mod ended_job_retention;
 mod lifecycle;
 pub(super) mod phase;
+mod task_batches;
 mod task_creation;
 mod task_results;
 pub(super) mod task_state;
@@ -17,6 +19,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use self::early_work::EarlyWork;
 use self::task_state::{OpenTasks, set_membership};
 use super::copy::partition_state::PartitionSplit;
 use super::copy::snapshot_state::SnapshotState;
@@ -114,6 +117,8 @@ pub struct Job {
     pub source_proof: CopyConsistency,
     #[serde(default, skip_serializing_if = "SnapshotState::is_unused")]
     pub(crate) snapshot: SnapshotState,
+    #[serde(default, skip_serializing_if = "EarlyWork::is_unused")]
+    pub(crate) early: EarlyWork,
     /// The CDC start position, once the source retains its change log for the job.
     #[serde(default)]
     pub secured: Option<StartPosition>,
@@ -226,7 +231,7 @@ impl JobIndex {
 
     /// Adds a task to the index or removes it, according to its current stage.
     pub(crate) fn update_task(&mut self, no: TaskNo, task: &Task, add: bool) {
-        let rank = self.rank_of(task.kind.table());
+        let rank = self.rank_of(task.kind.first_member().table());
         self.tasks.update(no, task, rank, add);
     }
 
@@ -288,6 +293,7 @@ impl Job {
             mark: None,
             source_proof: CopyConsistency::Open,
             snapshot: SnapshotState::default(),
+            early: EarlyWork::default(),
             secured: None,
             followed: None,
             complete: false,

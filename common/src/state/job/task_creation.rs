@@ -1,6 +1,7 @@
 //! Creates the tasks of each phase (keys, foreign keys, objects, verification) and determines when
 //! a phase's tasks are done.
 
+use super::early_work::EarlyWork;
 use super::task_state::OpenTasks;
 use crate::base::id::{Millis, PartitionNo, TableNo, TaskNo};
 use crate::base::limits::VERIFY_PARTS_MAX;
@@ -48,6 +49,10 @@ impl Job {
     /// Adds the tasks that read a table again. A large table is split, so that workers share it and
     /// a lost worker costs less.
     pub(crate) fn add_table_verification(&mut self, table: TableNo, at_source: bool) {
+        if !at_source && self.early.has_read_back(table) {
+            self.totals[table.0 as usize].verified = true;
+            return;
+        }
         let archived = { self.plan.iter() }.any(|plan| plan.target.archive.is_some());
         // An archive indexes its files by the partition that wrote them.
         let parts = if archived && !at_source {
@@ -154,19 +159,15 @@ impl Job {
         self.spec.verify == VerifyMode::Full && owns_rows
     }
 
-    /// Adds the task that builds a fully copied table's primary key, on targets that load faster
-    /// without it. An archive only records keys in its schema.
-    pub(crate) fn add_primary_key(&mut self, table: TableNo) {
-        let totals = &self.totals[table.0 as usize];
-        let Some(plan) = &self.plan else { return };
-        let late = plan.target.engine.facts().keys.after_rows
-            && plan.target.archive.is_none()
-            && !self.apart.aside.contains_key(&table)
-            && self.spec.target_mode != TargetMode::Append
-            && !plan.table(table).target.primary_key.is_empty();
-        if late && totals.partitions > 0 && totals.committed == totals.partitions {
-            self.add_task(TaskKind::Key { table });
-        }
+    /// Returns whether a table is created without its primary key, because the target loads faster
+    /// that way. An archive only records keys in its schema.
+    pub(super) fn builds_key_after_rows(&self, table: TableNo) -> bool {
+        self.plan.as_ref().is_some_and(|plan| {
+            plan.target.engine.facts().keys.after_rows
+                && plan.target.archive.is_none()
+                && self.spec.target_mode != TargetMode::Append
+                && !plan.table(table).target.primary_key.is_empty()
+        })
     }
 
     /// Returns whether an archived table needs no index task, because it has no changes to merge
@@ -186,7 +187,7 @@ impl Job {
     pub(super) fn add_foreign_keys(&mut self) -> bool {
         if self
             .live_tasks()
-            .any(|task| matches!(task.kind, TaskKind::ForeignKeys { .. }))
+            .any(|task| matches!(task.kind.first_member(), TaskKind::ForeignKeys { .. }))
         {
             return false;
         }
@@ -245,11 +246,12 @@ impl Job {
     /// Drops all tasks except finished range tasks, whose results stay valid.
     pub(super) fn drop_tasks(&mut self) {
         for task in &mut self.tasks {
-            if task.stage != TaskStage::Done || task.kind.range().is_none() {
+            if task.stage != TaskStage::Done || task.kind.first_member().range().is_none() {
                 task.stage = TaskStage::Dropped;
             }
         }
         self.index.tasks = OpenTasks::default();
+        self.early = EarlyWork::default();
     }
 
     /// Sets a task's stage and updates the index.

@@ -15,6 +15,40 @@ impl Job {
         result: TaskResult,
     ) -> Result<Result<(), Failure>, Rejected> {
         match (kind, result) {
+            (TaskKind::Batch(members), TaskResult::Batch(results))
+                if members.len() == results.len() =>
+            {
+                return Ok(self.apply_batch_results(members, results));
+            }
+            (TaskKind::Key { table }, TaskResult::Done) => self.add_early_indexes(*table),
+            (TaskKind::EarlyIndexes { table, .. }, TaskResult::Done) => {
+                self.record_early_indexes(*table)
+            }
+            (TaskKind::Analyze { table }, TaskResult::Done) => self.record_statistics(*table),
+            (TaskKind::ProbeWrites { table, .. }, TaskResult::Settled(found)) => {
+                if found == WriteDetectionResult::Unmoved {
+                    self.add_early_read_back(*table);
+                }
+            }
+            (TaskKind::Verify { table, .. }, TaskResult::Digested(found))
+                if self.is_optional(kind) =>
+            {
+                if self.record_digest(kind, found).is_ok() {
+                    self.record_early_read_back(*table);
+                }
+            }
+            (kind, result) => return self.apply_phase_result(kind, result),
+        }
+        Ok(Ok(()))
+    }
+
+    /// Applies the result of a single task that is not early work.
+    fn apply_phase_result(
+        &mut self,
+        kind: &TaskKind,
+        result: TaskResult,
+    ) -> Result<Result<(), Failure>, Rejected> {
+        match (kind, result) {
             (TaskKind::Inspect { .. }, TaskResult::Inspected(catalog)) => {
                 self.mark = catalog.mark.clone();
                 self.servers.clone_from(&catalog.servers);
@@ -38,7 +72,7 @@ impl Job {
                 TaskResult::Noted(notes),
             ) => _ = self.noted.insert(*table, notes),
             (TaskKind::Drop { table }, TaskResult::Done) => _ = self.dropped.insert(*table),
-            (TaskKind::Create | TaskKind::Key { .. } | TaskKind::Release, TaskResult::Done) => {}
+            (TaskKind::Create | TaskKind::Release, TaskResult::Done) => {}
             (
                 TaskKind::Objects | TaskKind::TakeBack | TaskKind::LargeObjects { .. },
                 TaskResult::Done,

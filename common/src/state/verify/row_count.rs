@@ -24,7 +24,7 @@ impl Job {
     pub(crate) fn add_row_counts(&mut self) -> bool {
         let added = self
             .live_tasks()
-            .any(|task| matches!(task.kind, TaskKind::CountRows(_)));
+            .any(|task| matches!(task.kind.first_member(), TaskKind::CountRows(_)));
         // Versions that recorded no servers had no such task, and their logs name tasks by number.
         if added || self.servers.is_none() {
             return false;

@@ -116,7 +116,8 @@ impl Job {
     pub(crate) fn add_range_tasks(&mut self) {
         let done: BTreeSet<u32> = { self.tasks.iter() }
             .filter(|task| task.stage == TaskStage::Done)
-            .filter_map(|task| task.kind.range())
+            .flat_map(|task| task.kind.members())
+            .filter_map(TaskKind::range)
             .collect();
         let repairs = matches!(self.spec.purpose, JobPurpose::Repair(_));
         for range in self.ranges() {

@@ -109,8 +109,9 @@ impl TaskUnit {
 
     fn changes_target(&self) -> bool {
         !matches!(
-            self.kind,
+            self.kind.first_member(),
             TaskKind::Inspect { .. }
+                | TaskKind::ProbeWrites { .. }
                 | TaskKind::Settle { .. }
                 | TaskKind::Verify { .. }
                 | TaskKind::Catalogue { .. }
@@ -122,9 +123,9 @@ impl TaskUnit {
     }
 
     fn reads_source(&self) -> bool {
-        match &self.kind {
+        match self.kind.first_member() {
             TaskKind::Inspect { .. } | TaskKind::Settle { .. } | TaskKind::Catalogue { .. } => true,
-            TaskKind::Compare { .. } => true,
+            TaskKind::Compare { .. } | TaskKind::ProbeWrites { .. } => true,
             TaskKind::Secure | TaskKind::Release | TaskKind::Follow { .. } => true,
             TaskKind::Verify { at_source, .. } => *at_source,
             _ => false,
@@ -140,7 +141,7 @@ impl TaskUnit {
     fn execute(
         &mut self,
         wire: &mut TargetConnection,
-        source: SourceContext<'_>,
+        mut source: SourceContext<'_>,
     ) -> TargetResult<Option<TaskResult>> {
         let session = match self.session {
             Some(session) => session,
@@ -155,18 +156,26 @@ impl TaskUnit {
         if self.reads_source() && !source.source_up {
             return Err(TargetError::Connection);
         }
-        self.run_task(wire, session, source)
+        let TaskKind::Batch(members) = self.kind.clone() else {
+            return self.run_task(self.kind.clone(), wire, session, &mut source);
+        };
+        let mut results = Vec::new();
+        for member in members {
+            results.extend(self.run_task(member, wire, session, &mut source)?);
+        }
+        Ok(Some(TaskResult::Batch(results)))
     }
 
     /// Performs the task after its simulated duration. Returns `None` if more steps are needed.
     fn run_task(
         &mut self,
+        kind: TaskKind,
         wire: &mut TargetConnection,
         session: SessionId,
-        source: SourceContext<'_>,
+        source: &mut SourceContext<'_>,
     ) -> TargetResult<Option<TaskResult>> {
         let SourceContext { tables, log, .. } = source;
-        Ok(Some(match self.kind.clone() {
+        Ok(Some(match kind {
             TaskKind::Secure => {
                 log.retained = true;
                 let start = StartPosition {
@@ -190,25 +199,22 @@ impl TaskUnit {
             }
             TaskKind::Catalogue { mark } => detect_source_writes(wire, log, self.lease, mark),
             TaskKind::Compare { table, .. } => compare_table(wire, log, self.lease, table),
-            kind @ (TaskKind::Examine { .. } | TaskKind::Repair { .. }) => unreachable!("{kind:?}"),
+            kind @ (TaskKind::Examine { .. } | TaskKind::Repair { .. } | TaskKind::Batch(_)) => {
+                unreachable!("{kind:?}")
+            }
             TaskKind::Inspect { .. } => {
                 TaskResult::Inspected(Box::new(job_fixture::catalog(wire.target.dialect)))
             }
             TaskKind::Create => wire
                 .execute(session, |t| t.create_metadata(session))
                 .map(|_| TaskResult::Done)?,
-            TaskKind::Settle { .. } => TaskResult::Settled(if wire.rng.chance(500) {
-                WriteDetectionResult::Unmoved
-            } else {
-                WriteDetectionResult::Unknown
-            }),
-            TaskKind::Key { .. }
-            | TaskKind::Index { .. }
-            | TaskKind::ForeignKeys { .. }
-            | TaskKind::LargeObjects { .. }
-            | TaskKind::TakeBack
-            | TaskKind::Objects => TaskResult::Done,
-            TaskKind::Snapshot(_) | TaskKind::CountRows(_) => TaskResult::Done,
+            TaskKind::Settle { .. } | TaskKind::ProbeWrites { .. } => {
+                TaskResult::Settled(if wire.rng.chance(500) {
+                    WriteDetectionResult::Unmoved
+                } else {
+                    WriteDetectionResult::Unknown
+                })
+            }
             kind @ TaskKind::Verify { .. } => read_back(&kind, wire, session, tables)?,
             TaskKind::Resolve {
                 units,
@@ -217,6 +223,8 @@ impl TaskUnit {
             } => {
                 return self.resolve(wire, session, &units, drop_bookkeeping);
             }
+            // The model has no indexes, statistics, schema objects or snapshots.
+            _ => TaskResult::Done,
         }))
     }
 

@@ -193,7 +193,11 @@ impl Connector for MysqlConnector {
     }
 
     async fn next_value(&self, table: &TableSchema) -> Result<Option<u64>> {
-        cdc::source_auto_increment(&self.host, table).await
+        Ok(self.next_values(&[table]).await?.pop().flatten())
+    }
+
+    async fn next_values(&self, tables: &[&TableSchema]) -> Result<Vec<Option<u64>>> {
+        cdc::source_auto_increments(&self.host, tables).await
     }
 
     fn pin_instance(&mut self, pin: connector_base::InstancePin) {

@@ -178,7 +178,11 @@ impl Connector for Postgres {
     }
 
     async fn next_value(&self, table: &TableSchema) -> Result<Option<u64>> {
-        source_operations::next_sequence_value(&self.host, table).await
+        Ok(self.next_values(&[table]).await?.pop().flatten())
+    }
+
+    async fn next_values(&self, tables: &[&TableSchema]) -> Result<Vec<Option<u64>>> {
+        source_operations::next_sequence_values(&self.host, tables).await
     }
 
     async fn check(&self, request: CheckRequest) -> Vec<Check> {
@@ -253,7 +257,12 @@ impl TargetConnector for Postgres {
     }
 
     async fn broken_keys(&self, table: &TablePlan) -> Result<Vec<String>> {
-        foreign_keys::describe_broken_keys(&self.host, table).await
+        let tables = std::slice::from_ref(table);
+        Ok(self.broken_keys_by_table(tables).await?.concat())
+    }
+
+    async fn broken_keys_by_table(&self, tables: &[TablePlan]) -> Result<Vec<Vec<String>>> {
+        foreign_keys::describe_broken_keys(&self.host, tables).await
     }
 
     async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>> {

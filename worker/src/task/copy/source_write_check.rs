@@ -32,3 +32,13 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
     schema_drift::ensure_same_types(ctx, &found)?;
     Ok(TaskResult::Settled(WriteDetectionResult::Unknown))
 }
+
+/// Compares only the write counters.
+pub async fn probe(ctx: &TaskContext, before: WriteCounters) -> Result<TaskResult> {
+    let now = ctx.source()?.mark().await?;
+    Ok(TaskResult::Settled(if now == Some(before) {
+        WriteDetectionResult::Unmoved
+    } else {
+        WriteDetectionResult::Unknown
+    }))
+}

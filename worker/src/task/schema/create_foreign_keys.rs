@@ -1,4 +1,4 @@
-//! Creates the foreign keys of one table, after all tables have their rows and indexes.
+//! Creates the foreign keys of tables, after all tables have their rows and indexes.
 
 use common::base::id::TableNo;
 use common::engine::mapping::indexes_and_keys;
@@ -7,37 +7,37 @@ use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::{ForeignKey, TableSchema};
 use connector_base::Result;
 
+use super::table_ddl;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::verify::schema_check;
 
-pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
+/// Runs a foreign key task or a batch of them, and returns the result for each table.
+pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TaskResult>> {
     let (plan, checkpoint) = (ctx.plan()?, schema_check::load_checkpoint(ctx).await?);
-    let (mut tables, at) = (plan.tables.clone(), table.0 as usize);
-    let mut notes = Vec::new();
-    if let Some(own) = tables.get_mut(at) {
-        // Suspended tables may lack rows or keys, so they cannot be referenced.
-        notes = remove_keys_to(own, &target_schemas(plan, checkpoint.apart.aside.keys()));
-        let altered = target_schemas(plan, checkpoint.altered.keys());
-        notes.extend(remove_unsupported_keys(&mut own.target, &altered, plan));
+    // Suspended tables may lack rows or keys, so they cannot be referenced.
+    let suspended = target_schemas(plan, checkpoint.apart.aside.keys());
+    let altered = target_schemas(plan, checkpoint.altered.keys());
+    let mut tables = table_ddl::member_tables(ctx, kind)?;
+    let mut omitted = Vec::new();
+    for table in &mut tables {
+        let mut notes = remove_keys_to(table, &suspended);
+        notes.extend(remove_unsupported_keys(&mut table.target, &altered, plan));
+        omitted.push(notes);
     }
-    let own = tables.get(at).cloned();
-    ctx.run_ddl_with(
-        TaskKind::ForeignKeys { table },
-        tables,
-        plan.objects.clone(),
-    )
-    .await?;
-    if let Some(own) = &own {
-        let target = ctx.target()?;
-        let query = target.writable()?.broken_keys(own);
-        notes.extend(ctx.meter.timed(WaitOn::Target, query).await?);
-    }
-    Ok(if notes.is_empty() {
-        TaskResult::Done
-    } else {
-        TaskResult::Noted(notes)
-    })
+    table_ddl::run(ctx, kind, tables.clone(), Vec::new()).await?;
+    let target = ctx.target()?;
+    let query = target.writable()?.broken_keys_by_table(&tables);
+    let broken = ctx.meter.timed(WaitOn::Target, query).await?;
+    let result = |(mut notes, broken): (Vec<String>, Vec<String>)| {
+        notes.extend(broken);
+        if notes.is_empty() {
+            TaskResult::Done
+        } else {
+            TaskResult::Noted(notes)
+        }
+    };
+    Ok(omitted.into_iter().zip(broken).map(result).collect())
 }
 
 fn target_schemas<'a, 'b>(

@@ -1,4 +1,5 @@
-//! Creates the primary key and indexes of one table, and sets its next auto-increment value.
+//! Creates the primary keys, indexes and statistics of tables, and sets their next auto-increment
+//! value.
 //!
 //! With CDC or a snapshot, that value is read from the source again. The source may have generated
 //! more values since planning, even for rows that no longer exist, and the change log does not
@@ -8,37 +9,78 @@ use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::cdc::FollowMode;
 use common::plan::TablePlan;
-use common::protocol::task::{TaskKind, TaskResult};
+use common::protocol::task::TaskKind;
+use common::schema::{SchemaObject, TableSchema};
 use connector_base::{Error, Result};
 
+use super::table_ddl;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::schema_drift;
 
-/// Creates the primary key of a table that was loaded without it. On failure, checks whether the
-/// source's primary key changed during the copy.
-pub async fn create_primary_key(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
-    match ctx.run_ddl(TaskKind::Key { table }).await {
-        Err(error) => {
-            Err(schema_drift::explain_table_error(ctx, &ctx.table(table)?, error, false).await)
+/// Runs a primary key, index or `ANALYZE` task, or a batch of them.
+pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<()> {
+    let plan = ctx.plan()?;
+    let (mut tables, mut objects) = (table_ddl::member_tables(ctx, kind)?, Vec::new());
+    for (member, table) in kind.members().iter().zip(&mut tables) {
+        if let TaskKind::EarlyIndexes { indexes, .. } = member {
+            let planned = &mut table.target.indexes;
+            planned.retain(|index| indexes.contains(&index.name));
         }
-        result => result,
+    }
+    if matches!(kind.first_member(), TaskKind::Index { .. }) {
+        if plan.follow != FollowMode::Off || plan.snapshot {
+            refresh_auto_increment(ctx, &mut tables).await?;
+        }
+        let dialect = plan.target.engine.dialect();
+        if tables
+            .iter()
+            .any(|table| dialect.is_partitioned(&table.target))
+        {
+            tables.extend(table_partitions(ctx, kind)?);
+        }
+        objects = index_objects(ctx)?;
+    }
+    match (table_ddl::run(ctx, kind, tables, objects).await, kind) {
+        // The source's primary key may have changed during the copy.
+        (Err(error), TaskKind::Key { table }) => {
+            Err(schema_drift::explain_table_error(ctx, &ctx.table(*table)?, error, false).await)
+        }
+        (Err(error), TaskKind::Index { table }) => Err(add_reload_remedy(ctx, *table, error)),
+        (result, _) => result,
     }
 }
 
-pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
+/// Returns the direct partitions of the task's tables, whose indexes it may have to attach.
+fn table_partitions(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TablePlan>> {
     let plan = ctx.plan()?;
-    let mut tables = plan.tables.clone();
-    if let Some(planned) = tables.get_mut(table.0 as usize)
-        && (plan.follow != FollowMode::Off || plan.snapshot)
-    {
-        refresh_auto_increment(ctx, planned).await?;
+    if plan.target.archive.is_some() || ctx.job.spec.has_rows() {
+        return Ok(Vec::new());
     }
-    let objects = plan.objects.clone();
-    let creating = ctx.run_ddl_with(TaskKind::Index { table }, tables, objects);
-    creating
-        .await
-        .map_err(|error| add_reload_remedy(ctx, table, error))
+    let targets: Vec<&TableSchema> = plan.tables.iter().map(|table| &table.target).collect();
+    let parents = plan.target.engine.dialect().parents(&targets);
+    let is_member = |at: usize| {
+        let table = TableNo(at as u32);
+        kind.members().contains(&TaskKind::Index { table })
+    };
+    let tables = plan.tables.iter().zip(parents);
+    let partitions = tables.filter(|(_, parent)| parent.is_some_and(is_member));
+    Ok(partitions.map(|(table, _)| table.clone()).collect())
+}
+
+/// Returns the objects that an index task consults: those added since planning, on which an index
+/// may depend, and the sequence values of tables that the job did not create.
+fn index_objects(ctx: &TaskContext) -> Result<Vec<SchemaObject>> {
+    let is_needed = |object: &&SchemaObject| {
+        object.optional || (!ctx.job.spec.makes_tables() && object.is_value())
+    };
+    Ok(ctx
+        .plan()?
+        .objects
+        .iter()
+        .filter(is_needed)
+        .cloned()
+        .collect())
 }
 
 /// Adds the reload remedy if a unique index may have been rejected. If the source has the same key,
@@ -59,24 +101,29 @@ fn add_reload_remedy(ctx: &TaskContext, table: TableNo, mut error: Error) -> Err
     error
 }
 
-async fn refresh_auto_increment(ctx: &TaskContext, table: &mut TablePlan) -> Result<()> {
-    let target = &mut table.target;
-    if target
-        .columns
-        .iter()
-        .chain(&table.source.columns)
-        .any(|column| column.auto_increment)
-    {
-        let source = ctx.source()?;
-        let query = source.next_value(&table.source);
-        let next = ctx.meter.timed(WaitOn::Source, query).await?;
-        target.auto_increment = target.auto_increment.max(next);
+async fn refresh_auto_increment(ctx: &TaskContext, tables: &mut [TablePlan]) -> Result<()> {
+    let (mut sources, mut targets) = (Vec::new(), Vec::new());
+    for TablePlan { source, target, .. } in tables {
+        if ctx.job.spec.has_rows() {
+            // The rows and indexes were loaded by another tool, so only the auto-increment value is
+            // updated.
+            target.indexes.clear();
+            target.native_ddl = None;
+        }
+        let mut columns = target.columns.iter().chain(&source.columns);
+        if columns.any(|column| column.auto_increment) {
+            sources.push(&*source);
+            targets.push(target);
+        }
     }
-    if ctx.job.spec.has_rows() {
-        // The rows and indexes were loaded by another tool, so only the auto-increment value is
-        // updated.
-        target.indexes.clear();
-        target.native_ddl = None;
+    if sources.is_empty() {
+        return Ok(());
+    }
+    let source = ctx.source()?;
+    let query = source.next_values(&sources);
+    let values = ctx.meter.timed(WaitOn::Source, query).await?;
+    for (target, next) in targets.into_iter().zip(values) {
+        target.auto_increment = target.auto_increment.max(next);
     }
     Ok(())
 }

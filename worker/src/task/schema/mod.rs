@@ -5,3 +5,4 @@ pub(super) mod create_indexes;
 pub(super) mod create_objects;
 pub(super) mod create_tables;
 pub(super) mod replicate_drop_table;
+mod table_ddl;

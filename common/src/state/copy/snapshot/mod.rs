@@ -121,12 +121,14 @@ impl Job {
         Ok(())
     }
 
-    /// Returns whether the current step's tasks are done. It normally ignores primary key builds,
-    /// which are slow and do not need the snapshot.
+    /// Returns whether the current step's tasks are done. It normally ignores the work on copied
+    /// tables, which is slow and does not need the snapshot.
     fn is_snapshot_step_done(&self) -> bool {
         let step = self.snapshot.step;
         let is_awaited = |no: TaskNo| match &self.tasks[no.0 as usize].kind {
-            TaskKind::Key { .. } => step == SnapshotStep::Rechecking && self.snapshot.needs_recheck,
+            kind if self.is_early_work(kind) => {
+                step == SnapshotStep::Rechecking && self.snapshot.needs_recheck
+            }
             kind => !matches!(kind.snapshot(), Some(SnapshotTask::Hold(_))),
         };
         let copied =

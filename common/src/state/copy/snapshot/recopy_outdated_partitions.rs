@@ -109,6 +109,7 @@ impl Job {
     }
 
     fn reset_partition(&mut self, table: TableNo, no: PartitionNo) {
+        self.early.forget_table(table);
         if let PartitionStage::Committed { loaded, .. } = self.partitions[no.0 as usize].stage {
             let totals = &mut self.totals[table.0 as usize];
             totals.committed -= 1;

@@ -55,8 +55,7 @@ pub async fn merge_table(
     no: TableNo,
     work: &DdlRequest,
 ) -> Result<()> {
-    let missing = || Error::permanent(Code::Internal, format!("table {no} is not in the plan"));
-    let table = work.tables.get(no.0 as usize).ok_or_else(missing)?;
+    let table = work.table(no)?;
     let folder = schema_file::table_folder_name(&table.target.full_name());
     fault_injection::point(Fault::IndexMidway).await?;
     if let Some(next) = table.target.auto_increment {

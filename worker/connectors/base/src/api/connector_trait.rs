@@ -126,6 +126,15 @@ pub trait Connector: Send + Sync {
     /// task detects.
     async fn next_value(&self, table: &TableSchema) -> Result<Option<u64>>;
 
+    /// Returns [`Self::next_value`] for each of `tables`.
+    async fn next_values(&self, tables: &[&TableSchema]) -> Result<Vec<Option<u64>>> {
+        let mut values = Vec::new();
+        for table in tables {
+            values.push(self.next_value(table).await?);
+        }
+        Ok(values)
+    }
+
     /// Returns statements that recreate this database's accounts and their privileges on another
     /// server of the same engine. The result contains password hashes and must never be stored.
     async fn accounts(&self, plan: &Plan, spec: &JobSpec) -> Result<Vec<SchemaObject>> {

@@ -3,7 +3,7 @@
 
 use async_trait::async_trait;
 use common::base::error_code::Code;
-use common::base::id::{JobUid, PartitionNo, TaskNo};
+use common::base::id::{JobUid, PartitionNo, TableNo, TaskNo};
 use common::cdc::Checkpoint;
 use common::plan::{LoadSummary, Plan, TablePlan};
 use common::protocol::lease::{Epoch, TxnId};
@@ -53,6 +53,15 @@ pub trait TargetConnector: Send + Sync {
     /// the target handled that key.
     async fn broken_keys(&self, _: &TablePlan) -> Result<Vec<String>> {
         Ok(Vec::new())
+    }
+
+    /// Returns [`Self::broken_keys`] for each of `tables`.
+    async fn broken_keys_by_table(&self, tables: &[TablePlan]) -> Result<Vec<Vec<String>>> {
+        let mut notes = Vec::new();
+        for table in tables {
+            notes.push(self.broken_keys(table).await?);
+        }
+        Ok(notes)
     }
 
     /// Returns the definitions of the target's tables, including keys. Empty for an archive, which
@@ -170,10 +179,31 @@ pub struct DdlRequest {
     pub epoch: Epoch,
     pub kind: TaskKind,
     pub spec: JobSpec,
+    /// The task's own tables ([`Self::task_tables`]), and any others that it needs.
     pub tables: Vec<TablePlan>,
     pub objects: Vec<SchemaObject>,
     /// Lease check to run before every statement that creates or drops an object.
     pub current: LeaseCheck,
+}
+
+impl DdlRequest {
+    /// Returns the table at position `no`, or the request's only table.
+    pub fn table(&self, no: TableNo) -> Result<&TablePlan> {
+        let alone = self.tables.first().filter(|_| self.tables.len() == 1);
+        let missing = || Error::permanent(Code::Internal, format!("the plan has no table {no}"));
+        self.tables.get(no.0 as usize).or(alone).ok_or_else(missing)
+    }
+
+    /// Returns the tables on which the task works. Those of a batch come first in the request, in
+    /// the order of its members.
+    pub fn task_tables(&self) -> Result<&[TablePlan]> {
+        let missing = || Error::permanent(Code::Internal, "the request lacks tables of its batch");
+        match (&self.kind, self.kind.table()) {
+            (TaskKind::Batch(members), _) => self.tables.get(..members.len()).ok_or_else(missing),
+            (_, Some(no)) => self.table(no).map(std::slice::from_ref),
+            _ => Ok(&self.tables),
+        }
+    }
 }
 
 /// Parameters for resolving a job's transactions on the target when the job ends.

@@ -14,9 +14,9 @@ use connector_base::{Error, Result, TargetTableState};
 use crate::catalog::type_mapping::normalize_type;
 use crate::catalog::{create_table_parser, inspection};
 use crate::connection::quote::{database_of, quote_ident, table_name};
-use crate::ddl::leased_session::MysqlDdlSession;
-use crate::ddl::schema_tasks::{self, with_table_context};
-use crate::ddl::sql_builder;
+use crate::ddl::leased_session::{MysqlDdlSession, with_table_context};
+use crate::ddl::table_lookup::{FOREIGN_KEY_NAMES, INDEX_NAMES, look_up};
+use crate::ddl::{indexes_and_keys, schema_tasks, sql_builder};
 
 /// Alters a target table from the definition `before` to the definition in `plan`. Creates the
 /// table if it is new or missing.
@@ -36,8 +36,8 @@ pub async fn alter_table(
                 .await?;
         }
         schema_tasks::create_table(ddl, database, plan, TargetMode::Append).await?;
-        schema_tasks::create_indexes(ddl, database, table).await?;
-        return schema_tasks::create_foreign_keys(ddl, database, table).await;
+        indexes_and_keys::create_indexes(ddl, database, &[table]).await?;
+        return indexes_and_keys::create_foreign_keys(ddl, database, &[table]).await;
     };
     let existing = inspection::existing_columns(&mut ddl.session, database, table).await?;
     let mut changes = Vec::new();
@@ -62,7 +62,9 @@ pub async fn alter_table(
         changes.push(alter_default_clause(was, column, plan));
     }
     let (existing, retained) = (
-        schema_tasks::foreign_key_names(&mut ddl.session, database, table).await?,
+        look_up(&mut ddl.session, database, &[table], FOREIGN_KEY_NAMES)
+            .await?
+            .concat(),
         sql_builder::named_foreign_keys(table),
     );
     for key in sql_builder::named_foreign_keys(&before.target)
@@ -73,7 +75,9 @@ pub async fn alter_table(
             changes.push(format!("DROP FOREIGN KEY {}", quote_ident(&key.0)));
         }
     }
-    let existing = schema_tasks::index_names(&mut ddl.session, database, table).await?;
+    let existing = look_up(&mut ddl.session, database, &[table], INDEX_NAMES)
+        .await?
+        .concat();
     for index in obsolete_indexes(before, plan) {
         if contains_name(&existing, &index.name) {
             changes.push(format!("DROP INDEX {}", quote_ident(&index.name)));

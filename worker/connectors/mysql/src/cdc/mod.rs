@@ -183,7 +183,10 @@ pub async fn confirm_table_dropped(host: &MysqlHost, table: &TableRef) -> Result
     }
 }
 
-pub async fn source_auto_increment(host: &MysqlHost, table: &TableSchema) -> Result<Option<u64>> {
+pub async fn source_auto_increments(
+    host: &MysqlHost,
+    tables: &[&TableSchema],
+) -> Result<Vec<Option<u64>>> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    crate::ddl::schema_tasks::next_auto_increment(&mut session, &host.database, table).await
+    crate::ddl::table_lookup::next_auto_increments(&mut session, &host.database, tables).await
 }

@@ -4,13 +4,15 @@
 //! routines are only parsed. Foreign keys are not tested: temporary tables cannot have them, and
 //! planning already checks InnoDB's restrictions.
 
-use common::plan::Plan;
+use common::base::limits::{BATCH_TABLES_MAX, TRANSFER_DEADLINE_MS};
+use common::plan::{Plan, TablePlan};
 use common::schema::{SchemaObject, TableSchema};
 use connector_base::{DdlDryRunResult, RejectedDefinition, Result, Role};
 
+use super::leased_session::join_statements;
 use super::sql_builder;
 use crate::catalog::database_name_rewrite;
-use crate::connection::quote::{table_name, text_literal};
+use crate::connection::quote::{quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SQL_MODE, SessionUse};
 use crate::error::{MysqlError, SYNTAX_ERROR};
 use crate::preflight::PROBE_NAME;
@@ -33,9 +35,17 @@ pub async fn dry_run_ddl(host: &MysqlHost, plan: &Plan) -> Result<DdlDryRunResul
     // Use the same setting as the create task.
     let _ = session.run(sql_builder::EXPLICIT_DEFAULTS).await;
     let mut rehearsed = DdlDryRunResult::default();
-    for table in &plan.tables {
+    let mut suspects = Vec::new();
+    for tables in plan.tables.chunks(BATCH_TABLES_MAX) {
+        match try_tables(&mut session, &host.database, tables).await {
+            Ok(()) => {}
+            Err(failed) if failed.number == 0 => return Err(failed.into()),
+            Err(_) => suspects.extend(tables),
+        }
+    }
+    for table in suspects {
         let name = table.source.full_name();
-        match try_table(&mut session, &host.database, &table.target).await {
+        match try_tables(&mut session, &host.database, std::slice::from_ref(table)).await {
             Ok(()) => {}
             Err(failed) if failed.number == 0 => return Err(failed.into()),
             Err(failed)
@@ -67,11 +77,30 @@ pub async fn dry_run_ddl(host: &MysqlHost, plan: &Plan) -> Result<DdlDryRunResul
     Ok(rehearsed)
 }
 
-async fn try_table(
+/// Creates and drops each table as a temporary table, up to the first error.
+async fn try_tables(
     session: &mut MysqlSession,
     database: &str,
-    table: &TableSchema,
+    tables: &[TablePlan],
 ) -> std::result::Result<(), MysqlError> {
+    let (schema, probe) = (quote_ident(database), quote_ident(PROBE_NAME));
+    let drop_probe = format!("DROP TEMPORARY TABLE {schema}.{probe}");
+    let mut statements = Vec::new();
+    for table in tables {
+        statements.extend(probe_statements(database, &table.target));
+        statements.push(drop_probe.clone());
+    }
+    for script in join_statements(session, &statements) {
+        if let Err(failed) = session.run_all(&script, TRANSFER_DEADLINE_MS).await {
+            // The table may not exist, but some servers write DROP with IF EXISTS to the binlog.
+            let _ = session.run(&drop_probe).await;
+            return Err(failed);
+        }
+    }
+    Ok(())
+}
+
+fn probe_statements(database: &str, table: &TableSchema) -> Vec<String> {
     // The table's database may not exist yet, and its name may be in use.
     let table = TableSchema {
         schema: None,
@@ -83,18 +112,11 @@ async fn try_table(
         sql_builder::create_table_sql(database, &table),
     );
     let temporary = create.replacen("CREATE TABLE", "CREATE TEMPORARY TABLE", 1);
-    session.run(&temporary).await?;
     let items = table.indexes.iter().map(sql_builder::index_sql);
     let items = items.filter(|item| !create.contains(item.as_str()));
-    let mut tried = Ok(());
-    for change in sql_builder::add_index_clauses(&table, items.collect()) {
-        if tried.is_ok() {
-            let alter = format!("ALTER TABLE {name} {change}");
-            tried = session.run(&alter).await.map(drop);
-        }
-    }
-    let dropped = session.run(&format!("DROP TEMPORARY TABLE {name}")).await;
-    tried.and(dropped.map(drop))
+    let changes = sql_builder::add_index_clauses(&table, items.collect());
+    let alters = { changes.iter() }.map(|change| format!("ALTER TABLE {name} {change}"));
+    std::iter::once(temporary).chain(alters).collect()
 }
 
 /// Checks an object's syntax by preparing its `CREATE` statement under its own `sql_mode`.

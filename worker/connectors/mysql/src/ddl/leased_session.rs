@@ -2,7 +2,8 @@
 //! lease.
 
 use common::base::limits;
-use connector_base::LeaseCheck;
+use common::schema::TableSchema;
+use connector_base::{Error, LeaseCheck};
 
 use crate::connection::session::{MysqlSession, SQL_MODE, SQL_MODE_LAX, SessionUse};
 use crate::error::{DUPLICATE_ENUM_VALUE, MysqlError};
@@ -47,6 +48,19 @@ impl MysqlDdlSession {
         }
     }
 
+    /// Runs DDL statements in as few round trips as their size allows, up to the first error. The
+    /// lease is checked before each round trip; within one, a new owner kills the session.
+    pub async fn run_ddl_together(&mut self, statements: &[String]) -> Result<(), MysqlError> {
+        for script in join_statements(&self.session, statements) {
+            let checked = self.lease.still_ours().await;
+            checked.map_err(|error| MysqlError { number: 0, error })?;
+            self.session
+                .run_all(&script, limits::DDL_DEADLINE_MS)
+                .await?;
+        }
+        Ok(())
+    }
+
     async fn run_with_lease(&mut self, sql: &str) -> Result<(), MysqlError> {
         let checked = self.lease.still_ours().await;
         checked.map_err(|error| MysqlError { number: 0, error })?;
@@ -56,4 +70,28 @@ impl MysqlDdlSession {
             .await
             .map(drop)
     }
+}
+
+/// Joins statements into scripts that fit into the session's `max_allowed_packet`.
+pub fn join_statements(session: &MysqlSession, statements: &[String]) -> Vec<String> {
+    let bytes_max = session.info.max_allowed_packet / 2;
+    let mut scripts: Vec<String> = Vec::new();
+    for statement in statements {
+        match scripts.last_mut() {
+            Some(script) if script.len() + statement.len() < bytes_max => {
+                script.push_str(";\n");
+                script.push_str(statement);
+            }
+            _ => scripts.push(statement.clone()),
+        }
+    }
+    scripts
+}
+
+/// Prefixes the error of a failed DDL statement with the table name.
+pub fn with_table_context(failed: MysqlError, table: &TableSchema) -> Error {
+    let mut error = failed.error;
+    let what = &mut error.failure.what;
+    *what = format!("table {}: {what}", table.full_name());
+    error
 }

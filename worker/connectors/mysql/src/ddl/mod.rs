@@ -2,6 +2,8 @@
 
 pub(crate) mod create_objects;
 pub(crate) mod dry_run;
+pub(crate) mod indexes_and_keys;
 pub(crate) mod leased_session;
 pub(crate) mod schema_tasks;
 pub(crate) mod sql_builder;
+pub(crate) mod table_lookup;

@@ -7,8 +7,9 @@
 
 use std::collections::BTreeSet;
 
-use common::base::error_code::Code;
+use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
+use common::base::limits::{BATCH_TABLES_MAX, BATCH_TABLES_MIN};
 use common::plan::TablePlan;
 use common::protocol::task::TaskKind;
 use common::schema::{CellForm, Column, ObjectStage, TableSchema};
@@ -18,14 +19,16 @@ use connector_base::shared::recovery::metadata_tables::metadata_missing_error;
 use connector_base::shared::recovery::{self, table_creation_lock};
 use connector_base::{DdlRequest, Error, Result, Role, TargetTableState};
 
-use super::leased_session::MysqlDdlSession;
-use super::{create_objects, sql_builder};
+use super::leased_session::{MysqlDdlSession, with_table_context};
+use super::table_lookup::{RELATION_KIND, look_up};
+use super::{create_objects, indexes_and_keys, sql_builder};
 use crate::catalog::inspection;
 use crate::catalog::type_mapping::{self, TypeClass, normalize_type};
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
-use crate::error::{INVALID_FK_REFERENCE, MALFORMED_FOREIGN_KEY, MysqlError};
 use crate::load::metadata_tables;
+
+const TABLE_EXISTS: u16 = 1050;
 
 /// Runs one DDL task on the target.
 pub async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<()> {
@@ -40,26 +43,29 @@ pub async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<()> {
     // Schema inspection has already reported if the user cannot set this variable.
     let _ = ddl.session.run(sql_builder::EXPLICIT_DEFAULTS).await;
     let objects_db = sql_builder::objects_database(host.database.as_str(), &work.tables);
-    match &work.kind {
+    let database = host.database.as_str();
+    let tables = Vec::from_iter(work.task_tables()?.iter().map(|table| &table.target));
+    match work.kind.first_member() {
         TaskKind::Create => create_all(&mut ddl, host, &work, objects_db).await?,
-        TaskKind::Index { table } => {
-            ddl.is_retry = register_session(&mut ddl, host, &work).await?;
-            let table = task_table(&work, table.0)?;
-            create_indexes(&mut ddl, &host.database, &table.target).await?;
+        TaskKind::Index { .. } | TaskKind::EarlyIndexes { .. } => {
+            register_session(&mut ddl, host, &work).await?;
+            indexes_and_keys::create_indexes(&mut ddl, database, &tables).await?;
         }
-        TaskKind::ForeignKeys { table } => {
-            ddl.is_retry = register_session(&mut ddl, host, &work).await?;
-            let table = task_table(&work, table.0)?;
-            match work.spec.reload {
-                Some(_) => {
-                    create_compatible_foreign_keys(&mut ddl, &host.database, &table.target).await?
-                }
-                None => create_foreign_keys(&mut ddl, &host.database, &table.target).await?,
-            }
+        TaskKind::ForeignKeys { .. } if work.spec.reload.is_some() => {
+            register_session(&mut ddl, host, &work).await?;
+            indexes_and_keys::create_compatible_foreign_keys(&mut ddl, database, &tables).await?;
+        }
+        TaskKind::ForeignKeys { .. } => {
+            register_session(&mut ddl, host, &work).await?;
+            indexes_and_keys::create_foreign_keys(&mut ddl, database, &tables).await?;
+        }
+        TaskKind::Analyze { .. } => {
+            register_session(&mut ddl, host, &work).await?;
+            indexes_and_keys::analyze(&mut ddl, database, &tables).await?;
         }
         TaskKind::Drop { table } => {
             register_session(&mut ddl, host, &work).await?;
-            let table = task_table(&work, table.0)?;
+            let table = work.table(*table)?;
             replicate_table_drop(&mut ddl, &host.database, &table.target, &work.tables).await?;
         }
         TaskKind::Objects => {
@@ -105,11 +111,58 @@ async fn create_all(
     // the permanent database.
     let objects_db = work.spec.reload.as_ref().map_or(objects_db, |_| database);
     create_objects::create_objects(ddl, objects_db, work, ObjectStage::BeforeTables).await?;
-    for table in &work.tables {
-        create_table(ddl, database, table, work.spec.target_mode).await?;
-        fault_injection::point(Fault::CreateMidway).await?;
+    let mode = work.spec.target_mode;
+    for tables in work.tables.chunks(BATCH_TABLES_MAX) {
+        let created = if work.tables.len() >= BATCH_TABLES_MIN {
+            create_tables_together(ddl, database, tables, mode).await?
+        } else {
+            vec![false; tables.len()]
+        };
+        for (table, is_created) in tables.iter().zip(created) {
+            if is_created {
+                verify_enum_definitions(&mut ddl.session, database, table).await?;
+            } else {
+                create_table(ddl, database, table, mode).await?;
+            }
+            fault_injection::point(Fault::CreateMidway).await?;
+        }
     }
     Ok(())
+}
+
+/// Creates absent tables, or recreates all, in one round trip. Returns for each table whether it
+/// was created. A rejected statement is left for [`create_table`] to repeat and report.
+async fn create_tables_together(
+    ddl: &mut MysqlDdlSession,
+    database: &str,
+    plans: &[TablePlan],
+    mode: TargetMode,
+) -> Result<Vec<bool>> {
+    let tables = Vec::from_iter(plans.iter().map(|plan| &plan.target));
+    let before = look_up(&mut ddl.session, database, &tables, RELATION_KIND).await?;
+    let (mut statements, mut created) = (Vec::new(), Vec::new());
+    for (table, kinds) in tables.iter().zip(&before) {
+        let is_due = kinds.is_empty() || mode == TargetMode::Recreate;
+        if is_due {
+            let name = table_name(database, table);
+            statements.extend(kinds.iter().map(|kind| format!("DROP {kind} {name}")));
+            statements.push(sql_builder::create_table_sql(database, table));
+        }
+        created.push(is_due);
+    }
+    match ddl.run_ddl_together(&statements).await {
+        Ok(()) => Ok(created),
+        // The table was created by another session, so it must be validated.
+        Err(failed) if failed.number == TABLE_EXISTS => Ok(vec![false; tables.len()]),
+        Err(failed) if failed.error.class == ErrorClass::Permanent && ddl.session.is_alive() => {
+            let after = look_up(&mut ddl.session, database, &tables, RELATION_KIND).await?;
+            let kinds = before.iter().zip(&after);
+            Ok(kinds
+                .map(|(before, after)| before.len() < after.len())
+                .collect())
+        }
+        Err(failed) => Err(failed.into()),
+    }
 }
 
 /// Returns the target databases of `tables` other than the URL's database.
@@ -118,19 +171,6 @@ fn additional_databases<'a>(default: &'a str, tables: &'a [TablePlan]) -> BTreeS
         .iter()
         .map(|table| database_of(default, &table.target));
     names.filter(|name| *name != default).collect()
-}
-
-/// Returns the plan of the task's table. `work.tables` holds either all planned tables or only that
-/// one.
-fn task_table(work: &DdlRequest, table: u32) -> Result<&TablePlan> {
-    let by_number = work.tables.get(table as usize);
-    let alone = work.tables.first().filter(|_| work.tables.len() == 1);
-    by_number.or(alone).ok_or_else(|| {
-        Error::permanent(
-            Code::Internal,
-            format!("the plan has no table with number {table}"),
-        )
-    })
 }
 
 /// Registers the task's session in the fence. A create task creates the fence and ledger tables if
@@ -188,7 +228,13 @@ pub async fn create_table(
     let name = table_name(database, table);
     let schema = database_of(database, table);
     let found = if mode == TargetMode::Recreate {
-        drop_table_or_view(ddl, schema, &table.name).await?;
+        // A source table may have been a view during an earlier copy.
+        for kind in look_up(&mut ddl.session, database, &[table], RELATION_KIND)
+            .await?
+            .concat()
+        {
+            ddl.run_ddl(&format!("DROP {kind} {name}")).await?;
+        }
         TargetTableState::Absent
     } else {
         table_occupancy(&mut ddl.session, schema, &table.name).await?
@@ -241,26 +287,6 @@ async fn verify_enum_definitions(
             );
             return Err(Error::permanent(Code::UnsupportedType, what));
         }
-    }
-    Ok(())
-}
-
-/// Drops the table or view with the given name. A source table may have been a view during an
-/// earlier copy.
-async fn drop_table_or_view(at: &mut MysqlDdlSession, database: &str, table: &str) -> Result<()> {
-    let sql = format!(
-        "SELECT IF(table_type = 'VIEW', 'VIEW', 'TABLE') FROM information_schema.tables WHERE table_schema = {} AND \
-         table_name = {}",
-        text_literal(database),
-        text_literal(table)
-    );
-    if let Some(kind) = at.session.query_value(&sql).await? {
-        at.run_ddl(&format!(
-            "DROP {kind} {}.{}",
-            quote_ident(database),
-            quote_ident(table)
-        ))
-        .await?;
     }
     Ok(())
 }
@@ -347,77 +373,6 @@ fn column_difference(column: &Column, found: &Column) -> Option<String> {
     None
 }
 
-/// Builds a table's missing indexes in one pass, then sets its `AUTO_INCREMENT` value.
-pub async fn create_indexes(
-    ddl: &mut MysqlDdlSession,
-    database: &str,
-    table: &TableSchema,
-) -> Result<()> {
-    let name = table_name(database, table);
-    let existing = index_names(&mut ddl.session, database, table).await?;
-    let missing = |item: &&common::schema::Index| {
-        !existing
-            .iter()
-            .any(|name| name.eq_ignore_ascii_case(&item.name))
-    };
-    let items = table
-        .indexes
-        .iter()
-        .filter(missing)
-        .map(sql_builder::index_sql);
-    let mut counted = table.clone();
-    // Inserted rows may already have advanced the counter far enough.
-    if next_auto_increment(&mut ddl.session, database, table).await? >= counted.auto_increment {
-        counted.auto_increment = None;
-    }
-    for statement in sql_builder::add_index_clauses(&counted, items.collect()) {
-        let alter = format!("ALTER TABLE {name} {statement}");
-        let altered = ddl.run_ddl(&alter).await;
-        altered.map_err(|failed| with_table_context(failed, table))?;
-        fault_injection::point(Fault::IndexMidway).await?;
-    }
-    Ok(())
-}
-
-/// Returns the names of the table's existing indexes.
-pub async fn index_names(
-    session: &mut MysqlSession,
-    database: &str,
-    table: &TableSchema,
-) -> Result<Vec<String>> {
-    let sql = format!(
-        "SELECT DISTINCT index_name FROM information_schema.statistics WHERE table_schema = {} \
-         AND table_name = {}",
-        text_literal(database_of(database, table)),
-        text_literal(&table.name)
-    );
-    query_first_column(session, &sql).await
-}
-
-/// Returns the table's next `AUTO_INCREMENT` value. The server may report none when the value is 1.
-pub async fn next_auto_increment(
-    session: &mut MysqlSession,
-    database: &str,
-    table: &TableSchema,
-) -> Result<Option<u64>> {
-    let sql = format!(
-        "SELECT auto_increment FROM information_schema.tables WHERE table_schema = {} AND \
-         table_name = {}",
-        text_literal(database_of(database, table)),
-        text_literal(&table.name)
-    );
-    let next = session.query_value(&sql).await?;
-    Ok(next.and_then(|next| next.parse().ok()))
-}
-
-/// Prefixes the error of a failed DDL statement with the table name.
-pub fn with_table_context(failed: MysqlError, table: &TableSchema) -> Error {
-    let mut error = failed.error;
-    let what = &mut error.failure.what;
-    *what = format!("table {}: {what}", table.full_name());
-    error
-}
-
 fn describe_attributes(column: &Column) -> &'static str {
     match (column.generated.is_some(), column.nullable) {
         (false, true) => "nullable",
@@ -425,77 +380,6 @@ fn describe_attributes(column: &Column) -> &'static str {
         (true, true) => "generated and nullable",
         (true, false) => "generated and NOT NULL",
     }
-}
-
-/// Returns the names of the table's existing foreign keys.
-pub async fn foreign_key_names(
-    session: &mut MysqlSession,
-    database: &str,
-    table: &TableSchema,
-) -> Result<Vec<String>> {
-    let sql = format!(
-        "SELECT constraint_name FROM information_schema.table_constraints WHERE table_schema = {} \
-         AND table_name = {} AND constraint_type = 'FOREIGN KEY'",
-        text_literal(database_of(database, table)),
-        text_literal(&table.name)
-    );
-    query_first_column(session, &sql).await
-}
-
-/// Adds a table's missing foreign keys. `foreign_key_checks` is off, because the rows come from the
-/// source and a parent table may be excluded from the job.
-pub async fn create_foreign_keys(
-    at: &mut MysqlDdlSession,
-    database: &str,
-    table: &TableSchema,
-) -> Result<()> {
-    let items = missing_foreign_key_clauses(&mut at.session, database, table).await?;
-    if items.is_empty() {
-        return Ok(());
-    }
-    let name = table_name(database, table);
-    let alter = format!("ALTER TABLE {name} {}", items.join(", "));
-    let altered = at.run_ddl(&alter).await;
-    altered.map_err(|failed| with_table_context(failed, table))?;
-    fault_injection::point(Fault::ForeignKeysMidway).await
-}
-
-/// Adds missing foreign keys to a staging table, skipping those that are incompatible with the
-/// referenced table. That table may await its own reload, for example after a key was widened.
-/// Skipped keys are created when the job completes.
-async fn create_compatible_foreign_keys(
-    at: &mut MysqlDdlSession,
-    database: &str,
-    table: &TableSchema,
-) -> Result<()> {
-    let name = table_name(database, table);
-    for item in missing_foreign_key_clauses(&mut at.session, database, table).await? {
-        match at.run_ddl(&format!("ALTER TABLE {name} {item}")).await {
-            Err(failed)
-                if MALFORMED_FOREIGN_KEY.contains(&failed.number)
-                    || INVALID_FK_REFERENCE.contains(&failed.number) => {}
-            altered => altered.map_err(|failed| with_table_context(failed, table))?,
-        }
-    }
-    fault_injection::point(Fault::ForeignKeysMidway).await
-}
-
-/// Returns the `ALTER TABLE` clauses that add a table's missing foreign keys.
-async fn missing_foreign_key_clauses(
-    session: &mut MysqlSession,
-    database: &str,
-    table: &TableSchema,
-) -> Result<Vec<String>> {
-    let existing = foreign_key_names(session, database, table).await?;
-    let keys = sql_builder::named_foreign_keys(table).into_iter();
-    let missing = keys.filter(|(name, _)| {
-        !existing
-            .iter()
-            .any(|existing| existing.eq_ignore_ascii_case(name))
-    });
-    let added = missing
-        .map(|(name, key)| format!("ADD {}", sql_builder::foreign_key_sql(database, &name, key)));
-    Ok(added.collect())
 }
 
 /// Drops a target table that was dropped on the source, after removing the foreign keys that
@@ -531,12 +415,4 @@ async fn replicate_table_drop(
         .await?;
     let dropped = ddl.run_ddl(&format!("DROP TABLE IF EXISTS {name}")).await;
     dropped.map_err(|failed| with_table_context(failed, table))
-}
-
-async fn query_first_column(session: &mut MysqlSession, sql: &str) -> Result<Vec<String>> {
-    let rows = session.query_rows(sql).await?;
-    Ok(rows
-        .into_iter()
-        .filter_map(|row| row.into_iter().next()?)
-        .collect())
 }

@@ -37,8 +37,12 @@ pub async fn alter_table(
         {
             return Err(error);
         }
-        ddl::create_indexes(ddl, plan, tables).await?;
-        return create_foreign_keys(ddl, plan).await;
+        let created = std::slice::from_ref(plan);
+        ddl::indexes::create_indexes(ddl, created).await?;
+        if table.member.is_some() {
+            ddl::indexes::attach_indexes(ddl, tables).await?;
+        }
+        return create_foreign_keys(ddl, created).await;
     }
     let existing = tables::read_columns(&mut ddl.session, &name).await?;
     let mut changes = Vec::new();

@@ -178,9 +178,17 @@ pub async fn refresh_objects(
     Ok(())
 }
 
-pub async fn next_sequence_value(host: &PgEndpoint, table: &TableSchema) -> Result<Option<u64>> {
+pub async fn next_sequence_values(
+    host: &PgEndpoint,
+    planned: &[&TableSchema],
+) -> Result<Vec<Option<u64>>> {
     let mut session = catalog_lookup::open_catalog_session(host).await?;
-    let schema = host.schema_of(table.schema.as_deref());
-    let relation = qualified(schema, &table.name);
-    tables::read_next_value(&mut session, &relation).await
+    let mut relations = Vec::new();
+    for table in planned {
+        relations.push(qualified(
+            host.schema_of(table.schema.as_deref()),
+            &table.name,
+        ));
+    }
+    tables::read_next_values(&mut session, &relations).await
 }

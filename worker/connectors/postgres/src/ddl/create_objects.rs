@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
+use common::base::limits::{BATCH_TABLES_MAX, BATCH_TABLES_MIN};
 use common::plan::TablePlan;
 use common::schema::{Engine, ObjectStage, SchemaObject};
 use common::spec::job::{JobSpec, TargetMode};
@@ -18,14 +19,15 @@ use connector_base::{DdlRequest, Error, Result};
 
 use super::reload_staging_tables::{BOUNDS_CONSTRAINT, partition_bounds};
 use super::{
-    CreateOutcome, DdlSession, alter_enum, create_table, rename_replaced_types,
-    sequences_after_copy, sql_builder,
+    CreateOutcome, DdlSession, alter_enum, create_table, create_table_script, existing_relations,
+    rename_replaced_types, sequences_after_copy, sql_builder,
 };
 use crate::catalog::objects;
 use crate::connection::quote::quote_literal;
 use crate::connection::session::PgSession;
 
 /// A table or other schema object to create.
+#[derive(Clone, Copy)]
 enum CreateItem<'a> {
     Object(&'a SchemaObject),
     Table(&'a TablePlan),
@@ -371,25 +373,83 @@ async fn create_with_retries<'a>(
     loop {
         let before = pending.len();
         let mut left = Vec::new();
-        for item in pending {
-            let outcome = match &item {
-                CreateItem::Table(table) => {
-                    create_table(ddl, table, mode.unwrap_or_default()).await
+        for items in split_into_batches(&pending, existing) {
+            let is_created = items.len() >= BATCH_TABLES_MIN
+                && create_together(ddl, items, mode.unwrap_or_default()).await?;
+            for &item in items {
+                let outcome = match item {
+                    _ if is_created => CreateOutcome::Done,
+                    CreateItem::Table(table) => {
+                        create_table(ddl, table, mode.unwrap_or_default()).await?
+                    }
+                    CreateItem::Object(object) => {
+                        let state = target_object_state(object, existing, mode)?;
+                        create_object(ddl, object, state).await?
+                    }
+                };
+                match outcome {
+                    CreateOutcome::Done => fault_injection::point(midway).await?,
+                    CreateOutcome::MissingDependency(error) => left.push((item, error)),
                 }
-                CreateItem::Object(object) => {
-                    let state = target_object_state(object, existing, mode)?;
-                    create_object(ddl, object, state).await
-                }
-            };
-            match outcome? {
-                CreateOutcome::Done => fault_injection::point(midway).await?,
-                CreateOutcome::MissingDependency(error) => left.push((item, error)),
             }
         }
         if left.is_empty() || left.len() == before {
             return Ok(left);
         }
         pending = left.into_iter().map(|(item, _)| item).collect();
+    }
+}
+
+/// Divides items into runs that can share a transaction: tables, and the objects of which a schema
+/// may have one per table. Every other item is a run of its own.
+fn split_into_batches<'a, 'b>(
+    items: &'b [CreateItem<'a>],
+    existing: &ExistingObjects,
+) -> Vec<&'b [CreateItem<'a>]> {
+    let can_share = |item: &CreateItem<'_>| match item {
+        CreateItem::Table(_) => true,
+        CreateItem::Object(object) => {
+            let state = target_object_state(object, existing, None);
+            let is_numerous = object.is_value()
+                || ["sequence", "trigger", "policy", "view"].contains(&object.kind.as_str());
+            is_numerous && matches!(state, Ok(TargetObjectState::Absent))
+        }
+    };
+    let runs = items.chunk_by(|left, right| can_share(left) && can_share(right));
+    // Equal sizes avoid a remainder that is too short to be batched.
+    let size = |count: usize| count.div_ceil(count.div_ceil(BATCH_TABLES_MAX));
+    runs.flat_map(|run| run.chunks(size(run.len()))).collect()
+}
+
+/// Creates items in one transaction. Returns false, with nothing created, if a table exists or the
+/// server rejects a statement.
+async fn create_together(
+    ddl: &mut DdlSession,
+    items: &[CreateItem<'_>],
+    mode: TargetMode,
+) -> Result<bool> {
+    let (mut names, mut scripts) = (Vec::new(), Vec::new());
+    for item in items {
+        scripts.push(match item {
+            CreateItem::Table(table) => {
+                names.push(sql_builder::qualified_table_name(
+                    &table.target,
+                    &ddl.schema,
+                ));
+                create_table_script(table, &ddl.schema, mode)
+            }
+            CreateItem::Object(object) => sql_builder::object_script(object),
+        });
+    }
+    if !existing_relations(&mut ddl.session, names)
+        .await?
+        .is_empty()
+    {
+        return Ok(false);
+    }
+    match ddl.execute(&scripts.join(";\n")).await {
+        Err(failed) if failed.is_fatal() => Err(failed.into()),
+        result => Ok(result.is_ok()),
     }
 }
 

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::Code;
+use common::base::limits::BATCH_TABLES_MAX;
 use common::base::remedy::{Remedy, StepKind};
 use common::schema::{ObjectStage, SchemaObject};
 use common::spec::job::JobSpec;
@@ -42,7 +43,7 @@ struct CascadedObject {
 /// Drops the job's tables and objects. Drops nothing if an object outside the job depends on them.
 pub async fn drop_for_recreate(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
     let tables = work.tables.iter().map(|plan| &plan.target);
-    let oids = sql_builder::oid_array(tables.clone(), &ddl.schema);
+    let oids = sql_builder::oid_array(tables, &ddl.schema);
     let to_drop = objects_to_drop(&mut ddl.session, &work.spec, &oids, &work.objects).await?;
     let undo = |stage| {
         let objects = to_drop
@@ -57,19 +58,18 @@ pub async fn drop_for_recreate(ddl: &mut DdlSession, work: &DdlRequest) -> Resul
          pg_catalog.pg_class WHERE oid = ANY ({oids}) AND relkind IN ('v', 'm')"
     );
     let views = query_first_column(&mut ddl.session, &views).await?;
-    // Drop all tables in one statement, because they may reference each other.
-    let names: Vec<String> = tables
-        .map(|table| sql_builder::qualified_table_name(table, &ddl.schema))
-        .collect();
-    let tables = (!names.is_empty()).then(|| format!("DROP TABLE IF EXISTS {}", names.join(", ")));
+    // A statement locks all the tables that it drops, so table partitions go before their parents.
+    let names = sql_builder::qualified_table_names(&work.tables, &ddl.schema);
+    let mut tables = Vec::new();
+    for names in names.rchunks(BATCH_TABLES_MAX) {
+        tables.push(format!("DROP TABLE IF EXISTS {}", names.join(", ")));
+    }
     let all = undo(ObjectStage::AfterData).chain(views).chain(tables);
     let all: Vec<String> = all.chain(undo(ObjectStage::BeforeTables)).collect();
     // CASCADE is required because no order always works: a column default may call a function that
     // takes another table's row type.
-    for statement in all {
-        ddl.execute(&format!("{statement} CASCADE")).await?;
-    }
-    Ok(())
+    let all = Vec::from_iter(all.into_iter().map(|statement| statement + " CASCADE"));
+    Ok(ddl.execute_each(&all).await?)
 }
 
 /// Returns the target's versions of the `planned` objects that must be dropped together with

@@ -3,12 +3,12 @@
 
 use common::base::fault_injection::Fault;
 use common::plan::TablePlan;
-use common::schema::{CellForm, ForeignKey, PartitionRole};
+use common::schema::{CellForm, PartitionRole};
 use connector_base::shared::fault_injection;
 use connector_base::{Result, Role};
 
-use super::{DdlSession, query_first_column, sql_builder};
-use crate::connection::quote::{ident, qualified, quote_literal};
+use super::{DdlSession, existing_relations, query_each_relation, sql_builder};
+use crate::connection::quote::{ident, qualified};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::error::FOREIGN_KEY_VIOLATION;
 
@@ -16,117 +16,150 @@ use crate::error::FOREIGN_KEY_VIOLATION;
 /// separately avoids long locks on both tables, so several keys can be validated in parallel.
 const NOT_VALID: &str = " NOT VALID";
 
-/// Adds a table's missing foreign keys. Each is added as NOT VALID and then validated, so that
+/// A planned foreign key that is missing on the target or awaits validation.
+struct PendingKey {
+    /// The position of the key's table in the task.
+    table: usize,
+    name: String,
+    references_table: String,
+    /// The quoted, schema-qualified name of the referenced table.
+    references: String,
+    add: String,
+    validate: String,
+    state: KeyState,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum KeyState {
+    Missing,
+    NotValidated,
+    /// The referenced table was created on the source during CDC and was never copied.
+    LacksParent,
+}
+
+/// Adds the tables' missing foreign keys. Each is added as NOT VALID and then validated, so that
 /// other tasks can use the referenced table meanwhile; a single step would lock both tables for the
 /// whole scan.
-pub async fn create_foreign_keys(ddl: &mut DdlSession, plan: &TablePlan) -> Result<()> {
-    let name = sql_builder::qualified_table_name(&plan.target, &ddl.schema);
-    let (existing, unchecked) = existing_foreign_keys(&mut ddl.session, &name).await?;
-    // Partitioned tables do not support NOT VALID foreign keys before PostgreSQL 18.
-    let validate_later = plan.target.member != Some(PartitionRole::Root);
-    let statements = sql_builder::foreign_key_statements(plan, ddl.same_engine, &ddl.schema);
-    for ((key, sql), planned) in statements.into_iter().zip(&plan.target.foreign_keys) {
-        let stays_unchecked = skips_validation(&sql);
-        let missing = !existing.contains(&key);
-        if missing && references_missing_table(&mut ddl.session, planned, &ddl.schema).await? {
-            continue;
+pub async fn create_foreign_keys(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {
+    if tables.len() > 1 {
+        let statements = pending_statements(ddl, tables).await?;
+        match ddl.execute_each(&statements).await {
+            Ok(()) => return fault_injection::point(Fault::ForeignKeysMidway).await,
+            Err(failed) if failed.sqlstate == FOREIGN_KEY_VIOLATION => {}
+            Err(failed) => return Err(failed.into()),
         }
-        match validate_later && !stays_unchecked {
-            true if missing => ddl.execute(&format!("{sql}{NOT_VALID}")).await?,
-            false if missing => match ddl.execute(&sql).await {
-                Err(failed) if failed.sqlstate == FOREIGN_KEY_VIOLATION => {}
-                result => result?,
-            },
-            _ => {}
+    }
+    for statement in pending_statements(ddl, tables).await? {
+        match ddl.execute(&statement).await {
+            // The source has the same violating rows, so the key is omitted or stays NOT VALID.
+            Err(failed) if failed.sqlstate == FOREIGN_KEY_VIOLATION => {}
+            result => result?,
         }
-        if missing {
-            fault_injection::point(Fault::ForeignKeysMidway).await?;
-        }
-        if validate_later && !stays_unchecked && (missing || unchecked.contains(&key)) {
-            match ddl.execute(&validate_constraint_sql(&name, &key)).await {
-                // The source has the same violating rows, so the key is kept as NOT VALID.
-                Err(failed) if failed.sqlstate == FOREIGN_KEY_VIOLATION => {}
-                checked => checked?,
-            }
-        }
+        fault_injection::point(Fault::ForeignKeysMidway).await?;
     }
     Ok(())
 }
 
-/// Returns whether the target lacks the table that a foreign key references. This happens if that
-/// table was created on the source during CDC and was never copied.
-async fn references_missing_table(
+async fn pending_statements(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<Vec<String>> {
+    let same_engine = ddl.same_engine;
+    let keys = pending_keys(&mut ddl.session, tables, &ddl.schema, |_| same_engine).await?;
+    let mut statements = Vec::new();
+    for key in keys {
+        // Partitioned tables do not support NOT VALID foreign keys before PostgreSQL 18.
+        let is_root = tables[key.table].target.member == Some(PartitionRole::Root);
+        let validate_later = !is_root && !skips_validation(&key.add);
+        match key.state {
+            KeyState::Missing if validate_later => {
+                statements.extend([key.add + NOT_VALID, key.validate]);
+            }
+            KeyState::Missing => statements.push(key.add),
+            KeyState::NotValidated if validate_later => statements.push(key.validate),
+            KeyState::NotValidated | KeyState::LacksParent => {}
+        }
+    }
+    Ok(statements)
+}
+
+/// Compares the tables' planned foreign keys with the target. `is_native` tells whether a table's
+/// keys use the source's definitions.
+async fn pending_keys(
     session: &mut PgSession,
-    key: &ForeignKey,
+    tables: &[TablePlan],
     default_schema: &str,
-) -> Result<bool> {
-    let schema = key.references_schema.as_deref().unwrap_or(default_schema);
-    let table = quote_literal(&qualified(schema, &key.references_table));
-    let found = session
-        .scalar(&format!("SELECT to_regclass({table})::text"))
-        .await?;
-    Ok(found.is_none())
+    is_native: impl Fn(&TablePlan) -> bool,
+) -> Result<Vec<PendingKey>> {
+    let names = sql_builder::qualified_table_names(tables, default_schema);
+    let query = "SELECT convalidated::text || ' ' || conname FROM pg_catalog.pg_constraint WHERE \
+                 contype = 'f' AND conrelid = t.oid";
+    let existing = query_each_relation(session, &names, query).await?;
+    let mut keys = Vec::new();
+    for (table, plan) in tables.iter().enumerate() {
+        let statements = sql_builder::foreign_key_statements(plan, is_native(plan), default_schema);
+        for ((name, add), planned) in statements.into_iter().zip(&plan.target.foreign_keys) {
+            let exists = |validated: bool| existing[table].contains(&format!("{validated} {name}"));
+            let state = match (exists(true), exists(false)) {
+                (false, false) => KeyState::Missing,
+                (false, true) if !skips_validation(&add) => KeyState::NotValidated,
+                _ => continue,
+            };
+            let schema = planned.references_schema.as_deref();
+            keys.push(PendingKey {
+                table,
+                references_table: planned.references_table.clone(),
+                references: qualified(schema.unwrap_or(default_schema), &planned.references_table),
+                validate: format!(
+                    "ALTER TABLE {} VALIDATE CONSTRAINT {}",
+                    names[table],
+                    ident(&name)
+                ),
+                name,
+                add,
+                state,
+            });
+        }
+    }
+    let parents = keys.iter().map(|key| key.references.clone()).collect();
+    let parents = existing_relations(session, parents).await?;
+    for key in &mut keys {
+        if key.state == KeyState::Missing && !parents.contains(&key.references) {
+            key.state = KeyState::LacksParent;
+        }
+    }
+    Ok(keys)
 }
 
 fn skips_validation(sql: &str) -> bool {
     sql.ends_with(NOT_VALID) || sql.ends_with("NOT ENFORCED")
 }
 
-fn validate_constraint_sql(table: &str, key: &str) -> String {
-    format!("ALTER TABLE {table} VALIDATE CONSTRAINT {}", ident(key))
-}
-
-/// Returns the names of all foreign keys of a table, and the names of those that are not validated.
-async fn existing_foreign_keys(
-    session: &mut PgSession,
-    table: &str,
-) -> Result<(Vec<String>, Vec<String>)> {
-    let sql = format!(
-        "SELECT conname::text FROM pg_catalog.pg_constraint WHERE contype = 'f' AND conrelid = \
-         {}::regclass",
-        quote_literal(table)
-    );
-    let existing = query_first_column(session, &sql).await?;
-    let unchecked = query_first_column(session, &format!("{sql} AND NOT convalidated")).await?;
-    Ok((existing, unchecked))
-}
-
 /// Describes each planned foreign key that could not be created or validated. Implements
-/// `TargetConnector::broken_keys`.
-pub async fn describe_broken_keys(host: &PgEndpoint, plan: &TablePlan) -> Result<Vec<String>> {
-    if plan.target.foreign_keys.is_empty() {
-        return Ok(Vec::new());
-    }
+/// `TargetConnector::broken_keys_by_table`.
+pub async fn describe_broken_keys(
+    host: &PgEndpoint,
+    tables: &[TablePlan],
+) -> Result<Vec<Vec<String>>> {
     let mut session = host.open(Role::Target, PgPurpose::Read).await?;
-    let name = sql_builder::qualified_table_name(&plan.target, &host.schema);
-    let (existing, unchecked) = existing_foreign_keys(&mut session, &name).await?;
-    let table = plan.target.full_name();
-    let mut broken = Vec::new();
-    let statements =
-        sql_builder::foreign_key_statements(plan, plan.form == CellForm::Native, &host.schema);
-    for ((key, sql), planned) in statements.into_iter().zip(&plan.target.foreign_keys) {
-        let what = format!(
-            "foreign key {key} of table {table} is violated by rows copied from the source"
-        );
-        if !existing.contains(&key)
-            && references_missing_table(&mut session, planned, &host.schema).await?
-        {
-            broken.push(format!(
-                "foreign key {key} of table {table} was not created, because it references \
-                 {}, which is not copied",
-                planned.references_table
-            ));
-        } else if !existing.contains(&key) {
-            broken.push(format!(
-                "{what}, so it was not created. After fixing the rows, run: {sql}"
-            ));
-        } else if unchecked.contains(&key) && !skips_validation(&sql) {
-            let check = validate_constraint_sql(&name, &key);
-            broken.push(format!(
+    let is_native = |plan: &TablePlan| plan.form == CellForm::Native;
+    let mut broken = vec![Vec::new(); tables.len()];
+    for key in pending_keys(&mut session, tables, &host.schema, is_native).await? {
+        let table = tables[key.table].target.full_name();
+        let subject = format!("foreign key {} of table {table}", key.name);
+        let what = format!("{subject} is violated by rows copied from the source");
+        broken[key.table].push(match key.state {
+            KeyState::LacksParent => format!(
+                "{subject} was not created, because it references {}, which is not copied",
+                key.references_table
+            ),
+            KeyState::Missing => format!(
+                "{what}, so it was not created. After fixing the rows, run: {}",
+                key.add
+            ),
+            KeyState::NotValidated => format!(
                 "{what}, so it remains NOT VALID and is enforced only for new rows. After \
-                 fixing the rows, run: {check}"
-            ));
-        }
+                 fixing the rows, run: {}",
+                key.validate
+            ),
+        });
     }
     Ok(broken)
 }

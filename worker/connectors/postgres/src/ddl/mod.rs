@@ -2,7 +2,7 @@
 //! schema objects.
 //!
 //! Each task inspects the target and creates only what is missing, so it is idempotent. Every
-//! object is created in its own transaction. The task first registers its session in the fence and
+//! object is created atomically. The task first registers its session in the fence and
 //! terminates the sessions of older epochs, so that a stale worker cannot run a late DROP.
 
 mod alter_enum;
@@ -10,6 +10,7 @@ pub(crate) mod create_objects;
 pub(crate) mod drop_existing;
 pub(crate) mod dry_run;
 pub(crate) mod foreign_keys;
+pub(crate) mod indexes;
 mod moved_rows;
 pub(crate) mod reload_staging_tables;
 pub(crate) mod rename_replaced_types;
@@ -18,10 +19,11 @@ mod sequences_after_copy;
 pub(crate) mod sql_builder;
 pub(crate) mod truncate;
 
+use std::collections::BTreeSet;
+
 use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::base::limits;
-use common::base::remedy::{Action, Remedy};
 use common::plan::TablePlan;
 use common::protocol::task::TaskKind;
 use common::schema::{Engine, PartitionRole, TableRef, TableSchema};
@@ -55,31 +57,32 @@ pub async fn run_ddl_task(host: &PgEndpoint, work: DdlRequest) -> Result<()> {
         schema: host.schema.clone(),
         same_engine: work.spec.source.engine() == Some(Engine::Postgres),
     };
-    match &work.kind {
+    let tables = work.task_tables()?;
+    match work.kind.first_member() {
         TaskKind::Create => run_create_task(&mut ddl, &work).await,
-        TaskKind::Key { table } => create_primary_key(&mut ddl, task_table(&work, table.0)?).await,
-        TaskKind::Index { table } => {
-            let table = task_table(&work, table.0)?;
+        TaskKind::Key { .. } => indexes::create_primary_keys(&mut ddl, tables).await,
+        TaskKind::EarlyIndexes { .. } => indexes::create_indexes(&mut ddl, tables).await,
+        TaskKind::Index { .. } => {
             // Jobs started by an older Sterna version have no separate primary key task.
             if work.spec.target_mode != TargetMode::Append {
-                create_primary_key(&mut ddl, table).await?;
+                indexes::create_primary_keys(&mut ddl, tables).await?;
             }
-            match create_indexes(&mut ddl, table, &work.tables).await {
+            match indexes::create_indexes(&mut ddl, tables).await {
                 Err(error) if error.class == ErrorClass::Permanent => {
                     if !create_objects::create_index_dependencies(&mut ddl, &work).await? {
                         return Err(error);
                     }
-                    create_indexes(&mut ddl, table, &work.tables).await
+                    indexes::create_indexes(&mut ddl, tables).await
                 }
                 result => result,
             }?;
-            sequences_after_copy::advance_sequences(&mut ddl, &work, table).await
+            indexes::attach_indexes(&mut ddl, &work.tables).await?;
+            sequences_after_copy::advance_sequences(&mut ddl, &work, tables).await
         }
-        TaskKind::ForeignKeys { table } => {
-            create_foreign_keys(&mut ddl, task_table(&work, table.0)?).await
-        }
+        TaskKind::ForeignKeys { .. } => create_foreign_keys(&mut ddl, tables).await,
+        TaskKind::Analyze { .. } => indexes::analyze(&mut ddl, tables).await,
         TaskKind::Drop { table } => {
-            let table = task_table(&work, table.0)?;
+            let table = work.table(*table)?;
             drop_removed_table(&mut ddl, table, &work.tables).await
         }
         TaskKind::Objects => create_objects::create_post_data_objects(&mut ddl, &work).await,
@@ -111,16 +114,64 @@ impl DdlSession {
         let deadline_ms = limits::DDL_DEADLINE_MS;
         self.session.run_within(sql, deadline_ms).await.map(drop)
     }
+
+    /// Runs statements with few round trips, up to the first error. Each has its own transaction,
+    /// so that locks do not accumulate. The lease is checked before each round trip; within one, a
+    /// new owner terminates the session.
+    pub async fn execute_each(
+        &mut self,
+        statements: &[String],
+    ) -> std::result::Result<(), PgError> {
+        for statements in statements.chunks(limits::BATCH_TABLES_MAX) {
+            let script = format!("BEGIN; {};\nCOMMIT", statements.join(";\nCOMMIT; BEGIN; "));
+            if let Err(failed) = self.execute(&script).await {
+                // This fails only if the connection is lost, which the first error reports.
+                let _ = self.session.run("ROLLBACK").await;
+                return Err(failed);
+            }
+        }
+        Ok(())
+    }
 }
 
-/// Returns the plan of a task's table. `work.tables` holds either all planned tables or only that
-/// table.
-fn task_table(work: &DdlRequest, table: u32) -> Result<&TablePlan> {
-    let by_number = work.tables.get(table as usize);
-    let alone = work.tables.first().filter(|_| work.tables.len() == 1);
-    by_number
-        .or(alone)
-        .ok_or_else(|| Error::permanent(Code::Internal, format!("the plan has no table {table}")))
+/// Runs a query for each of the qualified `names` in one round trip, and returns the values of its
+/// only column. In the query, `t.oid` is the relation's OID, or NULL if it does not exist.
+async fn query_each_relation(
+    session: &mut PgSession,
+    names: &[String],
+    query: &str,
+) -> Result<Vec<Vec<String>>> {
+    let mut found = vec![Vec::new(); names.len()];
+    if names.is_empty() {
+        return Ok(found);
+    }
+    let sql = format!(
+        "SELECT (t.no - 1)::text, q.value::text FROM (SELECT no, pg_catalog.to_regclass(name)::oid \
+         AS oid FROM pg_catalog.unnest({}) WITH ORDINALITY u(name, no) OFFSET 0) t, LATERAL \
+         ({query} OFFSET 0) q(value)",
+        sql_builder::text_array(names)
+    );
+    for row in session.rows(&sql).await? {
+        if let [Some(at), Some(value)] = row.as_slice()
+            && let Some(values) = at.parse().ok().and_then(|at: usize| found.get_mut(at))
+        {
+            values.push(value.clone());
+        }
+    }
+    Ok(found)
+}
+
+/// Returns those of the qualified `names` that exist as relations.
+async fn existing_relations(
+    session: &mut PgSession,
+    names: Vec<String>,
+) -> Result<BTreeSet<String>> {
+    let found = query_each_relation(session, &names, "SELECT t.oid").await?;
+    let existing = names
+        .into_iter()
+        .zip(found)
+        .filter(|(_, oid)| !oid.is_empty());
+    Ok(existing.map(|(name, _)| name).collect())
 }
 
 /// Returns whether a target table is absent, is empty or contains rows.
@@ -163,16 +214,15 @@ async fn occupancy_by_name(
 async fn run_create_task(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
     ensure_indexes_supported(ddl, &work.tables)?;
     create_objects::ensure_no_conflicts(&mut ddl.session, &work.spec, &work.objects).await?;
+    let sql = "SELECT nspname::text FROM pg_catalog.pg_namespace";
+    let existing = BTreeSet::from_iter(query_first_column(&mut ddl.session, sql).await?);
+    let mut statements = Vec::new();
     for schema in sql_builder::target_schemas(&work.tables, &ddl.schema) {
-        let exists_sql = format!(
-            "SELECT 1::text FROM pg_catalog.pg_namespace WHERE nspname = {}",
-            quote_literal(&schema)
-        );
-        if ddl.session.scalar(&exists_sql).await?.is_none() {
-            let sql = format!("CREATE SCHEMA IF NOT EXISTS {}", ident(&schema));
-            ddl.execute(&sql).await?;
+        if !existing.contains(&schema) {
+            statements.push(format!("CREATE SCHEMA IF NOT EXISTS {}", ident(&schema)));
         }
     }
+    ddl.execute_each(&statements).await?;
     match work.spec.target_mode {
         TargetMode::Recreate => drop_existing::drop_for_recreate(ddl, work).await?,
         TargetMode::Truncate => truncate_existing(ddl, &work.tables).await?,
@@ -233,12 +283,7 @@ pub async fn create_table(
     let schema = table.schema.clone().unwrap_or_else(|| at.schema.clone());
     let found = occupancy_by_name(&mut at.session, &schema, &table.name).await?;
     if found == TargetTableState::Absent {
-        let mut sql = sql_builder::create_table_sql(plan, &at.schema);
-        // Append mode needs the primary key before any rows are inserted.
-        if mode == TargetMode::Append {
-            let key = sql_builder::add_primary_key_sql(plan, &at.schema);
-            sql.extend(key.map(|key| format!(";\n{key}")));
-        }
+        let sql = create_table_script(plan, &at.schema, mode);
         return create_objects::try_create(at, &sql).await;
     }
     verify_columns(at, table).await?;
@@ -249,6 +294,16 @@ pub async fn create_table(
         return Err(Error::permanent(Code::TargetNotEmpty, what));
     }
     Ok(CreateOutcome::Done)
+}
+
+fn create_table_script(plan: &TablePlan, default_schema: &str, mode: TargetMode) -> String {
+    let mut sql = sql_builder::create_table_sql(plan, default_schema);
+    // Append mode needs the primary key before any rows are inserted.
+    if mode == TargetMode::Append {
+        let key = sql_builder::add_primary_key_sql(plan, default_schema);
+        sql.extend(key.map(|key| format!(";\n{key}")));
+    }
+    sql
 }
 
 /// Truncates the job's existing tables after verifying their columns.
@@ -377,91 +432,6 @@ pub fn normalize_type_name(native_type: &str) -> String {
     match rest.find('[') {
         Some(array) => format!("{long}{}{suffix}{}", &rest[..array], &rest[array..]),
         None => format!("{long}{rest}{suffix}"),
-    }
-}
-
-/// Creates the primary key if the table does not have one yet.
-async fn create_primary_key(ddl: &mut DdlSession, plan: &TablePlan) -> Result<()> {
-    let Some(add_key) = sql_builder::add_primary_key_sql(plan, &ddl.schema) else {
-        return Ok(());
-    };
-    let exists_sql = format!(
-        "SELECT 1::text FROM pg_catalog.pg_index WHERE indisprimary AND indrelid = {}::regclass",
-        quote_literal(&sql_builder::qualified_table_name(
-            &plan.target,
-            &ddl.schema
-        ))
-    );
-    if ddl.session.scalar(&exists_sql).await?.is_none() {
-        let shorten = "shorten the long keys on the source or exclude the table with -x";
-        let result = moved_rows::add_key_removing_copies(ddl, plan, &add_key).await;
-        result.map_err(|failed| {
-            with_key_size_remedy(failed, Remedy::step(shorten).then(Action::Recreate))
-        })?;
-    }
-    Ok(())
-}
-
-/// Creates a table's missing indexes, and attaches the indexes of table partitions to those of
-/// their parents.
-pub async fn create_indexes(
-    ddl: &mut DdlSession,
-    plan: &TablePlan,
-    tables: &[TablePlan],
-) -> Result<()> {
-    let table = &plan.target;
-    let name = sql_builder::qualified_table_name(table, &ddl.schema);
-    let sql = format!(
-        "SELECT c.relname::text FROM pg_catalog.pg_index i JOIN pg_catalog.pg_class c ON c.oid = \
-         i.indexrelid WHERE i.indrelid = {}::regclass",
-        quote_literal(&name)
-    );
-    let existing = query_first_column(&mut ddl.session, &sql).await?;
-    for index in sql_builder::index_statements(plan, ddl.same_engine, &ddl.schema) {
-        if !existing.contains(&index.name) {
-            let created = ddl.execute(&index.create).await;
-            let manual_step = format!(
-                "create index {} manually on the target, using md5() of the long columns",
-                ident(&index.name)
-            );
-            let remedy = Remedy::on_target(manual_step).then(Action::Resume);
-            created.map_err(|failed| with_key_size_remedy(failed, remedy))?;
-            fault_injection::point(Fault::IndexMidway).await?;
-        }
-    }
-    // Parent and partition tasks all try to attach; the last one to finish finds both indexes.
-    let hierarchy = match &table.member {
-        Some(_) => tables,
-        None => &[],
-    };
-    let attached: Vec<String> = hierarchy
-        .iter()
-        .flat_map(|table| sql_builder::index_statements(table, ddl.same_engine, &ddl.schema))
-        .filter_map(|index| index.attach)
-        .collect();
-    for attach in &attached {
-        attach_index(ddl, attach).await?;
-    }
-    Ok(())
-}
-
-/// Adds the remedy `way_out` if the error is an exceeded size limit. A B-tree entry holds about
-/// 2,700 bytes, whereas other engines hash or truncate longer keys.
-fn with_key_size_remedy(failed: PgError, remedy: Remedy) -> Error {
-    const PROGRAM_LIMIT_EXCEEDED: &str = "54000";
-    let mut error = failed.error;
-    if failed.sqlstate == PROGRAM_LIMIT_EXCEEDED {
-        error.failure = error.failure.remedy(remedy);
-    }
-    error
-}
-
-/// Attaches a partition's index to its parent index. Does nothing if it is already attached or
-/// either index does not exist yet.
-async fn attach_index(at: &mut DdlSession, attach: &str) -> Result<()> {
-    match at.execute(attach).await {
-        Err(failed) if failed.sqlstate != crate::error::UNDEFINED_TABLE => Err(failed.into()),
-        _ => Ok(()),
     }
 }
 

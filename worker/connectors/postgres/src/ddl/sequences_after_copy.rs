@@ -5,14 +5,13 @@
 use std::collections::BTreeMap;
 
 use common::base::error_code::Code;
-use common::base::limits;
 use common::plan::TablePlan;
 use common::schema::{SchemaObject, TableSchema};
 use common::spec::job::{FollowMode, TargetMode};
 use connector_base::{DdlRequest, Error, Result};
 use serde::Deserialize;
 
-use super::sequence_advance::{continue_at, sequence_columns};
+use super::sequence_advance::{SequenceColumn, continue_at, sequence_columns};
 use super::{DdlSession, sql_builder};
 use crate::catalog::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
 use crate::connection::quote::quote_literal;
@@ -115,47 +114,63 @@ fn forward_only_setval(sequence: &TargetSequence, setval: &str) -> Option<String
     ))
 }
 
-/// Advances the sequences used by a table's columns, except those whose values are set by the
+/// Advances the sequences used by the tables' columns, except those whose values are set by the
 /// plan's schema objects.
 pub async fn advance_sequences(
-    at: &mut DdlSession,
+    ddl: &mut DdlSession,
     work: &DdlRequest,
-    plan: &TablePlan,
+    tables: &[TablePlan],
 ) -> Result<()> {
-    let table = &plan.target;
-    let first_counter = |table: &TableSchema| {
-        table
-            .columns
-            .iter()
-            .position(|column| column.auto_increment)
-    };
-    let (at_source, at_target) = (first_counter(plan.rows()), first_counter(table));
-    // The counter of a live job was just read, and the source may have renamed its sequence since planning.
-    let is_live = work.spec.follow == FollowMode::Live && work.spec.reload.is_none();
-    let is_exact = is_live && at.same_engine && at_source.is_some();
-    let (is_native, is_own) = (sql_builder::uses_native_ddl(plan), work.spec.makes_tables());
-    if is_own && (at_target.is_none() || (is_native && !is_exact)) {
-        return Ok(());
-    }
-    let counted = at_target
-        .or(at_source)
-        .and_then(|position| table.columns.get(position));
-    let tables = format!(
-        "ARRAY[{}]::text[]",
-        quote_literal(&sql_builder::qualified_table_name(table, &at.schema))
-    );
-    for column in sequence_columns(&mut at.session, &tables).await? {
-        let is_counted = counted.is_some_and(|counted| counted.name == column.column);
-        let carries = |object: &SchemaObject| object.is_value() && object.name == column.sequence;
-        let sql = match table.auto_increment.filter(|_| is_counted) {
-            Some(next) if is_exact => Some(continue_at(&column.sequence, next.into(), false)),
-            _ if is_native && (is_own || work.objects.iter().any(carries)) => None,
-            counter => column.advance(counter, true),
-        };
-        if let Some(sql) = sql {
-            at.lease.still_ours().await?;
-            at.session.run_all(&sql, limits::DDL_DEADLINE_MS).await?;
+    let (mut due, mut names) = (Vec::new(), Vec::new());
+    for plan in tables {
+        let is_left_to_objects =
+            sql_builder::uses_native_ddl(plan) && !has_exact_counter(ddl, work, plan);
+        let has_counter = first_counter(&plan.target).is_some();
+        if !work.spec.makes_tables() || (has_counter && !is_left_to_objects) {
+            due.push(plan);
+            names.push(sql_builder::qualified_table_name(&plan.target, &ddl.schema));
         }
     }
-    Ok(())
+    if due.is_empty() {
+        return Ok(());
+    }
+    let mut statements = Vec::new();
+    for column in sequence_columns(&mut ddl.session, &sql_builder::text_array(&names)).await? {
+        let plan = due.get(column.table_index as usize);
+        statements.extend(plan.and_then(|plan| advance_sql(ddl, work, plan, &column)));
+    }
+    Ok(ddl.execute_each(&statements).await?)
+}
+
+fn first_counter(table: &TableSchema) -> Option<usize> {
+    { table.columns.iter() }.position(|column| column.auto_increment)
+}
+
+/// The counter of a live job was just read, and the source may have renamed its sequence since
+/// planning.
+fn has_exact_counter(ddl: &DdlSession, work: &DdlRequest, plan: &TablePlan) -> bool {
+    let is_live = work.spec.follow == FollowMode::Live && work.spec.reload.is_none();
+    is_live && ddl.same_engine && first_counter(plan.rows()).is_some()
+}
+
+fn advance_sql(
+    ddl: &DdlSession,
+    work: &DdlRequest,
+    plan: &TablePlan,
+    column: &SequenceColumn,
+) -> Option<String> {
+    let table = &plan.target;
+    let counted = first_counter(table)
+        .or(first_counter(plan.rows()))
+        .and_then(|position| table.columns.get(position));
+    let is_counted = counted.is_some_and(|counted| counted.name == column.column);
+    let carries = |object: &SchemaObject| object.name == column.sequence && object.is_value();
+    let (is_native, is_own) = (sql_builder::uses_native_ddl(plan), work.spec.makes_tables());
+    match table.auto_increment.filter(|_| is_counted) {
+        Some(next) if has_exact_counter(ddl, work, plan) => {
+            Some(continue_at(&column.sequence, next.into(), false))
+        }
+        _ if is_native && (is_own || work.objects.iter().any(carries)) => None,
+        counter => column.advance(counter, true),
+    }
 }

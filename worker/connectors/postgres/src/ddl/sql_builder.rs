@@ -2,6 +2,8 @@
 //! table is not transformed, its native DDL is used. Otherwise the DDL is built from the planned
 //! columns, whose types are already mapped to PostgreSQL.
 
+use std::collections::BTreeSet;
+
 use common::plan::{Plan, TablePlan};
 use common::schema::{
     CanonicalType, CellForm, Column, ColumnDefault, Engine, ForeignKey, Index, ObjectStage,
@@ -24,8 +26,9 @@ pub fn plan_statements(plan: &Plan, default_schema: &str) -> Vec<String> {
         .filter(|schema| schema != "public")
         .map(|schema| format!("CREATE SCHEMA IF NOT EXISTS {}", ident(&schema)))
         .collect();
+    let mut seen = BTreeSet::from_iter(statements.clone());
     for statement in of_stage(ObjectStage::BeforeTables) {
-        if !statements.contains(&statement) {
+        if seen.insert(statement.clone()) {
             statements.push(statement);
         }
     }
@@ -61,8 +64,9 @@ pub fn target_schemas(tables: &[TablePlan], default_schema: &str) -> Vec<String>
         .iter()
         .filter_map(|table| table.target.schema.clone());
     let mut schemas = vec![default_schema.to_owned()];
+    let mut seen = BTreeSet::from_iter(schemas.clone());
     for schema in named {
-        if !schemas.contains(&schema) {
+        if seen.insert(schema.clone()) {
             schemas.push(schema);
         }
     }
@@ -73,6 +77,18 @@ pub fn target_schemas(tables: &[TablePlan], default_schema: &str) -> Vec<String>
 pub fn qualified_table_name(table: &TableSchema, default_schema: &str) -> String {
     let schema = table.schema.as_deref().unwrap_or(default_schema);
     qualified(schema, &table.name)
+}
+
+/// Returns the quoted, schema-qualified target names of `tables`.
+pub fn qualified_table_names(tables: &[TablePlan], default_schema: &str) -> Vec<String> {
+    let name = |table: &TablePlan| qualified_table_name(&table.target, default_schema);
+    tables.iter().map(name).collect()
+}
+
+/// Returns an SQL expression for an array of strings.
+pub fn text_array(values: &[String]) -> String {
+    let literals = Vec::from_iter(values.iter().map(|value| quote_literal(value)));
+    format!("ARRAY[{}]::text[]", literals.join(", "))
 }
 
 /// Returns an SQL expression for the array of the tables' OIDs.

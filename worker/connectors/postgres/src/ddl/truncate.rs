@@ -1,11 +1,12 @@
-//! Truncates the job's tables in one statement, as the foreign keys between them require.
+//! Truncates the job's tables. Those linked by foreign keys must share one statement.
 //! PostgreSQL also requires referencing tables outside the job to be truncated, which is done only
 //! if they are empty.
 
 use common::base::error_code::Code;
+use common::base::limits::BATCH_TABLES_MAX;
 use connector_base::{Error, Result};
 
-use super::DdlSession;
+use super::{DdlSession, query_each_relation};
 use crate::connection::quote::quote_literal;
 use crate::connection::session::PgSession;
 
@@ -23,22 +24,48 @@ pub async fn truncate_tables(ddl: &mut DdlSession, tables: &[TruncateItem]) -> R
     let all = all.map(|table| format!("{}::regclass", quote_literal(&table.name)));
     let all = format!("ARRAY[{}]::oid[]", all.collect::<Vec<_>>().join(", "));
     let others = find_referencing_tables(&mut ddl.session, &all).await?;
-    let own = tables.iter().map(|table| table.clause.as_str());
-    let clauses: Vec<&str> = own.chain(others.iter().map(|other| &*other.name)).collect();
-    let truncate = format!("TRUNCATE TABLE {}", clauses.join(", "));
+    let statements = truncate_statements(&mut ddl.session, tables, &others).await?;
     // Disable TRUNCATE triggers. If the role lacks that privilege, preflight has confirmed that
     // there are none.
     let triggers_off = ddl
         .session
         .run("SET session_replication_role = replica")
         .await;
-    ddl.execute(&with_emptiness_check(&truncate, &others))
-        .await?;
+    ddl.execute_each(&statements).await?;
     if triggers_off.is_ok() {
         let restore = "SET session_replication_role = origin";
         ddl.session.run(restore).await?;
     }
     Ok(())
+}
+
+/// Returns one statement for the first tables and all that may be linked by foreign keys, and more
+/// for the rest, because the server's lock table cannot hold thousands of tables.
+async fn truncate_statements(
+    session: &mut PgSession,
+    tables: &[TruncateItem],
+    others: &[ReferencingTable],
+) -> Result<Vec<String>> {
+    let (first, rest) = tables.split_at(tables.len().min(BATCH_TABLES_MAX));
+    let names = Vec::from_iter(rest.iter().map(|table| table.name.clone()));
+    // Both ends of a foreign key have triggers.
+    let query = "SELECT 1 FROM pg_catalog.pg_class c WHERE c.oid = t.oid AND (c.relhastriggers OR \
+                 c.relkind = 'p')";
+    let links = query_each_relation(session, &names, query).await?;
+    let mut together = Vec::from_iter(first.iter().map(|table| table.clause.as_str()));
+    let mut separate = Vec::new();
+    for (table, links) in rest.iter().zip(links) {
+        if links.is_empty() {
+            separate.push(table.clause.as_str());
+        } else {
+            together.push(&table.clause);
+        }
+    }
+    together.extend(others.iter().map(|other| other.name.as_str()));
+    let truncate = |clauses: &[&str]| format!("TRUNCATE TABLE {}", clauses.join(", "));
+    let mut statements = vec![with_emptiness_check(&truncate(&together), others)];
+    statements.extend(separate.chunks(BATCH_TABLES_MAX).map(truncate));
+    Ok(statements)
 }
 
 /// Fails if a non-empty table outside `all` references a table in it. `all` is an SQL array of

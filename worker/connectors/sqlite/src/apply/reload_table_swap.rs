@@ -81,6 +81,7 @@ pub async fn swap_tables(session: &mut SqliteSession, tables: &[TableSwap]) -> R
             free_index_name(session, &index, left).await?;
             session.run(&sql, args([])).await?;
         }
+        schema_tasks::analyze_table(session, name).await?;
         for trigger in triggers {
             session.run(&trigger, args([])).await?;
         }

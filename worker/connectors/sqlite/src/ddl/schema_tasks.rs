@@ -71,7 +71,12 @@ async fn run_fenced(session: &mut SqliteSession, work: &DdlRequest) -> Result<()
     if metadata_tables::raise_fence(session, &work.job, &unit, work.epoch).await? > 0 {
         return Ok(());
     }
-    match &work.kind {
+    run_statements(session, work).await?;
+    metadata_tables::confirm_fence(session, &work.job, &unit, work.epoch).await
+}
+
+async fn run_statements(session: &mut SqliteSession, work: &DdlRequest) -> Result<()> {
+    match work.kind.first_member() {
         TaskKind::Create => {
             fault_injection::point(Fault::CreateAfterBooks).await?;
             // Create all tables under their source names and rename afterwards, so that SQLite also
@@ -86,12 +91,17 @@ async fn run_fenced(session: &mut SqliteSession, work: &DdlRequest) -> Result<()
             }
         }
         // During a reload, the old table holds the index names until the table swap.
-        TaskKind::Index { .. } if work.spec.reload.is_some() => {}
-        TaskKind::Index { table } => {
-            let index = (table.0 as usize).min(work.tables.len().saturating_sub(1));
-            if let Some(table) = work.tables.get(index) {
+        TaskKind::Index { .. } | TaskKind::EarlyIndexes { .. } | TaskKind::Analyze { .. }
+            if work.spec.reload.is_some() => {}
+        TaskKind::Index { .. } | TaskKind::EarlyIndexes { .. } => {
+            for table in work.task_tables()? {
                 create_indexes(session, table, work).await?;
                 set_next_value(session, &table.target).await?;
+            }
+        }
+        TaskKind::Analyze { .. } => {
+            for table in work.task_tables()? {
+                analyze_table(session, &table.target.name).await?;
             }
         }
         // Foreign keys are part of `CREATE TABLE`, because SQLite cannot add them later.
@@ -107,7 +117,17 @@ async fn run_fenced(session: &mut SqliteSession, work: &DdlRequest) -> Result<()
             return Err(Error::permanent(Code::Internal, what));
         }
     }
-    metadata_tables::confirm_fence(session, &work.job, &unit, work.epoch).await
+    Ok(())
+}
+
+/// Gathers a table's planner statistics from a bounded number of rows of each index.
+pub async fn analyze_table(session: &mut SqliteSession, name: &str) -> Result<()> {
+    session
+        .query("PRAGMA analysis_limit = 1000", args([]))
+        .await?;
+    let analyze = format!("ANALYZE main.{}", quote(name));
+    session.run(&analyze, args([])).await?;
+    Ok(())
 }
 
 /// Drops a table that was dropped on the source. Fails if another table references it, because
@@ -229,14 +249,14 @@ fn table_statements(
     // follows a rename of its parent only if the parent is renamed with `ALTER TABLE`.
     let same_keys = plan.source.foreign_keys.len() == plan.target.foreign_keys.len();
     let follows = |key: &ForeignKey| {
-        let other = all.iter().find(|other| {
-            let name = &other.source.name;
-            name.eq_ignore_ascii_case(&key.references_table)
-        });
-        other.is_none_or(|other| {
-            let altered = !is_name_taken(other, all) && alter_statements(other).is_some();
-            other.rule.is_none() || altered
-        })
+        let other = all
+            .iter()
+            .filter(|other| other.rule.is_some())
+            .find(|other| {
+                let name = &other.source.name;
+                name.eq_ignore_ascii_case(&key.references_table)
+            });
+        other.is_none_or(|other| !is_name_taken(other, all) && alter_statements(other).is_some())
     };
     let use_native = same_engine && same_keys && !is_name_taken(plan, all);
     let use_native = use_native && plan.source.foreign_keys.iter().all(follows);

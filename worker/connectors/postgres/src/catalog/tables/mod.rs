@@ -259,12 +259,29 @@ pub async fn read_columns(session: &mut PgSession, relation: &str) -> Result<Vec
     query_as(session, &table_queries::columns_query(Some(&relation))).await
 }
 
-/// Reads the next value of a table's first serial or identity column. Implements
-/// `Connector::next_value`.
-pub async fn read_next_value(session: &mut PgSession, relation: &str) -> Result<Option<u64>> {
-    let columns = read_columns(session, relation).await?;
+/// Reads the next value of each table's first serial or identity column. Implements
+/// `Connector::next_values`.
+pub async fn read_next_values(
+    session: &mut PgSession,
+    relations: &[String],
+) -> Result<Vec<Option<u64>>> {
+    let mut lookups = Vec::new();
+    for relation in relations {
+        let name = crate::connection::quote::quote_literal(relation);
+        lookups.push(format!("to_regclass({name})::oid"));
+    }
+    let array = format!("ARRAY[{}]::oid[]", lookups.join(", "));
+    let oids = session
+        .rows(&format!("SELECT unnest({array})::text"))
+        .await?;
+    let query = table_queries::columns_query(Some(&format!("ANY ({array})")));
+    let columns: Vec<ColumnRow> = query_as(session, &query).await?;
     let values = sequence_values(session, &columns, &[]).await?;
-    Ok(next_auto_increment(&columns, &values))
+    let columns = group_by_relation(columns, |column| column.relation);
+    let next = |oid: Option<String>| {
+        next_auto_increment(columns.get(&oid?.parse::<u32>().ok()?)?, &values)
+    };
+    Ok(oids.into_iter().flatten().map(next).collect())
 }
 
 /// Looks up the next value of the first serial or identity column in `values`.

@@ -6,26 +6,25 @@ mod function_search_path;
 use common::plan::{Plan, TablePlan};
 use common::schema::table_hierarchy::TableHierarchy;
 use common::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
-use connector_base::{
-    DdlDryRunResult, LeaseCheck, RejectedDefinition, Result, Role, TargetTableState,
-};
+use connector_base::{DdlDryRunResult, LeaseCheck, RejectedDefinition, Result, Role};
 
 use super::create_objects::{
     ExistingObjects, is_missing_dependency, object_key, read_existing_objects,
 };
-use super::{DDL_SETTINGS, DdlSession, sql_builder, table_occupancy};
+use super::{DDL_SETTINGS, DdlSession, sql_builder};
 use crate::connection::quote::ident;
-use crate::connection::session::{PgEndpoint, PgPurpose};
+use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::error::{PgError, UNDEFINED_TABLE};
 
 /// Query that tests whether the server's lock table is half full. The dry run holds a lock on every
 /// object that it creates, and all sessions share that table.
 const LOCK_TABLE_HALF_FULL: &str = "SELECT (2 * count(*) > current_setting('max_locks_per_transaction')::int * \
      current_setting('max_connections')::int)::text FROM pg_catalog.pg_locks";
-/// Number of statements between checks of the lock table.
+/// Number of statements that are sent together, between checks of the lock table.
 const LOCK_CHECK_INTERVAL: usize = 40;
 
 /// One DDL statement of the dry run.
+#[derive(Clone)]
 struct DryRunStep {
     /// The table or object that the user can exclude if the statement is rejected.
     name: String,
@@ -41,12 +40,8 @@ struct DryRunStep {
 pub async fn dry_run_ddl(host: &PgEndpoint, plan: &Plan) -> Result<Option<DdlDryRunResult>> {
     let mut session = host.open_new(Role::Target, PgPurpose::Ddl).await?;
     // The dry run would lock existing tables and scan them for every index.
-    for table in &plan.tables {
-        if table_occupancy(&mut session, host, &table.target.place()).await?
-            != TargetTableState::Absent
-        {
-            return Ok(None);
-        }
+    if has_existing_table(&mut session, host, plan).await? {
+        return Ok(None);
     }
     let same_engine = plan.source.engine == Engine::Postgres;
     if same_engine && has_unplanned_parents(plan) {
@@ -54,7 +49,7 @@ pub async fn dry_run_ddl(host: &PgEndpoint, plan: &Plan) -> Result<Option<DdlDry
     }
     let existing = read_existing_objects(&mut session, &plan.objects).await?;
     session.run(DDL_SETTINGS).await?;
-    session.run("BEGIN READ WRITE").await?;
+    session.run("BEGIN READ WRITE; SAVEPOINT steps").await?;
     let mut ddl = DdlSession {
         session,
         lease: LeaseCheck::always(),
@@ -77,6 +72,27 @@ pub async fn dry_run_ddl(host: &PgEndpoint, plan: &Plan) -> Result<Option<DdlDry
     }
     ddl.session.run("ROLLBACK").await?;
     Ok(Some(result))
+}
+
+/// Joins the catalog by name, because `to_regclass` fails in a schema that the role cannot use.
+async fn has_existing_table(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    plan: &Plan,
+) -> Result<bool> {
+    let (mut schemas, mut names) = (Vec::new(), Vec::new());
+    for TablePlan { target, .. } in &plan.tables {
+        schemas.push(host.schema_of(target.schema.as_deref()).to_owned());
+        names.push(target.name.clone());
+    }
+    let sql = format!(
+        "SELECT 1::text FROM unnest({}, {}) u(nspname, relname) JOIN pg_catalog.pg_namespace n ON \
+         n.nspname = u.nspname::name JOIN pg_catalog.pg_class c ON c.relnamespace = n.oid AND \
+         c.relname = u.relname::name WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f') LIMIT 1",
+        sql_builder::text_array(&schemas),
+        sql_builder::text_array(&names)
+    );
+    Ok(session.scalar(&sql).await?.is_some())
 }
 
 fn has_unplanned_parents(plan: &Plan) -> bool {
@@ -169,29 +185,43 @@ async fn run_with_retries(
 ) -> Result<(Vec<(DryRunStep, PgError)>, Option<&'static str>)> {
     loop {
         let (before, mut left) = (pending.len(), Vec::new());
-        for (index, step) in pending.into_iter().enumerate() {
-            let check_locks = (index + 1).is_multiple_of(LOCK_CHECK_INTERVAL);
-            if check_locks
+        for (index, steps) in pending.chunks(LOCK_CHECK_INTERVAL).enumerate() {
+            if index > 0
                 && ddl.session.scalar(LOCK_TABLE_HALF_FULL).await?.as_deref() == Some("true")
             {
                 let why = "max_locks_per_transaction is too low to create all objects in one \
                      transaction";
                 return Ok((left, Some(why)));
             }
-            ddl.session.run("SAVEPOINT tried").await?;
-            match ddl.execute(&step.sql).await {
-                Ok(()) => ddl.session.run("RELEASE tried").await?,
-                Err(failed) if failed.is_fatal() => return Err(failed.into()),
-                Err(failed) => {
-                    left.push((step, failed));
-                    ddl.session.run("ROLLBACK TO tried; RELEASE tried").await?
-                }
-            };
+            if try_steps(ddl, steps).await?.is_none() {
+                continue;
+            }
+            for step in steps {
+                let failed = try_steps(ddl, std::slice::from_ref(step)).await?;
+                left.extend(failed.map(|failed| (step.clone(), failed)));
+            }
         }
         if left.is_empty() || left.len() == before {
             return Ok((left, None));
         }
         pending = left.into_iter().map(|(step, _)| step).collect();
+    }
+}
+
+/// Runs steps in one round trip. If the server rejects one, undoes all and returns the error.
+async fn try_steps(ddl: &mut DdlSession, steps: &[DryRunStep]) -> Result<Option<PgError>> {
+    let script = Vec::from_iter(steps.iter().map(|step| step.sql.as_str())).join(";\n");
+    // The savepoint for the next call is set here, because a syntax error rejects a whole script.
+    match ddl
+        .execute(&format!("{script};\nRELEASE steps; SAVEPOINT steps"))
+        .await
+    {
+        Ok(()) => Ok(None),
+        Err(failed) if failed.is_fatal() => Err(failed.into()),
+        Err(failed) => {
+            ddl.session.run("ROLLBACK TO steps").await?;
+            Ok(Some(failed))
+        }
     }
 }
 

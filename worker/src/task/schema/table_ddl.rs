@@ -1,0 +1,30 @@
+//! Builds DDL requests that contain only the tables of one task.
+
+use common::base::id::TableNo;
+use common::plan::TablePlan;
+use common::protocol::task::TaskKind;
+use common::schema::SchemaObject;
+use connector_base::Result;
+
+use crate::runtime::work_unit_context::TaskContext;
+
+/// Returns the plan of each member's table.
+pub fn member_tables(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TablePlan>> {
+    let tables = kind.members().iter().filter_map(TaskKind::table);
+    tables.map(|table| ctx.table(table)).collect()
+}
+
+/// Runs a DDL task on the target. `tables` starts with the members' tables, in order.
+pub async fn run(
+    ctx: &TaskContext,
+    kind: &TaskKind,
+    tables: Vec<TablePlan>,
+    objects: Vec<SchemaObject>,
+) -> Result<()> {
+    let kind = match kind {
+        // In a request with several tables, a single task names its table by position.
+        TaskKind::Index { .. } if tables.len() > 1 => TaskKind::Index { table: TableNo(0) },
+        kind => kind.clone(),
+    };
+    ctx.run_ddl_with(kind, tables, objects).await.map(drop)
+}
