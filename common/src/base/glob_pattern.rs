@@ -3,7 +3,7 @@
 //! Patterns are compiled while Raft entries are applied, so no text may cause a panic or a stack overflow here. New
 //! input passes [`Pattern::parse`]. Text that an older version may have stored uses [`Pattern::stored`], which has wider bounds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use regex_automata::meta::Regex;
@@ -85,6 +85,47 @@ impl<'a> Pattern<'a> {
             Matcher::Invalid => false,
         }
     }
+}
+
+/// Stored patterns that are matched together. Plain names are looked up, because a job may list
+/// every one of its tables.
+pub(crate) struct PatternSet<'a> {
+    names: BTreeSet<&'a str>,
+    globs: Vec<Pattern<'a>>,
+}
+
+impl<'a> PatternSet<'a> {
+    pub fn stored(texts: &'a [String]) -> PatternSet<'a> {
+        let texts = texts.iter().map(String::as_str);
+        PatternSet {
+            names: texts.clone().filter(|text| is_literal(text)).collect(),
+            globs: texts
+                .filter(|text| !is_literal(text))
+                .map(Pattern::stored)
+                .collect(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.names.is_empty() && self.globs.is_empty()
+    }
+
+    pub fn is_match(&self, name: &str) -> bool {
+        self.names.contains(name) || self.globs.iter().any(|glob| glob.is_match(name))
+    }
+}
+
+/// Returns the stored patterns that match none of `names`.
+pub(crate) fn unmatched_patterns(texts: &[String], names: &[&str]) -> Vec<String> {
+    let known: BTreeSet<&str> = names.iter().copied().collect();
+    let is_unmatched = |text: &&String| {
+        if is_literal(text) {
+            return !known.contains(text.as_str());
+        }
+        let pattern = Pattern::stored(text);
+        !names.iter().any(|name| pattern.is_match(name))
+    };
+    texts.iter().filter(is_unmatched).cloned().collect()
 }
 
 /// Whether `text` matches only itself and needs no compilation.

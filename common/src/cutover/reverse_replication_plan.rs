@@ -2,6 +2,8 @@
 //! keeps its column types, and replicated values are checked against them. Renames are inverted;
 //! rules and casts that cannot be inverted are reported.
 
+use std::collections::BTreeSet;
+
 use super::{CutoverOptions, ReverseReplication, Side};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, TableNo};
@@ -144,6 +146,7 @@ pub fn replication_job_spec(
         .map(|table| table.source.full_name())
         .collect();
     stream.include = names.iter().map(|name| exact_pattern(name)).collect();
+    let names = BTreeSet::from_iter(names);
     // A rule for a table that is no longer included would fail validation.
     stream.rules.retain(|rule| names.contains(&rule.table));
     if let Some(reverse) = &mut stream.reverse {

@@ -141,13 +141,23 @@ impl TablePlan {
     /// Returns a copy without key bounds; see [`Plan::without_bounds`].
     pub fn without_bounds(&self) -> TablePlan {
         TablePlan {
+            target: self.target.clone(),
+            columns: self.columns.clone(),
+            ..self.source_side()
+        }
+    }
+
+    /// Returns a copy for reading the source's change log. It omits the target's definition and the
+    /// column verdicts, which are most of a plan's size.
+    pub fn source_side(&self) -> TablePlan {
+        TablePlan {
             source: self.source.clone(),
             split: self.split.without_bounds(),
             shaped: self.shaped.clone(),
-            target: self.target.clone(),
+            target: TableSchema::default(),
             form: self.form,
             binary: self.binary,
-            columns: self.columns.clone(),
+            columns: Vec::new(),
             rule: self.rule.clone(),
         }
     }

@@ -5,6 +5,7 @@ pub mod object_dependencies;
 mod schema_object;
 pub mod server_identity;
 pub mod table_hierarchy;
+pub mod table_index;
 
 use serde::{Deserialize, Serialize};
 

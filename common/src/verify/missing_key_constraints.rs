@@ -27,14 +27,14 @@ pub fn find_missing_keys(
 ) -> Vec<SchemaDifference> {
     let objects = Vec::new();
     let existing = ExistingObjects { tables, objects };
-    let is_unique = |diff: &SchemaDifference| {
-        let own = { now.tables.iter() }.filter(|table| table.source.full_name() == diff.object);
-        let mut indexes = own.flat_map(|table| &table.target.indexes);
-        indexes.any(|index| index.unique && index.name == diff.name)
-    };
+    let mut unique = BTreeSet::new();
+    for table in &now.tables {
+        let indexes = table.target.indexes.iter().filter(|index| index.unique);
+        unique.extend(indexes.map(|index| (table.source.full_name(), index.name.clone())));
+    }
     let is_key = |diff: &SchemaDifference| match diff.kind.as_str() {
         "primary_key" | "foreign_key" => true,
-        "index" => is_unique(diff),
+        "index" => unique.contains(&(diff.object.clone(), diff.name.clone())),
         _ => false,
     };
     let mut found =

@@ -1,7 +1,7 @@
 //! Plans a verification or repair job. It starts from the migration's plan, but uses the tables
 //! that exist on the target instead of those that a migration would create.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{SchemaDifference, VerifyOptions, schema_diff};
 use crate::base::error_code::{Code, Failure};
@@ -9,6 +9,7 @@ use crate::base::glob_pattern::Pattern;
 use crate::plan::data_loss::{Loss, LossAcceptance};
 use crate::plan::partitioner::TableSplit;
 use crate::plan::{self, Plan, TablePlan, mapping, naming};
+use crate::schema::table_index::TableIndex;
 use crate::schema::{
     CanonicalType, Catalog, CellForm, Column, Engine, ExistingObjects, ObjectStage, TableSchema,
     table_hierarchy,
@@ -65,9 +66,12 @@ pub fn plan_verification(
     let filter = ColumnFilter::new(&options);
     filter.check(&options, &plan.tables)?;
     let mut tables = Vec::new();
+    let by_name = TableIndex::new(&existing.tables);
+    let names = &sides.target_engine.facts().names;
     for table in std::mem::take(&mut plan.tables) {
         let name = table.source.full_name();
-        let Some(found) = find_target_table(&existing, &table.target, sides.target_engine) else {
+        let Some(found) = by_name.find(&table.target, |left, right| names.alike(left, right))
+        else {
             continue;
         };
         match adapt_to_target_table(table, found, &filter, sides) {
@@ -90,15 +94,16 @@ pub fn plan_verification(
 fn ignore_expected_missing_objects(plan: &mut Plan, spec: &JobSpec) {
     let follows =
         matches!(&spec.purpose, JobPurpose::Verify(options) if options.following.is_some());
-    for object in std::mem::take(&mut plan.objects) {
-        // A CDC job creates these objects only on completion, because they would act on replicated
-        // changes.
-        if object.optional || (follows && object.stage == ObjectStage::AfterData) {
-            plan.schema_differences.retain(|diff| {
-                diff.found.is_some() || diff.kind != object.kind || diff.object != object.name
-            });
-        }
-    }
+    // A CDC job creates these objects only on completion, because they would act on replicated
+    // changes.
+    let excused: BTreeSet<(String, String)> = std::mem::take(&mut plan.objects)
+        .into_iter()
+        .filter(|object| object.optional || (follows && object.stage == ObjectStage::AfterData))
+        .map(|object| (object.kind, object.name))
+        .collect();
+    plan.schema_differences.retain(|diff| {
+        diff.found.is_some() || !excused.contains(&(diff.kind.clone(), diff.object.clone()))
+    });
 }
 
 /// Finds table partitions and child tables that exist only on the target. Their rows are visible
@@ -233,18 +238,6 @@ impl ColumnFilter<'_> {
         let name = format!("{}.{column}", table.full_name());
         self.0.is_empty() || self.0.iter().any(|glob| glob.is_match(&name))
     }
-}
-
-fn find_target_table<'a>(
-    existing: &'a ExistingObjects,
-    table: &TableSchema,
-    engine: Engine,
-) -> Option<&'a TableSchema> {
-    let tables = || existing.tables.iter().filter(|t| t.schema == table.schema);
-    let exact = tables().find(|found| found.name == table.name);
-    let names = &engine.facts().names;
-    let folded = |found: &&TableSchema| names.alike(&found.name, &table.name);
-    exact.or_else(|| tables().find(folded))
 }
 
 /// Finds a column by name, under the engine's case rules.

@@ -34,12 +34,15 @@ pub fn source_schema_changes(
     let tables: Vec<&TablePlan> = tables
         .map(|(no, table)| altered.get(&no).unwrap_or(table))
         .collect();
-    let existing = ExistingObjects {
-        tables: tables.iter().map(|table| table.target.clone()).collect(),
-        objects: refresh_planned_objects::former_objects(before).to_vec(),
-    };
-    let mut found =
-        schema_diff::diff_schemas(&now.target, true, &now.tables, &now.objects, &existing);
+    let targets = Vec::from_iter(tables.iter().map(|table| &table.target));
+    let objects = refresh_planned_objects::former_objects(before);
+    let mut found = schema_diff::diff_with_existing(
+        &now.target,
+        true,
+        &now.tables,
+        &now.objects,
+        (&targets[..], objects),
+    );
     let present: BTreeSet<String> = { now.tables.iter() }
         .map(|table| table.source.full_name())
         .collect();
@@ -49,11 +52,9 @@ pub fn source_schema_changes(
             found.push(dropped_on_source("table", &name, &table.target.name));
         }
     }
-    for object in existing.objects.iter().filter(|item| !item.is_value()) {
-        let same = |other: &crate::schema::SchemaObject| {
-            other.kind == object.kind && other.name == object.name
-        };
-        if !now.objects.iter().any(same) {
+    let remaining = BTreeSet::from_iter(now.objects.iter().map(|item| (&item.kind, &item.name)));
+    for object in objects.iter().filter(|item| !item.is_value()) {
+        if !remaining.contains(&(&object.kind, &object.name)) {
             found.push(dropped_on_source(&object.kind, &object.name, &object.name));
         }
     }

@@ -3,6 +3,8 @@
 //! If the job would be refused, a partial plan is built instead, first by assuming that every loss
 //! is accepted, then by leaving out the tables that cannot be planned.
 
+use std::collections::BTreeSet;
+
 use common::base::error_code::Failure;
 use common::cdc::FollowMode;
 use common::cutover::reverse_replication_plan;
@@ -57,11 +59,13 @@ impl PlanReport {
                 best_effort_plan(catalog, spec, slots)
             }
         };
-        let is_planned = |name: &String| {
-            let mut tables = planned.iter().flat_map(|plan| &plan.tables);
-            tables.any(|table| table.source.full_name() == *name)
-        };
-        let unplanned = names.into_iter().filter(|name| !is_planned(name)).collect();
+        let tables = planned.iter().flat_map(|plan| &plan.tables);
+        let planned_names: BTreeSet<String> =
+            tables.map(|table| table.source.full_name()).collect();
+        let unplanned = names
+            .into_iter()
+            .filter(|name| !planned_names.contains(name))
+            .collect();
         let valid_plan = planned.as_ref().filter(|_| problems.is_empty());
         PlanReport {
             failback_check: valid_plan.and_then(|plan| check_failback(plan, spec)),

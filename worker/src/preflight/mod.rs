@@ -11,6 +11,7 @@ pub(crate) mod overwrite_after_cutover;
 mod overwritten_tables;
 pub mod plan_preview;
 pub mod same_database;
+pub(crate) mod table_limit;
 
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope, visibility_note};
@@ -42,6 +43,9 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
         Ok(inspection) => selected_tables(spec, inspection, at_target.as_ref().ok()),
         Err(_) => Vec::new(),
     };
+    if let Some(refusal) = table_limit::check(tables.len()) {
+        return vec![refusal];
+    }
     let spec = &match (&at_source, &at_target) {
         (Ok(from), Ok(to)) => {
             let all: Vec<&TableSchema> = tables.iter().collect();

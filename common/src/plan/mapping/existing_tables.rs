@@ -2,21 +2,20 @@
 //! indexes, and values are checked against those types.
 
 use crate::engine::{IdentifierRules, MappingDiagnostics, type_name_parser};
-use crate::schema::{Column, EndpointFacts, Engine, ExistingObjects, TableSchema};
+use crate::schema::table_index::TableIndex;
+use crate::schema::{Column, EndpointFacts, Engine, TableSchema};
 use crate::transform::uuid_format::UuidFormat;
 
 /// Finds the existing target table that corresponds to `table`.
 fn find_existing_table<'a>(
     table: &TableSchema,
-    existing: &'a ExistingObjects,
+    existing: &TableIndex<'a>,
     target: &EndpointFacts,
 ) -> Option<&'a TableSchema> {
     let names = &target.engine.facts().names;
-    let same = |found: &&TableSchema| {
-        names.alike_tables(&found.name, &table.name, target.folds_names)
-            && found.schema == table.schema
-    };
-    existing.tables.iter().find(same)
+    existing.find(table, |left, right| {
+        names.alike_tables(left, right, target.folds_names)
+    })
 }
 
 /// On a dynamically typed target, adopts only those existing column types that imply UUIDs without
@@ -53,7 +52,7 @@ pub fn is_same_type(left: &Column, right: &Column, engine: Engine) -> bool {
 /// nullability.
 pub fn existing_table_differs(
     table: &TableSchema,
-    existing: &ExistingObjects,
+    existing: &TableIndex<'_>,
     target: &EndpointFacts,
 ) -> bool {
     let Some(found) = find_existing_table(table, existing, target) else {
@@ -70,7 +69,7 @@ pub fn existing_table_differs(
 /// false if there is none or the target is dynamically typed.
 pub fn adopt_existing_table(
     table: &mut TableSchema,
-    existing: &ExistingObjects,
+    existing: &TableIndex<'_>,
     target: &EndpointFacts,
     mapping: &mut MappingDiagnostics,
 ) -> bool {

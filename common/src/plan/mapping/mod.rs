@@ -28,6 +28,7 @@ pub use crate::engine::flavors_differ;
 use crate::engine::mapping::column_defaults;
 use crate::engine::mapping::indexes_and_keys::ReferencingTables;
 use crate::engine::{MappingContext, MappingDiagnostics, type_name_parser};
+use crate::schema::table_index::TableIndex;
 use crate::schema::{CanonicalType, Column, EndpointFacts, Engine, ExistingObjects, TableSchema};
 use crate::spec::job::JobSpec;
 
@@ -90,6 +91,7 @@ pub fn map_tables_onto_existing(
     };
     let default = naming::default_schema(&spec.target);
     name_validation::validate_names(&tables, &context, default.as_deref(), &mut mapping);
+    let existing = &TableIndex::new(&existing.tables);
     let (mut verdicts, mut taken) = (Vec::new(), BTreeSet::new());
     let mut matcher = accepted_losses::AcceptanceMatcher::new(spec);
     for (from, to) in sources.iter().zip(&mut tables) {
@@ -103,9 +105,10 @@ pub fn map_tables_onto_existing(
             !fits && existing_tables::adopt_existing_table(to, existing, target, &mut mapping);
         taken.extend(onto.then(|| to.full_name()));
         let context = MappingContext { onto, ..context };
-        let columns =
+        let mut columns =
             column_fidelity::table_verdicts(&context, spec, from, to, &mut matcher, &mut mapping);
         allow_nulls_for_losses(to, &columns, &context, &mut mapping);
+        columns.shrink_to_fit();
         verdicts.push(columns);
     }
     if context.from == context.to && !spec.schema_map.is_empty() {

@@ -16,7 +16,7 @@ pub use self::option_diff::{OptionChange, THROTTLE_KEY, diff_specs, is_same_migr
 pub use super::endpoint::Endpoint;
 pub use super::transform_rules::SecretRef;
 use super::transform_rules::{TableRule, TypeCast};
-use crate::base::glob_pattern::{self, Pattern};
+use crate::base::glob_pattern;
 use crate::base::id::{JobId, JobUid};
 use crate::base::limits;
 use crate::cutover::{CutoverOptions, ReverseReplication};
@@ -481,11 +481,7 @@ impl JobSpec {
     /// Returns the exclude patterns that match none of `names`. A typo in one would copy a table
     /// that was meant to be excluded.
     pub fn idle_excludes(&self, names: &[&str]) -> Vec<String> {
-        let idle = |glob: &&String| {
-            let pattern = Pattern::stored(glob);
-            !names.iter().any(|name| pattern.is_match(name))
-        };
-        self.exclude.iter().filter(idle).cloned().collect()
+        glob_pattern::unmatched_patterns(&self.exclude, names)
     }
 }
 

@@ -1,31 +1,25 @@
 //! Selects a job's source tables and objects according to its include and exclude patterns.
 
 use std::collections::BTreeSet;
-use std::slice;
 
 use super::JobSpec;
-use crate::base::glob_pattern::Pattern;
+use crate::base::glob_pattern::{Pattern, PatternSet, unmatched_patterns};
 use crate::schema::table_hierarchy::TableHierarchy;
 use crate::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
 
 /// A job's compiled table patterns.
 struct TableFilter<'a> {
-    include: Vec<Pattern<'a>>,
-    parent_include: Vec<Pattern<'a>>,
-    exclude: Vec<Pattern<'a>>,
+    include: PatternSet<'a>,
+    parent_include: PatternSet<'a>,
+    exclude: PatternSet<'a>,
 }
 
-fn compile_patterns(globs: &[String]) -> Vec<Pattern<'_>> {
-    globs.iter().map(|glob| Pattern::stored(glob)).collect()
-}
-
-fn is_match(patterns: &[Pattern<'_>], names: &[&str]) -> bool {
-    let fits = |pattern: &Pattern<'_>| names.iter().any(|name| pattern.is_match(name));
-    patterns.iter().any(fits)
+fn is_match(patterns: &PatternSet<'_>, names: &[&str]) -> bool {
+    names.iter().any(|name| patterns.is_match(name))
 }
 
 /// Returns whether any name matches an include list. An empty list matches everything.
-fn is_included(patterns: &[Pattern<'_>], names: &[&str]) -> bool {
+fn is_included(patterns: &PatternSet<'_>, names: &[&str]) -> bool {
     patterns.is_empty() || is_match(patterns, names)
 }
 
@@ -46,11 +40,11 @@ impl TableFilter<'_> {
 impl JobSpec {
     fn table_filter(&self) -> TableFilter<'_> {
         TableFilter {
-            include: compile_patterns(&self.include),
-            parent_include: compile_patterns(
+            include: PatternSet::stored(&self.include),
+            parent_include: PatternSet::stored(
                 self.reload.as_ref().map_or(&[], |reload| &reload.within),
             ),
-            exclude: compile_patterns(&self.exclude),
+            exclude: PatternSet::stored(&self.exclude),
         }
     }
 
@@ -121,10 +115,7 @@ impl JobSpec {
     /// patterns that match no name.
     pub fn select<'a>(&self, tables: &[&'a str]) -> (Vec<&'a str>, Vec<String>) {
         let choice = self.table_filter();
-        let unmatched = { choice.include.iter().zip(&self.include) }
-            .filter(|(matcher, _)| !tables.iter().any(|table| matcher.is_match(table)))
-            .map(|(_, glob)| glob.clone())
-            .collect();
+        let unmatched = unmatched_patterns(&self.include, tables);
         let is_selected = |table: &&str| choice.selects(&[table], &[table]);
         (
             tables.iter().copied().filter(is_selected).collect(),
@@ -139,7 +130,9 @@ impl JobSpec {
 
     /// Returns whether an exclude pattern matches the table.
     pub fn excludes(&self, table: &str) -> bool {
-        is_match(&compile_patterns(&self.exclude), &[table])
+        self.exclude
+            .iter()
+            .any(|glob| Pattern::stored(glob).is_match(table))
     }
 
     /// Returns whether an existing target object must be kept even if it differs. A restore of
@@ -167,9 +160,8 @@ impl JobSpec {
     /// object's kind, so that table patterns never match.
     pub fn excluding(&self, object: &SchemaObject) -> Option<&str> {
         let (kind, title) = (format!("{} ", object.owner_kind()), object.title());
-        let excludes = |glob: &&String| {
-            glob.starts_with(&kind) && is_match(&compile_patterns(slice::from_ref(glob)), &[&title])
-        };
+        let excludes =
+            |glob: &&String| glob.starts_with(&kind) && Pattern::stored(glob).is_match(&title);
         self.exclude.iter().find(excludes).map(String::as_str)
     }
 }

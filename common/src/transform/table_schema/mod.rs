@@ -223,11 +223,12 @@ pub fn transform_objects(
             rule.is_some_and(renames)
         })
         .collect();
+    let mut excluded = BTreeSet::new();
     let mut retained = Vec::new();
     for mut object in objects {
         if spec.excluding(&object).is_some() {
             let note = format!("{} is excluded", object.title());
-            if !notes.contains(&note) {
+            if excluded.insert(note.clone()) {
                 notes.push(note);
             }
             continue;

@@ -1,7 +1,7 @@
 //! Validates a job's rules against the source tables, and reports all errors together before
 //! anything is changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cel::Value;
 
@@ -52,15 +52,14 @@ fn rule_errors(sources: &[&TableSchema], spec: &JobSpec, target: Engine) -> Vec<
     let mut problems = Vec::new();
     let names: Vec<String> = sources.iter().map(|table| table.full_name()).collect();
     let known: Vec<&str> = names.iter().map(String::as_str).collect();
-    for (no, rule) in spec.rules.iter().enumerate() {
-        if spec.rules[..no]
-            .iter()
-            .any(|other| other.table == rule.table)
-        {
+    let by_name: BTreeMap<&String, &TableSchema> =
+        names.iter().zip(sources.iter().copied()).rev().collect();
+    let mut ruled = BTreeSet::new();
+    for rule in &spec.rules {
+        if !ruled.insert(&rule.table) {
             problems.push(format!("table {} has more than one rule", rule.table));
         }
-        let named = names.iter().position(|name| *name == rule.table);
-        match named.map(|index| sources[index]) {
+        match by_name.get(&rule.table).copied() {
             Some(table) => {
                 let mut found = RuleValidator {
                     table,

@@ -13,11 +13,12 @@ mod columns;
 mod indexes;
 mod normalize;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use self::normalize::{normalize_sql, same_name, same_names};
 use super::SchemaDifference;
 use crate::plan::TablePlan;
+use crate::schema::table_index::TableIndex;
 use crate::schema::{
     EndpointFacts, Engine, ExistingObjects, SchemaObject, TableSchema, table_hierarchy,
 };
@@ -32,6 +33,19 @@ pub fn diff_schemas(
     objects: &[SchemaObject],
     existing: &ExistingObjects,
 ) -> Vec<SchemaDifference> {
+    let borrowed = (&Vec::from_iter(&existing.tables)[..], &existing.objects[..]);
+    diff_with_existing(target, same_flavor, tables, objects, borrowed)
+}
+
+/// Like [`diff_schemas`], for existing tables and objects that are borrowed from a plan.
+pub(super) fn diff_with_existing(
+    target: &EndpointFacts,
+    same_flavor: bool,
+    tables: &[TablePlan],
+    objects: &[SchemaObject],
+    (existing, existing_objects): (&[&TableSchema], &[SchemaObject]),
+) -> Vec<SchemaDifference> {
+    let by_name = TableIndex::new(existing.iter().copied());
     let mut found = Vec::new();
     for table in tables {
         let object = table.source.full_name();
@@ -43,16 +57,7 @@ pub fn diff_schemas(
             tables,
         };
         let planned = &table.target;
-        let is_exact =
-            |other: &&TableSchema| other.schema == planned.schema && other.name == planned.name;
-        let same = |other: &&TableSchema| {
-            other.schema == planned.schema && same_name(target.engine, &other.name, &planned.name)
-        };
-        let mut all = existing.tables.iter();
-        match all
-            .find(is_exact)
-            .or_else(|| existing.tables.iter().find(same))
-        {
+        match by_name.find(planned, |left, right| same_name(target.engine, left, right)) {
             Some(other) => {
                 let planned = columns::expected_table(table, context.engine, other);
                 compare_table(context, &planned, other, &mut found);
@@ -65,7 +70,7 @@ pub fn diff_schemas(
     }
     if same_flavor {
         found.extend(hierarchy_differences(target.engine, tables, existing));
-        found.extend(object_differences(target.engine, objects, existing));
+        found.extend(object_differences(target.engine, objects, existing_objects));
     }
     found
 }
@@ -134,16 +139,18 @@ fn compare_ddl(
 fn hierarchy_differences(
     engine: Engine,
     tables: &[TablePlan],
-    existing: &ExistingObjects,
+    existing: &[&TableSchema],
 ) -> Vec<SchemaDifference> {
     let planned_parents =
         table_hierarchy::direct_parent_names(engine, tables.iter().map(|table| &table.target));
-    let parents = table_hierarchy::direct_parent_names(engine, &existing.tables);
+    let parents = table_hierarchy::direct_parent_names(engine, existing.iter().copied());
     if planned_parents.is_empty() && parents.is_empty() {
         return Vec::new();
     }
     let planned = tables_with_ddl(tables.iter().map(|table| &table.target));
-    let present = tables_with_ddl(&existing.tables);
+    let present = tables_with_ddl(existing.iter().copied());
+    let members = tables.iter().filter(|table| table.target.member.is_some());
+    let partitioned: BTreeSet<String> = members.map(|table| table.target.full_name()).collect();
     let misplaced = |table: &TablePlan| {
         let name = table.target.full_name();
         let expected = planned_parents.get(&name).cloned().unwrap_or_default();
@@ -152,11 +159,10 @@ fn hierarchy_differences(
         if expected == found || !present.contains(&name) || !planned.contains(&name) {
             return None;
         }
-        let is_partitioned = |other: &TablePlan| {
-            let name = other.target.full_name();
-            other.target.member.is_some() && (expected.contains(&name) || found.contains(&name))
-        };
-        let (kind, is) = if tables.iter().any(is_partitioned) {
+        let (kind, is) = if expected
+            .union(&found)
+            .any(|name| partitioned.contains(name))
+        {
             ("partition", "a partition of")
         } else {
             ("inheritance", "a child table of")
@@ -186,16 +192,20 @@ fn tables_with_ddl<'a>(tables: impl IntoIterator<Item = &'a TableSchema>) -> BTr
 fn object_differences(
     engine: Engine,
     objects: &[SchemaObject],
-    existing: &ExistingObjects,
+    existing: &[SchemaObject],
 ) -> Vec<SchemaDifference> {
+    let by_name: BTreeMap<_, _> = existing
+        .iter()
+        .rev()
+        .map(|object| ((&object.kind, &object.name), object))
+        .collect();
     let (mut found, dialect) = (Vec::new(), engine.dialect());
     for object in objects.iter().filter(|object| !object.is_value()) {
-        let same = |other: &&SchemaObject| other.kind == object.kind && other.name == object.name;
         let respelled = |other: &&SchemaObject| {
             other.kind == object.kind && dialect.is_respelled(&other.name, &object.name)
         };
-        let other = existing.objects.iter().find(same);
-        let other = other.or_else(|| existing.objects.iter().find(respelled));
+        let other = by_name.get(&(&object.kind, &object.name)).copied();
+        let other = other.or_else(|| existing.iter().find(respelled));
         let statements = |object: &SchemaObject| object.statements.join(";\n");
         let (expected, existing) = match other {
             None => (format!("a {}", object.kind), None),

@@ -10,8 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
 use common::base::remedy::{Action, Remedy};
-use common::plan::mapping;
+use common::plan::{TablePlan, mapping};
 use common::protocol::task::TaskResult;
+use common::schema::table_index::TableIndex;
 use common::schema::{Column, TableSchema};
 use connector_base::{CaptureSetupRequest, Connector, Error, Result, Role};
 
@@ -46,7 +47,12 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     }
     let work = CaptureSetupRequest {
         job: ctx.job.uid.clone(),
-        tables: ctx.plan()?.tables.clone(),
+        tables: ctx
+            .plan()?
+            .tables
+            .iter()
+            .map(TablePlan::source_side)
+            .collect(),
         sets_identity: ctx.job.spec.set_replica_identity,
         current: ctx.shared.lease_validity.check_for(ctx.signal.clone()),
     };
@@ -87,9 +93,10 @@ async fn explain_setup_error(ctx: &TaskContext, source: &dyn Connector, error: E
     };
     // Only capture triggers refer to columns. Other errors may be fixable without a new plan.
     let is_of_column = error.failure.code == Code::SourceFailed;
+    let present = TableIndex::new(&seen.tables);
     let missing = plan.tables.iter().find_map(|table| {
         let name = table.source.full_name();
-        let Some(now) = seen.tables.iter().find(|now| now.full_name() == name) else {
+        let Some(now) = present.get(&table.source.schema, &table.source.name) else {
             return Some(format!("table {name}"));
         };
         let mut columns = table.source.columns.iter().filter(|_| is_of_column);

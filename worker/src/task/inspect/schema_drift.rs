@@ -7,10 +7,10 @@ use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::TableNo;
 use common::base::remedy::{Action, Remedy};
 use common::cdc::{FollowMode, UnreplicatedTables};
-use common::plan::TablePlan;
+use common::plan::{TablePlan, mapping};
 use common::schema::{CanonicalType, Column, TableSchema};
 use common::spec::job::DriftMode;
-use connector_base::{Error, Result, Role};
+use connector_base::{Error, Inspection, Result, Role};
 
 use crate::runtime::loaded_job::LoadedJob;
 use crate::runtime::work_unit_context::TaskContext;
@@ -129,6 +129,44 @@ fn have_same_columns(a: &TableSchema, b: &TableSchema) -> bool {
             == (&b.name, &b.native_type, &b.canonical, &b.charset)
     };
     a.columns.len() == b.columns.len() && a.columns.iter().zip(&b.columns).all(same)
+}
+
+/// Returns true if the job's tables and objects on the source are identical to the planned ones,
+/// apart from sizes and sequence values. That saves the memory of a second plan. False is
+/// inconclusive, because planning may have omitted or rewritten a definition.
+pub fn is_as_planned(ctx: &TaskContext, seen: &Inspection) -> Result<bool> {
+    let plan = ctx.plan()?;
+    let chosen = ctx.job.spec.choose(plan.source.engine, &seen.tables);
+    let tables = Vec::from_iter(
+        seen.tables
+            .iter()
+            .filter(|table| chosen.contains(&table.full_name())),
+    );
+    let same_tables = tables.len() == plan.tables.len()
+        && tables
+            .into_iter()
+            .zip(&plan.tables)
+            .all(|(now, TablePlan { source, .. })| {
+                *source
+                    == TableSchema {
+                        auto_increment: source.auto_increment,
+                        rows_estimate: source.rows_estimate,
+                        bytes_estimate: source.bytes_estimate,
+                        ..now.clone()
+                    }
+            });
+    let migrates_objects = plan.source.engine == plan.target.engine
+        && !mapping::flavors_differ(&plan.source, &plan.target);
+    let same_objects = seen.objects.len() == plan.objects.len()
+        && seen
+            .objects
+            .iter()
+            .zip(&plan.objects)
+            .all(|(now, planned)| {
+                (&now.kind, &now.name) == (&planned.kind, &planned.name)
+                    && (now.is_value() || now.statements == planned.statements)
+            });
+    Ok(same_tables && plan.former.is_none() && (same_objects || !migrates_objects))
 }
 
 /// Fails if the column names of a source table differ from the plan. `after_snapshot` allows

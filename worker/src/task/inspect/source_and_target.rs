@@ -23,7 +23,7 @@ use connector_base::{Connector, Error, Inspection, Result, Role, TargetTableStat
 use super::key_sampling::{sample_tables, try_join_prioritized};
 use super::match_target_tables::{map_to_existing_names, missing_tables_failure};
 use super::table_selection::{self, remove_dangling_keys};
-use crate::preflight::{self, ddl_dry_run, same_database};
+use crate::preflight::{self, ddl_dry_run, same_database, table_limit};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::transforming_reader;
 
@@ -123,6 +123,7 @@ pub async fn inspect_both(
     };
     table_selection::ensure_parents_exist(spec, from, to, &tables, &at_target.tables)?;
     let mut tables = table_selection::select_tables(spec, from, tables, migrated)?;
+    preflight::blocking_error(table_limit::check(tables.len()).as_slice()).map_or(Ok(()), Err)?;
     same_database::ensure_distinct(source, target, spec, &tables).await?;
     let cascaded = table_selection::external_cascade_notes(&tables, &others);
     notes.extend(remove_dangling_keys(&mut tables, &others));

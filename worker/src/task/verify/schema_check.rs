@@ -4,6 +4,7 @@
 //! Also uses the source's write counters to find tables that were not modified after they were
 //! read.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use common::base::id::TableNo;
@@ -32,9 +33,9 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
         target_definitions(ctx)
     )?;
     let checkpoint = load_checkpoint(ctx).await?;
-    let (tables, unreplicated) = (seen.tables.clone(), checkpoint.apart.clone());
-    let (now, spec) = replan(ctx, seen)?;
-    let changed = changed_since(ctx, &now, &spec, checkpoint).await?;
+    let unreplicated = checkpoint.apart.clone();
+    let same_types = schema_drift::ensure_replicated_types(ctx, &seen.tables, &unreplicated);
+    let (now, changed) = compare_with_plan(ctx, seen, checkpoint).await?;
     let missing_keys = missing_key_constraints::find_missing_keys(
         &now,
         is_same_dialect(plan),
@@ -47,7 +48,7 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
         && schema_drift_and_failures::changes_affecting_data(&changed, plan, &ctx.job.spec)
             .is_empty();
     if is_replayed {
-        schema_drift::ensure_replicated_types(ctx, &tables, &unreplicated)?;
+        same_types?;
     }
     // Read the write counters after the catalog, so that they reflect any DDL in between.
     let now = match &before {
@@ -215,8 +216,23 @@ pub fn replan(ctx: &TaskContext, mut seen: Inspection) -> Result<(Plan, JobSpec)
 /// Returns the schema changes on the source since planning that the target does not have.
 pub async fn find_schema_changes(ctx: &TaskContext) -> Result<Vec<SchemaDifference>> {
     let seen = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
+    Ok(compare_with_plan(ctx, seen, load_checkpoint(ctx).await?)
+        .await?
+        .1)
+}
+
+/// Returns the plan of the source's current schema, and the changes that the target does not have.
+async fn compare_with_plan(
+    ctx: &TaskContext,
+    seen: Inspection,
+    checkpoint: Checkpoint,
+) -> Result<(Cow<'_, Plan>, Vec<SchemaDifference>)> {
+    if checkpoint.altered.is_empty() && schema_drift::is_as_planned(ctx, &seen)? {
+        return Ok((Cow::Borrowed(ctx.plan()?), Vec::new()));
+    }
     let (now, spec) = replan(ctx, seen)?;
-    changed_since(ctx, &now, &spec, load_checkpoint(ctx).await?).await
+    let changed = Box::pin(changed_since(ctx, &now, &spec, checkpoint)).await?;
+    Ok((Cow::Owned(now), changed))
 }
 
 /// Returns the job's CDC checkpoint from the target, which also lists altered and suspended tables.

@@ -1,6 +1,8 @@
 //! Validates the parent of an incremental backup and finds the change log position at which it
 //! ends.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use common::archive::Manifest;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::cdc::StartPosition;
@@ -129,8 +131,10 @@ fn schema_differences(before: &BackupSchema, now: &BackupSchema) -> Vec<String> 
         tables.map(|table| table.schema.full_name()).collect()
     };
     let (old, new) = (names(before), names(now));
-    let removed = { old.iter() }.filter(|name| !new.contains(name));
-    let added = { new.iter() }.filter(|name| !old.contains(name));
+    let old_tables = BTreeMap::from_iter(old.iter().zip(&before.tables));
+    let new_names = BTreeSet::from_iter(&new);
+    let removed = { old.iter() }.filter(|name| !new_names.contains(name));
+    let added = { new.iter() }.filter(|name| !old_tables.contains_key(name));
     let mut found: Vec<String> = removed
         .map(|name| format!("table {name} was removed"))
         .chain(added.map(|name| format!("table {name} was added")))
@@ -143,7 +147,7 @@ fn schema_differences(before: &BackupSchema, now: &BackupSchema) -> Vec<String> 
     }
     for table in &now.tables {
         let name = table.schema.full_name();
-        let known = { before.tables.iter() }.find(|known| known.schema.full_name() == name);
+        let known = old_tables.get(&name);
         let changed = known.and_then(|known| table_difference(known, table));
         found.extend(changed.map(|what| format!("table {name} has {what}")));
     }

@@ -278,10 +278,11 @@ async fn find_unsupported_storage(
         text_literal(&host.database)
     );
     let mut found = CdcBlockers::default();
+    let selected = BTreeSet::from_iter(tables.iter().map(|table| &table.name));
     for row in session.query_rows(&sql).await? {
         let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
         let (name, engine) = (cell(0), cell(1));
-        if !tables.iter().any(|table| table.name == name) {
+        if !selected.contains(&name) {
             continue;
         }
         if !engine.eq_ignore_ascii_case("InnoDB") {

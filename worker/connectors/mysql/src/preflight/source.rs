@@ -1,6 +1,8 @@
 //! Preflight checks for a source: `SELECT` privileges, tables without keys, storage engines, and
 //! possible replication from the target.
 
+use std::collections::BTreeSet;
+
 use common::base::error_code::Code;
 use common::plan::naming;
 use common::plan::preflight_result::Check;
@@ -136,8 +138,8 @@ async fn check_storage_engines(ctx: &mut MysqlCheckContext<'_>) -> Result<Check>
         database_literal(ctx)
     );
     let rows = ctx.query_rows(&sql).await?;
-    let tables = &ctx.request.tables;
-    let chosen = |row: &&Vec<String>| tables.iter().any(|table| table.name == column_text(row, 0));
+    let selected = BTreeSet::from_iter(ctx.request.tables.iter().map(|table| table.name.as_str()));
+    let chosen = |row: &&Vec<String>| selected.contains(column_text(row, 0));
     let rows: Vec<&Vec<String>> = rows.iter().filter(chosen).collect();
     if rows.is_empty() {
         return Ok(ctx.passed(name, "all tables use InnoDB"));

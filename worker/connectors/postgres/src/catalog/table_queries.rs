@@ -71,17 +71,30 @@ fn column_names_sql(array: &str, relation: &str) -> String {
     )
 }
 
+/// Returns a FROM item with the columns `relid` and `isleaf` of `pg_partition_tree(oid)`. That
+/// function locks every partition, and a server has only a few thousand lock slots by default.
+pub fn partition_tree_sql(oid: &str) -> String {
+    format!(
+        "LATERAL (WITH RECURSIVE tree(relid, isleaf) AS (SELECT top.oid, top.relkind <> 'p' FROM \
+         pg_catalog.pg_class top WHERE top.oid = {oid} AND (top.relkind = 'p' OR top.relispartition) \
+         UNION ALL SELECT child, (SELECT relkind <> 'p' FROM pg_catalog.pg_class WHERE oid = child) \
+         FROM tree, unnest(ARRAY(SELECT inhrelid FROM pg_catalog.pg_inherits WHERE inhparent = \
+         tree.relid AND NOT inhdetachpending)) child WHERE NOT tree.isleaf) SELECT * FROM tree)"
+    )
+}
+
 /// Returns the query for all ordinary and partitioned user tables.
 pub fn tables_query() -> String {
+    let tree = partition_tree_sql("c.oid");
     format!(
         "SELECT c.oid::int8, n.nspname AS schema, c.relname AS name, c.oid::regclass::text AS sql, \
          c.relkind = 'p' AS root, c.relispartition AS partition, c.relpersistence = 'u' AS \
          unlogged, greatest(c.reltuples, 0)::int8 AS rows, \
          CASE c.relkind WHEN 'r' THEN pg_table_size(c.oid) ELSE (SELECT \
-         coalesce(sum(pg_table_size(p.relid)), 0)::int8 FROM pg_partition_tree(c.oid) p WHERE \
+         coalesce(sum(pg_table_size(p.relid)), 0)::int8 FROM {tree} p WHERE \
          p.isleaf AND p.relid <> c.oid) END AS bytes, \
          CASE c.relkind WHEN 'p' THEN (SELECT coalesce(sum(greatest(l.reltuples, 0)), 0)::int8 \
-         FROM pg_partition_tree(c.oid) p JOIN pg_class l ON l.oid = p.relid WHERE p.isleaf) \
+         FROM {tree} p JOIN pg_class l ON l.oid = p.relid WHERE p.isleaf) \
          ELSE 0 END AS leaf_rows, \
          CASE c.relreplident WHEN 'f' THEN coalesce((SELECT noted ->> 1 FROM {SAVED_IDENTITIES} WHERE p.pubname ~ \
          '^sterna_' AND (noted ->> 0)::int8 = c.oid::int8 LIMIT 1), 'f') ELSE c.relreplident::text END AS \
@@ -102,14 +115,10 @@ pub fn tables_query() -> String {
     )
 }
 
-/// Returns the query for the columns of all tables, or of `only`. Since PostgreSQL 18, NOT NULL is
+/// Returns the query for the columns of a list of table OIDs. Since PostgreSQL 18, NOT NULL is
 /// a named constraint; one that is not validated is ignored here, because existing rows may violate
 /// it.
-pub fn columns_query(only: Option<&str>) -> String {
-    let which = match only {
-        Some(relation) => format!("a.attrelid = {relation}"),
-        None => format!("c.relkind IN ('r', 'p') AND {USER_SCHEMAS}"),
-    };
+pub fn columns_query(oids: &str) -> String {
     format!(
         "SELECT a.attrelid::int8 AS relation, a.attname AS name, format_type(a.atttypid, \
          a.atttypmod) AS type, (a.attnotnull AND coalesce(nn.convalidated, true)) AS not_null, CASE WHEN \
@@ -143,7 +152,7 @@ pub fn columns_query(only: Option<&str>) -> String {
          WHERE o.classid = 'pg_class'::regclass AND o.refclassid = 'pg_class'::regclass AND \
          o.refobjid = a.attrelid AND o.refobjsubid = a.attnum AND o.deptype IN ('a', 'i') \
          ORDER BY o.deptype DESC, q.seqrelid LIMIT 1) s ON true \
-         WHERE {which} AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attrelid, a.attnum",
+         WHERE a.attrelid IN ({oids}) AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attrelid, a.attnum",
         options_sql("a.attoptions", "")
     )
 }

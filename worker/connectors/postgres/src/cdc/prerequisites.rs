@@ -8,7 +8,7 @@ use connector_base::Result;
 use connector_base::shared::preflight::cdc_problem_collector::CdcBlockers;
 use serde::Deserialize;
 
-use crate::catalog::table_queries::query_as;
+use crate::catalog::table_queries::{partition_tree_sql, query_as};
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession};
 use crate::connection::{managed_services, replication};
@@ -207,7 +207,8 @@ async fn query_leaf_relations(
         })
         .collect();
     // The settings of the leaf partitions count, because they store the rows. A direct join with
-    // `pg_partition_tree` would scan all of `pg_class` for each table.
+    // the partition tree would scan all of `pg_class` for each table.
+    let tree = partition_tree_sql("r.oid");
     let sql = format!(
         "SELECT v.at, format('%I.%I', n.nspname, c.relname) AS name, c.relpersistence::text AS \
          persistence, c.relreplident::text AS replica_identity, pg_get_userbyid(c.relowner)::text \
@@ -220,7 +221,7 @@ async fn query_leaf_relations(
          AND NOT g.attisdropped) AS has_virtual FROM (VALUES {}) v(at, schema, name) JOIN pg_namespace t ON t.nspname = v.schema \
          JOIN pg_class r ON r.relnamespace = t.oid AND r.relname = v.name AND r.relkind IN ('r', \
          'p') JOIN pg_class c ON c.oid = ANY (CASE r.relkind WHEN 'r' THEN \
-         ARRAY[r.oid] ELSE ARRAY(SELECT relid::oid FROM pg_partition_tree(r.oid) WHERE isleaf) END) AND \
+         ARRAY[r.oid] ELSE ARRAY(SELECT relid::oid FROM {tree} p WHERE isleaf) END) AND \
          c.relkind = 'r' JOIN pg_namespace n ON n.oid = c.relnamespace ORDER BY v.at, \
          name",
         list.join(", ")

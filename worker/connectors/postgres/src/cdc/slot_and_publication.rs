@@ -2,6 +2,7 @@
 //! Both are named after the job. The publication is created first, because logical decoding looks
 //! it up as of each change.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use common::base::error_code::Code;
@@ -19,6 +20,7 @@ pub use super::position::slot_name;
 use super::position::{self, SlotIdentity, XidSnapshot};
 use super::schema_poll::SchemaPoller;
 use super::{prerequisites, replica_identity};
+use crate::catalog::table_queries::partition_tree_sql;
 use crate::connection::lock_holders;
 use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
@@ -30,6 +32,9 @@ const SLOT_IN_USE: &str = "55006";
 const SLOT_MISSING: &str = "42704";
 /// Maximum number of transactions listed in an error message.
 const LISTED_MAX: usize = 5;
+/// Maximum number of tables published or unpublished in one transaction. Each takes up to two of
+/// the server's lock slots, of which there are about 6,400 by default.
+const TABLES_PER_TRANSACTION: usize = 200;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between liveness checks of the session that holds the job's advisory lock.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
@@ -53,6 +58,7 @@ pub async fn set_up_replication(
             failure,
         });
     }
+    drop(schemas);
     let result = create_publication_and_slot(host, &mut session, &name, &work).await;
     match result {
         Ok(start) => Ok(start),
@@ -97,53 +103,73 @@ async fn create_publication(
     name: &str,
     work: &CaptureSetupRequest,
 ) -> Result<()> {
-    let tables: Vec<TableSchema> = work.tables.iter().map(|t| t.source.clone()).collect();
-    let mut statements = vec![create_publication_sql(host, session, name, &work.tables).await?];
-    statements.extend(
-        replica_identity::set_identity_statements(session, host, name, &tables, work.sets_identity)
+    let known: BTreeSet<String> = work
+        .tables
+        .iter()
+        .map(|plan| source_name(host, plan))
+        .collect();
+    let mut statements = vec![create_publication_sql(session, name)];
+    let no_tables = work.tables.is_empty().then_some(&work.tables[..]);
+    for batch in work.tables.chunks(TABLES_PER_TRANSACTION).chain(no_tables) {
+        let published = published_tables(host, session, batch, &known)
+            .await?
+            .join(", ");
+        if !published.is_empty() {
+            statements.push(format!(
+                "ALTER PUBLICATION {} ADD TABLE {published}",
+                ident(name)
+            ));
+        }
+        let tables: Vec<TableSchema> = batch.iter().map(|plan| plan.source.clone()).collect();
+        statements.extend(
+            replica_identity::set_identity_statements(
+                session,
+                host,
+                name,
+                &tables,
+                work.sets_identity,
+            )
             .await?,
-    );
-    work.current.still_ours().await?;
-    session.run(&statements.join("; ")).await?;
+        );
+        work.current.still_ours().await?;
+        session
+            .run(&std::mem::take(&mut statements).join("; "))
+            .await?;
+    }
     Ok(())
 }
 
-/// Returns the CREATE PUBLICATION statement. A partitioned table is listed only if the job includes
-/// all its partitions. Listing it also publishes future partitions, so that they are reported as
-/// schema changes instead of being missed.
-async fn create_publication_sql(
+fn source_name(host: &PgEndpoint, plan: &TablePlan) -> String {
+    qualified(
+        host.schema_of(plan.source.schema.as_deref()),
+        &plan.source.name,
+    )
+}
+
+/// Returns the entries of `tables` in the publication. A partitioned table is listed only if all its
+/// partitions are `known` to the job. Listing it also publishes future partitions, so that they are
+/// reported as schema changes instead of being missed.
+async fn published_tables(
     host: &PgEndpoint,
     session: &mut PgSession,
-    name: &str,
     tables: &[TablePlan],
-) -> Result<String> {
-    let sql_of = |table: &TableSchema| {
-        let schema = host.schema_of(table.schema.as_deref());
-        qualified(schema, &table.name)
-    };
-    let known: Vec<(String, String)> = tables
-        .iter()
-        .map(|plan| {
-            let schema = host.schema_of(plan.source.schema.as_deref());
-            (schema.to_owned(), plan.source.name.clone())
-        })
-        .collect();
+    known: &BTreeSet<String>,
+) -> Result<Vec<String>> {
     let mut published = Vec::with_capacity(tables.len());
     for plan in tables {
-        let table = sql_of(&plan.source);
+        let table = source_name(host, plan);
         let native = plan.form == common::schema::CellForm::Native;
         if plan.source.member == Some(PartitionRole::Root) && native {
             let leaves = format!(
-                "SELECT n.nspname::text, c.relname::text FROM \
-                 pg_catalog.pg_partition_tree({}::regclass) t JOIN pg_catalog.pg_class c ON c.oid \
+                "SELECT n.nspname::text, c.relname::text FROM {} t JOIN pg_catalog.pg_class c ON c.oid \
                  = t.relid JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace WHERE t.isleaf",
-                quote_literal(&table)
+                partition_tree_sql(&format!("{}::regclass", quote_literal(&table)))
             );
             let leaves = session.rows(&leaves).await?;
             let all = leaves.into_iter().all(|row| {
                 let mut cells = row.into_iter().flatten();
                 let leaf = cells.next().zip(cells.next());
-                leaf.is_some_and(|leaf| known.contains(&leaf))
+                leaf.is_some_and(|(schema, name)| known.contains(&qualified(&schema, &name)))
             });
             if !all {
                 continue;
@@ -151,11 +177,10 @@ async fn create_publication_sql(
         }
         published.push(format!("ONLY {table}"));
     }
-    let tables = if published.is_empty() {
-        String::new()
-    } else {
-        format!(" FOR TABLE {}", published.join(", "))
-    };
+    Ok(published)
+}
+
+fn create_publication_sql(session: &PgSession, name: &str) -> String {
     // Otherwise PostgreSQL 18 rejects updates to tables with stored generated columns and REPLICA
     // IDENTITY FULL.
     let generated = if session.server.version_num >= 180_000 {
@@ -163,11 +188,11 @@ async fn create_publication_sql(
     } else {
         ""
     };
-    Ok(format!(
-        "CREATE PUBLICATION {}{tables} WITH (publish = 'insert, update, delete, truncate', \
+    format!(
+        "CREATE PUBLICATION {} WITH (publish = 'insert, update, delete, truncate', \
          publish_via_partition_root = false{generated})",
         ident(name)
-    ))
+    )
 }
 
 /// Creates the replication slot and returns its LSN. The server waits for open and prepared
@@ -375,13 +400,51 @@ async fn drop_slot_and_publication(
     );
     if session.scalar(&exists_sql).await?.is_some() {
         replica_identity::set_identity_lock(session, true).await?;
-        let mut drop = vec![format!("DROP PUBLICATION IF EXISTS {}", ident(name))];
-        drop.extend(replica_identity::restore_identity_statements(session, name).await?);
-        current.still_ours().await?;
-        session.run(&drop.join("; ")).await?;
+        for transaction in drop_publication_transactions(session, name).await? {
+            current.still_ours().await?;
+            session.run(&transaction).await?;
+        }
         replica_identity::set_identity_lock(session, false).await?;
     }
     Ok(())
+}
+
+/// Returns the transactions that drop a publication and restore the replica identities.
+///
+/// A large publication needs several. Its tables are removed first, because a published table
+/// without a replica identity rejects updates. The publication is dropped last, because its comment
+/// records the identities that remain to be restored.
+async fn drop_publication_transactions(session: &mut PgSession, name: &str) -> Result<Vec<String>> {
+    let sql = format!(
+        "SELECT 'ONLY ' || r.prrelid::regclass::text FROM pg_catalog.pg_publication_rel r JOIN \
+         pg_catalog.pg_publication p ON p.oid = r.prpubid WHERE p.pubname = {}",
+        quote_literal(name)
+    );
+    let tables: Vec<String> = session
+        .rows(&sql)
+        .await?
+        .into_iter()
+        .flatten()
+        .flatten()
+        .collect();
+    let mut statements = replica_identity::restore_identity_statements(session, name).await?;
+    statements.push(format!("DROP PUBLICATION IF EXISTS {}", ident(name)));
+    let mut transactions = Vec::new();
+    if tables.len().max(statements.len()) > TABLES_PER_TRANSACTION {
+        for batch in tables.chunks(TABLES_PER_TRANSACTION) {
+            transactions.push(format!(
+                "ALTER PUBLICATION {} DROP TABLE {}",
+                ident(name),
+                batch.join(", ")
+            ));
+        }
+    }
+    transactions.extend(
+        statements
+            .chunks(TABLES_PER_TRANSACTION)
+            .map(|batch| batch.join("; ")),
+    );
+    Ok(transactions)
 }
 
 /// Returns whether a session is using the replication slot.
@@ -461,26 +524,20 @@ pub async fn check_publication(
     if cell(1) == "true" {
         return Ok(());
     }
-    for some in tables.chunks(500) {
-        let list: Vec<String> = some
-            .iter()
-            .map(|table| format!("({})", quote_literal(table)))
-            .collect();
-        // `pg_publication_tables` expands a partitioned table to its partitions, so only those are
-        // checked.
-        let sql = format!(
-            "SELECT v.name FROM (VALUES {}) v(name) JOIN pg_class c ON c.oid = \
-             to_regclass(v.name) WHERE c.relkind = 'r' AND NOT EXISTS (SELECT FROM \
-             pg_publication_tables p WHERE p.pubname = {} AND format('%I.%I', p.schemaname, \
-             p.tablename)::regclass = c.oid)",
-            list.join(", "),
-            quote_literal(name)
-        );
-        let missing = session.rows(&sql).await?;
-        let missing: Vec<String> = missing.into_iter().flatten().flatten().collect();
-        if !missing.is_empty() {
-            return lost(format!("no longer includes {}", missing.join(", ")));
-        }
+    let list: Vec<String> = tables.iter().map(|table| quote_literal(table)).collect();
+    // The function expands a partitioned table to its partitions, so only those are checked.
+    let sql = format!(
+        "WITH v AS MATERIALIZED (SELECT name, to_regclass(name)::oid AS oid FROM \
+         unnest(ARRAY[{}]::text[]) name) SELECT v.name FROM v JOIN (SELECT oid FROM v EXCEPT SELECT \
+         relid FROM pg_catalog.pg_get_publication_tables({})) missing USING (oid) JOIN \
+         pg_catalog.pg_class c USING (oid) WHERE c.relkind = 'r' ORDER BY 1 LIMIT 500",
+        list.join(", "),
+        quote_literal(name)
+    );
+    let missing = session.rows(&sql).await?;
+    let missing: Vec<String> = missing.into_iter().flatten().flatten().collect();
+    if !missing.is_empty() {
+        return lost(format!("no longer includes {}", missing.join(", ")));
     }
     Ok(())
 }

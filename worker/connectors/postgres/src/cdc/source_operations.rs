@@ -2,6 +2,8 @@
 //! WAL positions and lag, opening the change stream, and rereading state that logical decoding
 //! omits.
 
+use std::collections::BTreeMap;
+
 use common::base::error_code::Code;
 use common::base::id::JobUid;
 use common::cdc::{CdcAvailability, LogState, Position, StartPosition};
@@ -169,10 +171,13 @@ pub async fn refresh_objects(
     sequence_privileges::require_readable(&unreadable)?;
     let now = objects::read_enums_and_sequences(&mut session).await?;
     let now = table_schema::rename_object_schemas(now, spec, &mut Vec::new());
+    let now: BTreeMap<_, _> = now
+        .into_iter()
+        .map(|object| ((object.kind, object.name), object.statements))
+        .collect();
     for object in objects {
-        let same = |other: &&SchemaObject| other.kind == object.kind && other.name == object.name;
-        if let Some(found) = now.iter().find(same) {
-            object.statements.clone_from(&found.statements);
+        if let Some(statements) = now.get(&(object.kind.clone(), object.name.clone())) {
+            object.statements.clone_from(statements);
         }
     }
     Ok(())

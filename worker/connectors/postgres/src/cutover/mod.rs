@@ -36,7 +36,7 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use crate::Postgres;
-use crate::catalog::table_queries::query_as;
+use crate::catalog::table_queries::{partition_tree_sql, query_as};
 use crate::connection::lock_holders;
 use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
@@ -127,13 +127,14 @@ async fn tables_to_block(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
 ) -> Result<Vec<BlockedTable>> {
+    let tree = partition_tree_sql("named.oid");
     let sql = format!(
         "WITH RECURSIVE named AS MATERIALIZED (SELECT to_regclass(n)::oid AS oid FROM unnest({}) n), \
          above(oid) AS (SELECT oid FROM named WHERE oid IS NOT NULL UNION SELECT i.inhparent FROM above \
          JOIN pg_inherits i ON i.inhrelid = above.oid) SELECT c.oid::regclass::text AS name, c.oid::int8 \
          AS oid, EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = c.oid AND g.tgname = {} AND \
          g.tgenabled = 'O') AS has_guard FROM (SELECT oid FROM above UNION SELECT p.relid::oid FROM named, \
-         pg_partition_tree(named.oid::regclass) p) t JOIN pg_class c ON c.oid = t.oid AND c.relkind IN \
+         {tree} p) t JOIN pg_class c ON c.oid = t.oid AND c.relkind IN \
          ('r', 'p', 'f') ORDER BY c.oid",
         table_names_array(host, &work.tables),
         quote_literal(&block_trigger_name(work))

@@ -9,6 +9,7 @@ use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 
 use super::check_context::PostgresChecker;
+use crate::catalog::table_queries::partition_tree_sql;
 use crate::connection::quote::ident;
 
 const TRIGGER_CONSEQUENCE: &str = "copied rows already include the effects of the source's triggers, so target triggers \
@@ -148,14 +149,15 @@ async fn find_triggers(
     let Some(list) = checker.table_names_array() else {
         return Ok(None);
     };
+    let tree = partition_tree_sql("to_regclass(n)");
     let sql = format!(
         "SELECT format('trigger %I of %s', g.tgname, g.tgrelid::regclass), CASE WHEN g.tgenabled = \
          'O' THEN format('ALTER TABLE %s DISABLE TRIGGER %I; -- enable the trigger again after the job', \
          g.tgrelid::regclass, g.tgname) ELSE \
          format('ALTER TABLE %s ENABLE TRIGGER %I', g.tgrelid::regclass, g.tgname) END FROM \
          pg_catalog.pg_trigger g WHERE ({condition}) AND g.tgname !~ '^{BLOCK_TRIGGER_PREFIX}' AND g.tgparentid = 0 AND g.tgrelid IN (SELECT \
-         to_regclass(n) FROM unnest({list}) n UNION SELECT p.relid FROM unnest({list}) n, \
-         pg_partition_tree(to_regclass(n)) p) ORDER BY 1"
+         to_regclass(n) FROM unnest({list}) n UNION SELECT p.relid::regclass FROM unnest({list}) n, \
+         {tree} p) ORDER BY 1"
     );
     let rows = checker.query_rows(&sql).await?;
     Ok((!rows.is_empty()).then_some(FiringTriggers(rows)))

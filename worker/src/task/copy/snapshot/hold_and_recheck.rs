@@ -107,6 +107,9 @@ fn are_small(one: &TablePlan, next: &TablePlan) -> bool {
 async fn has_planned_schema(ctx: &TaskContext) -> Result<bool> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     let seen = ctx.source()?.inspect(Role::Source, spec).await?;
+    if schema_drift::is_as_planned(ctx, &seen)? {
+        return Ok(true);
+    }
     Ok(schema_check::replan(ctx, seen).is_ok_and(|(now, _)| {
         schema_drift_and_failures::changes_affecting_data(
             &schema_drift_and_failures::source_schema_changes(plan, &BTreeMap::new(), &now),

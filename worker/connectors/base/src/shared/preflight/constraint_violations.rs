@@ -2,6 +2,7 @@
 //! typically because they were written with constraint checking disabled.
 
 use common::plan::preflight_result::Check;
+use common::schema::table_index::TableIndex;
 use common::schema::{ForeignKey, TableSchema};
 
 use super::invalid_row_counts::{self, RowCheckMessages, RowCheckQuery, RowCounter};
@@ -24,6 +25,7 @@ pub async fn check(counter: &mut dyn RowCounter, tables: &[TableSchema]) -> Chec
 }
 
 fn violation_queries(counter: &dyn RowCounter, tables: &[TableSchema]) -> Vec<RowCheckQuery> {
+    let by_name = TableIndex::new(tables);
     let mut questions = Vec::new();
     for table in tables {
         let (from, name) = (counter.table_sql(table), table.full_name());
@@ -38,11 +40,8 @@ fn violation_queries(counter: &dyn RowCounter, tables: &[TableSchema]) -> Vec<Ro
             });
         }
         for key in &table.foreign_keys {
-            let is_parent = |other: &&TableSchema| {
-                other.name == key.references_table && other.schema == key.references_schema
-            };
             // Foreign keys to tables outside the job are not migrated.
-            if let Some(parent) = tables.iter().find(is_parent) {
+            if let Some(parent) = by_name.get(&key.references_schema, &key.references_table) {
                 questions.push(RowCheckQuery {
                     clauses: format!(
                         "FROM {from} c WHERE {}",

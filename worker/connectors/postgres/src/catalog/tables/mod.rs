@@ -20,6 +20,9 @@ use super::table_queries::{self, ENUM_VALUES_QUERY, query_as};
 use super::type_mapping::{PgBaseType, canonical_type, parse_default};
 use crate::connection::session::PgSession;
 
+/// Number of tables whose columns are read together. A column's catalog row takes six times the
+/// memory of its definition.
+const TABLES_PER_COLUMN_QUERY: usize = 500;
 /// Separator in native DDL between CREATE INDEX and the statement that attaches the index to its
 /// parent index.
 pub const ATTACH_SEPARATOR: &str = ";\n/* once both are there */ ";
@@ -76,13 +79,6 @@ pub async fn read_tables(
     notes: &mut Vec<String>,
 ) -> Result<Vec<CatalogTable>> {
     let relations: Vec<RelationRow> = query_as(session, &table_queries::tables_query()).await?;
-    let mut columns: Vec<ColumnRow> =
-        query_as(session, &table_queries::columns_query(None)).await?;
-    if columns.iter().any(ColumnRow::is_money) {
-        let digits = read_money_scale(session).await?;
-        let money = columns.iter_mut().filter(|column| column.is_money());
-        money.for_each(|column| column.typmod = digits.into());
-    }
     let constraints: Vec<ConstraintRow> =
         query_as(session, &table_queries::constraints_query()).await?;
     let indexes: Vec<IndexRow> = query_as(session, &table_queries::indexes_query()).await?;
@@ -92,49 +88,74 @@ pub async fn read_tables(
         .map(|l| (l.r#type, l.labels))
         .collect();
     let unreadable = sequence_privileges::find_unreadable(session).await?;
-    let values = sequence_values(session, &columns, &unreadable).await?;
-    let mut columns = group_by_relation(columns, |column| column.relation);
     let mut constraints = group_by_relation(constraints, |constraint| constraint.relation);
     let mut indexes = group_by_relation(indexes, |index| index.relation);
     let names: BTreeMap<u32, String> = relations.iter().map(|r| (r.oid, r.sql.clone())).collect();
-    notes.extend(migration_notes(&relations, &columns, &names, flatten));
-    let mut found = Vec::with_capacity(relations.len());
-    for relation in sort_parents_first(relations) {
-        let columns = columns.remove(&relation.oid).unwrap_or_default();
-        let constraints = constraints.remove(&relation.oid).unwrap_or_default();
-        let parents = relation.parents.iter().filter_map(|oid| names.get(oid));
-        let parts = TableCatalogRows {
-            relation: &relation,
-            columns: &columns,
-            constraints: &constraints,
-            parents: parents.map(String::as_str).collect(),
-            version_num: session.server.version_num,
-        };
-        let mut table = build_table(&parts, &enum_values, default_schema);
-        if flatten {
-            table
-                .foreign_keys
-                .retain(|key| native_ddl::is_enforced(key, &relation.sql, notes));
-        }
-        set_estimates(&mut table, &relation, flatten);
-        table.auto_increment = next_auto_increment(&columns, &values);
-        for index in indexes.remove(&relation.oid).unwrap_or_default() {
-            if index.valid {
-                table.indexes.push(build_index(index))
-            } else {
-                notes.push(format!(
-                    "index {} is invalid: invalid indexes are not migrated",
-                    index.sql
-                ))
+    let relations = sort_parents_first(relations);
+    let parents = BTreeSet::from_iter(relations.iter().flat_map(|child| &child.parents).copied());
+    let (mut found, mut columns) = (Vec::with_capacity(relations.len()), BTreeMap::new());
+    for batch in relations.chunks(TABLES_PER_COLUMN_QUERY) {
+        let rows = read_batch_columns(session, batch).await?;
+        let values = sequence_values(session, &rows, &unreadable).await?;
+        columns.append(&mut group_by_relation(rows, |column| column.relation));
+        notes.extend(migration_notes(batch, &columns, &names, flatten));
+        for relation in batch {
+            let columns = columns.get(&relation.oid).map_or(&[][..], Vec::as_slice);
+            let constraints = constraints.remove(&relation.oid).unwrap_or_default();
+            let parents = relation.parents.iter().filter_map(|oid| names.get(oid));
+            let parts = TableCatalogRows {
+                relation,
+                columns,
+                constraints: &constraints,
+                parents: parents.map(String::as_str).collect(),
+                version_num: session.server.version_num,
+            };
+            let mut table = build_table(&parts, &enum_values, default_schema);
+            if flatten {
+                table
+                    .foreign_keys
+                    .retain(|key| native_ddl::is_enforced(key, &relation.sql, notes));
             }
+            set_estimates(&mut table, relation, flatten);
+            table.auto_increment = next_auto_increment(columns, &values);
+            table.indexes = valid_indexes(indexes.remove(&relation.oid).unwrap_or_default(), notes);
+            found.push(CatalogTable {
+                oid: relation.oid,
+                unlogged: relation.unlogged && !relation.root,
+                table,
+            });
         }
-        found.push(CatalogTable {
-            oid: relation.oid,
-            unlogged: relation.unlogged && !relation.root,
-            table,
-        });
+        columns.retain(|oid, _| parents.contains(oid));
     }
     Ok(found)
+}
+
+async fn read_batch_columns(
+    session: &mut PgSession,
+    batch: &[RelationRow],
+) -> Result<Vec<ColumnRow>> {
+    let oids = Vec::from_iter(batch.iter().map(|relation| format!("'{}'", relation.oid)));
+    let mut columns: Vec<ColumnRow> =
+        query_as(session, &table_queries::columns_query(&oids.join(", "))).await?;
+    if columns.iter().any(ColumnRow::is_money) {
+        let digits = read_money_scale(session).await?;
+        let money = columns.iter_mut().filter(|column| column.is_money());
+        money.for_each(|column| column.typmod = digits.into());
+    }
+    Ok(columns)
+}
+
+/// Returns a table's valid indexes, and adds a note for each invalid one.
+fn valid_indexes(mut rows: Vec<IndexRow>, notes: &mut Vec<String>) -> Vec<Index> {
+    for index in rows.extract_if(.., |index| !index.valid) {
+        notes.push(format!(
+            "index {} is invalid: invalid indexes are not migrated",
+            index.sql
+        ));
+    }
+    let mut indexes: Vec<Index> = rows.into_iter().map(build_index).collect();
+    indexes.shrink_to_fit();
+    indexes
 }
 
 /// Describes the table properties that will differ on the target. See [`read_tables`] for `flatten`.
@@ -157,7 +178,10 @@ fn migration_notes(
                 .filter(|r| r.root && !r.partition)
                 .map(partitioning_note),
         );
-        let all = columns.values().flatten();
+        let all = relations
+            .iter()
+            .filter_map(|relation| columns.get(&relation.oid))
+            .flatten();
         notes.extend(all.filter_map(|column| increment_note(column, names)));
     } else {
         notes.extend(
@@ -256,7 +280,7 @@ pub async fn read_columns(session: &mut PgSession, relation: &str) -> Result<Vec
         "to_regclass({})",
         crate::connection::quote::quote_literal(relation)
     );
-    query_as(session, &table_queries::columns_query(Some(&relation))).await
+    query_as(session, &table_queries::columns_query(&relation)).await
 }
 
 /// Reads the next value of each table's first serial or identity column. Implements
