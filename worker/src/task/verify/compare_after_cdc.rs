@@ -20,7 +20,9 @@ use connector_base::shared::fault_injection;
 use connector_base::{Error, Result};
 
 use super::in_flight_changes::{self, AppliedState};
-use super::range_comparison::{RangeComparer, describe_differences};
+use super::range_comparison::FirstPass;
+use super::row_samples::RowSamples;
+use super::table_split;
 use super::range_hashing::RangeReader;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::{unlogged_cascades, update_plans};
@@ -49,6 +51,13 @@ pub async fn run(
         Error::permanent(Code::Internal, what)
     };
     let table = tables.get(no.0 as usize).cloned().ok_or_else(missing)?;
+    // A cutover verifies only small tables.
+    if part.is_none()
+        && !writes_blocked
+        && let Some(split) = table_split::split_large_table(ctx, &table).await?
+    {
+        return Ok(TaskResult::Cut(split));
+    }
     let suspended = checkpoint.apart.aside.keys();
     let applied_state = AppliedState {
         at,
@@ -57,7 +66,28 @@ pub async fn run(
     };
     let (columns, ranges) = part.map_or_else(Default::default, |part| (part.columns, part.ranges));
     let range = RangeReader::new(ctx, table, columns, ranges, None)?;
-    let mut comparison = match RangeComparer::begin(&range).await {
+    let compared = compare(&range, no, &applied_state, writes_blocked).await?;
+    Ok(TaskResult::Compared(compared))
+}
+
+async fn first_pass(range: &RangeReader<'_>, at: &StartPosition) -> Result<FirstPass> {
+    // One write makes the checksums of a slice differ, and each costs a scan of the whole table.
+    if range.is_hash_slice()
+        && range.ctx.source()?.followable()?.log_end().await?.order > at.position.order
+    {
+        return FirstPass::read_rows(range).await;
+    }
+    FirstPass::run(range).await
+}
+
+async fn compare(
+    range: &RangeReader<'_>,
+    no: TableNo,
+    applied_state: &AppliedState<'_>,
+    writes_blocked: bool,
+) -> Result<CompareResult> {
+    let ctx = range.ctx;
+    let pass = match first_pass(range, &applied_state.at).await {
         Err(error) if error.failure.code == Code::SourceFailed && !writes_blocked => {
             return Err(schema_drift::explain_table_error(ctx, &range.table, error, false).await);
         }
@@ -65,15 +95,16 @@ pub async fn run(
     };
     fault_injection::point(Fault::VerifyMidway).await?;
     let mut compared = CompareResult {
-        at_source: comparison.summary.at_source,
-        at_target: comparison.summary.at_target,
+        at_source: pass.at_source,
+        at_target: pass.at_target,
         ..CompareResult::default()
     };
     let mut listed: Vec<RowMismatch> = Vec::new();
-    while let Some(mut mismatches) = comparison.next_unconfirmed().await? {
+    let mut chunks = pass.mismatches.chunks();
+    while let Some(mut mismatches) = chunks.next().await? {
         // During a cutover, the CDC task is still running and is using the change log.
         if !writes_blocked {
-            in_flight_changes::mark_in_flight(ctx, &applied_state, no, &mut mismatches).await?;
+            in_flight_changes::mark_in_flight(ctx, applied_state, no, &mut mismatches).await?;
         }
         compared.counts.merge(&count_mismatches(&mismatches));
 
@@ -86,7 +117,7 @@ pub async fn run(
         );
     }
     match (compared.counts.differing(), compared.counts.in_flight) {
-        // Any rows that differed at first were equal on the second read.
+        // At most the representation of values differs.
         (0, 0) => compared.at_source = compared.at_target,
         (0, _) => compared.written_since = true,
         _ => {
@@ -94,8 +125,8 @@ pub async fn run(
             compared.missed = cascades.missed(&applied_state.tables, no);
         }
     }
-    compared.listed = describe_differences(&range, &listed).await?;
-    Ok(TaskResult::Compared(compared))
+    compared.listed = RowSamples::new(&listed).describe(range, &listed).await?;
+    Ok(compared)
 }
 
 fn is_real_difference(mismatch: &RowMismatch) -> bool {

@@ -2,6 +2,10 @@
 //! ledger) and repair differences.
 
 pub(super) mod compare_after_cdc;
+mod hash_spool;
+mod mismatch_list;
+mod row_samples;
+mod table_split;
 mod in_flight_changes;
 pub(super) mod lost_commits;
 pub(super) mod range_comparison;

@@ -47,13 +47,9 @@ async fn check(
         MonitoredSide::Target => (ctx.target()?, WaitOn::Target, "target"),
     };
     let (name, started) = (request.table.full_name(), Instant::now());
-    let full_scan = ReadRequest {
-        ranges: Vec::new(),
-        ..request.clone()
-    };
     let counted = ctx
         .meter
-        .timed(wait, connector.count_rows(full_scan))
+        .timed(wait, connector.count_table(request.clone()))
         .await?;
     if counted.is_some_and(|rows| rows != rows_read)
         && let Some(coverage) = ctx

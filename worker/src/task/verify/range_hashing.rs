@@ -1,7 +1,6 @@
 //! Reads and hashes one key range of a table on the source or the target. A read succeeds only if
 //! it returns as many rows as the server counts in the same transaction.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -12,9 +11,8 @@ use common::row::digest::Digest;
 use common::schema::{CellForm, Engine, KeyBound, KeyRange};
 use common::spec::job::JobPurpose;
 use common::throttle::MonitoredSide;
-use common::verify::RowDifference;
 use common::verify::checksum::{CellEncoding, RowChecksummer, RowHashes, cell_encoding};
-use common::verify::row_diff::{self, RowMismatch, RowPreview};
+use common::verify::split;
 use connector_base::{Error, MemoryReservation, ReadRequest, Result, SourceReader};
 use tokio::time::Instant;
 
@@ -62,16 +60,8 @@ impl<'a> RangeReader<'a> {
         folder.holding(&self.table.held())
     }
 
-    /// Returns a rough estimate of the number of rows on one side, for choosing the number of
-    /// buckets.
-    pub fn rows_estimate(&self) -> u64 {
-        if self.ranges.is_empty() {
-            // Assume the maximum for a whole table, because its statistics may be stale or missing.
-            u64::MAX
-        } else {
-            // A range holds a few megabytes.
-            256 << 10
-        }
+    pub fn is_hash_slice(&self) -> bool {
+        split::is_hash_split(&self.table, &self.columns)
     }
 
     /// Estimates the size of `rows` rows in bytes from the source's statistics.
@@ -81,14 +71,19 @@ impl<'a> RangeReader<'a> {
     }
 
     fn request(&self, end: MonitoredSide) -> ReadRequest {
-        match end {
+        let mut request = match end {
             MonitoredSide::Source => {
                 ReadRequest::source(&self.table, self.columns.clone(), self.ranges.clone())
             }
             MonitoredSide::Target => {
                 target_read_request(self.ctx, &self.table, &self.columns, &self.ranges)
             }
+        };
+        let spec = &self.ctx.job.spec;
+        if let Some(slices) = split::slice_conditions(spec, &self.table, end, &self.columns, &self.ranges) {
+            (request.key, request.ranges) = (vec![split::CONDITION_KEY.to_owned()], slices);
         }
+        request
     }
 
     /// Opens a reader on one side. The number of source rows that the job's filter excludes is
@@ -151,13 +146,14 @@ impl<'a> RangeReader<'a> {
         Err(Error::permanent(Code::RowCountMismatch, what))
     }
 
-    /// Passes all rows of one side to `visit` in batches, subject to throttling.
-    pub async fn for_each_batch(
+    /// Passes the hashes and cells of every row of one side to `visit`, subject to throttling.
+    pub async fn for_each_row(
         &self,
         end: MonitoredSide,
-        visit: impl FnMut(&RowBatch),
+        mut visit: impl FnMut(RowHashes, &[Option<&[u8]>]),
     ) -> Result<()> {
-        let read = self.read(end, visit).await;
+        let mut hasher = self.hasher();
+        let read = self.read(end, |batch| hasher.each(batch, &mut visit)).await;
         match end {
             MonitoredSide::Source => read,
             MonitoredSide::Target => read.map_err(Error::of_target),
@@ -188,17 +184,6 @@ impl<'a> RangeReader<'a> {
         }
     }
 
-    /// Passes the hashes of every row of one side to `visit`.
-    pub async fn for_each_hash(
-        &self,
-        end: MonitoredSide,
-        mut visit: impl FnMut(RowHashes),
-    ) -> Result<()> {
-        let mut folder = self.hasher();
-        self.for_each_batch(end, |batch| folder.each(batch, |row, _| visit(row)))
-            .await
-    }
-
     /// Fails if a batch has a different number of columns than the plan, which would misalign all
     /// values.
     fn check_width(&self, batch: &RowBatch) -> Result<()> {
@@ -209,38 +194,6 @@ impl<'a> RangeReader<'a> {
         let found = batch.columns();
         let what = format!("the reader returned {found} columns, but the plan has {columns}");
         Err(Error::permanent(Code::Internal, what))
-    }
-
-    /// Reads one row for each differing key from one side, for display. If several rows share a
-    /// key, any one is returned, because the unmatched one cannot be identified.
-    pub async fn read_display_rows(
-        &self,
-        side: MonitoredSide,
-        mismatches: &[RowMismatch],
-    ) -> Result<BTreeMap<u128, RowPreview>> {
-        let keys: BTreeSet<u128> = mismatches.iter().map(|mismatch| mismatch.key).collect();
-        let (mut hasher, formatter) = (self.hasher(), self.hasher());
-        let mut found = BTreeMap::new();
-        self.for_each_batch(side, |batch| {
-            hasher.each(batch, |row, cells| {
-                if keys.contains(&row.key) {
-                    let shown = || RowPreview::of(&formatter, self.table.rows(), cells);
-                    found.entry(row.key).or_insert_with(shown);
-                }
-            });
-        })
-        .await?;
-        Ok(found)
-    }
-
-    pub fn describe_difference(
-        &self,
-        mismatch: RowMismatch,
-        source: Option<&RowPreview>,
-        target: Option<&RowPreview>,
-    ) -> RowDifference {
-        let (folder, rows) = (self.hasher(), self.table.rows());
-        row_diff::describe_mismatch(mismatch, &folder, rows, source, target)
     }
 
     /// Returns the range's checksum if both servers can compute it themselves and their results are
@@ -309,8 +262,10 @@ pub(crate) fn target_read_request(
     let mut request = ReadRequest::target(table);
     let names = columns.iter().map(|name| target_name(table, name));
     request.key = names.collect();
-    let bound =
-        |bound: &KeyBound| KeyBound(bound.0.iter().map(|b| convert_bound(b, engines)).collect());
+    let convert = |(column, literal): (&String, &String)| {
+        split::translate_bound(spec, table, column, literal).unwrap_or_else(|| convert_bound(literal, engines))
+    };
+    let bound = |bound: &KeyBound| KeyBound(columns.iter().zip(&bound.0).map(convert).collect());
     let range = |range: &KeyRange| KeyRange {
         from: range.from.as_ref().map(bound),
         until: range.until.as_ref().map(bound),
@@ -320,7 +275,7 @@ pub(crate) fn target_read_request(
 }
 
 /// Converts a source key bound to the target's notation, which for SQLite starts with the storage
-/// class. Between different engines, bounds are always integers.
+/// class. Between different engines, the bound must be an integer.
 fn convert_bound(bound: &str, (source, target): (Option<Engine>, Option<Engine>)) -> String {
     let classed = |engine| cell_encoding(engine, CellForm::Native) == CellEncoding::Classed;
     match (classed(source), classed(target)) {

@@ -8,124 +8,153 @@
 //! matches either source read. It differs only if both source reads agree and two consecutive
 //! rounds give the same result. The difference then holds as of that log position.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use common::base::id::JobUid;
 use common::base::limits::{POSITION_WAIT_MS, RECHECK_DELAY_MS, RECHECK_ROUNDS};
 use common::spec::job::JobPurpose;
-use common::throttle::MonitoredSide;
 use common::verify::DifferenceKind;
-use common::verify::row_diff::{RowMismatch, RowMultiset, classify_key, key_fingerprint};
+use common::verify::checksum::RowHashes;
+use common::verify::row_diff::{RowMismatch, classify_key, key_fingerprint};
 use connector_base::Result;
 use tokio::time::{Instant, sleep};
 
+use super::hash_spool::HashSpool;
+use super::mismatch_list::{MismatchList, rows_with_key};
 use super::range_hashing::RangeReader;
+use super::row_samples::{RowSamples, SideSample};
+
+/// The fingerprint of a row for which no earlier read counts.
+const NO_FINGERPRINT: u128 = 0;
+
+/// The progress of a recheck.
+#[derive(Default)]
+struct Recheck {
+    /// The key hash of each undecided row, in order, with its fingerprint at the previous read.
+    open: HashSpool,
+    settled: MismatchList,
+}
 
 /// Rechecks the rows and returns the confirmed differences and the rows that are still in flight.
+/// `source_rows` are the sorted hashes from the read that found the mismatches.
 pub async fn recheck_rows(
     range: &RangeReader<'_>,
-    mismatches: Vec<RowMismatch>,
-) -> Result<Vec<RowMismatch>> {
-    let representation = |mismatch: &&RowMismatch| mismatch.class == DifferenceKind::Representation;
-    let mut settled: Vec<RowMismatch> = mismatches.iter().filter(representation).copied().collect();
+    mismatches: MismatchList,
+    source_rows: HashSpool,
+    samples: &mut RowSamples,
+) -> Result<MismatchList> {
     let following = match &range.ctx.job.spec.purpose {
-        JobPurpose::Verify(options) => options.following.clone(),
+        JobPurpose::Verify(options) => options.following.as_ref(),
         _ => None,
     };
-    // Each row's state at the previous read. With CDC, the first read does not count, because the
-    // target may have lagged.
-    let mut open: BTreeMap<u128, Option<u128>> = { mismatches.iter() }
-        .filter(|mismatch| !representation(mismatch))
-        .map(|mismatch| (mismatch.key, following.is_none().then_some(mismatch.state)))
-        .collect();
+    let mut recheck = Recheck::new(mismatches, following.is_some()).await?;
+    let delay = Duration::from_millis(RECHECK_DELAY_MS);
+    let mut latest_source = following.map(|_| source_rows);
     for round in 0..RECHECK_ROUNDS {
-        if open.is_empty() {
+        if recheck.open.is_empty() {
             break;
         }
         if round > 0 {
-            sleep(Duration::from_millis(RECHECK_DELAY_MS)).await;
+            sleep(delay).await;
         }
-        // The target lags too far behind for a meaningful comparison.
-        let Some(seen) = read_both_sides(range, following.as_ref(), &open).await? else {
-            break;
+        let Some(job) = following else {
+            let (source, target) = tokio::try_join!(
+                recheck.read(range, &mut samples.source),
+                recheck.read(range, &mut samples.target)
+            )?;
+            recheck.decide([&source, &target, &source]).await?;
+            continue;
         };
-        open.retain(|key, last| {
-            let [before, target, after] = [0, 1, 2].map(|at| seen.rows(at, *key));
+        let before = match latest_source.take() {
+            Some(rows) => rows,
+            None => recheck.read(range, &mut samples.source).await?,
+        };
+        if !wait_for_catch_up(range, job).await? {
+            // The target lags too far behind for a meaningful comparison.
+            break;
+        }
+        let target = recheck.read(range, &mut samples.target).await?;
+        if recheck.all_match(&before, &target).await? {
+            return recheck.settled.into_sorted().await;
+        }
+        let started = Instant::now();
+        let after = recheck.read(range, &mut samples.source).await?;
+        recheck.decide([&before, &target, &after]).await?;
+        // A read that takes longer than the delay is not worth repeating after it.
+        latest_source = (started.elapsed() > delay).then_some(after);
+    }
+    let mut open = recheck.open.cursor();
+    while let Some([key, ..]) = open.next().await? {
+        recheck.settled.extend([RowMismatch {
+            class: DifferenceKind::InFlight,
+            key,
+            copies: 1,
+            state: 0,
+        }]);
+    }
+    recheck.settled.into_sorted().await
+}
+
+impl Recheck {
+    async fn new(mismatches: MismatchList, has_cdc: bool) -> Result<Recheck> {
+        let (mut recheck, mut chunks) = (Recheck::default(), mismatches.chunks());
+        while let Some(mut chunk) = chunks.next().await? {
+            chunk.dedup_by_key(|mismatch| mismatch.key);
+            for mismatch in chunk {
+                if mismatch.class == DifferenceKind::Representation {
+                    recheck.settled.extend([mismatch]);
+                } else {
+                    // With CDC, the first read does not count, because the target may have lagged.
+                    let state = if has_cdc { NO_FINGERPRINT } else { mismatch.state };
+                    recheck.open.push([mismatch.key, state, state]);
+                }
+            }
+        }
+        Ok(recheck)
+    }
+
+    /// Reads one side and returns the sorted hashes of at least the undecided rows.
+    async fn read(&self, range: &RangeReader<'_>, side: &mut SideSample) -> Result<HashSpool> {
+        let (filter, mut rows) = (self.open.key_filter().await?, HashSpool::default());
+        let keep = |row: RowHashes| {
+            if filter.may_contain(row.key) {
+                rows.push([row.key, row.row, row.row]);
+            }
+        };
+        side.read(range, keep).await?;
+        rows.into_sorted(|_| true).await
+    }
+
+    async fn all_match(&self, source: &HashSpool, target: &HashSpool) -> Result<bool> {
+        let (mut open, mut source, mut target) = (self.open.cursor(), source.cursor(), target.cursor());
+        while let Some([key, ..]) = open.next().await? {
+            if rows_with_key(&mut source, key).await?.0 != rows_with_key(&mut target, key).await?.0 {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Decides rows by the reads of one round: source, target, and source again.
+    async fn decide(&mut self, reads: [&HashSpool; 3]) -> Result<()> {
+        let undecided = std::mem::take(&mut self.open);
+        let (mut open, mut reads) = (undecided.cursor(), reads.map(HashSpool::cursor));
+        while let Some([key, previous, _]) = open.next().await? {
+            let (before, _) = rows_with_key(&mut reads[0], key).await?;
+            let (target, _) = rows_with_key(&mut reads[1], key).await?;
+            let (after, _) = rows_with_key(&mut reads[2], key).await?;
             if before == target || target == after {
-                return false;
+                continue;
             }
             let now = key_fingerprint(&before, &target);
-            if before == after && *last == Some(now) {
-                settled.extend(classify_key(*key, &before, &target));
-                return false;
+            if before == after && previous == now {
+                self.settled.extend(classify_key(key, &before, &target));
+            } else {
+                self.open.push([key, now, now]);
             }
-            *last = Some(now);
-            true
-        });
-    }
-    settled.extend(open.keys().map(|key| RowMismatch {
-        class: DifferenceKind::InFlight,
-        key: *key,
-        copies: 1,
-        state: 0,
-    }));
-    Ok(settled)
-}
-
-/// Sorted (key hash, row hash) pairs from the reads of one round: source, target, and source again.
-/// Without CDC, the first read also serves as the third.
-struct RecheckReads(Vec<Vec<(u128, u128)>>);
-
-impl RecheckReads {
-    fn rows(&self, at: usize, key: u128) -> RowMultiset {
-        let rows = self.0.get(at).unwrap_or(&self.0[0]);
-        let first = rows.partition_point(|row| row.0 < key);
-        let mut found = RowMultiset::new();
-        for (_, row) in rows[first..].iter().take_while(|row| row.0 == key) {
-            *found.entry(*row).or_default() += 1;
         }
-        found
+        Ok(())
     }
-}
-
-/// Reads the unresolved rows from both sides. Returns `None` if the target did not catch up in
-/// time.
-async fn read_both_sides(
-    range: &RangeReader<'_>,
-    following: Option<&JobUid>,
-    open: &BTreeMap<u128, Option<u128>>,
-) -> Result<Option<RecheckReads>> {
-    let Some(job) = following else {
-        let (source, target) = tokio::try_join!(
-            read_row_hashes(range, MonitoredSide::Source, open),
-            read_row_hashes(range, MonitoredSide::Target, open)
-        )?;
-        return Ok(Some(RecheckReads(vec![source, target])));
-    };
-    let before = read_row_hashes(range, MonitoredSide::Source, open).await?;
-    if !wait_for_catch_up(range, job).await? {
-        return Ok(None);
-    }
-    let target = read_row_hashes(range, MonitoredSide::Target, open).await?;
-    let after = read_row_hashes(range, MonitoredSide::Source, open).await?;
-    Ok(Some(RecheckReads(vec![before, target, after])))
-}
-
-async fn read_row_hashes(
-    range: &RangeReader<'_>,
-    end: MonitoredSide,
-    open: &BTreeMap<u128, Option<u128>>,
-) -> Result<Vec<(u128, u128)>> {
-    let mut found = Vec::new();
-    let keep = |row: common::verify::checksum::RowHashes| {
-        if open.contains_key(&row.key) {
-            found.push((row.key, row.row));
-        }
-    };
-    range.for_each_hash(end, keep).await?;
-    found.sort_unstable();
-    Ok(found)
 }
 
 /// Waits until the target's checkpoint reaches the current end of the source's change log. Returns

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use common::base::id::{PartitionNo, TableNo};
-use common::base::limits;
 use common::engine::archive::PARTITION_INDEX_KEY;
 use common::plan::{PartitionSpec, TablePlan};
 use common::protocol::task::{self, TargetRangeScan, TaskResult};
@@ -14,6 +13,7 @@ use common::throttle::MonitoredSide;
 use connector_base::{Error, MemoryReservation, ReadRequest, Result};
 
 use super::range_hashing::target_read_request;
+use super::table_split::limit_bounds;
 use super::throttled_range_reader::RangeScan;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -75,8 +75,7 @@ pub async fn run(
     Ok(TaskResult::Digested(digest))
 }
 
-/// Samples bounds that split the target table into about `parts` ranges. Their number and size are
-/// limited, because they are stored in the Raft log.
+/// Samples bounds that split the target table into about `parts` ranges.
 async fn sample_target_bounds(
     ctx: &TaskContext,
     table: &TablePlan,
@@ -92,11 +91,7 @@ async fn sample_target_bounds(
         .meter
         .timed(WaitOn::Target, target.sample_target(schema, parts))
         .await?;
-    while found.bounds.len() >= limits::VERIFY_PARTS_MAX as usize
-        || found.bounds.bytes() > limits::VERIFY_BOUNDS_BYTES_MAX
-    {
-        found.bounds.halve();
-    }
+    limit_bounds(&mut found);
     Ok(found)
 }
 

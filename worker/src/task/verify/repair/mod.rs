@@ -1,23 +1,26 @@
 //! Repairs one key range of a target table to match the source, then compares it again.
 //!
-//! Differences are found in chunks, as in a verify job. In each chunk, extra and differing rows are
-//! deleted before source rows are inserted, so a unique value can move between rows. Writes use the
+//! Differences are found as in a verify job and repaired in chunks. In each chunk, extra and
+//! differing rows are deleted before source rows are inserted, so a unique value can move between rows. Writes use the
 //! CDC applier, which is fenced and checks every row count. An interrupted repair can be repeated
 //! safely.
 
 mod row_writer;
+mod staged_rows;
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
-use common::base::limits::DIFFERENCES_PER_RANGE;
+use common::throttle::MonitoredSide;
 use common::protocol::task::TaskResult;
 use common::spec::job::JobPurpose;
 use common::verify::row_diff::RowMismatch;
-use common::verify::{DifferenceKind, RangeResult, RepairOptions, RepairResult, TableRange};
+use common::verify::{DifferenceKind, RepairOptions, RepairResult, TableRange};
 use connector_base::{Error, Result};
 
 use self::row_writer::{RepairOperation, RepairWriter};
-use super::range_comparison::{self, RangeComparer};
+use self::staged_rows::StagedRows;
+use super::mismatch_list::MismatchList;
+use super::range_comparison::compare_range;
 use super::range_hashing::RangeReader;
 use crate::runtime::work_unit_context::TaskContext;
 
@@ -32,49 +35,23 @@ pub async fn run(
     };
     let no = find_table_number(ctx, &spec.table)?;
     let range = RangeReader::new(ctx, ctx.table(no)?, spec.columns, spec.ranges, None)?;
-    let mut repaired = RepairResult::default();
-    let mut listed = Vec::new();
-    let mut work: Option<RepairWriter<'_, '_>> = None;
-    let mut comparison = RangeComparer::begin(&range).await?;
-    while let Some(mismatches) = comparison.next().await? {
-        let to_repair: Vec<RowMismatch> = { mismatches.iter() }
-            .filter(|mismatch| should_repair(mismatch, options, &spec.keys))
-            .copied()
-            .collect();
-        count_repairs(&mut repaired, &to_repair);
-        let remaining = DIFFERENCES_PER_RANGE - listed.len();
-        listed.extend(mismatches.into_iter().take(remaining));
-        if options.dry_run || to_repair.is_empty() {
-            continue;
-        }
-        let open = match work.take() {
-            Some(open) => open,
-            None => RepairWriter::open(&range, no, number).await?,
-        };
-        repair_chunk(work.insert(open), &to_repair).await?;
+    let (mut left, mismatches) = compare_range(&range).await?;
+    let (mut selected, mut chunks) = (MismatchList::default(), mismatches.chunks());
+    while let Some(mut chunk) = chunks.next().await? {
+        chunk.retain(|mismatch| should_repair(mismatch, options, &spec.keys));
+        selected.extend(chunk);
     }
-    let was_repaired = work.is_some();
-    drop(work);
-    repaired.left = if was_repaired {
-        range_comparison::compare_range(&range).await?
-    } else {
-        RangeResult {
-            listed: range_comparison::describe_differences(&range, &listed).await?,
-            ..comparison.summary
-        }
-    };
-    Ok(TaskResult::Repaired(Box::new(repaired)))
-}
-
-fn count_repairs(repaired: &mut RepairResult, mismatches: &[RowMismatch]) {
-    for mismatch in mismatches {
-        match mismatch.class {
-            DifferenceKind::Missing => repaired.inserted += mismatch.copies,
-            DifferenceKind::Different => repaired.updated += mismatch.copies,
-            DifferenceKind::Extra => repaired.deleted += mismatch.copies,
-            DifferenceKind::Representation | DifferenceKind::InFlight => {}
-        }
+    if !options.dry_run && selected.counts.differing() > 0 {
+        let writer = RepairWriter::open(&range, no, number).await?;
+        repair_rows(&range, writer, &selected).await?;
+        (left, _) = compare_range(&range).await?;
     }
+    Ok(TaskResult::Repaired(Box::new(RepairResult {
+        inserted: selected.counts.missing,
+        updated: selected.counts.different,
+        deleted: selected.counts.extra,
+        left,
+    })))
 }
 
 fn find_table_number(ctx: &TaskContext, name: &str) -> Result<TableNo> {
@@ -97,17 +74,25 @@ fn should_repair(mismatch: &RowMismatch, options: &RepairOptions, keys: &[String
     by_class && (keys.is_empty() || keys.contains(&format!("{:032x}", mismatch.key)))
 }
 
-async fn repair_chunk(writer: &mut RepairWriter<'_, '_>, mismatches: &[RowMismatch]) -> Result<()> {
-    let with_class = |classes: &'static [DifferenceKind]| {
-        mismatches
-            .iter()
-            .filter(move |mismatch| classes.contains(&mismatch.class))
-    };
-    let deletes = with_class(&[DifferenceKind::Extra, DifferenceKind::Different]);
-    writer.run(RepairOperation::Delete, deletes).await?;
-    let inserts = with_class(&[DifferenceKind::Missing, DifferenceKind::Different]);
-    writer.run(RepairOperation::Insert, inserts).await?;
-    writer.commit().await?;
-    writer.throttle().await;
+/// Both reads finish before any write, because an SQLite reader would block the commit.
+async fn repair_rows(
+    range: &RangeReader<'_>,
+    mut writer: RepairWriter<'_, '_>,
+    mismatches: &MismatchList,
+) -> Result<()> {
+    let (filter, counts) = (mismatches.key_filter().await?, mismatches.counts);
+    let filter_for = |rows: u64| (rows + counts.different > 0).then_some(&filter);
+    let ((mut old_rows, old_index), (mut new_rows, new_index)) = tokio::try_join!(
+        StagedRows::read(range, MonitoredSide::Target, filter_for(counts.extra)),
+        StagedRows::read(range, MonitoredSide::Source, filter_for(counts.missing))
+    )?;
+    let (mut old_index, mut new_index) = (old_index.cursor(), new_index.cursor());
+    let mut chunks = mismatches.chunks();
+    while let Some(chunk) = chunks.next().await? {
+        writer.run(RepairOperation::Delete, &chunk, &mut old_rows, &mut old_index).await?;
+        writer.run(RepairOperation::Insert, &chunk, &mut new_rows, &mut new_index).await?;
+        writer.commit().await?;
+        writer.throttle().await;
+    }
     Ok(())
 }

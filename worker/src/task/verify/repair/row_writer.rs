@@ -1,21 +1,21 @@
-//! Deletes and inserts the rows of a repair. Rows are selected by key hash and read a bounded
-//! number of bytes at a time.
+//! Deletes and inserts the rows of a repair.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
-use common::base::limits::{REPAIR_BYTES, REPAIR_ROWS};
+use common::base::limits::REPAIR_ROWS;
 use common::cdc::net_changes::NetChanges;
 use common::protocol::lease::WorkUnit;
 use common::row::batch::RowBatch;
 use common::throttle::MonitoredSide;
-use common::verify::checksum::RowHashes;
+use common::verify::DifferenceKind;
 use common::verify::row_diff::RowMismatch;
 use connector_base::{ApplierRequest, Error, Result, TargetApplier};
 use tokio::time::Instant;
 
+use super::staged_rows::StagedRows;
+use crate::task::verify::hash_spool::{HashSpool, SpoolCursor};
 use crate::task::verify::range_hashing::RangeReader;
 
 /// The operation that a repair applies to rows.
@@ -73,29 +73,44 @@ impl<'a, 'b> RepairWriter<'a, 'b> {
         })
     }
 
-    /// Deletes or inserts the given rows. Each read finishes before any write, because an SQLite
-    /// reader would block the commit.
+    /// Deletes or inserts the staged rows that `mismatches` call for, in the order in which they were
+    /// read. A row that was deleted before it could be staged is left to the next comparison.
     pub async fn run(
         &mut self,
         kind: RepairOperation,
-        mismatches: impl Iterator<Item = &RowMismatch>,
+        mismatches: &[RowMismatch],
+        rows: &mut StagedRows,
+        index: &mut SpoolCursor<'_>,
     ) -> Result<()> {
-        let mut remaining: BTreeMap<u128, u64> = BTreeMap::new();
+        let unaffected = match kind {
+            RepairOperation::Delete => DifferenceKind::Missing,
+            RepairOperation::Insert => DifferenceKind::Extra,
+        };
+        let mut locations = HashSpool::default();
         for mismatch in mismatches {
-            *remaining.entry(mismatch.key).or_default() += mismatch.copies;
-        }
-        while !remaining.is_empty() {
-            let found = read_wanted_rows(self.range, kind, &mut remaining).await?;
-            if found.is_empty() {
-                // The rows were deleted meanwhile. The next comparison reports any remaining
-                // differences.
-                break;
+            if mismatch.class == unaffected {
+                continue;
             }
-            for batch in found {
-                self.apply(kind, batch).await?;
+            for _ in 0..mismatch.copies {
+                if let Some([_, offset, length]) = index.next_with_key(mismatch.key).await? {
+                    locations.push([offset, length, length]);
+                }
             }
         }
-        Ok(())
+        let locations = locations.into_sorted(|_| true).await?;
+        let mut locations = locations.cursor();
+        loop {
+            let mut batch = RowBatch::new(rows.columns);
+            while !batch.is_full()
+                && let Some([offset, length, _]) = locations.next().await?
+            {
+                rows.append_to(&mut batch, offset, length)?;
+            }
+            if batch.is_empty() {
+                return Ok(());
+            }
+            self.apply(kind, batch).await?;
+        }
     }
 
     async fn apply(&mut self, kind: RepairOperation, batch: RowBatch) -> Result<()> {
@@ -144,56 +159,4 @@ impl<'a, 'b> RepairWriter<'a, 'b> {
         let sides = [MonitoredSide::Target];
         self.range.ctx.wait_for_throttle(worked, &sides, size).await;
     }
-}
-
-/// Reads the wanted number of rows for each key hash, up to a byte limit, and removes them from
-/// `remaining`.
-async fn read_wanted_rows(
-    range: &RangeReader<'_>,
-    kind: RepairOperation,
-    remaining: &mut BTreeMap<u128, u64>,
-) -> Result<Vec<RowBatch>> {
-    let mut hasher = range.hasher();
-    let columns: Vec<usize> = match (kind, hasher.key_places()) {
-        (RepairOperation::Insert, _) | (RepairOperation::Delete, []) => {
-            (0..hasher.width()).collect()
-        }
-        (RepairOperation::Delete, key) => key.to_vec(),
-    };
-    let side = match kind {
-        RepairOperation::Delete => MonitoredSide::Target,
-        RepairOperation::Insert => MonitoredSide::Source,
-    };
-    let mut found = Vec::new();
-    let mut pending = RowBatch::new(columns.len());
-    let mut bytes = 0;
-    let mut keep = |row: RowHashes, cells: &[Option<&[u8]>]| {
-        let Some(copies) = remaining.get_mut(&row.key).filter(|_| bytes < REPAIR_BYTES) else {
-            return;
-        };
-        *copies -= 1;
-        if *copies == 0 {
-            remaining.remove(&row.key);
-        }
-        for at in &columns {
-            match cells[*at] {
-                Some(cell) => pending.push(cell),
-                None => pending.push_null(),
-            }
-        }
-        if pending.is_full() {
-            bytes += pending.bytes();
-            found.push(std::mem::replace(
-                &mut pending,
-                RowBatch::new(columns.len()),
-            ));
-        }
-    };
-    range
-        .for_each_batch(side, |batch| hasher.each(batch, &mut keep))
-        .await?;
-    if !pending.is_empty() {
-        found.push(pending);
-    }
-    Ok(found)
 }

@@ -1,0 +1,94 @@
+//! Reads the rows that a repair deletes or inserts, in one pass, into a temporary file.
+
+use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
+
+use common::base::limits::REPAIR_BYTES;
+use common::row::batch::RowBatch;
+use common::throttle::MonitoredSide;
+use common::verify::checksum::RowHashes;
+use connector_base::Result;
+use tempfile::SpooledTempFile;
+
+use crate::task::verify::hash_spool::{HashSpool, KeyFilter, temporary_file_error};
+use crate::task::verify::range_hashing::RangeReader;
+
+/// The encoded length of a NULL cell. `limits::CELL_BYTES_MAX` keeps real lengths below it.
+const NULL: u32 = u32::MAX;
+
+/// Rows whose cells are each preceded by their length.
+pub struct StagedRows {
+    file: SpooledTempFile,
+    pub columns: usize,
+}
+
+impl StagedRows {
+    /// Stages the rows of one side that pass `filter`; none without a filter. Target rows are
+    /// reduced to their key. Also returns a sorted index of key hash, offset and length.
+    pub async fn read(
+        range: &RangeReader<'_>,
+        side: MonitoredSide,
+        filter: Option<&KeyFilter>,
+    ) -> Result<(StagedRows, HashSpool)> {
+        let hasher = range.hasher();
+        let columns: Vec<usize> = match (side, hasher.key_places()) {
+            (MonitoredSide::Source, _) | (_, []) => (0..hasher.width()).collect(),
+            (_, key) => key.to_vec(),
+        };
+        let mut file = BufWriter::new(SpooledTempFile::new(REPAIR_BYTES / 2));
+        let (mut index, mut end): (_, io::Result<u128>) = (HashSpool::default(), Ok(0));
+        if let Some(filter) = filter {
+            let stage = |row: RowHashes, cells: &[Option<&[u8]>]| {
+                if let Ok(offset) = end
+                    && filter.may_contain(row.key)
+                {
+                    end = write_row(&mut file, columns.iter().map(|at| cells[*at])).map(|length| {
+                        index.push([row.key, offset, length]);
+                        offset + length
+                    });
+                }
+            };
+            Box::pin(range.for_each_row(side, stage)).await?;
+        }
+        end.map_err(temporary_file_error)?;
+        let rows = StagedRows {
+            file: file.into_inner().map_err(temporary_file_error)?,
+            columns: columns.len(),
+        };
+        Ok((rows, index.into_sorted(|_| true).await?))
+    }
+
+    /// Appends a row that the index refers to.
+    pub fn append_to(&mut self, batch: &mut RowBatch, offset: u128, length: u128) -> Result<()> {
+        let mut row = vec![0; length as usize];
+        self.file.seek(SeekFrom::Start(offset as u64)).map_err(temporary_file_error)?;
+        self.file.read_exact(&mut row).map_err(temporary_file_error)?;
+        let mut rest = row.as_slice();
+        while let Some((length, after)) = rest.split_first_chunk() {
+            rest = after;
+            match u32::from_le_bytes(*length) {
+                NULL => batch.push_null(),
+                length => {
+                    batch.push(&rest[..length as usize]);
+                    rest = &rest[length as usize..];
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the number of bytes written.
+fn write_row<'a>(
+    file: &mut impl Write,
+    cells: impl Iterator<Item = Option<&'a [u8]>>,
+) -> io::Result<u128> {
+    let mut bytes = 0;
+    for cell in cells {
+        let length = cell.map_or(NULL, |cell| cell.len() as u32).to_le_bytes();
+        for part in [&length[..], cell.unwrap_or_default()] {
+            file.write_all(part)?;
+            bytes += part.len() as u128;
+        }
+    }
+    Ok(bytes)
+}
