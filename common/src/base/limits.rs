@@ -31,6 +31,8 @@ pub const BATCH_TABLES_MAX: usize = 64;
 /// Maximum number of buckets per table. This limits the size of the plan in the Raft log, at about
 /// 20 bytes per bound.
 pub const BUCKETS_PER_TABLE_MAX: u32 = 1 << 20;
+/// Maximum number of hash slices in which a table is compared. Each scans the whole table.
+pub const COMPARISON_SLICES_MAX: u32 = 16;
 /// Maximum number of tasks that verify one table.
 pub const VERIFY_PARTS_MAX: u32 = 1_024;
 /// Maximum total size of the key bounds sampled from the target to split the verification of one
@@ -247,8 +249,7 @@ pub const SAMPLES_AT_ONCE: usize = 4;
 /// job. All differences are counted.
 pub const DIFFERENCES_PER_RANGE: usize = 200;
 pub const DIFFERENCES_PER_JOB: usize = 2_000;
-/// Maximum number of row hashes from mismatching buckets held in memory, for source and target
-/// together. Each takes about 200 bytes.
+/// Maximum number of row hashes that a comparison sorts in memory, at 48 bytes each.
 pub const PAIRED_ROWS_MAX: u64 = 128 << 10;
 /// Maximum size of the rows that a repair buffers. The next constant limits the rows per
 /// transaction.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use super::capabilities::EngineFacts;
 use super::driver_url_conversion::{OptionTranslation, RawUrlOption};
 use super::mapping::documented_type_list::TypeEntries;
+use super::split_syntax::SplitSyntax;
 use super::type_name_parser::{ParsedTypeName, is_text_type_name};
 use crate::base::error_code::Failure;
 use crate::plan::data_loss::Loss;
@@ -199,6 +200,11 @@ pub trait Dialect: Sync {
     fn compares_bytes(&self, table: &TableSchema) -> bool {
         let _ = table;
         true
+    }
+
+    /// Returns the SQL with which a comparison selects a part of a table.
+    fn split_syntax(&self) -> Option<&dyn SplitSyntax> {
+        None
     }
 
     /// Returns whether any two databases of this engine sort the column's values in the same order.

@@ -382,7 +382,7 @@ pub fn build_plan_among(
         schema_differences: Vec::new(),
         surveyed: true,
         snapshot,
-        strategy: PlanStrategy::current(),
+        strategy: PlanStrategy::current(slots),
     }));
     check_partition_limit(heaps.split_by_pages(plan, spec, writers))
         .map(|plan| with_table_groups(plan, spec, writers))

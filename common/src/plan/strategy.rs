@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::TableNo;
+use crate::base::limits::COMPARISON_SLICES_MAX;
 
 /// How a plan's work is divided into partitions and tasks.
 ///
@@ -12,6 +13,10 @@ use crate::base::id::TableNo;
 #[serde(default)]
 #[non_exhaustive]
 pub struct PlanStrategy {
+    /// Maximum number of hash slices in which a table is compared. Without it, workers split no
+    /// comparison.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub comparison_slices: Option<u32>,
     /// Whether tables are indexed and read back during the copy, small tables share tasks, and the
     /// target is analyzed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -22,9 +27,10 @@ pub struct PlanStrategy {
 }
 
 impl PlanStrategy {
-    /// Returns the strategy of a new plan.
-    pub fn current() -> PlanStrategy {
+    /// Returns the strategy of a new plan for a cluster with `slots` slots.
+    pub fn current(slots: u32) -> PlanStrategy {
         PlanStrategy {
+            comparison_slices: Some(slots.clamp(2, COMPARISON_SLICES_MAX)),
             overlaps_phases: true,
             table_groups: Vec::new(),
         }

@@ -250,16 +250,18 @@ fn fill_in_parameters(task: &mut TaskKind, state: &State, job: &Job, worker: Wor
     match task {
         TaskKind::Inspect { slots } => *slots = state.slots(),
         TaskKind::Examine { range, spec, pace } => {
-            *spec = job.partition_spec(crate::base::id::PartitionNo(*range));
+            *spec = job.range_spec(*range);
             *pace = job.pace(state.slots());
         }
-        TaskKind::CountRows(count) => count.spec = job.coverage_spec(count.table),
+        TaskKind::CountRows(count) => count.spec = job.compared_ranges(count.table),
         TaskKind::Snapshot(task) => {
             let slots = state.worker(worker).map_or(1, |record| record.hello.slots);
             job.complete_snapshot_task(task, slots);
         }
         TaskKind::Repair { range, spec } => *spec = job.range(*range).map(Box::new),
-        TaskKind::Verify { part, spec, .. } | TaskKind::Compare { part, spec, .. } => {
+        TaskKind::Verify { part, spec, .. } | TaskKind::Compare { part, spec, .. }
+            if part.is_some() =>
+        {
             *spec = part.and_then(|part| job.spec_of(part)).map(Box::new);
         }
         _ => {}

@@ -107,7 +107,8 @@ pub enum TaskKind {
     Compare {
         table: TableNo,
         at: StartPosition,
-        /// The consecutive partitions to compare; `None` for the whole table.
+        /// The consecutive partitions to compare; `None` for the ranges in `spec`, or else the
+        /// whole table.
         #[serde(default)]
         part: Option<PartitionRun>,
         #[serde(default)]
@@ -459,7 +460,7 @@ pub enum TaskResult {
     /// The digest of the rows read, which the state machine compares with the expected one.
     Digested(Digest),
     /// Key bounds sampled on the target, before any row is verified; see
-    /// [`TargetRangeScan::Wanted`].
+    /// [`TargetRangeScan::Wanted`]. From the comparison of a whole table, the parts to compare instead.
     Cut(KeySample),
     Surveyed(SchemaCheckResult),
     /// The results of a cutover's preflight checks.

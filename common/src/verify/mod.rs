@@ -11,6 +11,7 @@ pub mod planner;
 pub mod row_diff;
 pub mod schema_diff;
 pub mod schema_drift_and_failures;
+pub mod split;
 
 use serde::{Deserialize, Serialize};
 

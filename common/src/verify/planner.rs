@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{SchemaDifference, VerifyOptions, schema_diff};
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::Pattern;
+use crate::base::limits::VERIFY_PARTS_MAX;
 use crate::plan::data_loss::{Loss, LossAcceptance};
 use crate::plan::partitioner::TableSplit;
 use crate::plan::{self, Plan, TablePlan, mapping, naming};
@@ -75,7 +76,7 @@ pub fn plan_verification(
             continue;
         };
         match adapt_to_target_table(table, found, &filter, sides) {
-            Ok(table) => tables.push(table),
+            Ok(table) => tables.push(defer_uuid_split(table, &plan, spec)),
             // A table that cannot be compared must not be reported as equal.
             Err(why) => plan.schema_differences.push(SchemaDifference {
                 object: name.clone(),
@@ -88,6 +89,34 @@ pub fn plan_verification(
     }
     plan.tables = tables;
     Ok(plan)
+}
+
+/// Leaves the split of a large table with a UUID key to a worker, which can ask the server whether
+/// key ranges would read its pages in random order.
+fn defer_uuid_split(mut table: TablePlan, plan: &Plan, spec: &JobSpec) -> TablePlan {
+    let first = table
+        .source
+        .primary_key
+        .first()
+        .and_then(|name| table.source.column(name));
+    if first.is_some_and(|column| column.canonical == CanonicalType::Uuid)
+        && part_count(plan, spec, &table) > 1
+    {
+        table.split = TableSplit::Whole;
+    }
+    table
+}
+
+/// Returns the number of tasks in which a table should be compared.
+pub fn part_count(plan: &Plan, spec: &JobSpec, table: &TablePlan) -> u32 {
+    let bytes = table.source.bytes_estimate;
+    // An archive cannot select rows by a condition.
+    let is_archived = plan.source.archive.is_some() || plan.target.archive.is_some();
+    if plan.strategy.comparison_slices.is_none() || is_archived || bytes <= spec.partition_bytes {
+        return 1;
+    }
+    let parts = bytes.div_ceil((spec.partition_bytes / 2).max(1));
+    parts.min(u64::from(VERIFY_PARTS_MAX)) as u32
 }
 
 /// Removes the plan's objects, and the differences for those that the target need not have yet.
@@ -373,26 +402,33 @@ fn is_aligned(table: &TablePlan, existing: &[Column], sides: ComparedEndpoints) 
     if sides.archived {
         return false;
     }
-    let index = |name: &String| {
-        let renamed = table.rule.as_ref().and_then(|rule| rule.of(name));
-        let name = match renamed {
-            Some(change) if change.drop || changes_values(change) => return None,
-            Some(change) => change.rename.as_ref().unwrap_or(name),
-            None => name,
-        };
-        table
-            .rows()
-            .copied_columns()
-            .position(|column| column.name == *name)
-    };
     columns.iter().all(|name| {
         let source = table.source.column(name);
-        let target = index(name).and_then(|index| existing.get(index));
+        let target = unchanged_column_index(table, name).and_then(|index| existing.get(index));
         match (source, target) {
             (Some(source), Some(target)) => have_same_order(source, target, sides),
             _ => false,
         }
     })
+}
+
+/// Returns the position of a source column among the copied columns, unless a rule drops it or
+/// changes its values.
+pub(super) fn unchanged_column_index(table: &TablePlan, name: &str) -> Option<usize> {
+    let name = match table.rule.as_ref().and_then(|rule| rule.of(name)) {
+        Some(change) if change.drop || changes_values(change) => return None,
+        Some(change) => change.rename.as_deref().unwrap_or(name),
+        None => name,
+    };
+    table
+        .rows()
+        .copied_columns()
+        .position(|column| column.name == name)
+}
+
+/// Returns whether two columns sort alike on any servers of the plan's engines.
+pub(super) fn has_same_order_by_definition(plan: &Plan, source: &Column, target: &Column) -> bool {
+    have_same_order(source, target, ComparedEndpoints::from_plan(plan))
 }
 
 fn changes_values(change: &ColumnRule) -> bool {

@@ -108,22 +108,28 @@ fn compare_key(
         }
         rows
     };
-    let (left, right) = (rows(source, |row| row.row), rows(target, |row| row.row));
-    let differ = classify_key(key, &left, &right);
-    if differ.is_empty() {
-        let (left_raw, right_raw) = (rows(source, |row| row.raw), rows(target, |row| row.raw));
-        let differing = left_raw
-            .iter()
-            .filter(|(row, n)| right_raw.get(row) != Some(n))
-            .count();
-        found.push(RowMismatch {
-            class: DifferenceKind::Representation,
-            key,
-            copies: differing as u64,
-            state: 0,
-        });
+    let both = |hashes| (rows(hashes, |row| row.row), rows(hashes, |row| row.raw));
+    found.extend(compare_multisets(key, &both(source), &both(target)));
+}
+
+/// Compares the rows with one key, each side counted by value and by stored representation.
+pub fn compare_multisets(
+    key: u128,
+    (source, source_stored): &(RowMultiset, RowMultiset),
+    (target, target_stored): &(RowMultiset, RowMultiset),
+) -> Vec<RowMismatch> {
+    if source != target || source_stored == target_stored {
+        return classify_key(key, source, target);
     }
-    found.extend(differ);
+    let differing = source_stored
+        .iter()
+        .filter(|(row, n)| target_stored.get(row) != Some(n));
+    vec![RowMismatch {
+        class: DifferenceKind::Representation,
+        key,
+        copies: differing.count() as u64,
+        state: 0,
+    }]
 }
 
 /// Counts mismatching rows by kind.

@@ -2,6 +2,7 @@
 
 mod flavor;
 mod innodb_key_restrictions;
+mod split_syntax;
 mod target_table_mapping;
 mod types;
 mod url_option_translation;
@@ -10,6 +11,7 @@ use self::flavor::{is_mariadb, show_create_table_properties};
 use super::driver_url_conversion::{OptionTranslation, RawUrlOption};
 use super::mapping::documented_type_list::TypeEntries;
 use super::mapping::indexes_and_keys::type_name;
+use super::split_syntax::SplitSyntax;
 use super::type_name_parser::{ParsedTypeName, is_text_type_name};
 use super::url_encoding::decode_component;
 use super::{
@@ -101,6 +103,10 @@ const FACTS: EngineFacts = EngineFacts {
 };
 
 impl Dialect for MysqlDialect {
+    fn split_syntax(&self) -> Option<&dyn SplitSyntax> {
+        Some(self)
+    }
+
     fn facts(&self) -> &'static EngineFacts {
         &FACTS
     }

@@ -4,6 +4,7 @@ mod alter_routines_and_sequences;
 mod ddl_tokens;
 mod normalize_expressions;
 mod schema_rename;
+mod split_syntax;
 mod table_hierarchy;
 mod target_table_mapping;
 mod types;
@@ -14,6 +15,7 @@ use std::collections::BTreeMap;
 use super::driver_url_conversion::{OptionTranslation, RawUrlOption};
 use super::mapping::documented_type_list::TypeEntries;
 use super::mapping::indexes_and_keys::type_name;
+use super::split_syntax::SplitSyntax;
 use super::type_name_parser::ParsedTypeName;
 use super::url_encoding::decode_component;
 use super::{
@@ -123,6 +125,10 @@ const BINARY_COPY_TYPES: [&str; 18] = [
 ];
 
 impl Dialect for PostgresDialect {
+    fn split_syntax(&self) -> Option<&dyn SplitSyntax> {
+        Some(self)
+    }
+
     fn facts(&self) -> &'static EngineFacts {
         &FACTS
     }

@@ -1,10 +1,12 @@
 //! The SQLite dialect. A database is a file with a single writer, and columns are dynamically
 //! typed.
 
+mod split_syntax;
 mod target_table_mapping;
 mod types;
 
 use super::mapping::documented_type_list::TypeEntries;
+use super::split_syntax::SplitSyntax;
 use super::type_name_parser::{ParsedTypeName, contains_word};
 use super::{
     CaseFolding, CommentSupport, ConstraintSupport, Dialect, EngineFacts, IdentifierLimit,
@@ -91,6 +93,10 @@ const FACTS: EngineFacts = EngineFacts {
 };
 
 impl Dialect for SqliteDialect {
+    fn split_syntax(&self) -> Option<&dyn SplitSyntax> {
+        Some(self)
+    }
+
     fn facts(&self) -> &'static EngineFacts {
         &FACTS
     }

@@ -164,6 +164,9 @@ pub struct Job {
     /// The result for each table of a verification or repair job.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub verdicts: Vec<TableVerdict>,
+    /// The tables that workers have split for comparison, by the number of their first range.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) comparison_splits: BTreeMap<u32, (TableNo, crate::schema::KeySample)>,
     /// The key ranges with differences, by range number.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub differing: BTreeMap<u32, DifferingRange>,
@@ -309,6 +312,7 @@ impl Job {
             closely: false,
             totals: Vec::new(),
             verdicts: Vec::new(),
+            comparison_splits: BTreeMap::new(),
             differing: BTreeMap::new(),
             changed: Vec::new(),
             noted: BTreeMap::new(),

@@ -63,6 +63,7 @@ impl Job {
             (TaskKind::Verify { table, .. }, TaskResult::Cut(found)) if kind.wants_cut() => {
                 self.add_target_range_verification(*table, &found);
             }
+            (_, TaskResult::Cut(split)) if self.split_comparison(kind, &split) => {}
             (TaskKind::Index { table }, TaskResult::Done) => {
                 self.totals[table.0 as usize].indexed = true;
             }

@@ -38,6 +38,7 @@ impl Job {
     /// all rows are compared with the current source, unless its write counters show that the table
     /// is unchanged.
     fn add_verification_tasks(&mut self) {
+        self.comparison_splits.clear();
         for totals in &mut self.totals {
             totals.verified = false;
             totals.written_since = false;

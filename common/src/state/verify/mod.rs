@@ -1,5 +1,6 @@
 //! State transitions of a migration's final verification, and of verification and repair jobs.
 
+mod comparison_split;
 mod final_verification;
 mod row_count;
 mod verify_and_repair_tasks;

@@ -29,13 +29,16 @@ impl Job {
         if added || self.servers.is_none() {
             return false;
         }
-        let counts = match &self.spec.purpose {
+        let mut counts = match &self.spec.purpose {
             JobPurpose::Migrate => self.counts_after_cdc(),
             JobPurpose::Verify(options) => {
                 self.counts_after_verify(options.sample_permille.is_some())
             }
             JobPurpose::Repair(_) => Vec::new(),
         };
+        // Every row has a hash, and each slice has counted its rows in a scan of the whole table.
+        let sliced: BTreeSet<TableNo> = self.sliced_tables().collect();
+        counts.retain(|count| !sliced.contains(&count.table));
         let any = !counts.is_empty();
         for count in counts {
             self.add_task(TaskKind::CountRows(Box::new(count)));
@@ -59,6 +62,7 @@ impl Job {
             spec: None,
         };
         in_parts
+            .chain(self.comparison_splits.values().map(|(table, _)| *table))
             .collect::<BTreeSet<_>>()
             .into_iter()
             .map(count)

@@ -22,6 +22,7 @@ impl State {
             .get_mut(&id)
             .expect("the caller checked that the job exists");
         job.partitions.clear();
+        job.comparison_splits.clear();
         job.catalog = None;
         job.reindex();
         let tables = job.totals.len();
@@ -55,28 +56,40 @@ impl Job {
     pub fn ranges(&self) -> Vec<u32> {
         match &self.spec.purpose {
             JobPurpose::Migrate => Vec::new(),
-            JobPurpose::Verify(options) => {
-                let share = options.sample_permille.unwrap_or(ALL_PERMILLE);
-                let seed = xxhash_rust::xxh3::xxh3_64(self.uid.0.as_bytes());
-                let mut tables = BTreeSet::new();
-                let drawn = |range: &u32| {
-                    let hash = xxhash_rust::xxh3::xxh3_64_with_seed(&range.to_le_bytes(), seed);
-                    let by_chance = hash % u64::from(ALL_PERMILLE) < u64::from(share);
-                    // Sample at least one range per table, since an empty sample would always
-                    // match.
-                    let first = tables.insert(self.table_of(PartitionNo(*range)));
-                    first || by_chance
-                };
-                (0..self.index.layout.len() as u32).filter(drawn).collect()
+            JobPurpose::Verify(_) => {
+                let planned = self.index.layout.len() as u32;
+                [0..planned, planned..self.range_count()]
+                    .map(|ranges| self.sampled_ranges(ranges))
+                    .concat()
             }
             JobPurpose::Repair(options) => (0..options.ranges.len() as u32).collect(),
         }
     }
 
+    /// Returns the ranges that the job's sample rate selects.
+    pub(super) fn sampled_ranges(&self, ranges: std::ops::Range<u32>) -> Vec<u32> {
+        let share = match &self.spec.purpose {
+            JobPurpose::Verify(options) => options.sample_permille.unwrap_or(ALL_PERMILLE),
+            _ => ALL_PERMILLE,
+        };
+        let seed = xxhash_rust::xxh3::xxh3_64(self.uid.0.as_bytes());
+        let mut tables = BTreeSet::new();
+        let drawn = |range: &u32| {
+            let hash = xxhash_rust::xxh3::xxh3_64_with_seed(&range.to_le_bytes(), seed);
+            let by_chance = hash % u64::from(ALL_PERMILLE) < u64::from(share);
+            // Sample at least one range per table, since an empty sample would always match.
+            let first = tables.insert(self.table_of_range(*range));
+            first || by_chance
+        };
+        ranges.filter(drawn).collect()
+    }
+
     /// Returns the table of a range, or `None` if a repair names a table that is not in the plan.
     pub fn table_of_range(&self, range: u32) -> Option<TableNo> {
         let JobPurpose::Repair(options) = &self.spec.purpose else {
-            return self.table_of(PartitionNo(range));
+            return self
+                .table_of(PartitionNo(range))
+                .or_else(|| Some(self.range_spec(range)?.table));
         };
         let name = &options.ranges.get(range as usize)?.table;
         let tables = &self.plan.as_ref()?.tables;
@@ -91,7 +104,7 @@ impl Job {
         if let JobPurpose::Repair(options) = &self.spec.purpose {
             return options.ranges.get(range as usize).cloned();
         }
-        let spec = self.partition_spec(PartitionNo(range))?;
+        let spec = self.range_spec(range)?;
         let table = self.plan.as_ref()?.tables.get(spec.table.0 as usize)?;
         Some(TableRange {
             table: table.source.full_name(),
@@ -107,7 +120,9 @@ impl Job {
         let JobPurpose::Verify(options) = &self.spec.purpose else {
             return None;
         };
-        let at_once = slots.min(self.index.layout.len() as u32).max(1);
+        let at_once = slots
+            .min(self.range_count() - self.comparison_splits.len() as u32)
+            .max(1);
         let rate = options.rows_per_second?;
         Some((rate / u64::from(at_once)).max(1))
     }

@@ -127,6 +127,17 @@ impl Connector for Postgres {
             .map(Some)
     }
 
+    async fn count_table(&self, request: ReadRequest) -> Result<Option<u64>> {
+        row_count::count_table(&self.host, &request).await.map(Some)
+    }
+
+    async fn key_properties(
+        &self,
+        table: &TableSchema,
+    ) -> Result<common::verify::split::KeyProperties> {
+        read::key_properties::read(&self.host, table).await
+    }
+
     async fn count_coverage(
         &self,
         request: ReadRequest,

@@ -21,9 +21,9 @@ use connector_base::{Error, Result};
 
 use super::in_flight_changes::{self, AppliedState};
 use super::range_comparison::FirstPass;
+use super::range_hashing::RangeReader;
 use super::row_samples::RowSamples;
 use super::table_split;
-use super::range_hashing::RangeReader;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::{unlogged_cascades, update_plans};
 use crate::task::inspect::schema_drift;

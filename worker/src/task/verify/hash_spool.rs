@@ -141,10 +141,12 @@ impl SpoolCursor<'_> {
             return Ok(Some(self.spool.tail.clone()));
         };
         let mut header = [0];
-        file.read_exact_at(&mut header, offset).map_err(temporary_file_error)?;
+        file.read_exact_at(&mut header, offset)
+            .map_err(temporary_file_error)?;
         let words = usize::from(header[0]);
         let mut block = vec![[0; WORD_BYTES]; BLOCK_RECORDS * words];
-        file.read_exact_at(block.as_flattened_mut(), offset + 1).map_err(temporary_file_error)?;
+        file.read_exact_at(block.as_flattened_mut(), offset + 1)
+            .map_err(temporary_file_error)?;
         self.offset = Some(offset + 1 + (block.len() * WORD_BYTES) as u64);
         let decode = |stored: &[[u8; WORD_BYTES]]| -> Record {
             std::array::from_fn(|at| u128::from_le_bytes(stored[at.min(words - 1)]))
@@ -217,7 +219,10 @@ mod tests {
         let sorted = spool.into_sorted(|key| key % 5 > 0).await.expect("sorted");
         expected.retain(|record| record[0] % 5 > 0);
         expected.sort_unstable();
-        let (mut cursor, filter) = (sorted.cursor(), sorted.key_filter().await.expect("readable"));
+        let (mut cursor, filter) = (
+            sorted.cursor(),
+            sorted.key_filter().await.expect("readable"),
+        );
         for record in expected {
             assert_eq!(cursor.next().await.expect("readable"), Some(record));
             assert!(filter.may_contain(record[0]));

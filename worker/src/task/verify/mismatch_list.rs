@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use common::base::limits::PAIRED_ROWS_MAX;
-use common::verify::row_diff::{RowMismatch, RowMultiset, classify_key};
+use common::verify::row_diff::{RowMismatch, RowMultiset, compare_multisets};
 use common::verify::{DifferenceCounts, DifferenceKind};
 use connector_base::Result;
 
@@ -29,24 +29,15 @@ impl MismatchList {
             let Some([key, ..]) = heads.into_iter().flatten().min() else {
                 return Ok(list);
             };
+            // Among duplicates, this changes only the fingerprint, which costs one more recheck.
             if heads[0] == heads[1] {
                 source.next().await?;
                 target.next().await?;
                 continue;
             }
-            let (source_rows, source_stored) = rows_with_key(&mut source, key).await?;
-            let (target_rows, target_stored) = rows_with_key(&mut target, key).await?;
-            list.extend(classify_key(key, &source_rows, &target_rows));
-            if source_rows == target_rows && source_stored != target_stored {
-                let differing = { source_stored.iter() }
-                    .filter(|(row, copies)| target_stored.get(row) != Some(copies));
-                list.extend([RowMismatch {
-                    class: DifferenceKind::Representation,
-                    key,
-                    copies: differing.count() as u64,
-                    state: 0,
-                }]);
-            }
+            let source_rows = rows_with_key(&mut source, key).await?;
+            let target_rows = rows_with_key(&mut target, key).await?;
+            list.extend(compare_multisets(key, &source_rows, &target_rows));
         }
     }
 
@@ -54,7 +45,8 @@ impl MismatchList {
         for mismatch in mismatches {
             self.counts.add(mismatch.class, mismatch.copies);
             let class_and_copies = ((mismatch.class as u128) << 64) | u128::from(mismatch.copies);
-            self.spool.push([mismatch.key, mismatch.state, class_and_copies]);
+            self.spool
+                .push([mismatch.key, mismatch.state, class_and_copies]);
         }
     }
 

@@ -3,16 +3,16 @@
 
 pub(super) mod compare_after_cdc;
 mod hash_spool;
-mod mismatch_list;
-mod row_samples;
-mod table_split;
 mod in_flight_changes;
 pub(super) mod lost_commits;
+mod mismatch_list;
 pub(super) mod range_comparison;
 pub(super) mod range_coverage;
 pub(super) mod range_hashing;
 mod recheck;
 pub(super) mod repair;
+mod row_samples;
 pub(super) mod schema_check;
 pub(super) mod table_digest;
+mod table_split;
 mod throttled_range_reader;

@@ -50,7 +50,8 @@ pub async fn run(
 pub(super) async fn compare_range(range: &RangeReader<'_>) -> Result<(RangeResult, MismatchList)> {
     let first = FirstPass::run(range).await?;
     let mut samples = RowSamples::new(&first.mismatches.first(DIFFERENCES_PER_RANGE).await?);
-    let rechecking = recheck::recheck_rows(range, first.mismatches, first.source_rows, &mut samples);
+    let rechecking =
+        recheck::recheck_rows(range, first.mismatches, first.source_rows, &mut samples);
     let mismatches = Box::pin(rechecking).await?;
     let listed = mismatches.first(DIFFERENCES_PER_RANGE).await?;
     let result = RangeResult {
@@ -103,7 +104,8 @@ impl FirstPass {
             let differs = |key: u128| buckets.contains(&source_sums.place(key));
             pass.source_rows = source_rows.into_sorted(differs).await?;
             let target_rows = target_rows.into_sorted(differs).await?;
-            pass.mismatches = MismatchList::from_row_hashes(&pass.source_rows, &target_rows).await?;
+            pass.mismatches =
+                MismatchList::from_row_hashes(&pass.source_rows, &target_rows).await?;
         }
         Ok(pass)
     }
@@ -113,7 +115,10 @@ async fn hash_side(
     range: &RangeReader<'_>,
     side: MonitoredSide,
 ) -> Result<(RangeChecksums, HashSpool)> {
-    let (mut sums, mut rows) = (RangeChecksums::new(BUCKETS_MAX as usize), HashSpool::default());
+    let (mut sums, mut rows) = (
+        RangeChecksums::new(BUCKETS_MAX as usize),
+        HashSpool::default(),
+    );
     let add = |row: RowHashes, _: &[Option<&[u8]>]| {
         sums.add(row);
         rows.push([row.key, row.row, row.raw]);

@@ -80,7 +80,9 @@ impl<'a> RangeReader<'a> {
             }
         };
         let spec = &self.ctx.job.spec;
-        if let Some(slices) = split::slice_conditions(spec, &self.table, end, &self.columns, &self.ranges) {
+        if let Some(slices) =
+            split::slice_conditions(spec, &self.table, end, &self.columns, &self.ranges)
+        {
             (request.key, request.ranges) = (vec![split::CONDITION_KEY.to_owned()], slices);
         }
         request
@@ -263,7 +265,8 @@ pub(crate) fn target_read_request(
     let names = columns.iter().map(|name| target_name(table, name));
     request.key = names.collect();
     let convert = |(column, literal): (&String, &String)| {
-        split::translate_bound(spec, table, column, literal).unwrap_or_else(|| convert_bound(literal, engines))
+        split::translate_bound(spec, table, column, literal)
+            .unwrap_or_else(|| convert_bound(literal, engines))
     };
     let bound = |bound: &KeyBound| KeyBound(columns.iter().zip(&bound.0).map(convert).collect());
     let range = |range: &KeyRange| KeyRange {

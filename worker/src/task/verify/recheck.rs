@@ -105,7 +105,11 @@ impl Recheck {
                     recheck.settled.extend([mismatch]);
                 } else {
                     // With CDC, the first read does not count, because the target may have lagged.
-                    let state = if has_cdc { NO_FINGERPRINT } else { mismatch.state };
+                    let state = if has_cdc {
+                        NO_FINGERPRINT
+                    } else {
+                        mismatch.state
+                    };
                     recheck.open.push([mismatch.key, state, state]);
                 }
             }
@@ -126,9 +130,11 @@ impl Recheck {
     }
 
     async fn all_match(&self, source: &HashSpool, target: &HashSpool) -> Result<bool> {
-        let (mut open, mut source, mut target) = (self.open.cursor(), source.cursor(), target.cursor());
+        let (mut open, mut source, mut target) =
+            (self.open.cursor(), source.cursor(), target.cursor());
         while let Some([key, ..]) = open.next().await? {
-            if rows_with_key(&mut source, key).await?.0 != rows_with_key(&mut target, key).await?.0 {
+            if rows_with_key(&mut source, key).await?.0 != rows_with_key(&mut target, key).await?.0
+            {
                 return Ok(false);
             }
         }

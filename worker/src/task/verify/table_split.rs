@@ -6,7 +6,8 @@ use common::base::limits;
 use common::plan::TablePlan;
 use common::schema::KeySample;
 use common::spec::job::JobPurpose;
-use common::verify::split::{ComparisonSplitter, part_count};
+use common::verify::planner::part_count;
+use common::verify::split::ComparisonSplitter;
 use connector_base::{Error, Result};
 
 use crate::runtime::work_unit_context::TaskContext;

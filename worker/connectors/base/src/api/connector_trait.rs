@@ -11,6 +11,7 @@ use common::schema::{
     WriteCounters,
 };
 use common::spec::job::{JobPurpose, JobSpec, TargetMode};
+use common::verify::split::KeyProperties;
 
 use super::cdc_source::CdcSource;
 use super::database_identity::{DatabaseIdentity, IdentityMarker};
@@ -93,7 +94,19 @@ pub trait Connector: Send + Sync {
         Ok(None)
     }
 
-    /// Counts the whole table and the ranges of `request` in one statement. None for an archive.
+    /// Counts the whole table without relying on the ranges of `request`, whose number suggests how
+    /// many statements to use.
+    async fn count_table(&self, mut request: ReadRequest) -> Result<Option<u64>> {
+        request.ranges.clear();
+        self.count_rows(request).await
+    }
+
+    /// Returns the facts that decide how the comparison of a table can be split.
+    async fn key_properties(&self, _: &TableSchema) -> Result<KeyProperties> {
+        Ok(KeyProperties::default())
+    }
+
+    /// Counts the whole table and the ranges of `request` in one snapshot. None for an archive.
     async fn count_coverage(&self, request: ReadRequest) -> Result<Option<Coverage>> {
         let _ = request;
         Ok(None)

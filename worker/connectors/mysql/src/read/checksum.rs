@@ -4,8 +4,8 @@
 //! two halves of the first 128 bits are summed separately. Values are length-prefixed and NULL has
 //! its own marker, so different rows never have the same hash input.
 
-use common::base::limits;
 use common::row::digest::Digest;
+use connector_base::shared::read::row_count::deadline_ms;
 use connector_base::{ReadRequest, Result, Role};
 
 use super::reader::range_condition;
@@ -24,7 +24,7 @@ pub async fn compute_checksum(host: &MysqlHost, request: &ReadRequest) -> Result
     let mariadb = session.info.mariadb;
     for sql in checksum_queries(&host.database, request, mariadb) {
         let rows = session
-            .query_with_timeout(&sql, limits::TRANSFER_DEADLINE_MS)
+            .query_with_timeout(&sql, deadline_ms(request))
             .await?;
         let Some(part) = rows.first().and_then(|row| parse_checksum(row)) else {
             return Ok(None);

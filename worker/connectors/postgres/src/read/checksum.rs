@@ -1,15 +1,12 @@
-//! Computes the checksum of a key range on the server, at half the cost of transferring the rows.
-//! The checksum consists of two sums of row hashes with different seeds. A value is hashed as text
-//! if its type treats distinct values as equal (`1.0` and `1.00`) or hashes database-specific OIDs
-//! (enums).
+//! Computes the checksum of a key range on the server: two sums of 64-bit hashes, with different
+//! seeds, of each row's binary form. That form has the length of every value and a marker for NULL.
 //!
-//! A record's hash is a weighted sum of its column hashes, so a plain sum would not change if two
-//! rows swapped a value. Each record hash is therefore hashed again. That step uses 32 bits of each
-//! hash, so the collision probability is 1 in 2^64.
+//! The types' own hash functions are too weak: those of `bigint` and `timestamp` fold a value to 32
+//! bits first, so that 1 and 4294967296 collide under every seed.
 
-use common::base::limits;
 use common::row::digest::Digest;
 use common::schema::Column;
+use connector_base::shared::read::row_count::deadline_ms;
 use connector_base::{ReadRequest, Result, Role};
 
 use super::reader::range_condition;
@@ -25,9 +22,7 @@ pub async fn compute_checksum(host: &PgEndpoint, request: &ReadRequest) -> Resul
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let mut digest = Digest::default();
     for sql in checksum_queries(host, request) {
-        let rows = session
-            .rows_within(&sql, limits::TRANSFER_DEADLINE_MS)
-            .await?;
+        let rows = session.rows_within(&sql, deadline_ms(request)).await?;
         let Some(part) = rows.first().and_then(|row| parse_digest(row)) else {
             return Ok(None);
         };
@@ -55,19 +50,20 @@ fn checksum_queries(host: &PgEndpoint, request: &ReadRequest) -> Vec<String> {
     let table = &request.table;
     let columns: Vec<String> = table.copied_columns().map(hash_input).collect();
     let sum = |seed: u8| {
-        let hash = format!("hashint8extended(hash_record_extended(r, {seed}), {seed})");
+        let hash = format!("hash_record_extended(r, {seed})");
         format!("COALESCE(sum({hash}), 0)::text")
     };
     let select = format!(
-        "SELECT count(*)::text, {}, {} FROM (SELECT ROW({}) AS r FROM ONLY {}",
+        "SELECT count(*)::text, {}, {} FROM (SELECT ROW(record_send(ROW({}))) AS r FROM ONLY {}",
         sum(0),
         sum(1),
         columns.join(", "),
         qualified(host.schema_of(table.schema.as_deref()), &table.name)
     );
+    // OFFSET keeps the server from encoding each row once per sum.
     let query_for = |condition: Option<String>| match condition {
-        None => format!("{select}) hashed"),
-        Some(condition) => format!("{select} WHERE {condition}) hashed"),
+        None => format!("{select} OFFSET 0) hashed"),
+        Some(condition) => format!("{select} WHERE {condition} OFFSET 0) hashed"),
     };
     if request.ranges.is_empty() {
         vec![query_for(None)]
@@ -98,8 +94,8 @@ fn hash_input(column: &Column) -> String {
     if DIRECTLY_HASHED_TYPES.contains(&column.native_type.as_str()) {
         name
     } else {
-        // A nondeterministic collation can treat different strings as equal.
-        format!("{name}::text COLLATE \"C\"")
+        // The binary form of other types can contain OIDs or vary by version.
+        format!("{name}::text")
     }
 }
 

@@ -3,6 +3,7 @@
 mod bulk_read_client;
 pub(crate) mod checksum;
 pub(crate) mod heap_layout;
+pub(crate) mod key_properties;
 pub(crate) mod key_sampling;
 mod portal_fetch;
 pub(crate) mod reader;

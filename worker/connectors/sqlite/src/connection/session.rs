@@ -410,6 +410,7 @@ impl SqliteRowStream {
 fn connect(path: &Path, access: OpenMode) -> rusqlite::Result<Connection> {
     let conn = Connection::open_with_flags(path, access.flags())?;
     conn.busy_timeout(Duration::from_millis(BUSY_TIMEOUT_MS))?;
+    super::hash_function::register(&conn)?;
     conn.set_prepared_statement_cache_capacity(STATEMENT_CACHE_SIZE);
     // Disable foreign key and check constraints for this connection only, so that rows are copied
     // as they are. Use `EXTRA` because `FULL` does not sync the removal of a rollback journal, so a

@@ -10,9 +10,9 @@ mod staged_rows;
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
-use common::throttle::MonitoredSide;
 use common::protocol::task::TaskResult;
 use common::spec::job::JobPurpose;
+use common::throttle::MonitoredSide;
 use common::verify::row_diff::RowMismatch;
 use common::verify::{DifferenceKind, RepairOptions, RepairResult, TableRange};
 use connector_base::{Error, Result};
@@ -89,8 +89,22 @@ async fn repair_rows(
     let (mut old_index, mut new_index) = (old_index.cursor(), new_index.cursor());
     let mut chunks = mismatches.chunks();
     while let Some(chunk) = chunks.next().await? {
-        writer.run(RepairOperation::Delete, &chunk, &mut old_rows, &mut old_index).await?;
-        writer.run(RepairOperation::Insert, &chunk, &mut new_rows, &mut new_index).await?;
+        writer
+            .run(
+                RepairOperation::Delete,
+                &chunk,
+                &mut old_rows,
+                &mut old_index,
+            )
+            .await?;
+        writer
+            .run(
+                RepairOperation::Insert,
+                &chunk,
+                &mut new_rows,
+                &mut new_index,
+            )
+            .await?;
         writer.commit().await?;
         writer.throttle().await;
     }

@@ -60,8 +60,12 @@ impl StagedRows {
     /// Appends a row that the index refers to.
     pub fn append_to(&mut self, batch: &mut RowBatch, offset: u128, length: u128) -> Result<()> {
         let mut row = vec![0; length as usize];
-        self.file.seek(SeekFrom::Start(offset as u64)).map_err(temporary_file_error)?;
-        self.file.read_exact(&mut row).map_err(temporary_file_error)?;
+        self.file
+            .seek(SeekFrom::Start(offset as u64))
+            .map_err(temporary_file_error)?;
+        self.file
+            .read_exact(&mut row)
+            .map_err(temporary_file_error)?;
         let mut rest = row.as_slice();
         while let Some((length, after)) = rest.split_first_chunk() {
             rest = after;

@@ -12,7 +12,7 @@ use crate::api::row_reader::ReadRequest;
 /// The slowest scan that is not treated as a hung server: 2 MB/s.
 const SCAN_BYTES_PER_MS: u64 = 2_000;
 
-/// Two counts of one table, taken in one statement. They are equal if the key ranges cover the table.
+/// Two counts of one table, taken in one snapshot. They are equal if the key ranges cover the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Coverage {
     pub table_rows: u64,
@@ -43,8 +43,8 @@ pub fn ranges(request: &ReadRequest) -> Vec<KeyRange> {
     }
 }
 
-/// Returns the timeout of a count query. It grows with the table size, because the server sends
-/// nothing while counting.
+/// Returns the timeout of a count, a checksum or a filtered scan. It grows with the table size,
+/// because the server may send nothing until the end.
 pub fn deadline_ms(request: &ReadRequest) -> u64 {
     let bytes = request
         .table

@@ -12,6 +12,7 @@ use common::base::error_code::Code;
 use common::base::limits;
 use common::row::batch::RowBatch;
 use common::schema::{CellForm, KeyBound, KeyRange};
+use common::verify::split::slice_condition;
 use connector_base::{
     BatchSize, Error, MemoryReservation, ReadRequest, Result, Role, SourceReader,
 };
@@ -374,6 +375,9 @@ fn range_queries(database: &str, request: &ReadRequest) -> Vec<String> {
 
 /// Returns the SQL condition for `from <= key < until`, or `None` for an unbounded range.
 pub fn range_condition(key: &[String], range: &KeyRange) -> Option<String> {
+    if let Some(condition) = slice_condition(key, range) {
+        return Some(condition);
+    }
     let from = range
         .from
         .as_ref()

@@ -15,6 +15,7 @@ use async_trait::async_trait;
 use common::base::limits;
 use common::row::batch::RowBatch;
 use common::schema::{CellForm, Column, KeyBound, KeyRange, PartitionRole};
+use common::verify::split::slice_condition;
 use connector_base::{BatchSize, Error, ReadRequest, Result, Role, SourceReader};
 use tokio::sync::mpsc;
 
@@ -488,6 +489,9 @@ fn select_statements(
 /// Returns the SQL condition `from <= key < until`, or `None` for an unbounded range. The literals
 /// are untyped, so they take the column's type and the sort order of its index.
 pub fn range_condition(key: &[String], range: &KeyRange) -> Option<String> {
+    if let Some(condition) = slice_condition(key, range) {
+        return Some(condition);
+    }
     let sides = [(&range.from, ">="), (&range.until, "<")];
     let parts: Vec<String> = sides
         .into_iter()

@@ -5,10 +5,12 @@ use common::schema::{CellForm, KeyRange, PartitionRole};
 use connector_base::shared::read::row_count::{self, Coverage, deadline_ms};
 use connector_base::{ReadRequest, Result, Role};
 
+use super::BEGIN_SNAPSHOT;
 use super::range_condition;
 use crate::connection::quote::qualified;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::read::bulk_read_client::PgBulkConnection;
+use crate::read::key_sampling::ctid_bounds;
 
 /// Counts the rows of the requested ranges, in the session's transaction if one is open. Implements
 /// `Connector::count_rows`.
@@ -38,16 +40,49 @@ pub async fn count_on_bulk(
     Ok(count)
 }
 
-/// Counts the whole table and the requested ranges in one statement, to verify that the ranges
-/// cover all rows. Implements `Connector::count_coverage`.
+/// Implements `Connector::count_table`.
+pub async fn count_table(host: &PgEndpoint, request: &ReadRequest) -> Result<u64> {
+    Ok(count_in_snapshot(host, request, &[]).await?.table_rows)
+}
+
+/// Implements `Connector::count_coverage`.
 pub async fn count_coverage(host: &PgEndpoint, request: &ReadRequest) -> Result<Coverage> {
-    let sql = row_count::coverage_sql(
-        &table_count_query(host, request),
-        &range_count_queries(host, request),
-    );
+    count_in_snapshot(host, request, &range_count_queries(host, request)).await
+}
+
+/// Counts the table and runs `range_queries` in one snapshot and one round trip. The table is
+/// counted in page ranges, which depend on no index and keep each statement short.
+async fn count_in_snapshot(
+    host: &PgEndpoint,
+    request: &ReadRequest,
+    range_queries: &[String],
+) -> Result<Coverage> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
-    let result = session.rows_within(&sql, deadline_ms(request)).await?;
-    Coverage::parse(&result.concat())
+    let pages = ctid_bounds(
+        &mut session,
+        host,
+        &request.table,
+        request.ranges.len() as u32,
+    )
+    .await?;
+    let by_pages = ReadRequest {
+        ranges: (0..=pages.bounds.len())
+            .map(|at| pages.bounds.range(at))
+            .collect(),
+        key: pages.columns,
+        ..request.clone()
+    };
+    let queries = [&range_count_queries(host, &by_pages), range_queries].concat();
+    let sql = format!("{BEGIN_SNAPSHOT}; {}; COMMIT", queries.join("; "));
+    let rows = session.rows_within(&sql, deadline_ms(request)).await?;
+    let count = |at: usize| row_count::parse(rows.get(at).map(Vec::as_slice).unwrap_or_default());
+    let page_ranges = by_pages.ranges.len();
+    Ok(Coverage {
+        table_rows: (0..page_ranges).map(count).sum::<Result<u64>>()?,
+        range_rows: (page_ranges..queries.len())
+            .map(count)
+            .sum::<Result<u64>>()?,
+    })
 }
 
 fn range_count_queries(host: &PgEndpoint, request: &ReadRequest) -> Vec<String> {

@@ -209,6 +209,9 @@ pub fn range_clause(
     range: &KeyRange,
 ) -> Result<(String, SqliteParams)> {
     let mut arguments = SqliteParams::default();
+    if let Some(condition) = common::verify::split::slice_condition(key, range) {
+        return Ok((format!(" WHERE {condition}"), arguments));
+    }
     let mut terms = Vec::new();
     if let Some(from) = &range.from {
         terms.push(bound_condition(key, from, ">=", &mut arguments)?);
