@@ -51,6 +51,7 @@ fn run(cli: cli::Cli) -> error::Result<u8> {
             stop = listener.wait_for_second() => Ok(stop.exit_code()),
         }
     });
+    runtime.block_on(connector_base::shared::connection::pool::close_all());
     // Threads blocked in a system call must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_secs(1));
     result

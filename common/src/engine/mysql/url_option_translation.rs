@@ -89,6 +89,12 @@ pub fn translate_option(option: &RawUrlOption<'_>) -> OptionTranslation {
         "localinfile" | "allowloadlocalinfile" if off => {
             OptionTranslation::As("local-infile=off".to_owned())
         }
+        "compress" | "compression" | "usecompression" if on => {
+            OptionTranslation::As("compress=on".to_owned())
+        }
+        "compress" | "compression" | "usecompression" if off => {
+            OptionTranslation::As("compress=off".to_owned())
+        }
         _ => OptionTranslation::Unknown,
     }
 }

@@ -46,6 +46,9 @@ pub const SPECIFIC_ACCESS_DENIED: u16 = 1227;
 /// Server error: creating a trigger or function requires `SUPER` because binary logging is enabled.
 pub const BINLOG_REQUIRES_SUPER: u16 = 1419;
 
+/// Server errors for a login beyond `max_connections`, `max_user_connections` or the account's limit.
+pub const TOO_MANY_CONNECTIONS: [u16; 3] = [1040, 1203, 1226];
+
 /// Server errors for a definition that refers to a missing database, column, table, routine,
 /// definer or sequence.
 pub const MISSING_DEPENDENCY: [u16; 8] = [1049, 1054, 1109, 1146, 1305, 1356, 1449, 4091];

@@ -281,6 +281,8 @@ impl TargetConnector for MysqlConnector {
 
     async fn resolve(&self, work: ResolveRequest) -> Result<(u32, u32)> {
         let mut session = self.host.open(Role::Target, SessionUse::Load).await?;
+        // The server would log an aborted connection for each idle session that this task kills.
+        self.host.pool.close_idle();
         // First kill any create task, which may be about to create the metadata tables.
         table_creation_lock::kill_holder(&mut session, &work.job).await?;
         let metadata = metadata_tables::find_metadata(&mut session, &self.host.database).await?;

@@ -67,7 +67,7 @@ async fn pooled_session_holds_no_lock() {
         let pid = with_job_lock(&source, "unlocked", async |pid| pid).await;
         let rests = format!(
             "SELECT EXISTS (SELECT {STERNA_SESSIONS} AND pid = {pid} AND state = 'idle' AND query LIKE \
-             '%default_transaction_read_only%') WHERE NOT EXISTS (SELECT {LOCKS})"
+             '%pg_advisory_unlock_all%') WHERE NOT EXISTS (SELECT {LOCKS})"
         );
         (wait_for_result("unlocked", &rests).await == "t").then_some(())
     })
@@ -92,7 +92,7 @@ async fn session_recorded_in_a_fence_is_not_reused_by_other_jobs() {
     created.await.expect("created");
     let idle_sql = format!(
         "SELECT 1 WHERE NOT EXISTS (SELECT {STERNA_SESSIONS} AND (state <> 'idle' OR query NOT LIKE \
-         '%default_transaction_read_only%'))"
+         '%pg_advisory_unlock_all%'))"
     );
     wait_for_result("lent", &idle_sql).await;
     with_job_lock(&target, "lent", async |pid| {

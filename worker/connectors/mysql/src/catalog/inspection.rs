@@ -33,7 +33,7 @@ pub async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Ins
         Role::Source => SessionUse::Read,
         Role::Target => SessionUse::Load,
     };
-    let mut session = host.open(role, purpose).await?;
+    let mut session = host.open_new(role, purpose).await?;
     let folds = session
         .query_value("SELECT @@lower_case_table_names")
         .await?;

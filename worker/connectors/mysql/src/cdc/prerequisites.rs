@@ -40,7 +40,7 @@ pub async fn check_cdc_prerequisites(
     tables: &[TableSchema],
     spec: &JobSpec,
 ) -> Result<CdcAvailability> {
-    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    let mut session = host.open_new(Role::Source, SessionUse::Read).await?;
     let mut found = match check_binlog_settings(&mut session).await? {
         Some(failure) => Some(failure),
         None => match check_cdc_privileges(&mut session, host, tables).await? {

@@ -2,7 +2,7 @@
 //! into row batches, without allocating per row or value.
 //!
 //! It supports only session setup and sequential statements, and shares `mysql_common` with the
-//! driver. If anything more is needed, such as another authentication method,
+//! driver. If anything more is needed, such as compression or another authentication method,
 //! [`TextProtocolClient::open`] returns `None`, and the driver reads the rows or reports the error.
 
 use std::io;
@@ -12,9 +12,11 @@ use common::base::limits;
 use common::row::batch::RowBatch;
 use connector_base::shared::connection::buffered_socket::BufferedSocket;
 use connector_base::shared::connection::own_statement_counts;
+use connector_base::shared::connection::pool::{self, PoolTicket};
 use connector_base::shared::connection::server_instance_pin::InstanceObservation;
 use connector_base::{MemoryReservation, Result, Role};
-use mysql_async::consts::CapabilityFlags;
+use futures::FutureExt;
+use mysql_async::consts::{CapabilityFlags, StatusFlags};
 use tokio::time::timeout;
 
 use super::handshake::AuthenticatedConnection;
@@ -37,12 +39,47 @@ pub struct TextProtocolClient {
     capabilities: CapabilityFlags,
     name: String,
     role: Role,
+    /// The permission to return to the pool, which a change of the session's settings revokes.
+    ticket: Option<PoolTicket>,
+    /// The server that this connection reached, if a job has asked.
+    instance: Option<InstanceObservation>,
+    /// The server's status after the last complete result.
+    status: StatusFlags,
+}
+
+/// A pooled client. Dropping it sends `COM_QUIT`, so that the server logs no aborted connection.
+struct IdleClient(Option<TextProtocolClient>);
+
+impl Drop for IdleClient {
+    fn drop(&mut self) {
+        if let Some(client) = &mut self.0 {
+            // The server counts COM_QUIT in `Questions`.
+            own_statement_counts::record_statement(&client.name);
+            let _ = send_packet(&mut client.wire, 0, &[COM_QUIT]).now_or_never();
+        }
+    }
 }
 
 impl TextProtocolClient {
-    /// Connects and applies the session settings for [`SessionUse::Read`]. Returns `None` if the
+    /// Returns a pooled or new client with the settings for [`SessionUse::Read`]. Returns `None` if the
     /// caller must fall back to the driver.
     pub async fn open(host: &MysqlHost, role: Role) -> Option<TextProtocolClient> {
+        if host.options.compress {
+            return None;
+        }
+        if let Some((mut idle, ticket)) = host.pool.take::<IdleClient>(None).await
+            && let Some(mut rows) = idle.0.take()
+            && rows.wire.is_idle()
+            && rows.confirm_instance(host).await.is_some()
+        {
+            (rows.role, rows.ticket) = (role, Some(ticket));
+            return Some(rows);
+        }
+        TextProtocolClient::connect(host, role).await
+    }
+
+    /// Like [`TextProtocolClient::open`], but always opens a new, uncompressed connection.
+    pub async fn connect(host: &MysqlHost, role: Role) -> Option<TextProtocolClient> {
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
         let opening = timeout(deadline, host.options.connect());
         let AuthenticatedConnection {
@@ -55,17 +92,25 @@ impl TextProtocolClient {
             capabilities,
             name: host.name.clone(),
             role,
+            ticket: None,
+            instance: None,
+            status: StatusFlags::empty(),
         };
         let mariadb = version.contains("MariaDB");
-        for sql in session_setup_sql(mariadb, &version, SessionUse::Read, "READ COMMITTED") {
-            rows.start(&sql).await.ok()?;
+        let settings = session_setup_sql(mariadb, &version, SessionUse::Read, "READ COMMITTED");
+        let galera = session::may_be_galera(&version).then_some(session::GALERA_SYNC_WAIT);
+        let statements: Vec<&str> = settings.iter().map(String::as_str).chain(galera).collect();
+        rows.start(&statements.join("; ")).await.ok()?;
+        for _ in 1..settings.len() {
+            rows.read_response().await.ok()?;
         }
-        if session::may_be_galera(&version) {
+        if galera.is_some() {
             // Servers without Galera reject this. A connection error shows up on the next
             // statement.
-            let _ = rows.start(session::GALERA_SYNC_WAIT).await;
+            let _ = rows.read_response().await;
         }
         rows.confirm_instance(host).await?;
+        rows.ticket = Some(host.pool.new_ticket());
         Some(rows)
     }
 
@@ -77,15 +122,25 @@ impl TextProtocolClient {
 
     /// Sends a statement and reads the response up to the first row.
     pub async fn start(&mut self, sql: &str) -> std::result::Result<(), MysqlError> {
-        own_statement_counts::record_statement(&self.name);
+        self.ticket.take_if(|_| pool::changes_session(sql));
         let mut command = Vec::with_capacity(sql.len() + 1);
         command.push(COM_QUERY);
         command.extend_from_slice(sql.as_bytes());
+        let sent = send_packet(&mut self.wire, 0, &command).await;
+        sent.map_err(|error| self.classify_error(&error.into()))?;
+        self.read_response().await
+    }
+
+    /// Reads the response to the next of the statements that were sent, up to the first row.
+    pub async fn read_response(&mut self) -> std::result::Result<(), MysqlError> {
+        own_statement_counts::record_statement(&self.name);
         let started = async {
-            send_packet(&mut self.wire, 0, &command).await?;
             let first = read_packet(&mut self.wire).await?;
             match first.first() {
-                Some(&OK) => return Ok(()),
+                Some(&OK) => {
+                    self.status = parse_status(&first);
+                    return Ok(());
+                }
                 Some(&ERROR) => return Err(self.server_error(&first)),
                 _ => {}
             }
@@ -101,12 +156,15 @@ impl TextProtocolClient {
         let Some(pin) = &host.instance else {
             return Some(());
         };
+        if let Some(instance) = &self.instance {
+            return pin.recognizes(instance).then_some(());
+        }
         for sql in [INSTANCE_QUERY, GALERA_INSTANCE_QUERY] {
             let row = self
                 .row_with_timeout(sql, 2, limits::STATEMENT_DEADLINE_MS)
                 .await
                 .ok()?;
-            if pin.recognizes(&InstanceObservation::parse(&row)) {
+            if pin.recognizes(self.instance.insert(InstanceObservation::parse(&row))) {
                 return Some(());
             }
         }
@@ -141,7 +199,10 @@ impl TextProtocolClient {
             let mut ended = None;
             while let Some(row) = next_packet(&self.wire.buffered()[taken..]) {
                 match row.first() {
-                    Some(&END) if is_eof(row) => ended = Some(Ok(())),
+                    Some(&END) if is_eof(row) => {
+                        self.status = parse_status(row);
+                        ended = Some(Ok(()));
+                    }
                     Some(&ERROR) => ended = Some(Err(self.server_error(row))),
                     _ => decode_row(row, batch, &validate)?,
                 }
@@ -186,12 +247,26 @@ impl TextProtocolClient {
         }
     }
 
-    /// Sends `COM_QUIT` so that the server does not log an aborted connection.
-    pub async fn close(mut self) {
-        // The server counts COM_QUIT in `Questions`.
-        own_statement_counts::record_statement(&self.name);
-        // The connection closes even if the send fails.
-        let _ = send_packet(&mut self.wire, 0, &[COM_QUIT]).await;
+    /// Ends any transaction in the background and returns the connection to the pool. The last
+    /// result must have been read to its end.
+    pub fn return_to_pool(mut self) {
+        self.wire.reservation = MemoryReservation::default();
+        let ticket = self.ticket.take();
+        let mut idle = IdleClient(Some(self));
+        let Some(ticket) = ticket else { return };
+        ticket.put(async move {
+            let client = idle.0.as_mut()?;
+            if client
+                .status
+                .contains(StatusFlags::SERVER_MORE_RESULTS_EXISTS)
+            {
+                return None;
+            }
+            if client.status.contains(StatusFlags::SERVER_STATUS_IN_TRANS) {
+                client.start("ROLLBACK").await.ok()?;
+            }
+            Some(idle)
+        });
     }
 
     /// Returns the underlying connection, for commands such as a binlog dump.
@@ -223,6 +298,12 @@ fn next_packet(bytes: &[u8]) -> Option<&[u8]> {
 /// value has at least 16 MiB.
 fn is_eof(packet: &[u8]) -> bool {
     packet.first() == Some(&END) && packet.len() < 9
+}
+
+/// Returns the low status flags of an EOF packet, or of the OK packet of a statement that changed no
+/// rows. Both have them at the same offset.
+fn parse_status(packet: &[u8]) -> StatusFlags {
+    StatusFlags::from_bits_truncate(packet.get(3).copied().unwrap_or(u8::MAX).into())
 }
 
 /// Appends a row's cells to `batch`.

@@ -16,7 +16,7 @@ use connector_base::shared::connection::secrets::Password;
 use connector_base::shared::connection::socket_relay::{self, LocalSocket};
 use connector_base::shared::tls::{self, TlsConfig};
 use mysql_async::consts::CapabilityFlags;
-use mysql_async::{Conn, DriverError, Error, OptsBuilder, Result};
+use mysql_async::{Compression, Conn, DriverError, Error, OptsBuilder, Result};
 use mysql_common::io::ParseBuf;
 use mysql_common::packets::{AuthPlugin, AuthSwitchRequest, HandshakePacket, HandshakeResponse};
 use mysql_common::proto::MySerialize;
@@ -43,6 +43,8 @@ const BULK_CAPABILITIES: CapabilityFlags = CapabilityFlags::CLIENT_PROTOCOL_41
     .union(CapabilityFlags::CLIENT_SECURE_CONNECTION)
     .union(CapabilityFlags::CLIENT_LONG_PASSWORD)
     .union(CapabilityFlags::CLIENT_TRANSACTIONS)
+    .union(CapabilityFlags::CLIENT_MULTI_STATEMENTS)
+    .union(CapabilityFlags::CLIENT_MULTI_RESULTS)
     .union(CapabilityFlags::CLIENT_PLUGIN_AUTH)
     .union(CapabilityFlags::CLIENT_CONNECT_WITH_DB);
 
@@ -61,6 +63,8 @@ pub struct MysqlConnectOptions {
     pub password: Password,
     pub mode: MysqlSslMode,
     pub tls: TlsConfig,
+    /// Whether the driver compresses the protocol with zlib.
+    pub compress: bool,
 }
 
 /// An authenticated connection for bulk reads or a binlog dump.
@@ -169,6 +173,7 @@ impl MysqlConnectOptions {
             // Affected rows = rows matched, so that an UPDATE that changes nothing counts.
             .client_found_rows(true)
             .tcp_keepalive(Some(KEEPALIVE))
+            .compression(self.compress.then(Compression::fast))
             .stmt_cache_size(0)
             .wait_timeout(Some(3_600))
             .max_allowed_packet(Some(MAX_ALLOWED_PACKET as usize));

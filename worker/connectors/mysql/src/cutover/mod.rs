@@ -73,7 +73,7 @@ async fn open_session(host: &MysqlHost, work: &WriteBlockRequest) -> Result<Mysq
         CheckScope::Target => Role::Target,
         CheckScope::Source | CheckScope::Both => Role::Source,
     };
-    let mut session = host.open(role, SessionUse::Ddl).await?;
+    let mut session = host.open_new(role, SessionUse::Ddl).await?;
     // One second is the shortest timeout available.
     session
         .run("SET SESSION lock_wait_timeout = 1, innodb_lock_wait_timeout = 1")

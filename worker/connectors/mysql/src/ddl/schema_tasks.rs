@@ -17,7 +17,7 @@ use common::spec::job::{FollowMode, TargetMode};
 use connector_base::shared::fault_injection;
 use connector_base::shared::recovery::metadata_tables::metadata_missing_error;
 use connector_base::shared::recovery::{self, table_creation_lock};
-use connector_base::{DdlRequest, Error, Result, Role, TargetTableState};
+use connector_base::{DdlRequest, Error, Result, TargetTableState};
 
 use super::leased_session::{MysqlDdlSession, with_table_context};
 use super::table_lookup::{RELATION_KIND, look_up};
@@ -36,7 +36,7 @@ pub async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<()> {
         inspection::require_supported_types(&table.target)?;
     }
     let mut ddl = MysqlDdlSession {
-        session: host.open(Role::Target, SessionUse::Ddl).await?,
+        session: host.open_for_job(&work.job, SessionUse::Ddl).await?,
         lease: work.current.clone(),
         is_retry: false,
     };

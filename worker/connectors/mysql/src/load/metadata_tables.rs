@@ -49,6 +49,9 @@ pub async fn find_metadata(
     session: &mut MysqlSession,
     database: &str,
 ) -> Result<Option<MetadataTables>, MysqlError> {
+    if let Some(metadata) = session.cached_metadata() {
+        return Ok(Some(metadata));
+    }
     // Query one database at a time. With two in one condition, the server scans all databases.
     for (schema, names, metadata) in [
         (DATABASE, "'fence', 'ledger'", in_sterna_database()),
@@ -63,6 +66,7 @@ pub async fn find_metadata(
             text_literal(schema)
         );
         if session.query_rows(&sql).await?.len() == 2 {
+            session.metadata = Some(metadata.clone());
             return Ok(Some(metadata));
         }
     }

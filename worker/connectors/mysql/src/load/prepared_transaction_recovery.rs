@@ -16,7 +16,7 @@ use common::state::Decision;
 use connector_base::Error;
 use connector_base::shared::recovery::metadata_tables::MetadataTables;
 use connector_base::shared::recovery::{
-    self, RECOVERY_POLL_INTERVAL, RecoverySession, SessionId, StatementErrorKind,
+    self, RECOVERY_POLL_INTERVAL, RecoverySession, SessionId, StatementErrorKind, StatementOutput,
 };
 
 use super::metadata_tables;
@@ -58,9 +58,17 @@ fn job_lock_name(job: &JobUid) -> String {
     format!("'sterna-{job}'")
 }
 
+async fn server_start(session: &mut MysqlSession) -> Result<u64, MysqlError> {
+    if let Some(start) = session.server_start {
+        return Ok(start);
+    }
+    let start = query_server_start(session).await?;
+    Ok(*session.server_start.insert(start))
+}
+
 /// Returns the server's start time in Unix seconds, combined with a node hash on Galera. One
 /// statement samples clock and uptime together, so the value is stable even if the clock changes.
-async fn server_start(session: &mut MysqlSession) -> Result<u64, MysqlError> {
+async fn query_server_start(session: &mut MysqlSession) -> Result<u64, MysqlError> {
     let schema = if session.info.mariadb {
         "information_schema"
     } else {
@@ -112,6 +120,7 @@ impl RecoverySession for MysqlSession {
     }
 
     async fn id(&mut self) -> Result<SessionId, recovery::StatementError> {
+        self.restrict_to_job();
         Ok(SessionId {
             number: self.info.connection_id,
             started: server_start(self).await?,
@@ -127,6 +136,15 @@ impl RecoverySession for MysqlSession {
             .run_with_timeout(sql, limits::BEGIN_DEADLINE_MS)
             .await?;
         Ok(done.affected)
+    }
+
+    async fn execute_together(
+        &mut self,
+        statements: &[String],
+    ) -> Result<Vec<StatementOutput>, recovery::StatementError> {
+        Ok(self
+            .run_statements(statements, limits::BEGIN_DEADLINE_MS)
+            .await?)
     }
 
     async fn kill(

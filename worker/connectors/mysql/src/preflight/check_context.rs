@@ -29,7 +29,7 @@ pub async fn open_check_session(host: &MysqlHost, role: Role) -> Result<MysqlSes
         Role::Source => SessionUse::Read,
         Role::Target => SessionUse::Load,
     };
-    Ok(host.open(role, purpose).await?)
+    Ok(host.open_new(role, purpose).await?)
 }
 
 impl MysqlCheckContext<'_> {

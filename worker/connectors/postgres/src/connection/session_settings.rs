@@ -19,7 +19,7 @@ pub enum PgPurpose {
 
 /// Statement that restores the user's `search_path` if an index calls an SQL function. The
 /// planner parses that function's body even to read the table, and the body may use unqualified
-/// names. The statement is slow in a new session, so driver sessions run it only if
+/// names. The statement is slow in a new session, so new driver sessions run it only if
 /// [`HAS_SQL_FUNCTIONS`] is true.
 pub const RESTORE_SEARCH_PATH: &str = "SELECT pg_catalog.set_config('search_path', 'pg_catalog, ' || reset_val, \
     false) FROM pg_catalog.pg_settings WHERE name = 'search_path' AND reset_val <> '' AND EXISTS \
@@ -37,9 +37,9 @@ pub const HAS_SQL_FUNCTIONS: &str = "EXISTS (SELECT FROM pg_catalog.pg_proc WHER
 /// read-only default set by an administrator is respected.
 pub const BYPASS_CUTOVER_READ_ONLY: &str = "SELECT pg_catalog.set_config('default_transaction_read_only', 'off', false) WHERE \
     current_setting('default_transaction_read_only') = 'on' AND EXISTS (SELECT FROM pg_catalog.pg_proc WHERE \
-    proname LIKE 'sterna\\_gate\\_%' AND prosrc LIKE '-- read-only%')";
+    proname LIKE 'sterna!_gate!_%' ESCAPE '!' AND prosrc LIKE '-- read-only%')";
 
-/// Returns the SET statements that fix every setting that could change the meaning of a statement.
+/// Returns the statements that fix every setting that could change the meaning of a statement.
 pub fn session_settings(purpose: PgPurpose, role: Role) -> String {
     let (lock_wait_ms, read_only) = match (purpose, role) {
         (PgPurpose::Read, _) => (limits::STATEMENT_DEADLINE_MS, "on"),
@@ -55,36 +55,30 @@ pub fn session_settings(purpose: PgPurpose, role: Role) -> String {
         PgPurpose::Load | PgPurpose::Ddl => "; SET sterna.pass = 'on'",
     };
     // Timeouts are enforced by the client, because `statement_timeout` would include the time that
-    // a COPY waits for the worker.
+    // a COPY waits for the worker. These statements form one transaction, which a standby would
+    // reject if the default isolation level is serializable.
     format!(
-        "{VALUE_FORMAT_SETTINGS}; SET statement_timeout = 0; \
+        "SET statement_timeout = 0; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
+         {VALUE_FORMAT_SETTINGS}; \
          SET lock_timeout = {lock_wait_ms}; SET idle_in_transaction_session_timeout = 0; \
          SET default_transaction_isolation = 'read committed'; \
          SET default_transaction_read_only = {read_only}; \
          SET default_transaction_deferrable = off; SET jit = off; SET exit_on_error = off; \
          SET transform_null_equals = off; SET gin_fuzzy_search_limit = 0; \
-         SET constraint_exclusion = partition; SET backslash_quote = safe_encoding{pass}"
+         SET constraint_exclusion = partition; SET backslash_quote = safe_encoding{pass}; \
+         {SERVER_SPECIFIC_SETTINGS}"
     )
 }
 
-/// Returns the additional session settings that depend on the server's version, encoding and
-/// configuration.
-pub fn server_specific_settings(version_num: u32, encoding: &str) -> Vec<&'static str> {
-    let mut more = Vec::new();
-    if version_num >= 140_000 {
-        more.push("SET idle_session_timeout = 0");
-    }
-    if version_num >= 170_000 {
-        more.push("SET transaction_timeout = 0");
-    }
-    // Transfer SQL_ASCII text without conversion.
-    if encoding == "SQL_ASCII" {
-        more.push("SET client_encoding = 'SQL_ASCII'");
-    }
-    // An acknowledged commit must survive a crash.
-    more.push(
-        "SELECT set_config('synchronous_commit', 'on', false) \
-         WHERE current_setting('synchronous_commit') = 'off'",
-    );
-    more
-}
+/// The settings that depend on the server's version, encoding and configuration. SQL_ASCII text is
+/// transferred without conversion, and an acknowledged commit must survive a crash.
+const SERVER_SPECIFIC_SETTINGS: &str = "SELECT count(set_config(name, value, false)) FROM (VALUES \
+    ('idle_session_timeout', '0', current_setting('idle_session_timeout', true) IS NOT NULL), \
+    ('transaction_timeout', '0', current_setting('transaction_timeout', true) IS NOT NULL), \
+    ('client_encoding', 'SQL_ASCII', current_setting('server_encoding') = 'SQL_ASCII'), \
+    ('synchronous_commit', 'on', current_setting('synchronous_commit') = 'off')) \
+    AS setting (name, value, applies) WHERE applies";
+
+/// The parts of DISCARD ALL that undo a previous user's changes. Unlike DISCARD ALL, they can be
+/// sent together with other statements.
+pub const RESET_SESSION: &str = "CLOSE ALL; SET SESSION AUTHORIZATION DEFAULT; DEALLOCATE ALL; DISCARD TEMP; DISCARD SEQUENCES; RESET ALL";

@@ -42,6 +42,9 @@ pub async fn find(
     session: &mut PgSession,
     host: &PgEndpoint,
 ) -> Result<Option<MetadataTables>, PgError> {
+    if let Some(metadata) = session.cached_metadata() {
+        return Ok(Some(metadata));
+    }
     let may = |what: &str| format!("has_table_privilege(c.oid, '{what}')");
     let sql = format!(
         "SELECT (n.nspname = {0} AND c.relname IN ('fence', 'ledger'))::text FROM \
@@ -63,13 +66,14 @@ pub async fn find(
         let has_flag = |row: &&Vec<Option<String>>| row.first() == Some(&Some(flag.to_owned()));
         rows.iter().filter(has_flag).count() == 2
     };
-    Ok(if found("true") {
+    session.metadata = if found("true") {
         Some(in_own_schema())
     } else if found("false") {
         Some(in_default_schema(&host.schema))
     } else {
         None
-    })
+    };
+    Ok(session.metadata.clone())
 }
 
 /// Locates the metadata tables, creating or upgrading them if necessary.
@@ -78,6 +82,7 @@ pub async fn ensure(
     host: &PgEndpoint,
     current: &LeaseCheck,
 ) -> Result<MetadataTables, PgError> {
+    session.metadata = None;
     if let Some(metadata) = find(session, host).await? {
         upgrade_tables(&metadata, session, current).await?;
         return Ok(metadata);

@@ -17,7 +17,7 @@ use common::state::Decision;
 use connector_base::Error;
 use connector_base::shared::recovery::metadata_tables::MetadataTables;
 use connector_base::shared::recovery::{
-    self, RECOVERY_POLL_INTERVAL, RecoverySession, SessionId, StatementErrorKind,
+    self, RECOVERY_POLL_INTERVAL, RecoverySession, SessionId, StatementErrorKind, StatementOutput,
 };
 
 use super::metadata_tables;
@@ -90,6 +90,15 @@ impl RecoverySession for PgSession {
 
     async fn execute(&mut self, sql: &str) -> Result<u64, recovery::StatementError> {
         Ok(self.run_within(sql, limits::BEGIN_DEADLINE_MS).await?)
+    }
+
+    async fn execute_together(
+        &mut self,
+        statements: &[String],
+    ) -> Result<Vec<StatementOutput>, recovery::StatementError> {
+        Ok(self
+            .run_statements(statements, limits::BEGIN_DEADLINE_MS)
+            .await?)
     }
 
     async fn kill(

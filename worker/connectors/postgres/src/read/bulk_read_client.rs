@@ -11,6 +11,7 @@ use std::time::Duration;
 use common::base::limits;
 use connector_base::shared::connection::buffered_socket::BufferedSocket;
 use connector_base::shared::connection::own_statement_counts;
+use connector_base::shared::connection::pool::{self, PoolTicket};
 use connector_base::shared::connection::server_instance_pin::InstanceObservation;
 use connector_base::{MemoryReservation, Result, Role};
 use pgwire_replication::protocol::framing;
@@ -18,11 +19,8 @@ use tokio::time::{Instant, timeout};
 
 use super::portal_fetch::{self, Portal};
 use crate::connection::session::instance_identity::RUNTIME_ID_QUERY;
-use crate::connection::session::pool::{self, BULK_POOL, PoolTicket};
 use crate::connection::session::{PgEndpoint, PgPurpose, pooler_detection};
-use crate::connection::session_settings::{
-    RESTORE_SEARCH_PATH, server_specific_settings, session_settings,
-};
+use crate::connection::session_settings::{RESTORE_SEARCH_PATH, session_settings};
 use crate::connection::startup::Protocol;
 use crate::error::{PgError, classify_response};
 
@@ -39,9 +37,11 @@ pub struct PgBulkConnection {
     portal: Option<Portal>,
     /// The network round-trip time, once it has been measured.
     round_trip: Option<Duration>,
-    ticket: PoolTicket,
-    /// The SET statements that depend on the server's version and encoding.
-    server_settings: String,
+    ticket: Option<PoolTicket>,
+    /// The server that this connection reached, if a job has asked.
+    instance: Option<InstanceObservation>,
+    /// Whether a statement has changed the session's settings.
+    is_modified: bool,
 }
 
 /// The reason why [`PgBulkConnection::fill`] returned.
@@ -64,61 +64,55 @@ impl PgBulkConnection {
         if !pooler_detection::has_dedicated_sessions(&host.name) {
             return None;
         }
-        if let Some(((wire, pins), ticket)) = BULK_POOL.take(host.pool_key, None) {
-            let woken = PgBulkConnection::new(host, role, wire, pins, ticket).configure(host);
-            if let Ok(Some(rows)) = timeout(pool::REUSE_TIMEOUT, woken).await {
+        if let Some((mut rows, ticket)) = host.pool.take::<PgBulkConnection>(None).await {
+            (rows.role, rows.ticket) = (role, Some(ticket));
+            if rows.wire.is_idle()
+                && let Ok(Some(rows)) = timeout(pool::REUSE_TIMEOUT, rows.configure(host)).await
+            {
                 return Some(rows);
             }
             // If one pooled connection is dead, the others probably are too.
-            pool::close_idle(host.pool_key);
+            host.pool.close_idle();
         }
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
         let connecting = Box::pin(host.options.connect(Protocol::Sql));
         let established = timeout(deadline, connecting).await.ok()?.ok()?;
-        let mut server = StartupParameters::default();
-        established
-            .parameters()
-            .for_each(|body| server.record(body));
-        let wire = established.wire;
         // The server counts session startup as a transaction.
         own_statement_counts::record_statement(&host.name);
-        let mut more = server_specific_settings(server.version_num, &server.encoding);
-        more.push(RESTORE_SEARCH_PATH);
-        let rows = PgBulkConnection::new(
-            host,
-            role,
-            wire,
-            more.join("; "),
-            PoolTicket::new(host.pool_key),
-        );
-        rows.configure(host).await
-    }
-
-    fn new(
-        host: &PgEndpoint,
-        role: Role,
-        wire: BufferedSocket,
-        pins: String,
-        ticket: PoolTicket,
-    ) -> PgBulkConnection {
-        PgBulkConnection {
-            wire,
+        let rows = PgBulkConnection {
+            wire: established.wire,
             name: host.name.clone(),
             role,
             portal: None,
             round_trip: None,
-            ticket,
-            server_settings: pins,
-        }
+            ticket: Some(host.pool.new_ticket()),
+            instance: None,
+            is_modified: true,
+        };
+        rows.configure(host).await
     }
 
+    /// Applies the session settings in one round trip, unless they are still in effect. Returns
+    /// `None` unless this connection reached the server instance that the job is pinned to.
     async fn configure(mut self, host: &PgEndpoint) -> Option<PgBulkConnection> {
-        self.run(&session_settings(PgPurpose::Read, Role::Source))
-            .await
-            .ok()?;
-        self.confirm_instance(host).await?;
-        let pins = self.server_settings.clone();
-        self.run(&pins).await.ok().map(|()| self)
+        let pin = host.instance.as_ref().filter(|pin| !pin.is_unidentified());
+        if self.is_modified || (pin.is_some() && self.instance.is_none()) {
+            let settings = session_settings(PgPurpose::Read, Role::Source);
+            let mut sql = format!("RESET ALL; {settings}; {RESTORE_SEARCH_PATH}");
+            if pin.is_some() {
+                sql = format!("{sql}; COPY ({RUNTIME_ID_QUERY}) TO STDOUT");
+            }
+            let row = self
+                .copied_row(&sql, limits::STATEMENT_DEADLINE_MS)
+                .await
+                .ok()?;
+            self.instance = pin.map(|_| InstanceObservation::parse(&row));
+            self.is_modified = false;
+        }
+        match pin {
+            Some(pin) if !pin.recognizes(self.instance.as_ref()?) => None,
+            _ => Some(self),
+        }
     }
 
     /// Sets the memory budget from which large rows reserve space before they are read.
@@ -133,28 +127,20 @@ impl PgBulkConnection {
         self.drain().await
     }
 
-    /// Returns `None` unless this connection reached the server instance that the job is pinned to.
-    async fn confirm_instance(&mut self, host: &PgEndpoint) -> Option<()> {
-        let Some(pin) = host.instance.as_ref().filter(|pin| !pin.is_unidentified()) else {
-            return Some(());
-        };
-        let row = self
-            .row_within(RUNTIME_ID_QUERY, limits::STATEMENT_DEADLINE_MS)
-            .await
-            .ok()?;
-        pin.recognizes(&InstanceObservation::parse(&row))
-            .then_some(())
-    }
-
     /// Runs a SELECT of one row whose values need no escaping in COPY's text format.
     pub async fn row_within(
         &mut self,
         select: &str,
         deadline_ms: u64,
     ) -> Result<Vec<Option<String>>> {
+        self.copied_row(&format!("COPY ({select}) TO STDOUT"), deadline_ms)
+            .await
+    }
+
+    /// Runs statements of which at most one is a COPY of one row, and returns that row.
+    async fn copied_row(&mut self, sql: &str, deadline_ms: u64) -> Result<Vec<Option<String>>> {
         let usual_ms = std::mem::replace(&mut self.wire.read_deadline_ms, deadline_ms);
-        self.send_query(&format!("COPY ({select}) TO STDOUT"))
-            .await?;
+        self.send_query(sql).await?;
         let mut line = Vec::new();
         let reading = self.fill(|chunk| {
             line.extend_from_slice(chunk);
@@ -178,6 +164,7 @@ impl PgBulkConnection {
     /// [`PgBulkConnection::fill`].
     pub async fn send_query(&mut self, sql: &str) -> Result<()> {
         own_statement_counts::record_statement(&self.name);
+        self.is_modified |= pool::changes_session(sql);
         let mut query = Vec::with_capacity(sql.len() + 16);
         let sent = async {
             framing::write_query(&mut query, sql)
@@ -319,7 +306,9 @@ impl PgBulkConnection {
     /// Returns the connection to the pool. Every statement must have been read to its end.
     pub fn return_to_pool(mut self) {
         self.wire.reservation = MemoryReservation::default();
-        BULK_POOL.put((self.wire, self.server_settings), self.ticket);
+        if let Some(ticket) = self.ticket.take() {
+            ticket.put(async { Some(self) });
+        }
     }
 
     fn server_error(&self, body: &[u8]) -> PgError {
@@ -328,31 +317,6 @@ impl PgBulkConnection {
 
     fn io_error(&self, error: &io::Error) -> PgError {
         PgError::unreachable(format!("{}: {error}", self.name))
-    }
-}
-
-/// The parameters that the server reports during connection startup.
-#[derive(Default)]
-struct StartupParameters {
-    /// The major version in `server_version_num` format, such as 150000 for 15.20.
-    version_num: u32,
-    encoding: String,
-}
-
-impl StartupParameters {
-    /// Records a ParameterStatus message, whose body is a NUL-terminated name and value.
-    fn record(&mut self, body: &[u8]) {
-        let text = String::from_utf8_lossy(body);
-        let mut parts = text.split('\0');
-        let (name, value) = (parts.next(), parts.next().unwrap_or_default());
-        match name {
-            Some("server_version") => {
-                let major = value.split(|c: char| !c.is_ascii_digit()).next();
-                self.version_num = major.unwrap_or_default().parse().unwrap_or(0) * 10_000;
-            }
-            Some("server_encoding") => value.clone_into(&mut self.encoding),
-            _ => {}
-        }
     }
 }
 
@@ -398,14 +362,5 @@ mod tests {
             None,
             "a length field below 4 is invalid"
         );
-    }
-
-    #[test]
-    fn parses_version_and_encoding_from_startup_parameters() {
-        let mut server = StartupParameters::default();
-        server.record(b"server_version\x0017.2 (Debian 17.2-1)\0");
-        server.record(b"server_encoding\0SQL_ASCII\0");
-        assert_eq!(server.version_num, 170_000);
-        assert_eq!(server.encoding, "SQL_ASCII");
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use common::base::limits;
+use futures::FutureExt;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
@@ -25,6 +26,16 @@ const READ_BYTES: usize = 256 << 10;
 /// Buffer size above which the memory is released after a large row.
 const RETAINED_BYTES_MAX: usize = 4 << 20;
 
+/// TCP keepalive settings. `None` selects the default: [`KEEPALIVE`] for `idle`, and otherwise that
+/// of the operating system.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Keepalive {
+    pub is_disabled: bool,
+    pub idle: Option<Duration>,
+    pub interval: Option<Duration>,
+    pub probes: Option<u32>,
+}
+
 /// A TCP, Unix domain or TLS socket.
 pub type Socket = Either<Either<TcpStream, UnixStream>, Box<TlsStream<TcpStream>>>;
 
@@ -40,9 +51,22 @@ pub struct BufferedSocket {
 
 impl BufferedSocket {
     pub async fn tcp(host: &str, port: u16) -> Result<BufferedSocket> {
+        BufferedSocket::tcp_with(host, port, Keepalive::default()).await
+    }
+
+    pub async fn tcp_with(host: &str, port: u16, keepalive: Keepalive) -> Result<BufferedSocket> {
         let socket = TcpStream::connect((host, port)).await?;
         socket.set_nodelay(true)?;
-        SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
+        let mut settings = TcpKeepalive::new().with_time(keepalive.idle.unwrap_or(KEEPALIVE));
+        if let Some(interval) = keepalive.interval {
+            settings = settings.with_interval(interval);
+        }
+        if let Some(probes) = keepalive.probes {
+            settings = settings.with_retries(probes);
+        }
+        if !keepalive.is_disabled {
+            SockRef::from(&socket).set_tcp_keepalive(&settings)?;
+        }
         Ok(BufferedSocket::from_socket(Either::Left(Either::Left(
             socket,
         ))))
@@ -92,6 +116,11 @@ impl BufferedSocket {
             reservation,
             read_deadline_ms: limits::TRANSFER_DEADLINE_MS,
         }
+    }
+
+    /// Returns false if there is unread input or the server has closed the connection.
+    pub fn is_idle(&mut self) -> bool {
+        self.fill_to(1).now_or_never().is_none()
     }
 
     /// Returns the bytes that were received but not yet consumed.

@@ -1,10 +1,12 @@
-//! Building blocks for database connections: sockets, passwords, timeouts, server pinning and
+//! Building blocks for database connections: sockets, pooling, passwords, timeouts, server pinning and
 //! statement counts.
 
 pub mod buffered_socket;
+pub mod connection_limit;
 pub mod lazy_timeout;
 pub mod own_statement_counts;
 pub mod percent_decoding;
+pub mod pool;
 pub mod secrets;
 pub mod server_instance_pin;
 pub mod socket_relay;

@@ -40,7 +40,7 @@ pub struct MetadataTables {
 }
 
 /// The epoch and session that own, or want to own, a fence row.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FenceClaim {
     pub epoch: Epoch,
     pub session: SessionId,
@@ -147,11 +147,50 @@ impl MetadataTables {
         job: &JobUid,
     ) -> StatementResult<Vec<FenceClaim>> {
         let sql = format!(
-            "SELECT epoch, session, session_start FROM {} WHERE job = '{job}' AND unit LIKE 't%'",
+            "SELECT DISTINCT epoch, session, session_start FROM {} WHERE job = '{job}' AND \
+             unit LIKE 't%'",
             self.fence
         );
         let rows = server.query(&sql).await?;
         Ok(rows.iter().map(|row| parse_claim(row)).collect())
+    }
+
+    /// Returns the statement that inserts a work unit's fence row, provided that the job has another.
+    pub(super) fn insert_fence_sql(&self, job: &JobUid, unit: &str, claim: FenceClaim) -> String {
+        let (fence, SessionId { number, started }) = (&self.fence, claim.session);
+        format!(
+            "INSERT INTO {fence} SELECT '{job}', '{unit}', {}, 0, {number}, {started} FROM {fence} \
+             AS other WHERE other.job = '{job}' LIMIT 1",
+            claim.epoch.0
+        )
+    }
+
+    /// Inserts a partition's fence row and reads the ledger, in one round trip. Returns false if
+    /// either shows another owner, so that the partition needs recovery.
+    pub(super) async fn claim_new_partition<S: RecoverySession>(
+        &self,
+        server: &mut S,
+        txn: &TxnId,
+        claim: FenceClaim,
+    ) -> Result<bool> {
+        let insert = self.insert_fence_sql(&txn.job, &txn.partition.to_string(), claim);
+        match server
+            .execute_together(&[insert, self.committed_epoch_sql(txn)])
+            .await
+        {
+            Ok(outputs) => Ok(outputs[0].affected == 1 && outputs[1].rows.is_empty()),
+            Err(failed) => match failed.kind {
+                Some(StatementErrorKind::NoSuchTable) => Err(metadata_missing_error()),
+                Some(StatementErrorKind::DuplicateKey | StatementErrorKind::LockWait) => Ok(false),
+                None => Err(failed.error),
+            },
+        }
+    }
+
+    /// Returns the query for the epoch in which the transaction's partition was committed.
+    pub fn committed_epoch_sql(&self, txn: &TxnId) -> String {
+        let (ledger, job, partition) = (&self.ledger, &txn.job, txn.partition.0);
+        format!("SELECT epoch FROM {ledger} WHERE job = '{job}' AND part = {partition}")
     }
 
     /// Raises a work unit's fence to `claim`, unless it is already higher. The job's first fence
@@ -186,14 +225,10 @@ impl MetadataTables {
     ) -> StatementResult<RaiseOutcome> {
         let fence = &self.fence;
         if self.fence_owner(server, job, unit).await?.is_none() {
-            let values = format!("'{job}', '{unit}', 0, 0, 0, 0");
             let insert = if first {
-                format!("INSERT INTO {fence} VALUES ({values})")
+                format!("INSERT INTO {fence} VALUES ('{job}', '{unit}', 0, 0, 0, 0)")
             } else {
-                format!(
-                    "INSERT INTO {fence} SELECT {values} FROM {fence} AS other WHERE \
-                     other.job = '{job}' LIMIT 1"
-                )
+                self.insert_fence_sql(job, unit, FenceClaim::default())
             };
             match server.execute(&insert).await {
                 Ok(0) => return Ok(RaiseOutcome::MetadataMissing),
@@ -224,11 +259,7 @@ impl MetadataTables {
         server: &mut S,
         txn: &TxnId,
     ) -> StatementResult<Option<Epoch>> {
-        let sql = format!(
-            "SELECT epoch FROM {} WHERE job = '{}' AND part = {}",
-            self.ledger, txn.job, txn.partition.0
-        );
-        let rows = server.query(&sql).await?;
+        let rows = server.query(&self.committed_epoch_sql(txn)).await?;
         Ok(rows.first().map(|row| Epoch(number_column(row, 0) as u32)))
     }
 

@@ -8,6 +8,8 @@
 //! 3. Raise the fence.
 //! 4. Read the ledger.
 //!
+//! A unit's first owner has nothing to recover, and takes steps 3 and 4 in one round trip.
+//!
 //! A transaction's outcome is determined from the ledger and then from the server's list of
 //! prepared transactions, never from a statement's response alone.
 
@@ -37,6 +39,9 @@ use crate::{DdlRequest, Error, RecoveryOutcome, Result};
 /// Polling interval while waiting for a session or transaction to end.
 pub const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(30);
 
+/// The epoch of a work unit's first owner, which no session or transaction precedes.
+const FIRST_EPOCH: Epoch = Epoch(1);
+
 /// A permanent identifier of a server session. It includes a start time because servers reuse
 /// session numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,6 +65,14 @@ pub enum StatementErrorKind {
 pub struct StatementError {
     pub kind: Option<StatementErrorKind>,
     pub error: Error,
+}
+
+/// The result of one of several statements that were sent together.
+#[derive(Clone, Debug, Default)]
+pub struct StatementOutput {
+    /// The number of matched or inserted rows. Undefined for a query.
+    pub affected: u64,
+    pub rows: Vec<Vec<Option<String>>>,
 }
 
 pub type StatementResult<T> = std::result::Result<T, StatementError>;
@@ -104,6 +117,12 @@ pub trait RecoverySession: Send {
 
     /// Executes a statement and returns the number of matched or inserted rows.
     async fn execute(&mut self, sql: &str) -> StatementResult<u64>;
+
+    /// Runs statements in one round trip, up to the first error, and returns one output for each.
+    async fn execute_together(
+        &mut self,
+        statements: &[String],
+    ) -> StatementResult<Vec<StatementOutput>>;
 
     /// Terminates another session and waits until the server no longer lists it.
     ///
@@ -245,6 +264,13 @@ async fn take_over<S: RecoverySession>(
         epoch: txn.epoch,
         session: server.id().await?,
     };
+    if txn.epoch == FIRST_EPOCH {
+        fault_injection::point(Fault::TargetBeforeFence).await?;
+        if metadata.claim_new_partition(server, txn, claim).await? {
+            fault_injection::point(Fault::TargetAfterFence).await?;
+            return Ok((claim, RecoveryOutcome::Absent));
+        }
+    }
     loop {
         let cleared = recover_partition(server, metadata, txn, (claim, decided), deadline).await?;
         match cleared.raised {
@@ -365,6 +391,17 @@ async fn claim_fence<S: RecoverySession>(
 ) -> Result<Option<bool>> {
     let session = server.id().await?;
     let claim = FenceClaim { epoch, session };
+    if epoch == FIRST_EPOCH && !first {
+        let insert = metadata.insert_fence_sql(job, unit, claim);
+        match server.execute(&insert).await {
+            Ok(inserted) => return Ok((inserted == 1).then_some(false)),
+            Err(failed) => match failed.kind {
+                Some(StatementErrorKind::NoSuchTable) => return Ok(None),
+                Some(StatementErrorKind::DuplicateKey | StatementErrorKind::LockWait) => {}
+                None => return Err(failed.error),
+            },
+        }
+    }
     // Register before terminating the previous owner, so that any later owner finds and terminates
     // this session.
     let before = metadata.fence_owner(server, job, unit).await?;

@@ -44,7 +44,7 @@ impl BinlogDump {
         replica: u32,
         start: &BinlogCoordinates,
     ) -> Option<BinlogDump> {
-        let mut rows = TextProtocolClient::open(host, Role::Source).await?;
+        let mut rows = TextProtocolClient::connect(host, Role::Source).await?;
         for sql in [settings, "SET @master_binlog_checksum = 'ALL'"] {
             rows.start(sql).await.ok()?;
         }

@@ -16,17 +16,16 @@ pub const GALERA_INSTANCE_QUERY: &str = "SELECT CONCAT_WS(' ', 'cluster', @@wsre
 pub async fn verify_instance(
     host: &MysqlHost,
     session: &mut MysqlSession,
+    sighting: InstanceObservation,
 ) -> Result<(), MysqlError> {
     let Some(pin) = &host.instance else {
         return Ok(());
     };
-    let (sighting_sql, persistent_sql) = match (session.info.galera, session.info.mariadb) {
-        (true, _) => (GALERA_INSTANCE_QUERY, "SELECT @@wsrep_cluster_name"),
-        (false, true) => (INSTANCE_QUERY, "SELECT @@GLOBAL.server_id"),
-        (false, false) => (INSTANCE_QUERY, "SELECT @@server_uuid"),
+    let persistent_sql = match (session.info.galera, session.info.mariadb) {
+        (true, _) => "SELECT @@wsrep_cluster_name",
+        (false, true) => "SELECT @@GLOBAL.server_id",
+        (false, false) => "SELECT @@server_uuid",
     };
-    let sighting =
-        InstanceObservation::parse(&session.query_row(sighting_sql).await?.unwrap_or_default());
     if pin.recognizes(&sighting) {
         return Ok(());
     }

@@ -2,10 +2,11 @@
 //!
 //! Every variable that could change the meaning of a statement is set explicitly; optional ones are
 //! skipped if the server or account does not support them. On Galera, a session waits for other
-//! nodes' commits before reading. Sessions are never pooled, and an interrupted session is closed
-//! immediately.
+//! nodes' commits before reading. A session returns to the pool unless it had an error, took a lock
+//! or is in a transaction. An interrupted session is closed immediately.
 
 pub(super) mod instance_identity;
+mod setup;
 mod url_parser;
 
 use std::time::{Duration, Instant};
@@ -14,6 +15,9 @@ use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::limits;
 use connector_base::shared::connection::lazy_timeout::with_lazy_timeout;
 use connector_base::shared::connection::own_statement_counts;
+use connector_base::shared::connection::pool::{self, ConnectionPool, PoolTicket};
+use connector_base::shared::recovery::StatementOutput;
+use connector_base::shared::recovery::metadata_tables::MetadataTables;
 use connector_base::{Error, Role};
 use futures::FutureExt;
 use mysql_async::prelude::Queryable;
@@ -21,8 +25,8 @@ use mysql_async::{Conn, Params, QueryResult, Statement, TextProtocol, Value};
 use tokio::time::{sleep, timeout};
 
 use super::handshake::MysqlConnectOptions;
-use super::quote::{quote_ident, sql_to_utf8};
-use crate::error::{CANNOT_CONVERT_STRING, MysqlError, NO_SUCH_VARIABLE, classify};
+use super::quote::sql_to_utf8;
+use crate::error::{CANNOT_CONVERT_STRING, MysqlError, classify};
 
 /// The strict `sql_mode` of Sterna's sessions. It allows zero and invalid dates, and preserves 0 in
 /// `AUTO_INCREMENT` columns, so that source values can be copied unchanged.
@@ -58,6 +62,7 @@ pub struct MysqlHost {
     /// Whether the URL has `local-infile=off`, which forces loading with literal `INSERT`
     /// statements.
     pub no_infile: bool,
+    pub pool: ConnectionPool,
     /// The server that every connection must reach. None outside a job.
     pub instance: Option<connector_base::InstancePin>,
 }
@@ -92,7 +97,7 @@ impl StatementOutcome {
 }
 
 /// Server and connection properties that are read when a session opens.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct MysqlServerInfo {
     pub version: String,
     pub mariadb: bool,
@@ -111,91 +116,87 @@ pub struct MysqlSession {
     role: Role,
     /// Whether the last query still has unread rows.
     streaming: bool,
+    /// Whether a driver call is running or was interrupted.
+    is_busy: bool,
     /// Timeout for each response while streaming rows, in milliseconds.
     pub read_deadline_ms: u64,
     pub info: MysqlServerInfo,
-}
-
-impl MysqlHost {
-    /// Connects, applies the session settings for `purpose`, and verifies the server's identity.
-    pub async fn open(&self, role: Role, purpose: SessionUse) -> Result<MysqlSession, MysqlError> {
-        let late = || MysqlError::timed_out(&self.name, "connecting");
-        let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-        let conn = match timeout(deadline, self.options.connect_driver()).await {
-            Err(_) => return Err(late()),
-            Ok(Err(error)) => {
-                let failed = classify(&error, &self.name, role);
-                let error = failed.error.or_make(role, &quote_ident(&self.database));
-                return Err(MysqlError { error, ..failed });
-            }
-            Ok(Ok(conn)) => conn,
-        };
-        // Count the driver's eventual COM_QUIT, which the server includes in `Questions`.
-        own_statement_counts::record_statement(&self.name);
-        let mut session = MysqlSession {
-            conn: Some(conn),
-            name: self.name.clone(),
-            role,
-            streaming: false,
-            read_deadline_ms: limits::TRANSFER_DEADLINE_MS,
-            info: MysqlServerInfo {
-                version: String::new(),
-                mariadb: false,
-                local_infile: false,
-                max_allowed_packet: 0,
-                connection_id: 0,
-                galera: false,
-            },
-        };
-        session.configure(purpose).await?;
-        instance_identity::verify_instance(self, &mut session).await?;
-        session.info.local_infile &= !self.no_infile;
-        Ok(session)
-    }
+    /// The permission to return to the pool, or `None` if the session is closed after use.
+    ticket: Option<PoolTicket>,
+    /// Whether the session's state may differ from that of a new session for reading.
+    is_modified: bool,
+    /// True if recovery may terminate this session because of unfinished work. Such a session is
+    /// not returned to the pool.
+    pub may_be_killed: bool,
+    /// The result of the last successful search for the metadata tables.
+    pub metadata: Option<MetadataTables>,
+    /// The server's start time as recorded in fence rows, once it has been read.
+    pub server_start: Option<u64>,
 }
 
 impl MysqlSession {
-    async fn configure(&mut self, purpose: SessionUse) -> Result<(), MysqlError> {
-        // LIMIT overrides sql_select_limit, which has not been reset yet.
-        let query = "SELECT @@version, @@local_infile, @@max_allowed_packet, CONNECTION_ID(), \
-                     @@log_bin LIMIT 1";
-        let row = self.query_row(query).await?.unwrap_or_default();
-        let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
-        self.info = MysqlServerInfo {
-            mariadb: cell(0).contains("MariaDB"),
-            version: cell(0),
-            local_infile: cell(1) == "1",
-            max_allowed_packet: cell(2).parse().unwrap_or(1 << 20),
-            connection_id: cell(3).parse().unwrap_or(0),
-            galera: false,
-        };
-        // InnoDB rejects writes in READ COMMITTED with statement-based binary logging.
-        let writes = purpose != SessionUse::Read && cell(4) == "1";
-        let isolation = if writes && self.logs_statements().await? {
-            "REPEATABLE READ"
-        } else {
-            "READ COMMITTED"
-        };
-        let version = self.info.version.clone();
-        for sql in session_setup_sql(self.info.mariadb, &version, purpose, isolation) {
-            self.run(&sql).await?;
-        }
-        if may_be_galera(&version) {
-            self.info.galera = configure_galera(self).await?;
-        }
-        self.apply_optional_settings(purpose).await
+    /// Prevents other jobs from reusing this session. Called before the session is recorded in a
+    /// fence row, because the next owner of that row terminates it.
+    pub fn restrict_to_job(&mut self) {
+        self.ticket.take_if(|ticket| ticket.reservation.is_none());
     }
 
-    async fn logs_statements(&mut self) -> Result<bool, MysqlError> {
-        // Avoid SHOW VARIABLES, which makes the server evaluate all variables.
-        let format = match self
-            .query_value("SELECT @@SESSION.binlog_format LIMIT 1")
-            .await
-        {
-            Err(failed) if failed.number == NO_SUCH_VARIABLE => None,
-            format => format?,
-        };
-        Ok(format.is_some_and(|format| format.eq_ignore_ascii_case("STATEMENT")))
+    /// Returns the metadata tables that this connection has already located for its job.
+    pub fn cached_metadata(&self) -> Option<MetadataTables> {
+        self.ticket.as_ref()?.reservation.as_ref()?;
+        self.metadata.clone()
+    }
+
+    /// Notes the effects of `sql` on the reuse of this session.
+    fn track_state(&mut self, sql: &str) {
+        self.is_modified = self.is_modified || pool::changes_session(sql);
+        self.ticket
+            .take_if(|_| sql.contains("GET_LOCK(") || sql.contains("LOCK TABLES"));
+    }
+
+    /// Runs single statements in one round trip, up to the first error, and returns one output for
+    /// each.
+    pub async fn run_statements(
+        &mut self,
+        statements: &[String],
+        deadline_ms: u64,
+    ) -> Result<Vec<StatementOutput>, MysqlError> {
+        let mut outputs = Vec::new();
+        self.collect_outputs(statements, deadline_ms, &mut outputs)
+            .await?;
+        Ok(outputs)
+    }
+
+    /// Like [`MysqlSession::run_statements`], but keeps the outputs that precede an error.
+    async fn collect_outputs(
+        &mut self,
+        statements: &[String],
+        deadline_ms: u64,
+        outputs: &mut Vec<StatementOutput>,
+    ) -> Result<(), MysqlError> {
+        if statements.is_empty() {
+            return Ok(());
+        }
+        let (sql, name) = (statements.join("; "), self.name.clone());
+        self.track_state(&sql);
+        let conn = self.conn()?;
+        let ran = timeout(Duration::from_millis(deadline_ms), async {
+            own_statement_counts::record_statement(&name);
+            let mut result = conn.query_iter(sql.as_str()).await?;
+            for at in 0..statements.len() {
+                if at > 0 {
+                    own_statement_counts::record_statement(&name);
+                }
+                let (affected, mut rows) = (result.affected_rows(), Vec::new());
+                while let Some(row) = result.next().await? {
+                    rows.push(row.unwrap_raw().into_iter().map(value_to_text).collect());
+                }
+                outputs.push(StatementOutput { affected, rows });
+            }
+            result.drop_result().await
+        })
+        .await;
+        self.handle_result(ran, &sql)
     }
 
     /// Runs a statement that returns no rows, with the default timeout.
@@ -222,6 +223,7 @@ impl MysqlSession {
         deadline_ms: u64,
     ) -> Result<StatementOutcome, MysqlError> {
         own_statement_counts::record_statement(&self.name);
+        self.track_state(named);
         let conn = self.conn()?;
         let ran = timeout(Duration::from_millis(deadline_ms), conn.query_drop(sql)).await;
         let done = StatementOutcome::from_conn(conn);
@@ -235,6 +237,7 @@ impl MysqlSession {
         sql: &str,
         deadline_ms: u64,
     ) -> Result<Vec<StatementOutcome>, MysqlError> {
+        self.track_state(sql);
         let name = self.name.clone();
         let conn = self.conn()?;
         let ran = timeout(Duration::from_millis(deadline_ms), async {
@@ -263,6 +266,7 @@ impl MysqlSession {
     pub async fn start(&mut self, sql: &str) -> Result<(), MysqlError> {
         own_statement_counts::record_statement(&self.name);
         let deadline = Duration::from_millis(self.read_deadline_ms);
+        self.track_state(sql);
         let conn = self.conn()?;
         let ran = timeout(deadline, async {
             // The result stays pending on the connection; `next_row` picks it up there.
@@ -332,6 +336,7 @@ impl MysqlSession {
         deadline_ms: u64,
     ) -> Result<Vec<mysql_async::Row>, MysqlError> {
         own_statement_counts::record_statement(&self.name);
+        self.track_state(sql);
         let conn = self.conn()?;
         let deadline = Duration::from_millis(deadline_ms);
         let rows = timeout(deadline, conn.query(sql)).await;
@@ -400,6 +405,7 @@ impl MysqlSession {
     }
 
     fn conn(&mut self) -> Result<&mut Conn, MysqlError> {
+        self.is_busy = true;
         let name = &self.name;
         self.conn.as_mut().ok_or_else(|| MysqlError {
             number: 0,
@@ -416,9 +422,11 @@ impl MysqlSession {
         answer: Result<mysql_async::Result<T>, tokio::time::error::Elapsed>,
         what: &str,
     ) -> Result<T, MysqlError> {
+        self.is_busy = false;
         match answer {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(error)) => {
+                self.ticket = None;
                 if error.is_fatal() {
                     self.close();
                 }
@@ -438,16 +446,6 @@ impl MysqlSession {
             // On drop, the driver would drain a pending result of any size in a background task.
             // Cancelling a driver call marks the connection as broken, which skips that.
             let _ = conn.ping().now_or_never();
-        }
-    }
-}
-
-impl Drop for MysqlSession {
-    fn drop(&mut self) {
-        // The driver closes an idle connection with COM_QUIT, so the server logs no aborted
-        // connection.
-        if self.streaming {
-            self.close();
         }
     }
 }
@@ -539,22 +537,6 @@ pub fn may_be_galera(version: &str) -> bool {
     version.contains('-')
 }
 
-/// Returns whether the server is a Galera node and, if so, enables causal reads for the session.
-pub async fn configure_galera(session: &mut MysqlSession) -> Result<bool, MysqlError> {
-    let sql = "SELECT @@wsrep_on, @@wsrep_provider";
-    let row = match session.query_row(sql).await {
-        // Servers without Galera do not have these variables.
-        Err(failed) if failed.number != 0 => return Ok(false),
-        row => row?.unwrap_or_default(),
-    };
-    let cell = |at: usize| row.get(at).and_then(Option::as_deref).unwrap_or_default();
-    let is_member = cell(0) == "1" && !["", "none"].contains(&cell(1));
-    if is_member {
-        session.run(GALERA_SYNC_WAIT).await?;
-    }
-    Ok(is_member)
-}
-
 impl MysqlSession {
     /// Prepares a statement with `?` placeholders. It is valid until the session ends.
     pub async fn prepare(&mut self, sql: &str) -> Result<Statement, MysqlError> {
@@ -588,28 +570,44 @@ impl MysqlSession {
     /// Applies the optional session settings for `purpose`, ignoring those that the server rejects.
     /// Fails only on connection errors.
     pub async fn apply_optional_settings(&mut self, purpose: SessionUse) -> Result<(), MysqlError> {
-        let settings = if self.info.mariadb {
-            optional_mariadb_settings(purpose)
-        } else {
-            optional_mysql_settings(purpose)
-        };
-        // One round trip is enough unless the server rejects one of them.
-        if settings.len() > 1 && self.try_set(&settings.join(", ")).await? {
-            return Ok(());
-        }
-        for setting in settings {
-            self.try_set(setting).await?;
-        }
+        self.run_each(&optional_settings(self.info.mariadb, purpose))
+            .await?;
         Ok(())
     }
 
-    /// Returns whether the server accepted the assignments.
-    async fn try_set(&mut self, assignments: &str) -> Result<bool, MysqlError> {
-        match self.run(&format!("SET SESSION {assignments}")).await {
-            Err(failed) if failed.number == 0 => Err(failed),
-            result => Ok(result.is_ok()),
+    /// Runs statements together, and continues after each that the server rejects. Returns the
+    /// first row or the error of each statement. Fails only on connection errors.
+    async fn run_each(
+        &mut self,
+        statements: &[String],
+    ) -> Result<Vec<Result<TextRow, MysqlError>>, MysqlError> {
+        let mut results = Vec::new();
+        while results.len() < statements.len() {
+            let (rest, mut outputs) = (&statements[results.len()..], Vec::new());
+            let ran = self
+                .collect_outputs(rest, limits::STATEMENT_DEADLINE_MS, &mut outputs)
+                .await;
+            let first_row =
+                |output: StatementOutput| output.rows.into_iter().next().unwrap_or_default();
+            results.extend(outputs.into_iter().map(first_row).map(Ok));
+            match ran {
+                Ok(()) => {}
+                Err(failed) if failed.number == 0 => return Err(failed),
+                Err(failed) => results.push(Err(failed)),
+            }
         }
+        Ok(results)
     }
+}
+
+fn optional_settings(mariadb: bool, purpose: SessionUse) -> Vec<String> {
+    let settings = if mariadb {
+        optional_mariadb_settings(purpose)
+    } else {
+        optional_mysql_settings(purpose)
+    };
+    let statement = |setting| format!("SET SESSION {setting}");
+    settings.iter().map(statement).collect()
 }
 
 /// Returns the optional settings for MariaDB, whose variables were added in minor releases or are

@@ -6,6 +6,7 @@ use common::base::error_code::Code;
 use common::spec::job::Endpoint;
 use connector_base::Error;
 use connector_base::shared::connection::percent_decoding::decode;
+use connector_base::shared::connection::pool::ConnectionPool;
 use connector_base::shared::connection::secrets::Password;
 use connector_base::shared::tls::ClientCertificate;
 use url::Url;
@@ -38,7 +39,7 @@ impl MysqlHost {
         if database.is_empty() {
             return Err(usage("the database name is missing"));
         }
-        let (mut no_infile, mut socket) = (false, None);
+        let (mut no_infile, mut compress, mut socket) = (false, false, None);
         let (mut mode, mut roots) = (MysqlSslMode::Unspecified, Vec::new());
         let (mut certificate, mut secret) = (None, None);
         for (key, value) in url.query_pairs() {
@@ -46,6 +47,7 @@ impl MysqlHost {
                 ("socket", path) => socket = Some(path.to_owned()),
                 ("local-infile", "off") => no_infile = true,
                 ("local-infile", "on") => {}
+                ("compress", "on" | "off") => compress = value == "on",
                 ("ssl-mode", text) => mode = MysqlSslMode::parse(text).map_err(usage)?,
                 ("ssl-ca", path) => roots.push(PathBuf::from(path)),
                 ("ssl-cert", path) => certificate = Some(PathBuf::from(path)),
@@ -53,8 +55,8 @@ impl MysqlHost {
                 (other, _) => {
                     return Err(usage(&format!(
                         "option {other:?} is unknown or has an invalid value; supported options \
-                     are socket, local-infile (on or off), ssl-mode, ssl-ca, ssl-cert and \
-                     ssl-key"
+                     are socket, local-infile and compress (on or off), ssl-mode, ssl-ca, \
+                     ssl-cert and ssl-key"
                     )));
                 }
             }
@@ -70,9 +72,11 @@ impl MysqlHost {
             password,
             mode,
             tls,
+            compress,
         };
         let name = link.name();
         Ok(MysqlHost {
+            pool: ConnectionPool::new(endpoint, link.password.current()?.as_ref()),
             options: link,
             database,
             name,

@@ -307,7 +307,7 @@ impl SourceReader for MysqlReader {
                     if let Some(ReadConnection::Direct(rows)) =
                         self.link.take_if(|_| !self.is_borrowed)
                     {
-                        rows.close().await;
+                        rows.return_to_pool();
                     }
                     break;
                 };

@@ -1,27 +1,26 @@
 //! Parses a PostgreSQL endpoint URL and opens sessions to it, reusing pooled connections where
 //! possible.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use common::base::error_code::Code;
 use common::base::id::JobUid;
 use common::base::limits;
 use common::spec::job::Endpoint;
+use connector_base::shared::connection::buffered_socket::Keepalive;
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::connection::percent_decoding::decode;
+use connector_base::shared::connection::pool::{self, ConnectionPool, Reservation};
 use connector_base::shared::connection::secrets::Password;
 use connector_base::{Error, Role};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use url::Url;
 
-use super::pool::{self, PoolTicket};
 use super::{PgPurpose, PgSession, pooler_detection};
 use crate::connection::quote::ident;
 use crate::connection::startup::{DriverConnection, PostgresConnectOptions};
 use crate::connection::tls_options::TlsOptions;
 use crate::error::{PgError, TOO_MANY_CONNECTIONS};
-
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A PostgreSQL database and the settings for connecting to it. It does not implement `Debug`,
 /// because it holds the password.
@@ -33,14 +32,34 @@ pub struct PgEndpoint {
     pub schema: String,
     /// The endpoint as `user@host:port/database`, for messages.
     pub name: String,
-    /// The connection pool key, a hash of the URL and password.
-    pub pool_key: u128,
+    pub pool: ConnectionPool,
     /// The server instance that every connection must reach, or `None` outside a job.
     pub instance: Option<connector_base::InstancePin>,
 }
 
 fn invalid_url(reason: &str) -> Error {
     Error::permanent(Code::Usage, format!("invalid PostgreSQL URL: {reason}"))
+}
+
+/// Applies one of libpq's `keepalives` parameters. A time or count of 0 selects the default.
+fn set_keepalive(keepalive: &mut Keepalive, name: &str, value: &str) -> Result<(), Error> {
+    // The limits are those of Linux.
+    let up_to = |max: u32| match value.parse() {
+        Ok(0) => Ok(None),
+        Ok(number) if number <= max => Ok(Some(number)),
+        _ => Err(invalid_url(&format!(
+            "{name} must be a number from 0 to {max}"
+        ))),
+    };
+    let seconds = |number: u32| Duration::from_secs(number.into());
+    match name {
+        "keepalives" => keepalive.is_disabled = value == "0",
+        "keepalives_idle" => keepalive.idle = up_to(32_767)?.map(seconds),
+        "keepalives_interval" => keepalive.interval = up_to(32_767)?.map(seconds),
+        "keepalives_count" => keepalive.probes = up_to(127)?,
+        _ => return Err(invalid_url(&format!("unsupported parameter {name:?}"))),
+    }
+    Ok(())
 }
 
 impl PgEndpoint {
@@ -72,7 +91,7 @@ impl PgEndpoint {
                 "the database name is missing (expected postgres://USER@HOST/DATABASE)",
             ));
         }
-        let mut schema = "public".to_owned();
+        let (mut schema, mut keepalive) = ("public".to_owned(), Keepalive::default());
         let (mut tls, mut address) = (TlsOptions::default(), None);
         for (key, value) in url.query_pairs() {
             match (key.as_ref(), value.as_ref()) {
@@ -88,14 +107,15 @@ impl PgEndpoint {
                 ("sslkey", path) => tls.key = Some(path.into()),
                 ("sslmode", mode) => tls.mode = Some(mode.to_owned()),
                 ("channel_binding", policy) => tls.channel_binding = Some(policy.to_owned()),
-                (other, _) => return Err(invalid_url(&format!("unsupported parameter {other:?}"))),
+                (other, value) => set_keepalive(&mut keepalive, other, value)?,
             }
         }
-        let pool_key = pool::compute_pool_key(endpoint, password.current()?.as_ref());
+        let pool = ConnectionPool::new(endpoint, password.current()?.as_ref());
         let options = PostgresConnectOptions {
             host,
             address,
             port,
+            keepalive,
             user,
             database: database.clone(),
             password,
@@ -112,7 +132,7 @@ impl PgEndpoint {
             database,
             schema,
             name,
-            pool_key,
+            pool,
             instance: None,
         })
     }
@@ -134,7 +154,7 @@ impl PgEndpoint {
     pub async fn open(&self, role: Role, purpose: PgPurpose) -> Result<PgSession, PgError> {
         match self.take_pooled(role, purpose, None).await {
             Some(session) => Ok(session),
-            None => self.connect_session(role, purpose, false).await,
+            None => self.connect_session(role, purpose).await,
         }
     }
 
@@ -145,13 +165,16 @@ impl PgEndpoint {
         job: &JobUid,
         purpose: PgPurpose,
     ) -> Result<PgSession, PgError> {
-        let job = (job.clone(), purpose);
+        let job = match purpose {
+            PgPurpose::Load => Reservation::Partitions(job.clone()),
+            _ => Reservation::Tasks(job.clone()),
+        };
         let mut session = match self.take_pooled(Role::Target, purpose, Some(&job)).await {
             Some(session) => session,
-            None => self.connect_session(Role::Target, purpose, false).await?,
+            None => self.connect_session(Role::Target, purpose).await?,
         };
         if let Some(ticket) = &mut session.ticket {
-            ticket.job = Some(job);
+            ticket.reservation = Some(job);
         }
         Ok(session)
     }
@@ -160,34 +183,28 @@ impl PgEndpoint {
         &self,
         role: Role,
         purpose: PgPurpose,
-        job: Option<&(JobUid, PgPurpose)>,
+        job: Option<&Reservation>,
     ) -> Option<PgSession> {
-        let (conn, ticket) = pool::DRIVER_POOL.take(self.pool_key, job)?;
-        let pinned = PgSession::initialize(self, conn, Some(ticket), role, purpose);
-        let session = timeout(pool::REUSE_TIMEOUT, pinned).await;
-        let session = session.ok().and_then(Result::ok);
-        if session.is_none() {
+        let (idle, ticket) = self.pool.take(job).await?;
+        let mut session = PgSession::new(self, idle, role);
+        let setup = timeout(pool::REUSE_TIMEOUT, session.set_up(self, purpose, true)).await;
+        if !matches!(setup, Ok(Ok(true))) {
             // If one pooled connection is dead, the others probably are too.
-            pool::close_idle(self.pool_key);
+            self.pool.close_idle();
+            return None;
         }
-        session
+        session.ticket = Some(ticket);
+        Some(session)
     }
 
     /// Closes the pooled connections and opens a new session, so that the current role and database
     /// settings apply.
     pub async fn open_new(&self, role: Role, purpose: PgPurpose) -> Result<PgSession, PgError> {
-        self.connect_session(role, purpose, pool::close_idle(self.pool_key))
-            .await
+        self.pool.close_idle();
+        self.connect_session(role, purpose).await
     }
 
-    /// Connects and configures a session. `closed_idle` means that pooled connections were just
-    /// closed; the server may still count them, so a connection limit error is retried briefly.
-    async fn connect_session(
-        &self,
-        role: Role,
-        purpose: PgPurpose,
-        mut closed_idle: bool,
-    ) -> Result<PgSession, PgError> {
+    async fn connect_session(&self, role: Role, purpose: PgPurpose) -> Result<PgSession, PgError> {
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
         let started = Instant::now();
         let mut conn = loop {
@@ -196,19 +213,21 @@ impl PgEndpoint {
                 Ok(Err(failed)) => failed,
                 Ok(Ok(conn)) => break conn,
             };
-            closed_idle |= pool::close_idle(self.pool_key);
+            self.pool.close_idle();
             let is_full = failed.sqlstate == TOO_MANY_CONNECTIONS;
-            if !(is_full && closed_idle && started.elapsed() < pool::REUSE_TIMEOUT) {
+            if !(is_full && self.pool.wait_for_free_slot(&failed.error, started).await) {
                 let error = failed.error.or_make(role, &ident(&self.database));
                 return Err(PgError { error, ..failed });
             }
-            sleep(RETRY_DELAY).await;
         };
         pooler_detection::reject_transaction_pooler(&self.name, &mut conn, self.connect(role))
             .await?;
-        let ticket = pooler_detection::has_dedicated_sessions(&self.name)
-            .then(|| PoolTicket::new(self.pool_key));
-        PgSession::initialize(self, conn, ticket, role, purpose).await
+        let mut session = PgSession::new(self, (conn, None), role);
+        let is_reusable = Box::pin(session.set_up(self, purpose, false)).await?;
+        if is_reusable && pooler_detection::has_dedicated_sessions(&self.name) {
+            session.ticket = Some(self.pool.new_ticket());
+        }
+        Ok(session)
     }
 }
 
@@ -238,6 +257,7 @@ mod tests {
             "postgres://h/db",
             "postgres://u@h",
             "postgres://u@h/db?colour=red",
+            "postgres://u@h/db?keepalives_idle=soon",
             "postgres://u@h/db?sslmode=maybe",
         ] {
             let error = parse_endpoint(url).err().expect(url);

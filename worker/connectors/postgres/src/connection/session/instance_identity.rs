@@ -5,7 +5,7 @@ use connector_base::shared::connection::server_instance_pin::{
     InstanceObservation, number_column, text_column,
 };
 
-use super::{PgEndpoint, PgSession};
+use super::{PgEndpoint, PgSession, TextRow};
 use crate::error::PgError;
 
 /// Query for the server's runtime identifier (port and start time) and its current time.
@@ -19,11 +19,20 @@ const SYSTEM_ID_QUERY: &str = "SELECT system_identifier FROM pg_catalog.pg_contr
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
 /// Fails if the session is connected to a different server than the one that the job is pinned to.
-pub async fn confirm_instance(host: &PgEndpoint, session: &mut PgSession) -> Result<(), PgError> {
+/// `runtime_id` is the result of [`RUNTIME_ID_QUERY`], if the session has already run it.
+pub async fn confirm_instance(
+    host: &PgEndpoint,
+    session: &mut PgSession,
+    runtime_id: Option<TextRow>,
+) -> Result<(), PgError> {
     let Some(pin) = &host.instance else {
         return Ok(());
     };
-    let sighting = match session.row(RUNTIME_ID_QUERY).await {
+    let runtime_id = match runtime_id {
+        None => session.row(RUNTIME_ID_QUERY).await,
+        row => Ok(row),
+    };
+    let sighting = match runtime_id {
         // EXECUTE is granted to PUBLIC unless an administrator revoked it. The job's report then has a note.
         Err(failed) if failed.sqlstate == INSUFFICIENT_PRIVILEGE && pin.instance().is_none() => {
             pin.set_unidentified();

@@ -6,8 +6,8 @@
 
 mod endpoint;
 pub(crate) mod instance_identity;
-pub(crate) mod pool;
 pub(crate) mod pooler_detection;
+mod setup;
 
 use std::time::Duration;
 
@@ -15,30 +15,27 @@ use bytes::Bytes;
 use common::base::limits;
 use connector_base::shared::connection::lazy_timeout::with_lazy_timeout;
 use connector_base::shared::connection::own_statement_counts;
+use connector_base::shared::connection::pool::PoolTicket;
+use connector_base::shared::recovery::StatementOutput;
+use connector_base::shared::recovery::metadata_tables::MetadataTables;
 use connector_base::{Error, Role};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use sqlx::postgres::{PgConnection, PgRow};
-use sqlx::{AssertSqlSafe, Row, ValueRef};
+use sqlx::{AssertSqlSafe, Either, Row, ValueRef};
 use tokio::time::timeout;
 
 pub use self::endpoint::PgEndpoint;
-use self::pool::PoolTicket;
 use super::quote::{ident, quote_literal};
 pub use super::session_settings::PgPurpose;
-use super::session_settings::{
-    BYPASS_CUTOVER_READ_ONLY, HAS_SQL_FUNCTIONS, RESTORE_SEARCH_PATH, server_specific_settings,
-    session_settings,
-};
 use super::startup::DriverConnection;
 use crate::error::{CopyInError, PgError, classify};
 
 /// A result row of text values, with `None` for NULL.
 pub type TextRow = Vec<Option<String>>;
 
-/// Query for the schemas that contain extensions.
-const EXTENSION_SCHEMAS_QUERY: &str = "SELECT DISTINCT n.nspname::text FROM pg_catalog.pg_extension x JOIN \
-    pg_catalog.pg_namespace n ON n.oid = x.extnamespace WHERE n.nspname <> 'pg_catalog' ORDER BY 1";
+/// A pooled connection, and the metadata tables of the job for which it is reserved.
+type IdleSession = (DriverConnection, Option<MetadataTables>);
 
 /// Properties of the server and backend, read when a session is opened.
 #[derive(Clone, Debug, Default)]
@@ -73,33 +70,18 @@ pub struct PgSession {
     /// True if recovery may terminate this session because of unfinished work. Such a session is
     /// not returned to the pool.
     pub may_be_killed: bool,
+    /// True if the session may hold advisory locks or unflushed write statistics.
+    needs_cleanup: bool,
+    /// The result of the last search for the metadata tables.
+    pub metadata: Option<MetadataTables>,
     /// Maximum time to wait for more data while reading rows.
     pub read_deadline_ms: u64,
     pub server: PgServerInfo,
 }
 
-impl Drop for PgSession {
-    fn drop(&mut self) {
-        if let (Some(conn), Some(ticket)) = (self.conn.take(), self.ticket.take())
-            && !self.busy
-            && !self.in_transaction
-            && !self.may_be_killed
-        {
-            let name = std::mem::take(&mut self.name);
-            pool::recycle(conn, ticket, name, self.server.version_num);
-        }
-    }
-}
-
 impl PgSession {
-    async fn initialize(
-        host: &PgEndpoint,
-        conn: DriverConnection,
-        ticket: Option<PoolTicket>,
-        role: Role,
-        purpose: PgPurpose,
-    ) -> Result<PgSession, PgError> {
-        let mut session = PgSession {
+    fn new(host: &PgEndpoint, (conn, metadata): IdleSession, role: Role) -> PgSession {
+        PgSession {
             conn: Some(conn),
             name: host.name.clone(),
             role,
@@ -108,75 +90,22 @@ impl PgSession {
             in_transaction: false,
             ticket: None,
             may_be_killed: false,
+            needs_cleanup: false,
+            metadata,
             server: PgServerInfo::default(),
-        };
-        session.apply_settings(purpose, &host.schema).await?;
-        instance_identity::confirm_instance(host, &mut session).await?;
-        session.ticket = ticket;
-        Ok(session)
+        }
     }
 
     /// Prevents other jobs from reusing this session. Called before the session is recorded in a
     /// fence row, because the next owner of that row terminates it.
     pub fn restrict_to_job(&mut self) {
-        self.ticket.take_if(|ticket| ticket.job.is_none());
+        self.ticket.take_if(|ticket| ticket.reservation.is_none());
     }
 
-    async fn apply_settings(&mut self, purpose: PgPurpose, schema: &str) -> Result<(), PgError> {
-        self.run(&session_settings(purpose, self.role)).await?;
-        self.read_server_info().await?;
-        let mut more =
-            server_specific_settings(self.server.version_num, &self.server.server_encoding);
-        if self.server.has_sql_functions {
-            more.push(RESTORE_SEARCH_PATH);
-        }
-        if purpose != PgPurpose::Read {
-            more.push(BYPASS_CUTOVER_READ_ONLY);
-        }
-        self.run(&more.join("; ")).await?;
-        if self.server.version_num >= 140_000 {
-            // Not every platform supports this setting. Without it, the server detects a lost
-            // client on its next write.
-            let _ = self
-                .run("SET client_connection_check_interval = 5000")
-                .await;
-        }
-        match purpose {
-            PgPurpose::Ddl => self.set_search_path(&[schema]).await?,
-            PgPurpose::Load => {
-                // The operators of an extension's types are in the extension's schema.
-                let extensions = self.rows(EXTENSION_SCHEMAS_QUERY).await?;
-                let extensions: Vec<String> = extensions.into_iter().flatten().flatten().collect();
-                let path = std::iter::once(schema).chain(extensions.iter().map(String::as_str));
-                self.set_search_path(&path.collect::<Vec<_>>()).await?;
-            }
-            PgPurpose::Read => {}
-        }
-        Ok(())
-    }
-
-    async fn read_server_info(&mut self) -> Result<(), PgError> {
-        // Querying the `pg_stat_activity` view would cost more than the rest of the session setup.
-        let sql = format!(
-            "SELECT current_setting('server_version'), \
-            current_setting('server_version_num'), current_setting('server_encoding'), \
-            pg_is_in_recovery()::text, current_setting('max_prepared_transactions'), \
-            pg_backend_pid()::text, (SELECT (extract(epoch FROM backend_start) * 1000000)::int8::text \
-            FROM pg_catalog.pg_stat_get_activity(pg_backend_pid())), {HAS_SQL_FUNCTIONS}"
-        );
-        let row = self.row(&sql).await?.unwrap_or_default();
-        let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
-        self.server = PgServerInfo {
-            version: cell(0),
-            version_num: cell(1).parse().unwrap_or(0),
-            server_encoding: cell(2),
-            in_recovery: cell(3) == "true",
-            max_prepared_transactions: cell(4).parse().unwrap_or(0),
-            pid: cell(5).parse().unwrap_or(0),
-            started_us: cell(6).parse().unwrap_or(0),
-            has_sql_functions: cell(7) == "true",
-        };
-        Ok(())
+    /// Returns the metadata tables that this connection has already located for its job.
+    pub fn cached_metadata(&self) -> Option<MetadataTables> {
+        self.ticket.as_ref()?.reservation.as_ref()?;
+        self.metadata.clone()
     }
 
     /// Sets `search_path` to `schemas`, which are searched after `pg_catalog`.
@@ -213,6 +142,46 @@ impl PgSession {
         let each = each.map(|done| done.map(|done| done.rows_affected()));
         let ran = timeout(Duration::from_millis(deadline_ms), each.try_collect()).await;
         self.finish_statement(ran, sql)
+    }
+
+    /// Runs single statements in one round trip, up to the first error, and returns one output for
+    /// each.
+    pub async fn run_statements(
+        &mut self,
+        statements: &[String],
+        deadline_ms: u64,
+    ) -> Result<Vec<StatementOutput>, PgError> {
+        let sql = statements.join("; ");
+        let was_open = self.in_transaction;
+        self.track_transaction(&sql);
+        let track = |open, statement: &String| leaves_transaction_open(statement, open);
+        self.in_transaction = statements.iter().fold(was_open, track);
+        if was_open
+            && statements
+                .split_last()
+                .is_some_and(|(_, first)| !first.iter().fold(true, track))
+        {
+            // The statements after the end of the transaction form another one.
+            own_statement_counts::record_statement(&self.name);
+        }
+        let results = trusted_sql(&sql).fetch_many(self.begin_statement()?);
+        let ran = timeout(
+            Duration::from_millis(deadline_ms),
+            results.try_collect::<Vec<_>>(),
+        )
+        .await;
+        let (mut outputs, mut rows) = (Vec::new(), Vec::new());
+        for result in self.finish_statement(ran, &sql)? {
+            match result {
+                Either::Right(row) => rows.push(to_text_row(&row)),
+                Either::Left(done) => outputs.push(StatementOutput {
+                    affected: done.rows_affected(),
+                    rows: std::mem::take(&mut rows),
+                }),
+            }
+        }
+        self.needs_cleanup &= !sql.ends_with(self.cleanup_sql());
+        Ok(outputs)
     }
 
     /// Runs a query with a small result under the default timeout, and returns all rows as text.
@@ -315,6 +284,9 @@ impl PgSession {
         if sets_savepoint(sql) {
             own_statement_counts::record_savepoint(&self.name);
         }
+        // Load sessions always need cleanup. Other sessions write no rows, except to delete them.
+        self.needs_cleanup =
+            self.needs_cleanup || sql.contains("_advisory_lock") || sql.contains("DELETE FROM");
         self.in_transaction = leaves_transaction_open(sql, self.in_transaction);
     }
 

@@ -4,14 +4,14 @@
 //! Detection compares backend process IDs before any setting is changed. Poolers in session mode
 //! are supported.
 
-use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use common::base::error_code::Code;
 use common::base::limits;
 use connector_base::Error;
-use sqlx::PgConnection;
+use sqlx::{PgConnection, Row};
 use tokio::time::timeout;
 
 use crate::connection::startup::DriverConnection;
@@ -23,6 +23,15 @@ const SAMPLES: usize = 3;
 
 /// Endpoints that are known to give each connection a dedicated server session.
 static DEDICATED_ENDPOINTS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+/// A lock per endpoint, so that concurrent sessions do not each open a second connection.
+static DETECTIONS: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>> =
+    Mutex::new(BTreeMap::new());
+
+fn detection_lock(name: &str) -> Arc<tokio::sync::Mutex<()>> {
+    let mut locks = DETECTIONS.lock().unwrap_or_else(PoisonError::into_inner);
+    Arc::clone(locks.entry(name.to_owned()).or_default())
+}
 
 /// Returns whether the endpoint `name` has been verified to provide dedicated server sessions.
 pub fn has_dedicated_sessions(name: &str) -> bool {
@@ -39,10 +48,11 @@ pub async fn reject_transaction_pooler(
     conn: &mut PgConnection,
     other: impl Future<Output = Result<DriverConnection, PgError>>,
 ) -> Result<(), PgError> {
+    let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
+    let _guard = timeout(deadline, detection_lock(name).lock_owned()).await;
     if has_dedicated_sessions(name) {
         return Ok(());
     }
-    let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
     // Ignore connection failures here; the job reports them when it connects.
     match timeout(deadline, async {
         is_shared(conn, other.await.ok()?).await.ok()
@@ -71,8 +81,8 @@ async fn is_shared(conn: &mut PgConnection, mut other: DriverConnection) -> sqlx
 }
 
 async fn backend_pid(conn: &mut PgConnection) -> sqlx::Result<i32> {
-    let query = sqlx::query_scalar("SELECT pg_catalog.pg_backend_pid()");
-    query.persistent(false).fetch_one(conn).await
+    let query = sqlx::raw_sql("SELECT pg_catalog.pg_backend_pid()");
+    query.fetch_one(conn).await?.try_get(0)
 }
 
 fn transaction_pooler_error(name: &str) -> PgError {

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use bytes::BytesMut;
 use connector_base::Role;
-use connector_base::shared::connection::buffered_socket::BufferedSocket;
+use connector_base::shared::connection::buffered_socket::{BufferedSocket, Keepalive};
 use connector_base::shared::connection::secrets::Password;
 use connector_base::shared::connection::socket_relay::{LocalSocket, Relay};
 use connector_base::shared::tls;
@@ -40,6 +40,7 @@ pub struct PostgresConnectOptions {
     /// `hostaddr`: if set, `host` is used only for TLS.
     pub address: Option<IpAddr>,
     pub port: u16,
+    pub keepalive: Keepalive,
     pub user: String,
     pub database: String,
     pub password: Password,
@@ -168,7 +169,7 @@ impl PostgresConnectOptions {
         if destination.starts_with('/') {
             return BufferedSocket::unix(&format!("{destination}/.s.PGSQL.{}", self.port)).await;
         }
-        let mut wire = BufferedSocket::tcp(&destination, self.port).await?;
+        let mut wire = BufferedSocket::tcp_with(&destination, self.port, self.keepalive).await?;
         if encryption == SecurityPolicy::Disable {
             return Ok(wire);
         }
@@ -218,12 +219,6 @@ impl PostgresConnectOptions {
 }
 
 impl AuthenticatedConnection {
-    /// Returns the bodies of the server's ParameterStatus messages.
-    pub fn parameters(&self) -> impl Iterator<Item = &[u8]> {
-        let statuses = self.greeting.iter().filter(|message| message[0] == b'S');
-        statuses.map(|message| &message[HEADER_BYTES..])
-    }
-
     /// Returns a socket directory for a driver, and a future that completes once the driver has connected there. To
     /// the driver, the relay looks like a server that requires no password.
     pub fn relay(self) -> io::Result<(PathBuf, impl Future<Output = io::Result<Relay>>)> {

@@ -1,0 +1,278 @@
+//! Opens sessions, from the pool where possible, and returns them to the pool after use.
+//!
+//! Setup takes one round trip, which also proves that the connection is alive and reaches the pinned
+//! server. It assumes the endpoint's last known [`ServerProfile`], and is repeated if that was wrong.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use common::base::id::JobUid;
+use common::base::limits;
+use connector_base::Role;
+use connector_base::shared::connection::own_statement_counts;
+use connector_base::shared::connection::pool::{self, Reservation};
+use connector_base::shared::connection::server_instance_pin::{
+    InstanceObservation, number_column, text_column,
+};
+use futures::FutureExt;
+use mysql_async::Conn;
+use mysql_async::consts::StatusFlags;
+use tokio::time::timeout;
+
+use super::instance_identity::{self, GALERA_INSTANCE_QUERY, INSTANCE_QUERY};
+use super::{
+    GALERA_SYNC_WAIT, MysqlHost, MysqlServerInfo, MysqlSession, SessionUse, TextRow, may_be_galera,
+    optional_settings, session_setup_sql,
+};
+use crate::connection::quote::quote_ident;
+use crate::error::{MysqlError, NO_SUCH_VARIABLE, TOO_MANY_CONNECTIONS, classify};
+
+/// The queries for a [`ServerProfile`]. LIMIT overrides `sql_select_limit`, which may not have been
+/// reset yet. Not every server has the variables of the last two.
+const PROFILE_QUERIES: [&str; 3] = [
+    "SELECT @@version, @@local_infile, @@max_allowed_packet, CONNECTION_ID(), @@log_bin LIMIT 1",
+    "SELECT @@SESSION.binlog_format LIMIT 1",
+    "SELECT @@wsrep_on, @@wsrep_provider LIMIT 1",
+];
+
+/// The properties of a server on which the setup statements depend.
+#[derive(Clone, PartialEq, Eq)]
+struct ServerProfile {
+    version: String,
+    logs_statements: bool,
+    galera: bool,
+}
+
+fn known_profiles() -> MutexGuard<'static, BTreeMap<String, ServerProfile>> {
+    static PROFILES: Mutex<BTreeMap<String, ServerProfile>> = Mutex::new(BTreeMap::new());
+    PROFILES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl ServerProfile {
+    /// Returns the required setup statements, of which the last identifies the server, and the
+    /// optional ones.
+    fn setup_statements(
+        &self,
+        host: &MysqlHost,
+        purpose: SessionUse,
+    ) -> (Vec<String>, Vec<String>) {
+        // InnoDB rejects writes in READ COMMITTED with statement-based binary logging.
+        let isolation = if purpose != SessionUse::Read && self.logs_statements {
+            "REPEATABLE READ"
+        } else {
+            "READ COMMITTED"
+        };
+        let mariadb = self.version.contains("MariaDB");
+        let mut required = session_setup_sql(mariadb, &self.version, purpose, isolation).to_vec();
+        // USE also reloads the account's privileges on the database.
+        required.push(format!("USE {}", quote_ident(&host.database)));
+        if self.galera {
+            required.extend([GALERA_SYNC_WAIT, GALERA_INSTANCE_QUERY].map(str::to_owned));
+        } else {
+            required.push(INSTANCE_QUERY.to_owned());
+        }
+        (required, optional_settings(mariadb, purpose))
+    }
+}
+
+impl MysqlHost {
+    /// Returns a session configured for `purpose`, from the pool or newly connected.
+    pub async fn open(&self, role: Role, purpose: SessionUse) -> Result<MysqlSession, MysqlError> {
+        Box::pin(self.open_reserved(role, purpose, None)).await
+    }
+
+    /// Returns a target session that will be recorded in the job's fence. Only the same job can
+    /// reuse it, and only for the same purpose.
+    pub async fn open_for_job(
+        &self,
+        job: &JobUid,
+        purpose: SessionUse,
+    ) -> Result<MysqlSession, MysqlError> {
+        let reservation = match purpose {
+            SessionUse::Load => Reservation::Partitions(job.clone()),
+            _ => Reservation::Tasks(job.clone()),
+        };
+        Box::pin(self.open_reserved(Role::Target, purpose, Some(reservation))).await
+    }
+
+    /// Closes the pooled connections and opens a session that is not pooled, so that the current
+    /// global privileges and server defaults apply.
+    pub async fn open_new(
+        &self,
+        role: Role,
+        purpose: SessionUse,
+    ) -> Result<MysqlSession, MysqlError> {
+        self.pool.close_idle();
+        Box::pin(self.connect_session(role, purpose)).await
+    }
+
+    async fn open_reserved(
+        &self,
+        role: Role,
+        purpose: SessionUse,
+        reservation: Option<Reservation>,
+    ) -> Result<MysqlSession, MysqlError> {
+        let mut pooled = self.pool.take::<MysqlSession>(reservation.as_ref()).await;
+        if let Some((session, _)) = &mut pooled {
+            session.role = role;
+            let setup = timeout(pool::REUSE_TIMEOUT, session.set_up(self, purpose)).await;
+            if !matches!(setup, Ok(Ok(()))) {
+                // If one pooled connection is dead, the others probably are too.
+                self.pool.close_idle();
+                pooled = None;
+            }
+        }
+        let (mut session, mut ticket) = match pooled {
+            Some(pooled) => pooled,
+            None => (
+                self.connect_session(role, purpose).await?,
+                self.pool.new_ticket(),
+            ),
+        };
+        ticket.reservation = reservation;
+        session.ticket = Some(ticket);
+        Ok(session)
+    }
+
+    async fn connect_session(
+        &self,
+        role: Role,
+        purpose: SessionUse,
+    ) -> Result<MysqlSession, MysqlError> {
+        let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
+        let started = Instant::now();
+        let conn = loop {
+            let failed = match timeout(deadline, self.options.connect_driver()).await {
+                Err(_) => return Err(MysqlError::timed_out(&self.name, "connecting")),
+                Ok(Err(error)) => classify(&error, &self.name, role),
+                Ok(Ok(conn)) => break conn,
+            };
+            let is_full = TOO_MANY_CONNECTIONS.contains(&failed.number);
+            if !(is_full && self.pool.wait_for_free_slot(&failed.error, started).await) {
+                let error = failed.error.or_make(role, &quote_ident(&self.database));
+                return Err(MysqlError { error, ..failed });
+            }
+        };
+        let mut session = MysqlSession::new(conn, self.name.clone(), role);
+        session.set_up(self, purpose).await?;
+        Ok(session)
+    }
+}
+
+impl MysqlSession {
+    fn new(conn: Conn, name: String, role: Role) -> MysqlSession {
+        MysqlSession {
+            conn: Some(conn),
+            name,
+            role,
+            streaming: false,
+            is_busy: false,
+            read_deadline_ms: limits::TRANSFER_DEADLINE_MS,
+            info: MysqlServerInfo::default(),
+            ticket: None,
+            is_modified: false,
+            may_be_killed: false,
+            metadata: None,
+            server_start: None,
+        }
+    }
+
+    async fn set_up(&mut self, host: &MysqlHost, purpose: SessionUse) -> Result<(), MysqlError> {
+        if self.is_modified {
+            own_statement_counts::record_statement(&self.name);
+            let reset = timeout(pool::REUSE_TIMEOUT, self.conn()?.reset()).await;
+            if !self.handle_result(reset, "resetting the session")? {
+                self.close();
+            }
+        }
+        let mut assumed = known_profiles().get(&host.name).cloned();
+        // A session's profile is constant, so this ends once all of it has been queried.
+        let results = loop {
+            let statements = assumed
+                .as_ref()
+                .map(|profile| profile.setup_statements(host, purpose));
+            let (mut statements, optional) = statements.unwrap_or_default();
+            let (required, settings) = (statements.len(), statements.len() + optional.len());
+            let skips_galera = assumed
+                .as_ref()
+                .is_some_and(|profile| !may_be_galera(&profile.version));
+            let queries = &PROFILE_QUERIES[..PROFILE_QUERIES.len() - usize::from(skips_galera)];
+            statements.extend(optional);
+            statements.extend(queries.iter().copied().map(str::to_owned));
+            let mut results = self.run_each(&statements).await?;
+            let found = self.read_profile(&results[settings..])?;
+            if assumed.as_ref() == Some(&found) {
+                results.truncate(required);
+                break results;
+            }
+            known_profiles().insert(host.name.clone(), found.clone());
+            assumed = Some(found);
+        };
+        let mut rows = results.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let sighting = InstanceObservation::parse(&rows.pop().unwrap_or_default());
+        instance_identity::verify_instance(host, self, sighting).await?;
+        self.info.local_infile &= !host.no_infile;
+        self.is_modified = purpose != SessionUse::Read;
+        Ok(())
+    }
+
+    /// Parses the results of [`PROFILE_QUERIES`] and updates [`MysqlSession::info`].
+    fn read_profile(
+        &mut self,
+        results: &[Result<TextRow, MysqlError>],
+    ) -> Result<ServerProfile, MysqlError> {
+        let row = |at: usize| match results.get(at) {
+            Some(Err(failed)) if failed.number == NO_SUCH_VARIABLE => Ok(TextRow::new()),
+            Some(result) => result.clone(),
+            None => Ok(TextRow::new()),
+        };
+        let (info, binlog_format, wsrep) = (row(0)?, row(1)?, row(2).unwrap_or_default());
+        let version = text_column(&info, 0);
+        self.info = MysqlServerInfo {
+            mariadb: version.contains("MariaDB"),
+            version: version.clone(),
+            local_infile: text_column(&info, 1) == "1",
+            max_allowed_packet: text_column(&info, 2).parse().unwrap_or(1 << 20),
+            connection_id: number_column(&info, 3),
+            galera: text_column(&wsrep, 0) == "1"
+                && !["", "none"].contains(&&*text_column(&wsrep, 1)),
+        };
+        Ok(ServerProfile {
+            version,
+            logs_statements: text_column(&info, 4) == "1"
+                && text_column(&binlog_format, 0).eq_ignore_ascii_case("STATEMENT"),
+            galera: self.info.galera,
+        })
+    }
+}
+
+impl Drop for MysqlSession {
+    fn drop(&mut self) {
+        if self.streaming || self.is_busy {
+            self.close();
+        }
+        let metadata = self.cached_metadata();
+        let Some(conn) = self.conn.take() else { return };
+        let unfinished =
+            StatusFlags::SERVER_STATUS_IN_TRANS | StatusFlags::SERVER_MORE_RESULTS_EXISTS;
+        let is_idle = conn
+            .last_ok_packet()
+            .is_some_and(|ok| !ok.status_flags().intersects(unfinished));
+        let Some(ticket) = self
+            .ticket
+            .take()
+            .filter(|_| is_idle && !self.may_be_killed)
+        else {
+            // COM_QUIT keeps the server from logging an aborted connection, and counts in `Questions`.
+            own_statement_counts::record_statement(&self.name);
+            let _ = conn.disconnect().now_or_never();
+            return;
+        };
+        let mut idle = MysqlSession::new(conn, std::mem::take(&mut self.name), self.role);
+        idle.is_modified = self.is_modified;
+        idle.metadata = metadata;
+        idle.server_start = self.server_start;
+        ticket.put(async { Some(idle) });
+    }
+}

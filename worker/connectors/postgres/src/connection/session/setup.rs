@@ -1,0 +1,142 @@
+//! Sets up a new or pooled connection in one round trip, which also proves that the connection is
+//! alive and reaches the pinned server, and returns the connection to the pool after use.
+
+use connector_base::shared::connection::own_statement_counts;
+use connector_base::shared::connection::server_instance_pin::{number_column, text_column};
+
+use super::instance_identity::{self, RUNTIME_ID_QUERY};
+use super::{PgEndpoint, PgPurpose, PgServerInfo, PgSession, TextRow, trusted_sql};
+use crate::connection::quote::{ident, quote_literal};
+use crate::connection::session_settings::{
+    BYPASS_CUTOVER_READ_ONLY, HAS_SQL_FUNCTIONS, RESET_SESSION, RESTORE_SEARCH_PATH,
+    session_settings,
+};
+use crate::error::PgError;
+
+/// Not every platform supports this setting. Without it, the server detects a lost client on its
+/// next write.
+const CHECK_CLIENT: &str = "SET client_connection_check_interval = 5000";
+
+/// The schemas of extensions, which contain the operators of their types, as a `search_path` suffix.
+const EXTENSION_SCHEMAS: &str = "coalesce((SELECT string_agg(', ' || quote_ident(nspname), '' ORDER BY nspname) \
+    FROM pg_namespace WHERE nspname <> 'pg_catalog' AND oid IN (SELECT extnamespace FROM pg_extension)), '')";
+
+impl PgSession {
+    /// Applies the settings for `purpose`, and returns whether the connection may be pooled.
+    pub(super) async fn set_up(
+        &mut self,
+        host: &PgEndpoint,
+        purpose: PgPurpose,
+        is_reused: bool,
+    ) -> Result<bool, PgError> {
+        let mut sql = self.setup_statements(host, purpose, is_reused).join("; ");
+        if is_reused {
+            sql = format!("{RESET_SESSION}; {sql}");
+        }
+        let with_optional = format!("{sql}; {CHECK_CLIENT}; {RUNTIME_ID_QUERY}");
+        let (rows, runtime_id) = match self.rows(&with_optional).await {
+            Ok(mut rows) => {
+                let runtime_id = rows.pop();
+                (rows, runtime_id)
+            }
+            Err(failed) if failed.is_fatal() => return Err(failed),
+            Err(_) => {
+                let rows = self.rows(&sql).await?;
+                let _ = self.run(CHECK_CLIENT).await;
+                (rows, None)
+            }
+        };
+        let info = rows.last().cloned().unwrap_or_default();
+        if is_reused && text_column(&info, 8) != "true" {
+            let what = format!("{}: a pooled session has an open transaction", self.name);
+            return Err(PgError::unreachable(what));
+        }
+        self.server = parse_server_info(&info);
+        if purpose == PgPurpose::Read && !is_reused && self.server.has_sql_functions {
+            self.run(RESTORE_SEARCH_PATH).await?;
+        }
+        instance_identity::confirm_instance(host, self, runtime_id).await?;
+        self.needs_cleanup = purpose == PgPurpose::Load;
+        // A session that started in a read-only database stays read-only after the database setting
+        // is reset.
+        Ok(rows.first().is_some_and(|row| text_column(row, 0) == "off"))
+    }
+
+    /// The first result row is the read-only default, and the last is for [`parse_server_info`].
+    fn setup_statements(
+        &self,
+        host: &PgEndpoint,
+        purpose: PgPurpose,
+        is_reused: bool,
+    ) -> Vec<String> {
+        let mut statements = vec![
+            "SHOW default_transaction_read_only".to_owned(),
+            session_settings(purpose, self.role),
+        ];
+        let mut path = quote_literal(&ident(&host.schema));
+        if purpose == PgPurpose::Load {
+            path = format!("{path} || {EXTENSION_SCHEMAS}");
+        }
+        if purpose != PgPurpose::Read {
+            statements.push(BYPASS_CUTOVER_READ_ONLY.to_owned());
+            statements.push(format!("SELECT set_config('search_path', {path}, false)"));
+        } else if is_reused {
+            statements.push(RESTORE_SEARCH_PATH.to_owned());
+        }
+        // Querying the `pg_stat_activity` view would cost more than the rest of the session setup.
+        statements.push(format!(
+            "SELECT current_setting('server_version'), \
+            current_setting('server_version_num'), current_setting('server_encoding'), \
+            pg_is_in_recovery()::text, current_setting('max_prepared_transactions'), \
+            pg_backend_pid()::text, (SELECT (extract(epoch FROM backend_start) * 1000000)::int8::text \
+            FROM pg_catalog.pg_stat_get_activity(pg_backend_pid())), {HAS_SQL_FUNCTIONS}, \
+            (transaction_timestamp() = statement_timestamp())::text"
+        ));
+        statements
+    }
+
+    /// Returns the statement that releases advisory locks and flushes statistics, as a disconnect
+    /// would. Write detection on the target relies on the statistics.
+    pub fn cleanup_sql(&self) -> &'static str {
+        match self.server.version_num {
+            150_000.. => {
+                "SELECT pg_catalog.pg_advisory_unlock_all(), pg_catalog.pg_stat_force_next_flush()"
+            }
+            _ => "SELECT pg_catalog.pg_advisory_unlock_all()",
+        }
+    }
+}
+
+fn parse_server_info(row: &TextRow) -> PgServerInfo {
+    PgServerInfo {
+        version: text_column(row, 0),
+        version_num: number_column(row, 1) as u32,
+        server_encoding: text_column(row, 2),
+        in_recovery: text_column(row, 3) == "true",
+        max_prepared_transactions: number_column(row, 4) as u32,
+        pid: number_column(row, 5),
+        started_us: number_column(row, 6),
+        has_sql_functions: text_column(row, 7) == "true",
+    }
+}
+
+impl Drop for PgSession {
+    fn drop(&mut self) {
+        let metadata = self.cached_metadata();
+        let (Some(mut conn), Some(ticket)) = (self.conn.take(), self.ticket.take()) else {
+            return;
+        };
+        if self.busy || self.in_transaction || self.may_be_killed {
+            return;
+        }
+        let cleanup = self.needs_cleanup.then(|| self.cleanup_sql());
+        let name = std::mem::take(&mut self.name);
+        ticket.put::<super::IdleSession>(async move {
+            if let Some(sql) = cleanup {
+                own_statement_counts::record_statement(&name);
+                trusted_sql(sql).execute(&mut *conn).await.ok()?;
+            }
+            Some((conn, metadata))
+        });
+    }
+}
