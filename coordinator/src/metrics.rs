@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use common::control::failure_detector::WorkerHealth;
+use common::control::parallelism::workers_desired;
 use common::cutover::Side;
 use common::state::{Job, Phase, State};
 use common::status::{self, FollowStatus};
@@ -91,6 +92,8 @@ metrics! {
     RaftFsyncs = "sterna_raft_fsyncs_total", Counter: "Number of durable writes to the Raft log";
     RaftFsyncSeconds = "sterna_raft_fsync_seconds_total", Counter: "Time spent in durable writes to the Raft log";
     RaftFsyncSecondsMax = "sterna_raft_fsync_seconds_max", Gauge: "Longest durable write to the Raft log since this process started";
+    WorkersDesired = "sterna_workers_desired", Gauge: "Workers that the active jobs can keep busy within their limits; exported by the \
+         leader only";
 }
 
 type Labels = Vec<(&'static str, String)>;
@@ -178,6 +181,10 @@ impl StateCollector {
             | Metric::CdcHeadroomSeconds => self.cdc_samples(metric),
             Metric::Throttled | Metric::ThrottledSeconds => self.throttle_samples(metric),
             Metric::Workers => self.worker_samples(),
+            Metric::WorkersDesired if !self.0.role().leading => Samples::new(),
+            Metric::WorkersDesired => self.0.consensus.with_state(|state| {
+                single(self.0.with_view(|view| workers_desired(state, view)).into())
+            }),
             Metric::LeaseExpirations => single(count(&counters.lease_expirations)),
             Metric::CommandsApplied => single(count(&counters.commands_applied)),
             Metric::CommandsRejected => single(count(&counters.commands_rejected)),

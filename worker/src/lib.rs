@@ -27,6 +27,7 @@ use tokio::task::JoinHandle;
 
 #[doc(hidden)]
 pub use self::compat::*;
+use self::runtime::connection_monitor::ConnectionMonitor;
 use self::runtime::job_cache::JobContextCache;
 use self::runtime::leader_session::{LeaderSession, SessionParts};
 use self::runtime::metrics::{self, WorkerMetrics};
@@ -168,6 +169,7 @@ async fn start_with(config: WorkerConfig, run: RunUnit) -> Result<WorkerHandle, 
         presence: SourcePresence::default(),
         snapshots: snapshot_registry::SnapshotRegistry::default(),
         throttles: JobThrottles::default(),
+        connection_monitor: ConnectionMonitor::default(),
         load_monitor: LoadMonitor::new(config.asks),
         exec_hooks: config.asks.commands,
     });

@@ -3,6 +3,7 @@
 pub mod cluster_observations;
 pub mod failure_detector;
 pub mod leader_command_batch;
+pub mod parallelism;
 pub mod planning;
 pub mod scheduler;
 pub mod two_phase_commit;

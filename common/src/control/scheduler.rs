@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::cluster_observations::ClusterView;
 use super::failure_detector::WorkerHealth;
+use super::parallelism::connection_budget;
 use crate::base::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
 use crate::base::limits::{COMMANDS_PER_ENTRY_MAX, Limits};
 use crate::protocol::task::TaskKind;
@@ -32,7 +33,7 @@ pub fn schedule(state: &State, view: &ClusterView, limits: &Limits) -> Vec<Comma
             break;
         }
         let admission = view.throttles.gate(state, id);
-        let mut capacity = JobCapacity::remaining(job, admission);
+        let mut capacity = JobCapacity::remaining(job, admission, connection_budget(view, id, job));
         assign_tasks(id, job, view, &mut capacity, &mut free, &mut commands);
         assign_partitions(id, job, view, limits, capacity, &mut free, &mut commands);
     }
@@ -119,19 +120,22 @@ struct JobCapacity {
     target: u32,
     /// The number of additional partitions, or similarly throttled tasks, that may start.
     streams: u32,
+    /// The number of those that the connection budgets of the source and the target allow.
+    budget: [u32; 2],
     admission: SchedulingLimits,
     /// In snapshot mode: the workers that can read, and how many more reads each can serve.
     holders: Option<BTreeMap<WorkerId, u32>>,
 }
 
 impl JobCapacity {
-    fn remaining(job: &Job, admission: SchedulingLimits) -> JobCapacity {
+    fn remaining(job: &Job, admission: SchedulingLimits, budget: [u32; 2]) -> JobCapacity {
         let parallel = job.spec.parallel;
         let partitions = job.in_flight();
         let mut capacity = JobCapacity {
             source: parallel.max_source_connections.unwrap_or(u32::MAX),
             target: parallel.max_target_connections.unwrap_or(u32::MAX),
             streams: admission.streams.saturating_sub(partitions),
+            budget: budget.map(|units| units.saturating_sub(partitions)),
             admission,
             holders: job.snapshot_capacity(),
         };
@@ -164,13 +168,18 @@ impl JobCapacity {
     }
 
     fn admits(&self, kind: &TaskKind) -> bool {
+        let (source, target) = kind.connections();
+        let is_in_budget = self.budget[0] >= source.min(1) && self.budget[1] >= target.min(1);
         self.admission.lets(kind)
-            && (self.streams > 0 || throttle_class(kind) != ThrottleClass::AsWork)
+            && ((self.streams > 0 && is_in_budget) || throttle_class(kind) != ThrottleClass::AsWork)
     }
 
     fn take_stream(&mut self, kind: &TaskKind) {
         if throttle_class(kind) == ThrottleClass::AsWork {
             self.streams = self.streams.saturating_sub(1);
+            let (source, target) = kind.connections();
+            self.budget[0] = self.budget[0].saturating_sub(source.min(1));
+            self.budget[1] = self.budget[1].saturating_sub(target.min(1));
         }
     }
 
@@ -232,6 +241,7 @@ fn assign_partitions(
     let budget = limits.partitions_in_flight_max.min(plan.target.writers_max);
     let budget = budget.saturating_sub(job.in_flight());
     let budget = budget.min(connections.source).min(connections.target);
+    let budget = budget.min(connections.budget[0]).min(connections.budget[1]);
     let mut budget = budget
         .min(connections.streams)
         .min(connections.snapshot_reads());

@@ -19,10 +19,10 @@ pub fn encode_component(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-/// Returns whether two URLs are equal apart from their TLS options.
+/// Returns whether two URLs are equal apart from their TLS, keepalive and compression options.
 pub fn equal_ignoring_tls(one: &str, two: &str) -> bool {
-    fn non_tls_parts(url: &str) -> impl Iterator<Item = &str> {
-        const TLS_OPTIONS: [&str; 9] = [
+    fn other_parts(url: &str) -> impl Iterator<Item = &str> {
+        const TRANSPORT_OPTIONS: [&str; 11] = [
             "channel_binding=",
             "sslmode=",
             "sslrootcert=",
@@ -32,9 +32,15 @@ pub fn equal_ignoring_tls(one: &str, two: &str) -> bool {
             "ssl-ca=",
             "ssl-cert=",
             "ssl-key=",
+            "keepalives",
+            "compress=",
         ];
         let parts = url.split(['?', '&']);
-        parts.filter(|part| !TLS_OPTIONS.iter().any(|option| part.starts_with(option)))
+        parts.filter(|part| {
+            !TRANSPORT_OPTIONS
+                .iter()
+                .any(|option| part.starts_with(option))
+        })
     }
-    non_tls_parts(one).eq(non_tls_parts(two))
+    other_parts(one).eq(other_parts(two))
 }

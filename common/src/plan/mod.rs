@@ -347,6 +347,7 @@ pub fn build_plan_among(
     notes.extend(shaping.notes);
     notes.extend(mapped.notes);
     let objects = objects_to_migrate(&mut catalog, spec, &mut notes);
+    let strategy = PlanStrategy::for_source(&catalog.source, slots);
     let writers = slots.min(catalog.target.writers_max).max(1);
     let shapes = shaping.tables.into_iter().zip(mapped.tables);
     let mut tables: Vec<TablePlan> = { catalog.tables.into_iter() }
@@ -382,7 +383,7 @@ pub fn build_plan_among(
         schema_differences: Vec::new(),
         surveyed: true,
         snapshot,
-        strategy: PlanStrategy::current(slots),
+        strategy,
     }));
     check_partition_limit(heaps.split_by_pages(plan, spec, writers))
         .map(|plan| with_table_groups(plan, spec, writers))

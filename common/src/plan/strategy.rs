@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::TableNo;
 use crate::base::limits::COMPARISON_SLICES_MAX;
+use crate::schema::EndpointFacts;
 
 /// How a plan's work is divided into partitions and tasks.
 ///
@@ -24,6 +25,9 @@ pub struct PlanStrategy {
     /// Small tables that are copied together, one transaction per group.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub table_groups: Vec<Vec<TableNo>>,
+    /// The number of source connections that the holders of a snapshot may keep open.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot_sessions_max: Option<u32>,
 }
 
 impl PlanStrategy {
@@ -32,7 +36,16 @@ impl PlanStrategy {
         PlanStrategy {
             comparison_slices: Some(slots.clamp(2, COMPARISON_SLICES_MAX)),
             overlaps_phases: true,
+            snapshot_sessions_max: None,
             table_groups: Vec::new(),
+        }
+    }
+
+    /// Returns the strategy of a new plan whose snapshot uses at most half of a server's connections.
+    pub(super) fn for_source(source: &EndpointFacts, slots: u32) -> PlanStrategy {
+        PlanStrategy {
+            snapshot_sessions_max: Some(source.writers_max / 2).filter(|sessions| *sessions > 0),
+            ..PlanStrategy::current(slots)
         }
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::FollowStatus;
 use crate::base::id::JobId;
 use crate::control::cluster_observations::ClusterView;
+use crate::control::parallelism::{Parallelism, ParallelismLimit};
 use crate::protocol::messages::WaitTimes;
 use crate::protocol::task::TaskKind;
 use crate::state::{Intent, Job, Phase, State, TaskStage};
@@ -37,12 +38,14 @@ pub fn describe_blockers(id: JobId, job: &Job, view: Option<&ClusterView>) -> Op
     Some(format!("a retry after {again}"))
 }
 
-/// Describes why the job cannot run, or else the activity on which workers spend the most time.
+/// Describes why the job cannot run, or else what limits its parallelism and the activity on which
+/// workers spend the most time.
 pub fn describe_bottleneck(
-    job: &Job,
+    (id, job): (JobId, &Job),
     follow: Option<&FollowStatus>,
     busy: &WaitTimes,
     state: &State,
+    view: Option<&ClusterView>,
 ) -> Option<String> {
     if job.phase.is_ended() {
         return None;
@@ -53,6 +56,49 @@ pub fn describe_bottleneck(
     if job.intent == Intent::Pause {
         return Some("paused".to_owned());
     }
+    let view = view?;
+    if let Some(side) = view.throttles.connections.refusing_side(id, view.now) {
+        return Some(format!(
+            "{side} connection budget (the server is refusing connections or prepared transactions)"
+        ));
+    }
+    let limit = describe_parallelism(&Parallelism::of_job(state, view, id, job), state.slots());
+    match (limit, describe_waits(job, follow, busy)) {
+        (Some(limit), Some(waits)) => Some(format!("{limit}; {waits}")),
+        (limit, waits) => limit.or(waits),
+    }
+}
+
+/// Describes why the job runs no more bulk work units at once.
+fn describe_parallelism(parallelism: &Parallelism, slots: u32) -> Option<String> {
+    let Parallelism {
+        running,
+        possible,
+        limit,
+        ..
+    } = *parallelism;
+    Some(match limit {
+        _ if possible > slots => format!("too few workers ({slots} of {possible} usable slots)"),
+        _ if running == 0 => return None,
+        ParallelismLimit::Work if possible < slots => {
+            format!("too little splittable work ({possible} of {slots} slots)")
+        }
+        ParallelismLimit::Work => return None,
+        ParallelismLimit::Configured => format!("parallelism is set to at most {possible}"),
+        ParallelismLimit::Throttle => format!("throttling ({possible} at once)"),
+        ParallelismLimit::TargetWriters => {
+            format!("the target's limit on write transactions ({possible} at once)")
+        }
+        ParallelismLimit::SnapshotSessions => {
+            format!("sessions of the source snapshot ({possible} at once)")
+        }
+        ParallelismLimit::ConnectionBudget(side) => {
+            format!("{side} connection budget ({possible} at once)")
+        }
+    })
+}
+
+fn describe_waits(job: &Job, follow: Option<&FollowStatus>, busy: &WaitTimes) -> Option<String> {
     let total = busy.source_ms + busy.target_ms + busy.decision_ms;
     // A job that is in sync is only waiting for new changes, which is not a bottleneck.
     let idle = follow.is_some_and(|follow| follow.in_sync);
@@ -65,11 +111,6 @@ pub fn describe_bottleneck(
         (busy.decision_ms, "commit decisions"),
     ];
     let (ms, name) = all.into_iter().max_by_key(|(ms, _)| *ms)?;
-    let max = job.spec.parallel.partitions_max();
-    let max = max.filter(|max| job.in_flight() >= *max);
-    let capped = max.map_or_else(String::new, |max| {
-        format!("; parallelism is set to at most {max}")
-    });
     let share = ms * 100 / total;
-    Some(format!("{name} ({share} % of worker time{capped})"))
+    Some(format!("{name} ({share} % of worker time)"))
 }

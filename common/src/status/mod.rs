@@ -414,7 +414,9 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
         source_proof: job.source_proof,
         limited_by: throttle::describe_throttling(state, job, throttle.as_deref(), now)
             .or_else(|| cdc::cdc_bottleneck(job, follow.as_deref()))
-            .or_else(|| bottleneck::describe_bottleneck(job, follow.as_deref(), &busy, state)),
+            .or_else(|| {
+                bottleneck::describe_bottleneck((id, job), follow.as_deref(), &busy, state, view)
+            }),
         throttle,
         waits_for: bottleneck::describe_blockers(id, job, view),
         notes: verification_method_and_notes::job_notes(job),

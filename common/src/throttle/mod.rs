@@ -28,8 +28,9 @@ pub use self::scheduled_limit_forecast::{ScheduledLimit, estimate_remaining_ms, 
 pub use self::time_windows::{TimeOfDay, TimeWindow, Weekdays, is_time_zone};
 pub use self::work_assignment_limits::{SchedulingLimits, ThrottleClass, throttle_class};
 pub use self::worker_messages::{
-    HeldShare, LatencyProbe, LoadMeasurements, MonitorAssignment, PollResult, ThrottleCheck,
-    ThrottleDirectives, ThrottleReport, WorkerAllowance,
+    ConnectionDirective, ConnectionReport, HeldShare, LatencyProbe, LoadMeasurements,
+    MonitorAssignment, PollResult, ThrottleCheck, ThrottleDirectives, ThrottleReport,
+    WorkerAllowance,
 };
 #[doc(hidden)]
 pub use crate::compat::throttle::*;

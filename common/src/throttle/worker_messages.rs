@@ -21,6 +21,34 @@ pub struct ThrottleDirectives {
     /// Jobs whose databases this worker monitors on behalf of all workers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub watches: Vec<MonitorAssignment>,
+    /// The endpoints that have a connection budget.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub connections: Vec<ConnectionDirective>,
+}
+
+/// A worker's part in keeping one side of a job within its connection budget.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConnectionDirective {
+    pub job: JobId,
+    pub side: MonitoredSide,
+    pub endpoint: Endpoint,
+    /// The interval at which this worker must count the free connections, or 0 for never.
+    pub measure_interval_ms: u64,
+    /// True if the worker should keep no idle connections to the endpoint.
+    pub is_scarce: bool,
+}
+
+/// A worker's latest observations of the connections on one side of a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConnectionReport {
+    pub job: JobId,
+    pub side: MonitoredSide,
+    /// The number of measurements that this worker has made.
+    pub measurements: u64,
+    /// The free connections beyond the reserve for applications, or `None` if unknown.
+    pub spare: Option<i64>,
+    /// The number of work units that this worker released because the server was full.
+    pub refusals: u64,
 }
 
 /// The rate limit and duty cycles that one worker must apply to one job.
@@ -117,6 +145,9 @@ pub struct ThrottleReport {
     /// report the same value.
     #[serde(default)]
     pub process: u64,
+    /// `None` for workers of older versions, which do not count connections.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connections: Option<Vec<ConnectionReport>>,
 }
 
 /// The rate share that a worker is currently using for one job.

@@ -111,7 +111,7 @@ pub fn parse_my_cnf(text: &str) -> ClientOptions {
 
 /// Returns the value of a Boolean option, or `None` if it is not set. An option without a value is
 /// true.
-fn bool_option(client: &ClientOptions, key: &str) -> Option<bool> {
+pub fn bool_option(client: &ClientOptions, key: &str) -> Option<bool> {
     client.get(key).map(|value| is_true(value))
 }
 

@@ -198,6 +198,9 @@ impl ClientDefaults {
                 .is_some_and(|host| host.starts_with('/'))
         {
             known.options.extend(postgres_tls(typed, &find)?);
+            known
+                .options
+                .extend(postgres_keepalive(typed, |key| settings.get(key).cloned()));
         }
         Ok(known)
     }
@@ -252,6 +255,11 @@ impl ClientDefaults {
             known
                 .options
                 .extend(client_certificate_options(typed, options, files));
+            if file_parsers::bool_option(&client, "compress") == Some(true)
+                && !typed.has_option("compress")
+            {
+                known.options.push(("compress", "on".to_owned()));
+            }
         }
         Ok(known)
     }
@@ -377,6 +385,23 @@ fn warn_once(message: String) {
     if printed.insert(message.clone()) {
         output::print_note(false, &message);
     }
+}
+
+/// Returns the keepalive options of a connection service that the URL lacks.
+fn postgres_keepalive(
+    typed: &RawUrlParts,
+    find: impl Fn(&str) -> Option<String>,
+) -> Vec<(&'static str, String)> {
+    [
+        "keepalives",
+        "keepalives_idle",
+        "keepalives_interval",
+        "keepalives_count",
+    ]
+    .into_iter()
+    .filter(|option| !typed.has_option(option))
+    .filter_map(|option| Some((option, find(option)?)))
+    .collect()
 }
 
 /// Returns the PostgreSQL TLS options that the URL lacks. `find` looks up a service key, then an

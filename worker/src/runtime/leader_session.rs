@@ -239,6 +239,9 @@ impl LeaderSession {
         shared
             .load_monitor
             .update(throttling.watches, &shared.secrets);
+        shared
+            .connection_monitor
+            .update(throttling.connections, &shared.secrets);
         let has_updates = self.parts.runner.apply_directives(directives.wanted);
         // Extend lease validity last, so that a revoked unit sees its stop signal before the
         // extension.
@@ -258,6 +261,7 @@ impl LeaderSession {
                 self.apply_requested_state();
             }
             () = self.parts.shared.load_monitor.wait_for_first_probe() => {}
+            () = self.parts.shared.connection_monitor.wait_for_measurement() => {}
             _ = self.tick.tick() => {}
         }
         self.check_deadlines();
@@ -354,6 +358,7 @@ impl LeaderSession {
                 .applied_limits(&self.parts.shared.lease_validity),
             seen: self.parts.shared.load_monitor.measurements(),
             servers: own_statement_counts::counts_by_server(),
+            connections: Some(self.parts.shared.connection_monitor.reports()),
             process: own_statement_counts::process_id(),
         })
     }

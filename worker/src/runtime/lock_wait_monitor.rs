@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use common::protocol::task::TaskKind;
 use connector_base::WaitCondition;
+use connector_base::shared::connection::connection_limit::is_scarce;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::progress_meter::WaitOn;
@@ -18,6 +20,9 @@ const LONG_WAIT: Duration = Duration::from_secs(2);
 /// server that is merely busy.
 const QUERY_INTERVAL: Duration = Duration::from_secs(5);
 const QUERY_INTERVAL_MAX: Duration = Duration::from_secs(60);
+
+/// Lets the work units of a process share one connection, because they tend to wait at the same time.
+static QUERYING: Mutex<()> = Mutex::const_new(());
 
 /// Reports the sessions that block a work unit until the future is dropped. `task` is `None` for a
 /// partition.
@@ -41,13 +46,17 @@ pub async fn monitor_blockers(ctx: &TaskContext, task: Option<&TaskKind>) -> Inf
             continue;
         };
         let connector = match wait {
-            WaitOn::Source => ctx.source(),
-            WaitOn::Target => ctx.target(),
-            WaitOn::Decision => continue,
+            WaitOn::Source if !is_scarce(&ctx.job.spec.source.url) => ctx.source(),
+            WaitOn::Target if !is_scarce(&ctx.job.spec.target.url) => ctx.target(),
+            _ => continue,
         };
         let Ok(connector) = connector else { continue };
         // Ignore errors, because the work unit reports connection problems itself.
-        let result = timeout(QUERY_INTERVAL, connector.waits_for(waiting)).await;
+        let query = async {
+            let _turn = QUERYING.lock().await;
+            connector.waits_for(waiting).await
+        };
+        let result = timeout(QUERY_INTERVAL, query).await;
         let found = result.ok().and_then(Result::ok).flatten();
         reported_at = found.as_ref().map(|_| Instant::now());
         pause = match found {

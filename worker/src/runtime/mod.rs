@@ -1,6 +1,7 @@
 //! The worker runtime: the session with the leader, the execution of work units, and their shared
 //! state, progress and metrics.
 
+pub(crate) mod connection_monitor;
 pub(crate) mod job_cache;
 pub(crate) mod leader_discovery;
 pub(crate) mod leader_session;

@@ -18,6 +18,7 @@ use connector_base::shared::lease_validity::LeaseValidity;
 use connector_base::{Connector, DdlRequest, Error, LeaseCheck, Result, Role};
 use tokio::sync::{mpsc, watch};
 
+use super::connection_monitor::ConnectionMonitor;
 use super::job_cache::JobContextCache;
 use super::loaded_job::{LoadedJob, PlanScope};
 use super::metrics::WorkerMetrics;
@@ -39,6 +40,7 @@ pub struct WorkerServices {
     pub snapshots: SnapshotRegistry,
     /// The throttles of the jobs that run on this worker.
     pub throttles: JobThrottles,
+    pub connection_monitor: ConnectionMonitor,
     pub load_monitor: LoadMonitor,
     /// Whether this worker may run hook programs specified by jobs.
     pub exec_hooks: bool,

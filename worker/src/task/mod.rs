@@ -11,6 +11,7 @@ mod schema;
 mod verify;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use common::base::fault_injection::Fault;
 use common::cdc::FollowMode;
@@ -47,8 +48,42 @@ use crate::runtime::work_unit_context::{
 };
 use crate::throttle::rate_limiter::UnitThrottle;
 
+/// Time for which a work unit keeps its lease after a full server refused it. Meanwhile the leader
+/// lowers the connection budget.
+const BACK_PRESSURE_DELAY: Duration = Duration::from_secs(1);
+
 /// Runs one work unit to completion. Errors are returned as part of the outcome.
 pub fn run(input: UnitInput) -> BoxFuture<'static, UnitExit> {
+    let (shared, lease) = (Arc::clone(&input.shared), input.directive.lease);
+    // A cutover has its own deadlines, a cancelled job must end, and a worker that cannot import a
+    // snapshot is left out.
+    let may_wait = match &input.directive.order {
+        WorkOrder::Run {
+            task: TaskKind::Cutover(_) | TaskKind::Drain(_) | TaskKind::Release,
+        } => false,
+        WorkOrder::Run {
+            task: TaskKind::Resolve { completes, .. },
+        } => *completes,
+        WorkOrder::Run { task } => task.connections() != (0, 0),
+        _ => true,
+    };
+    async move {
+        let exit = run_unit(input).await;
+        let failure = match &exit {
+            UnitExit::Report(WorkUnitOutcome::Failed { failure, .. }) => Some(failure),
+            _ => None,
+        };
+        if !(shared.connection_monitor.is_back_pressure(lease.job, failure) && may_wait) {
+            return exit;
+        }
+        tracing::info!(%lease, "releasing the work unit, because the server is at its connection limit");
+        tokio::time::sleep(BACK_PRESSURE_DELAY).await;
+        UnitExit::Report(WorkUnitOutcome::Released)
+    }
+    .boxed()
+}
+
+fn run_unit(input: UnitInput) -> BoxFuture<'static, UnitExit> {
     async move {
         let lease = input.directive.lease;
         let mut signal = input.signal.clone();

@@ -95,6 +95,7 @@ pub fn translate_option(option: &RawUrlOption<'_>) -> OptionTranslation {
         "compress" | "compression" | "usecompression" if off => {
             OptionTranslation::As("compress=off".to_owned())
         }
+        key if key.starts_with("keepalives") => OptionTranslation::Nothing,
         _ => OptionTranslation::Unknown,
     }
 }

@@ -9,6 +9,13 @@ pub fn translate_option(option: &RawUrlOption<'_>) -> OptionTranslation {
         ("schema" | "service" | "host" | "sslmode" | "sslrootcert" | "sslcert" | "sslkey", _) => {
             OptionTranslation::Ours
         }
+        (
+            key @ ("keepalives" | "keepalivesidle" | "keepalivesinterval" | "keepalivescount"),
+            value,
+        ) => {
+            let name = key.replace("keepalives", "keepalives_");
+            OptionTranslation::As(format!("{}={value}", name.trim_end_matches('_')))
+        }
         ("channelbinding", policy) => OptionTranslation::As(format!("channel_binding={policy}")),
         ("sslaccept", "strict") => OptionTranslation::As("sslmode=verify-full".to_owned()),
         ("gssencmode", "disable" | "prefer") | ("sslaccept", "accept_invalid_certs") => {

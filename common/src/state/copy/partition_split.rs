@@ -136,7 +136,9 @@ impl Job {
         let in_time = pace.map_or(count, |pace| {
             pace.saturating_mul(LOAD_MS_MAX) / 1_000 / bytes
         });
-        let worth_sharing = bytes >= self.spec.split_bytes_min && waiting < free;
+        // On a slow connection, a bucket that takes a second is worth a transaction of its own.
+        let bytes_min = self.spec.split_bytes_min.min(pace.unwrap_or(u64::MAX));
+        let worth_sharing = bytes >= bytes_min && waiting < free;
         let shared = if worth_sharing {
             // Each of the other waiting partitions takes one slot.
             count.div_ceil(u64::from(free + 1 - waiting))

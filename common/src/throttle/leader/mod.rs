@@ -4,6 +4,7 @@
 //! the rate shares and measurements that workers report.
 
 mod auto_throttle;
+mod connection_budget;
 mod duty_cycle;
 mod impact_detection;
 mod inputs;
@@ -13,6 +14,7 @@ pub(super) mod rate_shares;
 
 use std::collections::BTreeMap;
 
+use self::connection_budget::ConnectionBudgets;
 use self::inputs::{LatestReports, StatementRates, ThrottleInputs};
 use self::job_controller::ThrottleController;
 use self::rate_shares::SHARE_VALIDITY_MS;
@@ -45,6 +47,7 @@ pub struct ClusterThrottle {
     samples: BTreeMap<WorkerId, StatementCountSample>,
     statement_rates: StatementRates,
     controllers: BTreeMap<JobId, ThrottleController>,
+    pub(crate) connections: ConnectionBudgets,
 }
 
 /// Returns the job whose limits apply to `id`: the parent job for a reload, otherwise the job
@@ -76,6 +79,9 @@ impl ClusterThrottle {
             self.samples
                 .insert(worker, StatementCountSample { at: now, counts });
         }
+        if let Some(connections) = &report.connections {
+            self.connections.record_report(now, worker, connections);
+        }
         self.reports.insert(worker, (now, report));
     }
 
@@ -98,6 +104,7 @@ impl ClusterThrottle {
             .retain(|worker, _| reports.contains_key(worker));
         self.statement_rates
             .retain(|worker, _| reports.contains_key(worker));
+        self.connections.update(state, now);
         let unknown = self.has_unreported_shares(state, now);
         let mut groups: BTreeMap<JobId, Vec<(JobId, &Job)>> = BTreeMap::new();
         for (id, job) in state.active_jobs() {
@@ -143,7 +150,10 @@ impl ClusterThrottle {
 
     /// Returns the throttle directives for a worker.
     pub fn orders(&self, state: &State, worker: WorkerId) -> ThrottleDirectives {
-        let mut directives = ThrottleDirectives::default();
+        let mut directives = ThrottleDirectives {
+            connections: self.connections.directives(state, worker),
+            ..ThrottleDirectives::default()
+        };
         for (id, job) in state.active_jobs() {
             let Some(control) = self.controllers.get(&limiting_job(state, id, job)) else {
                 continue;

@@ -45,7 +45,7 @@ use self::apply::change_applier;
 use self::catalog::{inspection, object_visibility, roles_and_grants, value_format};
 use self::cdc::binlog::position;
 use self::connection::session::{MysqlHost, SessionUse};
-use self::connection::{load_probe, lock_holders, quote};
+use self::connection::{capacity, load_probe, lock_holders, quote};
 use self::ddl::{dry_run, schema_tasks, sql_builder};
 use self::load::{
     discard_partitions, metadata_tables, partition_writer, prepared_transaction_recovery,
@@ -186,6 +186,11 @@ impl Connector for MysqlConnector {
 
     async fn waits_for(&self, waiting: WaitCondition) -> Result<Option<String>> {
         lock_holders::describe_blockers(&self.host, waiting).await
+    }
+
+    async fn spare_connections(&self) -> Result<Option<i64>> {
+        let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
+        capacity::spare_connections(&mut session).await
     }
 
     async fn gauge(&self) -> Result<Box<dyn LoadProbe>> {

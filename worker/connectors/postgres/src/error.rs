@@ -14,6 +14,8 @@ use crate::connection::quote::{ident, quote_literal};
 
 pub const LOCK_NOT_AVAILABLE: &str = "55P03";
 pub const TOO_MANY_CONNECTIONS: &str = "53300";
+/// Also reported by PREPARE TRANSACTION when `max_prepared_transactions` is reached.
+pub const OUT_OF_MEMORY: &str = "53200";
 pub const UNIQUE_VIOLATION: &str = "23505";
 pub const FOREIGN_KEY_VIOLATION: &str = "23503";
 pub const UNDEFINED_TABLE: &str = "42P01";

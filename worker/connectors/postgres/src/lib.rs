@@ -46,7 +46,7 @@ use self::apply::change_applier;
 use self::catalog::{inspection, roles_and_grants, standby_unlogged_tables, value_format};
 use self::cdc::{position, slot_and_publication, source_operations, toast_fetch, wal_end};
 use self::connection::session::{PgEndpoint, PgPurpose};
-use self::connection::{load_probe, lock_holders, quote};
+use self::connection::{capacity, load_probe, lock_holders, quote};
 use self::ddl::{dry_run, foreign_keys, reload_staging_tables, sql_builder};
 use self::load::{
     discard_partitions, large_objects, metadata_tables, partition_writer,
@@ -182,6 +182,11 @@ impl Connector for Postgres {
 
     async fn waits_for(&self, waiting: WaitCondition) -> Result<Option<String>> {
         lock_holders::describe_blockers(&self.host, waiting).await
+    }
+
+    async fn spare_connections(&self) -> Result<Option<i64>> {
+        let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
+        capacity::spare_connections(&mut session).await
     }
 
     async fn gauge(&self) -> Result<Box<dyn LoadProbe>> {

@@ -199,8 +199,13 @@ impl Job {
     pub(super) fn session_budget(&self) -> u32 {
         let writers = self.plan.as_ref().map_or(0, |plan| plan.target.writers_max);
         let allowed = self.spec.parallel.max_source_connections;
+        let available = self
+            .plan
+            .as_ref()
+            .and_then(|plan| plan.strategy.snapshot_sessions_max);
         writers
             .max(limits::SNAPSHOT_SESSIONS_MIN)
+            .min(available.unwrap_or(u32::MAX))
             .min(allowed.unwrap_or(u32::MAX))
     }
 

@@ -202,6 +202,12 @@ pub trait Connector: Send + Sync {
         Ok(None)
     }
 
+    /// Returns the number of further connections that this account can open without using the
+    /// reserve for applications. It is negative if the reserve is in use, and `None` without a server.
+    async fn spare_connections(&self) -> Result<Option<i64>> {
+        Ok(None)
+    }
+
     /// Opens a dedicated session for measuring the server's load.
     async fn gauge(&self) -> Result<Box<dyn LoadProbe>> {
         let what = "this engine has no server whose load can be measured";

@@ -14,6 +14,7 @@ use super::columns::{read_database_columns, read_table_columns};
 use super::{
     create_table_parser, database_name_rewrite, garbled_definition_repair, schema_objects,
 };
+use crate::connection::capacity;
 use crate::connection::quote::{database_of, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::ddl::sql_builder;
@@ -21,10 +22,6 @@ use crate::error::{COLUMN_DENIED, MysqlError, NO_SUCH_TABLE, TABLE_DENIED};
 use crate::load::metadata_tables::METADATA_TABLES;
 use crate::load::prepared_transaction_recovery;
 use crate::read::source_write_detection;
-
-/// Maximum number of concurrent load transactions. Servers accept more, but storage rarely keeps
-/// up.
-const WRITERS_MAX: u32 = 64;
 
 /// Reads server properties and the catalog: full definitions on a source, and table names on a
 /// target.
@@ -43,7 +40,7 @@ pub async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Ins
         engine: Engine::Mysql,
         version: session.info.version.clone(),
         durable_prepare: !session.info.galera,
-        writers_max: WRITERS_MAX,
+        writers_max: capacity::connections_max(&mut session).await?,
         schema: None,
     };
     let mut notes = Vec::new();

@@ -3,6 +3,7 @@
 
 pub(crate) mod amazon_rds;
 pub(crate) mod bulk_read_client;
+pub(crate) mod capacity;
 pub(crate) mod galera;
 mod handshake;
 pub(crate) mod load_probe;

@@ -8,6 +8,7 @@
 
 use async_trait::async_trait;
 use common::base::error_code::Code;
+use common::base::id::JobUid;
 use common::base::id::PartitionNo;
 use common::base::limits;
 use common::plan::TablePlan;
@@ -30,6 +31,7 @@ const SMALL_BATCH_BYTES: usize = 128 << 10;
 /// The target server and table loaders of one transaction.
 pub struct XaPartitionLoader {
     host: MysqlHost,
+    job: JobUid,
     loaders: Vec<MysqlTableLoader>,
     /// Index of the table that is being loaded.
     current: usize,
@@ -44,6 +46,7 @@ pub fn open_writer(
 ) -> TwoPhaseWriter<XaPartitionLoader> {
     let branch = XaPartitionLoader {
         host: host.clone(),
+        job: txn.job.clone(),
         loaders: tables
             .iter()
             .map(|(_, table)| MysqlTableLoader::new(&host.database, &table.target, table.form))
@@ -66,7 +69,11 @@ impl LoadBackend for XaPartitionLoader {
     type Session = MysqlSession;
 
     async fn connect(&mut self) -> Result<(MysqlSession, Option<MetadataTables>)> {
-        connect_target(&self.host).await
+        let mut session = self.host.open_for_job(&self.job, SessionUse::Load).await?;
+        // Until the commit, the partition's next owner may kill the session recorded in the fence.
+        session.may_be_killed = true;
+        let metadata = metadata_tables::find_metadata(&mut session, &self.host.database).await?;
+        Ok((session, metadata))
     }
 
     async fn open(&mut self, session: &mut MysqlSession, txn: &TxnId) -> Result<()> {
@@ -120,11 +127,8 @@ impl LoadBackend for XaPartitionLoader {
             return Ok(());
         }
         let xid = prepared_transaction_recovery::xid_literal(txn);
-        session.run(&format!("XA END {xid}")).await?;
-        let prepare = format!("XA PREPARE {xid}");
-        session
-            .run_with_timeout(&prepare, limits::BEGIN_DEADLINE_MS)
-            .await?;
+        let statements = [format!("XA END {xid}"), format!("XA PREPARE {xid}")];
+        session.execute_together(&statements).await?;
         Ok(())
     }
 
@@ -134,14 +138,15 @@ impl LoadBackend for XaPartitionLoader {
         metadata: &MetadataTables,
         txn: &TxnId,
     ) -> bool {
-        if !session.info.galera {
-            return matches!(session.end_prepared(txn, Decision::Commit).await, Ok(true));
-        }
-        let commit = session.run_with_timeout("COMMIT", limits::BEGIN_DEADLINE_MS);
-        if commit.await.is_err() {
-            return false;
-        }
-        matches!(metadata.committed_epoch(session, txn).await, Ok(Some(epoch)) if epoch == txn.epoch)
+        let is_committed = if session.info.galera {
+            let statements = ["COMMIT".to_owned(), metadata.committed_epoch_sql(txn)];
+            let outputs = session.execute_together(&statements).await;
+            outputs.is_ok_and(|outputs| outputs[1].rows.concat() == [Some(txn.epoch.0.to_string())])
+        } else {
+            matches!(session.end_prepared(txn, Decision::Commit).await, Ok(true))
+        };
+        session.may_be_killed = !is_committed;
+        is_committed
     }
 
     async fn rollback(&mut self, session: &mut MysqlSession, txn: &TxnId) -> bool {

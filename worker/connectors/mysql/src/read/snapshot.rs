@@ -24,6 +24,7 @@ use tokio::time::timeout;
 
 use super::reader::{MysqlReader, ReadConnection};
 use crate::connection::bulk_read_client::TextProtocolClient;
+use crate::connection::capacity;
 use crate::connection::quote::table_name;
 use crate::connection::session::{MysqlHost, SessionUse};
 
@@ -46,10 +47,21 @@ pub struct MysqlSnapshot {
 }
 
 pub async fn open_snapshot(host: &MysqlHost, request: &SnapshotRequest) -> Result<MysqlSnapshot> {
+    let mut session = host.open_new(Role::Source, SessionUse::Read).await?;
+    // Take half, because other workers are opening their sessions at the same time.
+    let spare = capacity::spare_connections(&mut session)
+        .await?
+        .unwrap_or(i64::MAX)
+        / 2;
+    drop(session);
     let mut conns = vec![connect(host).await?];
-    // Continue with fewer sessions if the account has a connection limit.
-    let more = join_all((1..request.sessions).map(|_| connect(host))).await;
-    conns.extend(more.into_iter().flatten());
+    let more = 1..i64::from(request.sessions).min(spare + 1);
+    conns.extend(
+        join_all(more.map(|_| connect(host)))
+            .await
+            .into_iter()
+            .flatten(),
+    );
     let began_under_lock = conns.len() > 1 && !request.lockable.is_empty();
     if began_under_lock {
         begin_under_lock(host, &request.lockable, &mut conns).await?;

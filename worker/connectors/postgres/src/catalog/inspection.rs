@@ -14,16 +14,14 @@ use super::objects;
 use super::objects::missing_deps::{self, MissingDependencies};
 use super::tables::{self, CatalogTable};
 use super::{sequence_privileges, standby_unlogged_tables};
+use crate::connection::capacity;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::read::source_write_detection;
 
 /// Oldest supported server version, as `server_version_num`.
 const VERSION_MIN: u32 = 140_000;
-/// Maximum number of concurrent load transactions. More would rarely help, because the disks are
-/// the limit.
-const WRITERS_MAX: u32 = 32;
-/// Number of connections and prepared transactions reserved for other applications.
+/// Number of prepared transactions reserved for other applications.
 const RESERVED_FOR_OTHERS: u32 = 5;
 
 /// Reads the server's properties, tables and schema objects for planning. Implements
@@ -106,8 +104,9 @@ async fn inspect_source(
         }
     }
     objects::add_unmigrated_notes(session, spec, &mut notes).await?;
+    let writers_max = capacity::connections_max(session).await?;
     Ok(Inspection {
-        facts: endpoint_facts(session, WRITERS_MAX),
+        facts: endpoint_facts(session, writers_max),
         tables: found.into_iter().map(|found| found.table).collect(),
         mark: marker,
         objects,
@@ -183,10 +182,7 @@ async fn inspect_target(session: &mut PgSession, host: &PgEndpoint) -> Result<In
     let mut notes = Vec::new();
     check_writable(session, host).await?;
     let max_prepared = session.server.max_prepared_transactions;
-    let connections = "SELECT setting FROM pg_settings WHERE name = 'max_connections'";
-    let connections = session.scalar(connections).await?;
-    let connections: u32 = connections.and_then(|c| c.parse().ok()).unwrap_or(100);
-    let mut writers_max = WRITERS_MAX.min(connections.saturating_sub(RESERVED_FOR_OTHERS) / 2);
+    let mut writers_max = capacity::connections_max(session).await?;
     match max_prepared {
         0 => notes.push(
             "the target has max_prepared_transactions = 0: a partition is copied again if its \

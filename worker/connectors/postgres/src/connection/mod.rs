@@ -1,6 +1,7 @@
 //! Connections to PostgreSQL: startup and TLS, sessions and pooling, quoting, the COPY formats and
 //! server monitoring.
 
+pub(crate) mod capacity;
 pub mod copy_format;
 pub(crate) mod load_probe;
 pub(crate) mod lock_holders;

@@ -29,6 +29,7 @@ use crate::connection::copy_format::column_codec;
 use crate::connection::copy_format::text_copy::CopyField;
 use crate::connection::quote::{idents, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+use crate::error::OUT_OF_MEMORY;
 
 impl CopyInSpec {
     /// Creates a text-format COPY for a table. CDC changes always use this format.
@@ -303,6 +304,10 @@ impl LoadBackend for PostgresLoader {
             copy.finish(session).await?;
         }
         // Check deferred constraints now, so that a violation is found before the commit decision.
+        // PREPARE TRANSACTION does that itself.
+        if supports_prepare(session) {
+            return Ok(());
+        }
         let check = "SET CONSTRAINTS ALL IMMEDIATE";
         session
             .run_within(check, limits::TRANSFER_DEADLINE_MS)
@@ -314,17 +319,20 @@ impl LoadBackend for PostgresLoader {
         if !supports_prepare(session) {
             return Ok(());
         }
-        let prepare = format!(
-            "PREPARE TRANSACTION {}",
-            prepared_transaction_recovery::gid_literal(txn)
-        );
-        session
-            .run_within(&prepare, limits::BEGIN_DEADLINE_MS)
-            .await?;
-        if !prepared_transaction_recovery::list_prepared(session)
-            .await?
-            .contains(txn)
+        let gid = prepared_transaction_recovery::gid_literal(txn);
+        let statements = [
+            format!("PREPARE TRANSACTION {gid}"),
+            format!("SELECT 1 FROM pg_catalog.pg_prepared_xacts WHERE gid = {gid}"),
+        ];
+        let outputs = session
+            .run_statements(&statements, limits::TRANSFER_DEADLINE_MS)
+            .await;
+        if let Err(failed) = &outputs
+            && failed.sqlstate == OUT_OF_MEMORY
         {
+            self.host.pool.record_refusal(&failed.error);
+        }
+        if outputs?[1].rows.is_empty() {
             let what =
                 format!("transaction {txn}: the target rolled it back instead of preparing it");
             return Err(Error::transient(Code::TargetRejected, what));
@@ -341,9 +349,15 @@ impl LoadBackend for PostgresLoader {
         let is_committed = if supports_prepare(session) {
             matches!(session.end_prepared(txn, Decision::Commit).await, Ok(true))
         } else {
-            let commit = session.run_within("COMMIT", limits::BEGIN_DEADLINE_MS);
-            commit.await.is_ok()
-                && matches!(metadata.committed_epoch(session, txn).await, Ok(Some(epoch)) if epoch == txn.epoch)
+            let statements = [
+                "COMMIT".to_owned(),
+                metadata.committed_epoch_sql(txn),
+                session.cleanup_sql().to_owned(),
+            ];
+            let outputs = session
+                .run_statements(&statements, limits::BEGIN_DEADLINE_MS)
+                .await;
+            outputs.is_ok_and(|outputs| outputs[1].rows.concat() == [Some(txn.epoch.0.to_string())])
         };
         session.may_be_killed = !is_committed;
         is_committed

@@ -75,7 +75,9 @@ pub fn metadata_missing_error() -> Error {
 }
 
 impl MetadataTables {
-    fn ledger_insert_sql<S: RecoverySession>(&self, txn: &TxnId, rows: &[LedgerRow]) -> String {
+    /// The statement inserts nothing unless a fence row matches `owned`, so that a stale owner never
+    /// waits for its successor's ledger rows.
+    fn ledger_insert_sql<S: RecoverySession>(&self, owned: &str, rows: &[LedgerRow]) -> String {
         // Ledgers of older versions lack this column, and their jobs never record a snapshot.
         let has_snapshots = rows.iter().any(|row| row.snapshot.is_some());
         let values = |row: &LedgerRow| {
@@ -86,15 +88,15 @@ impl MetadataTables {
             };
             let LoadSummary { bytes, digest } = row.loaded;
             format!(
-                "('{}', {}, {}, {}, {bytes}, '{:032x}'{snapshot})",
-                txn.job, row.partition.0, txn.epoch.0, digest.rows, digest.sum
+                "SELECT job, {}, epoch, {}, {bytes}, '{:032x}'{snapshot} FROM {} WHERE {owned}",
+                row.partition.0, digest.rows, digest.sum, self.fence
             )
         };
         format!(
-            "INSERT INTO {} (job, part, epoch, row_count, byte_count, digest{}) VALUES {}",
+            "INSERT INTO {} (job, part, epoch, row_count, byte_count, digest{}) {}",
             self.ledger,
             if has_snapshots { ", snapshot" } else { "" },
-            Vec::from_iter(rows.iter().map(values)).join(", ")
+            Vec::from_iter(rows.iter().map(values)).join(" UNION ALL ")
         )
     }
 
@@ -286,25 +288,27 @@ impl MetadataTables {
     ) -> Result<()> {
         fault_injection::point(Fault::TargetBeforeBooks).await?;
         let (job, unit) = (&txn.job, txn.partition.to_string());
-        let update = format!(
-            "UPDATE {} SET n = n + 1 WHERE job = '{job}' AND unit = '{unit}' AND epoch = {}",
-            self.fence, txn.epoch.0
+        let owned = format!(
+            "job = '{job}' AND unit = '{unit}' AND epoch = {}",
+            txn.epoch.0
         );
-        let touched = match server.execute(&update).await {
+        let update = format!("UPDATE {} SET n = n + 1 WHERE {owned}", self.fence);
+        let insert = self.ledger_insert_sql::<S>(&owned, rows);
+        let outputs = match server.execute_together(&[update, insert]).await {
             // The metadata tables were dropped, so the job has ended.
             Err(failed) if failed.kind == Some(StatementErrorKind::NoSuchTable) => {
                 return Err(metadata_missing_error());
             }
-            touched => touched?,
+            outputs => outputs?,
         };
+        let (touched, inserted) = (outputs[0].affected, outputs[1].affected);
         if touched != 1 {
             let holder = self.fence_owner(server, job, &unit).await?;
             return Err(holder.map_or_else(metadata_missing_error, |held| {
                 Error::fenced(held.epoch, txn.epoch)
             }));
         }
-        let insert = self.ledger_insert_sql::<S>(txn, rows);
-        if server.execute(&insert).await? != rows.len() as u64 {
+        if inserted != rows.len() as u64 {
             let what = format!(
                 "transaction {txn}: the target did not insert the row into Sterna's ledger \
                  table"

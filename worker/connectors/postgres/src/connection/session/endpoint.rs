@@ -122,11 +122,8 @@ impl PgEndpoint {
             tls: tls.resolve().map_err(|why| invalid_url(&why))?,
             options: std::env::var("PGOPTIONS").unwrap_or_default(),
         };
-        let name = format!(
-            "{}@{}:{port}/{database}",
-            options.user,
-            options.destination()
-        );
+        let destination = options.destination();
+        let name = format!("{}@{destination}:{port}/{database}", options.user);
         Ok(PgEndpoint {
             options,
             database,

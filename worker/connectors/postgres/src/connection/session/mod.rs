@@ -352,7 +352,8 @@ impl PgSession {
 /// Recognizes only the statement forms that Sterna generates.
 fn leaves_transaction_open(sql: &str, was_open: bool) -> bool {
     let closes = sql.ends_with("COMMIT") || sql.ends_with("ROLLBACK");
-    (was_open || sql.starts_with("BEGIN")) && !closes && !sql.starts_with("PREPARE TRANSACTION")
+    let begins = sql.starts_with("BEGIN") || sql.ends_with("; BEGIN");
+    (was_open || begins) && !closes && !sql.starts_with("PREPARE TRANSACTION")
 }
 
 fn sets_savepoint(sql: &str) -> bool {

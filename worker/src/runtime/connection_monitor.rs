@@ -1,0 +1,149 @@
+//! A worker's part in the connection budgets: counts a server's free connections when the leader
+//! asks, and recognizes work units that failed only because a server was full.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use common::base::error_code::Failure;
+use common::base::id::JobId;
+use common::throttle::{ConnectionDirective, ConnectionReport, MonitoredSide};
+use connector_base::shared::connection::connection_limit;
+use connector_base::shared::connection::secrets::Secrets;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::progress_meter::lock_unpoisoned;
+use crate::connector;
+
+/// Time without any progress after which refusals count as failed attempts.
+const REFUSALS_TOLERATED: Duration = Duration::from_secs(3_600);
+/// Time without a refusal after which earlier ones are forgotten.
+const REFUSALS_FORGOTTEN: Duration = Duration::from_secs(60);
+
+/// The endpoints for which the leader keeps a connection budget.
+#[derive(Default)]
+pub struct ConnectionMonitor {
+    endpoints: Mutex<BTreeMap<(JobId, MonitoredSide), MonitoredEndpoint>>,
+    measured: Arc<Notify>,
+}
+
+struct MonitoredEndpoint {
+    directive: ConnectionDirective,
+    report: Arc<Mutex<ConnectionReport>>,
+    /// The first and the last of the consecutive refusals.
+    refused: Option<(Instant, Instant)>,
+    measuring: JoinSet<()>,
+}
+
+impl ConnectionMonitor {
+    /// Starts and stops measurements to match the complete list of directives.
+    pub fn update(&self, directives: Vec<ConnectionDirective>, secrets: &Secrets) {
+        let mut endpoints = lock_unpoisoned(&self.endpoints);
+        let mut previous = std::mem::take(&mut *endpoints);
+        for directive in directives {
+            if directive.is_scarce {
+                connection_limit::mark_scarce(&directive.endpoint.url);
+            }
+            let (job, side) = (directive.job, directive.side);
+            let report = ConnectionReport {
+                job,
+                side,
+                measurements: 0,
+                spare: None,
+                refusals: 0,
+            };
+            let mut monitored =
+                previous
+                    .remove(&(job, side))
+                    .unwrap_or_else(|| MonitoredEndpoint {
+                        directive: directive.clone(),
+                        report: Arc::new(Mutex::new(report)),
+                        refused: None,
+                        measuring: JoinSet::new(),
+                    });
+            let old = &monitored.directive;
+            if (old.measure_interval_ms, &old.endpoint)
+                != (directive.measure_interval_ms, &directive.endpoint)
+            {
+                monitored.measuring = JoinSet::new();
+            }
+            if directive.measure_interval_ms > 0 && monitored.measuring.is_empty() {
+                let (report, measured) =
+                    (Arc::clone(&monitored.report), Arc::clone(&self.measured));
+                monitored.measuring.spawn(measure(
+                    directive.clone(),
+                    secrets.clone(),
+                    report,
+                    measured,
+                ));
+            }
+            monitored.directive = directive;
+            endpoints.insert((job, side), monitored);
+        }
+    }
+
+    /// Waits until there is a new measurement to report.
+    pub async fn wait_for_measurement(&self) {
+        self.measured.notified().await;
+    }
+
+    pub fn reports(&self) -> Vec<ConnectionReport> {
+        let endpoints = lock_unpoisoned(&self.endpoints);
+        endpoints
+            .values()
+            .map(|monitored| *lock_unpoisoned(&monitored.report))
+            .collect()
+    }
+
+    /// Records the end of a work unit. Returns true if the unit should be released instead of
+    /// failed, because a server was full.
+    pub fn is_back_pressure(&self, job: JobId, failure: Option<&Failure>) -> bool {
+        let mut endpoints = lock_unpoisoned(&self.endpoints);
+        let mut is_tolerated = false;
+        for monitored in endpoints
+            .values_mut()
+            .filter(|monitored| monitored.directive.job == job)
+        {
+            let (url, now) = (&monitored.directive.endpoint.url, Instant::now());
+            let earlier = monitored
+                .refused
+                .take()
+                .filter(|(_, last)| last.elapsed() < REFUSALS_FORGOTTEN);
+            if failure.is_some_and(|failure| connection_limit::is_refusal(url, failure)) {
+                let first = earlier.map_or(now, |(first, _)| first);
+                monitored.refused = Some((first, now));
+                lock_unpoisoned(&monitored.report).refusals += 1;
+                is_tolerated |= first.elapsed() < REFUSALS_TOLERATED;
+            }
+        }
+        is_tolerated
+    }
+}
+
+async fn measure(
+    directive: ConnectionDirective,
+    secrets: Secrets,
+    report: Arc<Mutex<ConnectionReport>>,
+    measured: Arc<Notify>,
+) {
+    let endpoint = &directive.endpoint;
+    loop {
+        let result = match connector::open(endpoint, &secrets) {
+            Ok(connector) => connector.spare_connections().await,
+            Err(error) => Err(error),
+        };
+        let spare = result.unwrap_or_else(|error| {
+            tracing::debug!(job = %directive.job, %error, "cannot count the server's free connections");
+            connection_limit::is_refusal(&endpoint.url, &error.failure).then_some(-1)
+        });
+        {
+            let mut report = lock_unpoisoned(&report);
+            report.measurements += 1;
+            report.spare = spare;
+        }
+        measured.notify_one();
+        sleep(Duration::from_millis(directive.measure_interval_ms)).await;
+    }
+}
