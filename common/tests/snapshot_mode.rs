@@ -45,7 +45,7 @@ struct SnapshotWorld {
     history: Vec<RowVersions>,
     /// The point in `history` that each worker's snapshot sees.
     snapshots: BTreeMap<WorkerId, usize>,
-    prepared: BTreeMap<(PartitionNo, Epoch), u32>,
+    prepared: BTreeMap<(PartitionNo, Epoch), Vec<(PartitionNo, u32)>>,
     target: BTreeMap<PartitionNo, (Epoch, u32)>,
     /// Number added to every row count that the server reports, to simulate rows that the copy
     /// missed.
@@ -178,10 +178,14 @@ impl SnapshotWorld {
 
     /// Commits the decided transaction of a partition and rolls back all others.
     fn resolve(&mut self, no: PartitionNo, decided: Option<Epoch>) {
-        if let Some(found) =
-            decided.and_then(|epoch| Some((epoch, *self.prepared.get(&(no, epoch))?)))
-        {
-            assert_eq!(self.target.insert(no, found), None, "{no} is copied twice");
+        if let Some(epoch) = decided {
+            for (no, version) in self.prepared.remove(&(no, epoch)).unwrap_or_default() {
+                assert_eq!(
+                    self.target.insert(no, (epoch, version)),
+                    None,
+                    "{no} is copied twice"
+                );
+            }
         }
         self.prepared.retain(|(partition, _), _| *partition != no);
     }
@@ -199,7 +203,10 @@ impl SnapshotWorld {
                     result: self.run_task(worker, &task),
                 });
             }
-            (WorkUnit::Partition(no), WorkOrder::Prepare { decided, .. }) => (no, decided),
+            (
+                WorkUnit::Partition(no),
+                WorkOrder::Prepare { decided, .. } | WorkOrder::PrepareGroup { decided, .. },
+            ) => (no, decided),
             (WorkUnit::Partition(no), WorkOrder::Commit) => (no, Some(lease.epoch)),
             _ => return None,
         };
@@ -216,14 +223,16 @@ impl SnapshotWorld {
                 committed: *committed,
             });
         }
-        let version = self.read(worker, no);
-        self.prepared.insert((no, lease.epoch), version);
-        Some(Command::RecordPrepared {
-            lease,
-            loaded: LoadSummary {
-                bytes: 1,
-                digest: digest(version),
-            },
+        let group = self.job().group_of(no).into_iter();
+        let rows: Vec<_> = group.map(|no| (no, self.read(worker, no))).collect();
+        let loads = Vec::from_iter(rows.iter().map(|(_, version)| LoadSummary {
+            bytes: 1,
+            digest: digest(*version),
+        }));
+        self.prepared.insert((no, lease.epoch), rows);
+        Some(match loads[..] {
+            [loaded] => Command::RecordPrepared { lease, loaded },
+            _ => Command::RecordGroupPrepared { lease, loads },
         })
     }
 
@@ -322,6 +331,22 @@ proptest! {
         world.run_until(|job| job.phase == Phase::Completed);
         prop_assert_eq!(world.target.len(), world.job().partitions().len());
         prop_assert!(world.units().is_empty());
+    }
+
+    #[test]
+    fn grouped_partitions_match_a_single_point_in_time(
+        exports: bool,
+        durable: bool,
+        tables in 1..=2u32,
+        actions in prop::collection::vec(action(), 0..150),
+    ) {
+        let mut world = SnapshotWorld::new(exports, durable);
+        world.model.table_groups = vec![(0..tables).map(TableNo).collect()];
+        actions.into_iter().for_each(|action| world.act(action));
+        world.run_until(|job| job.phase == Phase::Completed);
+        let recorded = world.job().partitions().iter().map(|partition| partition.digest());
+        let stored = world.target.values().map(|(_, version)| digest(*version));
+        prop_assert_eq!(Vec::from_iter(recorded), Vec::from_iter(stored));
     }
 }
 

@@ -46,6 +46,8 @@ pub struct ClusterModel {
     pub changed_tables: Vec<u32>,
     /// Whether plans are created as an older Sterna version would create them.
     pub legacy_plans: bool,
+    /// Tables whose partitions are copied in one transaction.
+    pub table_groups: Vec<Vec<TableNo>>,
 }
 
 pub const JOB: JobId = JobId(1);
@@ -66,6 +68,7 @@ impl ClusterModel {
             log_end: 1,
             changed_tables: Vec::new(),
             legacy_plans: false,
+            table_groups: Vec::new(),
         }
     }
 
@@ -156,6 +159,11 @@ impl ClusterModel {
             if let Command::AdoptPlan { plan, .. } = command {
                 plan.surveyed = false;
                 plan.strategy = Default::default();
+            }
+        }
+        for command in &mut commands {
+            if let Command::AdoptPlan { plan, .. } = command {
+                plan.strategy.table_groups.clone_from(&self.table_groups);
             }
         }
         for command in commands.clone() {
