@@ -5,12 +5,14 @@
 //! into it becomes an insert.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::Arc;
 
 use common::base::error_code::{Code, Failure};
 use common::base::id::TableNo;
 use common::cdc::net_changes::{NetChangeBuilder, OwnedRow, iter_changes};
 use common::cdc::{ChangeBatch, ChangeCounts, ChangeOp};
-use common::plan::TablePlan;
+use common::plan::{Plan, TablePlan};
 use common::row::batch::RowBatch;
 use common::schema::TableSchema;
 use common::transform::Transform;
@@ -19,9 +21,33 @@ use connector_base::{Error, Result};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::transforming_reader;
 
+/// The plan of a table. It is shared where possible, because the plans of 20,000 tables take hundreds
+/// of megabytes.
+pub enum TablePlanRef {
+    Shared(Arc<Plan>, TableNo),
+    Owned(Box<TablePlan>),
+}
+
+impl From<TablePlan> for TablePlanRef {
+    fn from(plan: TablePlan) -> TablePlanRef {
+        TablePlanRef::Owned(Box::new(plan))
+    }
+}
+
+impl Deref for TablePlanRef {
+    type Target = TablePlan;
+
+    fn deref(&self) -> &TablePlan {
+        match self {
+            TablePlanRef::Shared(plan, no) => plan.table(*no),
+            TablePlanRef::Owned(plan) => plan,
+        }
+    }
+}
+
 /// A replicated table, with its key columns and compiled transformation rules.
 pub struct ReplicatedTable {
-    pub plan: TablePlan,
+    pub plan: TablePlanRef,
     pub no: TableNo,
     /// Indexes of the key columns in the rows that are written. Empty for a keyless table.
     pub key: Vec<usize>,
@@ -43,7 +69,12 @@ pub struct RowChange {
 }
 
 impl ReplicatedTable {
-    pub fn new(ctx: &TaskContext, plan: TablePlan, no: TableNo) -> Result<ReplicatedTable> {
+    pub fn new(
+        ctx: &TaskContext,
+        plan: impl Into<TablePlanRef>,
+        no: TableNo,
+    ) -> Result<ReplicatedTable> {
+        let plan: TablePlanRef = plan.into();
         let transform = transforming_reader::compile_transform(ctx, &plan)?;
         let rows = plan.rows();
         let names: Vec<&str> = rows.copied_columns().map(|c| c.name.as_str()).collect();

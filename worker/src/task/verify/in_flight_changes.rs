@@ -189,7 +189,7 @@ impl InFlightScan {
             let now = applied_state.tables.get(no.0 as usize);
             touched
                 .as_ref()
-                .is_ok_and(|touched| Some(&touched.table.plan) == now)
+                .is_ok_and(|touched| Some(&*touched.table.plan) == now)
         };
         let identity = (&self.job, &self.at, &self.suspended);
         identity == (&ctx.job.uid, &applied_state.at, &applied_state.suspended)

@@ -7,6 +7,7 @@
 pub(crate) mod apply_assertions;
 pub(crate) mod backend;
 mod cdc_apply;
+mod cdc_batches;
 mod cdc_source;
 mod database_copy;
 pub(crate) mod fixture;
@@ -71,6 +72,10 @@ macro_rules! apply_tests {
             cdc_apply::random_change_sets_match_the_model,
             cdc_apply::lanes_have_separate_checkpoints,
             cdc_apply::strict_apply_reports_mismatched_rows,
+            cdc_batches::failed_batch_names_its_table_and_row,
+            cdc_batches::keyless_deletes_remove_exactly_the_given_copies,
+            cdc_batches::owners_stay_ordered_beyond_65535_tasks_and_epochs,
+            cdc_batches::checkpoint_of_many_tables_stays_small,
         }
     };
 }

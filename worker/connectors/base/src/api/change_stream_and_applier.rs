@@ -36,7 +36,7 @@ pub struct CaptureSetupRequest {
 #[derive(Clone, Debug)]
 pub struct StreamRequest {
     pub job: JobUid,
-    /// All tables of the plan, indexed by [`TableNo`].
+    /// All tables of the plan, indexed by [`TableNo`]. Their target definitions may be empty.
     pub tables: Vec<TablePlan>,
     /// The start position. Only transactions after this position are delivered.
     pub after: Position,

@@ -37,7 +37,7 @@ impl TableEditor<'_, '_> {
         for no in detach_dropped_partitions::partitions_to_detach(
             &ctx.job.spec,
             target,
-            &plans,
+            plans,
             &self.checkpoints.committed().apart,
         ) {
             self.session
@@ -160,7 +160,7 @@ impl TableEditor<'_, '_> {
             self.checkpoints.pending.since.insert(no, joining.at);
             self.checkpoints.pending.altered.insert(no, table);
         }
-        let mut plans = self.session.plans();
+        let mut plans = self.session.plans().to_vec();
         update_plans(&mut plans, &self.checkpoints.pending);
         self.cascades.foreign_keys = unlogged_cascades(ctx, &plans).await?;
         orphan_row_cleanup::schedule_cleanup(

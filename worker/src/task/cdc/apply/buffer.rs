@@ -95,14 +95,17 @@ impl<'a> ApplyBuffer<'a> {
         from: &StartPosition,
         suspended: &UnreplicatedTables,
     ) -> Result<Self> {
-        let (applier, stored, committed, plans) =
+        let (applier, stored, committed, plan) =
             target_session::connect_at_checkpoint(ctx, from).await?;
         let baseline = Box::pin(target_session::start_write_detection(
-            ctx, strict, &plans, &stored,
+            ctx,
+            strict,
+            &plan.tables,
+            &stored,
         ))
         .await;
-        let foreign_keys = Box::pin(unlogged_cascades(ctx, &plans)).await?;
-        let mut session = ApplySession::new(ctx, applier, plans)?;
+        let foreign_keys = Box::pin(unlogged_cascades(ctx, &plan.tables)).await?;
+        let mut session = ApplySession::new(ctx, applier, plan)?;
         let snapshots = stored.snapshots.into_iter();
         let snapshots =
             snapshots.filter_map(|(no, snapshot)| Some((ctx.job.table_of(no)?, snapshot)));
@@ -178,7 +181,7 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Returns the current plans of all tables, in table number order.
-    pub fn plans(&self) -> Vec<TablePlan> {
+    pub fn plans(&self) -> &[TablePlan] {
         self.session.plans()
     }
 
@@ -187,11 +190,11 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Returns the plans without the tables dropped on the source, whose names new tables may reuse.
-    pub fn existing_plans(&self) -> Vec<TablePlan> {
+    pub fn existing_plans(&self) -> Vec<&TablePlan> {
         let suspended = &self.checkpoints.pending.apart.aside;
         let is_dropped = |no: &TableNo| suspended.get(no).is_some_and(|suspended| suspended.gone);
         let existing = self.session.tables.iter().filter(|(no, _)| !is_dropped(no));
-        existing.map(|(_, table)| table.plan.clone()).collect()
+        existing.map(|(_, table)| &*table.plan).collect()
     }
 
     /// Returns the target definitions of the suspended tables.

@@ -86,7 +86,7 @@ async fn clean_up_foreign_key(
             .iter()
             .map(|row| project_row(row, &key.columns))
             .collect();
-        let [parent, child] = [key.parent, key.child].map(|no| &writer.session.tables[&no].plan);
+        let [parent, child] = [key.parent, key.child].map(|no| &*writer.session.tables[&no].plan);
         let retained = source_orphans(source, parent, child, &key.key, values).await?;
         let before = found.len();
         found.retain(|row| !retained.contains(&project_row(row, &key.columns)));

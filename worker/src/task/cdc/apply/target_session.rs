@@ -8,7 +8,7 @@ use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::cdc::net_changes::NetChanges;
 use common::cdc::{Checkpoint, FollowMode, StartPosition};
-use common::plan::TablePlan;
+use common::plan::{Plan, TablePlan};
 use common::protocol::lease::WorkUnit;
 use common::spec::job::JobSpec;
 use connector_base::api::change_stream_and_applier::{
@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 use super::table_errors::with_table_context;
 use crate::runtime::progress_meter::{ProgressMeter, WaitOn};
 use crate::runtime::work_unit_context::TaskContext;
-use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables};
+use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables, TablePlanRef};
 
 /// The values of a row's key columns.
 pub type RowKey = Vec<Vec<u8>>;
@@ -33,6 +33,8 @@ pub struct ApplySession<'a> {
     pub meter: &'a ProgressMeter,
     /// The applier, which a background commit holds while it runs.
     pub applier: Arc<Mutex<Box<dyn TargetApplier>>>,
+    /// The job's plan with the table definitions at the checkpoint.
+    plan: Arc<Plan>,
     pub tables: ReplicatedTables,
     /// Whether the target transaction contains uncommitted changes.
     pub in_transaction: bool,
@@ -44,16 +46,19 @@ impl<'a> ApplySession<'a> {
     pub fn new(
         ctx: &'a TaskContext,
         applier: Box<dyn TargetApplier>,
-        plans: Vec<TablePlan>,
+        plan: Arc<Plan>,
     ) -> Result<Self> {
-        let numbered = (0u32..).map(TableNo).zip(plans);
-        let tables = numbered.map(|(no, plan)| Ok((no, ReplicatedTable::new(ctx, plan, no)?)));
+        let tables = (0..plan.tables.len() as u32).map(TableNo).map(|no| {
+            let table = TablePlanRef::Shared(Arc::clone(&plan), no);
+            Ok((no, ReplicatedTable::new(ctx, table, no)?))
+        });
         let spec = &ctx.job.spec;
         Ok(Self {
             reloadable_job: Some(spec).filter(|_| spec.reverse.is_none()),
             meter: &ctx.meter,
             applier: Arc::new(Mutex::new(applier)),
             tables: tables.collect::<Result<_>>()?,
+            plan,
             in_transaction: false,
             uncommitted_bytes: 0,
         })
@@ -61,21 +66,18 @@ impl<'a> ApplySession<'a> {
 
     /// Replaces the connection after an error. Fails if the task has lost the fence.
     pub async fn reconnect(&mut self, ctx: &TaskContext) -> Result<()> {
-        let (applier, _) = connect(ctx, &self.plans()).await?;
+        let (applier, _) = connect(ctx, self.plans()).await?;
         self.applier = Arc::new(Mutex::new(applier));
         Ok(())
     }
 
     /// Returns the current plans of all tables, in table number order.
-    pub fn plans(&self) -> Vec<TablePlan> {
-        self.tables
-            .values()
-            .map(|table| table.plan.clone())
-            .collect()
+    pub fn plans(&self) -> &[TablePlan] {
+        &self.plan.tables
     }
 
     pub fn plan(&self, no: TableNo) -> Option<&TablePlan> {
-        self.tables.get(&no).map(|table| &table.plan)
+        self.plans().get(no.0 as usize)
     }
 
     /// Attributes an error to a table; see [`with_table_context`].
@@ -144,7 +146,7 @@ async fn connect(
 }
 
 /// Connects with the table definitions that are valid at the target's checkpoint. Returns the
-/// connection, the stored metadata, the checkpoint (`from` if none is stored) and the table plans.
+/// connection, the stored metadata, the checkpoint (`from` if none is stored) and the plan.
 pub async fn connect_at_checkpoint(
     ctx: &TaskContext,
     from: &StartPosition,
@@ -152,10 +154,11 @@ pub async fn connect_at_checkpoint(
     Box<dyn TargetApplier>,
     StoredCheckpoints,
     Checkpoint,
-    Vec<TablePlan>,
+    Arc<Plan>,
 )> {
-    let mut plans = ctx.plan()?.tables.clone();
-    let (mut applier, mut stored) = connect(ctx, &plans).await?;
+    let missing = || Error::transient(Code::Internal, "the job has no plan yet");
+    let mut plan = ctx.job.plan.clone().ok_or_else(missing)?;
+    let (mut applier, mut stored) = connect(ctx, &plan.tables).await?;
     let checkpoint = match stored.lanes.get(&0) {
         Some(text) => parse_checkpoint(text)?,
         None => Checkpoint {
@@ -164,11 +167,11 @@ pub async fn connect_at_checkpoint(
         },
     };
     if !checkpoint.altered.is_empty() {
-        update_plans(&mut plans, &checkpoint);
         drop(applier);
-        (applier, stored) = connect(ctx, &plans).await?;
+        update_plans(&mut Arc::make_mut(&mut plan).tables, &checkpoint);
+        (applier, stored) = connect(ctx, &plan.tables).await?;
     }
-    Ok((applier, stored, checkpoint, plans))
+    Ok((applier, stored, checkpoint, plan))
 }
 
 /// Updates `plans` with the altered and added tables that the checkpoint records.

@@ -86,7 +86,7 @@ impl CdcTask<'_> {
         let drift = ddl_events::unlogged_change_event(
             &buffer,
             no,
-            &plan,
+            plan,
             "values were added to an enum type",
             "the target rejected a row with a new enum value",
         );

@@ -87,7 +87,7 @@ fn reparented_tables(
     if plan.target.engine != engine || (now.is_empty() && before.is_empty()) {
         return Vec::new();
     }
-    let followed: BTreeMap<String, (TableNo, &TablePlan)> = { (0u32..).map(TableNo).zip(&plans) }
+    let followed: BTreeMap<String, (TableNo, &TablePlan)> = { (0u32..).map(TableNo).zip(plans) }
         .filter(|(no, _)| !buffer.checkpoint().apart.aside.contains_key(no))
         .map(|(no, plan)| (plan.source.full_name(), (no, plan)))
         .collect();
@@ -181,20 +181,33 @@ fn find_redefined_tables(
     let present: BTreeMap<String, &TableSchema> = { tables.iter() }
         .map(|table| (table.full_name(), table))
         .collect();
-    let redefined = |(no, before): (TableNo, TablePlan)| {
+    let planned: BTreeSet<String> = buffer
+        .plans()
+        .iter()
+        .map(|plan| plan.source.name.to_lowercase())
+        .collect();
+    let redefined = |(no, before): (TableNo, &TablePlan)| {
         let present = present.get(&before.source.full_name())?;
         // Column changes are handled when they appear in the change log.
         let is_followed = !buffer.checkpoint().apart.aside.contains_key(&no);
         if !is_followed || !has_same_columns(&before.source, present) {
             return None;
         }
-        if has_same_definition(&before.source, present) {
+        // Planning takes time in proportion to the number of tables, so avoid it if the only
+        // difference is a foreign key that it would omit again.
+        let mut copied = TableSchema::clone(present);
+        copied
+            .foreign_keys
+            .retain(|key| planned.contains(&key.references_table.to_lowercase()));
+        if has_same_definition(&before.source, present)
+            || has_same_definition(&before.source, &copied)
+        {
             return None;
         }
         // The final schema verification reports planning errors.
-        let table = replan_table(ctx, buffer, &before, present).ok()?;
+        let table = replan_table(ctx, buffer, before, present).ok()?;
         let is_other = !has_same_definition(&before.source, &table.source);
-        is_other.then_some((no, before, table))
+        is_other.then(|| (no, before.clone(), table))
     };
     let plans = (0u32..).map(TableNo).zip(buffer.plans());
     plans.filter_map(redefined).collect()
@@ -221,7 +234,7 @@ pub fn replan_table(
             .is_some_and(|suspended| suspended.gone);
         !is_dropped || unreplicated.newcomers.contains(&other.source.full_name())
     };
-    let existing = (0u32..).map(TableNo).zip(&others).filter(exists);
+    let existing = (0u32..).map(TableNo).zip(others).filter(exists);
     let names: Vec<String> = existing
         .map(|(_, other)| other.source.name.clone())
         .collect();
@@ -241,7 +254,7 @@ pub fn replan_table(
         notes: Vec::new(),
         servers: None,
     };
-    let plan = plan::build_plan_among(catalog, &ctx.job.spec, 0, 1, &others)?;
+    let plan = plan::build_plan_among(catalog, &ctx.job.spec, 0, 1, others)?;
     let table = plan.tables.into_iter().next().ok_or_else(missing)?;
     // Keep the partitions of the initial copy.
     Ok(TablePlan {

@@ -12,7 +12,7 @@ use crate::runtime::work_unit_context::TaskContext;
 pub fn find_new_tables(
     ctx: &TaskContext,
     tables: Vec<TableSchema>,
-    plans: &[TablePlan],
+    plans: &[&TablePlan],
 ) -> Result<BTreeSet<String>> {
     let plan = ctx.plan()?;
     let tables = naming::selectable_tables(tables, plan.source.engine, plan.target.engine);

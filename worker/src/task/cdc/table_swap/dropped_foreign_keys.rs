@@ -14,7 +14,7 @@ use crate::runtime::work_unit_context::TaskContext;
 /// Describes the unplanned foreign keys from and to the tables that the job `reload` copied.
 pub async fn find_unplanned_keys(
     ctx: &TaskContext,
-    followed: &[TablePlan],
+    followed: &[&TablePlan],
     reload: &LoadedJob,
 ) -> Result<Vec<String>> {
     let tables = ctx.target()?.writable()?.definitions().await?;
@@ -26,6 +26,7 @@ pub async fn find_unplanned_keys(
         .map(|reload| connector::staging_plan(plan, reload));
     let planned = followed
         .iter()
+        .copied()
         .chain(&plan.tables)
         .chain(staged.iter().flat_map(|plan| &plan.tables));
     let planned: BTreeSet<_> = planned

@@ -41,7 +41,7 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
     let joining = match known.cloned() {
         Some(known) => known,
         None => {
-            let tables = assign_table_numbers(&buffer.plans(), reload_plan(&job)?);
+            let tables = assign_table_numbers(buffer.plans(), reload_plan(&job)?);
             let watched = tables_after_swap(&buffer, &tables);
             let copied: Vec<TableNo> = tables.keys().copied().collect();
             ctx.source()?
@@ -122,7 +122,7 @@ fn tables_after_swap(
     let suspended = &buffer.checkpoint().apart.aside;
     let numbered = (0u32..).map(TableNo).zip(buffer.plans());
     let mut tables: Vec<Option<TablePlan>> = numbered
-        .map(|(no, table)| (!suspended.contains_key(&no)).then_some(table))
+        .map(|(no, table)| (!suspended.contains_key(&no)).then(|| table.clone()))
         .collect();
     for (no, table) in swapped {
         match tables.get_mut(no.0 as usize) {
