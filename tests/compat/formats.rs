@@ -116,10 +116,15 @@ const _: fn(SplitSummary, TableSplit, CanonicalType) = |cut, split, column_type|
     let (SplitSummary::ByKey { columns: _ }
     | SplitSummary::ByPages
     | SplitSummary::Small
+    | SplitSummary::ByHash
     | SplitSummary::NoKey
     | SplitSummary::Elsewhere) = cut;
     let (TableSplit::Whole
     | TableSplit::Elsewhere
+    | TableSplit::Hashed(common::row::row_hash::RowHash {
+        columns: _,
+        classes: _,
+    })
     | TableSplit::Pages(common::plan::page_ranges::PageSplit {
         pages: _,
         buckets: _,

@@ -127,6 +127,10 @@ pub struct Checkpoint {
     /// foreign key cascade when a parent row was removed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub orphaned: BTreeSet<TableNo>,
+    /// Tables that were truncated between the snapshots of their hash classes. All later changes
+    /// apply to them, whatever those snapshots contained.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub truncated: BTreeSet<TableNo>,
     /// The table swap in progress, which replaces tables with their reloaded copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joining: Option<Box<PendingSwap>>,

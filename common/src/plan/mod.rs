@@ -3,6 +3,7 @@
 
 pub mod data_loss;
 mod generated_columns;
+pub mod hash_split;
 pub mod mapping;
 pub mod naming;
 pub mod page_ranges;
@@ -326,8 +327,7 @@ pub fn build_plan_among(
 ) -> Result<Plan, Failure> {
     let archived = catalog.source.archive.is_some() || catalog.target.archive.is_some();
     let spec = &spec.reading(&catalog.source);
-    let others = without_dropped_tables(others, spec, &catalog.tables);
-    let others = &*others;
+    let others = &*without_dropped_tables(others, spec, &catalog.tables);
     let (from, to) = (catalog.source.engine, catalog.target.engine);
     let mut notes = std::mem::take(&mut catalog.notes);
     table_schema::reject_mask_leaks(&catalog, spec)?;
@@ -372,7 +372,7 @@ pub fn build_plan_among(
         .collect();
     let copied = tables.iter_mut().zip(&generated);
     copied.for_each(|(table, generated)| table.mark_generated(generated));
-    let plan = unsplit_keyless_tables(adapt_to_target_version(Plan {
+    let plan = adapt_to_target_version(Plan {
         source: catalog.source,
         target: catalog.target,
         tables,
@@ -384,17 +384,24 @@ pub fn build_plan_among(
         surveyed: true,
         snapshot,
         strategy,
-    }));
-    check_partition_limit(heaps.split_by_pages(plan, spec, writers))
-        .map(|plan| with_table_groups(plan, spec, writers))
+    });
+    finish_partitioning(plan, heaps, spec, writers)
 }
 
-fn with_table_groups(mut plan: Plan, spec: &JobSpec, writers: u32) -> Plan {
+/// Chooses hash classes, page ranges and table groups, which depend on the rest of the plan.
+fn finish_partitioning(
+    plan: Plan,
+    heaps: HeapLayouts,
+    spec: &JobSpec,
+    writers: u32,
+) -> Result<Plan, Failure> {
+    let plan = hash_split::restrict_splits(plan, spec, writers);
+    let mut plan = check_partition_limit(heaps.split_by_pages(plan, spec, writers))?;
     if spec.copies() {
         plan.strategy.table_groups =
             table_groups::group_small_tables(&plan, spec.partition_bytes, writers);
     }
-    plan
+    Ok(plan)
 }
 
 /// Adapts each source table to the way it is read for the target engine.
@@ -584,20 +591,6 @@ pub fn buckets_wanted(bytes: u64, spec: &JobSpec, slots: u32) -> u32 {
     let partitions = partition_count(bytes, spec.partition_bytes, spec.split_bytes_min, slots);
     let buckets = bucket_count(bytes, spec.bucket_bytes, partitions);
     buckets.clamp(1, u64::from(limits::BUCKETS_PER_TABLE_MAX)) as u32
-}
-
-/// In a CDC job, makes each table without a key one partition, even if a rowid or an uncopied key
-/// could split it. Its changes are not idempotent, so replay must skip those visible in the single
-/// snapshot that it was read in. An archive source is exempt, because it is consistent throughout.
-fn unsplit_keyless_tables(mut plan: Plan) -> Plan {
-    if plan.follow != FollowMode::Off && plan.source.archive.is_none() {
-        for table in &mut plan.tables {
-            if table.change_key().is_empty() {
-                table.split = TableSplit::Whole;
-            }
-        }
-    }
-    plan
 }
 
 /// Rewrites the plan's native DDL so that it keeps its meaning on the target's server version.

@@ -2,13 +2,14 @@
 //! with `H(b) mod N = i`.
 //!
 //! A partition is thus a few index range scans spread over the key space, and adjacent ranges go to
-//! different workers. A table without an orderable key is one partition.
+//! different workers. Without an orderable key, H applies to rows instead of buckets ([`RowHash`]).
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::page_ranges::PageSplit;
 use crate::row::key_range::PackedBounds;
+use crate::row::row_hash::RowHash;
 use crate::schema::KeyRange;
 
 /// Returns a seeded hash of a bucket. Plans of older versions assign buckets to partitions by this
@@ -50,6 +51,8 @@ pub enum TableSplit {
     Elsewhere,
     /// The buckets are ranges of the source table's pages.
     Pages(PageSplit),
+    /// Each hash class is one bucket and one partition, read by a filtered scan of the table.
+    Hashed(RowHash),
 }
 
 impl TableSplit {
@@ -68,6 +71,7 @@ impl TableSplit {
     pub fn without_bounds(&self) -> TableSplit {
         match self {
             TableSplit::Pages(split) => TableSplit::Pages(*split),
+            TableSplit::Hashed(_) => self.clone(),
             _ => TableSplit::Whole,
         }
     }
@@ -78,6 +82,7 @@ impl TableSplit {
             TableSplit::Whole => 1,
             TableSplit::Bucketed { n, .. } => *n,
             TableSplit::Pages(split) => split.n,
+            TableSplit::Hashed(hash) => hash.classes,
             TableSplit::Elsewhere => 0,
         }
     }
@@ -87,6 +92,7 @@ impl TableSplit {
             TableSplit::Whole => 1,
             TableSplit::Bucketed { bounds, .. } => bounds.len() as u32 + 1,
             TableSplit::Pages(split) => split.buckets,
+            TableSplit::Hashed(hash) => hash.classes,
             TableSplit::Elsewhere => 0,
         }
     }
@@ -98,6 +104,7 @@ impl TableSplit {
             TableSplit::Whole | TableSplit::Elsewhere => KeyRange::default(),
             TableSplit::Bucketed { bounds, .. } => bounds.range(bucket as usize),
             TableSplit::Pages(split) => split.range(bucket),
+            TableSplit::Hashed(_) => RowHash::range(bucket),
         }
     }
 
@@ -107,6 +114,11 @@ impl TableSplit {
             TableSplit::Whole => (1, 0, false),
             TableSplit::Elsewhere => return Vec::new(),
             TableSplit::Pages(split) => return split.classes(),
+            TableSplit::Hashed(hash) => {
+                return (0..hash.classes)
+                    .map(|class| (class, vec![class]))
+                    .collect();
+            }
             TableSplit::Bucketed { n, seed, dealt, .. } => (*n, *seed, *dealt),
         };
         let buckets = self.buckets();

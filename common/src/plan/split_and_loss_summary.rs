@@ -25,6 +25,8 @@ pub enum SplitSummary {
     Elsewhere,
     /// Split into ranges of heap pages.
     ByPages,
+    /// Split by a hash of the rows.
+    ByHash,
 }
 
 impl SplitSummary {
@@ -34,6 +36,7 @@ impl SplitSummary {
                 columns: columns.clone(),
             },
             TableSplit::Pages(_) => SplitSummary::ByPages,
+            TableSplit::Hashed(_) => SplitSummary::ByHash,
             TableSplit::Elsewhere => SplitSummary::Elsewhere,
             TableSplit::Whole if !has_key(&table.source) => SplitSummary::NoKey,
             TableSplit::Whole if table.source.bytes_estimate < spec.split_bytes_min => {
@@ -57,6 +60,7 @@ impl fmt::Display for SplitSummary {
         match self {
             SplitSummary::ByKey { columns } => write!(f, "by key {}", columns.join(", ")),
             SplitSummary::ByPages => f.write_str("by page ranges"),
+            SplitSummary::ByHash => f.write_str("by row hash"),
             SplitSummary::Small => f.write_str("not split: small table"),
             SplitSummary::NoKey => f.write_str("not split: no usable key, read in one snapshot"),
             SplitSummary::Elsewhere => f.write_str("by a separate reload job"),

@@ -99,6 +99,14 @@ impl RowBatch {
         self.data = row;
     }
 
+    /// Appends the rows of a batch with the same columns.
+    pub fn append(&mut self, other: &RowBatch) {
+        debug_assert_eq!(self.columns, other.columns);
+        self.data.extend_from_slice(&other.data);
+        self.lengths.extend_from_slice(&other.lengths);
+        self.bare_rows += other.bare_rows;
+    }
+
     #[inline]
     pub fn columns(&self) -> usize {
         self.columns

@@ -6,3 +6,4 @@ pub mod cell_encoding;
 pub mod digest;
 pub mod json_normalization;
 pub mod key_range;
+pub mod row_hash;

@@ -53,6 +53,7 @@ impl Job {
         let (columns, ranges) = match split {
             TableSplit::Whole | TableSplit::Elsewhere => (Vec::new(), Vec::new()),
             TableSplit::Bucketed { columns, .. } => (columns.clone(), runs.collect()),
+            TableSplit::Hashed(hash) => (hash.to_key(), runs.collect()),
             TableSplit::Pages(pages) => (
                 PageGuard::key_columns(self.page_guard(*table, pages)),
                 runs.collect(),

@@ -91,18 +91,35 @@ impl Connector for MysqlConnector {
         inspection::inspect(&self.host, role, spec).await
     }
 
-    async fn sample(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
+    async fn correct_size_estimates(
+        &self,
+        tables: &mut [TableSchema],
+        split_bytes_min: u64,
+    ) -> Result<()> {
+        let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
+        let database = &self.host.database;
+        key_sampling::size_estimates::correct_size_estimates(
+            &mut session,
+            database,
+            tables,
+            split_bytes_min,
+        )
+        .await?;
+        Ok(())
+    }
+
+    async fn sample(&self, mut table: TableSchema, buckets: u32) -> Result<InspectedTable> {
         inspection::require_supported_types(&table)?;
         let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
         let key =
-            key_sampling::sample_key_bounds(&mut session, &self.host.database, &table, buckets)
+            key_sampling::sample_key_bounds(&mut session, &self.host.database, &mut table, buckets)
                 .await?;
         Ok(InspectedTable { schema: table, key })
     }
 
-    async fn sample_target(&self, table: TableSchema, parts: u32) -> Result<KeySample> {
+    async fn sample_target(&self, mut table: TableSchema, parts: u32) -> Result<KeySample> {
         let mut session = self.host.open(Role::Target, SessionUse::Read).await?;
-        key_sampling::sample_key_bounds(&mut session, &self.host.database, &table, parts).await
+        key_sampling::sample_key_bounds(&mut session, &self.host.database, &mut table, parts).await
     }
 
     async fn confirm_gone(&self, table: &TableRef) -> Result<()> {

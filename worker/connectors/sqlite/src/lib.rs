@@ -274,6 +274,10 @@ impl Connector for SqliteConnector {
     }
 
     async fn sample_living(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
+        if table.change_key().is_empty() {
+            let key = read::hash_classes::sample(&table, buckets);
+            return Ok(InspectedTable { schema: table, key });
+        }
         let rowid = rowid::stable_rowid_name(&table);
         key_sampling::sample_table(self.open_source().await?, table, rowid, buckets).await
     }

@@ -50,28 +50,43 @@ async fn with_heap_layout(
 
 pub async fn sample_tables(
     source: &dyn Connector,
-    tables: Vec<TableSchema>,
+    mut tables: Vec<TableSchema>,
     spec: &JobSpec,
     slots: u32,
 ) -> Result<Vec<InspectedTable>> {
-    let sampling = tables.into_iter().map(|table| async move {
-        let sampled = match buckets_wanted(table.bytes_estimate, spec, slots) {
-            // No bounds are needed for a single bucket or for a table that is not copied.
-            buckets if buckets <= 1 || skips_sampling(spec) => InspectedTable {
-                schema: table,
-                key: KeySample::default(),
-            },
-            buckets if matches!(spec.follow, FollowMode::Live | FollowMode::PointInTime) => {
-                source.sample_living(table, buckets).await?
-            }
-            buckets => source.sample(table, buckets).await?,
-        };
-        let sampled = with_heap_layout(source, sampled, spec).await?;
-        fault_injection::point(Fault::InspectMidSample).await?;
-        Ok::<InspectedTable, Error>(sampled)
-    });
-    let sampled = stream::iter(sampling).buffered(limits::SAMPLES_AT_ONCE);
-    let mut tables: Vec<InspectedTable> = sampled.try_collect().await?;
+    if !skips_sampling(spec) {
+        source
+            .correct_size_estimates(&mut tables, spec.split_bytes_min)
+            .await?;
+    }
+    let sampling = tables
+        .into_iter()
+        .enumerate()
+        .map(|(index, table)| async move {
+            let sampled = match buckets_wanted(table.bytes_estimate, spec, slots) {
+                // No bounds are needed for a single bucket or for a table that is not copied.
+                buckets if buckets <= 1 || skips_sampling(spec) => InspectedTable {
+                    schema: table,
+                    key: KeySample::default(),
+                },
+                buckets if matches!(spec.follow, FollowMode::Live | FollowMode::PointInTime) => {
+                    source.sample_living(table, buckets).await?
+                }
+                buckets => source.sample(table, buckets).await?,
+            };
+            let sampled = with_heap_layout(source, sampled, spec).await?;
+            fault_injection::point(Fault::InspectMidSample).await?;
+            Ok::<_, Error>((index, sampled))
+        });
+    // In order, finished small tables would occupy the buffer behind each large one.
+    let connections = slots.min(spec.parallel.max_source_connections.unwrap_or(u32::MAX));
+    let at_once = (connections as usize).clamp(1, limits::SAMPLES_AT_ONCE);
+    let mut sampled: Vec<_> = stream::iter(sampling)
+        .buffer_unordered(at_once)
+        .try_collect()
+        .await?;
+    sampled.sort_unstable_by_key(|(index, _)| *index);
+    let mut tables: Vec<InspectedTable> = sampled.into_iter().map(|(_, table)| table).collect();
     thin_bounds(&mut tables);
     Ok(tables)
 }

@@ -6,6 +6,7 @@ mod cdc;
 pub(crate) mod conformance_backend;
 mod cutover;
 mod database_comparison;
+mod key_sampling;
 mod load;
 mod load_probe;
 mod preflight;

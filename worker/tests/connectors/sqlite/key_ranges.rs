@@ -3,8 +3,10 @@
 
 use common::plan::partitioner::TableSplit;
 use common::row::digest::Digest;
-use common::schema::CellForm;
+use common::row::row_hash::RowHash;
+use common::schema::{CellForm, KeySample, TableSchema};
 use connector_base::{Connector, ReadRequest, Role};
+use connector_sqlite::SqliteConnector;
 
 use super::support::*;
 
@@ -69,8 +71,10 @@ async fn assert_ranges_cover_tables(has_writers: bool) {
             source.sample(table.clone(), 20)
         };
         let sampled = sampling.await.expect("sampled");
+        let hash = RowHash::from_key(&sampled.key.columns);
+        assert_eq!(hash.is_some(), has_writers && table.change_key().is_empty());
         assert!(
-            sampled.key.bounds.len() >= 15,
+            sampled.key.bounds.len() >= if hash.is_some() { 7 } else { 15 },
             "{}: {:?}",
             table.name,
             sampled.key.bounds.len()
@@ -95,9 +99,27 @@ async fn assert_ranges_cover_tables(has_writers: bool) {
             sum += part;
         }
         assert_eq!(sum, whole_table, "{}", table.name);
+        assert_buckets_are_even(&source, &table, &sampled.key).await;
         assert!(
             largest < rows,
             "{}: all rows are in one partition",
+            table.name
+        );
+    }
+}
+
+async fn assert_buckets_are_even(source: &SqliteConnector, table: &TableSchema, key: &KeySample) {
+    let share = table.rows_estimate / (key.bounds.len() as u64 + 1);
+    for bucket in 0..=key.bounds.len() {
+        let request = ReadRequest {
+            key: key.columns.clone(),
+            ranges: vec![key.bounds.range(bucket)],
+            ..full_scan(table, CellForm::Native)
+        };
+        let rows = digest(source, request).await.expect("read").rows;
+        assert!(
+            rows < share * 13 / 10,
+            "{}: {rows} rows instead of {share}",
             table.name
         );
     }

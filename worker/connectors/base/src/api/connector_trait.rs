@@ -50,8 +50,19 @@ pub trait Connector: Send + Sync {
     /// nothing: if a test write would leave a trace, a target's writability is queried instead.
     async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection>;
 
-    /// Splits `table` into about `buckets` key ranges by sampling its key. The sample is empty if
-    /// the table cannot be split.
+    /// Raises the size estimates of source tables that may exceed `split_bytes_min` although their
+    /// statistics say otherwise.
+    async fn correct_size_estimates(
+        &self,
+        tables: &mut [TableSchema],
+        split_bytes_min: u64,
+    ) -> Result<()> {
+        let _ = (tables, split_bytes_min);
+        Ok(())
+    }
+
+    /// Splits `table` into about `buckets` key ranges by sampling its key, or else into hash classes.
+    /// The sample is empty if the table cannot be split.
     async fn sample(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable>;
 
     /// Like [`Connector::sample`], for a table that receives writes during the copy. A key stays in

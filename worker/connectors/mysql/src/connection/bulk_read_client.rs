@@ -114,6 +114,11 @@ impl TextProtocolClient {
         Some(rows)
     }
 
+    /// Sets the time for which the server may send nothing.
+    pub fn set_read_deadline(&mut self, deadline_ms: u64) {
+        self.wire.read_deadline_ms = deadline_ms;
+    }
+
     /// Sets the memory budget from which long rows reserve space.
     pub fn with_budget(mut self, reservation: MemoryReservation) -> TextProtocolClient {
         self.wire.reservation = reservation;

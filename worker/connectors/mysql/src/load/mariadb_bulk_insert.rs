@@ -7,6 +7,7 @@ use connector_base::Result;
 use connector_base::shared::date_conversion::{parse_time_of_day, parse_ymd};
 use mysql_async::{Statement, Value};
 
+use super::batch_coalescing::JOINED_BYTES;
 use super::{INSERT_BATCH_BYTES_MAX, LoadColumn, MysqlTableLoader};
 use crate::catalog::type_mapping::{LoadConversion, TypeClass};
 use crate::connection::session::MysqlSession;
@@ -170,17 +171,25 @@ impl MysqlTableLoader {
     }
 
     /// Loads a batch with bulk execution. Falls back to [`MysqlTableLoader::load_batch`] for very large
-    /// rows and for values that strict mode would reject.
+    /// rows and for values that strict mode would reject. A joined batch is one execution.
     pub async fn load_bulk(
         &self,
         bulk: &mut BulkInsert,
         session: &mut MysqlSession,
         batch: RowBatch,
+        is_joined: bool,
     ) -> Result<()> {
-        let at_once = CELLS_MAX.div_ceil(bulk.columns.len());
+        let (at_once, bytes_max) = if is_joined {
+            (batch.rows().max(1), JOINED_BYTES + INSERT_BATCH_BYTES_MAX)
+        } else {
+            (
+                CELLS_MAX.div_ceil(bulk.columns.len()),
+                INSERT_BATCH_BYTES_MAX,
+            )
+        };
         let packet = batch.bytes() + CELL_OVERHEAD * bulk.columns.len() * (at_once + 2);
         let is_for_it = batch.columns() == bulk.columns.len()
-            && batch.bytes() < INSERT_BATCH_BYTES_MAX
+            && batch.bytes() < bytes_max
             && packet < session.info.max_allowed_packet
             && self.count_invalid_enums(&batch, 0, batch.rows()) == 0;
         if !is_for_it {

@@ -9,6 +9,7 @@
 //! (index 0, left by non-strict mode), which is preserved. The warning count must equal the number
 //! of those values.
 
+mod batch_coalescing;
 pub(crate) mod discard_partitions;
 #[doc(hidden)]
 pub mod infile_encoder;

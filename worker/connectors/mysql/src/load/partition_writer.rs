@@ -18,8 +18,9 @@ use common::state::Decision;
 use connector_base::shared::recovery::RecoverySession;
 use connector_base::shared::recovery::metadata_tables::MetadataTables;
 use connector_base::shared::recovery::two_phase_writer::{LoadBackend, TwoPhaseWriter};
-use connector_base::{Error, Result, Role};
+use connector_base::{BatchSize, Error, Result, Role};
 
+use super::batch_coalescing::BatchCoalescer;
 use super::{BulkInsert, MysqlTableLoader, metadata_tables, prepared_transaction_recovery};
 use crate::connection::galera;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
@@ -37,6 +38,7 @@ pub struct XaPartitionLoader {
     current: usize,
     /// The bulk `INSERT` prepared on the load session, if supported.
     bulk: Option<BulkInsert>,
+    coalescer: BatchCoalescer,
 }
 
 pub fn open_writer(
@@ -53,6 +55,7 @@ pub fn open_writer(
             .collect(),
         current: 0,
         bulk: None,
+        coalescer: BatchCoalescer::default(),
     };
     TwoPhaseWriter::new(branch, txn, tables.iter().map(|(no, _)| *no).collect())
 }
@@ -62,6 +65,24 @@ pub async fn connect_target(host: &MysqlHost) -> Result<(MysqlSession, Option<Me
     let mut session = host.open(Role::Target, SessionUse::Load).await?;
     let metadata = metadata_tables::find_metadata(&mut session, &host.database).await?;
     Ok((session, metadata))
+}
+
+impl XaPartitionLoader {
+    async fn send(&mut self, session: &mut MysqlSession, batch: RowBatch) -> Result<()> {
+        let loader = &self.loaders[self.current];
+        let is_small = self.loaders.len() > 1
+            && batch.bytes() <= SMALL_BATCH_BYTES
+            && session.info.max_allowed_packet >= 8 * SMALL_BATCH_BYTES;
+        match &mut self.bulk {
+            Some(bulk) => {
+                loader
+                    .load_bulk(bulk, session, batch, self.coalescer.is_active())
+                    .await
+            }
+            None if is_small => loader.load_small_batch(session, batch).await,
+            None => loader.load_batch(session, batch).await,
+        }
+    }
 }
 
 #[async_trait]
@@ -97,19 +118,21 @@ impl LoadBackend for XaPartitionLoader {
         Ok(())
     }
 
+    fn set_batch_size(&mut self, batch_size: BatchSize) {
+        self.coalescer.batch_size = batch_size;
+    }
+
     async fn load(&mut self, session: &mut MysqlSession, batch: RowBatch) -> Result<()> {
         let loader = &self.loaders[self.current];
-        let is_small = self.loaders.len() > 1
-            && batch.bytes() <= SMALL_BATCH_BYTES
-            && session.info.max_allowed_packet >= 8 * SMALL_BATCH_BYTES;
-        match &mut self.bulk {
-            Some(bulk) => loader.load_bulk(bulk, session, batch).await,
-            None if is_small => loader.load_small_batch(session, batch).await,
-            None => loader.load_batch(session, batch).await,
+        let ready = self.coalescer.push(session, loader, batch).await?;
+        for batch in ready {
+            self.send(session, batch).await?;
         }
+        Ok(())
     }
 
     async fn next_table(&mut self, session: &mut MysqlSession) -> Result<()> {
+        self.check(session).await?;
         if self.loaders[self.current].has_generated_columns {
             // In other tables, a rounding note means that a value was changed.
             session.run("SET SESSION sql_notes = 1").await?;
@@ -118,7 +141,10 @@ impl LoadBackend for XaPartitionLoader {
         self.loaders[self.current].configure_session(session).await
     }
 
-    async fn check(&mut self, _session: &mut MysqlSession) -> Result<()> {
+    async fn check(&mut self, session: &mut MysqlSession) -> Result<()> {
+        if let Some(batch) = self.coalescer.take() {
+            self.send(session, batch).await?;
+        }
         Ok(())
     }
 

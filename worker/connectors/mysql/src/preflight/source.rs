@@ -124,8 +124,8 @@ fn check_keyless_tables(ctx: &MysqlCheckContext<'_>) -> Check {
     let check = ctx
         .warning(name, Code::CheckFound, format_name_list(&names))
         .means(
-            "a table without a key is copied as one partition in one snapshot and restarts from \
-         the beginning after a failure; verification compares its rows as a multiset",
+            "a table without a key is copied in at most 8 partitions, each of which scans the whole \
+             table in one snapshot; verification compares its rows as a multiset",
         );
     with_fixes(check, fixes.collect::<Vec<_>>())
 }

@@ -8,7 +8,7 @@ use common::row::digest::Digest;
 use connector_base::shared::read::row_count::deadline_ms;
 use connector_base::{ReadRequest, Result, Role};
 
-use super::reader::range_condition;
+use super::reader::request_condition;
 use crate::catalog::type_mapping;
 use crate::connection::quote::table_name;
 use crate::connection::session::{MysqlHost, SessionUse};
@@ -86,7 +86,7 @@ fn checksum_queries(database: &str, request: &ReadRequest, mariadb: bool) -> Vec
     } else {
         let ranges = request.ranges.iter();
         ranges
-            .map(|range| query(range_condition(&request.key, range)))
+            .map(|range| query(request_condition(request, range)))
             .collect()
     }
 }

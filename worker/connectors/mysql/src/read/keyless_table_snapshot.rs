@@ -22,6 +22,7 @@
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
+use common::base::limits;
 use common::schema::TableSchema;
 use connector_base::{Error, Result, Role};
 use tokio::time::sleep;
@@ -29,7 +30,7 @@ use tokio::time::sleep;
 use crate::connection::galera;
 use crate::connection::quote::{quote_ident, text_literal};
 use crate::connection::server_variables::current_account;
-use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse, TextRow};
 use crate::error::{NO_SUCH_TABLE, TABLE_DENIED};
 
 /// Number of attempts to take a snapshot without a table lock.
@@ -37,6 +38,8 @@ const LOCK_FREE_ATTEMPTS: u32 = 10;
 /// Number of attempts to lock the table. Each waits one second, followed by a two-second pause for
 /// queued writers.
 const LOCK_ATTEMPTS: u32 = 15;
+/// Number of times that MariaDB must report the same snapshot position.
+const POSITION_READINGS: usize = 8;
 const BEGIN_SNAPSHOT: &str = "START TRANSACTION WITH CONSISTENT SNAPSHOT";
 
 /// Checks before the copy that tables without a key can be locked, by probing a nonexistent table.
@@ -138,10 +141,27 @@ async fn is_transactional(session: &mut MysqlSession, database: &str, table: &st
 }
 
 /// Returns the binlog position that MariaDB reports for the session's snapshot.
+///
+/// The server passes the position through a buffer that all sessions share, so a concurrent `SHOW
+/// STATUS` can substitute another session's (MariaDB 10.11: 0.4 % of the readings of two sessions
+/// in a tight loop). Several consecutive readings must therefore agree.
 async fn mariadb_snapshot_position(session: &mut MysqlSession) -> Result<String> {
-    let rows = session
-        .query_rows("SHOW STATUS LIKE 'binlog_snapshot_%'")
-        .await?;
+    let queries = vec!["SHOW STATUS LIKE 'binlog_snapshot_%'".to_owned(); POSITION_READINGS];
+    for _ in 0..LOCK_FREE_ATTEMPTS {
+        let readings = session
+            .run_statements(&queries, limits::STATEMENT_DEADLINE_MS)
+            .await?;
+        if let [first, others @ ..] = readings.as_slice()
+            && others.iter().all(|other| other.rows == first.rows)
+        {
+            return parse_snapshot_position(&first.rows);
+        }
+    }
+    let what = "concurrent SHOW STATUS statements keep changing the snapshot's binlog position";
+    Err(Error::transient(Code::SourceFailed, what))
+}
+
+fn parse_snapshot_position(rows: &[TextRow]) -> Result<String> {
     let cell = |name: &str| {
         let mut rows = rows.iter();
         let row = rows.find(|row| {

@@ -1,6 +1,7 @@
 //! Reads table data: key range sampling, row streaming, snapshots, checksums and write detection.
 
 pub(crate) mod checksum;
+mod hash_classes;
 pub(crate) mod key_sampling;
 pub(crate) mod keyless_table_snapshot;
 pub(crate) mod reader;

@@ -2,12 +2,11 @@
 //! are found by point lookups without a table scan. Other keys are sampled by stepping through the
 //! primary key index.
 
-use std::collections::BinaryHeap;
-
 use common::schema::{Engine, InspectedTable, KeyBound, KeySample, TableSchema};
 use connector_base::Result;
 
 use super::reader::{bound_condition, encode_bound};
+use super::rowid_probes::rowid_bounds;
 use crate::catalog::rowid::rowid_name;
 use crate::catalog::virtual_tables::is_virtual;
 use crate::connection::session::{SqliteParams, SqliteSession, args, bind, cell, quote};
@@ -43,7 +42,7 @@ async fn find_bounds(
         if let Some(rowid) = rowid
             && !has_false_alias(session, table).await?
         {
-            let bounds = rowid_bounds(session, &table.name, &rowid, count).await?;
+            let bounds = rowid_bounds(session, table, &rowid, buckets).await?;
             key.bounds = bounds.into_iter().collect();
             key.columns = vec![rowid];
         } else if !table.primary_key.is_empty() {
@@ -72,60 +71,6 @@ async fn has_false_alias(session: &mut SqliteSession, table: &TableSchema) -> Re
     }
     let sql = "SELECT 1 FROM pragma_index_list(?) WHERE origin = 'pk'";
     Ok(session.query_i64(sql, args([&table.name])).await?.is_some())
-}
-
-/// Finds bounds by repeatedly bisecting the widest interval of existing rowids. Each gap costs one
-/// probe.
-async fn rowid_bounds(
-    session: &mut SqliteSession,
-    table: &str,
-    rowid: &str,
-    count: usize,
-) -> Result<Vec<KeyBound>> {
-    let (table, rowid) = (quote(table), quote(rowid));
-    let first = format!("SELECT min(s.{rowid}) FROM {table} AS s");
-    let last = format!("SELECT max(s.{rowid}) FROM {table} AS s");
-    let (Some(first), Some(last)) = (
-        session.query_i64(&first, args([])).await?,
-        session.query_i64(&last, args([])).await?,
-    ) else {
-        return Ok(Vec::new());
-    };
-    let upto = format!("SELECT max(s.{rowid}) FROM {table} AS s WHERE s.{rowid} <= ?");
-    let from = format!("SELECT min(s.{rowid}) FROM {table} AS s WHERE s.{rowid} > ?");
-    let mut intervals = BinaryHeap::from([(first.abs_diff(last), first, last)]);
-    let mut bounds = Vec::new();
-    while bounds.len() < count {
-        let Some((width, low, high)) = intervals.pop() else {
-            break;
-        };
-        if width == 0 {
-            break;
-        }
-        // Half way, rounded down: low <= middle < high.
-        let middle = low.saturating_add_unsigned(width / 2);
-        let mut at = SqliteParams::default();
-        bind(&mut at, middle);
-        let before = session.query_i64(&upto, at.clone()).await?;
-        let after = session.query_i64(&from, at).await?;
-        // Concurrent writes may have deleted an endpoint of the interval.
-        let (Some(before), Some(after)) = (before, after) else {
-            break;
-        };
-        if before >= low {
-            intervals.push((low.abs_diff(before), low, before));
-        }
-        if after <= high {
-            intervals.push((after.abs_diff(high), after, high));
-        }
-        bounds.push(after);
-    }
-    bounds.sort_unstable();
-    bounds.dedup();
-    Ok(bounds
-        .into_iter()
-        .map(|bound| KeyBound(vec![format!("i{bound}")]))
-        .collect())
 }
 
 /// Returns every n-th key as a bound by stepping through the primary key index.

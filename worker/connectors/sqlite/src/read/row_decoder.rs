@@ -149,14 +149,35 @@ impl SqliteRowDecoder {
 
     /// Converts `row` and appends it to `batch`.
     pub fn append(&self, row: &impl SqliteRowAccess, batch: &mut RowBatch) -> Result<()> {
-        for (index, column) in self.columns.iter().enumerate() {
-            let appended = match self.form {
-                CellForm::Native => self.push_native(row, self.base + index, batch),
-                CellForm::Canonical => self.push_canonical(row, self.base + index, column, batch),
-            };
-            appended.map_err(|mismatch| self.value_error(row, column, mismatch))?;
+        (0..self.columns.len()).try_for_each(|index| self.push_cell(row, index, batch))
+    }
+
+    /// Converts only the copied columns at `indexes`.
+    pub fn decode_columns(
+        &self,
+        row: &impl SqliteRowAccess,
+        indexes: &[usize],
+    ) -> Result<RowBatch> {
+        let mut cells = RowBatch::new(indexes.len());
+        for index in indexes {
+            self.push_cell(row, *index, &mut cells)?;
         }
-        Ok(())
+        Ok(cells)
+    }
+
+    #[inline]
+    fn push_cell(
+        &self,
+        row: &impl SqliteRowAccess,
+        index: usize,
+        batch: &mut RowBatch,
+    ) -> Result<()> {
+        let column = &self.columns[index];
+        let appended = match self.form {
+            CellForm::Native => self.push_native(row, self.base + index, batch),
+            CellForm::Canonical => self.push_canonical(row, self.base + index, column, batch),
+        };
+        appended.map_err(|mismatch| self.value_error(row, column, mismatch))
     }
 
     fn read_value<'r>(

@@ -106,10 +106,7 @@ impl<'a> ApplyBuffer<'a> {
         .await;
         let foreign_keys = Box::pin(unlogged_cascades(ctx, &plan.tables)).await?;
         let mut session = ApplySession::new(ctx, applier, plan)?;
-        let snapshots = stored.snapshots.into_iter();
-        let snapshots =
-            snapshots.filter_map(|(no, snapshot)| Some((ctx.job.table_of(no)?, snapshot)));
-        let keyless = KeylessSnapshots::new(snapshots.collect());
+        let keyless = KeylessSnapshots::new(ctx, stored.snapshots, &committed.truncated)?;
         let mut checkpoints = Box::pin(Checkpointer::resume(
             ctx, committed, from, suspended, baseline,
         ))
@@ -245,13 +242,15 @@ impl<'a> ApplyBuffer<'a> {
         origin: &SourceTransaction,
     ) -> Result<()> {
         self.rereader.begin_transaction(source, origin)?;
-        self.keyless.begin_transaction(source, origin)
+        self.keyless.begin_transaction(origin);
+        Ok(())
     }
 
     /// Buffers row changes of the current source transaction, and flushes at the memory limit.
     pub async fn add_batch(&mut self, source: &dyn Connector, batch: ChangeBatch) -> Result<()> {
         let no = batch.table;
-        if self.keyless.skips(no) || self.checkpoints.pending.apart.aside.contains_key(&no) {
+        if self.keyless.skips(source, no)? || self.checkpoints.pending.apart.aside.contains_key(&no)
+        {
             return Ok(());
         }
         if !batch.unknown.is_empty() {
@@ -269,10 +268,14 @@ impl<'a> ApplyBuffer<'a> {
         {
             return Err(table_errors::shared_table_truncated(&table.plan));
         }
-        let images = table
-            .row_changes(&batch, &mut self.checkpoints.pending.counts)
+        let (pending, old_is_key) = (&mut self.checkpoints.pending, batch.old_is_key);
+        let checked = !batch.unchecked;
+        let images = self
+            .keyless
+            .remove_copied_rows(source, &table.plan, batch, &mut pending.truncated)
+            .and_then(|batch| table.row_changes(&batch, &mut pending.counts))
             .and_then(|images| {
-                deferrable_keys::reorder(table, images, batch.old_is_key, &mut self.deferred)
+                deferrable_keys::reorder(table, images, old_is_key, &mut self.deferred)
             });
         let images = images.map_err(|error| self.session.table_error(no, error))?;
         self.checkpoints.pending.touched.insert(no);
@@ -280,7 +283,7 @@ impl<'a> ApplyBuffer<'a> {
             if self.cascades.foreign_keys.keys().is_empty() {
                 self.add_change(no, image).await?;
             } else {
-                Box::pin(self.add_with_cascades(source, no, image, !batch.unchecked)).await?;
+                Box::pin(self.add_with_cascades(source, no, image, checked)).await?;
             }
         }
         if self.bytes >= limits::APPLY_BUFFER_BYTES {
@@ -327,7 +330,11 @@ impl<'a> ApplyBuffer<'a> {
         added?;
         self.bytes += self.cascades.schedule(resumed);
         let keys = self.cascades.foreign_keys.keys();
-        actions.retain(|(number, _), _| !self.keyless.skips(keys[*number].child));
+        for (action, values) in std::mem::take(&mut actions) {
+            if !self.keyless.skips(source, keys[action.0].child)? {
+                actions.insert(action, values);
+            }
+        }
         if self.checkpoints.is_for_archive()
             && let Some((number, _)) = actions.keys().next()
         {

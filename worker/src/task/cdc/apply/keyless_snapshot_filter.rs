@@ -1,50 +1,152 @@
 //! Skips changes that the initial copy of a table without a key already contains.
 //!
-//! Changes to such a table are not idempotent, so the table is copied in one snapshot, and only
-//! transactions that are not visible in that snapshot are applied.
+//! Changes to such a table are not idempotent, so each partition is copied in one snapshot, and a
+//! row image is applied only if its transaction is not visible in the snapshot of its partition.
+//! Only hash classes have different snapshots. An update that moves a row between two classes can
+//! thus become a delete or an insert.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::base::id::TableNo;
+use common::base::error_code::Code;
+use common::base::id::{PartitionNo, TableNo};
+use common::cdc::net_changes::{OwnedRow, iter_changes};
+use common::cdc::{ChangeBatch, ChangeOp};
+use common::plan::TablePlan;
+use common::plan::partitioner::TableSplit;
+use common::row::batch::RowBatch;
+use common::row::row_hash::RowHash;
 use connector_base::api::change_stream_and_applier::SourceTransaction;
-use connector_base::{Connector, Result};
+use connector_base::{Connector, Error, Result};
+
+use crate::runtime::work_unit_context::TaskContext;
 
 /// The snapshots in which the tables without a key were copied.
 pub struct KeylessSnapshots {
-    snapshots: BTreeMap<TableNo, String>,
-    /// Tables whose copy already contains the current source transaction.
-    skipped: BTreeSet<TableNo>,
+    tables: BTreeMap<TableNo, CopiedTable>,
+    transaction: Option<SourceTransaction>,
+}
+
+struct CopiedTable {
+    /// `None` if the whole table was read in one snapshot.
+    hash: Option<RowHash>,
+    /// The snapshot of each class. Empty once a replayed `TRUNCATE` has removed the copied rows.
+    snapshots: Vec<String>,
 }
 
 impl KeylessSnapshots {
-    pub fn new(snapshots: BTreeMap<TableNo, String>) -> Self {
-        Self {
-            snapshots,
-            skipped: BTreeSet::new(),
-        }
-    }
-
-    /// Determines the tables for which a source transaction is skipped.
-    pub fn begin_transaction(
-        &mut self,
-        source: &dyn Connector,
-        origin: &SourceTransaction,
-    ) -> Result<()> {
-        self.skipped.clear();
-        for (table, snapshot) in &self.snapshots {
-            if source.followable()?.is_in(origin, snapshot)? {
-                self.skipped.insert(*table);
+    /// Groups the ledger's snapshots by table. `truncated` comes from the checkpoint.
+    pub fn new(
+        ctx: &TaskContext,
+        snapshots: BTreeMap<PartitionNo, String>,
+        truncated: &BTreeSet<TableNo>,
+    ) -> Result<Self> {
+        let (plan, mut tables) = (ctx.plan()?, BTreeMap::new());
+        // A table's classes are consecutive partitions.
+        for (partition, snapshot) in snapshots {
+            let Some(no) = ctx.job.table_of(partition) else {
+                continue;
+            };
+            let table = tables.entry(no).or_insert_with(|| CopiedTable {
+                hash: match &plan.table(no).split {
+                    TableSplit::Hashed(hash) => Some(hash.clone()),
+                    _ => None,
+                },
+                snapshots: Vec::new(),
+            });
+            // All page ranges of a table share one snapshot.
+            let is_repeated = plan.table(no).split.needs_snapshot() && !table.snapshots.is_empty();
+            if !is_repeated && !truncated.contains(&no) {
+                table.snapshots.push(snapshot);
             }
         }
-        Ok(())
+        Ok(Self {
+            tables,
+            transaction: None,
+        })
+    }
+
+    pub fn begin_transaction(&mut self, origin: &SourceTransaction) {
+        self.transaction = Some(origin.clone());
+    }
+
+    /// Returns whether each snapshot of a table contains the current source transaction.
+    fn visibility(&self, source: &dyn Connector, no: TableNo) -> Result<Vec<bool>> {
+        let (Some(table), Some(origin)) = (self.tables.get(&no), &self.transaction) else {
+            return Ok(Vec::new());
+        };
+        let log = source.followable()?;
+        table
+            .snapshots
+            .iter()
+            .map(|snapshot| log.is_in(origin, snapshot))
+            .collect()
     }
 
     pub fn contains(&self, no: TableNo) -> bool {
-        self.snapshots.contains_key(&no)
+        self.tables.contains_key(&no)
     }
 
-    /// Returns whether the table's copy already contains the current source transaction.
-    pub fn skips(&self, no: TableNo) -> bool {
-        self.skipped.contains(&no)
+    /// Returns whether all of the table's copy already contains the current source transaction.
+    pub fn skips(&self, source: &dyn Connector, no: TableNo) -> Result<bool> {
+        let visible = self.visibility(source, no)?;
+        Ok(!visible.is_empty() && !visible.contains(&false))
+    }
+
+    /// Removes from an untransformed batch the row images that the copy of their class contains.
+    ///
+    /// A `TRUNCATE` also empties the classes that were read after it, so all later changes apply to
+    /// every class. The table is then added to `truncated`, which commits with the changes.
+    pub fn remove_copied_rows(
+        &mut self,
+        source: &dyn Connector,
+        plan: &TablePlan,
+        batch: ChangeBatch,
+        truncated: &mut BTreeSet<TableNo>,
+    ) -> Result<ChangeBatch> {
+        let mut visible = self.visibility(source, batch.table)?;
+        let table = self.tables.get_mut(&batch.table);
+        let Some(table) = table.filter(|_| visible.contains(&true)) else {
+            return Ok(batch);
+        };
+        let hash = table
+            .hash
+            .as_ref()
+            .filter(|hash| hash.classes as usize == visible.len() && plan.change_key().is_empty());
+        let names = plan.source.copied_columns().map(|column| &column.name);
+        let Some((hash, hashed)) = hash.and_then(|hash| Some((hash, hash.indexes_in(names)?)))
+        else {
+            let what = format!(
+                "table {} gained a key or lost a column while its partitions were being copied",
+                plan.source.full_name()
+            );
+            return Err(Error::permanent(Code::ReplayMismatch, what));
+        };
+        let (mut ops, mut rows) = (Vec::new(), RowBatch::new(batch.rows.columns()));
+        for (op, old, new, _) in iter_changes(&batch) {
+            let is_missing = |row: &OwnedRow| {
+                let class = hash.class_of(hashed.iter().map(|at| row[*at].as_deref()));
+                !visible[class as usize]
+            };
+            let (old, new) = (old.filter(is_missing), new.filter(is_missing));
+            match (&old, &new) {
+                (Some(_), Some(_)) => ops.push(ChangeOp::Update),
+                (Some(_), None) => ops.push(ChangeOp::Delete),
+                (None, Some(_)) => ops.push(ChangeOp::Insert),
+                (None, None) if op == ChangeOp::Truncate => {
+                    ops.push(op);
+                    visible.fill(false);
+                    table.snapshots.clear();
+                    truncated.insert(batch.table);
+                }
+                (None, None) => {}
+            }
+            for cell in old.iter().chain(&new).flatten() {
+                match cell {
+                    Some(cell) => rows.push(cell),
+                    None => rows.push_null(),
+                }
+            }
+        }
+        Ok(ChangeBatch { ops, rows, ..batch })
     }
 }

@@ -11,14 +11,16 @@ use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::limits;
 use common::row::batch::RowBatch;
+use common::row::row_hash::RowHash;
 use common::schema::{CellForm, KeyBound, KeyRange};
 use common::verify::split::slice_condition;
+use connector_base::shared::read::row_count::deadline_ms as scan_deadline_ms;
 use connector_base::{
     BatchSize, Error, MemoryReservation, ReadRequest, Result, Role, SourceReader,
 };
 use mysql_async::Value;
 
-use super::keyless_table_snapshot;
+use super::{hash_classes, keyless_table_snapshot};
 use crate::catalog::type_mapping;
 use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::quote::{push_hex, quote_ident, table_name};
@@ -80,6 +82,26 @@ impl ReadConnection {
         }
     }
 
+    /// Sets the read timeout for a request. A scan that is filtered by a hash instead of by columns
+    /// may pass most of the table without finding a row.
+    fn allow_silence(&mut self, request: &ReadRequest) {
+        let is_hashed = request
+            .key
+            .iter()
+            .any(|name| request.table.column(name).is_none());
+        let deadline_ms = if is_hashed {
+            scan_deadline_ms(request)
+        } else {
+            limits::TRANSFER_DEADLINE_MS
+        };
+        match self {
+            ReadConnection::Direct(rows) => rows.set_read_deadline(deadline_ms),
+            ReadConnection::Driver(session) => {
+                session.read_deadline_ms = deadline_ms.max(session.read_deadline_ms)
+            }
+        }
+    }
+
     /// Sets the memory budget from which long rows reserve space.
     async fn with_budget(self, reservation: MemoryReservation) -> ReadConnection {
         match self {
@@ -107,7 +129,8 @@ struct ValidatedColumn {
 }
 
 impl MysqlReader {
-    fn new(link: ReadConnection, database: &str, request: &ReadRequest) -> Result<MysqlReader> {
+    fn new(mut link: ReadConnection, database: &str, request: &ReadRequest) -> Result<MysqlReader> {
+        link.allow_silence(request);
         let expected = ReadValidator::from_request(request)?;
         let mut waiting = range_queries(database, request);
         waiting.reverse();
@@ -364,13 +387,21 @@ fn range_queries(database: &str, request: &ReadRequest) -> Vec<String> {
     let conditions = request
         .ranges
         .iter()
-        .map(|range| range_condition(&request.key, range));
+        .map(|range| request_condition(request, range));
     conditions
         .map(|condition| match condition {
             None => select.clone(),
             Some(condition) => format!("{select} WHERE {condition}"),
         })
         .collect()
+}
+
+/// Returns the SQL condition for one of a request's key ranges or hash classes.
+pub fn request_condition(request: &ReadRequest, range: &KeyRange) -> Option<String> {
+    match RowHash::from_key(&request.key) {
+        Some(hash) => Some(hash_classes::class_condition(&hash, request, range)),
+        None => range_condition(&request.key, range),
+    }
 }
 
 /// Returns the SQL condition for `from <= key < until`, or `None` for an unbounded range.
@@ -396,7 +427,7 @@ pub fn range_condition(key: &[String], range: &KeyRange) -> Option<String> {
 /// Returns a comparison of a key prefix with `bound`, expanded as
 /// `a >= x AND (a > x OR (a = x AND …))`. The server uses an index for this form, but not for
 /// `(a, b) >= (x, y)`.
-fn bound_condition(key: &[String], bound: &KeyBound, strict: &str, last: &str) -> String {
+pub fn bound_condition(key: &[String], bound: &KeyBound, strict: &str, last: &str) -> String {
     let columns: Vec<String> = key.iter().map(|name| quote_ident(name)).collect();
     let parts: Vec<(&String, &String)> = columns.iter().zip(&bound.0).collect();
     let Some(((column, value), before)) = parts.split_last() else {

@@ -4,7 +4,7 @@ use common::schema::KeyRange;
 use connector_base::shared::read::row_count::{self, Coverage, deadline_ms};
 use connector_base::{ReadRequest, Result, Role};
 
-use super::range_condition;
+use super::request_condition;
 use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::quote::table_name;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
@@ -51,7 +51,7 @@ pub async fn count_coverage(host: &MysqlHost, request: &ReadRequest) -> Result<C
 
 fn count_queries(host: &MysqlHost, request: &ReadRequest) -> Vec<String> {
     let select = count_sql(host, request);
-    let statement = |range: &KeyRange| match range_condition(&request.key, range) {
+    let statement = |range: &KeyRange| match request_condition(request, range) {
         None => select.clone(),
         Some(condition) => format!("{select} WHERE {condition}"),
     };

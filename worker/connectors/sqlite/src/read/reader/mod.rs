@@ -13,6 +13,7 @@ use connector_base::{BatchSize, Error, ReadRequest, Result, SourceReader};
 use rusqlite::{Connection, params_from_iter};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::hash_classes::ClassFilter;
 use super::row_decoder::SqliteRowDecoder;
 use crate::catalog::value_conversion::read_tagged;
 use crate::connection::session::{SqliteErrorContext, SqliteSession, quote};
@@ -119,6 +120,7 @@ impl SourceReader for SqliteReader {
 struct SqliteRangeScan {
     selects: Vec<(String, SqliteParams)>,
     decoder: SqliteRowDecoder,
+    class_filter: Option<ClassFilter>,
     portion: BatchSize,
 }
 
@@ -132,7 +134,8 @@ impl SqliteRangeScan {
             quote(&table.name)
         );
         let full_range = [KeyRange::default()];
-        let ranges = if request.ranges.is_empty() {
+        let class_filter = ClassFilter::from_request(request)?;
+        let ranges = if request.ranges.is_empty() || class_filter.is_some() {
             &full_range[..]
         } else {
             &request.ranges
@@ -147,6 +150,7 @@ impl SqliteRangeScan {
         Ok(SqliteRangeScan {
             selects,
             decoder: layout,
+            class_filter,
             portion: request.portion.clone(),
         })
     }
@@ -173,6 +177,11 @@ impl SqliteRangeScan {
                 // next step.
                 if !sender.blocking_wait() {
                     return Ok(());
+                }
+                if let Some(filter) = &self.class_filter
+                    && !filter.selects(&self.decoder, row)?
+                {
+                    continue;
                 }
                 self.decoder.append(row, &mut batch)?;
                 if batch.is_full() {
