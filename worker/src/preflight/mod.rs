@@ -131,12 +131,15 @@ pub async fn before_job(
         objects: at_target.objects.clone(),
         ..build_check_request(spec, Role::Source, tables, Some(to.clone()))
     };
-    let (mut checks, at_target, host_checks) = tokio::join!(
-        source.check(at_source),
-        target.check(at_target),
-        check_hosts(source, target, spec, tables),
-    );
-    checks.extend(catalog_visibility::check(source, CheckScope::Source, spec, tables).await);
+    let (mut checks, at_target, (host_checks, visibility)) =
+        tokio::join!(source.check(at_source), target.check(at_target), async {
+            let host_checks = check_hosts(source, target, spec, tables).await;
+            (
+                host_checks,
+                catalog_visibility::check(source, CheckScope::Source, spec, tables).await,
+            )
+        },);
+    checks.extend(visibility);
     checks.extend(at_target);
     checks.extend(host_checks);
     checks.extend(overwrite_after_cutover::check((source, from), (target, to), spec, tables).await);

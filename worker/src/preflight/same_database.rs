@@ -86,12 +86,14 @@ async fn detect_relation(
     source: &dyn Connector,
     target: &dyn Connector,
 ) -> Result<(ServerRelation, bool)> {
+    let of_target = async { target.signs().await.map(|identity| identity.upstream) };
+    let (of_source, target_upstream) = tokio::join!(source.signs(), of_target);
     let DatabaseIdentity {
         own,
         upstream,
         folds_names,
         held,
-    } = source.signs().await?;
+    } = of_source?;
     let same = matches_any_marker(target, &own).await?;
     drop(held);
     if same {
@@ -100,7 +102,7 @@ async fn detect_relation(
     if matches_any_marker(target, &upstream).await? {
         return Ok((ServerRelation::SourceIsReplica, folds_names));
     }
-    let DatabaseIdentity { upstream, .. } = target.signs().await?;
+    let upstream = target_upstream?;
     let relation = if matches_any_marker(source, &upstream).await? {
         ServerRelation::TargetIsReplica
     } else {

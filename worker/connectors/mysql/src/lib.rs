@@ -42,7 +42,7 @@ use connector_base::{
 };
 
 use self::apply::change_applier;
-use self::catalog::{inspection, object_visibility, roles_and_grants, value_format};
+use self::catalog::{inspection, object_visibility, occupancy, roles_and_grants, value_format};
 use self::cdc::binlog::position;
 use self::connection::session::{MysqlHost, SessionUse};
 use self::connection::{capacity, load_probe, lock_holders, quote};
@@ -143,6 +143,12 @@ impl Connector for MysqlConnector {
             format!("SELECT COUNT(*) FROM (SELECT 1 FROM {name} LIMIT {limit}) AS rows_of_it");
         let rows = session.query_value(&sql).await?;
         Ok(rows.and_then(|rows| rows.parse().ok()).unwrap_or(0))
+    }
+
+    async fn count_tables(&self, requests: &[ReadRequest]) -> Result<Vec<Option<u64>>> {
+        let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
+        let counts = row_count::count_tables(&mut session, &self.host, requests).await?;
+        Ok(counts.into_iter().map(Some).collect())
     }
 
     async fn count_rows(&self, request: ReadRequest) -> Result<Option<u64>> {
@@ -251,12 +257,13 @@ impl Connector for MysqlConnector {
 impl TargetConnector for MysqlConnector {
     async fn occupied(&self, tables: &[TableRef]) -> Result<Vec<TargetTableState>> {
         let mut session = self.host.open(Role::Target, SessionUse::Read).await?;
-        let mut found = Vec::with_capacity(tables.len());
-        for table in tables {
-            let database = table.schema.as_deref().unwrap_or(&self.host.database);
-            found.push(schema_tasks::table_occupancy(&mut session, database, &table.name).await?);
-        }
-        Ok(found)
+        let names = Vec::from_iter(tables.iter().map(|table| {
+            (
+                table.schema.as_deref().unwrap_or(&self.host.database),
+                table.name.as_str(),
+            )
+        }));
+        occupancy::table_states(&mut session, &names).await
     }
 
     async fn definitions(&self) -> Result<Vec<TableSchema>> {

@@ -43,7 +43,9 @@ use connector_base::{
 };
 
 use self::apply::change_applier;
-use self::catalog::{inspection, roles_and_grants, standby_unlogged_tables, value_format};
+use self::catalog::{
+    inspection, occupancy, roles_and_grants, standby_unlogged_tables, value_format,
+};
 use self::cdc::{position, slot_and_publication, source_operations, toast_fetch, wal_end};
 use self::connection::session::{PgEndpoint, PgPurpose};
 use self::connection::{capacity, load_probe, lock_holders, quote};
@@ -118,6 +120,12 @@ impl Connector for Postgres {
         );
         let rows = session.scalar(&sql).await?;
         Ok(rows.and_then(|rows| rows.parse().ok()).unwrap_or(0))
+    }
+
+    async fn count_tables(&self, requests: &[ReadRequest]) -> Result<Vec<Option<u64>>> {
+        let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
+        let counts = row_count::count_tables(&mut session, &self.host, requests).await?;
+        Ok(counts.into_iter().map(Some).collect())
     }
 
     async fn count_rows(&self, request: ReadRequest) -> Result<Option<u64>> {
@@ -242,11 +250,13 @@ impl Connector for Postgres {
 impl TargetConnector for Postgres {
     async fn occupied(&self, tables: &[TableRef]) -> Result<Vec<TargetTableState>> {
         let mut session = self.host.open(Role::Target, PgPurpose::Read).await?;
-        let mut found = Vec::with_capacity(tables.len());
-        for table in tables {
-            found.push(ddl::table_occupancy(&mut session, &self.host, table).await?);
-        }
-        Ok(found)
+        let names = Vec::from_iter(tables.iter().map(|table| {
+            (
+                self.host.schema_of(table.schema.as_deref()),
+                table.name.as_str(),
+            )
+        }));
+        occupancy::table_states(&mut session, &names).await
     }
 
     async fn definitions(&self) -> Result<Vec<TableSchema>> {

@@ -18,6 +18,7 @@ use common::schema::{
 use common::spec::job::{JobSpec, TargetMode};
 use common::throttle::MonitoredSide;
 use common::verify::{SchemaDifference, missing_key_constraints, schema_drift_and_failures};
+use connector_base::shared::read::row_count;
 use connector_base::{Error, Inspection, ReadRequest, Result, Role};
 use tokio::time::Instant;
 
@@ -87,17 +88,30 @@ async fn count_rows(
     let source = ctx.source()?;
     let unit_throttle =
         UnitThrottle::without_pause_limit(ctx.shared.throttles.for_job(ctx.lease.job));
-    for no in tables {
-        if unreplicated.aside.contains_key(no) {
-            continue;
-        }
-        let request = ReadRequest::source(&ctx.table(*no)?, Vec::new(), Vec::new());
+    let plan = ctx.plan()?;
+    let tables = Vec::from_iter(
+        tables
+            .iter()
+            .filter(|no| !unreplicated.aside.contains_key(no))
+            .map(|no| (*no, plan.table(*no))),
+    );
+    for batch in row_count::batches(&tables, |(_, table)| &table.source) {
+        let requests = Vec::from_iter(
+            batch
+                .iter()
+                .map(|(_, table)| ReadRequest::source(table, Vec::new(), Vec::new())),
+        );
         let started = Instant::now();
         let rows = ctx
             .meter
-            .timed(WaitOn::Source, source.count_rows(request))
+            .timed(WaitOn::Source, source.count_tables(&requests))
             .await?;
-        counts.extend(rows.map(|rows| (*no, rows)));
+        counts.extend(
+            batch
+                .iter()
+                .zip(rows)
+                .filter_map(|((no, _), rows)| Some((*no, rows?))),
+        );
         unit_throttle
             .wait(
                 &ctx.shared.lease_validity,

@@ -105,6 +105,16 @@ pub trait Connector: Send + Sync {
         Ok(None)
     }
 
+    /// Like [`Connector::count_rows`] for each of a few requests without ranges. A server counts them
+    /// in one round trip.
+    async fn count_tables(&self, requests: &[ReadRequest]) -> Result<Vec<Option<u64>>> {
+        let mut counts = Vec::with_capacity(requests.len());
+        for request in requests {
+            counts.push(self.count_rows(request.clone()).await?);
+        }
+        Ok(counts)
+    }
+
     /// Counts the whole table without relying on the ranges of `request`, whose number suggests how
     /// many statements to use.
     async fn count_table(&self, mut request: ReadRequest) -> Result<Option<u64>> {

@@ -11,6 +11,7 @@ use common::spec::job::TargetMode;
 use connector_base::api::change_stream_and_applier::{changed_defaults, obsolete_indexes};
 use connector_base::{Error, Result, TargetTableState};
 
+use crate::catalog::occupancy::table_state;
 use crate::catalog::type_mapping::normalize_type;
 use crate::catalog::{create_table_parser, inspection};
 use crate::connection::quote::{database_of, quote_ident, table_name};
@@ -29,7 +30,7 @@ pub async fn alter_table(
     let table = &plan.target;
     inspection::require_supported_types(table)?;
     let schema = database_of(database, table);
-    let found = schema_tasks::table_occupancy(&mut ddl.session, schema, &table.name).await?;
+    let found = table_state(&mut ddl.session, schema, &table.name).await?;
     let Some(before) = before.filter(|_| found != TargetTableState::Absent) else {
         if schema != database {
             ddl.run_ddl(&sql_builder::create_database_sql(schema))

@@ -8,6 +8,7 @@ use common::base::error_code::{Code, ErrorClass};
 use common::plan::naming::shell_word;
 use common::schema::{CanonicalType, Column, ColumnDefault, EndpointFacts, Engine, TableSchema};
 use common::spec::job::{self, JobSpec};
+use connector_base::shared::connection::query_batch::QueryBatch;
 use connector_base::{Error, Inspection, Result, Role};
 
 use super::columns::{read_database_columns, read_table_columns};
@@ -193,6 +194,13 @@ pub async fn read_tables(
     let rows = session.query_rows(&sql).await?;
     let mut columns = read_database_columns(session, database).await?;
     let mut tables = Vec::with_capacity(rows.len());
+    let mut definitions = QueryBatch::new(rows.iter().map(|row| {
+        let name = row.first().and_then(Option::as_deref).unwrap_or_default();
+        format!(
+            "SHOW CREATE TABLE {}",
+            table_name(database, &empty_table(name))
+        )
+    }));
     for row in rows {
         let cell = |at: usize| row.get(at).cloned().flatten();
         let number = |at: usize| cell(at).and_then(|cell| cell.parse::<u64>().ok());
@@ -207,7 +215,8 @@ pub async fn read_tables(
                 "table {name} is system-versioned: its current rows are copied, not its history"
             ));
         }
-        let create = match show_create_table(session, database, &mut table).await {
+        let create = match show_create_table(session, &mut definitions, database, &mut table).await
+        {
             // The table was dropped concurrently.
             Err(failed) if failed.number == NO_SUCH_TABLE => continue,
             Err(failed) if is_unreadable(&failed, spec) => {
@@ -283,17 +292,16 @@ fn fail_if_selected(failed: MysqlError, table: &str, spec: Option<&JobSpec>) -> 
     Err(error)
 }
 
-/// Returns the output of `SHOW CREATE TABLE`, repairing corrupted characters there and in the
+/// Returns the next `SHOW CREATE TABLE` output, repairing corrupted characters there and in the
 /// table's columns.
 async fn show_create_table(
     session: &mut MysqlSession,
+    definitions: &mut QueryBatch,
     database: &str,
     table: &mut TableSchema,
 ) -> std::result::Result<String, MysqlError> {
     let name = table_name(database, table);
-    let row = session
-        .query_row(&format!("SHOW CREATE TABLE {name}"))
-        .await?;
+    let row = definitions.next_rows(session).await?.pop();
     let create = row.and_then(|row| row.into_iter().nth(1)?);
     garbled_definition_repair::repair_definition(
         session,

@@ -7,6 +7,7 @@ pub(crate) mod database_name_rewrite;
 mod garbled_definition_repair;
 pub(crate) mod inspection;
 pub(crate) mod object_visibility;
+pub(crate) mod occupancy;
 pub(crate) mod roles_and_grants;
 pub(crate) mod schema_objects;
 mod show_create_object;

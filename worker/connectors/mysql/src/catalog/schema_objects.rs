@@ -14,6 +14,7 @@ use common::spec::job::JobSpec;
 use common::sql::lexer::{Syntax, TokenKind};
 use connector_base::Result;
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
+use connector_base::shared::connection::query_batch::QueryBatch;
 
 use super::database_name_rewrite;
 use super::show_create_object::show_create;
@@ -47,12 +48,13 @@ pub async fn read_objects(
         .filter(|target_name| is_migrated && target_name != database);
     found.renamed = target_name.map(|_| database.to_owned());
     let missing = excluded_or_transformed(spec, tables);
-    collect_sequences(session, database, &mut found).await?;
+    let listings = &mut listing_queries(database);
+    collect_sequences(session, listings, database, &mut found).await?;
     collect_libraries(session, database, &mut found).await?;
-    collect_routines(session, database, &mut found).await?;
-    collect_views(session, database, &missing, &mut found).await?;
-    collect_triggers(session, database, &missing, &mut found).await?;
-    collect_events(session, database, &mut found).await?;
+    collect_routines(session, listings, database, &mut found).await?;
+    collect_views(session, listings, database, &missing, &mut found).await?;
+    collect_triggers(session, listings, database, &missing, &mut found).await?;
+    collect_events(session, listings, database, &mut found).await?;
     note_unsupported_objects(session, database, &mut found).await?;
     if is_migrated && !found.definers.is_empty() {
         let definers: Vec<&str> = found.definers.iter().map(String::as_str).collect();
@@ -88,24 +90,51 @@ fn excluded_or_transformed(spec: &JobSpec, tables: &[TableSchema]) -> BTreeSet<S
 /// ER_VIEW_INVALID: a view references an object that is missing or inaccessible.
 const VIEW_INVALID: &str = "1356";
 
-/// Runs a catalog query and returns its rows, with NULL as the empty string.
-async fn query_catalog(session: &mut MysqlSession, sql: String) -> Result<Vec<Vec<String>>> {
-    let rows = session.query_rows(&sql).await?;
+/// Lists each kind of object, in the order in which [`read_objects`] collects them.
+fn listing_queries(database: &str) -> QueryBatch {
+    let database = text_literal(database);
+    QueryBatch::new([
+        format!(
+            "SELECT table_name FROM information_schema.tables WHERE table_schema = {database} AND \
+             table_type = 'SEQUENCE' ORDER BY table_name"
+        ),
+        format!(
+            "SELECT routine_type, routine_name FROM information_schema.routines WHERE \
+             routine_schema = {database} ORDER BY routine_type, routine_name"
+        ),
+        format!(
+            "SELECT table_name FROM information_schema.views WHERE table_schema = {database} ORDER BY \
+             table_name"
+        ),
+        format!(
+            "SELECT trigger_name, event_object_table FROM information_schema.triggers WHERE \
+             trigger_schema = {database} ORDER BY event_object_table, action_timing, event_manipulation, \
+             action_order"
+        ),
+        format!(
+            "SELECT event_name FROM information_schema.events WHERE event_schema = {database} ORDER BY \
+             event_name"
+        ),
+    ])
+}
+
+/// Returns the rows of the next listing, with NULL as the empty string.
+async fn next_listing(
+    session: &mut MysqlSession,
+    listings: &mut QueryBatch,
+) -> Result<Vec<Vec<String>>> {
+    let rows = listings.next_rows(session).await?;
     let cells = |row: TextRow| row.into_iter().map(Option::unwrap_or_default).collect();
     Ok(rows.into_iter().map(cells).collect())
 }
 
 async fn collect_sequences(
     session: &mut MysqlSession,
+    listings: &mut QueryBatch,
     database: &str,
     found: &mut CollectedObjects,
 ) -> Result<()> {
-    let sql = format!(
-        "SELECT table_name FROM information_schema.tables WHERE table_schema = {} AND \
-         table_type = 'SEQUENCE' ORDER BY table_name",
-        text_literal(database)
-    );
-    for name in query_catalog(session, sql).await?.into_iter().flatten() {
+    for name in next_listing(session, listings).await?.into_iter().flatten() {
         let Some(shown) = show_create(session, "SEQUENCE", database, &name).await? else {
             continue;
         };
@@ -189,15 +218,11 @@ fn is_package(kind: &str) -> bool {
 
 async fn collect_routines(
     session: &mut MysqlSession,
+    listings: &mut QueryBatch,
     database: &str,
     found: &mut CollectedObjects,
 ) -> Result<()> {
-    let sql = format!(
-        "SELECT routine_type, routine_name FROM information_schema.routines WHERE \
-         routine_schema = {} ORDER BY routine_type, routine_name",
-        text_literal(database)
-    );
-    for row in query_catalog(session, sql).await? {
+    for row in next_listing(session, listings).await? {
         let [word, name] = row.as_slice() else {
             continue;
         };
@@ -224,17 +249,13 @@ async fn collect_routines(
 
 async fn collect_views(
     session: &mut MysqlSession,
+    listings: &mut QueryBatch,
     database: &str,
     missing: &BTreeSet<String>,
     found: &mut CollectedObjects,
 ) -> Result<()> {
-    let sql = format!(
-        "SELECT table_name FROM information_schema.views WHERE table_schema = {} ORDER BY \
-         table_name",
-        text_literal(database)
-    );
     let (mut views, mut broken) = (Vec::new(), BTreeSet::new());
-    for name in query_catalog(session, sql).await?.into_iter().flatten() {
+    for name in next_listing(session, listings).await?.into_iter().flatten() {
         // SHOW CREATE VIEW can fail for an invalid view.
         let shown = match show_create(session, "VIEW", database, &name).await {
             Ok(Some(shown)) => shown,
@@ -291,17 +312,12 @@ async fn collect_views(
 
 async fn collect_triggers(
     session: &mut MysqlSession,
+    listings: &mut QueryBatch,
     database: &str,
     missing: &BTreeSet<String>,
     found: &mut CollectedObjects,
 ) -> Result<()> {
-    let sql = format!(
-        "SELECT trigger_name, event_object_table FROM information_schema.triggers WHERE \
-         trigger_schema = {} ORDER BY event_object_table, action_timing, event_manipulation, \
-         action_order",
-        text_literal(database)
-    );
-    for row in query_catalog(session, sql).await? {
+    for row in next_listing(session, listings).await? {
         let [name, table] = row.as_slice() else {
             continue;
         };
@@ -339,15 +355,11 @@ async fn collect_triggers(
 
 async fn collect_events(
     session: &mut MysqlSession,
+    listings: &mut QueryBatch,
     database: &str,
     found: &mut CollectedObjects,
 ) -> Result<()> {
-    let sql = format!(
-        "SELECT event_name FROM information_schema.events WHERE event_schema = {} ORDER BY \
-         event_name",
-        text_literal(database)
-    );
-    for name in query_catalog(session, sql).await?.into_iter().flatten() {
+    for name in next_listing(session, listings).await?.into_iter().flatten() {
         let Some(shown) = show_create(session, "EVENT", database, &name).await? else {
             continue;
         };

@@ -12,7 +12,9 @@ use connector_base::{Error, NotVisible, Probed, Result, Role};
 
 use super::binlog::status_queries;
 use crate::connection::quote::{quote_ident, text_literal};
-use crate::connection::server_variables::{current_account, global_variable};
+use crate::connection::server_variables::{
+    cache_global_variables, current_account, global_variable,
+};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::connection::{amazon_rds, replica_status};
 use crate::error::MysqlError;
@@ -41,6 +43,7 @@ pub async fn check_cdc_prerequisites(
     spec: &JobSpec,
 ) -> Result<CdcAvailability> {
     let mut session = host.open_new(Role::Source, SessionUse::Read).await?;
+    cache_global_variables(&mut session).await?;
     let mut found = match check_binlog_settings(&mut session).await? {
         Some(failure) => Some(failure),
         None => match check_cdc_privileges(&mut session, host, tables).await? {

@@ -3,11 +3,29 @@
 use super::session::MysqlSession;
 use crate::error::MysqlError;
 
+/// Reads all global variables at once, for a short-lived session that checks many of them.
+pub async fn cache_global_variables(session: &mut MysqlSession) -> Result<(), MysqlError> {
+    let rows = match session.query_rows("SHOW GLOBAL VARIABLES").await {
+        // Each check then reports the server's error for its own variable.
+        Err(failed) if failed.number != 0 => return Ok(()),
+        rows => rows?,
+    };
+    let pairs = rows.into_iter().filter_map(|row| {
+        let mut cells = row.into_iter();
+        cells.next()?.zip(cells.next()?)
+    });
+    session.global_variables = Some(pairs.collect());
+    Ok(())
+}
+
 /// Returns the value of a global variable, or `None` if the server does not have it.
 pub async fn global_variable(
     session: &mut MysqlSession,
     name: &str,
 ) -> Result<Option<String>, MysqlError> {
+    if let Some(variables) = &session.global_variables {
+        return Ok(variables.get(name).cloned());
+    }
     let sql = format!("SHOW GLOBAL VARIABLES LIKE '{name}'");
     let row = session.query_row(&sql).await?;
     Ok(row.and_then(|row| row.into_iter().nth(1).flatten()))

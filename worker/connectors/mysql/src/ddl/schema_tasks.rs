@@ -23,6 +23,7 @@ use super::leased_session::{MysqlDdlSession, with_table_context};
 use super::table_lookup::{RELATION_KIND, look_up};
 use super::{create_objects, indexes_and_keys, sql_builder};
 use crate::catalog::inspection;
+use crate::catalog::occupancy::table_state;
 use crate::catalog::type_mapping::{self, TypeClass, normalize_type};
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
@@ -192,31 +193,6 @@ async fn register_session(
     recovery::register_ddl_session(&mut ddl.session, &metadata, work).await
 }
 
-/// Returns whether a table is absent, is empty or contains rows.
-pub async fn table_occupancy(
-    session: &mut MysqlSession,
-    database: &str,
-    table: &str,
-) -> Result<TargetTableState> {
-    let exists = format!(
-        "SELECT 1 FROM information_schema.tables WHERE table_schema = {} AND table_name = {}",
-        text_literal(database),
-        text_literal(table)
-    );
-    if session.query_row(&exists).await?.is_none() {
-        return Ok(TargetTableState::Absent);
-    }
-    let probe = format!(
-        "SELECT 1 FROM {}.{} LIMIT 1",
-        quote_ident(database),
-        quote_ident(table)
-    );
-    Ok(match session.query_row(&probe).await? {
-        Some(_) => TargetTableState::HoldsRows,
-        None => TargetTableState::Empty,
-    })
-}
-
 /// Creates a table, or validates, truncates or recreates an existing one according to `mode`.
 pub async fn create_table(
     ddl: &mut MysqlDdlSession,
@@ -237,7 +213,7 @@ pub async fn create_table(
         }
         TargetTableState::Absent
     } else {
-        table_occupancy(&mut ddl.session, schema, &table.name).await?
+        table_state(&mut ddl.session, schema, &table.name).await?
     };
     if found == TargetTableState::Absent {
         let created = ddl

@@ -9,6 +9,7 @@ use connector_base::{CheckRequest, Probed, Result, Role};
 
 use crate::cdc::binlog::status_queries::SqlResult;
 use crate::connection::privileges::classify_probe;
+use crate::connection::server_variables::{cache_global_variables, global_variable};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::error::MysqlError;
 
@@ -29,7 +30,9 @@ pub async fn open_check_session(host: &MysqlHost, role: Role) -> Result<MysqlSes
         Role::Source => SessionUse::Read,
         Role::Target => SessionUse::Load,
     };
-    Ok(host.open_new(role, purpose).await?)
+    let mut session = host.open_new(role, purpose).await?;
+    cache_global_variables(&mut session).await?;
+    Ok(session)
 }
 
 impl MysqlCheckContext<'_> {
@@ -78,6 +81,13 @@ impl MysqlCheckContext<'_> {
                 ..check.means(format!("{why}; a consistent snapshot is read instead"))
             },
         }
+    }
+
+    /// Returns a global variable as `SHOW VARIABLES` displays it, or an empty string if it does not exist.
+    pub async fn variable(&mut self, name: &str) -> SqlResult<String> {
+        Ok(global_variable(&mut self.session, name)
+            .await?
+            .unwrap_or_default())
     }
 
     /// Runs a query and returns its rows as strings, with NULL as the empty string.

@@ -48,7 +48,8 @@ pub async fn run_checks(host: &MysqlHost, request: &CheckRequest) -> Vec<Check> 
         }
         Role::Target => checks.extend(target::run_target_checks(&mut ctx).await),
     }
-    if amazon_rds::is_rds(&mut ctx.session).await {
+    let has_fixes = checks.iter().any(|check| !check.fixes.is_empty());
+    if has_fixes && amazon_rds::is_rds(&mut ctx.session).await {
         for check in &mut checks {
             amazon_rds::adapt_remedies(&mut check.fixes);
         }

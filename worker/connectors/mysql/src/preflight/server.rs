@@ -88,8 +88,8 @@ async fn check_charset(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
 }
 
 async fn check_sql_mode(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
-    let row = ctx.query_row("SELECT @@GLOBAL.sql_mode").await?;
-    let mode = match column_text(&row, 0) {
+    let mode = ctx.variable("sql_mode").await?;
+    let mode = match mode.as_str() {
         "" => "empty",
         mode => mode,
     };
@@ -99,10 +99,8 @@ async fn check_sql_mode(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
 }
 
 async fn check_time_zone(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
-    let row = ctx
-        .query_row("SELECT @@GLOBAL.time_zone, @@system_time_zone")
-        .await?;
-    let (zone, system) = (column_text(&row, 0), column_text(&row, 1));
+    let zone = ctx.variable("time_zone").await?;
+    let system = ctx.variable("system_time_zone").await?;
     let found = format!(
         "the global time_zone is {zone} (system time zone: {system}); Sterna's sessions use UTC"
     );
@@ -111,8 +109,7 @@ async fn check_time_zone(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
 
 async fn check_connections(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "connections";
-    let row = ctx.query_row("SELECT @@GLOBAL.max_connections").await?;
-    let limit: i64 = column_text(&row, 0).parse().unwrap_or(0);
+    let limit: i64 = ctx.variable("max_connections").await?.parse().unwrap_or(0);
     let row = ctx
         .query_row("SHOW GLOBAL STATUS LIKE 'Threads_connected'")
         .await?;

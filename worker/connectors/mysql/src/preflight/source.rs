@@ -7,6 +7,7 @@ use common::base::error_code::Code;
 use common::plan::naming;
 use common::plan::preflight_result::Check;
 use common::schema::{Engine, TableSchema};
+use connector_base::shared::connection::query_batch::QueryBatch;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 use connector_base::{Probed, Result};
 
@@ -60,14 +61,14 @@ async fn check_upstream(ctx: &mut MysqlCheckContext<'_>) -> Result<Option<Check>
 /// Tests the `SELECT` privilege on each table with a `LIMIT 0` query.
 async fn check_select_privileges(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "privileges";
-    let tables: Vec<TableSchema> = ctx.request.tables.clone();
+    let tables = &ctx.request.tables;
+    let mut probes = QueryBatch::new(tables.iter().map(|table| {
+        let name = table_name(&ctx.host.database, table);
+        format!("SELECT * FROM {name} LIMIT 0")
+    }));
     let mut refused = Vec::new();
-    for table in &tables {
-        let full = table_name(&ctx.host.database, table);
-        match ctx
-            .query_rows(&format!("SELECT * FROM {full} LIMIT 0"))
-            .await
-        {
+    for table in tables {
+        match probes.next_rows(&mut ctx.session).await {
             Ok(_) => {}
             Err(failed) if is_privilege_error(&failed) => refused.push(table),
             Err(failed) => return Err(failed.into()),

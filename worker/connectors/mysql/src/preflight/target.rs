@@ -2,6 +2,7 @@
 //! role, other writers, durability and table restrictions.
 
 use common::base::error_code::Code;
+use common::base::limits;
 use common::plan::preflight_result::Check;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 use connector_base::{Probed, Result};
@@ -246,13 +247,10 @@ async fn check_two_phase_commit(ctx: &mut MysqlCheckContext<'_>) -> Result<Check
         return Ok(ctx.passed(name, found));
     }
     let xid = format!("'{PROBE_NAME}-{}'", ctx.session.info.connection_id);
-    for sql in [
-        format!("XA START {xid}"),
-        format!("XA END {xid}"),
-        format!("XA ROLLBACK {xid}"),
-    ] {
-        ctx.session.run(&sql).await?;
-    }
+    let probe = ["START", "END", "ROLLBACK"].map(|verb| format!("XA {verb} {xid}"));
+    ctx.session
+        .run_statements(&probe, limits::STATEMENT_DEADLINE_MS)
+        .await?;
     match ctx.query_rows("XA RECOVER").await {
         Ok(_) => Ok(ctx.passed(name, "the user can start and list XA transactions (tested)")),
         Err(failed) if is_privilege_error(&failed) || failed.number == 1401 => {
@@ -272,11 +270,10 @@ async fn check_two_phase_commit(ctx: &mut MysqlCheckContext<'_>) -> Result<Check
 
 async fn check_local_infile(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "local-infile";
-    let row = ctx.query_row("SELECT @@GLOBAL.local_infile").await?;
     if !ctx.request.writes() {
         return Ok(ctx.passed(name, "the job does not write to the target"));
     }
-    if column_text(&row, 0) == "1" {
+    if ctx.variable("local_infile").await? == "ON" {
         return Ok(ctx.passed(name, "LOAD DATA LOCAL is allowed"));
     }
     Ok(ctx

@@ -7,6 +7,7 @@ use common::base::error_code::Code;
 use common::plan::TablePlan;
 use common::plan::preflight_result::Check;
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
+use connector_base::shared::connection::query_batch::QueryBatch;
 use connector_base::shared::preflight::check_result_builders::{
     format_name_list, label_target_fix, with_fixes,
 };
@@ -164,13 +165,15 @@ async fn hidden_triggers(
     hidden.retain(|(database, table)| !grants.on_table("TRIGGER", database, table));
     let lacking = BTreeSet::from_iter(hidden.iter().map(|(database, _)| *database));
     let mut triggers = Vec::new();
-    for (database, table) in hidden {
-        let sql = format!(
+    let mut lookups = QueryBatch::new(hidden.iter().map(|(database, table)| {
+        format!(
             "SELECT 1 FROM information_schema.tables WHERE table_schema = {} AND table_name = {}",
             text_literal(database),
             text_literal(table)
-        );
-        if session.query_row(&sql).await?.is_some() {
+        )
+    }));
+    for (_, table) in hidden {
+        if !lookups.next_rows(session).await?.is_empty() {
             triggers.push(format!(
                 "any triggers on {table}, which the user lacks the privilege to see,"
             ));

@@ -15,6 +15,7 @@ use common::schema::{Engine, TableSchema};
 use connector_base::api::snapshot::{
     Snapshot, SnapshotRequest, snapshot_lost_error, table_invalidated_error,
 };
+use connector_base::shared::read::row_count;
 use connector_base::shared::read::snapshot_session_pool::{BorrowedSession, SnapshotPool};
 use connector_base::{Error, ReadRequest, Result, Role, SourceReader};
 use futures::future::{join_all, try_join_all};
@@ -139,17 +140,45 @@ async fn lock_definition(
     host: &MysqlHost,
     table: &TableSchema,
 ) -> Result<()> {
-    let name = table_name(&host.database, table);
-    match link
-        .run(&format!("SELECT 1 FROM {name} LIMIT 1 INTO @sterna_row"))
-        .await
-    {
+    match link.run(&lock_definition_sql(host, table)).await {
         Err(failed) if failed.number == DEFINITION_CHANGED => Err(table_invalidated_error(
             table,
             "it was truncated or rebuilt",
         )),
         probed => Ok(probed?),
     }
+}
+
+fn lock_definition_sql(host: &MysqlHost, table: &TableSchema) -> String {
+    let name = table_name(&host.database, table);
+    format!("SELECT 1 FROM {name} LIMIT 1 INTO @sterna_row")
+}
+
+/// Counts small tables in three round trips. Returns `None` after any error.
+async fn count_together(
+    slot: &mut SessionSlot,
+    host: &MysqlHost,
+    requests: &[ReadRequest],
+) -> Option<Vec<u64>> {
+    let mut link = slot.take()?;
+    let locks = Vec::from_iter(
+        requests
+            .iter()
+            .map(|request| lock_definition_sql(host, &request.table)),
+    );
+    let counts = match link.run_all(&locks).await {
+        Ok(()) => link.count_tables(host, requests).await,
+        Err(error) => Err(error),
+    };
+    // After a timeout, the response could still arrive and be taken for that of another statement.
+    if counts
+        .as_ref()
+        .err()
+        .is_none_or(|error| error.failure.server_error().is_some())
+    {
+        return_connection(slot, link).await;
+    }
+    counts.ok()
 }
 
 async fn return_connection(slot: &mut SessionSlot, mut link: ReadConnection) {
@@ -228,6 +257,39 @@ impl SourceReader for SnapshotReadHandle {
     }
 }
 
+impl MysqlSnapshot {
+    fn spawn(&self, read: impl Future<Output = ()> + Send + 'static) {
+        let mut reads = self.reads.lock().unwrap_or_else(PoisonError::into_inner);
+        while reads.try_join_next().is_some() {}
+        reads.spawn(read);
+    }
+
+    /// Counts the tables together if possible, and otherwise separately, so that an error names its table.
+    async fn count_batch(&self, requests: &[ReadRequest]) -> Result<Vec<u64>> {
+        if requests.len() > 1 {
+            let mut slot = self.pool.borrow().await?;
+            let (host, requests) = (self.host.clone(), requests.to_vec());
+            let (reply, counts) = oneshot::channel();
+            self.spawn(async move {
+                drop(reply.send(count_together(&mut slot, &host, &requests).await))
+            });
+            if let Ok(Some(counts)) = counts.await {
+                return Ok(counts);
+            }
+        }
+        let mut counts = Vec::with_capacity(requests.len());
+        for request in requests {
+            let request = ReadRequest {
+                counted: true,
+                ..request.clone()
+            };
+            let reader = self.read(request).await?;
+            counts.push(reader.server_count().ok_or_else(session_closed_error)?);
+        }
+        Ok(counts)
+    }
+}
+
 #[async_trait]
 impl Snapshot for MysqlSnapshot {
     fn sessions(&self) -> u32 {
@@ -241,27 +303,17 @@ impl Snapshot for MysqlSnapshot {
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         let slot = self.pool.borrow().await?;
         let (opened, reader) = oneshot::channel();
-        {
-            let mut reads = self.reads.lock().unwrap_or_else(PoisonError::into_inner);
-            while reads.try_join_next().is_some() {}
-            reads.spawn(serve_reads(slot, self.host.clone(), request, opened));
-        }
+        self.spawn(serve_reads(slot, self.host.clone(), request, opened));
         Ok(Box::new(reader.await.map_err(|_| session_closed_error())??))
     }
 
     async fn count(&self, requests: &[ReadRequest]) -> Result<Vec<TableCount>> {
         let mut counts = Vec::with_capacity(requests.len());
-        for request in requests {
-            let reader = self
-                .read(ReadRequest {
-                    counted: true,
-                    ..request.clone()
-                })
-                .await?;
-            counts.push(TableCount {
-                rows: reader.server_count().ok_or_else(session_closed_error)?,
-                in_snapshot: Engine::Mysql.dialect().marks(&request.table),
-            });
+        for batch in row_count::batches(requests, |request| &request.table) {
+            for (rows, request) in self.count_batch(batch).await?.into_iter().zip(batch) {
+                let in_snapshot = Engine::Mysql.dialect().marks(&request.table);
+                counts.push(TableCount { rows, in_snapshot });
+            }
         }
         Ok(counts)
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod inspection;
 pub(crate) mod objects;
+pub(crate) mod occupancy;
 pub(crate) mod roles_and_grants;
 pub(crate) mod sequence_privileges;
 pub(crate) mod standby_unlogged_tables;

@@ -47,7 +47,11 @@ impl UnreadableSequence {
 }
 
 pub async fn find_unreadable(session: &mut PgSession) -> Result<Vec<UnreadableSequence>> {
-    let sql = format!(
+    query_as(session, &unreadable_query()).await
+}
+
+pub(super) fn unreadable_query() -> String {
+    format!(
         "SELECT c.oid::int8 AS oid, c.oid::regclass::text AS name, n.nspname AS schema, \
          c.relpersistence = 'u' AND pg_is_in_recovery() AS is_absent, \
          has_schema_privilege(n.oid, 'USAGE') AS schema_is_open, current_user AS user, d.refobjid::int8 AS owner, \
@@ -59,8 +63,7 @@ pub async fn find_unreadable(session: &mut PgSession) -> Result<Vec<UnreadableSe
          d.refclassid = 'pg_class'::regclass AND d.refobjsubid > 0 AND d.deptype IN ('a', 'i') \
          WHERE c.relkind = 'S' AND {USER_SCHEMAS} AND {} AND NOT {IS_READABLE} ORDER BY c.oid",
         not_in_extension("pg_class", "c.oid")
-    );
-    query_as(session, &sql).await
+    )
 }
 
 /// Fails with [`Code::Privileges`] and the required GRANT statements unless `needed` is empty.

@@ -2,8 +2,11 @@
 //! queries. Each result row is transferred as one JSON object. Names come from the server's `reg…`
 //! types and are relative to the search path.
 
+use std::collections::VecDeque;
+
 use common::base::error_code::Code;
 use common::base::limits;
+use connector_base::shared::connection::query_batch::QueryBatch;
 use connector_base::{Error, Result};
 use serde::de::DeserializeOwned;
 
@@ -21,20 +24,53 @@ const ATTEMPTS_MAX: u32 = 5;
 
 /// Runs a catalog query and deserializes each row into a `T` by column name.
 pub async fn query_as<T: DeserializeOwned>(session: &mut PgSession, sql: &str) -> Result<Vec<T>> {
-    let sql = format!("SELECT pg_catalog.row_to_json(answer)::text FROM ({sql}) AS answer");
-    let mut attempt = 1;
-    loop {
-        let rows = session.rows_within(&sql, limits::CATALOG_DEADLINE_MS);
-        let texts = { rows.await?.into_iter() }.map(|row| row.into_iter().next().flatten());
-        let read = texts.map(|json| serde_json::from_str(&json.unwrap_or_default()));
-        match read.collect::<serde_json::Result<Vec<T>>>() {
-            Ok(read) => return Ok(read),
-            // Catalog functions return NULL for objects that were dropped after the statement
-            // started.
-            Err(_) if attempt < ATTEMPTS_MAX => attempt += 1,
-            Err(error) => {
-                let what = format!("unexpected result from a catalog query: {error}");
-                return Err(Error::permanent(Code::Internal, what));
+    CatalogQueries::new([sql.to_owned()]).next_as(session).await
+}
+
+/// Catalog queries that share one round trip.
+pub struct CatalogQueries {
+    queries: VecDeque<String>,
+    batch: QueryBatch,
+}
+
+impl CatalogQueries {
+    pub fn new(queries: impl IntoIterator<Item = String>) -> CatalogQueries {
+        let as_json =
+            |sql| format!("SELECT pg_catalog.row_to_json(answer)::text FROM ({sql}) AS answer");
+        let queries: VecDeque<String> = queries.into_iter().map(as_json).collect();
+        CatalogQueries {
+            batch: QueryBatch::new(queries.clone()),
+            queries,
+        }
+    }
+
+    /// Returns the result of the next query, like [`query_as`].
+    pub async fn next_as<T: DeserializeOwned>(
+        &mut self,
+        session: &mut PgSession,
+    ) -> Result<Vec<T>> {
+        let sql = self.queries.pop_front().unwrap_or_default();
+        let mut attempt = 1;
+        loop {
+            let rows = match attempt {
+                1 => self.batch.next_rows(session).await?,
+                _ => {
+                    session
+                        .rows_within(&sql, limits::CATALOG_DEADLINE_MS)
+                        .await?
+                }
+            };
+            let texts = rows.into_iter().map(|row| row.into_iter().next().flatten());
+            let read = texts.map(|json| serde_json::from_str(&json.unwrap_or_default()));
+            match read.collect::<serde_json::Result<Vec<T>>>() {
+                Ok(read) => return Ok(read),
+                // Catalog functions return NULL for objects that were dropped after the statement
+                // started.
+                Err(_) if attempt < ATTEMPTS_MAX => attempt += 1,
+                Err(error) => {
+                    let what = format!("unexpected result from a catalog query: {error}");
+                    return Err(Error::permanent(Code::Internal, what));
+                }
             }
         }
     }

@@ -26,7 +26,7 @@ use common::base::fault_injection::Fault;
 use common::base::limits;
 use common::plan::TablePlan;
 use common::protocol::task::TaskKind;
-use common::schema::{Engine, PartitionRole, TableRef, TableSchema};
+use common::schema::{Engine, PartitionRole, TableSchema};
 use common::spec::job::TargetMode;
 use connector_base::shared::fault_injection;
 use connector_base::shared::recovery::metadata_tables::metadata_missing_error;
@@ -35,6 +35,7 @@ use connector_base::{DdlRequest, Error, LeaseCheck, Result, TargetTableState};
 
 use self::foreign_keys::create_foreign_keys;
 use self::truncate::TruncateItem;
+use crate::catalog::occupancy::table_state;
 use crate::catalog::tables;
 use crate::catalog::tables::catalog_rows::ColumnRow;
 use crate::connection::quote::{ident, qualified, quote_literal};
@@ -174,43 +175,6 @@ async fn existing_relations(
     Ok(existing.map(|(name, _)| name).collect())
 }
 
-/// Returns whether a target table is absent, is empty or contains rows.
-pub async fn table_occupancy(
-    session: &mut PgSession,
-    host: &PgEndpoint,
-    table: &TableRef,
-) -> Result<TargetTableState> {
-    let schema = host.schema_of(table.schema.as_deref());
-    occupancy_by_name(session, schema, &table.name).await
-}
-
-async fn occupancy_by_name(
-    session: &mut PgSession,
-    schema: &str,
-    name: &str,
-) -> Result<TargetTableState> {
-    let exists = format!(
-        "SELECT c.relkind::text FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid \
-         = c.relnamespace WHERE n.nspname = {} AND c.relname = {} AND c.relkind IN ('r', 'p', 'v', \
-         'm', 'f')",
-        quote_literal(schema),
-        quote_literal(name)
-    );
-    let Some(kind) = session.scalar(&exists).await? else {
-        return Ok(TargetTableState::Absent);
-    };
-    // The rows of child tables do not count.
-    let only = if kind == "r" { "ONLY " } else { "" };
-    let row_probe = format!(
-        "SELECT 1::text FROM {only}{} LIMIT 1",
-        qualified(schema, name)
-    );
-    Ok(match session.scalar(&row_probe).await? {
-        Some(_) => TargetTableState::HoldsRows,
-        None => TargetTableState::Empty,
-    })
-}
-
 async fn run_create_task(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
     ensure_indexes_supported(ddl, &work.tables)?;
     create_objects::ensure_no_conflicts(&mut ddl.session, &work.spec, &work.objects).await?;
@@ -281,7 +245,7 @@ pub async fn create_table(
 ) -> Result<CreateOutcome> {
     let table = &plan.target;
     let schema = table.schema.clone().unwrap_or_else(|| at.schema.clone());
-    let found = occupancy_by_name(&mut at.session, &schema, &table.name).await?;
+    let found = table_state(&mut at.session, &schema, &table.name).await?;
     if found == TargetTableState::Absent {
         let sql = create_table_script(plan, &at.schema, mode);
         return create_objects::try_create(at, &sql).await;
@@ -312,7 +276,7 @@ async fn truncate_existing(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result
     for plan in tables {
         let table = &plan.target;
         let schema = table.schema.clone().unwrap_or_else(|| ddl.schema.clone());
-        let found = occupancy_by_name(&mut ddl.session, &schema, &table.name).await?;
+        let found = table_state(&mut ddl.session, &schema, &table.name).await?;
         if found == TargetTableState::Absent {
             continue;
         }

@@ -1,6 +1,8 @@
 //! The context shared by all preflight checks of one server, with helpers to run queries and build
 //! results.
 
+use std::collections::BTreeMap;
+
 use common::base::error_code::Code;
 use common::cdc::FollowMode;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
@@ -18,6 +20,8 @@ pub struct PostgresChecker<'a> {
     pub request: &'a CheckRequest,
     pub end: CheckScope,
     pub session: PgSession,
+    /// The values for [`PostgresChecker::setting`], by lower-case name. Empty until first used.
+    pub settings: BTreeMap<String, String>,
 }
 
 /// The degree to which a job depends on CDC.
@@ -129,11 +133,15 @@ impl PostgresChecker<'_> {
 
     /// Returns the `reset_val` of a server setting, which ignores SET commands in this session.
     pub async fn setting(&mut self, name: &str) -> Result<String> {
-        let sql = format!(
-            "SELECT coalesce(reset_val, '') FROM pg_catalog.pg_settings WHERE name = {}",
-            quote_literal(name)
-        );
-        Ok(self.session.scalar(&sql).await?.unwrap_or_default())
+        if self.settings.is_empty() {
+            let sql = "SELECT lower(name), reset_val FROM pg_catalog.pg_settings";
+            let rows = self.query_rows(sql).await?.into_iter().map(CheckRow);
+            self.settings = rows
+                .map(|row| (row.text(0).to_owned(), row.text(1).to_owned()))
+                .collect();
+        }
+        let value = self.settings.get(&name.to_ascii_lowercase());
+        Ok(value.cloned().unwrap_or_default())
     }
 }
 

@@ -16,6 +16,8 @@ mod source;
 mod target;
 mod target_triggers;
 
+use std::collections::BTreeMap;
+
 use common::plan::preflight_result::{Check, CheckScope};
 use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{CheckRequest, Role};
@@ -40,6 +42,7 @@ pub async fn run_preflight(host: &PgEndpoint, request: &CheckRequest) -> Vec<Che
         request,
         end: scope,
         session,
+        settings: BTreeMap::new(),
     };
     let mut checks = server::run_server_checks(&mut checker).await;
     match request.role {

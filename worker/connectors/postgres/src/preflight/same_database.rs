@@ -26,8 +26,7 @@ pub async fn identity_markers(host: &PgEndpoint) -> Result<DatabaseIdentity> {
     };
     let name = random_lock_id();
     // An open transaction keeps a connection pooler from reassigning the server session.
-    session.run("BEGIN").await?;
-    let lock = format!("SELECT pg_catalog.pg_advisory_xact_lock({name})");
+    let lock = format!("BEGIN; SELECT pg_catalog.pg_advisory_xact_lock({name})");
     session.run(&lock).await?;
     Ok(DatabaseIdentity {
         own: vec![IdentityMarker::Lock(name)],

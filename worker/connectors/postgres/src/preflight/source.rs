@@ -4,6 +4,7 @@
 use common::base::error_code::{Code, Failure};
 use common::plan::preflight_result::Check;
 use connector_base::Result;
+use connector_base::shared::connection::query_batch::QueryBatch;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 
 use super::check_context::{PostgresChecker, WalRequirement};
@@ -77,8 +78,9 @@ async fn test_read_access(checker: &mut PostgresChecker<'_>) -> Result<ReadAcces
         })
         .collect();
     let mut denied = Vec::new();
-    for (schema, table, sql) in &tables {
-        let failed = match checker.session.rows(sql).await {
+    let mut probes = QueryBatch::new(tables.iter().map(|(_, _, sql)| sql.clone()));
+    for (schema, table, _) in &tables {
+        let failed = match probes.next_rows(&mut checker.session).await {
             Ok(_) => continue,
             Err(failed) => failed,
         };

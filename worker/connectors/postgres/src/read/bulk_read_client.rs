@@ -42,6 +42,8 @@ pub struct PgBulkConnection {
     instance: Option<InstanceObservation>,
     /// Whether a statement has changed the session's settings.
     is_modified: bool,
+    /// Statements to send with the next query, each followed by a semicolon.
+    deferred: String,
 }
 
 /// The reason why [`PgBulkConnection::fill`] returned.
@@ -88,6 +90,7 @@ impl PgBulkConnection {
             ticket: Some(host.pool.new_ticket()),
             instance: None,
             is_modified: true,
+            deferred: String::new(),
         };
         rows.configure(host).await
     }
@@ -119,6 +122,11 @@ impl PgBulkConnection {
     pub fn with_memory_budget(mut self, reservation: MemoryReservation) -> PgBulkConnection {
         self.wire.reservation = reservation;
         self
+    }
+
+    /// Runs statements that return no rows in the round trip of the next query, which fails if they do.
+    pub fn defer(&mut self, sql: &str) {
+        self.deferred.extend([sql, "; "]);
     }
 
     /// Runs statements and discards their results.
@@ -163,6 +171,7 @@ impl PgBulkConnection {
     /// Sends a query, usually COPY TO STDOUT, whose rows are then read with
     /// [`PgBulkConnection::fill`].
     pub async fn send_query(&mut self, sql: &str) -> Result<()> {
+        let sql = &(std::mem::take(&mut self.deferred) + sql);
         own_statement_counts::record_statement(&self.name);
         self.is_modified |= pool::changes_session(sql);
         let mut query = Vec::with_capacity(sql.len() + 16);
@@ -178,6 +187,9 @@ impl PgBulkConnection {
     /// Opens a portal for a SELECT. [`PgBulkConnection::request_rows`] requests its rows, and
     /// [`PgBulkConnection::fill`] returns them in the COPY format.
     pub async fn open_portal(&mut self, select: &str, binary: bool) -> Result<()> {
+        if !self.deferred.is_empty() {
+            self.run("").await?;
+        }
         if self.round_trip.is_none() {
             for _ in 0..LATENCY_SAMPLES {
                 let sent_at = Instant::now();

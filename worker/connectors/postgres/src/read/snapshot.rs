@@ -16,6 +16,7 @@ use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
 use connector_base::api::snapshot::{
     Snapshot, SnapshotRequest, snapshot_lost_error, table_invalidated_error,
 };
+use connector_base::shared::read::row_count::{batches, deadline_ms};
 use connector_base::shared::read::snapshot_session_pool::SnapshotPool;
 use connector_base::{Error, ReadRequest, Result, Role, SourceReader};
 
@@ -123,15 +124,29 @@ impl ExportedSnapshot {
         is_covered(request, &row.unwrap_or_default())
     }
 
-    async fn count_table(
+    async fn count_tables(
         &self,
         session: &mut PgSession,
-        request: &ReadRequest,
-    ) -> Result<TableCount> {
-        Ok(TableCount {
-            in_snapshot: self.check_table(session, request).await?,
-            rows: row_count::count_on_session(session, &self.host, request).await?,
-        })
+        requests: &[ReadRequest],
+    ) -> Result<Vec<TableCount>> {
+        let checks = Vec::from_iter(
+            requests
+                .iter()
+                .map(|request| self.table_check_query(request)),
+        );
+        let checked = session
+            .run_statements(&checks, deadline_ms(&requests[0]))
+            .await?;
+        let covered: Vec<bool> = requests
+            .iter()
+            .zip(checked)
+            .map(|(request, checked)| is_covered(request, &checked.rows.concat()))
+            .collect::<Result<_>>()?;
+        let counts = row_count::count_tables(session, &self.host, requests).await?;
+        let both = counts.into_iter().zip(covered);
+        Ok(both
+            .map(|(rows, in_snapshot)| TableCount { rows, in_snapshot })
+            .collect())
     }
 }
 
@@ -170,14 +185,15 @@ impl Snapshot for ExportedSnapshot {
             self.check_table(&mut session, &request).await?;
             PostgresReader::on_session(session, host, &request, true).await?
         } else if let Some(mut rows) = PgBulkConnection::open(host, Role::Source).await {
-            if let Err(error) = rows.run(&import_sql(&self.id)).await {
-                return Err(self.import_failed(error).await);
-            }
+            rows.defer(&import_sql(&self.id));
             let check = self.table_check_query(&request);
-            let checked = rows
+            match rows
                 .row_within(&check, common::base::limits::TRANSFER_DEADLINE_MS)
-                .await?;
-            is_covered(&request, &checked)?;
+                .await
+            {
+                Ok(checked) => is_covered(&request, &checked)?,
+                Err(error) => return Err(self.import_failed(error).await),
+            };
             PostgresReader::on_bulk(rows, host, &request, true).await?
         } else {
             let mut session = self.imported_session().await?;
@@ -190,13 +206,17 @@ impl Snapshot for ExportedSnapshot {
     async fn count(&self, requests: &[ReadRequest]) -> Result<Vec<TableCount>> {
         let mut session = self.imported_session().await?;
         let mut counts = Vec::with_capacity(requests.len());
-        for request in requests {
-            counts.push(if self.is_protected(request) {
-                let mut holder = self.holder.borrow().await?;
-                self.count_table(&mut holder, request).await?
-            } else {
-                self.count_table(&mut session, request).await?
-            });
+        let runs =
+            Vec::from_iter(requests.chunk_by(|a, b| self.is_protected(a) == self.is_protected(b)));
+        for run in runs {
+            for batch in batches(run, |request| &request.table) {
+                if self.is_protected(&batch[0]) {
+                    let mut holder = self.holder.borrow().await?;
+                    counts.extend(self.count_tables(&mut holder, batch).await?);
+                } else {
+                    counts.extend(self.count_tables(&mut session, batch).await?);
+                }
+            }
         }
         session.run("COMMIT").await?;
         Ok(counts)

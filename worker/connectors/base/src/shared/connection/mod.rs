@@ -7,6 +7,7 @@ pub mod lazy_timeout;
 pub mod own_statement_counts;
 pub mod percent_decoding;
 pub mod pool;
+pub mod query_batch;
 pub mod secrets;
 pub mod server_instance_pin;
 pub mod socket_relay;

@@ -4,13 +4,15 @@
 
 use common::base::error_code::Code;
 use common::base::limits;
-use common::schema::KeyRange;
+use common::schema::{KeyRange, PartitionRole, TableSchema};
 
 use crate::api::error::{Error, Result};
 use crate::api::row_reader::ReadRequest;
 
 /// The slowest scan that is not treated as a hung server: 2 MB/s.
 const SCAN_BYTES_PER_MS: u64 = 2_000;
+const BATCH_TABLES_MAX: usize = 32;
+const BATCH_TABLE_BYTES_MAX: u64 = 2 << 20;
 
 /// Two counts of one table, taken in one snapshot. They are equal if the key ranges cover the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,4 +59,31 @@ pub fn deadline_ms(request: &ReadRequest) -> u64 {
 pub fn parse(row: &[Option<String>]) -> Result<u64> {
     let count = row.first().and_then(|cell| cell.as_deref()?.parse().ok());
     count.ok_or_else(|| Error::permanent(Code::SourceFailed, "SELECT COUNT(*) returned no number"))
+}
+
+/// Parses a result row of `tables` counts.
+pub fn parse_each(row: &[Option<String>], tables: usize) -> Result<Vec<u64>> {
+    (0..tables)
+        .map(|at| parse(row.get(at..).unwrap_or_default()))
+        .collect()
+}
+
+/// Divides tables into the batches that one statement counts: up to 32 small tables, or one other.
+pub fn batches<'a, T>(tables: &'a [T], schema: impl Fn(&'a T) -> &'a TableSchema) -> Vec<&'a [T]> {
+    let mut batches = Vec::new();
+    let mut rest = tables;
+    while !rest.is_empty() {
+        let small = rest
+            .iter()
+            .take(BATCH_TABLES_MAX)
+            .map(&schema)
+            .take_while(|table| {
+                table.bytes_estimate <= BATCH_TABLE_BYTES_MAX
+                    && table.member != Some(PartitionRole::Root)
+            });
+        let (batch, after) = rest.split_at(small.count().max(1));
+        batches.push(batch);
+        rest = after;
+    }
+    batches
 }

@@ -9,13 +9,16 @@ pub(super) mod instance_identity;
 mod setup;
 mod url_parser;
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::limits;
 use connector_base::shared::connection::lazy_timeout::with_lazy_timeout;
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::connection::pool::{self, ConnectionPool, PoolTicket};
+use connector_base::shared::connection::query_batch::BatchSession;
 use connector_base::shared::recovery::StatementOutput;
 use connector_base::shared::recovery::metadata_tables::MetadataTables;
 use connector_base::{Error, Role};
@@ -132,6 +135,25 @@ pub struct MysqlSession {
     pub metadata: Option<MetadataTables>,
     /// The server's start time as recorded in fence rows, once it has been read.
     pub server_start: Option<u64>,
+    /// All global variables, if `cache_global_variables` has read them. They are not pooled.
+    pub global_variables: Option<BTreeMap<String, String>>,
+}
+
+#[async_trait]
+impl BatchSession for MysqlSession {
+    type Error = MysqlError;
+
+    async fn run_queries(
+        &mut self,
+        queries: &[String],
+    ) -> Result<Vec<StatementOutput>, MysqlError> {
+        self.run_statements(queries, limits::STATEMENT_DEADLINE_MS)
+            .await
+    }
+
+    fn is_usable(&self) -> bool {
+        self.is_alive()
+    }
 }
 
 impl MysqlSession {

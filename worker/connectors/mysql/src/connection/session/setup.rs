@@ -168,6 +168,7 @@ impl MysqlSession {
             role,
             streaming: false,
             is_busy: false,
+            global_variables: None,
             read_deadline_ms: limits::TRANSFER_DEADLINE_MS,
             info: MysqlServerInfo::default(),
             ticket: None,

@@ -15,6 +15,7 @@ use common::row::row_hash::RowHash;
 use common::schema::{CellForm, KeyBound, KeyRange};
 use common::verify::split::slice_condition;
 use connector_base::shared::read::row_count::deadline_ms as scan_deadline_ms;
+use connector_base::shared::read::row_count::parse_each;
 use connector_base::{
     BatchSize, Error, MemoryReservation, ReadRequest, Result, Role, SourceReader,
 };
@@ -66,6 +67,42 @@ impl ReadConnection {
         match self {
             ReadConnection::Direct(rows) => rows.start(sql).await,
             ReadConnection::Driver(session) => session.run(sql).await.map(drop),
+        }
+    }
+
+    /// Runs statements that return no rows in one round trip, up to the first error.
+    pub async fn run_all(&mut self, statements: &[String]) -> Result<()> {
+        match self {
+            ReadConnection::Direct(rows) => {
+                rows.start(&statements.join("; ")).await?;
+                for _ in 1..statements.len() {
+                    rows.read_response().await?;
+                }
+            }
+            ReadConnection::Driver(session) => {
+                session
+                    .run_statements(statements, limits::STATEMENT_DEADLINE_MS)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts the rows of small tables in one round trip.
+    pub async fn count_tables(
+        &mut self,
+        host: &MysqlHost,
+        requests: &[ReadRequest],
+    ) -> Result<Vec<u64>> {
+        match self {
+            ReadConnection::Direct(rows) => {
+                let sql = row_count::table_counts_sql(host, requests);
+                let row = rows.row_with_timeout(&sql, requests.len(), limits::TRANSFER_DEADLINE_MS);
+                parse_each(&row.await?, requests.len())
+            }
+            ReadConnection::Driver(session) => {
+                row_count::count_tables(session, host, requests).await
+            }
         }
     }
 
@@ -167,9 +204,7 @@ impl MysqlReader {
         let mut reader = MysqlReader::connect(host, request).await?;
         if let Some(link) = &mut reader.link {
             if request.counted && !request.pinned {
-                for sql in BEGIN_COUNTED {
-                    link.run(sql).await?;
-                }
+                link.run_all(&BEGIN_COUNTED.map(str::to_owned)).await?;
             }
             reader.server_count = link.count(host, request).await?;
         }

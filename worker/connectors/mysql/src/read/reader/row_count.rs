@@ -64,3 +64,29 @@ fn count_sql(host: &MysqlHost, request: &ReadRequest) -> String {
         table_name(&host.database, &request.table)
     )
 }
+
+/// Returns a query whose only row has the row count of each table.
+pub fn table_counts_sql(host: &MysqlHost, requests: &[ReadRequest]) -> String {
+    let counts = Vec::from_iter(requests.iter().map(|request| count_sql(host, request)));
+    match &counts[..] {
+        [count] => count.clone(),
+        _ => format!("SELECT ({})", counts.join("), (")),
+    }
+}
+
+/// Implements `Connector::count_tables`.
+pub async fn count_tables(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    requests: &[ReadRequest],
+) -> Result<Vec<u64>> {
+    let Some(deadline_ms) = requests.iter().map(deadline_ms).max() else {
+        return Ok(Vec::new());
+    };
+    let sql = table_counts_sql(host, requests);
+    let row = session
+        .query_with_timeout(&sql, deadline_ms)
+        .await?
+        .concat();
+    row_count::parse_each(&row, requests.len())
+}

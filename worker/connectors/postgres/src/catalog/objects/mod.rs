@@ -11,15 +11,16 @@ use common::base::limits;
 use common::schema::{ObjectStage, SchemaObject};
 use common::spec::job::JobSpec;
 use connector_base::Result;
+use connector_base::shared::connection::query_batch::QueryBatch;
 use serde::Deserialize;
 
 use self::missing_deps::MissingDependencies;
 use self::pre_data_queries::{IS_PLAIN_AGGREGATE, IS_SUPERUSER_CAST, ObjectQuery};
 use super::sequence_privileges::IS_READABLE;
-use super::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
+use super::table_queries::{CatalogQueries, USER_SCHEMAS, not_in_extension, query_as};
 use super::tables::CatalogTable;
 use crate::connection::quote::quote_literal;
-use crate::connection::session::PgSession;
+use crate::connection::session::{PgSession, TextRow};
 
 /// Maximum number of object names that a note lists per kind.
 const NAMES_SHOWN_MAX: i64 = 10;
@@ -92,17 +93,32 @@ pub async fn read_objects(session: &mut PgSession) -> Result<Vec<CatalogObject>>
     let after_data = post_data_queries::post_data_queries();
     let matched = matching_prechecks(session, groups.iter().flatten().chain(&after_data)).await?;
     let is_due = |query: &&ObjectQuery| matched.contains(query.precheck.as_str());
+    let mut due = Vec::from_iter(
+        groups
+            .iter()
+            .flatten()
+            .filter(is_due)
+            .map(|query| query.sql.clone()),
+    );
+    due.push(sequences_query());
+    due.extend(
+        after_data
+            .iter()
+            .filter(is_due)
+            .map(|query| query.sql.clone()),
+    );
+    let queries = &mut CatalogQueries::new(due);
     for group in &groups {
         let mut items = Vec::new();
-        for query in group.iter().filter(is_due) {
-            read_into(&mut items, session, &query.sql, ObjectStage::BeforeTables).await?;
+        for _ in group.iter().filter(is_due) {
+            read_into(&mut items, session, queries, ObjectStage::BeforeTables).await?;
         }
         items.sort_by_key(|found| found.catalog_oid);
         found.append(&mut items);
     }
-    read_sequence_values(&mut found, session).await?;
-    for query in after_data.iter().filter(is_due) {
-        read_into(&mut found, session, &query.sql, ObjectStage::AfterData).await?;
+    read_sequence_values(&mut found, session, queries).await?;
+    for _ in after_data.iter().filter(is_due) {
+        read_into(&mut found, session, queries, ObjectStage::AfterData).await?;
     }
     Ok(found)
 }
@@ -129,19 +145,19 @@ async fn matching_prechecks<'a>(
 /// during inspection.
 pub async fn read_enums_and_sequences(session: &mut PgSession) -> Result<Vec<SchemaObject>> {
     let mut found = Vec::new();
-    let enums = pre_data_queries::enums_query();
-    read_into(&mut found, session, &enums, ObjectStage::BeforeTables).await?;
-    read_sequence_values(&mut found, session).await?;
+    let queries = &mut CatalogQueries::new([pre_data_queries::enums_query(), sequences_query()]);
+    read_into(&mut found, session, queries, ObjectStage::BeforeTables).await?;
+    read_sequence_values(&mut found, session, queries).await?;
     Ok(found.into_iter().map(|found| found.object).collect())
 }
 
 async fn read_into(
     found: &mut Vec<CatalogObject>,
     session: &mut PgSession,
-    sql: &str,
+    queries: &mut CatalogQueries,
     stage: ObjectStage,
 ) -> Result<()> {
-    let rows: Vec<ObjectRow> = query_as(session, sql).await?;
+    let rows: Vec<ObjectRow> = queries.next_as(session).await?;
     found.extend(rows.into_iter().map(|row| CatalogObject {
         object: SchemaObject {
             kind: row.kind,
@@ -160,21 +176,25 @@ async fn read_into(
     Ok(())
 }
 
-/// Appends the value of every readable sequence to `found`, including the sequences of identity
-/// columns.
-async fn read_sequence_values(
-    found: &mut Vec<CatalogObject>,
-    session: &mut PgSession,
-) -> Result<()> {
-    let sql = format!(
+fn sequences_query() -> String {
+    format!(
         "SELECT c.oid::regclass::text AS name, d.refobjid::int8 AS relation, coalesce(d.deptype = \
          'i', false) AS identity FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
          LEFT JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND d.objid = c.oid AND \
          d.refclassid = 'pg_class'::regclass AND d.refobjsubid > 0 AND d.deptype IN ('a', 'i') \
          WHERE c.relkind = 'S' AND {USER_SCHEMAS} AND {} AND {IS_READABLE} ORDER BY c.oid",
         not_in_extension("pg_class", "c.oid")
-    );
-    let sequences: Vec<SequenceRow> = query_as(session, &sql).await?;
+    )
+}
+
+/// Appends the value of every readable sequence to `found`, including the sequences of identity
+/// columns.
+async fn read_sequence_values(
+    found: &mut Vec<CatalogObject>,
+    session: &mut PgSession,
+    queries: &mut CatalogQueries,
+) -> Result<()> {
+    let sequences: Vec<SequenceRow> = queries.next_as(session).await?;
     for some in sequences.chunks(100) {
         let each = some.iter().enumerate();
         let each = each.map(|(at, sequence)| {
@@ -306,10 +326,15 @@ pub async fn add_unmigrated_notes(
         };
         notes.push(format!("not migrated: {kind} {names}{more}"));
     }
-    notes.extend(extension_data_note(session).await?);
-    let objects = session
-        .scalar("SELECT count(*)::text FROM pg_largeobject_metadata")
-        .await?;
+    let mut queries = QueryBatch::new(["SELECT x.extname::text, k.id::regclass::text, k.condition FROM pg_extension x CROSS JOIN LATERAL \
+                unnest(x.extconfig, x.extcondition) AS k(id, condition) JOIN pg_class c ON c.oid = k.id AND \
+                c.relkind IN ('r', 'p') ORDER BY 1, 2",
+"SELECT count(*)::text FROM pg_largeobject_metadata",
+"SELECT string_agg(DISTINCT quote_ident(r.rolname), ', ') FROM pg_policy p JOIN \
+                 pg_roles r ON r.oid = ANY (p.polroles)"].map(str::to_owned));
+    let tables = queries.next_rows(session).await?;
+    notes.extend(extension_data_note(session, tables).await?);
+    let objects = queries.next_rows(session).await?.concat().pop().flatten();
     if let Some(count) = objects.filter(|count| count != "0") {
         let what = if spec.target.is_archive() {
             "not in the backup, which stores only the columns that hold their OIDs"
@@ -321,9 +346,7 @@ pub async fn add_unmigrated_notes(
         };
         notes.push(format!("{count} large objects are {what}"));
     }
-    let roles = "SELECT string_agg(DISTINCT quote_ident(r.rolname), ', ') FROM pg_policy p JOIN \
-                 pg_roles r ON r.oid = ANY (p.polroles)";
-    let roles = session.scalar(roles).await?;
+    let roles = queries.next_rows(session).await?.concat().pop().flatten();
     if let Some(roles) = roles.filter(|_| !spec.grants) {
         notes.push(format!(
             "row-level security policies refer to roles that must exist on the target: {roles}"
@@ -344,12 +367,12 @@ pub async fn add_unmigrated_notes(
 /// Returns a note about user data in extension configuration tables, such as PostGIS reference
 /// systems or pg_cron jobs. Those rows are not copied, because the extension is newly created on
 /// the target.
-async fn extension_data_note(session: &mut PgSession) -> Result<Option<String>> {
-    let sql = "SELECT x.extname::text, k.id::regclass::text, k.condition FROM pg_extension x CROSS JOIN LATERAL \
-                unnest(x.extconfig, x.extcondition) AS k(id, condition) JOIN pg_class c ON c.oid = k.id AND \
-                c.relkind IN ('r', 'p') ORDER BY 1, 2";
+async fn extension_data_note(
+    session: &mut PgSession,
+    tables: Vec<TextRow>,
+) -> Result<Option<String>> {
     let mut found = Vec::new();
-    for row in session.rows(sql).await? {
+    for row in tables {
         let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
         let (extension, table) = (cell(0), cell(1));
         let any = format!("SELECT EXISTS (SELECT FROM {table} {})::text", cell(2));

@@ -16,7 +16,7 @@ use serde::Deserialize;
 use self::catalog_rows::{ColumnRow, ConstraintRow, RelationRow};
 use self::native_ddl::TableCatalogRows;
 use super::sequence_privileges::{self, UnreadableSequence};
-use super::table_queries::{self, ENUM_VALUES_QUERY, query_as};
+use super::table_queries::{self, CatalogQueries, ENUM_VALUES_QUERY, query_as};
 use super::type_mapping::{PgBaseType, canonical_type, parse_default};
 use crate::connection::session::PgSession;
 
@@ -70,6 +70,17 @@ pub struct CatalogTable {
     pub table: TableSchema,
 }
 
+/// Returns the queries whose results [`read_tables`] takes, in order.
+fn definition_queries() -> CatalogQueries {
+    CatalogQueries::new([
+        table_queries::tables_query(),
+        table_queries::constraints_query(),
+        table_queries::indexes_query(),
+        ENUM_VALUES_QUERY.to_owned(),
+        sequence_privileges::unreadable_query(),
+    ])
+}
+
 /// Reads all user tables. Set `flatten` for a copy to another engine, where a partitioned table is
 /// one table whose size estimates include all its partitions.
 pub async fn read_tables(
@@ -78,16 +89,16 @@ pub async fn read_tables(
     flatten: bool,
     notes: &mut Vec<String>,
 ) -> Result<Vec<CatalogTable>> {
-    let relations: Vec<RelationRow> = query_as(session, &table_queries::tables_query()).await?;
-    let constraints: Vec<ConstraintRow> =
-        query_as(session, &table_queries::constraints_query()).await?;
-    let indexes: Vec<IndexRow> = query_as(session, &table_queries::indexes_query()).await?;
-    let enum_values: Vec<EnumValuesRow> = query_as(session, ENUM_VALUES_QUERY).await?;
+    let mut queries = definition_queries();
+    let relations: Vec<RelationRow> = queries.next_as(session).await?;
+    let constraints: Vec<ConstraintRow> = queries.next_as(session).await?;
+    let indexes: Vec<IndexRow> = queries.next_as(session).await?;
+    let enum_values: Vec<EnumValuesRow> = queries.next_as(session).await?;
     let enum_values: EnumValuesByType = enum_values
         .into_iter()
         .map(|l| (l.r#type, l.labels))
         .collect();
-    let unreadable = sequence_privileges::find_unreadable(session).await?;
+    let unreadable: Vec<UnreadableSequence> = queries.next_as(session).await?;
     let mut constraints = group_by_relation(constraints, |constraint| constraint.relation);
     let mut indexes = group_by_relation(indexes, |index| index.relation);
     let names: BTreeMap<u32, String> = relations.iter().map(|r| (r.oid, r.sql.clone())).collect();

@@ -11,11 +11,13 @@ mod setup;
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use common::base::limits;
 use connector_base::shared::connection::lazy_timeout::with_lazy_timeout;
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::connection::pool::PoolTicket;
+use connector_base::shared::connection::query_batch::BatchSession;
 use connector_base::shared::recovery::StatementOutput;
 use connector_base::shared::recovery::metadata_tables::MetadataTables;
 use connector_base::{Error, Role};
@@ -77,6 +79,20 @@ pub struct PgSession {
     /// Maximum time to wait for more data while reading rows.
     pub read_deadline_ms: u64,
     pub server: PgServerInfo,
+}
+
+#[async_trait]
+impl BatchSession for PgSession {
+    type Error = PgError;
+
+    async fn run_queries(&mut self, queries: &[String]) -> Result<Vec<StatementOutput>, PgError> {
+        self.run_statements(queries, limits::CATALOG_DEADLINE_MS)
+            .await
+    }
+
+    fn is_usable(&self) -> bool {
+        self.is_alive()
+    }
 }
 
 impl PgSession {

@@ -42,7 +42,6 @@ pub const LATENCY_STEP: Duration = Duration::from_millis(2);
 /// The [`SourceReader`] for PostgreSQL tables.
 pub struct PostgresReader {
     server_count: Option<u64>,
-    in_transaction: bool,
     /// The active read, or `None` once all rows have been returned.
     transport: Option<ReadTransport>,
     snapshot: Option<String>,
@@ -58,6 +57,8 @@ enum ReadTransport {
 /// A sequence of SELECT statements read on a bulk connection.
 struct BulkRead {
     conn: PgBulkConnection,
+    /// Whether the read has yet to commit its transaction.
+    in_transaction: bool,
     /// SELECT statements that have not started, in reverse order.
     pending: Vec<String>,
     /// The status of the current statement.
@@ -114,15 +115,15 @@ impl PostgresReader {
         tracing::debug!(table = %request.table.name, "reading through the bulk connection");
         let (lines, selects) = plan_read(host, request, range_conditions(request));
         let rows = rows.with_memory_budget(request.room.clone());
-        let mut copies =
-            BulkRead::new(rows, lines, selects, request.form == CellForm::Canonical).await?;
+        let mut copies = BulkRead::new(rows, lines, selects, request.form == CellForm::Canonical);
+        copies.in_transaction = in_transaction || request.pinned || request.counted;
         copies.portion = request.portion.clone();
         copies.rewrite_check = RewriteCheck::for_request(host, request);
         let mut snapshot = None;
         if request.pinned {
             snapshot = Some(copies.pin_snapshot(in_transaction).await?);
         } else if request.counted && !in_transaction {
-            copies.conn.run(BEGIN_SNAPSHOT).await?;
+            copies.conn.defer(BEGIN_SNAPSHOT);
         }
         let mut server_count = None;
         if request.counted {
@@ -132,7 +133,6 @@ impl PostgresReader {
         }
         Ok(PostgresReader {
             server_count,
-            in_transaction: in_transaction || request.pinned || request.counted,
             transport: Some(ReadTransport::Bulk(Box::new(copies))),
             snapshot,
         })
@@ -182,7 +182,6 @@ impl PostgresReader {
         };
         Ok(PostgresReader {
             server_count,
-            in_transaction,
             transport: Some(ReadTransport::Driver(pump)),
             snapshot,
         })
@@ -231,7 +230,7 @@ impl SourceReader for PostgresReader {
         if batch.is_none()
             && let Some(ReadTransport::Bulk(mut copies)) = self.transport.take()
             // All rows have been read, so a failed COMMIT only prevents reuse of the connection.
-            && (!self.in_transaction || copies.conn.run("COMMIT").await.is_ok())
+            && (!copies.in_transaction || copies.conn.run("COMMIT").await.is_ok())
         {
             copies.conn.return_to_pool();
         }
@@ -248,17 +247,18 @@ impl SourceReader for PostgresReader {
 }
 
 impl BulkRead {
-    async fn new(
+    fn new(
         mut rows: PgBulkConnection,
         lines: CopyOutDecoder,
         mut selects: Vec<String>,
         own_locale: bool,
-    ) -> Result<BulkRead> {
+    ) -> BulkRead {
         if own_locale {
-            rows.run(RESET_MONEY_LOCALE).await?;
+            rows.defer(RESET_MONEY_LOCALE);
         }
         selects.reverse();
-        Ok(BulkRead {
+        BulkRead {
+            in_transaction: false,
             conn: rows,
             pending: selects,
             status: FillStatus::Ended,
@@ -266,7 +266,7 @@ impl BulkRead {
             portion: BatchSize::default(),
             row_bytes: INITIAL_ROW_BYTES,
             rewrite_check: None,
-        })
+        }
     }
 
     /// Begins the transaction for all following reads if necessary, and returns its snapshot.
@@ -299,9 +299,15 @@ impl BulkRead {
                     self.conn.open_portal(&select, binary).await?;
                     self.status = FillStatus::Suspended;
                 } else {
-                    self.conn
-                        .send_query(&self.decoder.copy_sql(&select))
-                        .await?;
+                    let mut sql = self.decoder.copy_sql(&select);
+                    if self.in_transaction
+                        && self.pending.is_empty()
+                        && self.rewrite_check.is_none()
+                    {
+                        sql.push_str("; COMMIT");
+                        self.in_transaction = false;
+                    }
+                    self.conn.send_query(&sql).await?;
                 }
             }
             if self.status == FillStatus::Suspended {

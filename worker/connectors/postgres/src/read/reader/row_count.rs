@@ -103,3 +103,30 @@ fn table_count_query(host: &PgEndpoint, request: &ReadRequest) -> String {
     let name = qualified(host.schema_of(table.schema.as_deref()), &table.name);
     format!("SELECT pg_catalog.count(*) FROM {only}{name}")
 }
+
+/// Returns a query whose only row has the row count of each table.
+pub fn table_counts_sql(host: &PgEndpoint, requests: &[ReadRequest]) -> String {
+    let counts = Vec::from_iter(
+        requests
+            .iter()
+            .map(|request| table_count_query(host, request)),
+    );
+    match &counts[..] {
+        [count] => count.clone(),
+        _ => format!("SELECT ({})", counts.join("), (")),
+    }
+}
+
+/// Implements `Connector::count_tables`.
+pub async fn count_tables(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    requests: &[ReadRequest],
+) -> Result<Vec<u64>> {
+    let Some(deadline_ms) = requests.iter().map(deadline_ms).max() else {
+        return Ok(Vec::new());
+    };
+    let sql = table_counts_sql(host, requests);
+    let row = session.rows_within(&sql, deadline_ms).await?.concat();
+    row_count::parse_each(&row, requests.len())
+}
