@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use crate::base::error_code::Failure;
-use crate::base::id::{JobId, JobUid, TableNo, TaskNo, WorkerId};
+use crate::base::id::{JobId, JobUid, TaskNo, WorkerId};
 use crate::plan::Plan;
 use crate::protocol::lease::{Epoch, Lease, WorkUnit};
 use crate::protocol::snapshot_task::SnapshotResult;

@@ -309,7 +309,7 @@ pub async fn read_next_values(
     let oids = session
         .rows(&format!("SELECT unnest({array})::text"))
         .await?;
-    let query = table_queries::columns_query(Some(&format!("ANY ({array})")));
+    let query = table_queries::columns_query(&lookups.join(", "));
     let columns: Vec<ColumnRow> = query_as(session, &query).await?;
     let values = sequence_values(session, &columns, &[]).await?;
     let columns = group_by_relation(columns, |column| column.relation);
