@@ -1,1 +1,297 @@
-//! Plans and catalogs of very many tables.
+//! Jobs with many tables: catalogs and plans in pages, and PostgreSQL's limited lock table.
+
+use std::sync::Arc;
+
+use common::base::id::{JobId, JobUid, Millis, TableNo, TaskNo, WorkerId};
+use common::base::limits::PAGE_BYTES;
+use common::control::planning::PlanningInput;
+use common::plan::pagination::{PlanPage, all_pages, table_pages};
+use common::plan::{Plan, build_plan};
+use common::protocol::lease::Lease;
+use common::schema::{CanonicalType, Catalog, Column, InspectedTable, KeySample, TableSchema};
+use common::spec::job::{Endpoint, JobSpec};
+use common::state::{Applied, Command, Entry, Rejected, State, WorkerHello};
+use serde_json::json;
+use test_support::processes::cluster::Cluster;
+use test_support::processes::fault_hold::FaultHold;
+use test_support::processes::sterna_command::{self, TestDir, short_wait};
+use test_support::servers::postgres::PgServer;
+
+const JOB: JobId = JobId(1);
+
+fn spec() -> JobSpec {
+    JobSpec::new(
+        "shop",
+        Endpoint::new("sqlite:a.db"),
+        Endpoint::new("sqlite:b.db"),
+    )
+}
+
+/// Returns a catalog whose tables each take an eighth of a page.
+fn catalog(prefix: &str, tables: usize) -> Catalog {
+    let facts = json!({"engine": "sqlite", "version": "3.45.0", "durable_prepare": false, "writers_max": 1});
+    let empty = json!({"source": facts, "target": facts, "tables": [], "notes": ["a note"]});
+    let table = |no| InspectedTable {
+        schema: TableSchema {
+            name: format!("{prefix}{no}"),
+            columns: vec![Column::new("value", "", CanonicalType::Any)],
+            comment: "x".repeat(PAGE_BYTES / 8),
+            ..TableSchema::default()
+        },
+        key: KeySample::default(),
+    };
+    Catalog {
+        tables: (0..tables).map(table).collect(),
+        ..serde_json::from_value(empty).expect("a catalog")
+    }
+}
+
+fn plan_of(catalog: Catalog) -> Plan {
+    build_plan(catalog, &spec(), 0, 1).expect("a plan")
+}
+
+/// A replicated state with one worker and one job.
+struct Replica(State);
+
+impl Replica {
+    fn new() -> Replica {
+        let mut replica = Replica(State::default());
+        let hello = WorkerHello {
+            name: "worker".to_owned(),
+            incarnation: 1,
+            slots: 1,
+            version: String::new(),
+        };
+        let (uid, spec) = (JobUid("0".repeat(32)), Box::new(spec()));
+        replica.apply_all(&[
+            Command::RegisterWorker(hello),
+            Command::SubmitJob { uid, spec },
+        ]);
+        replica
+    }
+
+    /// Applies a command, and then restarts from a snapshot.
+    fn apply(&mut self, command: &Command) -> Result<Applied, Rejected> {
+        let entry = Entry {
+            at: Millis(1),
+            commands: vec![command.clone()],
+        };
+        assert!(rmp_serde::to_vec_named(&entry).expect("an entry").len() < 2 * PAGE_BYTES);
+        let result = self.0.apply_entry(entry).remove(0);
+        let snapshot = rmp_serde::to_vec_named(&self.0).expect("a snapshot");
+        self.0 = rmp_serde::from_slice(&snapshot).expect("a state");
+        self.0.reindex();
+        result
+    }
+
+    fn apply_all(&mut self, commands: &[Command]) {
+        for command in commands {
+            self.apply(command).expect("the command is accepted");
+        }
+    }
+
+    /// Assigns an inspect task. Returns its lease and the commands that deliver `catalog`.
+    fn inspect(&mut self, task: u32, mut catalog: Catalog) -> (Lease, Vec<Command>) {
+        let assign = Command::AssignTask {
+            job: JOB,
+            task: TaskNo(task),
+            worker: WorkerId(1),
+        };
+        let Ok(Applied::Lease(lease)) = self.apply(&assign) else {
+            panic!("the task was not assigned");
+        };
+        let pages = (0..).zip(catalog.take_pages());
+        let mut commands = Vec::from_iter(pages.map(|(index, page)| Command::StageCatalogPage {
+            lease,
+            index,
+            page,
+        }));
+        commands.push(Command::inspected(lease, catalog));
+        (lease, commands)
+    }
+
+    fn plan(&self, seed: u64) -> Vec<Command> {
+        PlanningInput::next_large_job(&self.0, seed)
+            .expect("a job to plan")
+            .into_commands()
+    }
+
+    fn assert_planned(&self, catalog: Catalog) {
+        let adopted = self.0.job(JOB).and_then(|job| job.plan.as_deref());
+        assert!(
+            adopted == Some(&plan_of(catalog)),
+            "the adopted plan differs"
+        );
+        let state = serde_json::to_value(&self.0).expect("a state");
+        assert!(state["staged_catalogs"].is_null() && state["staged_plans"].is_null());
+    }
+}
+
+#[test]
+fn pages_of_interrupted_uploads_are_never_mixed() {
+    let mut replica = Replica::new();
+    let (lease, lost) = replica.inspect(0, catalog("old", 20));
+    replica.apply_all(&lost[..2]);
+    replica.apply_all(&[Command::Release { lease }]);
+    let (_, upload) = replica.inspect(0, catalog("new", 12));
+    assert!(replica.apply(&lost[0]).is_err(), "a stale lease");
+    assert!(replica.apply(&upload[1]).is_err(), "a gap");
+    replica.apply_all(&upload[..2]);
+    replica.apply_all(&upload);
+
+    let (old_leader, new_leader) = (replica.plan(1), replica.plan(2));
+    replica.apply_all(&old_leader[..2]);
+    replica.apply_all(&new_leader[..2]);
+    for command in old_leader[2..].iter().chain(new_leader.last()) {
+        assert!(replica.apply(command).is_err());
+    }
+    replica.apply_all(&new_leader[2..]);
+    replica.assert_planned(catalog("new", 12));
+}
+
+#[test]
+fn small_catalog_inherits_no_pages() {
+    let mut replica = Replica::new();
+    let (lease, lost) = replica.inspect(0, catalog("old", 12));
+    replica.apply_all(&[lost[0].clone(), Command::Release { lease }]);
+    let (_, upload) = replica.inspect(0, catalog("new", 2));
+    assert_eq!(upload.len(), 1);
+    replica.apply_all(&upload);
+    assert!(PlanningInput::next_large_job(&replica.0, 0).is_none());
+}
+
+#[test]
+fn changed_options_invalidate_a_planning_attempt() {
+    let mut replica = Replica::new();
+    let (_, upload) = replica.inspect(0, catalog("old", 10));
+    replica.apply_all(&upload);
+    let outdated = replica.plan(1);
+    let spec = Box::new(JobSpec {
+        exclude: vec!["old*".to_owned()],
+        ..spec()
+    });
+    replica.apply_all(&[Command::AmendJob {
+        job: JOB,
+        spec,
+        before: None,
+    }]);
+    let (_, upload) = replica.inspect(1, catalog("new", 10));
+    replica.apply_all(&upload);
+    assert!(
+        outdated
+            .iter()
+            .all(|command| replica.apply(command).is_err())
+    );
+    let current = replica.plan(1);
+    replica.apply_all(&current);
+    replica.assert_planned(catalog("new", 10));
+}
+
+#[test]
+fn workers_receive_the_whole_plan_or_only_their_tables() {
+    let plan = Arc::new(plan_of(catalog("t", 12)));
+    let mut assembled = plan.header();
+    for page in all_pages(Arc::clone(&plan)) {
+        assert!(proto::to_json(&page).len() < 2 * PAGE_BYTES);
+        assembled.append_page(page);
+    }
+    assert!(assembled == *plan, "the assembled plan differs");
+    let own = Vec::from_iter(table_pages(
+        Arc::clone(&plan),
+        vec![TableNo(7), TableNo(12)],
+    ));
+    assert!(
+        own == [PlanPage::Tables(vec![plan.tables[7].clone()])],
+        "other tables were sent"
+    );
+}
+
+/// Starts a server and runs `script` in database `shop` once for each number `#` up to `count`.
+fn server_with(settings: &[&str], setup: &str, script: &str, count: u32) -> PgServer {
+    let server = PgServer::start(settings);
+    server.create("shop");
+    server.create("copy");
+    let scripts: String = (1..=count)
+        .map(|no| script.replace('#', &no.to_string()))
+        .collect();
+    server.sql("shop", &format!("{setup}{scripts}"));
+    server
+}
+
+#[tokio::test]
+async fn large_catalog_survives_a_leader_change_during_its_upload() {
+    let table = "CREATE TABLE t# (id int PRIMARY KEY, c# int UNIQUE); INSERT INTO t# VALUES (#, #);
+        DO $$BEGIN EXECUTE format('COMMENT ON TABLE t# IS %L', repeat('x', 8000)); END$$;\n";
+    let server = server_with(&[], "", table, 140);
+    let mut cluster = Cluster::start(3, 0).await;
+    let hold = FaultHold::new();
+    cluster.start_worker("first", &[("STERNA_FAULT", &hold.at("worker-after-task"))]);
+    cluster.wait_workers(1).await;
+    let (source, target) = (server.url("shop"), server.url("copy"));
+    cluster
+        .apply("shop", &source, &target, "[throttle]\ngovernor = false")
+        .await
+        .expect_ok();
+    // The pages are in the Raft log, and the header is not.
+    cluster
+        .worker("first")
+        .wait_output("fault point stalls", short_wait())
+        .await;
+    cluster.kill_leader().await;
+    // These workers run few job-wide tasks, so they fetch single tables.
+    cluster.start_worker("second", &[]);
+    cluster.start_worker("third", &[]);
+    hold.release();
+    cluster
+        .wait_completed("shop", short_wait() * 4)
+        .await
+        .expect_ok();
+    let status = cluster.status("shop").await;
+    assert_eq!(
+        (&status["rows_copied"], &status["verified"]),
+        (&json!(140), &json!(true))
+    );
+    assert_eq!(
+        server.sql("copy", "SELECT c1, c77, c140 FROM t1, t77, t140"),
+        "1|77|140"
+    );
+}
+
+#[tokio::test]
+async fn job_has_more_tables_than_the_source_has_lock_slots() {
+    let settings = [
+        "max_locks_per_transaction=10",
+        "max_connections=30",
+        "max_prepared_transactions=0",
+        "autovacuum=off",
+    ];
+    let source = server_with(&settings, "", "CREATE TABLE t# (id int);\n", 1_500);
+    source.sql("shop", "INSERT INTO t1500 VALUES (7)");
+    let all = Vec::from_iter((1..=1_500).map(|no| format!("t{no}"))).join(", ");
+    let at_once = source.try_sql(
+        "shop",
+        &format!("CREATE PUBLICATION p FOR TABLE {all}; DROP PUBLICATION p"),
+    );
+    assert!(
+        at_once.is_err(),
+        "the server has enough lock slots for all tables"
+    );
+    let dir = TestDir::new();
+    let clone = sterna_command::clone(&dir, &source.url("shop"), &source.url("copy"));
+    let status = clone
+        .args(&[
+            "--set-replica-identity",
+            "--no-governor",
+            "--verify",
+            "none",
+            "-o",
+            "json",
+        ])
+        .ok()
+        .await
+        .json();
+    assert_eq!(status["source_proof"], "Replayed");
+    assert_eq!(source.sql("copy", "TABLE t1500"), "7");
+    let leftovers = "SELECT count(*) FROM pg_class WHERE relreplident = 'f' UNION SELECT count(*) FROM pg_publication WHERE pubname <> 'p'";
+    assert_eq!(source.sql("shop", leftovers), "0");
+}

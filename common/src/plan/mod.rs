@@ -142,8 +142,15 @@ impl TablePlan {
     /// Returns a copy without key bounds; see [`Plan::without_bounds`].
     pub fn without_bounds(&self) -> TablePlan {
         TablePlan {
-            target: self.target.clone(),
             columns: self.columns.clone(),
+            ..self.definitions()
+        }
+    }
+
+    /// Returns a copy for a target connector. It omits the column verdicts, which only the worker reads.
+    pub fn definitions(&self) -> TablePlan {
+        TablePlan {
+            target: self.target.clone(),
             ..self.source_side()
         }
     }

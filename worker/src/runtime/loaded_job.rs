@@ -82,6 +82,29 @@ impl LoadedJob {
         self.with_whole_plan(Arc::clone(plan))
     }
 
+    /// Returns the job with the `altered` and added tables of a CDC checkpoint.
+    pub fn with_altered(&self, altered: &TablePlans) -> LoadedJob {
+        match &self.own_tables {
+            _ if altered
+                .iter()
+                .all(|(no, table)| self.table(*no) == Some(table)) =>
+            {
+                self.clone()
+            }
+            Some(own) => self.with_tables(own.clone().into_iter().chain(altered.clone()).collect()),
+            None => self.with_derived_plan(altered, |plan| {
+                let mut plan = plan.clone();
+                for (no, table) in altered {
+                    match plan.tables.get_mut(no.0 as usize) {
+                        Some(known) => known.clone_from(table),
+                        None => plan.tables.push(table.clone()),
+                    }
+                }
+                plan
+            }),
+        }
+    }
+
     /// Returns the plan of a table, if it is within the work unit's scope.
     pub fn table(&self, no: TableNo) -> Option<&TablePlan> {
         match &self.own_tables {

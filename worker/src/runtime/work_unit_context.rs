@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::connection_monitor::ConnectionMonitor;
 use super::job_cache::JobContextCache;
-use super::loaded_job::{LoadedJob, PlanScope};
+use super::loaded_job::{LoadedJob, PlanScope, TablePlans};
 use super::metrics::WorkerMetrics;
 use super::progress_meter::{ProgressMeter, WaitOn};
 use super::server_instance_pins::ServerPins;
@@ -92,6 +92,10 @@ pub fn exit_aborted(what: impl Into<String>) -> UnitExit {
     })
 }
 
+fn no_plan() -> Error {
+    Error::transient(Code::Internal, "the job has no plan yet")
+}
+
 impl TaskContext {
     pub fn source(&self) -> Result<Box<dyn Connector>> {
         self.pins
@@ -103,23 +107,33 @@ impl TaskContext {
             .open(Role::Target, &self.job.spec, &self.shared.secrets)
     }
 
-    /// Returns the job with its whole plan, which is fetched if it is outside the unit's scope.
-    pub async fn whole_job(&self) -> Result<Arc<LoadedJob>> {
-        let job = &self.job;
-        if job.own_tables.is_none() {
-            return Ok(Arc::clone(job));
+    /// Returns the whole plan, which is fetched if it is outside the work unit's scope.
+    pub async fn whole_plan(&self) -> Result<Arc<Plan>> {
+        self.altered_plan(&TablePlans::new()).await
+    }
+
+    /// Returns the whole plan with the `altered` and added tables of a CDC checkpoint.
+    pub async fn altered_plan(&self, altered: &TablePlans) -> Result<Arc<Plan>> {
+        let mut job = Arc::clone(&self.job);
+        if job.own_tables.is_some() {
+            job = self
+                .shared
+                .contexts
+                .get(
+                    self.lease.job,
+                    &self.job.uid,
+                    self.job.revision,
+                    &PlanScope::Whole,
+                )
+                .await?;
         }
-        self.shared
-            .contexts
-            .get(self.lease.job, &job.uid, job.revision, &PlanScope::Whole)
-            .await
+        job.with_altered(altered).plan.ok_or_else(no_plan)
     }
 
     /// Returns the plan. Its lists are empty unless the work unit has [`PlanScope::Whole`]; other
     /// units use [`TaskContext::table`].
     pub fn plan(&self) -> Result<&Plan> {
-        let missing = || Error::transient(Code::Internal, "the job has no plan yet");
-        self.job.plan.as_deref().ok_or_else(missing)
+        self.job.plan.as_deref().ok_or_else(no_plan)
     }
 
     /// Returns the snapshot in which the source must be read, or `None` unless the job is in
@@ -182,8 +196,8 @@ impl TaskContext {
     /// Runs a DDL task on the target with the plan's tables and objects.
     pub async fn run_ddl(&self, kind: TaskKind) -> Result<TaskResult> {
         let plan = self.plan()?;
-        let (tables, objects) = (plan.tables.clone(), plan.objects.clone());
-        self.run_ddl_with(kind, tables, objects).await
+        let tables = plan.tables.iter().map(TablePlan::definitions).collect();
+        self.run_ddl_with(kind, tables, plan.objects.clone()).await
     }
 
     /// Runs a DDL task on the target with the given tables and objects, which may be newer than the

@@ -332,21 +332,9 @@ async fn with_altered_tables(
     }
     let target = pins.open(Role::Target, &job.spec, &shared.secrets)?;
     let checkpoint = target.writable()?.follow_mark(&job.uid).await?;
-    let Some(checkpoint) = checkpoint.filter(|checkpoint| !checkpoint.altered.is_empty()) else {
-        return Ok(job);
-    };
-    if let Some(own) = &job.own_tables {
-        let tables = own.clone().into_iter().chain(checkpoint.altered);
-        return Ok(Arc::new(job.with_tables(tables.collect())));
-    }
-    Ok(Arc::new(job.with_derived_plan(
-        &checkpoint.altered,
-        |plan| {
-            let mut plan = plan.clone();
-            cdc::update_plans(&mut plan.tables, &checkpoint);
-            plan
-        },
-    )))
+    Ok(Arc::new(
+        job.with_altered(&checkpoint.unwrap_or_default().altered),
+    ))
 }
 
 /// Returns whether the task works on tables that may have been altered or added during CDC.

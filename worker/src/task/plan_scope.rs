@@ -1,19 +1,44 @@
 //! Determines which part of its job's plan a work unit receives.
 
+use std::collections::BTreeSet;
+
+use common::base::id::TableNo;
 use common::protocol::messages::WorkOrder;
+use common::protocol::snapshot_task::SnapshotTask;
 use common::protocol::task::TaskKind;
 
 use crate::runtime::loaded_job::PlanScope;
 
+/// Returns the scope of a work unit. A unit with [`PlanScope::Tables`] that turns out to need other
+/// tables calls `TaskContext::whole_plan`.
 pub fn for_order(order: &WorkOrder) -> PlanScope {
     match order {
-        WorkOrder::Run {
-            task: TaskKind::Inspect { .. } | TaskKind::Resolve { .. } | TaskKind::Release,
-        } => PlanScope::Unplanned,
         WorkOrder::Prepare { spec, .. } => PlanScope::Tables([spec.table].into()),
         WorkOrder::PrepareGroup { specs, .. } => {
             PlanScope::Tables(specs.iter().map(|spec| spec.table).collect())
         }
-        _ => PlanScope::Whole,
+        // This order starts a work unit only during recovery, and names no table.
+        WorkOrder::Commit => PlanScope::Whole,
+        WorkOrder::Run {
+            task: TaskKind::Inspect { .. } | TaskKind::Resolve { .. } | TaskKind::Release,
+        } => PlanScope::Unplanned,
+        WorkOrder::Run { task } => match task.snapshot() {
+            Some(SnapshotTask::Hold(_)) => PlanScope::Tables(BTreeSet::new()),
+            Some(SnapshotTask::Import(request)) => {
+                PlanScope::Tables(request.protected.iter().copied().collect())
+            }
+            _ => {
+                let tables: Option<BTreeSet<TableNo>> =
+                    task.members().iter().map(own_table).collect();
+                tables.map_or(PlanScope::Whole, PlanScope::Tables)
+            }
+        },
+    }
+}
+
+fn own_table(task: &TaskKind) -> Option<TableNo> {
+    match task {
+        TaskKind::Examine { spec, .. } => spec.as_ref().map(|spec| spec.table),
+        task => task.table(),
     }
 }

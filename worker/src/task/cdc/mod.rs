@@ -35,11 +35,12 @@ use connector_base::api::change_stream_and_applier::{ChangeEvent, SchemaChangeEv
 use connector_base::{Connector, Error, LookupSnapshot, Result, Role};
 use tokio::time::{Instant, sleep, timeout};
 
-pub use self::apply::buffer::{ApplyBuffer, take_fence, unlogged_cascades, update_plans};
+pub use self::apply::buffer::{ApplyBuffer, take_fence, unlogged_cascades};
 use self::progress::CdcProgressReporter;
 use self::schema_change::ddl_events::{self, SchemaChangeOutcome};
 use self::schema_change::{enum_values, indexes_and_constraints, new_tables};
 use self::stream_reader::BackgroundReader;
+use super::inspect::schema_drift;
 use super::verify::schema_check;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -324,16 +325,20 @@ impl<'a> CdcTask<'a> {
         let inspecting = self.source.inspect(Role::Source, &ctx.job.spec);
         let seen = ctx.meter.timed(WaitOn::Source, inspecting).await?;
         self.last_schema_poll = Some(Instant::now());
-        let (plan, tables) = (ctx.plan()?, seen.tables.clone());
+        let plan = ctx.plan()?;
         let cuts_over = self.to == CdcStopPoint::BeforeCutover;
         if self.to != CdcStopPoint::Open
             && refresh_planned_objects::revises_objects(plan, &ctx.job.spec)
         {
+            self.revised_objects = None;
             // The final schema verification reports planning errors.
-            let now = schema_check::replan(ctx, seen).ok();
-            self.revised_objects = now
-                .and_then(|(now, _)| refresh_planned_objects::revised_objects(plan, now.objects));
+            if !schema_drift::is_as_planned(ctx, &seen)?
+                && let Ok((now, _)) = schema_check::replan(ctx, seen.clone())
+            {
+                self.revised_objects = refresh_planned_objects::revised_objects(plan, now.objects);
+            }
         }
+        let tables = seen.tables;
         // Tables are never reloaded during a cutover, which reports the remaining differences
         // instead.
         let mut redefined = indexes_and_constraints::is_enabled(ctx)?

@@ -7,12 +7,12 @@ use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::base::limits::WRITE_BLOCK_WAIT_MS;
 use common::cdc::{Checkpoint, StartPosition};
+use common::plan::TablePlan;
 use connector_base::api::change_stream_and_applier::{ChangeEvent, SKIP_ALL_CHANGES};
 use connector_base::{Error, Result, StreamRequest};
 use tokio::time::timeout;
 
 use crate::runtime::work_unit_context::TaskContext;
-use crate::task::cdc::update_plans;
 
 /// Fails, naming the table, if the source's change log has a row change or DDL for the job after
 /// the checkpoint.
@@ -27,8 +27,8 @@ pub async fn ensure_no_late_writes(
     if end <= checkpoint.position.order {
         return Ok(());
     }
-    let mut tables = ctx.plan()?.tables.clone();
-    update_plans(&mut tables, checkpoint);
+    let plan = ctx.altered_plan(&checkpoint.altered).await?;
+    let tables = &plan.tables;
     let mut since = checkpoint.since.clone();
     since.extend(
         checkpoint
@@ -43,7 +43,7 @@ pub async fn ensure_no_late_writes(
     };
     let request = StreamRequest {
         job: ctx.job.keeper().clone(),
-        tables: tables.clone(),
+        tables: tables.iter().map(TablePlan::source_side).collect(),
         after: checkpoint.position.clone(),
         identity: from.identity.clone(),
         since,

@@ -7,12 +7,11 @@ use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::TableNo;
 use common::base::remedy::{Action, Remedy};
 use common::cdc::{FollowMode, UnreplicatedTables};
-use common::plan::{TablePlan, mapping};
+use common::plan::{Plan, TablePlan, mapping};
 use common::schema::{CanonicalType, Column, TableSchema};
 use common::spec::job::DriftMode;
 use connector_base::{Error, Inspection, Result, Role};
 
-use crate::runtime::loaded_job::LoadedJob;
 use crate::runtime::work_unit_context::TaskContext;
 
 /// Replaces a permanent error with a specific one if the table was altered after planning, or if
@@ -55,9 +54,9 @@ pub async fn explain_table_error(
         error.failure.what
     );
     let failure = if follows {
-        let job = ctx.whole_job().await;
-        let others = job
-            .map(|job| other_altered_tables(&job, &name, &seen.tables))
+        let whole = ctx.whole_plan().await;
+        let others = whole
+            .map(|whole| other_altered_tables(ctx, &whole, &name, &seen.tables))
             .unwrap_or_default();
         if !others.is_empty() {
             what += &format!(
@@ -94,8 +93,13 @@ pub async fn explain_snapshot_error(ctx: &TaskContext, error: Error) -> Error {
 
 /// Returns the planned tables other than `name` that were dropped or whose columns changed. Empty
 /// unless the job would stop for each of them in turn.
-fn other_altered_tables(job: &LoadedJob, name: &str, tables: &[TableSchema]) -> Vec<String> {
-    let spec = &job.spec;
+fn other_altered_tables(
+    ctx: &TaskContext,
+    plan: &Plan,
+    name: &str,
+    tables: &[TableSchema],
+) -> Vec<String> {
+    let spec = &ctx.job.spec;
     let stops = spec.drift == DriftMode::Stop && spec.reload.is_none();
     let present = by_name(tables);
     // Ignore the canonical type, which may be inferred from values or set by a cast.
@@ -103,9 +107,10 @@ fn other_altered_tables(job: &LoadedJob, name: &str, tables: &[TableSchema]) -> 
         let columns = table.columns.iter();
         Vec::from_iter(columns.map(|item| (item.name.clone(), item.native_type.clone())))
     };
-    let planned = job.plan.iter().filter(|_| stops);
-    let planned = planned
-        .flat_map(|plan| &plan.tables)
+    let planned = plan
+        .tables
+        .iter()
+        .filter(|_| stops)
         .map(|item| &item.source);
     let changed = planned.filter(|table| {
         let now = present.get(&table.full_name());

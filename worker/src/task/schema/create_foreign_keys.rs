@@ -14,7 +14,14 @@ use crate::task::verify::schema_check;
 
 /// Runs a foreign key task or a batch of them, and returns the result for each table.
 pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TaskResult>> {
-    let (plan, checkpoint) = (ctx.plan()?, schema_check::load_checkpoint(ctx).await?);
+    let checkpoint = schema_check::load_checkpoint(ctx).await?;
+    let whole;
+    let plan = if checkpoint.apart.aside.is_empty() && checkpoint.altered.is_empty() {
+        ctx.plan()?
+    } else {
+        whole = ctx.altered_plan(&checkpoint.altered).await?;
+        &*whole
+    };
     // Suspended tables may lack rows or keys, so they cannot be referenced.
     let suspended = target_schemas(plan, checkpoint.apart.aside.keys());
     let altered = target_schemas(plan, checkpoint.altered.keys());

@@ -37,9 +37,9 @@ pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<()> {
             .iter()
             .any(|table| dialect.is_partitioned(&table.target))
         {
-            tables.extend(table_partitions(ctx, kind)?);
+            tables.extend(table_partitions(ctx, kind).await?);
         }
-        objects = index_objects(ctx)?;
+        objects = index_objects(ctx).await?;
     }
     match (table_ddl::run(ctx, kind, tables, objects).await, kind) {
         // The source's primary key may have changed during the copy.
@@ -52,11 +52,12 @@ pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<()> {
 }
 
 /// Returns the direct partitions of the task's tables, whose indexes it may have to attach.
-fn table_partitions(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TablePlan>> {
+async fn table_partitions(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TablePlan>> {
     let plan = ctx.plan()?;
     if plan.target.archive.is_some() || ctx.job.spec.has_rows() {
         return Ok(Vec::new());
     }
+    let plan = ctx.whole_plan().await?;
     let targets: Vec<&TableSchema> = plan.tables.iter().map(|table| &table.target).collect();
     let parents = plan.target.engine.dialect().parents(&targets);
     let is_member = |at: usize| {
@@ -70,12 +71,16 @@ fn table_partitions(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TablePlan>
 
 /// Returns the objects that an index task consults: those added since planning, on which an index
 /// may depend, and the sequence values of tables that the job did not create.
-fn index_objects(ctx: &TaskContext) -> Result<Vec<SchemaObject>> {
+async fn index_objects(ctx: &TaskContext) -> Result<Vec<SchemaObject>> {
+    if ctx.plan()?.former.is_none() && ctx.job.spec.makes_tables() {
+        return Ok(Vec::new());
+    }
     let is_needed = |object: &&SchemaObject| {
         object.optional || (!ctx.job.spec.makes_tables() && object.is_value())
     };
     Ok(ctx
-        .plan()?
+        .whole_plan()
+        .await?
         .objects
         .iter()
         .filter(is_needed)

@@ -10,14 +10,14 @@ use std::borrow::Cow;
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
 use common::base::id::TableNo;
-use common::cdc::StartPosition;
+use common::cdc::{Checkpoint, StartPosition};
 use common::plan::PartitionSpec;
 use common::protocol::task::{CompareResult, TaskResult};
 use common::verify::DifferenceKind;
 use common::verify::row_diff::{RowMismatch, count_mismatches};
+use connector_base::Result;
 use connector_base::api::change_stream_and_applier::SKIP_ALL_CHANGES;
 use connector_base::shared::fault_injection;
-use connector_base::{Error, Result};
 
 use super::in_flight_changes::{self, AppliedState};
 use super::range_comparison::FirstPass;
@@ -25,7 +25,7 @@ use super::range_hashing::RangeReader;
 use super::row_samples::RowSamples;
 use super::table_split;
 use crate::runtime::work_unit_context::TaskContext;
-use crate::task::cdc::{unlogged_cascades, update_plans};
+use crate::task::cdc::unlogged_cascades;
 use crate::task::inspect::schema_drift;
 
 /// Maximum number of differing rows that are reported in detail.
@@ -40,17 +40,8 @@ pub async fn run(
 ) -> Result<TaskResult> {
     let checkpoint = ctx.target()?.writable()?.follow_mark(&ctx.job.uid).await?;
     let checkpoint = checkpoint.unwrap_or_default();
-    // This runs for every part of every table, so clone the table plans only in the rare case that
-    // one was altered.
-    let mut tables = Cow::Borrowed(ctx.plan()?.tables.as_slice());
-    if !checkpoint.altered.is_empty() {
-        update_plans(tables.to_mut(), &checkpoint);
-    }
-    let missing = || {
-        let what = format!("table {no} is not in the job's plan");
-        Error::permanent(Code::Internal, what)
-    };
-    let table = tables.get(no.0 as usize).cloned().ok_or_else(missing)?;
+    let altered = checkpoint.altered.get(&no).cloned();
+    let table = altered.map_or_else(|| ctx.table(no), Ok)?;
     // A cutover verifies only small tables.
     if part.is_none()
         && !writes_blocked
@@ -58,15 +49,9 @@ pub async fn run(
     {
         return Ok(TaskResult::Cut(split));
     }
-    let suspended = checkpoint.apart.aside.keys();
-    let applied_state = AppliedState {
-        at,
-        tables,
-        suspended: suspended.map(|no| (*no, SKIP_ALL_CHANGES)).collect(),
-    };
     let (columns, ranges) = part.map_or_else(Default::default, |part| (part.columns, part.ranges));
     let range = RangeReader::new(ctx, table, columns, ranges, None)?;
-    let compared = compare(&range, no, &applied_state, writes_blocked).await?;
+    let compared = compare(&range, no, (at, &checkpoint), writes_blocked).await?;
     Ok(TaskResult::Compared(compared))
 }
 
@@ -83,11 +68,11 @@ async fn first_pass(range: &RangeReader<'_>, at: &StartPosition) -> Result<First
 async fn compare(
     range: &RangeReader<'_>,
     no: TableNo,
-    applied_state: &AppliedState<'_>,
+    (at, checkpoint): (StartPosition, &Checkpoint),
     writes_blocked: bool,
 ) -> Result<CompareResult> {
     let ctx = range.ctx;
-    let pass = match first_pass(range, &applied_state.at).await {
+    let pass = match first_pass(range, &at).await {
         Err(error) if error.failure.code == Code::SourceFailed && !writes_blocked => {
             return Err(schema_drift::explain_table_error(ctx, &range.table, error, false).await);
         }
@@ -101,7 +86,20 @@ async fn compare(
     };
     let mut listed: Vec<RowMismatch> = Vec::new();
     let mut chunks = pass.mismatches.chunks();
-    while let Some(mut mismatches) = chunks.next().await? {
+    let mut next = chunks.next().await?;
+    if next.is_none() {
+        compared.at_source = compared.at_target;
+        return Ok(compared);
+    }
+    // Explaining a difference takes the change log, and therefore the plans of all tables.
+    let plan = ctx.altered_plan(&checkpoint.altered).await?;
+    let suspended = checkpoint.apart.aside.keys();
+    let applied_state = &AppliedState {
+        at,
+        tables: Cow::Borrowed(&plan.tables),
+        suspended: suspended.map(|no| (*no, SKIP_ALL_CHANGES)).collect(),
+    };
+    while let Some(mut mismatches) = next {
         // During a cutover, the CDC task is still running and is using the change log.
         if !writes_blocked {
             in_flight_changes::mark_in_flight(ctx, applied_state, no, &mut mismatches).await?;
@@ -115,6 +113,7 @@ async fn compare(
                 .filter(is_real_difference)
                 .take(remaining),
         );
+        next = chunks.next().await?;
     }
     match (compared.counts.differing(), compared.counts.in_flight) {
         // At most the representation of values differs.

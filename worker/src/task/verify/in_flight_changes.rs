@@ -258,7 +258,11 @@ impl InFlightScan {
     fn request(&self, applied_state: &AppliedState<'_>, after: Position) -> StreamRequest {
         StreamRequest {
             job: self.job.clone(),
-            tables: applied_state.tables.to_vec(),
+            tables: applied_state
+                .tables
+                .iter()
+                .map(TablePlan::source_side)
+                .collect(),
             after,
             identity: applied_state.at.identity.clone(),
             since: self.skipped.clone(),

@@ -28,7 +28,7 @@ use crate::shared::preflight::privileged_query_result::NotVisible;
 use crate::shared::read::row_count::Coverage;
 
 /// The result of inspecting one database.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Inspection {
     pub facts: EndpointFacts,
     /// The full definitions of all base tables. For a target, only the parts needed to compare

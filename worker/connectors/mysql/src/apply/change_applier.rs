@@ -27,11 +27,12 @@ use crate::ddl::leased_session::MysqlDdlSession;
 use crate::load::partition_writer;
 
 pub fn open_applier(host: &MysqlHost, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
+    let lease = work.without_tables();
     let sets = MysqlApplyEngine {
         host: host.clone(),
-        work: work.clone(),
+        work,
     };
-    Ok(Box::new(FencedApplier::new(sets, work)))
+    Ok(Box::new(FencedApplier::new(sets, lease)))
 }
 
 struct MysqlApplyEngine {

@@ -33,11 +33,12 @@ use crate::error::PgError;
 use crate::load::partition_writer;
 
 pub fn open_applier(host: &PgEndpoint, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
+    let lease = work.without_tables();
     let sets = PostgresApplier {
         host: host.clone(),
-        work: work.clone(),
+        work,
     };
-    Ok(Box::new(FencedApplier::new(sets, work)))
+    Ok(Box::new(FencedApplier::new(sets, lease)))
 }
 
 struct PostgresApplier {

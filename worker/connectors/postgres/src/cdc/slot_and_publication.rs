@@ -43,10 +43,15 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// Removes both again on failure. Implements `CdcSource::secure`.
 pub async fn set_up_replication(
     host: &PgEndpoint,
-    work: CaptureSetupRequest,
+    mut work: CaptureSetupRequest,
 ) -> Result<StartPosition> {
     let mut session = host.open(Role::Source, PgPurpose::Ddl).await?;
-    let schemas: Vec<TableSchema> = work.tables.iter().map(|t| t.source.clone()).collect();
+    // The definitions are moved out and back, because a large job has no memory for another copy.
+    let schemas: Vec<TableSchema> = work
+        .tables
+        .iter_mut()
+        .map(|plan| std::mem::take(&mut plan.source))
+        .collect();
     let (name, current) = (slot_name(&work.job), &work.current);
     // Drop the leftovers of an earlier attempt, which is safe because nothing has been copied yet.
     drop_slot_and_publication(&mut session, &name, current).await?;
@@ -58,7 +63,9 @@ pub async fn set_up_replication(
             failure,
         });
     }
-    drop(schemas);
+    for (plan, source) in work.tables.iter_mut().zip(schemas) {
+        plan.source = source;
+    }
     let result = create_publication_and_slot(host, &mut session, &name, &work).await;
     match result {
         Ok(start) => Ok(start),

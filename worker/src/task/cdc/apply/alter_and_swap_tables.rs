@@ -13,7 +13,7 @@ use connector_base::api::change_stream_and_applier::TableSwap;
 use super::cascade_tracker::{CascadeTracker, unlogged_cascades};
 use super::checkpoint::Checkpointer;
 use super::orphan_row_cleanup;
-use super::target_session::{ApplySession, update_plans};
+use super::target_session::ApplySession;
 use crate::runtime::work_unit_context::TaskContext;
 
 /// The reason for suspending a table during a swap. Stored checkpoints are compared with this text,
@@ -160,9 +160,8 @@ impl TableEditor<'_, '_> {
             self.checkpoints.pending.since.insert(no, joining.at);
             self.checkpoints.pending.altered.insert(no, table);
         }
-        let mut plans = self.session.plans().to_vec();
-        update_plans(&mut plans, &self.checkpoints.pending);
-        self.cascades.foreign_keys = unlogged_cascades(ctx, &plans).await?;
+        let plan = ctx.altered_plan(&self.checkpoints.pending.altered).await?;
+        self.cascades.foreign_keys = unlogged_cascades(ctx, &plan.tables).await?;
         orphan_row_cleanup::schedule_cleanup(
             &self.cascades.foreign_keys,
             &mut self.checkpoints.pending,

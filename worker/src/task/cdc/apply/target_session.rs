@@ -130,7 +130,7 @@ fn apply_work(ctx: &TaskContext, plans: &[TablePlan]) -> Result<ApplierRequest> 
         task,
         epoch: ctx.lease.epoch,
         lane: 0,
-        tables: plans.to_vec(),
+        tables: plans.iter().map(TablePlan::definitions).collect(),
         current: ctx.shared.lease_validity.check_for(ctx.signal.clone()),
     })
 }
@@ -168,20 +168,10 @@ pub async fn connect_at_checkpoint(
     };
     if !checkpoint.altered.is_empty() {
         drop(applier);
-        update_plans(&mut Arc::make_mut(&mut plan).tables, &checkpoint);
+        plan = ctx.altered_plan(&checkpoint.altered).await?;
         (applier, stored) = connect(ctx, &plan.tables).await?;
     }
     Ok((applier, stored, checkpoint, plan))
-}
-
-/// Updates `plans` with the altered and added tables that the checkpoint records.
-pub fn update_plans(plans: &mut Vec<TablePlan>, checkpoint: &Checkpoint) {
-    for (no, table) in &checkpoint.altered {
-        match plans.get_mut(no.0 as usize) {
-            Some(plan) => plan.clone_from(table),
-            None => plans.push(table.clone()),
-        }
-    }
 }
 
 /// Starts detecting writes to the target by other clients, which cutover checks. Returns the baseline

@@ -197,7 +197,7 @@ async fn try_adopt_definition(
     present: &TableSchema,
 ) -> Result<Option<SchemaChangeOutcome>> {
     let applies_drift = ctx.job.spec.drift == DriftMode::Apply;
-    let Some(before) = buffer.plan(no).cloned() else {
+    let Some(before) = buffer.plan(no).map(TablePlan::without_bounds) else {
         return Ok(None);
     };
     let table = match replan_table(ctx, buffer, &before, present) {

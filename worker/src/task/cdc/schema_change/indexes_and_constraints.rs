@@ -207,7 +207,7 @@ fn find_redefined_tables(
         // The final schema verification reports planning errors.
         let table = replan_table(ctx, buffer, before, present).ok()?;
         let is_other = !has_same_definition(&before.source, &table.source);
-        is_other.then(|| (no, before.clone(), table))
+        is_other.then(|| (no, before.without_bounds(), table))
     };
     let plans = (0u32..).map(TableNo).zip(buffer.plans());
     plans.filter_map(redefined).collect()

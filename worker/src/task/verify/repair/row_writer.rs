@@ -58,14 +58,15 @@ impl<'a, 'b> RepairWriter<'a, 'b> {
             task,
             epoch: ctx.lease.epoch,
             lane: number,
-            tables: ctx.plan()?.tables.clone(),
+            tables: vec![ctx.table(table)?],
             current: ctx.lease_check(),
         };
         let mut applier = ctx.target()?.writable()?.applier(work).await?;
         applier.begin().await?;
         Ok(RepairWriter {
             range,
-            table,
+            // The applier knows only this table.
+            table: TableNo(0),
             applier,
             rows: 0,
             work_time: Duration::ZERO,
