@@ -2,6 +2,8 @@
 //! compared with the affinity and collation of their columns. A row of a keyless table is matched
 //! by exact comparison of all values, with NULL equal to NULL.
 
+use std::collections::BTreeSet;
+
 use common::base::error_code::Code;
 use common::cdc::net_changes::RowPatch;
 use common::plan::TablePlan;
@@ -26,6 +28,8 @@ pub struct SqliteTableApplier {
     /// Indexes of the key columns among the copied columns, in key order.
     key: Vec<usize>,
     column_names: Vec<String>,
+    /// The first column of each planned index.
+    indexed: Vec<String>,
     rowid: Option<String>,
 }
 
@@ -53,6 +57,12 @@ impl SqliteTableApplier {
             },
             insert,
             column_names: names,
+            indexed: plan
+                .target
+                .indexes
+                .iter()
+                .filter_map(|index| Some(index.columns.first()?.name.clone()))
+                .collect(),
             rowid: rowid_name(&plan.target),
         }
     }
@@ -190,6 +200,11 @@ impl SqliteTableApplier {
             list.push(format!("({no},{}{placeholders})", same.len()));
             arguments.extend_from_slice(same[0]);
         }
+        let lookup = (0..self.column_names.len()).rev().max_by_key(|at| {
+            let values: BTreeSet<String> =
+                rows.iter().map(|row| excerpt_value(&row[*at])).collect();
+            (self.indexed.contains(&self.column_names[*at]), values.len())
+        });
         let (mut aliases, mut columns) = (String::new(), String::new());
         let (mut filters, mut matches) = (Vec::new(), Vec::new());
         for (at, name) in self.column_names.iter().enumerate() {
@@ -200,7 +215,12 @@ impl SqliteTableApplier {
             if rows.iter().any(|row| row[at] == SqliteValue::Null) {
                 filter = format!("({filter} OR t.{name} IS NULL)");
             }
-            filters.push(filter);
+            // SQLite would look up every combination of several lists in a composite index.
+            filters.push(if Some(at) == lookup {
+                filter
+            } else {
+                format!("+({filter})")
+            });
             // The unary plus removes affinity, so that the value is compared like a parameter.
             matches.push(format!("f.c{at} COLLATE BINARY IS +o.c{at}"));
             if self.insert.is_native() {
