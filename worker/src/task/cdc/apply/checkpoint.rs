@@ -5,7 +5,6 @@
 use common::base::id::Millis;
 use common::cdc::{Checkpoint, LogOrder, Position, StartPosition, UnreplicatedTables};
 use common::plan::TablePlan;
-use common::schema::TableSchema;
 use connector_base::api::change_stream_and_applier::{
     SKIP_ALL_CHANGES, WRITE_BASELINE_LANE, format_checkpoint,
 };
@@ -126,7 +125,7 @@ impl Checkpointer {
         let spec = &ctx.job.spec;
         StreamRequest {
             job: ctx.job.keeper().clone(),
-            tables: tables.iter().map(source_side).collect(),
+            tables: tables.iter().map(TablePlan::source_side).collect(),
             after: self.committed.position.clone(),
             identity: identity.to_owned(),
             since,
@@ -163,14 +162,5 @@ impl Checkpointer {
         session.uncommitted_bytes = 0;
         self.committed.clone_from(&self.pending);
         Ok(())
-    }
-}
-
-/// Returns a copy of `plan` without its target columns, which a change stream does not need.
-fn source_side(plan: &TablePlan) -> TablePlan {
-    TablePlan {
-        target: TableSchema::default(),
-        columns: Vec::new(),
-        ..plan.clone()
     }
 }
