@@ -134,16 +134,17 @@ fn table_is_verified_by_the_sum_of_target_range_digests() {
         let job = model.state.job(JOB).expect("submitted");
         let failure = job.failure.as_ref().map(|failure| failure.code);
         let expected = (extra > 0).then_some(Code::Differences);
+        // A table whose early read-back differs is read again.
         assert_eq!(
             (ranges, job.totals[0].verified, failure),
-            (3, extra == 0, expected)
+            (3 + 3 * extra, extra == 0, expected)
         );
     }
 }
 
 /// Runs the job to its end with workers that report success. `change` may modify each task result.
 fn run_to_end(model: &mut ClusterModel, mut change: impl FnMut(&TaskKind, &mut TaskResult)) {
-    for _ in 0..12 {
+    for _ in 0..20 {
         while !model.tick().is_empty() {}
         for (lease, kind) in model.running_tasks() {
             let mut result = model.task_result(&kind, true);
@@ -190,7 +191,9 @@ fn run_script(text: &str) -> String {
 fn run_command(slot: &mut Option<ClusterModel>, command: &str) -> Vec<String> {
     let words: Vec<&str> = command.split_whitespace().collect();
     if words[0] == "cluster" {
-        *slot = Some(ClusterModel::new(words[1] == "durable"));
+        let model = slot.insert(ClusterModel::new(words[1] == "durable"));
+        // The scripts pin the task numbers in the Raft logs of released versions.
+        model.sequential_phases = true;
         return Vec::new();
     }
     let model = slot

@@ -3,7 +3,9 @@
 
 use common::base::id::{JobUid, PartitionNo};
 use common::cdc::{CdcAvailability, FollowMode};
-use common::schema::{Catalog, InspectedTable, KeyBound, KeySample};
+use common::schema::{
+    Catalog, Index, IndexColumn, InspectedTable, KeyBound, KeySample, TableSchema,
+};
 use common::spec::job::{Endpoint, JobSpec};
 
 use crate::databases::source_change_log::CdcMode;
@@ -44,7 +46,7 @@ pub fn catalog(dialect: TargetDialect) -> Catalog {
     };
     let tables = vec![
         InspectedTable {
-            schema: table_schema("orders", 1, 160 << 20),
+            schema: indexed(table_schema("orders", 1, 160 << 20)),
             key: large,
         },
         InspectedTable {
@@ -57,4 +59,21 @@ pub fn catalog(dialect: TargetDialect) -> Catalog {
         log: Some(CdcAvailability::Usable),
         ..fixtures::catalog(endpoint_facts(false, 64), target, tables)
     }
+}
+
+/// Adds an index, which is built while other tables are being copied.
+fn indexed(mut table: TableSchema) -> TableSchema {
+    let column = IndexColumn {
+        name: "id".to_owned(),
+        prefix: None,
+        descending: true,
+    };
+    table.indexes.push(Index {
+        name: "newest_first".to_owned(),
+        unique: false,
+        columns: vec![column],
+        native: None,
+        partial: None,
+    });
+    table
 }

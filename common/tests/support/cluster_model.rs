@@ -46,6 +46,8 @@ pub struct ClusterModel {
     pub changed_tables: Vec<u32>,
     /// Whether plans are created as an older Sterna version would create them.
     pub legacy_plans: bool,
+    /// Whether plans have no early work, task batches or statistics.
+    pub sequential_phases: bool,
     /// Tables whose partitions are copied in one transaction.
     pub table_groups: Vec<Vec<TableNo>>,
 }
@@ -68,6 +70,7 @@ impl ClusterModel {
             log_end: 1,
             changed_tables: Vec::new(),
             legacy_plans: false,
+            sequential_phases: false,
             table_groups: Vec::new(),
         }
     }
@@ -164,6 +167,11 @@ impl ClusterModel {
         for command in &mut commands {
             if let Command::AdoptPlan { plan, .. } = command {
                 plan.strategy.table_groups.clone_from(&self.table_groups);
+            }
+        }
+        for command in commands.iter_mut().filter(|_| self.sequential_phases) {
+            if let Command::AdoptPlan { plan, .. } = command {
+                plan.strategy.overlaps_phases = false;
             }
         }
         for command in commands.clone() {

@@ -247,11 +247,7 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
             cut,
         } => {
             let written = part.filter(|_| !at_source && ctx.job.spec.target.is_archive());
-            let part = match (written, cut) {
-                (Some(part), _) => table_digest::DigestScope::Partitions(part),
-                (None, Some(cut)) => table_digest::DigestScope::TargetRanges(*cut, expected.rows),
-                (None, None) => table_digest::DigestScope::Ranges(spec.map(|spec| *spec)),
-            };
+            let part = table_digest::DigestScope::new(written, cut, spec, expected.rows);
             table_digest::run(ctx, table, at_source, part).boxed().await
         }
         TaskKind::Catalogue { mark } => schema_check::run(ctx, mark).boxed().await,
@@ -262,10 +258,8 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
             still,
             ..
         } => {
-            let spec = spec.map(|spec| *spec);
-            compare_after_cdc::run(ctx, table, at, still, spec)
-                .boxed()
-                .await
+            let comparing = compare_after_cdc::run(ctx, table, at, still, spec.map(|spec| *spec));
+            comparing.boxed().await
         }
         TaskKind::CountRows(count) => range_coverage::run(ctx, *count).boxed().await,
         TaskKind::Examine { spec, pace, .. } => {

@@ -256,19 +256,13 @@ impl State {
         if let Some(worker) = holder {
             stop |= self.job_mut(lease.job)?.lose_holder(worker, &failure);
         }
-        if stop
-            && (self.suspend_failed_table(lease, &failure)
-                || self.replace_failed_task(lease, class, &failure))
-        {
-            return Ok(Applied::Done);
-        }
-        match (stop, reload) {
-            (true, Some(reload)) => self.abort_table_swap(lease.job, reload, failure),
-            (true, None) => {
-                let failure = self.annotate_failure(lease, failure);
-                self.fail(lease.job, failure);
-            }
-            (false, _) => {}
+        let is_fatal = stop
+            && !self.suspend_failed_table(lease, &failure)
+            && !self.replace_failed_task(lease, class, &failure);
+        match reload {
+            _ if !is_fatal => {}
+            Some(reload) => self.abort_table_swap(lease.job, reload, failure),
+            None => self.fail(lease.job, self.annotate_failure(lease, failure)),
         }
         Ok(Applied::Done)
     }

@@ -30,6 +30,22 @@ pub enum DigestScope {
     TargetRanges(TargetRangeScan, u64),
 }
 
+impl DigestScope {
+    /// Selects the scope from the parameters of a verification task.
+    pub fn new(
+        written: Option<task::PartitionRun>,
+        scan: Option<Box<TargetRangeScan>>,
+        spec: Option<Box<PartitionSpec>>,
+        rows: u64,
+    ) -> DigestScope {
+        match (written, scan) {
+            (Some(part), _) => DigestScope::Partitions(part),
+            (None, Some(scan)) => DigestScope::TargetRanges(*scan, rows),
+            (None, None) => DigestScope::Ranges(spec.map(|spec| *spec)),
+        }
+    }
+}
+
 pub async fn run(
     ctx: &TaskContext,
     table: TableNo,

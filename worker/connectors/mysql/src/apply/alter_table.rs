@@ -62,12 +62,8 @@ pub async fn alter_table(
     for (was, column) in changed_defaults(before, plan) {
         changes.push(alter_default_clause(was, column, plan));
     }
-    let (existing, retained) = (
-        look_up(&mut ddl.session, database, &[table], FOREIGN_KEY_NAMES)
-            .await?
-            .concat(),
-        sql_builder::named_foreign_keys(table),
-    );
+    let existing = look_up(&mut ddl.session, database, &[table], FOREIGN_KEY_NAMES).await?;
+    let (existing, retained) = (existing.concat(), sql_builder::named_foreign_keys(table));
     for key in sql_builder::named_foreign_keys(&before.target)
         .iter()
         .filter(|key| !retained.contains(key))

@@ -17,6 +17,26 @@ use crate::connection::session::PgSession;
 use crate::ddl::foreign_keys::create_foreign_keys;
 use crate::ddl::{self, CreateOutcome, DdlSession, normalize_type_name, sql_builder};
 
+/// Creates a new table with its indexes and foreign keys.
+async fn create_table(ddl: &mut DdlSession, plan: &TablePlan, tables: &[TablePlan]) -> Result<()> {
+    let table = &plan.target;
+    if let Some(schema) = &table.schema {
+        let sql = format!("CREATE SCHEMA IF NOT EXISTS {}", ident(schema));
+        ddl.execute(&sql).await?;
+    }
+    if let CreateOutcome::MissingDependency(error) =
+        ddl::create_table(ddl, plan, TargetMode::Append).await?
+    {
+        return Err(error);
+    }
+    let created = std::slice::from_ref(plan);
+    ddl::indexes::create_indexes(ddl, created).await?;
+    if table.member.is_some() {
+        ddl::indexes::attach_indexes(ddl, tables).await?;
+    }
+    create_foreign_keys(ddl, created).await
+}
+
 /// Creates the target table, or alters it to match `plan`. Implements `TargetApplier::alter`.
 pub async fn alter_table(
     ddl: &mut DdlSession,
@@ -28,21 +48,7 @@ pub async fn alter_table(
     let name = sql_builder::qualified_table_name(table, &ddl.schema);
     let existing = format!("SELECT to_regclass({})::text", quote_literal(&name));
     if ddl.session.scalar(&existing).await?.is_none() {
-        if let Some(schema) = &table.schema {
-            let sql = format!("CREATE SCHEMA IF NOT EXISTS {}", ident(schema));
-            ddl.execute(&sql).await?;
-        }
-        if let CreateOutcome::MissingDependency(error) =
-            ddl::create_table(ddl, plan, TargetMode::Append).await?
-        {
-            return Err(error);
-        }
-        let created = std::slice::from_ref(plan);
-        ddl::indexes::create_indexes(ddl, created).await?;
-        if table.member.is_some() {
-            ddl::indexes::attach_indexes(ddl, tables).await?;
-        }
-        return create_foreign_keys(ddl, created).await;
+        return create_table(ddl, plan, tables).await;
     }
     let existing = tables::read_columns(&mut ddl.session, &name).await?;
     let mut changes = Vec::new();
