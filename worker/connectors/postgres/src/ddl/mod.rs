@@ -38,7 +38,7 @@ use self::truncate::TruncateItem;
 use crate::catalog::occupancy::table_state;
 use crate::catalog::tables;
 use crate::catalog::tables::catalog_rows::ColumnRow;
-use crate::connection::quote::{ident, qualified, quote_literal};
+use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::error::PgError;
 use crate::load::metadata_tables;
