@@ -52,9 +52,7 @@ async fn memory_is_bounded_when_all_rows_differ() {
     assert!(peak < PEAK_MAX, "{} MiB", peak >> 20);
 }
 
-/// A keyless table is a single range in which every row is missing or extra. Rows are paired one
-/// portion at a time, and each portion rereads both tables, so the time is quadratic in the row
-/// count.
+/// In a keyless table, every differing row is both missing and extra.
 #[tokio::test(flavor = "multi_thread")]
 async fn memory_is_bounded_for_a_large_keyless_table() {
     const ROWS_PER_SIDE: u64 = 600_000;

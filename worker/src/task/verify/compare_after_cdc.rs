@@ -38,9 +38,12 @@ pub async fn run(
     writes_blocked: bool,
     part: Option<PartitionSpec>,
 ) -> Result<TaskResult> {
-    let checkpoint = ctx.target()?.writable()?.follow_mark(&ctx.job.uid).await?;
-    let checkpoint = checkpoint.unwrap_or_default();
-    let altered = checkpoint.altered.get(&no).cloned();
+    // The plan includes the changes of finished CDC tasks, but during a cutover one is still running.
+    let altered = if writes_blocked || !ctx.plan()?.strategy.overlaps_phases {
+        read_checkpoint(ctx).await?.altered.remove(&no)
+    } else {
+        None
+    };
     let table = altered.map_or_else(|| ctx.table(no), Ok)?;
     // A cutover verifies only small tables.
     if part.is_none()
@@ -51,8 +54,13 @@ pub async fn run(
     }
     let (columns, ranges) = part.map_or_else(Default::default, |part| (part.columns, part.ranges));
     let range = RangeReader::new(ctx, table, columns, ranges, None)?;
-    let compared = compare(&range, no, (at, &checkpoint), writes_blocked).await?;
+    let compared = compare(&range, no, at, writes_blocked).await?;
     Ok(TaskResult::Compared(compared))
+}
+
+async fn read_checkpoint(ctx: &TaskContext) -> Result<Checkpoint> {
+    let checkpoint = ctx.target()?.writable()?.follow_mark(&ctx.job.uid).await?;
+    Ok(checkpoint.unwrap_or_default())
 }
 
 async fn first_pass(range: &RangeReader<'_>, at: &StartPosition) -> Result<FirstPass> {
@@ -68,7 +76,7 @@ async fn first_pass(range: &RangeReader<'_>, at: &StartPosition) -> Result<First
 async fn compare(
     range: &RangeReader<'_>,
     no: TableNo,
-    (at, checkpoint): (StartPosition, &Checkpoint),
+    at: StartPosition,
     writes_blocked: bool,
 ) -> Result<CompareResult> {
     let ctx = range.ctx;
@@ -92,6 +100,7 @@ async fn compare(
         return Ok(compared);
     }
     // Explaining a difference takes the change log, and therefore the plans of all tables.
+    let checkpoint = read_checkpoint(ctx).await?;
     let plan = ctx.altered_plan(&checkpoint.altered).await?;
     let suspended = checkpoint.apart.aside.keys();
     let applied_state = &AppliedState {

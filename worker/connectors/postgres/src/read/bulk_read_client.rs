@@ -118,6 +118,11 @@ impl PgBulkConnection {
         }
     }
 
+    /// Sets the time for which the server may send nothing.
+    pub fn set_read_deadline(&mut self, deadline_ms: u64) {
+        self.wire.read_deadline_ms = deadline_ms;
+    }
+
     /// Sets the memory budget from which large rows reserve space before they are read.
     pub fn with_memory_budget(mut self, reservation: MemoryReservation) -> PgBulkConnection {
         self.wire.reservation = reservation;
@@ -317,6 +322,7 @@ impl PgBulkConnection {
 
     /// Returns the connection to the pool. Every statement must have been read to its end.
     pub fn return_to_pool(mut self) {
+        self.set_read_deadline(limits::TRANSFER_DEADLINE_MS);
         self.wire.reservation = MemoryReservation::default();
         if let Some(ticket) = self.ticket.take() {
             ticket.put(async { Some(self) });

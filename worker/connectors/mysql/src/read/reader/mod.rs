@@ -47,6 +47,8 @@ pub struct MysqlReader {
     /// Queries that have not started yet, in reverse order.
     pending: Vec<String>,
     running: bool,
+    /// Whether the response to a COMMIT follows the rows of the last query.
+    is_commit_sent: bool,
     validator: ReadValidator,
     /// The binlog position of the snapshot in which the rows are read, if any.
     snapshot: Option<String>,
@@ -126,7 +128,7 @@ impl ReadConnection {
             .key
             .iter()
             .any(|name| request.table.column(name).is_none());
-        let deadline_ms = if is_hashed {
+        let deadline_ms = if is_hashed || request.counted {
             scan_deadline_ms(request)
         } else {
             limits::TRANSFER_DEADLINE_MS
@@ -177,6 +179,7 @@ impl MysqlReader {
             is_borrowed: false,
             pending: waiting,
             running: false,
+            is_commit_sent: false,
             validator: expected,
             snapshot: None,
             portion: request.portion.clone(),
@@ -202,7 +205,19 @@ impl MysqlReader {
     /// Connects, and counts the rows of a counted read in the transaction that reads them.
     pub async fn open(host: &MysqlHost, request: &ReadRequest) -> Result<MysqlReader> {
         let mut reader = MysqlReader::connect(host, request).await?;
-        if let Some(link) = &mut reader.link {
+        if request.counted
+            && let Some(ReadConnection::Direct(rows)) = &mut reader.link
+            && let Some(first) = reader.pending.pop()
+        {
+            reader.is_commit_sent = reader.pending.is_empty();
+            let commit = if reader.is_commit_sent {
+                "; COMMIT"
+            } else {
+                ""
+            };
+            let count = row_count::count_and_start(rows, host, request, &(first + commit)).await?;
+            (reader.server_count, reader.running) = (Some(count), true);
+        } else if let Some(link) = &mut reader.link {
             if request.counted && !request.pinned {
                 link.run_all(&BEGIN_COUNTED.map(str::to_owned)).await?;
             }
@@ -362,8 +377,9 @@ impl SourceReader for MysqlReader {
         {
             if !self.running {
                 let Some(sql) = self.pending.pop() else {
-                    if let Some(ReadConnection::Direct(rows)) =
+                    if let Some(ReadConnection::Direct(mut rows)) =
                         self.link.take_if(|_| !self.is_borrowed)
+                        && (!self.is_commit_sent || rows.read_response().await.is_ok())
                     {
                         rows.return_to_pool();
                     }

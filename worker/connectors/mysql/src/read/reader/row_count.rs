@@ -1,9 +1,11 @@
 //! Counts rows with `COUNT(*)` over the same key ranges that a reader reads.
 
+use common::row::batch::RowBatch;
 use common::schema::KeyRange;
 use connector_base::shared::read::row_count::{self, Coverage, deadline_ms};
 use connector_base::{ReadRequest, Result, Role};
 
+use super::BEGIN_COUNTED;
 use super::request_condition;
 use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::quote::table_name;
@@ -34,6 +36,34 @@ pub async fn count_on_direct_client(
     let mut count = 0;
     for sql in count_queries(host, request) {
         count += row_count::parse(&rows.row_with_timeout(&sql, 1, deadline_ms(request)).await?)?;
+    }
+    Ok(count)
+}
+
+/// Begins a transaction, counts the requested ranges and starts `select`, in one round trip.
+pub async fn count_and_start(
+    rows: &mut TextProtocolClient,
+    host: &MysqlHost,
+    request: &ReadRequest,
+    select: &str,
+) -> Result<u64> {
+    let queries = count_queries(host, request);
+    rows.start(&format!(
+        "{}; {}; {select}",
+        BEGIN_COUNTED.join("; "),
+        queries.join("; ")
+    ))
+    .await?;
+    for _ in BEGIN_COUNTED {
+        rows.read_response().await?;
+    }
+    let mut count = 0;
+    for _ in &queries {
+        let mut row = RowBatch::new(1);
+        rows.fill(&mut row, |_, _| Ok(())).await?;
+        let cell = row.cells().next().flatten();
+        count += row_count::parse(&[cell.map(|cell| String::from_utf8_lossy(cell).into_owned())])?;
+        rows.read_response().await?;
     }
     Ok(count)
 }

@@ -15,7 +15,8 @@ use async_trait::async_trait;
 use common::base::limits;
 use common::row::batch::RowBatch;
 use common::schema::{CellForm, Column, KeyBound, KeyRange, PartitionRole};
-use common::verify::split::slice_condition;
+use common::verify::split::{CONDITION_KEY, slice_condition};
+use connector_base::shared::read::row_count::{deadline_ms, parse as parse_count};
 use connector_base::{BatchSize, Error, ReadRequest, Result, Role, SourceReader};
 use tokio::sync::mpsc;
 
@@ -119,6 +120,7 @@ impl PostgresReader {
         copies.in_transaction = in_transaction || request.pinned || request.counted;
         copies.portion = request.portion.clone();
         copies.rewrite_check = RewriteCheck::for_request(host, request);
+        copies.conn.set_read_deadline(read_deadline_ms(request));
         let mut snapshot = None;
         if request.pinned {
             snapshot = Some(copies.pin_snapshot(in_transaction).await?);
@@ -127,7 +129,9 @@ impl PostgresReader {
         }
         let mut server_count = None;
         if request.counted {
-            let counted = row_count::count_on_bulk(&mut copies.conn, host, request).await;
+            let counted = copies
+                .count_and_start(row_count::range_count_queries(host, request))
+                .await;
             server_count =
                 Some(counted.map_err(|error| with_table_name(&copies.decoder.table, error))?);
         }
@@ -148,6 +152,7 @@ impl PostgresReader {
     ) -> Result<PostgresReader> {
         tracing::debug!(table = %request.table.name, "reading through the SQL driver");
         request.room.make_as_estimated().await;
+        session.read_deadline_ms = session.read_deadline_ms.max(read_deadline_ms(request));
         if request.form == CellForm::Canonical {
             session.run(RESET_MONEY_LOCALE).await?;
         }
@@ -185,6 +190,16 @@ impl PostgresReader {
             transport: Some(ReadTransport::Driver(pump)),
             snapshot,
         })
+    }
+}
+
+/// Returns the time for which the server may send nothing. A count or a hash slice may scan the whole
+/// table first.
+fn read_deadline_ms(request: &ReadRequest) -> u64 {
+    if request.counted || request.key == [CONDITION_KEY] {
+        deadline_ms(request)
+    } else {
+        limits::TRANSFER_DEADLINE_MS
     }
 }
 
@@ -283,6 +298,39 @@ impl BulkRead {
         Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
     }
 
+    /// Returns the COPY for `select`, followed by COMMIT if nothing else needs the transaction.
+    fn copy_statements(&mut self, select: &str) -> String {
+        let mut sql = self.decoder.copy_sql(select);
+        if self.in_transaction && self.pending.is_empty() && self.rewrite_check.is_none() {
+            sql.push_str("; COMMIT");
+            self.in_transaction = false;
+        }
+        sql
+    }
+
+    /// Returns the sum of the count queries. Unless the job is throttled, the same round trip starts
+    /// the first read.
+    async fn count_and_start(&mut self, queries: Vec<String>) -> Result<u64> {
+        let mut statements = Vec::from_iter(
+            queries
+                .iter()
+                .map(|query| format!("COPY ({query}) TO STDOUT")),
+        );
+        let first = self.pending.pop_if(|_| !self.portion.is_small());
+        statements.extend(first.as_ref().map(|select| self.copy_statements(select)));
+        self.conn.send_query(&statements.join("; ")).await?;
+        let mut counts = Vec::new();
+        let reading = self.conn.fill(|line| {
+            counts.push(Some(
+                String::from_utf8_lossy(line.trim_ascii_end()).into_owned(),
+            ));
+            Ok(first.is_some() && counts.len() == queries.len())
+        });
+        self.status = reading.await?;
+        counts.resize(queries.len(), None);
+        counts.chunks(1).map(parse_count).sum()
+    }
+
     async fn next(&mut self) -> Result<Option<RowBatch>> {
         let mut batch = RowBatch::up_to(self.decoder.fields.len(), self.portion.bytes());
         while !batch.is_full() {
@@ -299,14 +347,7 @@ impl BulkRead {
                     self.conn.open_portal(&select, binary).await?;
                     self.status = FillStatus::Suspended;
                 } else {
-                    let mut sql = self.decoder.copy_sql(&select);
-                    if self.in_transaction
-                        && self.pending.is_empty()
-                        && self.rewrite_check.is_none()
-                    {
-                        sql.push_str("; COMMIT");
-                        self.in_transaction = false;
-                    }
+                    let sql = self.copy_statements(&select);
                     self.conn.send_query(&sql).await?;
                 }
             }

@@ -9,7 +9,6 @@ use super::BEGIN_SNAPSHOT;
 use super::range_condition;
 use crate::connection::quote::qualified;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
-use crate::read::bulk_read_client::PgBulkConnection;
 use crate::read::key_sampling::ctid_bounds;
 
 /// Counts the rows of the requested ranges, in the session's transaction if one is open. Implements
@@ -23,19 +22,6 @@ pub async fn count_on_session(
     for sql in range_count_queries(host, request) {
         let result = session.rows_within(&sql, deadline_ms(request)).await?;
         count += row_count::parse(&result.concat())?;
-    }
-    Ok(count)
-}
-
-/// Counts the rows of the requested ranges on the bulk reader's connection.
-pub async fn count_on_bulk(
-    rows: &mut PgBulkConnection,
-    host: &PgEndpoint,
-    request: &ReadRequest,
-) -> Result<u64> {
-    let mut count = 0;
-    for sql in range_count_queries(host, request) {
-        count += row_count::parse(&rows.row_within(&sql, deadline_ms(request)).await?)?;
     }
     Ok(count)
 }
@@ -85,7 +71,7 @@ async fn count_in_snapshot(
     })
 }
 
-fn range_count_queries(host: &PgEndpoint, request: &ReadRequest) -> Vec<String> {
+pub(super) fn range_count_queries(host: &PgEndpoint, request: &ReadRequest) -> Vec<String> {
     let select = table_count_query(host, request);
     let statement = |range: &KeyRange| match range_condition(&request.key, range) {
         None => select.clone(),
