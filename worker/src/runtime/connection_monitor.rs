@@ -10,9 +10,9 @@ use common::base::id::JobId;
 use common::throttle::{ConnectionDirective, ConnectionReport, MonitoredSide};
 use connector_base::shared::connection::connection_limit;
 use connector_base::shared::connection::secrets::Secrets;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::progress_meter::lock_unpoisoned;
 use crate::connector;
@@ -30,7 +30,7 @@ pub struct ConnectionMonitor {
 }
 
 struct MonitoredEndpoint {
-    directive: ConnectionDirective,
+    directive: watch::Sender<ConnectionDirective>,
     report: Arc<Mutex<ConnectionReport>>,
     /// The first and the last of the consecutive refusals.
     refused: Option<(Instant, Instant)>,
@@ -58,28 +58,22 @@ impl ConnectionMonitor {
                 previous
                     .remove(&(job, side))
                     .unwrap_or_else(|| MonitoredEndpoint {
-                        directive: directive.clone(),
+                        directive: watch::channel(directive.clone()).0,
                         report: Arc::new(Mutex::new(report)),
                         refused: None,
                         measuring: JoinSet::new(),
                     });
-            let old = &monitored.directive;
-            if (old.measure_interval_ms, &old.endpoint)
-                != (directive.measure_interval_ms, &directive.endpoint)
-            {
-                monitored.measuring = JoinSet::new();
-            }
-            if directive.measure_interval_ms > 0 && monitored.measuring.is_empty() {
+            monitored.directive.send_replace(directive);
+            if monitored.measuring.is_empty() {
                 let (report, measured) =
                     (Arc::clone(&monitored.report), Arc::clone(&self.measured));
                 monitored.measuring.spawn(measure(
-                    directive.clone(),
+                    monitored.directive.subscribe(),
                     secrets.clone(),
                     report,
                     measured,
                 ));
             }
-            monitored.directive = directive;
             endpoints.insert((job, side), monitored);
         }
     }
@@ -104,14 +98,17 @@ impl ConnectionMonitor {
         let mut is_tolerated = false;
         for monitored in endpoints
             .values_mut()
-            .filter(|monitored| monitored.directive.job == job)
+            .filter(|monitored| monitored.directive.borrow().job == job)
         {
-            let (url, now) = (&monitored.directive.endpoint.url, Instant::now());
+            let (url, now) = (
+                monitored.directive.borrow().endpoint.url.clone(),
+                Instant::now(),
+            );
             let earlier = monitored
                 .refused
                 .take()
                 .filter(|(_, last)| last.elapsed() < REFUSALS_FORGOTTEN);
-            if failure.is_some_and(|failure| connection_limit::is_refusal(url, failure)) {
+            if failure.is_some_and(|failure| connection_limit::is_refusal(&url, failure)) {
                 let first = earlier.map_or(now, |(first, _)| first);
                 monitored.refused = Some((first, now));
                 lock_unpoisoned(&monitored.report).refusals += 1;
@@ -123,13 +120,20 @@ impl ConnectionMonitor {
 }
 
 async fn measure(
-    directive: ConnectionDirective,
+    mut directives: watch::Receiver<ConnectionDirective>,
     secrets: Secrets,
     report: Arc<Mutex<ConnectionReport>>,
     measured: Arc<Notify>,
 ) {
-    let endpoint = &directive.endpoint;
     loop {
+        let asked = directives.wait_for(|directive| directive.measure_interval_ms > 0);
+        let Ok(directive) = asked
+            .await
+            .map(|directive| ConnectionDirective::clone(&directive))
+        else {
+            return;
+        };
+        let endpoint = &directive.endpoint;
         let result = match connector::open(endpoint, &secrets) {
             Ok(connector) => connector.spare_connections().await,
             Err(error) => Err(error),
@@ -144,6 +148,13 @@ async fn measure(
             report.spare = spare;
         }
         measured.notify_one();
-        sleep(Duration::from_millis(directive.measure_interval_ms)).await;
+        let measured_at = Instant::now();
+        // The leader repeats its directives twice a second, and may change the interval.
+        let is_due = |directive: &ConnectionDirective| {
+            measured_at.elapsed() >= Duration::from_millis(directive.measure_interval_ms)
+        };
+        if directives.wait_for(is_due).await.is_err() {
+            return;
+        }
     }
 }

@@ -328,7 +328,7 @@ impl TargetConnector for MysqlConnector {
     }
 
     async fn ledger_rows(&self, job: &JobUid) -> Result<Option<u64>> {
-        let mut session = self.host.open(Role::Target, SessionUse::Load).await?;
+        let mut session = self.host.open(Role::Target, SessionUse::Read).await?;
         match metadata_tables::find_metadata(&mut session, &self.host.database).await? {
             Some(metadata) => metadata.ledger_rows(&mut session, job).await,
             None => Ok(None),
@@ -336,7 +336,7 @@ impl TargetConnector for MysqlConnector {
     }
 
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Checkpoint>> {
-        let mut session = self.host.open(Role::Target, SessionUse::Load).await?;
+        let mut session = self.host.open(Role::Target, SessionUse::Read).await?;
         match metadata_tables::find_metadata(&mut session, &self.host.database).await? {
             Some(metadata) => metadata.read_checkpoint(&mut session, job).await,
             None => Ok(None),

@@ -317,6 +317,8 @@ impl TargetConnector for Postgres {
 
     async fn resolve(&self, work: ResolveRequest) -> Result<(u32, u32)> {
         let mut session = self.host.open(Role::Target, PgPurpose::Load).await?;
+        // Closing idle sessions is faster than terminating them below.
+        self.host.pool.close_idle();
         // Terminate any stale create task first, because it may be about to create the metadata
         // tables.
         table_creation_lock::kill_holder(&mut session, &work.job).await?;
@@ -334,7 +336,7 @@ impl TargetConnector for Postgres {
     }
 
     async fn ledger_rows(&self, job: &JobUid) -> Result<Option<u64>> {
-        let mut session = self.host.open(Role::Target, PgPurpose::Load).await?;
+        let mut session = self.host.open(Role::Target, PgPurpose::Read).await?;
         match metadata_tables::find(&mut session, &self.host).await? {
             Some(metadata) => metadata.ledger_rows(&mut session, job).await,
             None => Ok(None),
@@ -342,7 +344,7 @@ impl TargetConnector for Postgres {
     }
 
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Checkpoint>> {
-        let mut session = self.host.open(Role::Target, PgPurpose::Load).await?;
+        let mut session = self.host.open(Role::Target, PgPurpose::Read).await?;
         match metadata_tables::find(&mut session, &self.host).await? {
             Some(metadata) => metadata.read_checkpoint(&mut session, job).await,
             None => Ok(None),

@@ -154,7 +154,11 @@ impl MysqlTableLoader {
         let triggers = &self.triggers;
         let sql = format!("SELECT @@binlog_format = 'STATEMENT' OR EXISTS ({triggers})");
         let obstacle = none_if_rejected(session.query_value(&sql).await)?.flatten();
-        if obstacle.as_deref() != Some("0") || !supports_bulk(session).await? {
+        if obstacle.as_deref() != Some("0") {
+            return Ok(None);
+        }
+        session.supports_bulk = session.supports_bulk || supports_bulk(session).await?;
+        if !session.supports_bulk {
             return Ok(None);
         }
         let parameters: Vec<String> = self.fields.iter().map(placeholder_sql).collect();

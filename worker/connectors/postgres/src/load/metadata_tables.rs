@@ -212,10 +212,12 @@ pub async fn drop_if_unused(
 /// Drops the tables if all are empty. Returns `false` if another job uses them, and an error if the
 /// user cannot drop them.
 async fn drop_if_empty(session: &mut PgSession, tables: &[&str]) -> Result<bool, PgError> {
-    for table in tables {
-        if !is_empty(session, table).await? {
-            return Ok(false);
-        }
+    let any_row = tables
+        .iter()
+        .map(|table| format!("SELECT 1 FROM {table} LIMIT 1"));
+    let any_row = Vec::from_iter(any_row).join("; ");
+    if !session.rows(&any_row).await?.is_empty() {
+        return Ok(false);
     }
     session
         .run(&format!("DROP TABLE {}", tables.join(", ")))

@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::connection_limit;
+use super::server_instance_pin::{InstanceObservation, InstancePin};
 use crate::api::error::Error;
 
 /// Time that an idle connection stays in the pool, long enough to bridge the steps of a job.
@@ -33,6 +34,8 @@ pub const UNSUITABLE_MAX: usize = 4;
 /// Timeout for resetting or reusing a pooled connection. A slower connection has no advantage over
 /// a new one.
 pub const REUSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for which a job uses an unchanged session again without a round trip.
+const SETUP_VALID_FOR: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 static IDLE: Mutex<Vec<IdleConnection>> = Mutex::new(Vec::new());
@@ -185,6 +188,21 @@ impl PoolTicket {
             wake,
             owner: AbortOnDropHandle::new(owner),
         });
+    }
+}
+
+/// The time at which a session was set up, and the server that it reached.
+pub struct RecentSetup(Instant, InstanceObservation);
+
+impl RecentSetup {
+    pub fn new(instance: InstanceObservation) -> RecentSetup {
+        RecentSetup(Instant::now(), instance)
+    }
+
+    /// Returns whether the setup need not be repeated. That requires a job, which retries its work
+    /// if the connection has just been lost.
+    pub fn is_valid_for(&self, pin: Option<&InstancePin>) -> bool {
+        self.0.elapsed() < SETUP_VALID_FOR && pin.is_some_and(|pin| pin.recognizes(&self.1))
     }
 }
 

@@ -17,7 +17,7 @@ use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::limits;
 use connector_base::shared::connection::lazy_timeout::with_lazy_timeout;
 use connector_base::shared::connection::own_statement_counts;
-use connector_base::shared::connection::pool::{self, ConnectionPool, PoolTicket};
+use connector_base::shared::connection::pool::{self, ConnectionPool, PoolTicket, RecentSetup};
 use connector_base::shared::connection::query_batch::BatchSession;
 use connector_base::shared::recovery::StatementOutput;
 use connector_base::shared::recovery::metadata_tables::MetadataTables;
@@ -128,6 +128,10 @@ pub struct MysqlSession {
     ticket: Option<PoolTicket>,
     /// Whether the session's state may differ from that of a new session for reading.
     is_modified: bool,
+    /// The last setup, if it was for reading and no statement has changed the session since.
+    read_setup: Option<RecentSetup>,
+    /// True once the server has shown that it supports bulk execution.
+    pub supports_bulk: bool,
     /// True if recovery may terminate this session because of unfinished work. Such a session is
     /// not returned to the pool.
     pub may_be_killed: bool,
@@ -448,7 +452,8 @@ impl MysqlSession {
         match answer {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(error)) => {
-                self.ticket = None;
+                // A partition's session is pooled only after its commit, which shows that the error was harmless.
+                self.ticket.take_if(|_| !self.may_be_killed);
                 if error.is_fatal() {
                     self.close();
                 }

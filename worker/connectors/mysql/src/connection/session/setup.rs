@@ -11,7 +11,7 @@ use common::base::id::JobUid;
 use common::base::limits;
 use connector_base::Role;
 use connector_base::shared::connection::own_statement_counts;
-use connector_base::shared::connection::pool::{self, Reservation};
+use connector_base::shared::connection::pool::{self, RecentSetup, Reservation};
 use connector_base::shared::connection::server_instance_pin::{
     InstanceObservation, number_column, text_column,
 };
@@ -173,6 +173,8 @@ impl MysqlSession {
             info: MysqlServerInfo::default(),
             ticket: None,
             is_modified: false,
+            read_setup: None,
+            supports_bulk: false,
             may_be_killed: false,
             metadata: None,
             server_start: None,
@@ -180,6 +182,10 @@ impl MysqlSession {
     }
 
     async fn set_up(&mut self, host: &MysqlHost, purpose: SessionUse) -> Result<(), MysqlError> {
+        let is_valid = |setup: &RecentSetup| setup.is_valid_for(host.instance.as_ref());
+        if purpose == SessionUse::Read && self.read_setup.as_ref().is_some_and(is_valid) {
+            return Ok(());
+        }
         if self.is_modified {
             own_statement_counts::record_statement(&self.name);
             let reset = timeout(pool::REUSE_TIMEOUT, self.conn()?.reset()).await;
@@ -211,7 +217,9 @@ impl MysqlSession {
             assumed = Some(found);
         };
         let mut rows = results.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let sighting = InstanceObservation::parse(&rows.pop().unwrap_or_default());
+        let instance = rows.pop().unwrap_or_default();
+        self.read_setup = Some(RecentSetup::new(InstanceObservation::parse(&instance)));
+        let sighting = InstanceObservation::parse(&instance);
         instance_identity::verify_instance(host, self, sighting).await?;
         self.info.local_infile &= !host.no_infile;
         self.is_modified = purpose != SessionUse::Read;
@@ -272,6 +280,9 @@ impl Drop for MysqlSession {
         };
         let mut idle = MysqlSession::new(conn, std::mem::take(&mut self.name), self.role);
         idle.is_modified = self.is_modified;
+        idle.read_setup = self.read_setup.take().filter(|_| !self.is_modified);
+        idle.info = std::mem::take(&mut self.info);
+        idle.supports_bulk = self.supports_bulk;
         idle.metadata = metadata;
         idle.server_start = self.server_start;
         ticket.put(async { Some(idle) });

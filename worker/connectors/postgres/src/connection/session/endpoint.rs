@@ -182,8 +182,8 @@ impl PgEndpoint {
         purpose: PgPurpose,
         job: Option<&Reservation>,
     ) -> Option<PgSession> {
-        let (idle, ticket) = self.pool.take(job).await?;
-        let mut session = PgSession::new(self, idle, role);
+        let (mut session, ticket) = self.pool.take::<PgSession>(job).await?;
+        session.role = role;
         let setup = timeout(pool::REUSE_TIMEOUT, session.set_up(self, purpose, true)).await;
         if !matches!(setup, Ok(Ok(true))) {
             // If one pooled connection is dead, the others probably are too.
@@ -219,7 +219,7 @@ impl PgEndpoint {
         };
         pooler_detection::reject_transaction_pooler(&self.name, &mut conn, self.connect(role))
             .await?;
-        let mut session = PgSession::new(self, (conn, None), role);
+        let mut session = PgSession::new(conn, self.name.clone(), role);
         let is_reusable = Box::pin(session.set_up(self, purpose, false)).await?;
         if is_reusable && pooler_detection::has_dedicated_sessions(&self.name) {
             session.ticket = Some(self.pool.new_ticket());

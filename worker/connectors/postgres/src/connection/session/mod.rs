@@ -16,7 +16,7 @@ use bytes::Bytes;
 use common::base::limits;
 use connector_base::shared::connection::lazy_timeout::with_lazy_timeout;
 use connector_base::shared::connection::own_statement_counts;
-use connector_base::shared::connection::pool::PoolTicket;
+use connector_base::shared::connection::pool::{self, PoolTicket, RecentSetup};
 use connector_base::shared::connection::query_batch::BatchSession;
 use connector_base::shared::recovery::StatementOutput;
 use connector_base::shared::recovery::metadata_tables::MetadataTables;
@@ -35,9 +35,6 @@ use crate::error::{CopyInError, PgError, classify};
 
 /// A result row of text values, with `None` for NULL.
 pub type TextRow = Vec<Option<String>>;
-
-/// A pooled connection, and the metadata tables of the job for which it is reserved.
-type IdleSession = (DriverConnection, Option<MetadataTables>);
 
 /// Properties of the server and backend, read when a session is opened.
 #[derive(Clone, Debug, Default)]
@@ -74,6 +71,8 @@ pub struct PgSession {
     pub may_be_killed: bool,
     /// True if the session may hold advisory locks or unflushed write statistics.
     needs_cleanup: bool,
+    /// The last setup, if it was for reading and no statement has changed the session since.
+    read_setup: Option<RecentSetup>,
     /// The result of the last search for the metadata tables.
     pub metadata: Option<MetadataTables>,
     /// Maximum time to wait for more data while reading rows.
@@ -96,10 +95,10 @@ impl BatchSession for PgSession {
 }
 
 impl PgSession {
-    fn new(host: &PgEndpoint, (conn, metadata): IdleSession, role: Role) -> PgSession {
+    fn new(conn: DriverConnection, name: String, role: Role) -> PgSession {
         PgSession {
             conn: Some(conn),
-            name: host.name.clone(),
+            name,
             role,
             busy: false,
             read_deadline_ms: limits::TRANSFER_DEADLINE_MS,
@@ -107,7 +106,8 @@ impl PgSession {
             ticket: None,
             may_be_killed: false,
             needs_cleanup: false,
-            metadata,
+            read_setup: None,
+            metadata: None,
             server: PgServerInfo::default(),
         }
     }
@@ -300,6 +300,8 @@ impl PgSession {
         if sets_savepoint(sql) {
             own_statement_counts::record_savepoint(&self.name);
         }
+        self.read_setup
+            .take_if(|_| pool::changes_session(sql) || sql.contains("BEGIN"));
         // Load sessions always need cleanup. Other sessions write no rows, except to delete them.
         self.needs_cleanup =
             self.needs_cleanup || sql.contains("_advisory_lock") || sql.contains("DELETE FROM");
@@ -348,7 +350,8 @@ impl PgSession {
                 PgError::timed_out(&self.name, &what)
             }
         };
-        self.ticket = None;
+        // A partition's session is pooled only after its commit, which shows that the error was harmless.
+        self.ticket.take_if(|_| !self.may_be_killed);
         if failed.is_fatal() {
             self.close()
         } else {

@@ -45,7 +45,7 @@ pub fn has_dedicated_sessions(name: &str) -> bool {
 /// `other` opens a second connection for comparison.
 pub async fn reject_transaction_pooler(
     name: &str,
-    conn: &mut PgConnection,
+    conn: &mut DriverConnection,
     other: impl Future<Output = Result<DriverConnection, PgError>>,
 ) -> Result<(), PgError> {
     let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
@@ -55,7 +55,11 @@ pub async fn reject_transaction_pooler(
     }
     // Ignore connection failures here; the job reports them when it connects.
     match timeout(deadline, async {
-        is_shared(conn, other.await.ok()?).await.ok()
+        let own = backend_pid(conn).await.ok()?;
+        if conn.announced_pid == Some(own) {
+            return Some(false);
+        }
+        is_shared(conn, own, other.await.ok()?).await.ok()
     })
     .await
     {
@@ -71,8 +75,11 @@ pub async fn reject_transaction_pooler(
     }
 }
 
-async fn is_shared(conn: &mut PgConnection, mut other: DriverConnection) -> sqlx::Result<bool> {
-    let own = backend_pid(conn).await?;
+async fn is_shared(
+    conn: &mut PgConnection,
+    own: i32,
+    mut other: DriverConnection,
+) -> sqlx::Result<bool> {
     let mut shared = false;
     for _ in 0..SAMPLES {
         shared |= backend_pid(&mut other).await? == own || backend_pid(conn).await? != own;

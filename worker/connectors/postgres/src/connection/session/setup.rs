@@ -1,11 +1,13 @@
 //! Sets up a new or pooled connection in one round trip, which also proves that the connection is
 //! alive and reaches the pinned server, and returns the connection to the pool after use.
 
-use connector_base::shared::connection::own_statement_counts;
-use connector_base::shared::connection::server_instance_pin::{number_column, text_column};
+use connector_base::shared::connection::pool::RecentSetup;
+use connector_base::shared::connection::server_instance_pin::{
+    InstanceObservation, number_column, text_column,
+};
 
 use super::instance_identity::{self, RUNTIME_ID_QUERY};
-use super::{PgEndpoint, PgPurpose, PgServerInfo, PgSession, TextRow, trusted_sql};
+use super::{PgEndpoint, PgPurpose, PgServerInfo, PgSession, TextRow};
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session_settings::{
     BYPASS_CUTOVER_READ_ONLY, HAS_SQL_FUNCTIONS, RESET_SESSION, RESTORE_SEARCH_PATH,
@@ -29,6 +31,10 @@ impl PgSession {
         purpose: PgPurpose,
         is_reused: bool,
     ) -> Result<bool, PgError> {
+        let is_valid = |setup: &RecentSetup| setup.is_valid_for(host.instance.as_ref());
+        if purpose == PgPurpose::Read && self.read_setup.as_ref().is_some_and(is_valid) {
+            return Ok(true);
+        }
         let mut sql = self.setup_statements(host, purpose, is_reused).join("; ");
         if is_reused {
             sql = format!("{RESET_SESSION}; {sql}");
@@ -55,6 +61,10 @@ impl PgSession {
         if purpose == PgPurpose::Read && !is_reused && self.server.has_sql_functions {
             self.run(RESTORE_SEARCH_PATH).await?;
         }
+        let instance = runtime_id.as_deref().filter(|_| purpose == PgPurpose::Read);
+        self.read_setup = instance
+            .map(InstanceObservation::parse)
+            .map(RecentSetup::new);
         instance_identity::confirm_instance(host, self, runtime_id).await?;
         self.needs_cleanup = purpose == PgPurpose::Load;
         // A session that started in a read-only database stays read-only after the database setting
@@ -123,20 +133,22 @@ fn parse_server_info(row: &TextRow) -> PgServerInfo {
 impl Drop for PgSession {
     fn drop(&mut self) {
         let metadata = self.cached_metadata();
-        let (Some(mut conn), Some(ticket)) = (self.conn.take(), self.ticket.take()) else {
+        let (Some(conn), Some(ticket)) = (self.conn.take(), self.ticket.take()) else {
             return;
         };
         if self.busy || self.in_transaction || self.may_be_killed {
             return;
         }
         let cleanup = self.needs_cleanup.then(|| self.cleanup_sql());
-        let name = std::mem::take(&mut self.name);
-        ticket.put::<super::IdleSession>(async move {
+        let mut idle = PgSession::new(conn, std::mem::take(&mut self.name), self.role);
+        idle.metadata = metadata;
+        idle.read_setup = self.read_setup.take();
+        idle.server = std::mem::take(&mut self.server);
+        ticket.put(async move {
             if let Some(sql) = cleanup {
-                own_statement_counts::record_statement(&name);
-                trusted_sql(sql).execute(&mut *conn).await.ok()?;
+                idle.run(sql).await.ok()?;
             }
-            Some((conn, metadata))
+            Some(idle)
         });
     }
 }

@@ -94,6 +94,8 @@ pub struct AuthenticatedConnection {
 pub struct DriverConnection {
     driver: PgConnection,
     _relay: Relay,
+    /// The process ID in the BackendKeyData message. A pooler invents one.
+    pub announced_pid: Option<i32>,
 }
 
 impl Deref for DriverConnection {
@@ -148,7 +150,14 @@ impl PostgresConnectOptions {
 
     /// Connects, and hands the connection to the SQL driver.
     pub async fn connect_driver(&self) -> Result<DriverConnection, ConnectError> {
-        let (directory, relay) = self.connect(Protocol::Sql).await?.relay()?;
+        let connection = self.connect(Protocol::Sql).await?;
+        let key_data = connection
+            .greeting
+            .iter()
+            .find(|message| message[0] == b'K');
+        let announced_pid = key_data
+            .and_then(|message| Some(i32::from_be_bytes(*message[HEADER_BYTES..].first_chunk()?)));
+        let (directory, relay) = connection.relay()?;
         let options = PgConnectOptions::new_without_pgpass()
             .socket(directory)
             .port(RELAY_PORT)
@@ -161,6 +170,7 @@ impl PostgresConnectOptions {
         Ok(DriverConnection {
             driver,
             _relay: relay,
+            announced_pid,
         })
     }
 
