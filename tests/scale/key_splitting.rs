@@ -196,7 +196,8 @@ async fn a_sqlite_table_without_a_key_is_replayed_by_class() {
     let (path, job) = (shop.dir.file("shop.db"), shop.dir.file("job.toml"));
     std::fs::write(&path, "").expect("created");
     let mut conn = SqliteConnection::connect(&path).await.expect("opened");
-    let create = "CREATE TABLE t (n INTEGER, version INTEGER, note TEXT, ratio REAL);
+    let create = "PRAGMA journal_mode = WAL;
+        CREATE TABLE t (n INTEGER, version INTEGER, note TEXT, ratio REAL);
         WITH RECURSIVE s (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM s WHERE i < 2999)
         INSERT INTO t SELECT i / 2, 0, printf('ü%0100d', i / 2), i / 2 FROM s";
     sqlx::raw_sql(create)

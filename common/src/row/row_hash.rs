@@ -1,6 +1,6 @@
 //! The hash H that divides a table without a usable key into the classes `H(row) mod N = i`.
 //!
-//! H is the sum of the CRC-32 values of some of a row's cells, modulo a prime; NULL counts as 0. A
+//! H is the CRC-32 of the decimal sum of the CRC-32 values of some of a row's cells; NULL adds 0. A
 //! server computes it to read one class, and CDC computes it for logged rows. Both must agree, and
 //! running jobs depend on the result, so the function can never change.
 //!
@@ -12,8 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use super::key_range::{KeyBound, KeyRange, KeySample};
 
-/// The prime that reduces the sum. Without it, two equal columns would leave the odd classes empty.
-pub const MODULUS: u64 = 65_521;
 /// Starts the first column name of a hash key. No engine allows NUL in a name.
 const KEY_MARKER: &str = "\0hash mod ";
 
@@ -73,7 +71,8 @@ impl RowHash {
     /// Returns the class of a row, given the cells of its hashed columns as the source reads them.
     pub fn class_of<'a>(&self, cells: impl Iterator<Item = Option<&'a [u8]>>) -> u32 {
         let sum: u64 = cells.flatten().map(crc32fast::hash).map(u64::from).sum();
-        (sum % MODULUS) as u32 % self.classes.max(1)
+        // CRC-32 is linear, so the low bits of the sum are uneven if columns have similar values.
+        crc32fast::hash(sum.to_string().as_bytes()) % self.classes.max(1)
     }
 }
 
@@ -105,12 +104,15 @@ mod tests {
     }
 
     #[test]
-    fn equal_columns_fill_all_classes() {
-        let mut counts = [0; 4];
-        for value in 0..4_000 {
-            let cell = value.to_string();
-            counts[hash().class_of([Some(cell.as_bytes()); 2].into_iter()) as usize] += 1;
+    fn similar_columns_fill_all_classes() {
+        for offset in [0, 1, 10] {
+            let mut counts = [0; 4];
+            for value in 0..4_000 {
+                let cells = [value, value + offset].map(|value: u32| value.to_string());
+                counts[hash().class_of(cells.iter().map(|cell| Some(cell.as_bytes()))) as usize] +=
+                    1;
+            }
+            assert!(counts.iter().all(|count| *count > 850), "{counts:?}");
         }
-        assert!(counts.iter().all(|count| *count > 850), "{counts:?}");
     }
 }

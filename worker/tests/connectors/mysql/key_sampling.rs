@@ -244,8 +244,14 @@ async fn tables_with_outdated_statistics_split_evenly() {
             let sampled = source.sample(table, BUCKETS).await.expect("sampled");
             let largest = largest_bucket_percent(&source, &sampled.schema, &sampled.key).await;
             let bytes = sampled.schema.bytes_estimate;
+            // Before the restart, nothing contradicts the analyzed size of `early`, which suffices to split it.
+            let bytes_min = if is_restarted || name == "never" {
+                1 << 20
+            } else {
+                256 << 10
+            };
             assert!(
-                largest <= 130 && bytes > 1 << 20,
+                largest <= 130 && bytes > bytes_min,
                 "{name}, {is_restarted}: {largest} % of {bytes} bytes"
             );
             assert_eq!(

@@ -1,6 +1,6 @@
 //! Computes a [`RowHash`] on the server, so that a scan sends only the rows of one class.
 
-use common::row::row_hash::{MODULUS, RowHash};
+use common::row::row_hash::RowHash;
 use common::schema::{Column, KeyRange};
 use connector_base::ReadRequest;
 
@@ -34,7 +34,7 @@ pub fn class_condition(hash: &RowHash, request: &ReadRequest, range: &KeyRange) 
     let sum: Vec<String> = hash.columns.iter().map(checksum).collect();
     let classes = hash.classes_in(range);
     format!(
-        "({}) % {MODULUS} % {} BETWEEN {} AND {}",
+        "CRC32({}) % {} BETWEEN {} AND {}",
         sum.join(" + "),
         hash.classes,
         classes.start,

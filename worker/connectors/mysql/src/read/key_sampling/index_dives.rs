@@ -23,6 +23,8 @@ pub struct IndexDives<'a> {
     session: &'a mut MysqlSession,
     /// The table and its index hint.
     from: String,
+    /// The same for `EXPLAIN`.
+    estimate_from: String,
     columns: &'a [Column],
     names: Vec<String>,
     /// The number of leading columns that the cuts so far depend on.
@@ -30,11 +32,20 @@ pub struct IndexDives<'a> {
 }
 
 impl<'a> IndexDives<'a> {
-    pub fn new(session: &'a mut MysqlSession, from: String, columns: &'a [Column]) -> Self {
+    pub fn new(
+        session: &'a mut MysqlSession,
+        table: &str,
+        index: &str,
+        columns: &'a [Column],
+    ) -> Self {
         let names = columns.iter().map(|column| column.name.clone()).collect();
+        // With FORCE INDEX, MySQL 8 and later skip the dives and estimate one row.
+        let hint = if session.info.mariadb { "FORCE" } else { "USE" };
+        let index = quote_ident(index);
         IndexDives {
             session,
-            from,
+            from: format!("{table} FORCE INDEX ({index})"),
+            estimate_from: format!("{table} {hint} INDEX ({index})"),
             columns,
             names,
             columns_used: 1,
@@ -111,7 +122,7 @@ impl<'a> IndexDives<'a> {
     fn estimate_sql(&self, range: &str) -> String {
         format!(
             "EXPLAIN FORMAT=TRADITIONAL SELECT 1 FROM {} WHERE {range}",
-            self.from
+            self.estimate_from
         )
     }
 

@@ -16,7 +16,7 @@ use connector_base::shared::read::key_histogram::KeyHistogram;
 use self::index_dives::IndexDives;
 use super::hash_classes::is_logged_as_read;
 use crate::catalog::type_mapping::{TypeClass, type_class};
-use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
+use crate::connection::quote::{database_of, table_name, text_literal};
 use crate::connection::session::{MysqlSession, TextRow};
 
 /// The factor by which a table must exceed the optimizer's estimate for its statistics to count as
@@ -57,12 +57,12 @@ async fn sample_ranges(
     let Some(key) = choose_split_index(session, database, table).await? else {
         return Ok(None);
     };
-    let from = format!(
-        "{} FORCE INDEX ({})",
-        table_name(database, table),
-        quote_ident(&key.index)
+    let mut index = IndexDives::new(
+        session,
+        &table_name(database, table),
+        &key.index,
+        &key.columns,
     );
-    let mut index = IndexDives::new(session, from, &key.columns);
     let Some(whole) = index.whole().await? else {
         return Ok(Some(KeySample::default()));
     };
