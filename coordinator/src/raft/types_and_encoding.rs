@@ -1,7 +1,9 @@
 //! The openraft type configuration, and the MessagePack encoding of Raft data.
 
 use std::fmt;
+use std::io::{self, BufWriter};
 
+use common::base::limits::MESSAGE_BYTES_MAX;
 use common::state::{Applied, Entry, Rejected};
 use openraft::storage::RaftStateMachine;
 use serde::de::DeserializeOwned;
@@ -62,6 +64,32 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::
     rmp_serde::from_slice(bytes)
 }
 
+/// The first bytes of zstd data. No MessagePack map starts with them.
+const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+
+/// Encodes a snapshot. One that exceeds the largest plan of older versions is compressed as it is
+/// written, so that it never exists in memory at full size.
+pub(crate) fn encode_snapshot<T: Serialize>(state: &T) -> Vec<u8> {
+    if encoded_bytes(state) <= MESSAGE_BYTES_MAX {
+        return encode(state);
+    }
+    let compress = || -> io::Result<Vec<u8>> {
+        let mut writer = BufWriter::new(zstd::Encoder::new(Vec::new(), 1)?);
+        rmp_serde::encode::write_named(&mut writer, state).map_err(io::Error::other)?;
+        writer.into_inner()?.finish()
+    };
+    compress().expect("compressing in memory cannot fail")
+}
+
+pub(crate) fn decode_snapshot<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    let state = if bytes.starts_with(&ZSTD_MAGIC) {
+        decode(&zstd::decode_all(bytes)?)
+    } else {
+        decode(bytes)
+    };
+    state.map_err(io::Error::other)
+}
+
 /// Returns the length of the output of [`encode`] without allocating it.
 pub(crate) fn encoded_bytes<T: Serialize>(value: &T) -> usize {
     struct ByteCounter(usize);
@@ -85,3 +113,21 @@ const _: fn() = || {
     fn assert_state_machine<T: RaftStateMachine<TypeConfig>>() {}
     assert_state_machine::<super::storage::state_machine::StateMachine>();
 };
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_large_snapshots_are_compressed() {
+        for (bytes, is_compressed) in [(1_000, false), (MESSAGE_BYTES_MAX, true)] {
+            let state = Peer {
+                name: "x".repeat(bytes),
+                address: String::new(),
+            };
+            let snapshot = encode_snapshot(&state);
+            assert_eq!(snapshot.len() < bytes, is_compressed);
+            assert!(decode_snapshot::<Peer>(&snapshot).is_ok_and(|decoded| decoded == state));
+        }
+    }
+}

@@ -23,7 +23,7 @@ use super::redb_file::{
 use crate::raft::injectable_io::IoHooks;
 use crate::raft::types_and_encoding::{
     CommandResults, LogEntry, LogId, Result, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
-    decode, encode,
+    decode, decode_snapshot, encode, encode_snapshot,
 };
 
 /// The snapshot table. Row 0 is the header, and the other rows are chunks of the serialized state.
@@ -207,7 +207,7 @@ impl StateMachine {
         let state = image.state.clone();
         let (last_log_id, last_membership) = (image.last_applied, image.membership.clone());
         drop(image);
-        let data = encode(&state);
+        let data = encode_snapshot(&state);
         drop(state);
         let index = last_log_id.map_or(0, |id| id.index);
         let meta = SnapshotMeta {
@@ -276,7 +276,7 @@ fn read_header(record: &[u8]) -> Result<SnapshotHeader, DiskError> {
 }
 
 fn decode_state(data: &[u8]) -> Result<State, DiskError> {
-    let mut state: State = decode(data)
+    let mut state: State = decode_snapshot(data)
         .map_err(|error| DiskError::Damaged(format!("cannot decode the Raft snapshot: {error}")))?;
     state.reindex();
     Ok(state)

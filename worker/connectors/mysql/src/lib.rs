@@ -28,6 +28,7 @@ use common::schema::{
     Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema, WriteCounters,
 };
 use common::spec::job::{Endpoint, JobSpec};
+use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::native_value_conversion::ArchiveSupport;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::shared::connection::secrets::Secrets;
@@ -323,8 +324,17 @@ impl TargetConnector for MysqlConnector {
         change_applier::drop_staging_databases(&mut session, staging).await
     }
 
-    async fn applier(&self, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
-        change_applier::open_applier(&self.host, work)
+    async fn applier(&self, mut work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
+        let tables = ApplierTables::Owned(std::mem::take(&mut work.tables));
+        self.applier_for(work, tables).await
+    }
+
+    async fn applier_for(
+        &self,
+        work: ApplierRequest,
+        tables: ApplierTables,
+    ) -> Result<Box<dyn TargetApplier>> {
+        change_applier::open_applier(&self.host, work, tables)
     }
 
     async fn ledger_rows(&self, job: &JobUid) -> Result<Option<u64>> {

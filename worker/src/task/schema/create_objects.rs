@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use common::base::error_code::ErrorClass;
 use common::cdc::FollowMode;
 use common::cutover::schema_changes;
+use common::plan::TablePlan;
 use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::SchemaObject;
 use connector_base::Result;
@@ -33,7 +34,11 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         let query = source.accounts(plan, &ctx.job.spec);
         objects.extend(ctx.meter.timed(WaitOn::Source, query).await?);
     }
-    let creating = ctx.run_ddl_with(TaskKind::Objects, plan.tables.clone(), objects);
+    let creating = ctx.run_ddl_with(
+        TaskKind::Objects,
+        plan.tables.iter().map(TablePlan::definitions).collect(),
+        objects,
+    );
     let done = creating.await?;
     if plan.former.is_none() {
         return Ok(done);
@@ -80,6 +85,10 @@ pub async fn drop_active_objects(ctx: &TaskContext) -> Result<TaskResult> {
         ..object.clone()
     };
     let removals = schema_changes::writing_objects(plan).map(removal).collect();
-    ctx.run_ddl_with(TaskKind::Objects, plan.tables.clone(), removals)
-        .await
+    ctx.run_ddl_with(
+        TaskKind::Objects,
+        plan.tables.iter().map(TablePlan::definitions).collect(),
+        removals,
+    )
+    .await
 }

@@ -2,7 +2,9 @@
 
 use common::base::error_code::{Code, ErrorClass};
 use common::base::remedy::{Action, Remedy};
+use common::plan::TablePlan;
 use common::protocol::task::{TaskKind, TaskResult};
+use common::schema::CellForm;
 use connector_base::{Error, Result};
 
 use crate::preflight::{self, overwrite_after_cutover};
@@ -13,7 +15,22 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     if ctx.job.spec.is_destructive() {
         Box::pin(check_before_destroying(ctx)).await?;
     }
-    let result = ctx.run_ddl(TaskKind::Create).await;
+    let plan = ctx.plan()?;
+    let for_creation = |table: &TablePlan| {
+        let mut table = table.definitions();
+        // Native DDL does not depend on the source's columns, which take half of the memory.
+        if table.form == CellForm::Native
+            && ctx.job.spec.makes_tables()
+            && plan.target.archive.is_none()
+        {
+            table.source.columns = Vec::new();
+        }
+        table
+    };
+    let tables = plan.tables.iter().map(for_creation).collect();
+    let result = ctx
+        .run_ddl_with(TaskKind::Create, tables, plan.objects.clone())
+        .await;
     result.map_err(|error| add_remedies(ctx, error))
 }
 

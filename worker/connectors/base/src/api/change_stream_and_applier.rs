@@ -181,16 +181,6 @@ pub struct ApplierRequest {
 }
 
 impl ApplierRequest {
-    /// Returns a copy for fencing, which needs no table plans.
-    pub fn without_tables(&self) -> ApplierRequest {
-        ApplierRequest {
-            job: self.job.clone(),
-            tables: Vec::new(),
-            current: self.current.clone(),
-            ..*self
-        }
-    }
-
     /// Returns the fencing token, which increases with the task number and then with the epoch.
     /// Each of the two parts saturates at 65,535; see [`ApplierRequest::fence_rows`].
     pub fn fence(&self) -> Epoch {

@@ -13,6 +13,7 @@ use common::row::batch::RowBatch;
 use common::schema::{SchemaObject, TableRef, TableSchema};
 use common::spec::job::JobSpec;
 
+use super::applier_tables::ApplierTables;
 use super::change_stream_and_applier::{ApplierRequest, TargetApplier};
 use super::error::{Error, Result};
 use super::large_objects::LargeObjectChunk;
@@ -107,6 +108,17 @@ pub trait TargetConnector: Send + Sync {
     async fn discard(&self, staging: &str) -> Result<()>;
 
     async fn applier(&self, work: ApplierRequest) -> Result<Box<dyn TargetApplier>>;
+
+    /// Opens an applier for `tables` instead of the tables of the request. A connector overrides this
+    /// to avoid copying a large plan.
+    async fn applier_for(
+        &self,
+        work: ApplierRequest,
+        tables: ApplierTables,
+    ) -> Result<Box<dyn TargetApplier>> {
+        let tables = tables.into_vec();
+        self.applier(ApplierRequest { tables, ..work }).await
+    }
 
     /// Returns the number of the job's partitions in the server's ledger. Returns `None` for a file
     /// or an archive, or if the ledger table is missing, which every write reports.

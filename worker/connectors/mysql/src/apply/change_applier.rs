@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use common::base::id::TableNo;
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
+use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::foreign_key_row_search::{RowSearch, find_table_plan};
 use connector_base::shared::recovery::StatementResult;
 use connector_base::shared::recovery::change_pipeline::statement::{
@@ -26,18 +27,23 @@ use crate::connection::session::{MysqlHost, MysqlSession};
 use crate::ddl::leased_session::MysqlDdlSession;
 use crate::load::partition_writer;
 
-pub fn open_applier(host: &MysqlHost, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
-    let lease = work.without_tables();
+pub fn open_applier(
+    host: &MysqlHost,
+    work: ApplierRequest,
+    tables: ApplierTables,
+) -> Result<Box<dyn TargetApplier>> {
     let sets = MysqlApplyEngine {
         host: host.clone(),
-        work,
+        work: work.clone(),
+        tables,
     };
-    Ok(Box::new(FencedApplier::new(sets, lease)))
+    Ok(Box::new(FencedApplier::new(sets, work)))
 }
 
 struct MysqlApplyEngine {
     host: MysqlHost,
     work: ApplierRequest,
+    tables: ApplierTables,
 }
 
 #[async_trait]
@@ -88,8 +94,7 @@ impl ApplyBackend for MysqlApplyEngine {
             let _ = session.run(setting).await;
         }
         galera::enable_streaming_replication(session).await?;
-        crate::preflight::target_triggers::reject_triggers(session, &self.host, &self.work.tables)
-            .await
+        crate::preflight::target_triggers::reject_triggers(session, &self.host, &self.tables).await
     }
 
     async fn open_tables(
@@ -99,20 +104,15 @@ impl ApplyBackend for MysqlApplyEngine {
     ) -> Result<Vec<MysqlTableApplier>> {
         let (database, mariadb) = (&self.host.database, session.info.mariadb);
         let open = |no: &TableNo| {
-            let plan = find_table_plan(&self.work.tables, *no)?;
+            let plan = find_table_plan(&self.tables, *no)?;
             Ok(MysqlTableApplier::new(database, plan, mariadb))
         };
         tables.iter().map(open).collect()
     }
 
     async fn search(&self, session: &mut MysqlSession, search: &RowSearch) -> Result<RowBatch> {
-        foreign_key_row_lookup::search_target(
-            session,
-            &self.host.database,
-            &self.work.tables,
-            search,
-        )
-        .await
+        foreign_key_row_lookup::search_target(session, &self.host.database, &self.tables, search)
+            .await
     }
 
     async fn alter(
@@ -126,10 +126,7 @@ impl ApplyBackend for MysqlApplyEngine {
         alter_table::alter_table(&mut ddl, &self.host.database, before, table).await?;
         let name = before.unwrap_or(table).target.full_name();
         let known = |plan: &TablePlan| plan.target.full_name() == name;
-        match self.work.tables.iter().position(known) {
-            Some(index) => self.work.tables[index] = table.clone(),
-            None => self.work.tables.push(table.clone()),
-        }
+        self.tables.replace(known, table);
         Ok(ddl.session)
     }
 
@@ -139,8 +136,7 @@ impl ApplyBackend for MysqlApplyEngine {
         tables: &[TableSwap],
     ) -> Result<MysqlSession> {
         let mut at = MysqlDdlSession::from_load_session(session, self.work.current.clone()).await?;
-        reload_table_swap::swap_tables(&mut at, &self.host.database, tables, &self.work.tables)
-            .await?;
+        reload_table_swap::swap_tables(&mut at, &self.host.database, tables, &self.tables).await?;
         Ok(at.session)
     }
 }

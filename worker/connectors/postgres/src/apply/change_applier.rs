@@ -12,6 +12,7 @@ use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
+use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::foreign_key_row_search::{RowSearch, find_table_plan};
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
 use connector_base::shared::recovery::StatementResult;
@@ -32,18 +33,23 @@ use crate::ddl::DdlSession;
 use crate::error::PgError;
 use crate::load::partition_writer;
 
-pub fn open_applier(host: &PgEndpoint, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
-    let lease = work.without_tables();
+pub fn open_applier(
+    host: &PgEndpoint,
+    work: ApplierRequest,
+    tables: ApplierTables,
+) -> Result<Box<dyn TargetApplier>> {
     let sets = PostgresApplier {
         host: host.clone(),
-        work,
+        work: work.clone(),
+        tables,
     };
-    Ok(Box::new(FencedApplier::new(sets, lease)))
+    Ok(Box::new(FencedApplier::new(sets, work)))
 }
 
 struct PostgresApplier {
     host: PgEndpoint,
     work: ApplierRequest,
+    tables: ApplierTables,
 }
 
 #[async_trait]
@@ -68,9 +74,9 @@ impl PipelineSession for PgSession {
 async fn ensure_no_triggers(
     session: &mut PgSession,
     host: &PgEndpoint,
-    work: &ApplierRequest,
+    tables: &[TablePlan],
 ) -> Result<()> {
-    let names = work.tables.iter().map(|plan| {
+    let names = tables.iter().map(|plan| {
         let table = &plan.target;
         let schema = host.schema_of(table.schema.as_deref());
         quote_literal(&crate::connection::quote::qualified(schema, &table.name))
@@ -118,7 +124,7 @@ impl ApplyBackend for PostgresApplier {
         match quiet {
             Ok(_) => Ok(()),
             Err(failed) if failed.error.failure.code == Code::Privileges => {
-                ensure_no_triggers(session, &self.host, &self.work).await
+                ensure_no_triggers(session, &self.host, &self.tables).await
             }
             Err(failed) => Err(failed.into()),
         }
@@ -131,13 +137,13 @@ impl ApplyBackend for PostgresApplier {
     ) -> Result<Vec<TableApplier>> {
         let mut plans = Vec::with_capacity(tables.len());
         for no in tables {
-            plans.push(find_table_plan(&self.work.tables, *no)?);
+            plans.push(find_table_plan(&self.tables, *no)?);
         }
         TableApplier::open_all(session, &self.host, &plans).await
     }
 
     async fn search(&self, session: &mut PgSession, search: &RowSearch) -> Result<RowBatch> {
-        foreign_key_row_lookup::search_rows(session, &self.host, &self.work.tables, search).await
+        foreign_key_row_lookup::search_rows(session, &self.host, &self.tables, search).await
     }
 
     fn fence_increment(session: &PgSession, changed: &[&TableApplier]) -> String {
@@ -153,17 +159,14 @@ impl ApplyBackend for PostgresApplier {
     ) -> Result<PgSession> {
         let name = before.unwrap_or(table).target.full_name();
         let known = |plan: &TablePlan| plan.target.full_name() == name;
-        match self.work.tables.iter().position(known) {
-            Some(index) => self.work.tables[index] = table.clone(),
-            None => self.work.tables.push(table.clone()),
-        }
+        self.tables.replace(known, table);
         let mut ddl = DdlSession {
             session,
             lease: self.work.current.clone(),
             schema: self.host.schema.clone(),
             same_engine: has_postgres_ddl(table),
         };
-        alter_table::alter_table(&mut ddl, before, table, &self.work.tables).await?;
+        alter_table::alter_table(&mut ddl, before, table, &self.tables).await?;
         Ok(ddl.session)
     }
 
@@ -176,7 +179,7 @@ impl ApplyBackend for PostgresApplier {
                 .iter()
                 .any(|exchange| has_postgres_ddl(&exchange.table)),
         };
-        reload_table_swap::swap_tables(&mut at, tables, &self.work.tables).await?;
+        reload_table_swap::swap_tables(&mut at, tables, &self.tables).await?;
         Ok(at.session)
     }
 

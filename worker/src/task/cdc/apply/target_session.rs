@@ -11,6 +11,7 @@ use common::cdc::{Checkpoint, FollowMode, StartPosition};
 use common::plan::{Plan, TablePlan};
 use common::protocol::lease::WorkUnit;
 use common::spec::job::JobSpec;
+use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::change_stream_and_applier::{
     BatchResult, MissingRows, StoredCheckpoints, WRITE_BASELINE_LANE, parse_checkpoint,
 };
@@ -66,7 +67,7 @@ impl<'a> ApplySession<'a> {
 
     /// Replaces the connection after an error. Fails if the task has lost the fence.
     pub async fn reconnect(&mut self, ctx: &TaskContext) -> Result<()> {
-        let (applier, _) = connect(ctx, self.plans()).await?;
+        let (applier, _) = connect(ctx, ApplierTables::Shared(Arc::clone(&self.plan))).await?;
         self.applier = Arc::new(Mutex::new(applier));
         Ok(())
     }
@@ -112,7 +113,7 @@ impl<'a> ApplySession<'a> {
 /// Takes the CDC fence and returns the target's checkpoint, or `None` if nothing was applied yet.
 pub async fn take_fence(ctx: &TaskContext) -> Result<Option<Checkpoint>> {
     // Pass no tables: nothing is written, and inspecting many would prolong cutover downtime.
-    let (_, stored) = connect(ctx, &[]).await?;
+    let (_, stored) = connect(ctx, ApplierTables::Owned(Vec::new())).await?;
     stored
         .lanes
         .get(&0)
@@ -120,7 +121,7 @@ pub async fn take_fence(ctx: &TaskContext) -> Result<Option<Checkpoint>> {
         .transpose()
 }
 
-fn apply_work(ctx: &TaskContext, plans: &[TablePlan]) -> Result<ApplierRequest> {
+fn apply_work(ctx: &TaskContext) -> Result<ApplierRequest> {
     let WorkUnit::Task(task) = ctx.lease.unit else {
         let message = "CDC requires a task lease";
         return Err(Error::permanent(Code::Internal, message));
@@ -130,17 +131,17 @@ fn apply_work(ctx: &TaskContext, plans: &[TablePlan]) -> Result<ApplierRequest> 
         task,
         epoch: ctx.lease.epoch,
         lane: 0,
-        tables: plans.iter().map(TablePlan::definitions).collect(),
+        tables: Vec::new(),
         current: ctx.shared.lease_validity.check_for(ctx.signal.clone()),
     })
 }
 
 async fn connect(
     ctx: &TaskContext,
-    plans: &[TablePlan],
+    tables: ApplierTables,
 ) -> Result<(Box<dyn TargetApplier>, StoredCheckpoints)> {
-    let work = apply_work(ctx, plans)?;
-    let mut applier = ctx.target()?.writable()?.applier(work).await?;
+    let work = apply_work(ctx)?;
+    let mut applier = ctx.target()?.writable()?.applier_for(work, tables).await?;
     let stored = applier.begin().await?;
     Ok((applier, stored))
 }
@@ -158,7 +159,7 @@ pub async fn connect_at_checkpoint(
 )> {
     let missing = || Error::transient(Code::Internal, "the job has no plan yet");
     let mut plan = ctx.job.plan.clone().ok_or_else(missing)?;
-    let (mut applier, mut stored) = connect(ctx, &plan.tables).await?;
+    let (mut applier, mut stored) = connect(ctx, ApplierTables::Shared(Arc::clone(&plan))).await?;
     let checkpoint = match stored.lanes.get(&0) {
         Some(text) => parse_checkpoint(text)?,
         None => Checkpoint {
@@ -169,7 +170,7 @@ pub async fn connect_at_checkpoint(
     if !checkpoint.altered.is_empty() {
         drop(applier);
         plan = ctx.altered_plan(&checkpoint.altered).await?;
-        (applier, stored) = connect(ctx, &plan.tables).await?;
+        (applier, stored) = connect(ctx, ApplierTables::Shared(Arc::clone(&plan))).await?;
     }
     Ok((applier, stored, checkpoint, plan))
 }
@@ -198,7 +199,7 @@ pub async fn start_write_detection(
         };
         let work = WriteBaselineRequest {
             job: ctx.job.uid.clone(),
-            unit: apply_work(ctx, &[])?.unit(),
+            unit: apply_work(ctx)?.unit(),
             tables: plans.iter().map(|plan| plan.target.clone()).collect(),
         };
         blocker.watch(&work, stored).await
