@@ -297,6 +297,11 @@ impl PgSession {
         if !self.in_transaction {
             own_statement_counts::record_statement(&self.name);
         }
+        if sql.starts_with("BEGIN") {
+            // A DDL script chains several transactions.
+            let chained = sql.matches("\nCOMMIT; BEGIN");
+            chained.for_each(|_| own_statement_counts::record_statement(&self.name));
+        }
         if sets_savepoint(sql) {
             own_statement_counts::record_savepoint(&self.name);
         }
