@@ -382,7 +382,8 @@ fn leaves_transaction_open(sql: &str, was_open: bool) -> bool {
 
 fn sets_savepoint(sql: &str) -> bool {
     let sql = sql.strip_prefix("BEGIN; ").unwrap_or(sql);
-    sql.starts_with("SAVEPOINT")
+    // The CDC applier releases a savepoint only to set the next one.
+    sql.starts_with("SAVEPOINT") || sql.starts_with("RELEASE SAVEPOINT")
 }
 
 /// Marks a string as safe SQL for the driver. This is the only place that does so; callers must
