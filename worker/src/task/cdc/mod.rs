@@ -492,7 +492,8 @@ impl<'a> CdcTask<'a> {
             } else {
                 let committed_at = buffer.pending().committed_at;
                 let behind = buffer.has_work() && self.progress.is_behind(committed_at);
-                next_ready_event(reading, gathering, behind).await
+                let deadline = behind.then(|| gathering + buffer.linger());
+                next_ready_event(reading, deadline).await
             };
         }
         Ok(end)
@@ -637,19 +638,16 @@ async fn next_event_during_commit(
     }
 }
 
-/// Returns the next event after a transaction, if one is ready. A lagging task waits briefly for
-/// more events, because a large batch costs the target little more than a small one.
+/// Returns the next event after a transaction, if one is ready. A lagging task waits until
+/// `deadline`, because a large batch costs the target little more than a small one.
 async fn next_ready_event(
     reading: &mut BackgroundReader,
-    gathering: Instant,
-    behind: bool,
+    deadline: Option<Instant>,
 ) -> Option<ChangeEvent> {
     if let Some(event) = reading.try_recv() {
         return Some(event);
     }
-    let linger = Duration::from_millis(limits::FOLLOW_LINGER_MS);
-    match linger.checked_sub(gathering.elapsed()) {
-        Some(left) if behind => timeout(left, reading.recv()).await.ok().flatten(),
-        _ => None,
-    }
+    let left = deadline?.checked_duration_since(Instant::now())?;
+    let gap = Duration::from_millis(limits::FOLLOW_LINGER_MS);
+    timeout(left.min(gap), reading.recv()).await.ok().flatten()
 }

@@ -102,9 +102,15 @@ pub async fn failed_batch_names_its_table_and_row(backend: &dyn TestBackend) {
 
 pub async fn keyless_deletes_remove_exactly_the_given_copies(backend: &dyn TestBackend) {
     let table = "CREATE TABLE t (a INT, b VARCHAR(9)); CREATE INDEX by_a ON t (a, b)";
-    let Some(case) = ConformanceFixture::with_tables(backend, "copies", table).await else {
+    let Some(mut case) = ConformanceFixture::with_tables(backend, "copies", table).await else {
         return;
     };
+    // Between SQLite databases, the plan would use the rowid as a key.
+    let plan = &mut case.plan.tables[0];
+    for schema in [&mut plan.source, &mut plan.target] {
+        schema.primary_key.clear();
+        schema.columns.retain(|column| column.name != "rowid");
+    }
     let (mut inserts, mut deletes) = (no_changes(0, 2, 2), no_changes(0, 2, 2));
     let mut expected = Vec::new();
     for no in 0..1_800 {

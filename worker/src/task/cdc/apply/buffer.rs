@@ -220,6 +220,12 @@ impl<'a> ApplyBuffer<'a> {
             || self.nets.len() >= BATCH_TABLES_MAX
     }
 
+    /// Returns how long a lagging task gathers this batch. Each table adds a millisecond, because
+    /// the target parses and plans its statements however few rows they have.
+    pub fn linger(&self) -> Duration {
+        Duration::from_millis(limits::FOLLOW_LINGER_MS + self.nets.len() as u64)
+    }
+
     /// Returns whether to commit now. An incremental backup waits until it can write a large file.
     pub fn should_commit(&self) -> bool {
         self.has_work() && (!self.keeps_transactions || self.is_full())
