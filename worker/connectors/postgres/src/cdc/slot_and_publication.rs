@@ -528,7 +528,7 @@ pub async fn check_publication(
             "does not publish all operations or has publish_via_partition_root enabled".to_owned(),
         );
     }
-    if cell(1) == "true" {
+    if cell(1) == "true" || tables.is_empty() {
         return Ok(());
     }
     let list: Vec<String> = tables.iter().map(|table| quote_literal(table)).collect();
