@@ -113,8 +113,8 @@ pub fn map_tables_onto_existing(
     }
     if context.from == context.to && !spec.schema_map.is_empty() {
         let renames = naming::schema_renames(spec);
-        let dialect = context.to.dialect();
-        { tables.iter_mut() }.for_each(|table| dialect.rename_schemas(table, &renames));
+        { tables.iter_mut() }
+            .for_each(|table| context.to.dialect().rename_schemas(table, &renames));
     }
     // Reverse and reload jobs inherit the original job's accepted losses, whose columns may have
     // been dropped or renamed.
