@@ -168,6 +168,23 @@ async fn rows_that_move_between_pages_arrive_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rows_of_a_widened_key_are_not_taken_for_moved_rows() {
+    let shop = Shop::create(TABLES);
+    let command = || shop.clone_command(&["-t", "keyed", "--verify", "none"]);
+    let (running, hold) = hold_before_partition(command(), 3).await;
+    shop.server.sql(
+        "shop",
+        "ALTER TABLE keyed DROP CONSTRAINT keyed_pkey, ADD PRIMARY KEY (id, version);
+         INSERT INTO keyed SELECT id, n, 1, body FROM keyed WHERE n > 5000;",
+    );
+    hold.release();
+    let stopped = running.finish(short_wait()).await;
+    assert!(stopped.stdout.contains("ST2015"), "{stopped}");
+    command().ok().await;
+    shop.assert_copied("keyed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rewritten_table_is_copied_again() {
     for (table, rewrite) in [
         ("keyed", "CLUSTER keyed USING keyed_pkey"),
