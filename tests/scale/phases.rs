@@ -4,6 +4,7 @@ use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{self, Sterna, TestDir, read_lossy, short_wait};
 use test_support::servers::mariadb::MariadbServer;
 use test_support::servers::postgres::PgServer;
+use test_support::test_env::{Kind, TestEnv};
 use test_support::traffic::TrafficProxy;
 
 const ANALYZED_TABLES: &str =
@@ -61,7 +62,7 @@ async fn postgres_ddl_for_small_tables_is_sent_together() {
 #[tokio::test(flavor = "multi_thread")]
 async fn mariadb_ddl_for_small_tables_is_sent_together() {
     let server = MariadbServer::start(&["--innodb-stats-auto-recalc=0"]).await;
-    let (dir, source) = (TestDir::new(), server.create("shop").await);
+    let source = server.create("shop").await;
     let proxy = TrafficProxy::start(server.port, None).await;
     let mut round_trips = Vec::new();
     for (database, tables) in [("few", 0..16), ("more", 16..31)] {
@@ -72,6 +73,7 @@ async fn mariadb_ddl_for_small_tables_is_sent_together() {
             .exec("shop", &["ALTER TABLE t7 AUTO_INCREMENT = 70"])
             .await;
         let target = proxy.url(&server.create(database).await);
+        let dir = TestDir::new();
         let options = ["--verify", "none", "--slots", "1"];
         clone(&dir, &source, &target).args(&options).ok().await;
         round_trips.push(proxy.take().round_trips);
@@ -190,4 +192,15 @@ async fn a_large_table_is_indexed_and_analyzed_while_another_waits_to_be_copied(
     server.sql("copy", "DELETE FROM large WHERE id = 1");
     let resumed = command().run().await;
     assert!(resumed.stderr.contains("ST6001"), "{}", resumed.stderr);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sqlite_tables_are_indexed_and_analyzed_in_batches() {
+    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("no server");
+    let source = lab.database(Kind::Sqlite, "shop").await;
+    let target = lab.database(Kind::Sqlite, "copy").await;
+    source.exec(&[&small_tables(0..20, "INTEGER")]).await;
+    lab.clone(&source, &target, &[]).ok().await;
+    let analyzed = target.query_bool("SELECT count(*) = 20 FROM sqlite_stat1");
+    assert_eq!(analyzed.await, Ok(true));
 }
