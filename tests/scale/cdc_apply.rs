@@ -115,20 +115,33 @@ async fn mariadb_replay_scans_a_table_without_primary_key_a_few_times() {
 
 #[tokio::test]
 async fn postgres_replay_scans_a_keyless_table_a_few_times_whichever_columns_are_null() {
-    let server = PgServer::start(&[]);
-    server.create("shop");
-    server.create("copy");
     let nullable = (0..6).map(|bit| format!(", nullif(id >> {bit} & 1, 0) AS c{bit}"));
     let create = format!(
         "CREATE TABLE t AS SELECT id, 0 AS v{} FROM generate_series(1, 2000) id; \
          ALTER TABLE t REPLICA IDENTITY FULL",
         nullable.collect::<String>()
     );
-    server.sql("shop", &create);
+    assert_few_postgres_scans(&create).await;
+}
+
+#[tokio::test]
+async fn postgres_replay_of_partial_updates_scans_a_table_with_only_a_unique_key_a_few_times() {
+    let create = "CREATE TABLE t (id int NOT NULL UNIQUE, v int, body text);
+        ALTER TABLE t ALTER body SET STORAGE EXTERNAL, REPLICA IDENTITY USING INDEX t_id_key;
+        INSERT INTO t SELECT id, 0, repeat(md5(id::text), 80) FROM generate_series(1, 250) id";
+    assert_few_postgres_scans(create).await;
+}
+
+/// Replays 200 updates of the table `t (id, v, …)` that `create` creates.
+async fn assert_few_postgres_scans(create: &str) {
+    let server = PgServer::start(&[]);
+    server.create("shop");
+    server.create("copy");
+    server.sql("shop", create);
     let change = async { drop(server.sql("shop", "UPDATE t SET v = 1 WHERE id <= 200")) };
     copy_with_change(&server.url("shop"), &server.url("copy"), change).await;
     let scans: u64 = until("the table's statistics", short_wait(), || async {
-        let sql = "SELECT seq_scan FROM pg_stat_user_tables WHERE relname = 't' AND n_tup_del > 0";
+        let sql = "SELECT seq_scan FROM pg_stat_user_tables WHERE relname = 't' AND n_tup_del + n_tup_upd > 0";
         server.sql("copy", sql).trim().parse().ok()
     })
     .await;

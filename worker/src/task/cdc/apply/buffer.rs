@@ -41,6 +41,9 @@ use crate::task::cdc::schema_change::ddl_events::SchemaChangeOutcome;
 /// and index that it writes, and the server has about 6,400 locks by default.
 const BATCH_TABLES_MAX: usize = 500;
 
+/// Maximum number of partial updates per batch for a table whose key has no index yet.
+const UNINDEXED_PATCHES_MAX: usize = 4;
+
 /// The work that a commit caused on the target, for throttling.
 #[derive(Clone, Copy)]
 pub struct CommitCost {
@@ -58,6 +61,8 @@ struct BatchSummary {
     reordered: BTreeSet<TableNo>,
     /// Patched rows that the copy may have missed. They are read from the source in that case.
     required: BTreeMap<TableNo, BTreeSet<RowKey>>,
+    /// Rows that the batch deletes so that they are read from the source instead of patched.
+    replaced: Vec<(TableNo, Vec<RowKey>)>,
 }
 
 /// Buffers source changes and applies them through one target session.
@@ -451,6 +456,18 @@ impl<'a> ApplyBuffer<'a> {
             .advance(self.checkpoints.pending.position.order);
     }
 
+    /// Returns whether many partial updates would each scan their table, whose unique key gets its
+    /// index only after the replay. Their rows can be copied from the replay's snapshot instead.
+    fn patches_would_scan(&self, changes: &NetChanges) -> bool {
+        let lacks_index =
+            |plan: &TablePlan| plan.rule.is_none() && plan.target.primary_key.is_empty();
+        changes.patches.len() > UNINDEXED_PATCHES_MAX
+            && !self.strict
+            && !changes.strict
+            && !self.checkpoints.is_for_archive()
+            && self.plan(changes.table).is_some_and(lacks_index)
+    }
+
     /// Removes and returns the net changes of all tables.
     fn take_batch(&mut self) -> (Vec<NetChanges>, BatchSummary) {
         let (mut batch, mut summary) = (Vec::new(), BatchSummary::default());
@@ -458,7 +475,14 @@ impl<'a> ApplyBuffer<'a> {
             if net.is_empty() {
                 continue;
             }
-            let changes = net.take();
+            let mut changes = net.take();
+            if self.patches_would_scan(&changes) {
+                let keys: Vec<RowKey> = changes.patches.drain(..).map(|patch| patch.key).collect();
+                for cell in keys.iter().flatten() {
+                    changes.deletes.push(cell);
+                }
+                summary.replaced.push((no, keys));
+            }
             summary.inserted_rows += changes.inserts.rows() as u64;
             summary.inserted_bytes += changes.inserts.bytes() as u64;
             if (!changes.patches.is_empty() || self.cascades.affects(no))
@@ -521,6 +545,7 @@ impl<'a> ApplyBuffer<'a> {
                 missing.push((no, keys));
             }
         }
+        missing.extend(summary.replaced);
         self.rereader.flush(&mut self.session, missing).await?;
         if self.cascades.has_pending() {
             let actions = self.cascades.take_pending();
@@ -538,6 +563,7 @@ impl<'a> ApplyBuffer<'a> {
         let size = (self.checkpoints.uncommitted_rows(), self.bytes as u64);
         let (mut batch, mut summary) = self.take_batch();
         if !summary.required.is_empty()
+            || !summary.replaced.is_empty()
             || self.rereader.has_scheduled()
             || self.cascades.has_pending()
         {
