@@ -105,28 +105,36 @@ async fn a_small_table_costs_few_round_trips() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_group_survives_a_crash_at_each_step_under_writes() {
-    for (from, to) in [
-        (Kind::Postgres, Kind::Mariadb),
-        (Kind::Mariadb, Kind::Postgres),
-        (Kind::Mysql9, Kind::Mysql9),
+async fn crash_at_each_step(from: Kind, to: Kind) {
+    let Some(copy) = GroupCopy::new(from, to).await else {
+        return;
+    };
+    for fault in [
+        "worker-mid-load=exit@9",
+        "worker-after-prepare=exit",
+        "worker-before-commit=exit",
     ] {
-        let Some(copy) = GroupCopy::new(from, to).await else {
-            continue;
-        };
-        for fault in [
-            "worker-mid-load=exit@9",
-            "worker-after-prepare=exit",
-            "worker-before-commit=exit",
-        ] {
-            copy.crash_at(fault, &[]).await;
-            copy.source
-                .exec(&["UPDATE t07 SET k = k + 1", "INSERT INTO t05_log VALUES (1)"])
-                .await;
-        }
-        copy.finish(&[]).await;
+        copy.crash_at(fault, &[]).await;
+        copy.source
+            .exec(&["UPDATE t07 SET k = k + 1", "INSERT INTO t05_log VALUES (1)"])
+            .await;
     }
+    copy.finish(&[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_survives_crashes_and_writes_into_mariadb() {
+    crash_at_each_step(Kind::Postgres, Kind::Mariadb).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_survives_crashes_and_writes_into_postgres() {
+    crash_at_each_step(Kind::Mariadb, Kind::Postgres).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_survives_crashes_and_writes_into_mysql9() {
+    crash_at_each_step(Kind::Mysql9, Kind::Mysql9).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,8 +16,8 @@ const GROUP_BYTES_MAX: u64 = 16 << 20;
 
 /// Returns groups of at least two tables each, small enough to occupy `writers` connections.
 ///
-/// A transaction keeps a lock on each of its tables, and PostgreSQL's lock table has 64 entries per
-/// connection by default. [`GROUP_TABLES_MAX`] stays well below that.
+/// [`GROUP_TABLES_MAX`] limits the locks of a transaction: by default, PostgreSQL's shared lock table
+/// has 64 entries per connection.
 pub(super) fn group_small_tables(
     plan: &Plan,
     partition_bytes: u64,
