@@ -207,14 +207,14 @@ fn workers_receive_the_whole_plan_or_only_their_tables() {
 }
 
 /// Starts a server and runs `script` in database `shop` once for each number `#` up to `count`.
-fn server_with(settings: &[&str], setup: &str, script: &str, count: u32) -> PgServer {
-    let server = PgServer::start(settings);
+fn server_with(script: &str, count: u32) -> PgServer {
+    let server = PgServer::start(&[]);
     server.create("shop");
     server.create("copy");
     let scripts: String = (1..=count)
         .map(|no| script.replace('#', &no.to_string()))
         .collect();
-    server.sql("shop", &format!("{setup}{scripts}"));
+    server.sql("shop", &scripts);
     server
 }
 
@@ -222,7 +222,7 @@ fn server_with(settings: &[&str], setup: &str, script: &str, count: u32) -> PgSe
 async fn large_catalog_survives_a_leader_change_during_its_upload() {
     let table = "CREATE TABLE t# (id int PRIMARY KEY, c# int UNIQUE); INSERT INTO t# VALUES (#, #);
         DO $$BEGIN EXECUTE format('COMMENT ON TABLE t# IS %L', repeat('x', 8000)); END$$;\n";
-    let server = server_with(&[], "", table, 140);
+    let server = server_with(table, 140);
     let mut cluster = Cluster::start(3, 0).await;
     let hold = FaultHold::new();
     cluster.start_worker("first", &[("STERNA_FAULT", &hold.at("worker-after-task"))]);
@@ -257,24 +257,19 @@ async fn large_catalog_survives_a_leader_change_during_its_upload() {
     );
 }
 
+/// Imitates a small lock table. The real one also grows into unused shared memory.
+const LOCK_LIMIT: &str = "
+    CREATE FUNCTION limit_locks() RETURNS event_trigger LANGUAGE plpgsql AS $$BEGIN
+      ASSERT (SELECT count(DISTINCT relation) FROM pg_locks WHERE pid = pg_backend_pid()) < 230, 'too many locks';
+    END$$;
+    CREATE EVENT TRIGGER limit_locks ON ddl_command_end EXECUTE FUNCTION limit_locks();";
+
 #[tokio::test]
-async fn job_has_more_tables_than_the_source_has_lock_slots() {
-    let settings = [
-        "max_locks_per_transaction=10",
-        "max_connections=30",
-        "max_prepared_transactions=0",
-        "autovacuum=off",
-    ];
-    let source = server_with(&settings, "", "CREATE TABLE t# (id int);\n", 1_500);
-    source.sql("shop", "INSERT INTO t1500 VALUES (7)");
-    let all = Vec::from_iter((1..=1_500).map(|no| format!("t{no}"))).join(", ");
-    let at_once = source.try_sql(
+async fn no_transaction_locks_all_tables_of_the_source() {
+    let source = server_with("CREATE TABLE t# (id int);\n", 250);
+    source.sql(
         "shop",
-        &format!("CREATE PUBLICATION p FOR TABLE {all}; DROP PUBLICATION p"),
-    );
-    assert!(
-        at_once.is_err(),
-        "the server has enough lock slots for all tables"
+        &format!("INSERT INTO t250 VALUES (7); {LOCK_LIMIT}"),
     );
     let dir = TestDir::new();
     let clone = sterna_command::clone(&dir, &source.url("shop"), &source.url("copy"));
@@ -291,7 +286,7 @@ async fn job_has_more_tables_than_the_source_has_lock_slots() {
         .await
         .json();
     assert_eq!(status["source_proof"], "Replayed");
-    assert_eq!(source.sql("copy", "TABLE t1500"), "7");
-    let leftovers = "SELECT count(*) FROM pg_class WHERE relreplident = 'f' UNION SELECT count(*) FROM pg_publication WHERE pubname <> 'p'";
+    assert_eq!(source.sql("copy", "TABLE t250"), "7");
+    let leftovers = "SELECT count(*) FROM pg_class WHERE relreplident = 'f' UNION SELECT count(*) FROM pg_publication";
     assert_eq!(source.sql("shop", leftovers), "0");
 }
