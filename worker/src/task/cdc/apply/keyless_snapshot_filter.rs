@@ -119,7 +119,11 @@ impl KeylessSnapshots {
                 "table {} gained a key or lost a column while its partitions were being copied",
                 plan.source.full_name()
             );
-            return Err(Error::permanent(Code::ReplayMismatch, what));
+            let mut error = Error::permanent(Code::ReplayMismatch, what);
+            error.failure = error
+                .failure
+                .fix("finish altering the table, then copy it again");
+            return Err(error);
         };
         let (mut ops, mut rows) = (Vec::new(), RowBatch::new(batch.rows.columns()));
         for (op, old, new, _) in iter_changes(&batch) {
