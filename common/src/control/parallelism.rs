@@ -50,6 +50,53 @@ fn free_snapshot_sessions(job: &Job) -> Option<u32> {
     (free < u32::MAX).then_some(free)
 }
 
+/// Returns each limit on a job's concurrent bulk work units. Of those units, `tasks` are not
+/// partitions, and `unaffected` do not use the source and the target, respectively.
+fn unit_limits(
+    state: &State,
+    view: &ClusterView,
+    (id, job): (JobId, &Job),
+    tasks: u32,
+    unaffected: [u32; 2],
+) -> Vec<(u32, ParallelismLimit)> {
+    let gate = view.throttles.gate(state, id);
+    let parallel = job.spec.parallel;
+    let configured = [
+        parallel.max_source_connections,
+        parallel.max_target_connections,
+    ];
+    let budget = connection_budget(view, id, job);
+    let writers = job
+        .plan
+        .as_ref()
+        .map_or(u32::MAX, |plan| plan.target.writers_max);
+    let mut limits = vec![
+        (
+            if gate.open == 0 { 0 } else { gate.streams },
+            ParallelismLimit::Throttle,
+        ),
+        (
+            writers.saturating_add(tasks),
+            ParallelismLimit::TargetWriters,
+        ),
+    ];
+    for (at, side) in MonitoredSide::ALL.into_iter().enumerate() {
+        let allowed = configured[at].unwrap_or(u32::MAX);
+        limits.insert(
+            0,
+            (
+                allowed.saturating_add(unaffected[at]),
+                ParallelismLimit::Configured,
+            ),
+        );
+        limits.push((
+            budget[at].saturating_add(unaffected[at]),
+            ParallelismLimit::ConnectionBudget(side),
+        ));
+    }
+    limits
+}
+
 impl Parallelism {
     pub fn of_job(state: &State, view: &ClusterView, id: JobId, job: &Job) -> Parallelism {
         let is_copying = job.phase == Phase::Copying && job.ending.is_none();
@@ -59,7 +106,6 @@ impl Parallelism {
             0
         };
         let (mut running, partitions) = (job.in_flight(), job.in_flight() + waiting);
-        // `unaffected` counts the units that do not use the source and the target, respectively.
         let (mut units, mut other_tasks, mut unaffected) = (partitions, 0, [0, 0]);
         let leased = job.leased_tasks().map(|(_, task)| (&task.kind, 1));
         let queued = job.waiting_tasks().map(|(_, task)| (&task.kind, 0));
@@ -74,41 +120,7 @@ impl Parallelism {
             units += 1;
             running += is_running;
         }
-        let gate = view.throttles.gate(state, id);
-        let parallel = job.spec.parallel;
-        let configured = [
-            parallel.max_source_connections,
-            parallel.max_target_connections,
-        ];
-        let budget = connection_budget(view, id, job);
-        let writers = job
-            .plan
-            .as_ref()
-            .map_or(u32::MAX, |plan| plan.target.writers_max);
-        let mut limits = vec![
-            (
-                if gate.open == 0 { 0 } else { gate.streams },
-                ParallelismLimit::Throttle,
-            ),
-            (
-                writers.saturating_add(units - partitions),
-                ParallelismLimit::TargetWriters,
-            ),
-        ];
-        for (at, side) in MonitoredSide::ALL.into_iter().enumerate() {
-            let allowed = configured[at].unwrap_or(u32::MAX);
-            limits.insert(
-                0,
-                (
-                    allowed.saturating_add(unaffected[at]),
-                    ParallelismLimit::Configured,
-                ),
-            );
-            limits.push((
-                budget[at].saturating_add(unaffected[at]),
-                ParallelismLimit::ConnectionBudget(side),
-            ));
-        }
+        let mut limits = unit_limits(state, view, (id, job), units - partitions, unaffected);
         // Free slots beside a fully used snapshot belong to workers that could not open it.
         if is_copying && free_snapshot_sessions(job) == Some(0) && running < state.slots() {
             limits.push((running, ParallelismLimit::SnapshotSessions));

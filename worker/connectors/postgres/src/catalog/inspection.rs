@@ -27,6 +27,10 @@ const RESERVED_FOR_OTHERS: u32 = 5;
 /// Reads the server's properties, tables and schema objects for planning. Implements
 /// `Connector::inspect`.
 pub async fn inspect(host: &PgEndpoint, role: Role, spec: &JobSpec) -> Result<Inspection> {
+    if role == Role::Target {
+        // Only a new session shows whether the database is read-only now.
+        host.pool.close_idle();
+    }
     let mut session = host.open(role, PgPurpose::Read).await?;
     session.set_search_path(&[&host.schema]).await?;
     if session.server.version_num < VERSION_MIN {
