@@ -239,7 +239,12 @@ async fn final_verification_under_writes_returns_no_table_in_one_statement() {
         let (_, actual) = line.split_once(" on t_")?.1.rsplit_once("rows=")?;
         actual.split([' ', '.']).next()?.parse::<u32>().ok()
     };
-    let most = log()[start..].lines().filter_map(rows_returned).max();
+    // A key sample has a bounded size, which exceeds that of these tables.
+    let most = log()[start..]
+        .lines()
+        .filter(|line| !line.contains("Sample Scan"))
+        .filter_map(rows_returned)
+        .max();
     assert!(most.is_some_and(|rows| rows < 1_500), "{most:?}");
 }
 
@@ -285,4 +290,26 @@ async fn a_small_table_is_counted_and_read_in_one_round_trip() {
         println!("{kind:?}: {added} round trips for {TABLES} tables");
         assert!(added < 2 * TABLES, "{kind:?}: {added}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_keyless_table_is_read_back_from_mariadb_in_slices() {
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
+    let source = lab.database(Kind::Mariadb, "slices").await;
+    let target = lab.database(Kind::Mariadb, "slices_copy").await;
+    source
+        .exec(&[
+            "CREATE TABLE t AS SELECT MD5(seq) AS v FROM seq_1_to_3000",
+            "ANALYZE TABLE t",
+        ])
+        .await;
+    let clone = lab
+        .clone(&source, &target, &["--no-replay", "--no-governor"])
+        .args(&SMALL_PARTS);
+    let finished = clone.env("STERNA_LOG", "debug").run().await;
+    finished.expect_ok();
+    assert_eq!(
+        finished.stderr.matches("reading back a hash slice").count(),
+        4
+    );
 }
