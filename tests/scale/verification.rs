@@ -291,25 +291,3 @@ async fn a_small_table_is_counted_and_read_in_one_round_trip() {
         assert!(added < 2 * TABLES, "{kind:?}: {added}");
     }
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_keyless_table_is_read_back_from_mariadb_in_slices() {
-    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
-    let source = lab.database(Kind::Mariadb, "slices").await;
-    let target = lab.database(Kind::Mariadb, "slices_copy").await;
-    source
-        .exec(&[
-            "CREATE TABLE t AS SELECT MD5(seq) AS v FROM seq_1_to_3000",
-            "ANALYZE TABLE t",
-        ])
-        .await;
-    let clone = lab
-        .clone(&source, &target, &["--no-replay", "--no-governor"])
-        .args(&SMALL_PARTS);
-    let finished = clone.env("STERNA_LOG", "debug").run().await;
-    finished.expect_ok();
-    assert_eq!(
-        finished.stderr.matches("reading back a hash slice").count(),
-        4
-    );
-}

@@ -33,9 +33,7 @@ async fn check_verified_in_ranges(kind: Kind) {
         let restored = restore.args(&["-t", table, "-vv"]).ok().await;
         let is_verify = |line: &&str| line.contains("work unit started") && line.contains("verify");
         let tasks = restored.stderr.lines().filter(is_verify).count();
-        // InnoDB does not expose the row order of a table without a key.
-        let is_unsplit = kind.is_mysql() && table == "heap";
-        assert_eq!(tasks < 4, is_unsplit, "{tasks} for {table}: {restored}");
+        assert!(tasks >= 4, "{tasks} for {table}: {restored}");
     }
 
     let (target, hold) = (lab.database(kind, "changed").await, FaultHold::new());

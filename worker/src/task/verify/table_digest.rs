@@ -10,8 +10,6 @@ use common::protocol::task::{self, TargetRangeScan, TaskResult};
 use common::row::digest::Digest;
 use common::schema::{KeyBound, KeyRange, KeySample, TableSchema};
 use common::throttle::MonitoredSide;
-use common::verify::planner::part_count;
-use common::verify::split::{CONDITION_KEY, ComparisonSplitter, slice_conditions};
 use connector_base::{Error, MemoryReservation, ReadRequest, Result};
 
 use super::range_hashing::target_read_request;
@@ -82,22 +80,11 @@ pub async fn run(
             }
             ReadRequest::target(&table)
         }
-        DigestScope::TargetRanges(TargetRangeScan::Range { columns, range }, _) => {
-            let (side, ranges) = (MonitoredSide::Target, vec![range]);
-            let (key, ranges) =
-                match slice_conditions(&ctx.job.spec, &table, side, &columns, &ranges) {
-                    Some(conditions) => {
-                        tracing::debug!(table = %table.target.name, "reading back a hash slice");
-                        (vec![CONDITION_KEY.to_owned()], conditions)
-                    }
-                    None => (columns, ranges),
-                };
-            ReadRequest {
-                key,
-                ranges,
-                ..ReadRequest::target(&table)
-            }
-        }
+        DigestScope::TargetRanges(TargetRangeScan::Range { columns, range }, _) => ReadRequest {
+            key: columns,
+            ranges: vec![range],
+            ..ReadRequest::target(&table)
+        },
     };
     let digest = compute_digest(ctx, &table, at_source, request).await;
     let digest = digest.map_err(|error| if at_source { error } else { error.of_target() })?;
@@ -120,19 +107,6 @@ async fn sample_target_bounds(
         .meter
         .timed(WaitOn::Target, target.sample_target(schema, parts))
         .await?;
-    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
-    if found.bounds.is_empty() && part_count(plan, spec, table) > 1 {
-        // Only the target is read, so the servers' hashes need not agree.
-        let (source, target) = Default::default();
-        let splitter = ComparisonSplitter {
-            plan,
-            spec,
-            table,
-            source,
-            target,
-        };
-        return Ok(splitter.hash_slices(parts).unwrap_or(found));
-    }
     limit_bounds(&mut found);
     Ok(found)
 }
