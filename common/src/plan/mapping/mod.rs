@@ -116,8 +116,7 @@ pub fn map_tables_onto_existing(
         { tables.iter_mut() }
             .for_each(|table| context.to.dialect().rename_schemas(table, &renames));
     }
-    // Reverse and reload jobs inherit the original job's accepted losses, whose columns may have
-    // been dropped or renamed.
+    // Reverse and reload jobs inherit accepted losses, whose columns may be dropped or renamed.
     if spec.reverse.is_none() && spec.reload.is_none() {
         mapping.spec.extend(matcher.unused());
     }
