@@ -114,15 +114,30 @@ impl MysqlTableApplier {
         }
         let condition = self.matcher.match_key(&patch_key(patch));
         let (name, sets) = (&self.name, sets.join(", "));
-        // An invalid ENUM value can be stored only in non-strict mode, with a warning.
-        let warnings = self.loader.invalid_enums_in_cells(&patch.cells);
-        let set_mode = |mode| (warnings > 0).then(|| format!("SET SESSION sql_mode = '{mode}'"));
-        Ok(OperationSql {
-            before: set_mode(SQL_MODE_LAX),
-            statement: format!("UPDATE {name} SET {sets} WHERE {condition}"),
-            after: set_mode(SQL_MODE),
-            warnings,
-        })
+        let statement = format!("UPDATE {name} SET {sets} WHERE {condition}");
+        let invalid_enums = self.loader.invalid_enums_in_cells(&patch.cells);
+        Ok(self.with_store_settings(statement, invalid_enums))
+    }
+
+    /// Adds the session settings that an insert or update needs. An invalid ENUM value can be stored
+    /// only in non-strict mode, with a warning, and generated columns raise harmless rounding notes.
+    fn with_store_settings(&self, statement: String, invalid_enums: u64) -> OperationSql {
+        let mode = if invalid_enums > 0 {
+            SQL_MODE_LAX
+        } else {
+            SQL_MODE
+        };
+        let has_generated = self.loader.has_generated_columns;
+        let is_needed = has_generated || invalid_enums > 0;
+        let set = |mode: &str, notes: u8| {
+            is_needed.then(|| format!("SET SESSION sql_mode = '{mode}', sql_notes = {notes}"))
+        };
+        OperationSql {
+            before: set(mode, u8::from(!has_generated)),
+            statement,
+            after: set(SQL_MODE, 1),
+            warnings: invalid_enums,
+        }
     }
 }
 
@@ -151,7 +166,9 @@ impl TableWriter for MysqlTableApplier {
                 self.delete_sql(keys).into()
             }
             Operation::Rows(RowOperation::Delete, rows) => self.delete_keyless_sql(rows),
-            Operation::Rows(RowOperation::Insert, rows) => self.loader.insert_text(rows).into(),
+            Operation::Rows(RowOperation::Insert, rows) => {
+                self.with_store_settings(self.loader.insert_text(rows), 0)
+            }
             Operation::Rows(RowOperation::CheckUnique, _) => {
                 let what = "MySQL has no deferrable constraints to check";
                 return Err(Error::permanent(Code::Internal, what));
@@ -165,11 +182,13 @@ impl TableWriter for MysqlTableApplier {
     }
 
     async fn load(&self, session: &mut MysqlSession, rows: RowBatch) -> Result<()> {
+        self.loader.configure_session(session).await?;
         if rows.bytes() <= SMALL_BATCH_BYTES {
-            self.loader.load_small_batch(session, rows).await
+            self.loader.load_small_batch(session, rows).await?;
         } else {
-            self.loader.load_batch(session, rows).await
+            self.loader.load_batch(session, rows).await?;
         }
+        self.loader.restore_session(session).await
     }
 
     fn describe_row(&self, key: &[Option<&[u8]>]) -> String {

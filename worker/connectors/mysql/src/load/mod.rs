@@ -72,7 +72,7 @@ pub struct MysqlTableLoader {
     fields: Vec<LoadColumn>,
     /// Whether rows are native and the table has generated columns. Rounding notes are then
     /// harmless: they come from generated values, which equal those on the source.
-    has_generated_columns: bool,
+    pub(crate) has_generated_columns: bool,
 }
 
 fn load_column(column: &Column, table: &TableSchema, form: CellForm) -> LoadColumn {
@@ -158,10 +158,18 @@ impl MysqlTableLoader {
         }
     }
 
-    /// Suppresses rounding notes from generated columns. Call once per load session.
+    /// Suppresses rounding notes from generated columns until [`Self::restore_session`].
     pub async fn configure_session(&self, session: &mut MysqlSession) -> Result<()> {
         if self.has_generated_columns {
             session.run("SET SESSION sql_notes = 0").await?;
+        }
+        Ok(())
+    }
+
+    /// Enables rounding notes again, because in other tables they mean that a value was changed.
+    pub async fn restore_session(&self, session: &mut MysqlSession) -> Result<()> {
+        if self.has_generated_columns {
+            session.run("SET SESSION sql_notes = 1").await?;
         }
         Ok(())
     }

@@ -133,10 +133,7 @@ impl LoadBackend for XaPartitionLoader {
 
     async fn next_table(&mut self, session: &mut MysqlSession) -> Result<()> {
         self.check(session).await?;
-        if self.loaders[self.current].has_generated_columns {
-            // In other tables, a rounding note means that a value was changed.
-            session.run("SET SESSION sql_notes = 1").await?;
-        }
+        self.loaders[self.current].restore_session(session).await?;
         self.current += 1;
         self.loaders[self.current].configure_session(session).await
     }

@@ -2,7 +2,9 @@
 
 mod key_types;
 
+use common::base::error_code::Code;
 use common::base::id::{JobUid, TaskNo};
+use common::cdc::net_changes::RowPatch;
 use common::plan::TablePlan;
 use common::protocol::lease::Epoch;
 use common::protocol::task::TaskKind;
@@ -183,6 +185,38 @@ async fn keyless_duplicates_are_deleted_individually() {
         let case = MysqlApplyFixture::new(port, "ap_copies", &[ddl], &["n"]).await;
         let mut applier = case.start_applier(1, 0).await;
         check_duplicate_deletes(&case.target, &case.plans[0], applier.as_mut()).await;
+    }
+}
+
+#[tokio::test]
+async fn rounding_is_accepted_only_in_tables_with_generated_columns() {
+    for port in shared_ports() {
+        let ddl = [
+            "CREATE TABLE g (id INT PRIMARY KEY, a INT, third DECIMAL(9,1) AS (a / 3) STORED)",
+            "CREATE TABLE d (id INT PRIMARY KEY, a DECIMAL(9,1))",
+        ];
+        let case = MysqlApplyFixture::new(port, "ap_rounding", &ddl, &["g", "d"]).await;
+        let mut applier = case.start_applier(1, 0).await;
+        let (mut few, mut many) = (no_changes(0, 2, 1), no_changes(0, 2, 1));
+        push_row(&mut few.inserts, &[text(0), text(1)]);
+        // This many rows take the bulk load path.
+        for id in 1..=10_000 {
+            push_row(&mut many.inserts, &[text(id), text(1)]);
+        }
+        many.patches.push(RowPatch {
+            key: vec![b"0".to_vec()],
+            cells: vec![(1, text(2))],
+            came: false,
+        });
+        applier.apply(few).await.expect("inserted");
+        applier.apply(many).await.expect("loaded and patched");
+        applier.commit(&[]).await.expect("committed");
+        assert_eq!(case.query("SELECT SUM(third) FROM g").await, "3000.7");
+
+        let mut rounded = no_changes(1, 2, 1);
+        push_row(&mut rounded.inserts, &[text(1), text("0.33")]);
+        let error = applier.apply(rounded).await.expect_err("rejected");
+        assert_eq!(error.failure.code, Code::ValueChanged);
     }
 }
 
