@@ -255,6 +255,7 @@ impl TextProtocolClient {
     /// Ends any transaction in the background and returns the connection to the pool. The last
     /// result must have been read to its end.
     pub fn return_to_pool(mut self) {
+        self.set_read_deadline(limits::TRANSFER_DEADLINE_MS);
         self.wire.reservation = MemoryReservation::default();
         let ticket = self.ticket.take();
         let mut idle = IdleClient(Some(self));

@@ -322,6 +322,7 @@ impl PgBulkConnection {
 
     /// Returns the connection to the pool. Every statement must have been read to its end.
     pub fn return_to_pool(mut self) {
+        self.deferred.clear();
         self.set_read_deadline(limits::TRANSFER_DEADLINE_MS);
         self.wire.reservation = MemoryReservation::default();
         if let Some(ticket) = self.ticket.take() {
