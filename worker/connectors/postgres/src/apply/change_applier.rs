@@ -59,9 +59,12 @@ impl PipelineSession for PgSession {
         sql: &str,
         deadline_ms: u64,
     ) -> StatementResult<Vec<StatementCounts>> {
-        let rows = self.run_all(sql, deadline_ms).await?;
-        let counts = |rows| StatementCounts { rows, warnings: 0 };
-        Ok(rows.into_iter().map(counts).collect())
+        let outputs = self.run_statements(&[sql.to_owned()], deadline_ms).await?;
+        let counts = outputs.iter().map(|output| StatementCounts {
+            rows: output.affected,
+            warnings: 0,
+        });
+        Ok(counts.collect())
     }
 
     fn is_duplicate_key(error: &Error) -> bool {

@@ -62,8 +62,7 @@ impl SnapshotRowFetcher for SnapshotTransaction {
             reader::read_matching_rows(&mut self.session, &self.host, &read, conditions).await?;
         self.ensure_not_rewritten(&request.table).await?;
         let end = "ROLLBACK TO SAVEPOINT sterna_rows; RELEASE SAVEPOINT sterna_rows";
-        let within = common::base::limits::STATEMENT_DEADLINE_MS;
-        self.session.run_all(end, within).await?;
+        self.session.run(end).await?;
         Ok(rows)
     }
 }

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::id::TableNo;
-use common::base::limits;
 use common::cutover::SequenceValue;
 use common::sql::lexer::Syntax;
 use connector_base::{Result, WriteBlockRequest};
@@ -173,7 +172,7 @@ pub async fn advance_to_values(
     for chunk in statements.chunks(SEQUENCES_PER_QUERY) {
         work.current.still_ours().await?;
         let sql = chunk.join("; ");
-        session.run_all(&sql, limits::STATEMENT_DEADLINE_MS).await?;
+        session.run(&sql).await?;
     }
     Ok(())
 }

@@ -149,19 +149,8 @@ impl PgSession {
         Ok(self.finish_statement(ran, sql)?.rows_affected())
     }
 
-    /// Runs several statements in one round trip, and returns the affected rows of each. Stops at
-    /// the first error.
-    pub async fn run_all(&mut self, sql: &str, deadline_ms: u64) -> Result<Vec<u64>, PgError> {
-        self.track_transaction(sql);
-        let conn = self.begin_statement()?;
-        let each = trusted_sql(sql).execute_many(conn);
-        let each = each.map(|done| done.map(|done| done.rows_affected()));
-        let ran = timeout(Duration::from_millis(deadline_ms), each.try_collect()).await;
-        self.finish_statement(ran, sql)
-    }
-
-    /// Runs single statements in one round trip, up to the first error, and returns one output for
-    /// each.
+    /// Runs statements in one round trip, up to the first error, and returns one output for each. An
+    /// element may hold several statements if none of them ends a transaction.
     pub async fn run_statements(
         &mut self,
         statements: &[String],
