@@ -7,7 +7,7 @@ use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::TableNo;
 use common::cdc::{CdcAvailability, FollowMode};
 use common::protocol::lease::{Lease, WorkUnit};
-use common::protocol::task::{TaskKind, TaskResult, WriteDetectionResult};
+use common::protocol::task::{SchemaCheckResult, TaskKind, TaskResult, WriteDetectionResult};
 use common::schema::{Catalog, Engine, Index, IndexColumn, InspectedTable, KeySample};
 use common::state::{Command, Intent, Job, PartitionStage, Phase};
 use support::cluster_model::{self, ClusterModel, JOB};
@@ -239,4 +239,24 @@ fn failed_batches_and_optional_tasks_do_not_fail_the_job() {
     });
     let keys = { run.history.iter() }.filter(|(_, kind)| matches!(kind, TaskKind::Key { .. }));
     assert_eq!(keys.count(), TABLES);
+}
+
+#[test]
+fn a_table_that_grew_during_cdc_is_compared_by_its_current_size() {
+    const GROWN: TableNo = TableNo(30);
+    let mut run = Run::new(Some(CdcAvailability::Usable));
+    run.until(Phase::Verifying, |_, _| None);
+    let revision = run.job().revision;
+    run.complete(|lease, kind| {
+        let result = TaskResult::Surveyed(SchemaCheckResult {
+            grown_tables: vec![(GROWN, 1 << 30, 1 << 40)],
+            ..SchemaCheckResult::default()
+        });
+        matches!(kind, TaskKind::Catalogue { .. }).then_some(Command::RecordTask { lease, result })
+    });
+    assert!(run.job().revision > revision, "workers keep the old plan");
+    let plan = run.job().plan.as_ref().expect("planned");
+    assert_eq!(plan.table(GROWN).source.bytes_estimate, 1 << 40);
+    let mut tasks = run.history.iter();
+    assert!(tasks.any(|(_, kind)| kind.name() == "compare" && kind.table() == Some(GROWN)));
 }

@@ -493,6 +493,9 @@ pub struct SchemaCheckResult {
     /// The source's `COUNT(*)` for each unchanged table.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub row_counts: Vec<(TableNo, u64)>,
+    /// The estimated rows and bytes of each large table that has more than doubled since planning.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub grown_tables: Vec<(TableNo, u64, u64)>,
 }
 
 /// The result of [`TaskKind::Settle`], which checks the source for writes during the copy.

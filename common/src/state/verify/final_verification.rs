@@ -1,5 +1,7 @@
 //! The final verification of a migration: first the schemas are compared, then the rows.
 
+use std::sync::Arc;
+
 use crate::base::error_code::Failure;
 use crate::base::id::TableNo;
 use crate::cdc::{Checkpoint, StartPosition};
@@ -96,6 +98,7 @@ impl Job {
     /// Records the result of the schema check. A table or column missing on one side is an error;
     /// other changes are only reported.
     pub(crate) fn record_schema_check(&mut self, found: SchemaCheckResult) -> Result<(), Failure> {
+        self.record_table_growth(&found.grown_tables);
         self.unmoved = found.unmoved;
         self.record_row_counts(&found.row_counts);
         self.record_schema_changes(found.changed);
@@ -117,6 +120,26 @@ impl Job {
             );
             Err(self.with_reload_error(failure, &missed))
         }
+    }
+
+    /// Updates the plan's size estimates, from which the final comparison derives its parts and
+    /// timeouts.
+    fn record_table_growth(&mut self, grown_tables: &[(TableNo, u64, u64)]) {
+        if grown_tables.is_empty() || self.phase != Phase::Verifying || !self.overlaps_phases() {
+            return;
+        }
+        let Some(plan) = &mut self.plan else { return };
+        let plan = Arc::make_mut(plan);
+        for (no, rows, bytes) in grown_tables {
+            let Some(table) = plan.tables.get_mut(no.0 as usize) else {
+                continue;
+            };
+            for schema in std::iter::once(&mut table.source).chain(table.shaped.as_mut()) {
+                (schema.rows_estimate, schema.bytes_estimate) = (*rows, *bytes);
+            }
+        }
+        self.revision += 1;
+        self.reindex();
     }
 
     /// Records keys that the target lacks. They fail the final verification, but only cause a

@@ -5,7 +5,7 @@
 //! read.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::id::TableNo;
 use common::cdc::{Checkpoint, FollowMode, UnreplicatedTables};
@@ -36,6 +36,7 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
     let checkpoint = load_checkpoint(ctx).await?;
     let unreplicated = checkpoint.apart.clone();
     let same_types = schema_drift::ensure_replicated_types(ctx, &seen.tables, &unreplicated);
+    let grown_tables = find_grown_tables(plan, &seen.tables, ctx.job.spec.partition_bytes);
     let (now, changed) = compare_with_plan(ctx, seen, checkpoint).await?;
     let missing_keys = missing_key_constraints::find_missing_keys(
         &now,
@@ -71,7 +72,33 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
         unmoved,
         missing_keys,
         row_counts,
+        grown_tables,
     }))
+}
+
+/// Returns the estimated rows and bytes of the tables that exceed one partition and have more than
+/// doubled during CDC.
+fn find_grown_tables(
+    plan: &Plan,
+    current: &[TableSchema],
+    partition_bytes: u64,
+) -> Vec<(TableNo, u64, u64)> {
+    if plan.follow == FollowMode::Off {
+        return Vec::new();
+    }
+    let large: BTreeMap<String, &TableSchema> = current
+        .iter()
+        .filter(|table| table.bytes_estimate > partition_bytes)
+        .map(|table| (table.full_name(), table))
+        .collect();
+    let tables = (0u32..).map(TableNo).zip(&plan.tables);
+    tables
+        .filter_map(|(no, planned)| {
+            let now = large.get(&planned.source.full_name())?;
+            let has_doubled = now.bytes_estimate / 2 > planned.source.bytes_estimate;
+            has_doubled.then_some((no, now.rows_estimate, now.bytes_estimate))
+        })
+        .collect()
 }
 
 /// Counts the tables of a job with CDC that are about to skip the comparison. A write during the count is harmless: a
