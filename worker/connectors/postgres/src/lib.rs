@@ -90,6 +90,10 @@ impl Connector for Postgres {
         inspection::inspect(&self.host, role, spec).await
     }
 
+    async fn source_tables(&self, spec: &JobSpec) -> Result<Vec<TableSchema>> {
+        inspection::source_tables(&self.host, spec).await
+    }
+
     async fn sample(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
         let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
         let key =

@@ -127,7 +127,7 @@ pub async fn find_outdated_tables(
     if spec.reverse.is_some() {
         return Ok(BTreeSet::new());
     }
-    let seen = source.inspect(Role::Source, spec).await?.tables;
+    let seen = source.source_tables(spec).await?;
     if !spec.makes_tables() || spec.target.is_archive() {
         return schema_drift::ensure_same_types(ctx, &seen).map(|()| BTreeSet::new());
     }

@@ -50,6 +50,12 @@ pub trait Connector: Send + Sync {
     /// nothing: if a test write would leave a trace, a target's writability is queried instead.
     async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection>;
 
+    /// Returns the table definitions of a source that [`Connector::inspect`] has already accepted.
+    /// A connector may skip the rest of the inspection.
+    async fn source_tables(&self, spec: &JobSpec) -> Result<Vec<TableSchema>> {
+        Ok(self.inspect(Role::Source, spec).await?.tables)
+    }
+
     /// Raises the size estimates of source tables that may exceed `split_bytes_min` although their
     /// statistics say otherwise.
     async fn correct_size_estimates(

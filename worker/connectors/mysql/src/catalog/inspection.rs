@@ -8,14 +8,15 @@ use common::base::error_code::{Code, ErrorClass};
 use common::plan::naming::shell_word;
 use common::schema::{CanonicalType, Column, ColumnDefault, EndpointFacts, Engine, TableSchema};
 use common::spec::job::{self, JobSpec};
+use connector_base::shared::connection::connection_limit;
 use connector_base::shared::connection::query_batch::QueryBatch;
+use connector_base::shared::connection::server_instance_pin::number_column;
 use connector_base::{Error, Inspection, Result, Role};
 
 use super::columns::{read_database_columns, read_table_columns};
 use super::{
     create_table_parser, database_name_rewrite, garbled_definition_repair, schema_objects,
 };
-use crate::connection::capacity;
 use crate::connection::quote::{database_of, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::ddl::sql_builder;
@@ -32,16 +33,15 @@ pub async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Ins
         Role::Target => SessionUse::Load,
     };
     let mut session = host.open_new(role, purpose).await?;
-    let folds = session
-        .query_value("SELECT @@lower_case_table_names")
-        .await?;
+    let sql = "SELECT @@lower_case_table_names, @@GLOBAL.max_connections, DATABASE()";
+    let row = session.query_row(sql).await?.unwrap_or_default();
     let facts = EndpointFacts {
         archive: None,
-        folds_names: folds.is_some_and(|folds| folds != "0"),
+        folds_names: number_column(&row, 0) != 0,
         engine: Engine::Mysql,
         version: session.info.version.clone(),
         durable_prepare: !session.info.galera,
-        writers_max: capacity::connections_max(&mut session).await?,
+        writers_max: connection_limit::usable_connections(number_column(&row, 1)),
         schema: None,
     };
     let mut notes = Vec::new();
@@ -49,7 +49,8 @@ pub async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Ins
     let marker = source_write_detection::read_write_marker(&mut session).await?;
     let tables = match role {
         Role::Source => {
-            let database = current_database(&mut session, &host.database).await?;
+            let database = row.get(2).cloned().flatten();
+            let database = database.unwrap_or_else(|| host.database.clone());
             let tables = read_tables(&mut session, &database, Some(spec), &mut notes).await?;
             let collected =
                 schema_objects::read_objects(&mut session, &database, spec, &tables).await?;

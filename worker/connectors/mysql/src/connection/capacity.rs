@@ -29,12 +29,3 @@ pub async fn spare_connections(session: &mut MysqlSession) -> Result<Option<i64>
     }
     Ok(connection_limit::spare_connections(&limits))
 }
-
-/// Returns the number of connections that Sterna could use if the server had no other clients.
-pub async fn connections_max(session: &mut MysqlSession) -> Result<u32> {
-    let row = session
-        .query_row("SELECT @@GLOBAL.max_connections")
-        .await?
-        .unwrap_or_default();
-    Ok(connection_limit::usable_connections(number_column(&row, 0)))
-}

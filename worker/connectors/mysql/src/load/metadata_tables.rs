@@ -7,6 +7,7 @@
 
 use common::base::error_code::Code;
 use connector_base::LeaseCheck;
+use connector_base::shared::connection::query_batch::QueryBatch;
 use connector_base::shared::recovery::metadata_tables::MetadataTables;
 
 use crate::connection::quote::{quote_ident, text_literal};
@@ -216,8 +217,13 @@ pub async fn drop_if_empty(
     session: &mut MysqlSession,
     tables: &[&String],
 ) -> Result<bool, MysqlError> {
-    for table in tables {
-        if !is_empty(session, table).await? {
+    let mut first_rows = QueryBatch::new(
+        tables
+            .iter()
+            .map(|table| format!("SELECT 1 FROM {table} LIMIT 1")),
+    );
+    for _ in tables {
+        if !first_rows.next_rows(session).await?.is_empty() {
             return Ok(false);
         }
     }

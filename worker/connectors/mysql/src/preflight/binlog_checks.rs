@@ -6,7 +6,7 @@ use common::plan::preflight_result::{Check, CheckOutcome};
 use connector_base::shared::preflight::check_result_builders::with_fixes;
 use connector_base::{Probed, Result};
 
-use super::check_context::{MysqlCheckContext, column_text};
+use super::check_context::MysqlCheckContext;
 use crate::cdc::binlog::retention::{RetentionSetting, read_retention};
 use crate::cdc::prerequisites;
 use crate::connection::amazon_rds;
@@ -66,8 +66,7 @@ pub async fn run_binlog_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
 
 async fn check_binlog_enabled(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "binary-log";
-    let row = ctx.query_row("SELECT @@log_bin").await?;
-    if column_text(&row, 0) == "1" {
+    if ctx.variable("log_bin").await? == "ON" {
         return Ok(ctx.passed(name, "binary logging is enabled"));
     }
     let check = ctx.cdc_unavailable(

@@ -393,11 +393,11 @@ async fn check_durability(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
 
 async fn check_table_name_case(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "table-names";
-    let row = ctx.query_row("SELECT @@lower_case_table_names").await?;
+    let mode = ctx.variable("lower_case_table_names").await?;
     let tables = ctx.request.tables.iter();
     let upper = tables.filter(|table| table.name.to_lowercase() != table.name);
     let upper: Vec<String> = upper.map(|table| table.full_name()).collect();
-    if column_text(&row, 0) != "1" || upper.is_empty() {
+    if mode != "1" || upper.is_empty() {
         return Ok(ctx.passed(name, "the case of table names is preserved"));
     }
     Ok(ctx

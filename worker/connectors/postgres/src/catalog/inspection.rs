@@ -46,6 +46,16 @@ pub async fn inspect(host: &PgEndpoint, role: Role, spec: &JobSpec) -> Result<In
     }
 }
 
+/// Reads only the table definitions of a source. Implements `Connector::source_tables`.
+pub async fn source_tables(host: &PgEndpoint, spec: &JobSpec) -> Result<Vec<TableSchema>> {
+    let mut session = host.open(Role::Source, PgPurpose::Read).await?;
+    session.set_search_path(&[&host.schema]).await?;
+    let other_engine = spec.target.engine() != Some(Engine::Postgres);
+    let found =
+        tables::read_tables(&mut session, &host.schema, other_engine, &mut Vec::new()).await?;
+    Ok(found.into_iter().map(|found| found.table).collect())
+}
+
 fn endpoint_facts(session: &PgSession, writers_max: u32) -> EndpointFacts {
     EndpointFacts {
         archive: None,

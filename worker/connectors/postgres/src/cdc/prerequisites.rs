@@ -30,7 +30,7 @@ struct ReplicationSettingsRow {
 
 /// The replication properties of a relation that stores rows: an ordinary table or a leaf
 /// partition.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 pub struct LeafRelation {
     /// Index of the job table that this relation is, or is a partition of.
     pub at: usize,

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use common::base::error_code::Code;
+use common::base::limits;
 use common::cdc::FollowMode;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::schema::TableSchema;
@@ -11,8 +12,11 @@ use common::spec::job::JobPurpose;
 use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{CheckRequest, Result, Role};
 
+use crate::cdc::prerequisites::{self, LeafRelation};
 use crate::connection::quote::{qualified, quote_literal};
-use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+use crate::connection::session::{PgEndpoint, PgPurpose, PgSession, TextRow};
+
+pub const SETTINGS_QUERY: &str = "SELECT lower(name), reset_val FROM pg_catalog.pg_settings";
 
 /// The session and request with which preflight checks run.
 pub struct PostgresChecker<'a> {
@@ -22,6 +26,10 @@ pub struct PostgresChecker<'a> {
     pub session: PgSession,
     /// The values for [`PostgresChecker::setting`], by lower-case name. Empty until first used.
     pub settings: BTreeMap<String, String>,
+    /// The results of [`PostgresChecker::prefetch`] that no check has used yet, by query.
+    pub prefetched: BTreeMap<String, Vec<TextRow>>,
+    /// The result of [`PostgresChecker::leaf_relations`]. Empty until first used.
+    pub relations: Vec<LeafRelation>,
 }
 
 /// The degree to which a job depends on CDC.
@@ -50,14 +58,18 @@ impl PostgresChecker<'_> {
     /// Returns a check's result, converting an error into a failed check. Reconnects if the check
     /// left the session broken.
     pub async fn finish_check(&mut self, name: &str, answer: Result<Check>) -> Check {
+        self.reconnect_if_broken().await;
+        match answer {
+            Ok(check) => check,
+            Err(error) => check_not_run(name, self.end, error),
+        }
+    }
+
+    async fn reconnect_if_broken(&mut self) {
         if !self.session.is_alive()
             && let Ok(session) = open_check_session(self.host, self.request.role).await
         {
             self.session = session;
-        }
-        match answer {
-            Ok(check) => check,
-            Err(error) => check_not_run(name, self.end, error),
         }
     }
 
@@ -113,9 +125,35 @@ impl PostgresChecker<'_> {
         (!list.is_empty()).then(|| format!("ARRAY[{}]::text[]", list.join(", ")))
     }
 
+    /// Returns the ordinary tables and leaf partitions that store the rows of the job's tables.
+    pub async fn leaf_relations(&mut self) -> Result<Vec<LeafRelation>> {
+        if self.relations.is_empty() {
+            let (host, tables) = (self.host, &self.request.tables);
+            self.relations = prerequisites::leaf_relations(&mut self.session, host, tables).await?;
+        }
+        Ok(self.relations.clone())
+    }
+
+    /// Runs the read-only queries of the following checks in one round trip. If any query fails, no
+    /// result is kept, so that each check runs its own query and reports its own error.
+    pub async fn prefetch(&mut self, queries: &[&str]) {
+        let queries: Vec<String> = queries.iter().copied().map(str::to_owned).collect();
+        let outputs = self
+            .session
+            .run_statements(&queries, limits::STATEMENT_DEADLINE_MS)
+            .await;
+        for (query, output) in queries.into_iter().zip(outputs.unwrap_or_default()) {
+            self.prefetched.insert(query, output.rows);
+        }
+        self.reconnect_if_broken().await;
+    }
+
     /// Runs a query and returns its rows as text, with NULL as an empty string.
     pub async fn query_rows(&mut self, sql: &str) -> Result<Vec<Vec<String>>> {
-        let rows = self.session.rows(sql).await?;
+        let rows = match self.prefetched.remove(sql) {
+            Some(rows) => rows,
+            None => self.session.rows(sql).await?,
+        };
         let texts = |row: Vec<Option<String>>| row.into_iter().map(Option::unwrap_or_default);
         Ok(rows.into_iter().map(|row| texts(row).collect()).collect())
     }
@@ -134,8 +172,11 @@ impl PostgresChecker<'_> {
     /// Returns the `reset_val` of a server setting, which ignores SET commands in this session.
     pub async fn setting(&mut self, name: &str) -> Result<String> {
         if self.settings.is_empty() {
-            let sql = "SELECT lower(name), reset_val FROM pg_catalog.pg_settings";
-            let rows = self.query_rows(sql).await?.into_iter().map(CheckRow);
+            let rows = self
+                .query_rows(SETTINGS_QUERY)
+                .await?
+                .into_iter()
+                .map(CheckRow);
             self.settings = rows
                 .map(|row| (row.text(0).to_owned(), row.text(1).to_owned()))
                 .collect();

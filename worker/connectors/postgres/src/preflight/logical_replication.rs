@@ -233,8 +233,7 @@ async fn check_privileges(checker: &mut PostgresChecker<'_>) -> Result<Check> {
         ));
         fixes.push(format!("GRANT CREATE ON DATABASE {database} TO {user}"));
     }
-    let (host, tables) = (checker.host, &checker.request.tables);
-    for relation in prerequisites::leaf_relations(&mut checker.session, host, tables).await? {
+    for relation in checker.leaf_relations().await? {
         if relation.is_owner {
             continue;
         }
@@ -257,8 +256,7 @@ async fn check_privileges(checker: &mut PostgresChecker<'_>) -> Result<Check> {
 
 async fn check_unlogged_tables(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "storage";
-    let (host, tables) = (checker.host, &checker.request.tables);
-    let relations = prerequisites::leaf_relations(&mut checker.session, host, tables).await?;
+    let relations = checker.leaf_relations().await?;
     let unlogged = relations
         .iter()
         .filter(|relation| relation.persistence != "p");
@@ -282,10 +280,10 @@ async fn check_unlogged_tables(checker: &mut PostgresChecker<'_>) -> Result<Chec
 /// the WAL.
 async fn check_replica_identities(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "keyless-tables";
-    let (host, tables) = (checker.host, &checker.request.tables);
+    let tables = &checker.request.tables;
     let mut found = Vec::new();
     let mut fixes = Vec::new();
-    for relation in prerequisites::leaf_relations(&mut checker.session, host, tables).await? {
+    for relation in checker.leaf_relations().await? {
         let Some(table) = tables.get(relation.at) else {
             continue;
         };

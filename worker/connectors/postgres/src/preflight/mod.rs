@@ -43,6 +43,8 @@ pub async fn run_preflight(host: &PgEndpoint, request: &CheckRequest) -> Vec<Che
         end: scope,
         session,
         settings: BTreeMap::new(),
+        prefetched: BTreeMap::new(),
+        relations: Vec::new(),
     };
     let mut checks = server::run_server_checks(&mut checker).await;
     match request.role {
@@ -54,7 +56,10 @@ pub async fn run_preflight(host: &PgEndpoint, request: &CheckRequest) -> Vec<Che
         }
         Role::Target => checks.extend(target::run_target_checks(&mut checker).await),
     }
-    if let Some(role) = managed_services::detect_service_role(&mut checker.session).await {
+    let has_fixes = checks.iter().any(|check| !check.fixes.is_empty());
+    if has_fixes
+        && let Some(role) = managed_services::detect_service_role(&mut checker.session).await
+    {
         for check in &mut checks {
             managed_services::adapt_remedies(&mut check.fixes, &role);
         }

@@ -7,7 +7,7 @@ use common::throttle::{self, Replica};
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 use connector_base::{NotVisible, Probed, Result};
 
-use super::check_context::PostgresChecker;
+use super::check_context::{PostgresChecker, SETTINGS_QUERY};
 use crate::connection::pg_stat_visibility;
 use crate::connection::quote::ident;
 
@@ -24,6 +24,16 @@ pub async fn run_server_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> 
     let mut checks = vec![check_version(checker), check_encoding(checker)];
     let result = check_collations(checker).await;
     checks.push(checker.finish_check("collations", result).await);
+    let long_transactions = long_transactions_query();
+    let queries = [
+        SETTINGS_QUERY,
+        TIMEOUTS_QUERY,
+        PREPARED_QUERY,
+        long_transactions.as_str(),
+        CONNECTIONS_QUERY,
+        DAMAGED_PAGES_QUERY,
+    ];
+    checker.prefetch(&queries).await;
     let result = check_time_zone(checker).await;
     checks.push(checker.finish_check("time-zone", result).await);
     let result = check_timeouts(checker).await;
@@ -69,12 +79,14 @@ async fn check_throttle_statistics(checker: &mut PostgresChecker<'_>) -> Result<
     Ok(Some(unknown.warning("throttle", checker.end, impact)))
 }
 
+const DAMAGED_PAGES_QUERY: &str = "SELECT name FROM unnest(ARRAY['zero_damaged_pages', 'ignore_checksum_failure']) name \
+    WHERE current_setting(name) = 'on'";
+
 /// Warns of settings that turn read errors into missing or wrong rows. Only a superuser can set them,
 /// usually to salvage data, so sessions keep them.
 async fn check_damaged_pages(checker: &mut PostgresChecker<'_>) -> Result<Option<Check>> {
-    let sql = "SELECT name FROM unnest(ARRAY['zero_damaged_pages', 'ignore_checksum_failure']) name \
-               WHERE current_setting(name) = 'on'";
-    Ok(checker.session.scalar(sql).await?.map(|setting| {
+    let enabled = checker.query_rows(DAMAGED_PAGES_QUERY).await?.concat();
+    Ok(enabled.first().map(|setting| {
         let subject = format!("whether pages are damaged, because {setting} is on");
         let fix = format!("ALTER SYSTEM SET {setting} = off; -- then reload the server");
         let impact = "rows of a damaged page would be missing or wrong without an error";
@@ -221,14 +233,15 @@ async fn check_time_zone(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     Ok(checker.passed("time-zone", found))
 }
 
+const TIMEOUTS_QUERY: &str = "SELECT name || ' = ' || reset_val FROM pg_catalog.pg_settings WHERE name IN \
+    ('statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout', \
+    'idle_session_timeout', 'transaction_timeout') AND reset_val <> '0' ORDER BY 1";
+
 /// Lists the timeouts configured for the role or database. The check is informational, because
 /// Sterna's sessions override them.
 async fn check_timeouts(checker: &mut PostgresChecker<'_>) -> Result<Check> {
-    let sql = "SELECT name || ' = ' || reset_val FROM pg_catalog.pg_settings WHERE name IN \
-         ('statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout', \
-         'idle_session_timeout', 'transaction_timeout') AND reset_val <> '0' ORDER BY 1";
     let set: Vec<String> = checker
-        .query_rows(sql)
+        .query_rows(TIMEOUTS_QUERY)
         .await?
         .into_iter()
         .flatten()
@@ -244,12 +257,13 @@ async fn check_timeouts(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     Ok(checker.passed("timeouts", found))
 }
 
+const PREPARED_QUERY: &str = "SELECT gid, database::text, owner::text, date_trunc('second', prepared)::text, \
+    (database = current_database())::text, 'ROLLBACK PREPARED ' || quote_literal(gid) FROM \
+    pg_catalog.pg_prepared_xacts ORDER BY prepared";
+
 async fn check_prepared_transactions(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "prepared-transactions";
-    let sql = "SELECT gid, database::text, owner::text, date_trunc('second', prepared)::text, \
-         (database = current_database())::text, 'ROLLBACK PREPARED ' || quote_literal(gid) FROM \
-         pg_catalog.pg_prepared_xacts ORDER BY prepared";
-    let rows = checker.query_rows(sql).await?;
+    let rows = checker.query_rows(PREPARED_QUERY).await?;
     let mut found = Vec::new();
     let mut fixes = Vec::new();
     for row in &rows {
@@ -294,18 +308,21 @@ async fn check_prepared_transactions(checker: &mut PostgresChecker<'_>) -> Resul
     Ok(with_fixes(check, fixes))
 }
 
-async fn check_long_transactions(checker: &mut PostgresChecker<'_>) -> Result<Check> {
-    let name = "long-transactions";
+fn long_transactions_query() -> String {
     // Details of other sessions are NULL if the role lacks the privilege to see them.
-    let sql = format!(
+    format!(
         "SELECT pid::text, usename::text, coalesce(state, ''), date_trunc('second', \
          xact_start)::text FROM pg_catalog.pg_stat_activity WHERE datname = current_database() AND \
          backend_type = 'client backend' AND pid <> pg_backend_pid() AND application_name <> \
          'sterna' AND xact_start IS NOT NULL AND (xact_start < clock_timestamp() - interval \
          '{LONG_TRANSACTION_SECONDS} s' OR state LIKE 'idle in transaction%' AND state_change < \
          clock_timestamp() - interval '{IDLE_TRANSACTION_SECONDS} s') ORDER BY xact_start"
-    );
-    let rows = checker.query_rows(&sql).await?;
+    )
+}
+
+async fn check_long_transactions(checker: &mut PostgresChecker<'_>) -> Result<Check> {
+    let name = "long-transactions";
+    let rows = checker.query_rows(&long_transactions_query()).await?;
     if rows.is_empty() {
         // Every open transaction holds a lock, and locks are visible to all roles.
         let open = "datname = current_database() AND application_name <> 'sterna' AND \
@@ -365,18 +382,19 @@ async fn check_long_transactions(checker: &mut PostgresChecker<'_>) -> Result<Ch
     Ok(with_fixes(check, fixes))
 }
 
+const CONNECTIONS_QUERY: &str = "SELECT (current_setting('max_connections')::int8 - CASE WHEN r.rolsuper THEN 0 ELSE \
+    current_setting('superuser_reserved_connections')::int8 END - (SELECT count(*) FROM \
+    pg_catalog.pg_stat_activity WHERE backend_type = 'client backend' OR backend_type IS \
+    NULL))::text, CASE WHEN r.rolconnlimit >= 0 AND NOT r.rolsuper THEN r.rolconnlimit - \
+    (SELECT count(*) FROM pg_catalog.pg_stat_activity WHERE usesysid = r.oid) END::text, CASE \
+    WHEN d.datconnlimit >= 0 AND NOT r.rolsuper THEN d.datconnlimit - (SELECT count(*) FROM \
+    pg_catalog.pg_stat_activity WHERE datid = d.oid) END::text, r.rolname::text, \
+    current_setting('max_connections') FROM pg_catalog.pg_roles r, pg_catalog.pg_database d \
+    WHERE r.rolname = current_user AND d.datname = current_database()";
+
 async fn check_connections(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "connections";
-    let sql = "SELECT (current_setting('max_connections')::int8 - CASE WHEN r.rolsuper THEN 0 ELSE \
-         current_setting('superuser_reserved_connections')::int8 END - (SELECT count(*) FROM \
-         pg_catalog.pg_stat_activity WHERE backend_type = 'client backend' OR backend_type IS \
-         NULL))::text, CASE WHEN r.rolconnlimit >= 0 AND NOT r.rolsuper THEN r.rolconnlimit - \
-         (SELECT count(*) FROM pg_catalog.pg_stat_activity WHERE usesysid = r.oid) END::text, CASE \
-         WHEN d.datconnlimit >= 0 AND NOT r.rolsuper THEN d.datconnlimit - (SELECT count(*) FROM \
-         pg_catalog.pg_stat_activity WHERE datid = d.oid) END::text, r.rolname::text, \
-         current_setting('max_connections') FROM pg_catalog.pg_roles r, pg_catalog.pg_database d \
-         WHERE r.rolname = current_user AND d.datname = current_database()";
-    let line = checker.query_row(sql).await?;
+    let line = checker.query_row(CONNECTIONS_QUERY).await?;
     let (role, database) = (ident(line.text(3)), ident(&checker.host.database));
     let max = line.number(4) + 50;
     let limits = [

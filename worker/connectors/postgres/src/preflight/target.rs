@@ -35,6 +35,7 @@ pub async fn run_target_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> 
     }
     let result = target_triggers::check_replication_role(checker).await;
     checks.push(checker.finish_check("replication-role", result).await);
+    checker.prefetch(&[TWO_PHASE_QUERY, WRITERS_QUERY]).await;
     let result = check_two_phase(checker).await;
     checks.push(checker.finish_check("two-phase", result).await);
     let result = target_triggers::check_triggers(checker).await;
@@ -247,14 +248,15 @@ fn required_access(
     }
 }
 
+const TWO_PHASE_QUERY: &str = "SELECT current_setting('max_prepared_transactions'), (SELECT count(*) FROM \
+    pg_catalog.pg_prepared_xacts)::text";
+
 async fn check_two_phase(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "two-phase";
     if !checker.request.writes() {
         return Ok(checker.passed(name, "the job does not write to the target"));
     }
-    let sql = "SELECT current_setting('max_prepared_transactions'), (SELECT count(*) FROM \
-               pg_catalog.pg_prepared_xacts)::text";
-    let line = checker.query_row(sql).await?;
+    let line = checker.query_row(TWO_PHASE_QUERY).await?;
     let (max, used) = (line.number(0), line.number(1));
     let found = match used {
         0 => format!("max_prepared_transactions is {max}"),
@@ -282,20 +284,21 @@ async fn check_two_phase(checker: &mut PostgresChecker<'_>) -> Result<Check> {
         )))
 }
 
+const WRITERS_QUERY: &str = "SELECT a.pid::text, coalesce(a.usename::text, ''), \
+    coalesce(nullif(a.application_name, ''), 'no name'), min(c.oid::regclass::text) FROM \
+    pg_catalog.pg_locks l JOIN pg_catalog.pg_class c ON c.oid = l.relation AND c.relkind IN \
+    ('r', 'p') AND c.oid >= 16384 JOIN pg_catalog.pg_stat_activity a ON a.pid = l.pid WHERE \
+    l.locktype = 'relation' AND l.granted AND l.database = (SELECT oid FROM \
+    pg_catalog.pg_database WHERE datname = current_database()) AND l.pid <> pg_backend_pid() \
+    AND coalesce(a.application_name, '') <> 'sterna' AND coalesce(a.backend_type, 'client \
+    backend') = 'client backend' AND l.mode IN ('RowExclusiveLock', \
+    'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') GROUP BY 1, 2, 3 ORDER \
+    BY 1";
+
 /// Warns about sessions of other applications that hold a write lock on a user table.
 async fn check_other_writers(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "foreign-writers";
-    let sql = "SELECT a.pid::text, coalesce(a.usename::text, ''), \
-         coalesce(nullif(a.application_name, ''), 'no name'), min(c.oid::regclass::text) FROM \
-         pg_catalog.pg_locks l JOIN pg_catalog.pg_class c ON c.oid = l.relation AND c.relkind IN \
-         ('r', 'p') AND c.oid >= 16384 JOIN pg_catalog.pg_stat_activity a ON a.pid = l.pid WHERE \
-         l.locktype = 'relation' AND l.granted AND l.database = (SELECT oid FROM \
-         pg_catalog.pg_database WHERE datname = current_database()) AND l.pid <> pg_backend_pid() \
-         AND coalesce(a.application_name, '') <> 'sterna' AND coalesce(a.backend_type, 'client \
-         backend') = 'client backend' AND l.mode IN ('RowExclusiveLock', \
-         'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') GROUP BY 1, 2, 3 ORDER \
-         BY 1";
-    let rows = checker.query_rows(sql).await?;
+    let rows = checker.query_rows(WRITERS_QUERY).await?;
     if rows.is_empty() {
         return Ok(checker.passed(name, "no other session is currently writing to the target"));
     }
