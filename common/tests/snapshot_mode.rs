@@ -10,6 +10,7 @@ use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::{PartitionNo, TableNo, WorkerId};
 use common::cdc::CdcAvailability;
 use common::plan::LoadSummary;
+use common::plan::page_ranges::HeapLayout;
 use common::protocol::lease::{Epoch, Lease, WorkUnit};
 use common::protocol::messages::{WorkOrder, worker_directives};
 use common::protocol::snapshot_task::{
@@ -292,6 +293,28 @@ impl SnapshotWorld {
         })
     }
 
+    /// Runs the job until a matching task is assigned, and fails that task permanently.
+    fn fail_at(&mut self, is_wanted: impl Fn(&SnapshotTask) -> bool) {
+        for step in 0..500 {
+            self.act(Action::Resume);
+            self.model.tick();
+            let mut tasks = self.model.running_tasks().into_iter();
+            if let Some((lease, _)) =
+                tasks.find(|(_, kind)| kind.snapshot().is_some_and(&is_wanted))
+            {
+                let report = Command::RecordFailed {
+                    lease,
+                    class: ErrorClass::Permanent,
+                    failure: Failure::new(Code::Internal, "injected"),
+                };
+                self.model.apply(report).expect("accepted");
+                return;
+            }
+            self.act(Action::Work(step));
+        }
+        panic!("the task was never assigned");
+    }
+
     fn run_until(&mut self, is_reached: impl Fn(&Job) -> bool) {
         for step in 0..500 {
             if is_reached(self.job()) {
@@ -383,4 +406,37 @@ fn row_count_mismatch_fails_the_job() {
     world.run_until(|job| job.phase.is_ended());
     let code = world.job().failure.as_ref().map(|failure| failure.code);
     assert_eq!(code, Some(Code::RowCountMismatch));
+}
+
+#[test]
+fn a_finished_page_range_table_is_kept_when_a_failed_discard_is_resumed() {
+    let mut world = SnapshotWorld::new(true, true);
+    world.model.tick();
+    let (lease, _) = world.model.running_tasks().pop().expect("the inspection");
+    let mut catalog = support::cluster_model::catalog(true);
+    for (table, pages) in catalog.tables.iter_mut().zip([2, 6]) {
+        table.schema.bytes_estimate = 200 << 20;
+        table.key = Default::default();
+        let heap = HeapLayout {
+            pages,
+            file: None,
+            is_scattered: false,
+        };
+        heap.attach_to(&mut table.key);
+    }
+    let result = TaskResult::Inspected(Box::new(catalog));
+    world
+        .model
+        .apply(Command::RecordTask { lease, result })
+        .expect("accepted");
+    world.run_until(|job| job.committed() > 2 && job.totals[0].committed == 2);
+    let finished = world.job().partitions()[..2].to_vec();
+
+    world.act(Action::Write(2));
+    world.act(Action::Write(3));
+    world.fail_at(|task| matches!(task, SnapshotTask::Hold(_)));
+    world.fail_at(|task| matches!(task, SnapshotTask::Discard { .. }));
+    world.act(Action::Write(0));
+    world.run_until(|job| job.phase == Phase::Completed);
+    assert_eq!(world.job().partitions()[..2].to_vec(), finished);
 }

@@ -19,9 +19,11 @@ impl Job {
         let Some(plan) = self.plan.as_ref().filter(|plan| !plan.snapshot) else {
             return;
         };
-        let tables = (0u32..).map(TableNo).zip(&plan.tables);
-        let tables = tables.filter(|(_, table)| table.split.needs_snapshot());
-        self.snapshot.page_tables.extend(tables.map(|(no, _)| no));
+        for (no, (table, totals)) in (0u32..).zip(plan.tables.iter().zip(&self.totals)) {
+            if table.split.needs_snapshot() && totals.committed < totals.partitions {
+                self.snapshot.page_tables.insert(TableNo(no));
+            }
+        }
         // A table that was dropped meanwhile cannot be locked.
         self.snapshot.protected.clear();
         self.release_finished_tables();
