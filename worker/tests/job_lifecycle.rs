@@ -160,6 +160,7 @@ impl WorkerFixture {
             let split = &plan.table(table).split;
             let columns = match split {
                 TableSplit::Bucketed { columns, .. } => columns.clone(),
+                TableSplit::Hashed(hash) => hash.to_key(),
                 _ => Vec::new(),
             };
             PartitionSpec {

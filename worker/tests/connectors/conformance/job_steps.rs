@@ -209,6 +209,7 @@ pub async fn copy(spec: &JobSpec) -> CopySummary {
                 class,
                 columns: match &table.split {
                     TableSplit::Bucketed { columns, .. } => columns.clone(),
+                    TableSplit::Hashed(hash) => hash.to_key(),
                     _ => Vec::new(),
                 },
                 ranges: buckets.iter().map(|b| table.split.range(*b)).collect(),
