@@ -273,14 +273,13 @@ pub struct WorkerArgs {
     /// process ID]
     #[arg(long, env = "STERNA_NAME")]
     pub name: Option<String>,
-    /// Connect to the coordinators at these addresses
+    /// Connect to the coordinators at these addresses [default: the value of --cluster]
     #[arg(
         long,
         value_name = "HOST:PORT,..",
         value_delimiter = ',',
         env = "STERNA_JOIN"
     )]
-    #[arg(default_value = "127.0.0.1:7400")]
     pub join: Vec<String>,
     /// Copy up to this many partitions concurrently
     #[arg(long, default_value_t = 4, env = "STERNA_SLOTS")]
@@ -298,6 +297,17 @@ pub struct WorkerArgs {
     /// Exit when stdin is closed
     #[arg(long, hide = true)]
     pub exit_with_stdin: bool,
+}
+
+impl WorkerArgs {
+    /// Returns the addresses from `--join`, or else those that other commands connect to.
+    pub fn coordinators(&self, global: &GlobalArgs) -> Vec<String> {
+        if self.join.is_empty() {
+            global.cluster()
+        } else {
+            self.join.clone()
+        }
+    }
 }
 
 #[derive(Clone, Debug, Args)]
@@ -545,6 +555,22 @@ mod tests {
                 |count| Cli::try_parse_from(["sterna", "repair", "--plan=p", option, count]);
             assert!(parse("0").is_err() && parse("1").is_ok(), "{option}");
         }
+    }
+
+    #[test]
+    fn worker_joins_the_cluster_address_unless_join_is_given() {
+        let addresses = |args: &[&str]| {
+            let cli = Cli::parse_from(args);
+            let Command::Worker(worker) = cli.command else {
+                panic!("expected the worker command");
+            };
+            worker.coordinators(&cli.global)
+        };
+        assert_eq!(addresses(&["sterna", "worker", "-C", "a:1"]), ["a:1"]);
+        assert_eq!(
+            addresses(&["sterna", "worker", "-C", "a:1", "--join", "b:2"]),
+            ["b:2"]
+        );
     }
 
     #[test]

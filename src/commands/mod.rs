@@ -47,7 +47,7 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
         Command::Restore(args) => Box::pin(restore::run(*args, &global, signals)).await,
         Command::Demo(args) => Box::pin(demo::run(args, &global, signals)).await,
         Command::Coordinator(args) => Box::pin(run_coordinator::run(args, signals)).await,
-        Command::Worker(args) => Box::pin(run_worker::run(args, signals)).await,
+        Command::Worker(args) => Box::pin(run_worker::run(args, &global, signals)).await,
         Command::Apply(args) => apply_job_file::run(args, &client()?, &global, signals).await,
         Command::Jobs => list_jobs::run(&client()?, &global).await,
         Command::Status(args) => status::run(args, &client()?, &global, signals).await,

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use worker::{WorkerConfig, WorkerHandle, WorkerPermissions};
 
 use super::run_coordinator::listening_line;
-use crate::cli::WorkerArgs;
+use crate::cli::{GlobalArgs, WorkerArgs};
 use crate::output;
 use crate::output::error::Result;
 use crate::signals::Signals;
@@ -21,7 +21,7 @@ use crate::signals::Signals;
 /// The HTTP content type of OpenMetrics text.
 const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-pub async fn run(args: WorkerArgs, mut signals: Signals) -> Result<u8> {
+pub async fn run(args: WorkerArgs, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
     let listener = match &args.http {
         Some(address) => Some(listen(address).await?),
         None => None,
@@ -34,7 +34,7 @@ pub async fn run(args: WorkerArgs, mut signals: Signals) -> Result<u8> {
             reads: !args.asks.no_governor,
             commands: args.asks.allow_commands,
         },
-        ..WorkerConfig::new(name.as_str(), args.join, args.slots)
+        ..WorkerConfig::new(name.as_str(), args.coordinators(global), args.slots)
     };
     let worker = { worker::start(config).await }
         .map_err(|error| Failure::new(Code::Usage, error.to_string()))?;
