@@ -106,7 +106,7 @@ impl StoredPrograms {
                 let Some(uses) = &program.uses else {
                     return Ok(names.all());
                 };
-                tables.extend(uses.iter().filter_map(|name| names.find_folded(name)));
+                tables.extend(uses.iter().flat_map(|name| names.find_folded(name)));
                 next.extend(uses.difference(&known).cloned());
             }
             known.insert(name);

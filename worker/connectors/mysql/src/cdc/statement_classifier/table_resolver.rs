@@ -13,6 +13,8 @@ use crate::load::metadata_tables::METADATA_TABLES;
 /// A lookup from source database and table name to the job's table number.
 pub struct TableResolver {
     tables: HashMap<(String, String), TableNo>,
+    /// The tables by lower-case name, which several can share on a case-sensitive server.
+    folded: HashMap<(String, String), Vec<TableNo>>,
     /// Whether the server compares table names case-insensitively.
     ignores_case: bool,
     /// The job's source database, in which new tables can be selected.
@@ -32,6 +34,7 @@ impl TableResolver {
     ) -> TableResolver {
         let mut names = TableResolver {
             tables: HashMap::new(),
+            folded: HashMap::new(),
             ignores_case,
             database: database.to_owned(),
             selection,
@@ -43,6 +46,12 @@ impl TableResolver {
                 names.normalize_case(schema),
                 names.normalize_case(&table.source.name),
             );
+            let folded = (key.0.to_lowercase(), key.1.to_lowercase());
+            names
+                .folded
+                .entry(folded)
+                .or_default()
+                .push(TableNo(no as u32));
             names.tables.insert(key, TableNo(no as u32));
         }
         names
@@ -53,13 +62,9 @@ impl TableResolver {
         self.tables.get(&key).copied()
     }
 
-    /// Finds a table by its lower-case name, regardless of the server's case sensitivity.
-    pub fn find_folded(&self, (schema, name): &(String, String)) -> Option<TableNo> {
-        let same = |known: &(String, String)| {
-            known.0.to_lowercase() == *schema && known.1.to_lowercase() == *name
-        };
-        let mut tables = self.tables.iter();
-        tables.find(|(known, _)| same(known)).map(|(_, no)| *no)
+    /// Finds the tables with a lower-case name, regardless of the server's case sensitivity.
+    pub fn find_folded(&self, name: &(String, String)) -> Vec<TableNo> {
+        self.folded.get(name).cloned().unwrap_or_default()
     }
 
     pub fn all(&self) -> Vec<TableNo> {
