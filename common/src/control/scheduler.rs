@@ -75,16 +75,17 @@ fn assign_tasks(
         return;
     }
     let policy = WriterPolicy::for_job(job);
-    for (no, task) in job.waiting_tasks() {
-        if commands.len() >= COMMANDS_PER_ENTRY_MAX {
-            return;
-        }
+    let mut after = None;
+    while commands.len() < COMMANDS_PER_ENTRY_MAX {
+        let next = job.next_waiting_task(after, |no, task| {
+            policy.allows(no, task) && capacity.admits(&task.kind)
+        });
+        let Some((rank, no, task)) = next else { return };
+        after = Some((rank, no));
         let TaskStage::Waiting { not_before } = task.stage else {
             continue;
         };
-        let needs = task.kind.connections();
-        let allowed = policy.allows(no, task) && capacity.admits(&task.kind);
-        if not_before > view.now || !allowed || !capacity.has_connections(needs) {
+        if not_before > view.now {
             continue;
         }
         let endless = task.kind.is_endless();
@@ -102,7 +103,7 @@ fn assign_tasks(
                 return;
             }
         };
-        capacity.take_connections(needs);
+        capacity.take_connections(task.kind.connections());
         capacity.take_stream(&task.kind);
         commands.push(Command::AssignTask {
             job: id,
@@ -167,10 +168,13 @@ impl JobCapacity {
         self.holders.as_ref().map_or(u32::MAX, sum)
     }
 
+    /// Returns whether a task may start. The result must depend only on its `TaskDemand`.
     fn admits(&self, kind: &TaskKind) -> bool {
         let (source, target) = kind.connections();
         let is_in_budget = self.budget[0] >= source.min(1) && self.budget[1] >= target.min(1);
         self.admission.lets(kind)
+            && self.has_connections((source, target))
+            && (!kind.reads_snapshot() || self.snapshot_reads() > 0)
             && ((self.streams > 0 && is_in_budget) || throttle_class(kind) != ThrottleClass::AsWork)
     }
 
@@ -211,8 +215,8 @@ impl WriterPolicy {
         if job.leased_tasks().any(|(_, task)| writes(task)) {
             return WriterPolicy::SingleWriter(None);
         }
-        let first = job.waiting_tasks().find(|(_, task)| writes(task));
-        WriterPolicy::SingleWriter(first.map(|(no, _)| no))
+        let first = job.next_waiting_task(None, |_, task| writes(task));
+        WriterPolicy::SingleWriter(first.map(|(_, no, _)| no))
     }
 
     fn allows(&self, no: TaskNo, task: &Task) -> bool {

@@ -42,7 +42,7 @@ impl SchedulingLimits {
 }
 
 /// The class that determines which throttling limits apply to a work unit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ThrottleClass {
     /// Bulk work: copying, verifying, repairing, and creating indexes, constraints and schema
     /// objects.

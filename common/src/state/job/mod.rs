@@ -390,6 +390,19 @@ impl Job {
         { self.index.tasks.waiting.iter() }.map(|(_, no)| (*no, &self.tasks[no.0 as usize]))
     }
 
+    /// Returns the rank and number of the first eligible waiting task that follows `after`, and the
+    /// task. An ineligible task hides the later ones with the same demand, which are not visited.
+    pub(crate) fn next_waiting_task(
+        &self,
+        after: Option<(u32, TaskNo)>,
+        is_eligible: impl Fn(TaskNo, &Task) -> bool,
+    ) -> Option<(u32, TaskNo, &Task)> {
+        let heads = self.index.tasks.queue_heads(after);
+        let eligible = heads.filter(|(_, no)| is_eligible(*no, &self.tasks[no.0 as usize]));
+        let (rank, no) = eligible.min()?;
+        Some((rank, no, &self.tasks[no.0 as usize]))
+    }
+
     /// Returns the tasks that are leased to a worker.
     pub fn leased_tasks(&self) -> impl Iterator<Item = (TaskNo, &Task)> {
         { self.index.tasks.by_worker.values().flatten() }
