@@ -103,6 +103,31 @@ async fn mariadb_ddl_for_small_tables_is_sent_together() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn existing_mariadb_tables_are_truncated_together() {
+    let server = MariadbServer::start(&[]).await;
+    let source = server.create("shop").await;
+    server
+        .exec("shop", &[&small_tables(0..40, "int AUTO_INCREMENT")])
+        .await;
+    let proxy = TrafficProxy::start(server.port, None).await;
+    let target = proxy.url(&server.create("copy").await);
+    let mut round_trips = Vec::new();
+    for mode in ["require-empty", "truncate"] {
+        let options = ["--target-mode", mode, "--slots", "1"];
+        clone(&TestDir::new(), &source, &target)
+            .args(&options)
+            .ok()
+            .await;
+        round_trips.push(proxy.take().round_trips);
+        assert_eq!(server.count("copy.t39").await, 1);
+        server
+            .exec("copy", &["INSERT INTO t39 (k) VALUES (1)"])
+            .await;
+    }
+    assert!(round_trips[1] < round_trips[0] + 40 * 4, "{round_trips:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn problems_in_a_batch_are_reported_for_their_table() {
     let server = postgres(&[], &small_tables(0..20, "serial"));
     server.sql(

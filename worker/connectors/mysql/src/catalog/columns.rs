@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use common::schema::{CanonicalType, Column, ColumnDefault, Engine, GeneratedExpression};
 use connector_base::Result;
+use connector_base::shared::connection::query_batch::QueryBatch;
 
 use super::type_mapping::{self, CatalogColumnType, TypeClass};
 use crate::connection::quote::text_literal;
@@ -22,41 +23,54 @@ pub async fn read_database_columns(
     .await
 }
 
-/// Returns the columns of one table from `information_schema`.
+/// Returns the columns of each table, given by database and name, from `information_schema`.
 pub async fn read_table_columns(
     session: &mut MysqlSession,
-    database: &str,
-    table: &str,
-) -> Result<Vec<Column>> {
-    let which = format!(
-        "table_schema = {} AND table_name = {}",
-        text_literal(database),
-        text_literal(table)
-    );
-    let tables = read_columns(session, &which).await?;
-    Ok(tables.into_values().next().unwrap_or_default())
+    tables: &[(&str, &str)],
+) -> Result<Vec<Vec<Column>>> {
+    let mut queries = QueryBatch::new(tables.iter().map(|(database, table)| {
+        columns_query(&format!(
+            "table_schema = {} AND table_name = {}",
+            text_literal(database),
+            text_literal(table)
+        ))
+    }));
+    let mut columns = Vec::new();
+    for _ in tables {
+        let rows = queries.next_rows(session).await?;
+        let found = group_by_table(rows, session.info.mariadb);
+        columns.push(found.into_values().next().unwrap_or_default());
+    }
+    Ok(columns)
 }
 
 async fn read_columns(
     session: &mut MysqlSession,
     which: &str,
 ) -> Result<BTreeMap<String, Vec<Column>>> {
-    let sql = format!(
+    let rows = session.query_rows(&columns_query(which)).await?;
+    Ok(group_by_table(rows, session.info.mariadb))
+}
+
+fn columns_query(which: &str) -> String {
+    format!(
         "SELECT table_name, column_name, data_type, column_type, is_nullable, column_default, \
          extra, character_set_name, collation_name, generation_expression, column_comment, \
          numeric_precision, numeric_scale, datetime_precision, character_maximum_length \
          FROM information_schema.columns WHERE {which} ORDER BY table_name, ordinal_position"
-    );
-    let mariadb = session.info.mariadb;
+    )
+}
+
+fn group_by_table(rows: Vec<TextRow>, mariadb: bool) -> BTreeMap<String, Vec<Column>> {
     let mut tables: BTreeMap<String, Vec<Column>> = BTreeMap::new();
-    for row in session.query_rows(&sql).await? {
+    for row in rows {
         let table = row.first().cloned().flatten().unwrap_or_default();
         tables
             .entry(table)
             .or_default()
             .push(parse_column(&row, mariadb));
     }
-    Ok(tables)
+    tables
 }
 
 fn parse_column(row: &TextRow, mariadb: bool) -> Column {

@@ -320,11 +320,27 @@ pub async fn existing_columns(
     database: &str,
     table: &TableSchema,
 ) -> Result<Vec<Column>> {
-    let name = table_name(database, table);
-    let mut existing =
-        read_table_columns(session, database_of(database, table), &table.name).await?;
-    for column in &mut existing {
-        garbled_definition_repair::repair_enum_labels(session, &name, column).await?;
+    Ok(existing_columns_of_each(session, database, &[table])
+        .await?
+        .concat())
+}
+
+/// Returns the [`existing_columns`] of several tables, which are read together.
+pub async fn existing_columns_of_each(
+    session: &mut MysqlSession,
+    database: &str,
+    tables: &[&TableSchema],
+) -> Result<Vec<Vec<Column>>> {
+    let mut names = Vec::new();
+    for table in tables {
+        names.push((database_of(database, table), table.name.as_str()));
+    }
+    let mut existing = read_table_columns(session, &names).await?;
+    for (table, columns) in tables.iter().zip(&mut existing) {
+        let name = table_name(database, table);
+        for column in columns {
+            garbled_definition_repair::repair_enum_labels(session, &name, column).await?;
+        }
     }
     Ok(existing)
 }

@@ -20,7 +20,7 @@ use connector_base::shared::recovery::{self, table_creation_lock};
 use connector_base::{DdlRequest, Error, Result, TargetTableState};
 
 use super::leased_session::{MysqlDdlSession, with_table_context};
-use super::table_lookup::{RELATION_KIND, look_up};
+use super::table_lookup::{RELATION_KIND, STORAGE_ENGINE, look_up};
 use super::{create_objects, indexes_and_keys, sql_builder};
 use crate::catalog::inspection;
 use crate::catalog::occupancy::table_state;
@@ -131,8 +131,9 @@ async fn create_all(
     Ok(())
 }
 
-/// Creates absent tables, or recreates all, in one round trip. Returns for each table whether it
-/// was created. A rejected statement is left for [`create_table`] to repeat and report.
+/// Creates absent tables and recreates or truncates existing ones in one round trip. Returns for
+/// each table whether it is ready. A rejected statement is left for [`create_table`] to repeat and
+/// report.
 async fn create_tables_together(
     ddl: &mut MysqlDdlSession,
     database: &str,
@@ -142,15 +143,20 @@ async fn create_tables_together(
     let tables = Vec::from_iter(plans.iter().map(|plan| &plan.target));
     let before = look_up(&mut ddl.session, database, &tables, RELATION_KIND).await?;
     let (mut statements, mut created) = (Vec::new(), Vec::new());
+    let mut truncated: Vec<&TableSchema> = Vec::new();
     for (table, kinds) in tables.iter().zip(&before) {
         let is_due = kinds.is_empty() || mode == TargetMode::Recreate;
         if is_due {
             let name = table_name(database, table);
             statements.extend(kinds.iter().map(|kind| format!("DROP {kind} {name}")));
             statements.push(sql_builder::create_table_sql(database, table));
+        } else if mode == TargetMode::Truncate {
+            statements.push(format!("TRUNCATE TABLE {}", table_name(database, table)));
+            truncated.push(*table);
         }
-        created.push(is_due);
+        created.push(is_due || mode == TargetMode::Truncate);
     }
+    validate_existing_tables(&mut ddl.session, database, &truncated).await?;
     match ddl.run_ddl_together(&statements).await {
         Ok(()) => Ok(created),
         // The table was created by another session, so it must be validated.
@@ -229,13 +235,12 @@ pub async fn create_table(
             let what = format!("target table {} is not empty", table.name);
             return Err(Error::permanent(Code::TargetNotEmpty, what));
         }
-        TargetMode::RequireEmpty | TargetMode::Append | TargetMode::Recreate => {}
-        TargetMode::Truncate => {
-            validate_existing_table(&mut ddl.session, database, table).await?;
-            ddl.run_ddl(&format!("TRUNCATE TABLE {name}")).await?;
-        }
+        _ => validate_existing_tables(&mut ddl.session, database, &[table]).await?,
     }
-    validate_existing_table(&mut ddl.session, database, table).await
+    if mode == TargetMode::Truncate {
+        ddl.run_ddl(&format!("TRUNCATE TABLE {name}")).await?;
+    }
+    Ok(())
 }
 
 /// Fails if the target changed the members of an `ENUM` or `SET` column on creation. Native rows
@@ -267,18 +272,24 @@ async fn verify_enum_definitions(
     Ok(())
 }
 
-/// Fails unless an existing table uses InnoDB and has the planned columns.
-async fn validate_existing_table(
+/// Fails unless each of the existing tables uses InnoDB and has the planned columns.
+async fn validate_existing_tables(
     session: &mut MysqlSession,
     database: &str,
-    table: &TableSchema,
+    tables: &[&TableSchema],
 ) -> Result<()> {
-    let sql = format!(
-        "SELECT engine FROM information_schema.tables WHERE table_schema = {} AND table_name = {}",
-        text_literal(database_of(database, table)),
-        text_literal(&table.name)
-    );
-    let engine = session.query_value(&sql).await?.unwrap_or_default();
+    if tables.is_empty() {
+        return Ok(());
+    }
+    let engines = look_up(session, database, tables, STORAGE_ENGINE).await?;
+    let columns = inspection::existing_columns_of_each(session, database, tables).await?;
+    for ((table, engine), existing) in tables.iter().zip(&engines).zip(&columns) {
+        validate_table(table, engine.first().map_or("", String::as_str), existing)?;
+    }
+    Ok(())
+}
+
+fn validate_table(table: &TableSchema, engine: &str, existing: &[Column]) -> Result<()> {
     if !engine.eq_ignore_ascii_case("InnoDB") {
         let what = format!(
             "target table {} uses storage engine {engine:?}, but InnoDB is required",
@@ -289,7 +300,6 @@ async fn validate_existing_table(
         error.failure.fixes.push(fix);
         return Err(error);
     }
-    let existing = inspection::existing_columns(session, database, table).await?;
     let differs = |what: String| {
         let what = format!("table {}: {what}", table.name);
         Err(Error::permanent(Code::TargetDiffers, what))

@@ -13,6 +13,7 @@ pub struct TableProperty(&'static str, &'static str);
 /// `TABLE` or `VIEW`.
 pub const RELATION_KIND: TableProperty =
     TableProperty("IF(table_type = 'VIEW', 'VIEW', 'TABLE')", "tables");
+pub const STORAGE_ENGINE: TableProperty = TableProperty("engine", "tables");
 pub const INDEX_NAMES: TableProperty =
     TableProperty("IF(seq_in_index = 1, index_name, NULL)", "statistics");
 pub const FOREIGN_KEY_NAMES: TableProperty = TableProperty(

@@ -36,8 +36,12 @@ enum CreateItem<'a> {
 /// The DDL of the objects that exist on the target, keyed by kind and name.
 pub type ExistingObjects = BTreeMap<(String, String), Vec<String>>;
 
-/// Creates the tables and the objects on which they depend.
-pub async fn create_tables_and_dependencies(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
+/// Creates `tables` and the objects on which the job's tables depend.
+pub async fn create_tables_and_dependencies<'a>(
+    ddl: &mut DdlSession,
+    work: &'a DdlRequest,
+    tables: Vec<&'a TablePlan>,
+) -> Result<()> {
     let mut existing =
         existing_objects_for_job(&mut ddl.session, &work.spec, &work.objects).await?;
     if work.spec.reload.is_some() {
@@ -46,7 +50,7 @@ pub async fn create_tables_and_dependencies(ddl: &mut DdlSession, work: &DdlRequ
     }
     let before = objects_in_stage(work, ObjectStage::BeforeTables).map(CreateItem::Object);
     let items = before
-        .chain(work.tables.iter().map(CreateItem::Table))
+        .chain(tables.into_iter().map(CreateItem::Table))
         .collect();
     let mode = Some(work.spec.target_mode);
     let left = create_with_retries(ddl, mode, items, &existing).await?;

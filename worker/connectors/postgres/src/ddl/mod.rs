@@ -187,12 +187,13 @@ async fn run_create_task(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> 
         }
     }
     ddl.execute_each(&statements).await?;
+    let mut to_create = Vec::from_iter(work.tables.iter());
     match work.spec.target_mode {
         TargetMode::Recreate => drop_existing::drop_for_recreate(ddl, work).await?,
-        TargetMode::Truncate => truncate_existing(ddl, &work.tables).await?,
+        TargetMode::Truncate => to_create = truncate_existing(ddl, &work.tables).await?,
         TargetMode::RequireEmpty | TargetMode::Append => {}
     }
-    create_objects::create_tables_and_dependencies(ddl, work).await
+    create_objects::create_tables_and_dependencies(ddl, work, to_create).await
 }
 
 /// Fails if an index requires native DDL that cannot be used. Runs before any table is created.
@@ -250,7 +251,8 @@ pub async fn create_table(
         let sql = create_table_script(plan, &at.schema, mode);
         return create_objects::try_create(at, &sql).await;
     }
-    verify_columns(at, table).await?;
+    let name = sql_builder::qualified_table_name(table, &at.schema);
+    verify_columns(table, &tables::read_columns(&mut at.session, &name).await?)?;
     // An empty table with matching columns is accepted, because an earlier attempt of this task may
     // have created it.
     if mode == TargetMode::RequireEmpty && found == TargetTableState::HoldsRows {
@@ -270,37 +272,49 @@ fn create_table_script(plan: &TablePlan, default_schema: &str, mode: TargetMode)
     sql
 }
 
-/// Truncates the job's existing tables after verifying their columns.
-async fn truncate_existing(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {
-    let mut names = Vec::new();
-    for plan in tables {
-        let table = &plan.target;
-        let schema = table.schema.clone().unwrap_or_else(|| ddl.schema.clone());
-        let found = table_state(&mut ddl.session, &schema, &table.name).await?;
-        if found == TargetTableState::Absent {
-            continue;
+/// Truncates the job's existing tables after verifying their columns. Returns the absent tables.
+async fn truncate_existing<'a>(
+    ddl: &mut DdlSession,
+    plans: &'a [TablePlan],
+) -> Result<Vec<&'a TablePlan>> {
+    let query = "SELECT c.relkind::text || c.oid::text FROM pg_catalog.pg_class c WHERE c.oid = \
+                 t.oid AND c.relkind IN ('r', 'p', 'v', 'm', 'f')";
+    let (mut items, mut absent) = (Vec::new(), Vec::new());
+    for plans in plans.chunks(limits::BATCH_TABLES_MAX) {
+        let mut names = Vec::new();
+        for plan in plans {
+            names.push(sql_builder::qualified_table_name(&plan.target, &ddl.schema));
         }
-        verify_columns(ddl, table).await?;
-        // Table partitions are either separate job tables or are truncated through the partitioned
-        // table.
-        let only = match plan.source.member {
-            Some(PartitionRole::Root) if sql_builder::uses_native_ddl(plan) => continue,
-            _ if is_partitioned(ddl, table).await? => "",
-            _ => "ONLY ",
-        };
-        let name = sql_builder::qualified_table_name(table, &ddl.schema);
-        let clause = format!("{only}{name}");
-        names.push(TruncateItem { name, clause });
+        let found = query_each_relation(&mut ddl.session, &names, query).await?;
+        let found: Vec<Option<(u32, bool)>> = Vec::from_iter(found.iter().map(|values| {
+            let (kind, oid) = values.first()?.split_at(1);
+            Some((oid.parse::<u32>().ok()?, kind == "p"))
+        }));
+        let oids = Vec::from_iter(found.iter().flatten().map(|(oid, _)| *oid));
+        let columns = tables::read_columns_by_oid(&mut ddl.session, &oids).await?;
+        for ((plan, name), found) in plans.iter().zip(names).zip(found) {
+            let Some((oid, is_partitioned)) = found else {
+                absent.push(plan);
+                continue;
+            };
+            let existing = columns.get(&oid).map(Vec::as_slice);
+            verify_columns(&plan.target, existing.unwrap_or_default())?;
+            // Table partitions are either separate job tables or are truncated through the
+            // partitioned table.
+            let only = match plan.source.member {
+                Some(PartitionRole::Root) if sql_builder::uses_native_ddl(plan) => continue,
+                _ if is_partitioned => "",
+                _ => "ONLY ",
+            };
+            let clause = format!("{only}{name}");
+            items.push(TruncateItem { name, clause });
+        }
     }
-    truncate::truncate_tables(ddl, &names).await
-}
-
-async fn is_partitioned(at: &mut DdlSession, table: &TableSchema) -> Result<bool> {
-    let sql = format!(
-        "SELECT (relkind = 'p')::text FROM pg_catalog.pg_class WHERE oid = {}::regclass",
-        quote_literal(&sql_builder::qualified_table_name(table, &at.schema))
-    );
-    Ok(at.session.scalar(&sql).await?.as_deref() == Some("true"))
+    truncate::truncate_tables(ddl, &items).await?;
+    for _ in &items {
+        fault_injection::point(Fault::CreateMidway).await?;
+    }
+    Ok(absent)
 }
 
 /// Whether a schema object was created or must be retried once its dependency exists.
@@ -312,9 +326,7 @@ pub enum CreateOutcome {
 }
 
 /// Fails if the columns of an existing target table do not match the plan.
-async fn verify_columns(ddl: &mut DdlSession, table: &TableSchema) -> Result<()> {
-    let name = sql_builder::qualified_table_name(table, &ddl.schema);
-    let existing = tables::read_columns(&mut ddl.session, &name).await?;
+fn verify_columns(table: &TableSchema, existing: &[ColumnRow]) -> Result<()> {
     let differs = |what: String| {
         let what = format!("table {}: {what}", table.full_name());
         Err(Error::permanent(Code::TargetDiffers, what))

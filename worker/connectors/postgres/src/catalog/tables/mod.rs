@@ -294,6 +294,19 @@ pub async fn read_columns(session: &mut PgSession, relation: &str) -> Result<Vec
     query_as(session, &table_queries::columns_query(&relation)).await
 }
 
+/// Reads the columns of several tables in one query, and returns them by OID.
+pub async fn read_columns_by_oid(
+    session: &mut PgSession,
+    oids: &[u32],
+) -> Result<BTreeMap<u32, Vec<ColumnRow>>> {
+    if oids.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let list = Vec::from_iter(oids.iter().map(|oid| format!("{oid}::oid"))).join(", ");
+    let columns: Vec<ColumnRow> = query_as(session, &table_queries::columns_query(&list)).await?;
+    Ok(group_by_relation(columns, |column| column.relation))
+}
+
 /// Reads the next value of each table's first serial or identity column. Implements
 /// `Connector::next_values`.
 pub async fn read_next_values(
