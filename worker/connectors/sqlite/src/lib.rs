@@ -104,6 +104,14 @@ impl SqliteConnector {
         SqliteSession::open(&self.path, role, access, 64).await
     }
 
+    /// Opens a session that reads the rows of one table.
+    async fn open_reader(&self, role: Role) -> Result<SqliteSession> {
+        if role == Role::Source && !self.exists().await? {
+            return Err(self.path_error(Code::NoSuchDatabase, "does not exist"));
+        }
+        SqliteSession::open_pooled(&self.path, role, OpenMode::Read, 64).await
+    }
+
     async fn open_source(&self) -> Result<SqliteSession> {
         if !self.exists().await? {
             return Err(self.path_error(Code::NoSuchDatabase, "does not exist"));
@@ -270,7 +278,8 @@ impl Connector for SqliteConnector {
 
     async fn sample(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
         let rowid = rowid::rowid_name(&table);
-        key_sampling::sample_table(self.open_source().await?, table, rowid, buckets).await
+        key_sampling::sample_table(self.open_reader(Role::Source).await?, table, rowid, buckets)
+            .await
     }
 
     async fn sample_living(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
@@ -279,12 +288,13 @@ impl Connector for SqliteConnector {
             return Ok(InspectedTable { schema: table, key });
         }
         let rowid = rowid::stable_rowid_name(&table);
-        key_sampling::sample_table(self.open_source().await?, table, rowid, buckets).await
+        key_sampling::sample_table(self.open_reader(Role::Source).await?, table, rowid, buckets)
+            .await
     }
 
     async fn sample_target(&self, table: TableSchema, parts: u32) -> Result<KeySample> {
         let (session, rowid) = (
-            self.open(Role::Target, OpenMode::Read).await?,
+            self.open_reader(Role::Target).await?,
             rowid::rowid_name(&table),
         );
         Ok(key_sampling::sample_table(session, table, rowid, parts)
@@ -299,7 +309,7 @@ impl Connector for SqliteConnector {
     }
 
     async fn count(&self, table: &TableRef, limit: u64) -> Result<u64> {
-        let mut session = self.open(Role::Target, OpenMode::Read).await?;
+        let mut session = self.open_reader(Role::Target).await?;
         let name = quote(&table.name);
         let sql = format!("SELECT count(*) FROM (SELECT 1 FROM {name} LIMIT {limit})");
         let rows = session.query_i64(&sql, args([])).await?;
@@ -308,7 +318,7 @@ impl Connector for SqliteConnector {
     }
 
     async fn count_rows(&self, request: ReadRequest) -> Result<Option<u64>> {
-        let mut session = self.open(Role::Source, OpenMode::Read).await?;
+        let mut session = self.open_reader(Role::Source).await?;
         let count = row_count::count_in_ranges(&mut session, &request).await?;
         session.close().await;
         Ok(Some(count))
@@ -318,15 +328,12 @@ impl Connector for SqliteConnector {
         &self,
         request: ReadRequest,
     ) -> Result<Option<connector_base::Coverage>> {
-        let session = self.open(Role::Source, OpenMode::Read).await?;
+        let session = self.open_reader(Role::Source).await?;
         row_count::count_coverage(session, &request).await.map(Some)
     }
 
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
-        if !self.exists().await? {
-            return Err(self.path_error(Code::NoSuchDatabase, "does not exist"));
-        }
-        let mut session = self.open(Role::Source, OpenMode::Read).await?;
+        let mut session = self.open_reader(Role::Source).await?;
         let wide = session.is_utf16().await?;
         Ok(Box::new(
             reader::SqliteReader::start(session, request, wide).await?,

@@ -458,7 +458,7 @@ pub async fn read_next_value(path: &Path, table: &TableSchema) -> Result<Option<
     if !table.columns.iter().any(|column| column.auto_increment) {
         return Ok(None);
     }
-    let mut session = open_session(path, OpenMode::Read).await?;
+    let mut session = SqliteSession::open_pooled(path, Role::Source, OpenMode::Read, 2).await?;
     let next = inspection::next_autoincrement(&mut session, &table.name).await;
     session.close().await;
     next

@@ -2,5 +2,6 @@
 
 mod hash_function;
 pub(crate) mod lock_holders;
+mod reuse;
 pub(crate) mod session;
 pub(crate) mod value_types;

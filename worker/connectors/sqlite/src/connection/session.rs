@@ -22,6 +22,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::lock_holders::LockWaitGuard;
+use super::reuse::{self, ReuseTicket};
 use super::value_types::SqliteValue;
 pub use super::value_types::{SqliteParams, SqliteRow, args, bind, cell};
 use crate::error::{classify, is_busy};
@@ -111,6 +112,8 @@ pub struct SqliteSession {
     context: SqliteErrorContext,
     /// Maximum number of rows that [`Self::stream`] buffers.
     row_buffer: usize,
+    /// Present if the connection enters the pool when the session ends.
+    ticket: Option<Box<ReuseTicket>>,
 }
 
 impl SqliteSession {
@@ -127,6 +130,9 @@ impl SqliteSession {
             role,
             path: path.to_owned(),
         };
+        if access != OpenMode::Read {
+            reuse::close_idle_readers(path);
+        }
         let action = "opening the database";
         let mut lock_wait = None;
         loop {
@@ -140,6 +146,7 @@ impl SqliteSession {
                         owner: ConnectionOwner::Idle(Mutex::new(conn)),
                         context,
                         row_buffer,
+                        ticket: None,
                     });
                 }
                 // Another connection is opening, closing or recovering the WAL.
@@ -152,6 +159,36 @@ impl SqliteSession {
                 Err(_) => return Err(context.timeout_error(action)),
             }
         }
+    }
+
+    /// Like [`Self::open`], but uses the pool if the schema is large. The caller must not change
+    /// the connection's settings with a `PRAGMA`.
+    pub async fn open_pooled(
+        path: &Path,
+        role: Role,
+        access: OpenMode,
+        row_buffer: usize,
+    ) -> Result<Self> {
+        let writes = access != OpenMode::Read;
+        if let Some((conn, ticket)) = ReuseTicket::take(path, writes).await {
+            let path = path.to_owned();
+            return Ok(SqliteSession {
+                interrupt: conn.get_interrupt_handle(),
+                owner: ConnectionOwner::Idle(Mutex::new(conn)),
+                context: SqliteErrorContext { role, path },
+                row_buffer,
+                ticket: Some(ticket),
+            });
+        }
+        let ticket = ReuseTicket::issue(path, writes).await;
+        let mut session = Self::open(path, role, access, row_buffer).await?;
+        let is_poolable = session
+            .call(move |conn| reuse::is_poolable(conn, writes))
+            .await?;
+        if is_poolable.unwrap_or(false) {
+            session.ticket = ticket;
+        }
+        Ok(session)
     }
 
     /// Takes the connection, waiting for the previous call to finish.
@@ -196,6 +233,7 @@ impl SqliteSession {
 
     /// Disables all triggers for this session.
     pub async fn disable_triggers(&mut self) -> Result<()> {
+        self.ticket = None;
         let switch = DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER;
         let switched = self.call(move |conn| conn.set_db_config(switch, false));
         let on = switched.await?;
@@ -330,6 +368,8 @@ impl SqliteSession {
 
     /// Rolls back the transaction. Also succeeds if SQLite has already rolled it back.
     pub async fn rollback(&mut self) -> Result<()> {
+        // After a failure, callers rely on `close` to end the transaction.
+        self.ticket = None;
         match self.run_timed("ROLLBACK", SqliteParams::default()).await {
             Err(error) if error.server_message().contains("no transaction is active") => Ok(()),
             done => done.map(|_| ()),
@@ -355,10 +395,13 @@ impl SqliteSession {
         }
     }
 
-    /// Closes the connection and waits until SQLite has released the file.
+    /// Closes or pools the connection, and waits until its transaction has ended.
     pub async fn close(mut self) {
         let closing = async {
-            if let Ok(conn) = self.take_connection().await {
+            if self.ticket.is_some() {
+                // `drop` pools the connection, or closes it if the transaction remains open.
+                let _ = self.call(|conn| reuse::end_transaction(conn)).await;
+            } else if let Ok(conn) = self.take_connection().await {
                 // The file is released regardless of the result.
                 let _ = tokio::task::spawn_blocking(move || drop(conn)).await;
             }
@@ -377,6 +420,12 @@ impl Drop for SqliteSession {
     fn drop(&mut self) {
         if let ConnectionOwner::Busy(_) = self.owner {
             self.interrupt.interrupt();
+        }
+        if let Some(ticket) = self.ticket.take()
+            && let ConnectionOwner::Busy(last_call) =
+                std::mem::replace(&mut self.owner, ConnectionOwner::Lost)
+        {
+            ticket.put(last_call);
         }
     }
 }
@@ -458,4 +507,46 @@ fn aborted_call_error() -> Error {
 fn sql_excerpt(sql: &str) -> String {
     let line: String = sql.chars().take(80).collect();
     line.replace('\n', " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn create(path: &Path, tables: u32, journal_mode: &str) {
+        let conn = Connection::open(path).expect("opened");
+        let tables = Vec::from_iter((0..tables).map(|no| format!("CREATE TABLE t{no} (a);")));
+        conn.execute_batch(&format!("BEGIN; {} COMMIT", tables.concat()))
+            .expect("created");
+        execute(&conn, &format!("PRAGMA journal_mode = {journal_mode}"), &[]).expect("set");
+    }
+
+    /// Abandons an insert, and returns the number of inserts that its connection has run.
+    async fn connection_uses(path: &Path) -> Option<i64> {
+        let opening = SqliteSession::open_pooled(path, Role::Target, OpenMode::Write, 2);
+        let mut session = opening.await.expect("opened");
+        session.begin_write(0).await.expect("no open transaction");
+        let none = SqliteParams::default;
+        session
+            .run("INSERT INTO t0 VALUES (1)", none())
+            .await
+            .expect("inserted");
+        let uses = session.query_i64("SELECT total_changes()", none()).await;
+        session.close().await;
+        uses.expect("counted")
+    }
+
+    #[tokio::test]
+    async fn writers_are_reused_only_for_the_same_large_database_without_a_wal() {
+        let dir = tempfile::tempdir().expect("created");
+        let (path, new) = (dir.path().join("a.db"), dir.path().join("new.db"));
+        for (tables, journal_mode, uses) in [(200, "delete", 2), (1, "delete", 1), (200, "wal", 1)]
+        {
+            create(&new, tables, journal_mode);
+            std::fs::rename(&new, &path).expect("replaced");
+            assert_eq!(connection_uses(&path).await, Some(1));
+            assert_eq!(connection_uses(&path).await, Some(uses));
+        }
+        assert!(!dir.path().join("a.db-wal").exists());
+    }
 }

@@ -37,8 +37,7 @@ enum SqliteWriterState {
     Poisoned,
 }
 
-/// The [`TargetWriter`] for SQLite. Dropping it closes the connection and rolls back the open
-/// transaction.
+/// The [`TargetWriter`] for SQLite. Dropping it rolls back the open transaction.
 pub struct SqlitePartitionWriter {
     path: PathBuf,
     txn: TxnId,
@@ -96,7 +95,7 @@ impl SqlitePartitionWriter {
     }
 
     async fn open(&self) -> Result<SqliteSession> {
-        SqliteSession::open(&self.path, Role::Target, OpenMode::Write, 2).await
+        SqliteSession::open_pooled(&self.path, Role::Target, OpenMode::Write, 2).await
     }
 
     /// Commits the raised fence and then opens the partition's transaction, so that older epochs
@@ -171,7 +170,7 @@ impl SqlitePartitionWriter {
         fault_injection::point(Fault::TargetAfterBooks).await
     }
 
-    /// Returns whether the ledger shows this transaction as committed, using a new connection.
+    /// Returns whether the ledger shows this transaction as committed, using a new session.
     async fn is_in_ledger(&self) -> Result<bool> {
         let mut session = self.open().await?;
         let found = match metadata_tables::tables_exist(&mut session).await {

@@ -50,7 +50,7 @@ pub async fn open_snapshot(path: &Path, request: &SnapshotRequest) -> Result<Sql
 }
 
 async fn open_snapshot_session(path: &Path) -> Result<SqliteSession> {
-    let mut session = SqliteSession::open(path, Role::Source, OpenMode::Read, 64).await?;
+    let mut session = SqliteSession::open_pooled(path, Role::Source, OpenMode::Read, 64).await?;
     session.begin_snapshot().await?;
     Ok(session)
 }
