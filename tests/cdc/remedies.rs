@@ -86,6 +86,43 @@ async fn all_unsupported_tables_are_reported_at_once() {
     }
 }
 
+/// Without a primary key, CDC identifies rows by a unique index.
+#[tokio::test(flavor = "multi_thread")]
+async fn dropping_the_identifying_index_requires_a_reload() {
+    for (kind, setup, drop_index) in [
+        (
+            Kind::Postgres,
+            "ALTER TABLE t REPLICA IDENTITY FULL",
+            "DROP INDEX k",
+        ),
+        (Kind::Mariadb, "DO 0", "DROP INDEX k ON t"),
+        (Kind::Sqlite, "PRAGMA journal_mode = WAL", "DROP INDEX k"),
+    ] {
+        let lab = TestEnv::new(&[kind]).await.expect("available");
+        let source = lab.database(kind, "unkeyed").await;
+        let target = lab.database(kind, "unkeyed_copy").await;
+        source
+            .exec(&[
+                "CREATE TABLE t (id int NOT NULL, v int)",
+                setup,
+                "CREATE UNIQUE INDEX k ON t (id)",
+                "INSERT INTO t VALUES (1, 1)",
+            ])
+            .await;
+        lab.follow_until_synced(&source, &target, &[]).await;
+        source
+            .exec(&[drop_index, "INSERT INTO t VALUES (1, 2)"])
+            .await;
+        let job = StoppedJob {
+            lab,
+            source,
+            target,
+        };
+        job.assert_stops(&[], &["--reload 't'"]).await;
+        job.assert_completes_equal(&["--reload", "t"]).await;
+    }
+}
+
 /// The excluded table still exists in the source, so `--dropped drop` must keep its copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn table_that_cannot_be_reloaded_can_be_excluded() {

@@ -180,7 +180,7 @@ async fn rows_of_a_widened_key_are_not_taken_for_moved_rows() {
     hold.release();
     let stopped = running.finish(short_wait()).await;
     assert!(stopped.stdout.contains("ST2015"), "{stopped}");
-    command().ok().await;
+    command().args(&["--reload", "keyed"]).ok().await;
     shop.assert_copied("keyed");
 }
 

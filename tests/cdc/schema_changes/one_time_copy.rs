@@ -74,6 +74,30 @@ impl ReplayFixture {
     }
 }
 
+/// Replaying by the planned key would merge different rows.
+#[tokio::test(flavor = "multi_thread")]
+async fn key_change_during_the_copy_requires_a_reload() {
+    let widen = "ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (id, v)";
+    let remove = "ALTER TABLE t DROP CONSTRAINT t_pkey, REPLICA IDENTITY FULL";
+    let insert = "INSERT INTO t VALUES (1, 2)";
+    let restore = "DELETE FROM t WHERE v = 2; ALTER TABLE t ADD PRIMARY KEY (id)";
+    for changes in [
+        vec![widen, insert],
+        vec![remove, insert],
+        vec![remove, insert, restore],
+    ] {
+        let before = [
+            "CREATE TABLE t (id int PRIMARY KEY, v int NOT NULL)",
+            "INSERT INTO t VALUES (1, 1)",
+        ];
+        let mut copy = ReplayFixture::new(Kind::Postgres, &before).await;
+        copy.options = &["--verify", "none"];
+        let stopped = copy.run("worker-after-prepare", &changes).await;
+        assert!(!stopped.stderr.contains("same change"), "{stopped}");
+        copy.assert_reload_recovers(&stopped).await;
+    }
+}
+
 /// The column type names do not change.
 #[tokio::test(flavor = "multi_thread")]
 async fn character_set_change_requires_a_reload() {

@@ -106,11 +106,6 @@ impl Connector for Postgres {
         read::heap_layout::inspect_heap(&mut session, &self.host, table).await
     }
 
-    async fn primary_key(&self, table: &TableSchema) -> Result<Option<Vec<String>>> {
-        let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
-        key_sampling::primary_key(&mut session, &self.host, table).await
-    }
-
     async fn sample_target(&self, table: TableSchema, parts: u32) -> Result<KeySample> {
         let mut session = self.host.open(Role::Target, PgPurpose::Read).await?;
         key_sampling::ctid_bounds(&mut session, &self.host, &table, parts).await

@@ -41,9 +41,7 @@ pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<()> {
         }
         objects = index_objects(ctx).await?;
     }
-    let creating = table_ddl::run(ctx, kind, tables, objects);
-    let (confirmed, created) = tokio::join!(confirm_source_keys(ctx, kind), creating);
-    match (confirmed.and(created), kind) {
+    match (table_ddl::run(ctx, kind, tables, objects).await, kind) {
         // The source's primary key may have changed during the copy.
         (Err(error), TaskKind::Key { table }) => {
             Err(schema_drift::explain_table_error(ctx, &ctx.table(*table)?, error, false).await)
@@ -51,29 +49,6 @@ pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<()> {
         (Err(error), TaskKind::Index { table }) => Err(add_reload_remedy(ctx, *table, error)),
         (result, _) => result,
     }
-}
-
-/// Fails if a primary key task may remove duplicates although the source no longer has that key. They
-/// could then be different rows instead of copies of a row that moved between pages.
-async fn confirm_source_keys(ctx: &TaskContext, kind: &TaskKind) -> Result<()> {
-    for member in kind.members() {
-        let TaskKind::Key { table } = member else {
-            continue;
-        };
-        let TablePlan { source, split, .. } = ctx.table(*table)?;
-        if !split.reads_live_pages() {
-            continue;
-        }
-        let key = ctx.source()?.primary_key(&source).await?;
-        if key.is_some_and(|key| key != source.primary_key) {
-            let what = format!(
-                "the planned primary key no longer identifies the rows of {}",
-                source.full_name()
-            );
-            return Err(Error::permanent(Code::SchemaDrift, what));
-        }
-    }
-    Ok(())
 }
 
 /// Returns the direct partitions of the task's tables, whose indexes it may have to attach.

@@ -84,13 +84,6 @@ pub trait Connector: Send + Sync {
         Ok(None)
     }
 
-    /// Returns the current primary key columns of a source table that has a
-    /// [`Connector::heap_layout`], or `None` if the table no longer exists.
-    async fn primary_key(&self, table: &TableSchema) -> Result<Option<Vec<String>>> {
-        let _ = table;
-        Ok(None)
-    }
-
     /// Splits a fully loaded target table, which receives no writes, into about `parts` key ranges
     /// for verification. The sample is empty if the table cannot be split.
     async fn sample_target(&self, table: TableSchema, parts: u32) -> Result<KeySample> {

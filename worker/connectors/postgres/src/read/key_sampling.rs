@@ -110,26 +110,6 @@ fn sample_query(sample: &str, columns: &[String], buckets: u32) -> String {
     )
 }
 
-/// Implements `Connector::primary_key`.
-pub async fn primary_key(
-    session: &mut PgSession,
-    host: &PgEndpoint,
-    table: &TableSchema,
-) -> Result<Option<Vec<String>>> {
-    let sql = format!(
-        "SELECT a.attname::text FROM pg_class c \
-         LEFT JOIN pg_constraint k ON k.conrelid = c.oid AND k.contype = 'p' \
-         LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = ANY (k.conkey) \
-         WHERE c.oid = to_regclass({}) ORDER BY array_position(k.conkey, a.attnum)",
-        quote_literal(&qualified(
-            host.schema_of(table.schema.as_deref()),
-            &table.name
-        ))
-    );
-    let names = session.rows(&sql).await?.concat();
-    Ok((!names.is_empty()).then(|| names.into_iter().flatten().collect()))
-}
-
 /// Returns the columns by which to split the table: the primary key, or else a non-partial,
 /// non-deferrable unique index on NOT NULL columns. The key is truncated before the first column
 /// without built-in comparison operators, because extension operators (citext) depend on

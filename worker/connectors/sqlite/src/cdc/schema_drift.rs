@@ -9,7 +9,7 @@ use connector_base::api::change_stream_and_applier::DdlEffect;
 use connector_base::{Error, Result};
 
 use super::capture_triggers::{
-    CHANGES_TABLE, SENTINEL_ROWID_BASE, TableCapture, VACUUM_SENTINEL, trigger_prefix,
+    CHANGES_TABLE, CaptureKey, SENTINEL_ROWID_BASE, TableCapture, VACUUM_SENTINEL, trigger_prefix,
 };
 use super::{drop_triggers, read_schema_version, validate_triggers};
 use crate::catalog::rowid::is_hidden_rowid;
@@ -66,6 +66,9 @@ pub async fn detect_drift(
                     "existing columns or their values may have changed",
                 )
             }
+        } else if !has_change_key(session, capture).await? {
+            let dropped = "the unique index that identifies its rows was dropped".to_owned();
+            (DdlEffect::Rows, dropped, "rows may now share a key")
         } else if renumbered && has_unstable_rowids(session, capture).await? {
             let vacuum = "VACUUM renumbered the table's rowids".to_owned();
             (
@@ -110,6 +113,21 @@ async fn has_capture_triggers(
         .query_i64(sql, args([i, d, u, &capture.table.name]))
         .await?;
     Ok(count == Some(3))
+}
+
+/// Returns whether the key that the triggers log is still unique. A primary key cannot change
+/// without recreating the table, but a unique index can be dropped.
+async fn has_change_key(session: &mut SqliteSession, capture: &TableCapture) -> Result<bool> {
+    let key = match &capture.ident {
+        CaptureKey::Columns(key) if *key != capture.table.primary_key => {
+            key.join(",").to_ascii_lowercase()
+        }
+        _ => return Ok(true),
+    };
+    let sql = "SELECT count(*) FROM pragma_index_list(?) l WHERE l.\"unique\" AND NOT l.partial AND \
+               (SELECT lower(group_concat(coalesce(i.name, ''))) FROM pragma_index_info(l.name) i) = ?";
+    let names = args([capture.table.name.as_str(), key.as_str()]);
+    Ok(session.query_i64(sql, names).await? != Some(0))
 }
 
 /// Finds an application trigger that modifies a new row before the capture trigger logs its insert.

@@ -20,7 +20,7 @@ use connector_base::api::change_stream_and_applier::{AddedColumn, DdlEffect, Sch
 use connector_base::{Connector, Error, Result, Role};
 
 use super::indexes_and_constraints::{
-    self, columns_changed, dropped_unique_key, has_same_row_layout, replan_table,
+    self, columns_changed, dropped_unique_key, has_same_row_layout, lost_change_key, replan_table,
 };
 use super::new_tables;
 use crate::runtime::work_unit_context::TaskContext;
@@ -225,7 +225,7 @@ async fn try_adopt_definition(
                 if is_done { altered(table) } else { Ok(None) }
             }
             // The target still has the dropped unique key and would reject rows.
-            _ if freed && applies_drift => Ok(None),
+            _ if freed && (applies_drift || lost_change_key(&before, &table)) => Ok(None),
             // New indexes are created when the job ends.
             true => altered(indexes_and_constraints::with_keys(before, table)),
             // The difference comes from a later statement in the change log.
@@ -281,9 +281,12 @@ fn is_plain_addition(before: &TableSchema, now: &TableSchema, added: &AddedColum
 
 /// Returns whether the target's schema can show that the user made the same change there. If the
 /// old definition also fits the new plan, a matching target table proves nothing about its rows.
+/// Neither does it after the loss of the change key.
 fn is_detectable_on_target(ctx: &TaskContext, before: &TablePlan, table: &TablePlan) -> bool {
     let old_fits = |plan| is_row_compatible(plan, table, vec![before.target.clone()]);
-    columns_changed(&before.source, &table.source) && !ctx.plan().is_ok_and(old_fits)
+    columns_changed(&before.source, &table.source)
+        && !lost_change_key(before, table)
+        && !ctx.plan().is_ok_and(old_fits)
 }
 
 async fn target_matches(ctx: &TaskContext, table: &TablePlan) -> Result<bool> {

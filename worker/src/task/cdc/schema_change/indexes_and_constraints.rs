@@ -122,7 +122,10 @@ pub async fn record_new_keys(
         let has_less = buffer.checkpoint().altered.contains_key(&no)
             && has_more(&table.target, &before.target);
         let is_keyed = has_more(&before.target, &table.target) || has_less;
-        if is_keyed && has_same_row_layout(&before.source, &table.source) {
+        if is_keyed
+            && has_same_row_layout(&before.source, &table.source)
+            && !lost_change_key(&before, &table)
+        {
             keyed.insert(no, with_keys(before, table));
         }
     }
@@ -152,8 +155,9 @@ pub async fn alter_in_place(
     table: &TablePlan,
 ) -> Result<bool> {
     // Without a primary key, CDC identifies rows by a unique key.
-    let lost_key =
-        table.source.primary_key.is_empty() && dropped_unique_key(&before.source, &table.source);
+    let lost_key = lost_change_key(before, table)
+        || (table.source.primary_key.is_empty()
+            && dropped_unique_key(&before.source, &table.source));
     // The target type can change on its own, for example if it lists enum values.
     let is_retyped = |old: &Column| {
         let now = table.target.column(&old.name);
@@ -328,6 +332,17 @@ fn has_same_definition(before: &TableSchema, now: &TableSchema) -> bool {
         && before.columns.iter().zip(&now.columns).all(same)
         && before.indexes == now.indexes
         && before.foreign_keys == now.foreign_keys
+}
+
+/// Returns whether the columns of the change key still exist but no longer identify a row. The
+/// target may then have merged different rows, which only a reload restores.
+pub fn lost_change_key(before: &TablePlan, now: &TablePlan) -> bool {
+    let (key, now) = (before.change_key(), now.rows());
+    let columns: Vec<&Column> = key.iter().filter_map(|name| now.column(name)).collect();
+    let names: Vec<&str> = key.iter().map(String::as_str).collect();
+    let is_unique =
+        unique_keys(now).contains(&names) && columns.iter().all(|column| !column.nullable);
+    !key.is_empty() && columns.len() == key.len() && key != now.primary_key && !is_unique
 }
 
 /// Returns whether a unique key other than the primary key was dropped.

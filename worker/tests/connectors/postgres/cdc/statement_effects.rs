@@ -45,6 +45,20 @@ const STATEMENTS: &[StatementGroup] = &[
             ("COMMENT ON TABLE t IS 'x'", IGNORED),
             ("VACUUM FULL t", IGNORED),
             ("CLUSTER t USING t_pkey", IGNORED),
+            ("REINDEX TABLE CONCURRENTLY t", IGNORED),
+            ("ALTER TABLE t DROP CONSTRAINT t_pkey", RELOAD),
+            (
+                "ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (id, v)",
+                RELOAD,
+            ),
+            (
+                "ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (v)",
+                RELOAD,
+            ),
+            (
+                "ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (id)",
+                RELOAD,
+            ),
             ("ALTER TABLE t RENAME TO u", RELOAD),
             (
                 "ALTER TABLE t RENAME TO u; ALTER TABLE u RENAME TO t",

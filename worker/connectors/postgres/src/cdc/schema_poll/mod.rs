@@ -1,13 +1,13 @@
 //! Polls the source catalog for schema changes to the job's tables. Logical decoding reveals a
 //! change only with the table's next row, and many changes not at all: ALTER TYPE … USING, a
-//! re-added column, a dropped partition or a renamed enum value.
+//! re-added column, a changed key, a dropped partition or a renamed enum value.
 //!
 //! A catalog row is new if its `xmin` is not visible in the previous poll's snapshot. That snapshot
 //! is stored in the stream's positions, so changes made while CDC is stopped are also found.
 //!
 //! A change is reported at the end of the WAL as of the poll, which is certain to follow the DDL.
 //! Changes that affect neither rows nor their meaning are ignored: defaults, NOT NULL, statistics,
-//! indexes, privileges, VACUUM FULL, CLUSTER, new empty partitions and added enum values.
+//! other indexes, privileges, VACUUM FULL, CLUSTER, new empty partitions and added enum values.
 
 mod query;
 
@@ -82,6 +82,8 @@ struct PolledTable {
     is_made: bool,
     is_partition: bool,
     is_published: bool,
+    /// False if different rows may have shared a value of the planned change key.
+    has_key: bool,
     /// True if a column was added after another was dropped. Like the next field, which reports a
     /// table rewrite, it is `None` unless column entries have changed.
     made_again: Option<bool>,
@@ -277,9 +279,14 @@ fn detect_table_change(
         if seen.rewritten == Some(true) {
             return rows("the table was rewritten with different values or columns");
         }
-        if columns.len() > retained.len() {
+        if columns.len() > retained.len() && seen.has_key {
             return Some((DdlEffect::Columns, now, "columns were added"));
         }
+    }
+    if !seen.has_key {
+        let statement = "the key that identifies its rows was dropped or replaced".to_owned();
+        let reason = "rows that share the old key cannot be replicated";
+        return Some((DdlEffect::Rows, statement, reason));
     }
     let is_leaf = plan.source.member == Some(PartitionRole::Leaf);
     if seen.is_touched && is_leaf != seen.is_partition {

@@ -4,6 +4,7 @@
 use common::plan::TablePlan;
 
 use super::includes_partitions;
+use crate::cdc::decode::tuple_decoder::source_key;
 use crate::cdc::position::PolledCatalogState;
 use crate::connection::quote::quote_literal;
 use crate::connection::session::PgEndpoint;
@@ -27,11 +28,7 @@ pub fn poll_query<'a>(
     publication: Option<&str>,
 ) -> String {
     let list: Vec<String> = plans
-        .map(|(no, plan)| {
-            let schema = host.schema_of(plan.source.schema.as_deref());
-            let (schema, name) = (quote_literal(schema), quote_literal(&plan.source.name));
-            format!("({no}, {schema}, {name}, {})", includes_partitions(plan))
-        })
+        .map(|(no, plan)| planned_row(host, no, plan))
         .collect();
     if list.is_empty() {
         return "SELECT pg_current_snapshot()::text AS seen, '' AS objects, '[]'::json AS tables"
@@ -59,22 +56,55 @@ pub fn poll_query<'a>(
         changed_types_cte(),
         partitions_cte(),
     );
+    let has_key = key_condition();
     format!(
         "WITH RECURSIVE w AS MATERIALIZED (SELECT {age} AS age, {seen}::pg_snapshot AS seen, \
-         pg_snapshot_xmax(pg_current_snapshot())::text::int8 AS next), v(no, schema, name, whole) AS \
+         pg_snapshot_xmax(pg_current_snapshot())::text::int8 AS next), v(no, schema, name, whole, key, is_primary) AS \
          (VALUES {}), {tables}, {columns}, {types}, {partitions} SELECT pg_current_snapshot()::text AS \
          seen, (SELECT left(md5(string_agg(concat(t.no, ':', t.oid), ',' ORDER BY t.no)), 16) FROM t) AS \
          objects, (SELECT coalesce(json_agg(o), '[]') FROM (SELECT t.no, t.oid IS NOT NULL AS found, \
          coalesce(t.touched, false) AS is_touched, coalesce(t.renamed, false) AS is_renamed, coalesce(t.made, false) AS is_made, \
          coalesce(t.relispartition, false) AS is_partition, {published} AS is_published, a.made_again, \
-         a.rewritten, CASE WHEN {all} OR a.no IS NOT NULL THEN (SELECT \
+         {has_key} AS has_key, a.rewritten, CASE WHEN {all} OR a.no IS NOT NULL THEN (SELECT \
          coalesce(json_agg(json_build_array(b.attname, format_type(b.atttypid, b.atttypmod), b.attgenerated <> \
          '') ORDER BY b.attnum), '[]') FROM pg_attribute b WHERE b.attrelid = t.oid AND b.attnum > 0 AND NOT \
          b.attisdropped) END AS columns, y.types, l.before, l.now, l.came FROM t \
          LEFT JOIN a ON a.no = t.no LEFT JOIN y ON y.no = t.no LEFT JOIN l ON l.no = t.no) o WHERE {all} \
          OR NOT o.found OR o.is_touched OR NOT o.is_published OR o.columns IS NOT NULL OR o.types IS NOT \
-         NULL OR o.now IS NOT NULL) AS tables",
+         NULL OR o.now IS NOT NULL OR NOT o.has_key) AS tables",
         list.join(", ")
+    )
+}
+
+/// Returns a table's row in the CTE `v`.
+fn planned_row(host: &PgEndpoint, no: u32, plan: &TablePlan) -> String {
+    let key = source_key(plan);
+    let columns: Vec<String> = key.iter().map(|name| quote_literal(name)).collect();
+    format!(
+        "({no}, {}, {}, {}, ARRAY[{}]::name[], {})",
+        quote_literal(host.schema_of(plan.source.schema.as_deref())),
+        quote_literal(&plan.source.name),
+        includes_partitions(plan),
+        columns.join(", "),
+        key == plan.source.primary_key
+    )
+}
+
+/// Returns an SQL condition that holds if table `t` still enforces its planned change key, if any.
+///
+/// A constraint created since the previous poll does not count, because rows may have shared a key
+/// before that. Its age is that of its column dependencies, which REINDEX and renaming preserve.
+fn key_condition() -> String {
+    format!(
+        "(cardinality(t.key) = 0 OR (SELECT count(*) > 0 FROM pg_index i WHERE i.indrelid = t.oid AND \
+         (i.indisprimary OR NOT t.is_primary) AND (i.indisunique OR i.indisexclusion) AND \
+         (i.indisvalid OR t.relkind = 'p') AND i.indpred IS NULL AND t.key = ARRAY(SELECT (SELECT \
+         b.attname FROM pg_attribute b WHERE b.attrelid = i.indrelid AND b.attnum = k AND b.attnotnull) \
+         FROM unnest(i.indkey[0:i.indnkeyatts - 1]) k) AND (SELECT count(*) = 0 FROM w, pg_depend x \
+         JOIN pg_depend d ON d.classid = x.refclassid AND d.objid = x.refobjid WHERE x.classid = \
+         'pg_class'::regclass AND x.objid = i.indexrelid AND x.deptype = 'i' AND d.refobjsubid > 0 \
+         AND {})))",
+        new("d.xmin")
     )
 }
 
@@ -82,7 +112,7 @@ pub fn poll_query<'a>(
 /// transaction and command that attached each new partition.
 fn tables_cte() -> String {
     format!(
-        "t AS MATERIALIZED (SELECT v.no, v.whole, c.oid, c.relkind, c.relispartition, {} AS touched, \
+        "t AS MATERIALIZED (SELECT v.no, v.whole, v.key, v.is_primary, c.oid, c.relkind, c.relispartition, {} AS touched, \
          EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum = -1 AND {}) AS made, \
          EXISTS (SELECT FROM pg_type y WHERE y.oid = c.reltype AND {}) AS renamed \
          FROM w CROSS JOIN v LEFT JOIN (pg_namespace n JOIN pg_class c ON c.relnamespace = n.oid AND \
