@@ -179,11 +179,12 @@ fn check_encoding(checker: &PostgresChecker<'_>) -> Check {
 async fn check_collations(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "collations";
     // Looking up the actual version of every collation is slow, so only user-defined collations and
-    // those in use are checked.
+    // those in use are checked. With `IN`, a large catalog would be scanned once per collation.
     let mut sql = "WITH used AS MATERIALIZED (SELECT c.oid, format('%I.%I', n.nspname, c.collname) \
          AS name, c.collversion FROM pg_catalog.pg_collation c JOIN pg_catalog.pg_namespace n ON \
          n.oid = c.collnamespace WHERE c.collversion IS NOT NULL AND (n.nspname <> 'pg_catalog' OR \
-         c.oid IN (SELECT a.attcollation FROM pg_catalog.pg_attribute a WHERE a.attrelid >= 16384))) \
+         c.oid = ANY (ARRAY(SELECT DISTINCT a.attcollation FROM pg_catalog.pg_attribute a WHERE \
+         a.attrelid >= 16384)))) \
          SELECT name, collversion, pg_collation_actual_version(oid), 'ALTER COLLATION ' || name || \
          ' REFRESH VERSION' FROM used WHERE collversion <> pg_collation_actual_version(oid)"
         .to_owned();
