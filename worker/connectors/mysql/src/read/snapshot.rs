@@ -86,7 +86,7 @@ pub async fn open_snapshot(host: &MysqlHost, request: &SnapshotRequest) -> Resul
 async fn connect(host: &MysqlHost) -> Result<ReadConnection> {
     let mut link = match TextProtocolClient::open(host, Role::Source).await {
         Some(rows) => ReadConnection::Direct(Box::new(rows)),
-        None => ReadConnection::Driver(host.open(Role::Source, SessionUse::Read).await?),
+        None => ReadConnection::Driver(Box::new(host.open(Role::Source, SessionUse::Read).await?)),
     };
     link.run("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         .await?;

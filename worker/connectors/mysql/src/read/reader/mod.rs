@@ -60,7 +60,7 @@ pub enum ReadConnection {
     Direct(Box<TextProtocolClient>),
     /// A driver session, used for a snapshot with a binlog position or when the direct client
     /// cannot authenticate.
-    Driver(MysqlSession),
+    Driver(Box<MysqlSession>),
 }
 
 impl ReadConnection {
@@ -198,7 +198,7 @@ impl MysqlReader {
                 "{} WHERE {condition}",
                 select_sql(database, request)
             )],
-            ..MysqlReader::new(ReadConnection::Driver(session), database, request)?
+            ..MysqlReader::new(ReadConnection::Driver(Box::new(session)), database, request)?
         })
     }
 
@@ -268,8 +268,11 @@ impl MysqlReader {
         } else {
             None
         };
-        let mut reader =
-            MysqlReader::new(ReadConnection::Driver(session), &host.database, request)?;
+        let mut reader = MysqlReader::new(
+            ReadConnection::Driver(Box::new(session)),
+            &host.database,
+            request,
+        )?;
         reader.snapshot = snapshot;
         Ok(reader)
     }
