@@ -65,7 +65,7 @@ async fn copy_is_throttled_while_it_slows_the_source() {
         assert!(percent >= 3, "{status}");
         let is_harmful = (4..100).contains(&percent);
         proxy.delay(Duration::from_millis(if is_harmful { 40 } else { 0 }));
-        throttle_reason(status).contains("without this job") && percent < 10
+        throttle_reason(status).contains("without this job") && percent == 3
     };
     let status = cluster
         .wait_status("shop", "the job to slow down", short_wait(), slows_down)

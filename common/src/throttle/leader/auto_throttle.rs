@@ -19,8 +19,9 @@ const FIRST_PROBE_BUSY_RATE: u64 = 120;
 /// A change between busy and idle must persist for this long. Workers and servers count statements
 /// over different intervals, so for a second or two the job's own look like application traffic.
 const CONFIRM_MS: u64 = 3_000;
-/// Duty cycle, in thousandths, before the first probe and after the first baseline.
-const INITIAL_DUTY: u32 = 100;
+/// Duty cycles, in thousandths, before the first probe and after the first baseline.
+const UNPROBED_DUTY: u32 = 100;
+const INITIAL_DUTY: u32 = 40;
 /// Duration of a sample, which is the interval at which workers count the server's statements.
 const SAMPLE_MS: u64 = 1_000;
 /// Number of recent samples that are averaged and compared with the baseline.
@@ -64,7 +65,7 @@ pub struct AutoThrottle {
     baseline: Option<SourcePerformance>,
     /// The latest performance while the job was working.
     with_job: SourcePerformance,
-    /// The performance with and without the job, if the last experiment showed harm.
+    /// The performance with and without the job in the last experiment that showed harm.
     harm: Option<[SourcePerformance; 2]>,
 }
 
@@ -78,7 +79,7 @@ impl AutoThrottle {
     /// Returns the fraction of the time that the job may work, in thousandths.
     pub fn duty(&self) -> u32 {
         match self.mode {
-            Mode::Unknown if self.probe_expected => INITIAL_DUTY.max(self.floor),
+            Mode::Unknown if self.probe_expected => UNPROBED_DUTY.max(self.floor),
             Mode::Unknown | Mode::SourceIdle => FULL_DUTY,
             Mode::MeasuringBaseline => self.floor,
             Mode::Working => self.duty,
@@ -210,7 +211,9 @@ impl AutoThrottle {
             let degradation = self
                 .noise
                 .degradation(self.with_job, before.worse_of(after));
-            self.harm = (degradation > 0).then_some([self.with_job, after]);
+            if degradation > 0 {
+                self.harm = Some([self.with_job, after]);
+            }
             let divisor = (degradation + 1).min(BACKOFF_MAX) as u32;
             self.duty = (self.duty / divisor).max(self.floor);
         }
@@ -402,7 +405,7 @@ mod tests {
         });
         assert_eq!(duties[49], FULL_DUTY);
         assert!(mean(&duties[52..100]) < 100, "{:?}", &duties[50..100]);
-        assert!(mean(&duties[150..]) > 850);
+        assert!(mean(&duties[170..]) > 850);
     }
 
     #[test]
@@ -439,7 +442,7 @@ mod tests {
     fn job_is_not_throttled_without_probes() {
         let mut throttle = AutoThrottle::default();
         throttle.expect(true);
-        assert_eq!(throttle.duty(), INITIAL_DUTY);
+        assert_eq!(throttle.duty(), UNPROBED_DUTY);
         throttle.expect(false);
         assert_eq!(throttle.duty(), FULL_DUTY);
     }
