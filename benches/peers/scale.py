@@ -99,7 +99,7 @@ def workers(bench: Bench, counts: list[int]) -> None:
         bench.target.renew(DATABASE)
         with Link(bench.source.port, 0, 0.25) as link, Cluster(bench.sterna, bench.folder) as cluster:
             cluster.add_workers(count, SLOTS)
-            wait_until(lambda: cluster.run("workers", "-o", "json").count('"slots"') >= len(cluster.workers))
+            wait_until(lambda: cluster.run("node", "list", "-o", "json").count('"slots"') >= len(cluster.workers))
             started = time.monotonic()
             cluster.apply(*bench.urls(link.port), "Completed")
             print_row(count, time.monotonic() - started)

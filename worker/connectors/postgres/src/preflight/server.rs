@@ -180,14 +180,15 @@ async fn check_collations(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "collations";
     // Looking up the actual version of every collation is slow, so only user-defined collations and
     // those in use are checked. With `IN`, a large catalog would be scanned once per collation.
-    let mut sql = "WITH used AS MATERIALIZED (SELECT c.oid, format('%I.%I', n.nspname, c.collname) \
+    let mut sql =
+        "WITH used AS MATERIALIZED (SELECT c.oid, format('%I.%I', n.nspname, c.collname) \
          AS name, c.collversion FROM pg_catalog.pg_collation c JOIN pg_catalog.pg_namespace n ON \
          n.oid = c.collnamespace WHERE c.collversion IS NOT NULL AND (n.nspname <> 'pg_catalog' OR \
          c.oid = ANY (ARRAY(SELECT DISTINCT a.attcollation FROM pg_catalog.pg_attribute a WHERE \
          a.attrelid >= 16384)))) \
          SELECT name, collversion, pg_collation_actual_version(oid), 'ALTER COLLATION ' || name || \
          ' REFRESH VERSION' FROM used WHERE collversion <> pg_collation_actual_version(oid)"
-        .to_owned();
+            .to_owned();
     if checker.session.server.version_num >= 150_000 {
         sql.push_str(
             " UNION ALL SELECT format('database %I', datname), datcollversion, \
