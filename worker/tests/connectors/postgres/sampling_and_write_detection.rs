@@ -97,6 +97,24 @@ async fn sampled_ranges_have_no_gaps_for_any_key_order() {
 }
 
 #[tokio::test]
+async fn ascending_keys_are_split_evenly() {
+    let source = database(server(), "even_samples");
+    server().sql(
+        "even_samples",
+        "CREATE TABLE t (k int PRIMARY KEY, x text); \
+         INSERT INTO t SELECT g, repeat('x', 900) FROM generate_series(1, 32000) g",
+    );
+    let schema = table("t", vec![column("k", "text", text())]);
+    let plan = plan(&schema, CellForm::Native);
+    let key = source.sample(schema, 32).await.expect("sampled").key;
+    for range in ranges(&key) {
+        let request = ReadRequest::source(&plan, key.columns.clone(), vec![range]);
+        let rows = digest(&source, request).await.rows;
+        assert!((850..1_150).contains(&rows), "a bucket of {rows}");
+    }
+}
+
+#[tokio::test]
 async fn unsuitable_keys_are_not_used_for_splitting() {
     let server = server();
     let source = database(server, "no_samples");

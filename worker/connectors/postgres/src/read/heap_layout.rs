@@ -79,6 +79,26 @@ pub fn page_sample(host: &PgEndpoint, table: &TableSchema, pages: u32) -> String
     )
 }
 
+/// Returns a FROM item for `columns` of the rows on `pages` evenly spaced pages. If the key follows
+/// the heap order, its quantiles are nearly exact, whereas random pages give ranges of up to three
+/// times the mean size. The table must have its own storage and allow TID range scans.
+pub fn evenly_spaced_sample(
+    host: &PgEndpoint,
+    table: &TableSchema,
+    columns: &[String],
+    pages: u32,
+) -> String {
+    format!(
+        "(SELECT sampled.* FROM (SELECT DISTINCT total * step / {pages} AS page \
+         FROM (SELECT max({PAGE_COUNT}) AS total FROM {}) AS size, generate_series(0, {pages} - 1) AS step) \
+         AS chosen, LATERAL (SELECT {} FROM ONLY {} AS heap WHERE heap.ctid >= format('(%s,0)', chosen.page)::tid \
+         AND heap.ctid < format('(%s,0)', chosen.page + 1)::tid OFFSET 0) AS sampled) AS sample",
+        storage_relations(host, table),
+        idents(columns.iter().map(String::as_str)),
+        qualified(host.schema_of(table.schema.as_deref()), &table.name),
+    )
+}
+
 /// Returns FROM and WHERE clauses for the relations that store the table's rows, as `c`.
 fn storage_relations(host: &PgEndpoint, table: &TableSchema) -> String {
     format!(

@@ -3,10 +3,10 @@
 //! order in the client would lose rows.
 
 use common::base::limits;
-use common::schema::{KeyBound, KeySample, TableSchema};
+use common::schema::{KeyBound, KeySample, PartitionRole, TableSchema};
 use connector_base::Result;
 
-use super::heap_layout::{TID_RANGE_SCAN_VERSION, page_sample};
+use super::heap_layout::{TID_RANGE_SCAN_VERSION, evenly_spaced_sample, page_sample};
 use crate::connection::quote::{ident, idents, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession, TextRow};
 
@@ -32,10 +32,7 @@ pub async fn sample_key_bounds(
     let mut pages = buckets.saturating_mul(PAGES_PER_BUCKET);
     loop {
         pages = pages.clamp(SAMPLE_PAGES_MIN, SAMPLE_PAGES_MAX);
-        let sql = sample_query(&page_sample(host, table, pages), &columns, buckets);
-        let rows = session
-            .rows_within(&sql, limits::TRANSFER_DEADLINE_MS)
-            .await?;
+        let rows = query_quantiles(session, host, table, &columns, (buckets, pages)).await?;
         // Most sampled pages were empty.
         if rows.len() < buckets as usize / 2 && pages < SAMPLE_PAGES_MAX {
             pages *= 10;
@@ -59,6 +56,31 @@ pub async fn sample_key_bounds(
             bounds: bounds.into_iter().collect(),
         });
     }
+}
+
+/// Returns the keys that divide a sample of `pages` pages into `buckets` equal parts.
+async fn query_quantiles(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    table: &TableSchema,
+    columns: &[String],
+    (buckets, pages): (u32, u32),
+) -> Result<Vec<TextRow>> {
+    let deadline = limits::TRANSFER_DEADLINE_MS;
+    let has_storage = !matches!(table.member, Some(PartitionRole::Root));
+    if has_storage && session.server.version_num >= TID_RANGE_SCAN_VERSION {
+        let sample = evenly_spaced_sample(host, table, columns, pages);
+        match session
+            .rows_within(&sample_query(&sample, columns, buckets), deadline)
+            .await
+        {
+            // Column privileges do not include `ctid`, and some storage extensions do not have it.
+            Err(failed) if !failed.is_fatal() => {}
+            rows => return Ok(rows?),
+        }
+    }
+    let sql = sample_query(&page_sample(host, table, pages), columns, buckets);
+    Ok(session.rows_within(&sql, deadline).await?)
 }
 
 /// Splits a table that is not being modified into equal `ctid` ranges, which need no key and are
