@@ -64,6 +64,7 @@ pub fn session_settings(purpose: PgPurpose, role: Role) -> String {
          SET default_transaction_isolation = 'read committed'; \
          SET default_transaction_read_only = {read_only}; \
          SET default_transaction_deferrable = off; SET jit = off; SET exit_on_error = off; \
+         SET enable_tidscan = on; \
          SET transform_null_equals = off; SET gin_fuzzy_search_limit = 0; \
          SET constraint_exclusion = partition; SET backslash_quote = safe_encoding{pass}; \
          {SERVER_SPECIFIC_SETTINGS}"
