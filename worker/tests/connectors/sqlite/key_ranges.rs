@@ -125,6 +125,34 @@ async fn assert_buckets_are_even(source: &SqliteConnector, table: &TableSchema, 
     }
 }
 
+/// The key's index is unreadable while the bounds are found, so walking it would fail.
+#[tokio::test(flavor = "multi_thread")]
+async fn large_table_is_split_by_key_without_reading_its_index() {
+    let (_keep, from, _) = temp_paths();
+    let rows = "PRAGMA journal_mode = DELETE; PRAGMA page_size = 4096;
+        CREATE TABLE t (tenant INT, id TEXT COLLATE NOCASE, PRIMARY KEY (tenant, id));
+        WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 50000)
+        INSERT INTO t SELECT i * i % 11 = 0, CASE WHEN i % 999 THEN
+            char(65 + i % 2 * 32) || (i * i * 7919 % 1000003) END FROM n";
+    run_script(&from, rows).await;
+    let source = connector(&from);
+    let seen = source.inspect(Role::Source, &dummy_spec()).await;
+    let table = seen.expect("a source").tables.remove(0);
+    let root = "SELECT rootpage || '' FROM sqlite_master WHERE type = 'index'";
+    let root: usize = query_column(&from, root).await[0].parse().expect("a page");
+    let intact = std::fs::read(&from).expect("read");
+    let mut damaged = intact.clone();
+    damaged[(root - 1) * 4096..root * 4096].fill(0);
+
+    std::fs::write(&from, damaged).expect("written");
+    let key = source.sample_living(table.clone(), 4).await;
+    let key = key.expect("sampled").key;
+    std::fs::write(&from, intact).expect("written");
+
+    assert_eq!((&key.columns, key.bounds.len()), (&table.primary_key, 3));
+    assert_buckets_are_even(&source, &table, &key).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn unsplittable_table_has_no_key_bounds() {
     let (_keep, from, _) = temp_paths();

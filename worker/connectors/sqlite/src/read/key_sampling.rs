@@ -1,6 +1,6 @@
 //! Finds the key bounds that split a table into buckets, and estimates table sizes. Rowid bounds
-//! are found by point lookups without a table scan. Other keys are sampled by stepping through the
-//! primary key index.
+//! are found by point lookups without a table scan, and other keys are read at evenly spaced rowids.
+//! Only a small table, or one without a rowid, is stepped through in key order.
 
 use common::schema::{Engine, InspectedTable, KeyBound, KeySample, TableSchema};
 use connector_base::Result;
@@ -10,7 +10,14 @@ use super::rowid_probes::rowid_bounds;
 use crate::catalog::rowid::rowid_name;
 use crate::catalog::virtual_tables::is_virtual;
 use crate::connection::session::{SqliteParams, SqliteSession, args, bind, cell, quote};
-use crate::connection::value_types::SqliteRowAccess;
+use crate::connection::value_types::{SqliteRow, SqliteRowAccess};
+
+/// Number of keys sampled per bucket, which keeps most buckets within a quarter of the mean size.
+const KEYS_PER_BUCKET: u32 = 128;
+/// Limits the sample of a table with many buckets, whose sizes even out within partitions.
+const SAMPLED_KEYS_MAX: u32 = 1 << 17;
+/// Number of index entries that can be skipped in the time that sampling one key takes.
+const STEPS_PER_SAMPLED_KEY: u64 = 64;
 
 /// Finds bounds that split `table` into about `buckets` buckets, by `rowid` if given and otherwise
 /// by primary key.
@@ -43,11 +50,19 @@ async fn find_bounds(
             && !has_false_alias(session, table).await?
         {
             let bounds = rowid_bounds(session, table, &rowid, buckets).await?;
-            key.bounds = bounds.into_iter().collect();
+            let encode = |bound| KeyBound(vec![format!("i{bound}")]);
+            key.bounds = bounds.into_iter().map(encode).collect();
             key.columns = vec![rowid];
         } else if !table.primary_key.is_empty() {
             key.columns = table.primary_key.clone();
-            let bounds = key_bounds(session, table, &key.columns, count).await?;
+            let keys = buckets.saturating_mul(KEYS_PER_BUCKET);
+            let keys = keys.min(SAMPLED_KEYS_MAX.max(buckets));
+            let bounds = match rowid_name(table) {
+                Some(rowid) if table.rows_estimate > u64::from(keys) * STEPS_PER_SAMPLED_KEY => {
+                    sampled_bounds(session, table, &rowid, keys, count).await?
+                }
+                _ => stepped_bounds(session, table, count).await?,
+            };
             key.bounds = bounds.into_iter().collect();
         }
     }
@@ -73,22 +88,54 @@ async fn has_false_alias(session: &mut SqliteSession, table: &TableSchema) -> Re
     Ok(session.query_i64(sql, args([&table.name])).await?.is_some())
 }
 
-/// Returns every n-th key as a bound by stepping through the primary key index.
-async fn key_bounds(
+/// Returns up to `count` bounds from the primary keys of about `keys` evenly spaced rows.
+async fn sampled_bounds(
     session: &mut SqliteSession,
     table: &TableSchema,
-    key: &[String],
+    rowid: &str,
+    keys: u32,
+    count: usize,
+) -> Result<Vec<KeyBound>> {
+    let rowids = rowid_bounds(session, table, rowid, keys).await?;
+    let columns = key_columns(table);
+    // Without NOT INDEXED, SQLite may scan the key's index to avoid the sort.
+    let sql = format!(
+        "SELECT {columns} FROM {} AS s NOT INDEXED WHERE s.{} IN (SELECT value FROM json_each(?)) \
+         ORDER BY {columns}",
+        quote(&table.name),
+        quote(rowid)
+    );
+    let rows = session.query(&sql, args([&format!("{rowids:?}")])).await?;
+    let sample = Vec::from_iter(rows.iter().filter_map(|row| encode_key(table, row)));
+    let quantile = |at: usize| sample.get(at * sample.len() / (count + 1)).cloned();
+    let mut bounds = Vec::from_iter((1..=count).filter_map(quantile));
+    bounds.dedup();
+    Ok(bounds)
+}
+
+fn key_columns(table: &TableSchema) -> String {
+    let columns = table.primary_key.iter();
+    Vec::from_iter(columns.map(|name| format!("s.{}", quote(name)))).join(", ")
+}
+
+/// Encodes a row of [`key_columns`]. Returns `None` if one of its values cannot be a bound.
+fn encode_key(table: &TableSchema, row: &SqliteRow) -> Option<KeyBound> {
+    let literal = |index| row.value_at(index).ok().and_then(encode_bound);
+    let literals = (0..table.primary_key.len()).map(literal);
+    literals.collect::<Option<_>>().map(KeyBound)
+}
+
+/// Returns every n-th key as a bound by stepping through the primary key index.
+async fn stepped_bounds(
+    session: &mut SqliteSession,
+    table: &TableSchema,
     count: usize,
 ) -> Result<Vec<KeyBound>> {
     let step = table.rows_estimate / (count as u64 + 1);
     if step == 0 {
         return Ok(Vec::new());
     }
-    let columns: Vec<String> = key
-        .iter()
-        .map(|name| format!("s.{}", quote(name)))
-        .collect();
-    let columns = columns.join(", ");
+    let (key, columns) = (&table.primary_key, key_columns(table));
     let mut bounds: Vec<KeyBound> = Vec::new();
     while bounds.len() < count {
         let mut arguments = SqliteParams::default();
@@ -104,17 +151,11 @@ async fn key_bounds(
             "SELECT {columns} FROM {} AS s{after} ORDER BY {columns} LIMIT 1 OFFSET ?",
             quote(&table.name)
         );
-        let Some(row) = session.query_row(&sql, arguments).await? else {
+        let row = session.query_row(&sql, arguments).await?;
+        let Some(bound) = row.and_then(|row| encode_key(table, &row)) else {
             break;
         };
-        let mut literals = Vec::with_capacity(key.len());
-        for index in 0..key.len() {
-            literals.push(row.value_at(index).ok().and_then(encode_bound));
-        }
-        let Some(literals) = literals.into_iter().collect::<Option<Vec<String>>>() else {
-            break;
-        };
-        bounds.push(KeyBound(literals));
+        bounds.push(bound);
     }
     Ok(bounds)
 }

@@ -2,7 +2,7 @@
 //! extrapolated from the density of the rowids at both ends.
 
 use async_trait::async_trait;
-use common::schema::{KeyBound, TableSchema};
+use common::schema::TableSchema;
 use connector_base::Result;
 use connector_base::shared::read::key_histogram::{
     CutRequest, KeyHistogram, ProbedIndex, Segment, interpolate,
@@ -20,7 +20,7 @@ pub async fn rowid_bounds(
     table: &TableSchema,
     rowid: &str,
     buckets: u32,
-) -> Result<Vec<KeyBound>> {
+) -> Result<Vec<i64>> {
     let (name, rowid) = (quote(&table.name), quote(rowid));
     let window = |direction| {
         format!(
@@ -38,10 +38,7 @@ pub async fn rowid_bounds(
     };
     let rows_cap = index.rows_max;
     let histogram = KeyHistogram::build(&mut index, whole, buckets, rows_cap).await?;
-    let bounds = histogram.into_bounds(buckets).into_iter();
-    Ok(bounds
-        .map(|bound| KeyBound(vec![format!("i{bound}")]))
-        .collect())
+    Ok(histogram.into_bounds(buckets))
 }
 
 struct RowidIndex<'a> {
