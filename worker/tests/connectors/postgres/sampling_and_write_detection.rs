@@ -2,8 +2,10 @@
 //! table without gaps for every key type and collation.
 
 use common::plan::partitioner::TableSplit;
-use common::schema::{CellForm, KeyRange, KeySample};
+use common::schema::{CellForm, KeyBound, KeyRange, KeySample};
 use connector_base::{CdcSource, Connector, ReadRequest};
+use test_support::processes::sterna_command::short_wait;
+use test_support::wait::until;
 
 use super::support::{column, database, digest, plan, server, table, text};
 
@@ -111,6 +113,79 @@ async fn ascending_keys_are_split_evenly() {
         let request = ReadRequest::source(&plan, key.columns.clone(), vec![range]);
         let rows = digest(&source, request).await.rows;
         assert!((850..1_150).contains(&rows), "a bucket of {rows}");
+    }
+}
+
+/// Returns a sample with the given columns and bounds, whose values are separated by commas.
+fn key_sample(columns: &str, bounds: impl IntoIterator<Item = String>) -> KeySample {
+    let split = |list: &str| Vec::from_iter(list.split(',').map(str::to_owned));
+    let bounds = bounds.into_iter().map(|bound| KeyBound(split(&bound)));
+    KeySample {
+        columns: split(columns),
+        bounds: bounds.collect(),
+    }
+}
+
+#[tokio::test]
+async fn composite_ranges_select_the_rows_of_a_row_comparison() {
+    let source = database(server(), "composite_ranges");
+    server().sql(
+        "composite_ranges",
+        "CREATE TABLE t (a numeric, b int, c int, k text, PRIMARY KEY (a, b, c));
+         INSERT INTO t SELECT g / 25, g / 5 % 5, g % 5, '' FROM generate_series(0, 124) g",
+    );
+    // The first bounds spell one value of `a` in several ways.
+    let bounds = [
+        "1.0,1,2", "1.00,1,4", "1,3", "1,3,1", "1,4,3", "2", "2,0,4", "3,2,2", "4,1",
+    ];
+    let key = key_sample("a,b,c", bounds.map(str::to_owned));
+    let plan = plan(
+        &table("t", vec![column("k", "text", text())]),
+        CellForm::Native,
+    );
+    let mut rows = Vec::new();
+    for range in ranges(&key) {
+        let request = ReadRequest::source(&plan, key.columns.clone(), vec![range]);
+        rows.push(digest(&source, request).await.rows);
+    }
+    assert_eq!(rows, [32, 2, 6, 1, 7, 2, 4, 33, 18, 20]);
+}
+
+#[tokio::test]
+async fn ranges_read_each_page_about_once_with_a_dominant_tenant_or_without_statistics() {
+    let server = server();
+    let source = database(server, "range_reads");
+    let sql = |sql: &str| server.sql("range_reads", sql);
+    sql(
+        "CREATE TABLE tenants (a int, b int, k text, PRIMARY KEY (a, b)) WITH (autovacuum_enabled = off);
+         INSERT INTO tenants SELECT CASE WHEN g < 2000 THEN 1 WHEN g < 98000 THEN 2 ELSE 3 END, g, ''
+           FROM generate_series(1, 100000) g;
+         ANALYZE tenants;
+         CREATE TABLE fresh (b int PRIMARY KEY, k text) WITH (autovacuum_enabled = off);
+         INSERT INTO fresh SELECT b, k FROM tenants;",
+    );
+    // Sessions report their page accesses when they end.
+    let page_reads = async |name: &str| -> f64 {
+        let sessions = "SELECT count(*) FROM pg_stat_activity WHERE datname = 'range_reads'";
+        let is_alone = || async { (sql(sessions) == "1").then_some(()) };
+        until("all sessions to end", short_wait(), is_alone).await;
+        let reads = format!(
+            "SELECT (heap_blks_read + heap_blks_hit + idx_blks_read + idx_blks_hit) * 8192.0 \
+             / pg_total_relation_size(relid) FROM pg_statio_user_tables WHERE relname = '{name}'"
+        );
+        sql(&reads).parse().expect("a number")
+    };
+    for (name, columns, prefix) in [("tenants", "a,b", "2,"), ("fresh", "b", "")] {
+        let key = key_sample(columns, (1..20).map(|n| format!("{prefix}{}", n * 5_000)));
+        let plan = plan(
+            &table(name, vec![column("k", "text", text())]),
+            CellForm::Native,
+        );
+        let before = page_reads(name).await;
+        let request = ReadRequest::source(&plan, key.columns.clone(), ranges(&key));
+        assert_eq!(digest(&source, request).await.rows, 100_000);
+        let times = page_reads(name).await - before;
+        assert!(times < 1.5, "{name}: each page was read {times} times");
     }
 }
 

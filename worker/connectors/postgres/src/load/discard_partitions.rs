@@ -10,7 +10,7 @@ use connector_base::{DdlRequest, ReadRequest, Result, Role};
 use super::metadata_tables;
 use crate::connection::quote::{qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
-use crate::read::reader::range_condition;
+use crate::read::range_condition::range_condition;
 
 pub async fn delete_partitions(
     host: &PgEndpoint,
@@ -49,7 +49,10 @@ pub async fn delete_partitions(
     let statements = if outdated.key.is_none() && work.spec.makes_tables() && !is_partitioned {
         vec![format!("TRUNCATE ONLY {name}")]
     } else {
-        discard_partitions::row_delete_sql(&format!("{only}{name}"), rows, range_condition)
+        let relation = format!("{only}{name}");
+        discard_partitions::row_delete_sql(&relation, rows, |key, range| {
+            range_condition(&relation, key, range)
+        })
     };
     session.run("BEGIN").await?;
     if discard_partitions::delete_ledger_rows(&mut session, &metadata, &work.job, outdated).await? {

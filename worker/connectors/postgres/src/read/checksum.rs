@@ -9,8 +9,8 @@ use common::schema::Column;
 use connector_base::shared::read::row_count::deadline_ms;
 use connector_base::{ReadRequest, Result, Role};
 
-use super::reader::range_condition;
-use crate::connection::quote::{ident, qualified};
+use super::reader::{range_conditions, relation};
+use crate::connection::quote::ident;
 use crate::connection::session::{PgEndpoint, PgPurpose};
 
 /// Returns the server-side checksum of the requested key ranges, or `None` if it is unavailable.
@@ -54,25 +54,21 @@ fn checksum_queries(host: &PgEndpoint, request: &ReadRequest) -> Vec<String> {
         format!("COALESCE(sum({hash}), 0)::text")
     };
     let select = format!(
-        "SELECT count(*)::text, {}, {} FROM (SELECT ROW(record_send(ROW({}))) AS r FROM ONLY {}",
+        "SELECT count(*)::text, {}, {} FROM (SELECT ROW(record_send(ROW({}))) AS r FROM {}",
         sum(0),
         sum(1),
         columns.join(", "),
-        qualified(host.schema_of(table.schema.as_deref()), &table.name)
+        relation(host, request)
     );
     // OFFSET keeps the server from encoding each row once per sum.
     let query_for = |condition: Option<String>| match condition {
         None => format!("{select} OFFSET 0) hashed"),
         Some(condition) => format!("{select} WHERE {condition} OFFSET 0) hashed"),
     };
-    if request.ranges.is_empty() {
-        vec![query_for(None)]
-    } else {
-        let ranges = request.ranges.iter();
-        ranges
-            .map(|range| query_for(range_condition(&request.key, range)))
-            .collect()
-    }
+    range_conditions(host, request)
+        .into_iter()
+        .map(query_for)
+        .collect()
 }
 
 /// Returns the SQL expression to hash for a column, chosen so that the hash depends only on the

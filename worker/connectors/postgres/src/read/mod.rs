@@ -6,6 +6,7 @@ pub(crate) mod heap_layout;
 pub(crate) mod key_properties;
 pub(crate) mod key_sampling;
 mod portal_fetch;
+pub(crate) mod range_condition;
 pub(crate) mod reader;
 pub(crate) mod snapshot;
 pub(crate) mod source_write_detection;

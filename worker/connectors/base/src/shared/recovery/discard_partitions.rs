@@ -50,7 +50,7 @@ pub async fn delete_ledger_rows<S: RecoverySession>(
 pub fn row_delete_sql(
     table: &str,
     rows: &ReadRequest,
-    condition: fn(&[String], &KeyRange) -> Option<String>,
+    condition: impl Fn(&[String], &KeyRange) -> Option<String>,
 ) -> Vec<String> {
     let term = |range: &KeyRange| condition(&rows.key, range).unwrap_or_else(|| "TRUE".to_owned());
     let terms: Vec<String> = row_count::ranges(rows).iter().map(term).collect();

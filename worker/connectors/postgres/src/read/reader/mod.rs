@@ -14,17 +14,18 @@ use std::time::Duration;
 use async_trait::async_trait;
 use common::base::limits;
 use common::row::batch::RowBatch;
-use common::schema::{CellForm, Column, KeyBound, KeyRange, PartitionRole};
-use common::verify::split::{CONDITION_KEY, slice_condition};
+use common::schema::{CellForm, Column, PartitionRole};
+use common::verify::split::CONDITION_KEY;
 use connector_base::shared::read::row_count::{deadline_ms, parse as parse_count};
 use connector_base::{BatchSize, Error, ReadRequest, Result, Role, SourceReader};
 use tokio::sync::mpsc;
 
 use super::bulk_read_client::{FillStatus, PgBulkConnection};
 use super::heap_layout::RewriteCheck;
+use super::range_condition::range_condition;
 use crate::connection::copy_format::text_copy::{CopyField, adopt_row, decode_row};
 use crate::connection::copy_format::{binary_copy, column_codec};
-use crate::connection::quote::{ident, idents, qualified};
+use crate::connection::quote::qualified;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 
 /// Statement that restores the database's `lc_monetary`, which determines the scale of `money`
@@ -114,7 +115,7 @@ impl PostgresReader {
         in_transaction: bool,
     ) -> Result<PostgresReader> {
         tracing::debug!(table = %request.table.name, "reading through the bulk connection");
-        let (lines, selects) = plan_read(host, request, range_conditions(request));
+        let (lines, selects) = plan_read(host, request, range_conditions(host, request));
         let rows = rows.with_memory_budget(request.room.clone());
         let mut copies = BulkRead::new(rows, lines, selects, request.form == CellForm::Canonical);
         copies.in_transaction = in_transaction || request.pinned || request.counted;
@@ -166,7 +167,7 @@ impl PostgresReader {
         if request.counted {
             server_count = Some(row_count::count_on_session(&mut session, host, request).await?);
         }
-        let (lines, selects) = plan_read(host, request, range_conditions(request));
+        let (lines, selects) = plan_read(host, request, range_conditions(host, request));
         let work = DriverReadPlan {
             decoder: lines,
             selects,
@@ -203,10 +204,24 @@ fn read_deadline_ms(request: &ReadRequest) -> u64 {
     }
 }
 
-fn range_conditions(request: &ReadRequest) -> Vec<Option<String>> {
+/// Returns the text that follows FROM. A partitioned table is read as a whole only if its partitions
+/// are not separate job tables. Inheritance children are always separate.
+pub(super) fn relation(host: &PgEndpoint, request: &ReadRequest) -> String {
+    let table = &request.table;
+    let name = qualified(host.schema_of(table.schema.as_deref()), &table.name);
+    if request.form == CellForm::Canonical && table.member == Some(PartitionRole::Root) {
+        name
+    } else {
+        format!("ONLY {name}")
+    }
+}
+
+/// Returns the condition of each requested range, or one `None` for the whole table.
+pub(super) fn range_conditions(host: &PgEndpoint, request: &ReadRequest) -> Vec<Option<String>> {
+    let relation = relation(host, request);
     connector_base::shared::read::row_count::ranges(request)
         .iter()
-        .map(|range| range_condition(&request.key, range))
+        .map(|range| range_condition(&relation, &request.key, range))
         .collect()
 }
 
@@ -510,82 +525,20 @@ fn select_statements(
     pairs: &[(&Column, &Column)],
     conditions: Vec<Option<String>>,
 ) -> Vec<String> {
-    let table = &request.table;
     let list: Vec<String> = pairs
         .iter()
         .map(|(column, rows)| {
             column_codec::select_expression(column, &rows.canonical, request.form)
         })
         .collect();
-    // Read through a partitioned table only if its partitions are not separate job tables.
-    // Inheritance children are always separate.
-    let flatten = request.form == CellForm::Canonical && table.member == Some(PartitionRole::Root);
     let select = format!(
-        "SELECT {} FROM {}{}",
+        "SELECT {} FROM {}",
         list.join(", "),
-        if flatten { "" } else { "ONLY " },
-        qualified(host.schema_of(table.schema.as_deref()), &table.name)
+        relation(host, request)
     );
     let query_for = |condition: Option<String>| match condition {
         None => select.clone(),
         Some(condition) => format!("{select} WHERE {condition}"),
     };
     conditions.into_iter().map(query_for).collect()
-}
-
-/// Returns the SQL condition `from <= key < until`, or `None` for an unbounded range. The literals
-/// are untyped, so they take the column's type and the sort order of its index.
-pub fn range_condition(key: &[String], range: &KeyRange) -> Option<String> {
-    if let Some(condition) = slice_condition(key, range) {
-        return Some(condition);
-    }
-    let sides = [(&range.from, ">="), (&range.until, "<")];
-    let parts: Vec<String> = sides
-        .into_iter()
-        .filter_map(|(bound, operator)| Some(bound_condition(key, bound.as_ref()?, operator)))
-        .collect();
-    (!parts.is_empty()).then(|| parts.join(" AND "))
-}
-
-/// Returns the comparison `key <op> bound` over a prefix of the key's columns.
-fn bound_condition(key: &[String], bound: &KeyBound, operator: &str) -> String {
-    match (key, bound.0.as_slice()) {
-        (_, []) | ([], _) => "TRUE".to_owned(),
-        ([column, ..], [value]) => format!("{} {operator} {value}", ident(column)),
-        (columns @ [column, ..], values @ [value, ..]) => {
-            // The planner does not recognize two row comparisons as a range. It estimates a middle
-            // range at a quarter of the table and may choose a full scan, so the bound on the first
-            // column is repeated.
-            let first = format!("{} {}= {value}", ident(column), &operator[..1]);
-            let columns = columns.iter().take(values.len()).map(String::as_str);
-            format!(
-                "{first} AND ({}) {operator} ({})",
-                idents(columns),
-                values.join(", ")
-            )
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn bound(values: &[&str]) -> KeyBound {
-        KeyBound(values.iter().map(|value| (*value).to_owned()).collect())
-    }
-
-    #[test]
-    fn ranges_are_half_open_and_may_name_a_prefix_of_the_key() {
-        let key = ["a".to_owned(), "b".to_owned()];
-        let range = KeyRange {
-            from: Some(bound(&["'1'", "'2'"])),
-            until: Some(bound(&["'3'"])),
-        };
-        assert_eq!(
-            range_condition(&key, &range).expect("bounded"),
-            "\"a\" >= '1' AND (\"a\", \"b\") >= ('1', '2') AND \"a\" < '3'"
-        );
-        assert_eq!(range_condition(&key, &KeyRange::default()), None);
-    }
 }

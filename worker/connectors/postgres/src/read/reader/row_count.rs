@@ -1,13 +1,10 @@
 //! Counts the rows of key ranges on the server with `COUNT(*)`, as an independent check of the
 //! reader.
 
-use common::schema::{CellForm, KeyRange, PartitionRole};
 use connector_base::shared::read::row_count::{self, Coverage, deadline_ms};
 use connector_base::{ReadRequest, Result, Role};
 
-use super::BEGIN_SNAPSHOT;
-use super::range_condition;
-use crate::connection::quote::qualified;
+use super::{BEGIN_SNAPSHOT, range_conditions, relation};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::read::key_sampling::ctid_bounds;
 
@@ -73,21 +70,21 @@ async fn count_in_snapshot(
 
 pub(super) fn range_count_queries(host: &PgEndpoint, request: &ReadRequest) -> Vec<String> {
     let select = table_count_query(host, request);
-    let statement = |range: &KeyRange| match range_condition(&request.key, range) {
+    let statement = |condition: Option<String>| match condition {
         None => select.clone(),
         Some(condition) => format!("{select} WHERE {condition}"),
     };
-    row_count::ranges(request).iter().map(statement).collect()
+    range_conditions(host, request)
+        .into_iter()
+        .map(statement)
+        .collect()
 }
 
 fn table_count_query(host: &PgEndpoint, request: &ReadRequest) -> String {
-    let table = &request.table;
-    // Between engines, the rows of all partitions are copied as rows of the root table.
-    let with_partitions =
-        request.form == CellForm::Canonical && table.member == Some(PartitionRole::Root);
-    let only = if with_partitions { "" } else { "ONLY " };
-    let name = qualified(host.schema_of(table.schema.as_deref()), &table.name);
-    format!("SELECT pg_catalog.count(*) FROM {only}{name}")
+    format!(
+        "SELECT pg_catalog.count(*) FROM {}",
+        relation(host, request)
+    )
 }
 
 /// Returns a query whose only row has the row count of each table.
