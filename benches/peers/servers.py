@@ -113,7 +113,7 @@ class PostgreSQL(Server):
             init = [*as_user, self.bin / "initdb", "-D", home / "data", "-U", "postgres", "-A", "trust",
                     "-E", "UTF8", "--no-locale"]
             subprocess.run(init, check=True, capture_output=True)
-        settings = ["listen_addresses=127.0.0.1", "wal_level=logical", "max_prepared_transactions=64",
+        settings = ["listen_addresses=127.0.0.1", "wal_level=logical", "max_prepared_transactions=80",
                     "shared_buffers=512MB", "max_wal_size=4GB", "max_replication_slots=10", "max_wal_senders=10"]
         command = [*as_user, self.bin / "postgres", "-D", home / "data", "-p", str(self.port), "-k", home]
         command += [word for setting in settings for word in ("-c", setting)]

@@ -80,6 +80,31 @@ async fn clone_counted(
     proxies.map(|proxy| proxy.take())
 }
 
+/// The target admits three prepared transactions of the job, which has seven slots.
+#[tokio::test(flavor = "multi_thread")]
+async fn partitions_are_even_when_the_target_limits_the_writers() {
+    let (server, dir) = (
+        start_postgres(&["max_prepared_transactions=6"]),
+        TestDir::new(),
+    );
+    let [source, target] = ["shop", "copy"].map(|name| postgres_url(&server, name));
+    clone(&dir, &source, &target)
+        .args(&["--partition-size", "1MiB", "--slots", "7", "--no-governor"])
+        .ok()
+        .await;
+    let sizes = "SELECT count(*) FROM t GROUP BY xmin::text ORDER BY 1";
+    let sizes = server.sql("copy", sizes);
+    let sizes = Vec::from_iter(
+        sizes
+            .lines()
+            .map(|rows| rows.parse::<u64>().expect("a count")),
+    );
+    assert!(
+        sizes.len() >= 3 && sizes[sizes.len() - 1] < sizes[0] * 12 / 10,
+        "{sizes:?}"
+    );
+}
+
 /// The limits include loading the rows and the job's fixed cost. Storage overhead adds up to half
 /// as many partitions again.
 async fn assert_partitions_are_cheap(port: u16, urls: [String; 2]) {

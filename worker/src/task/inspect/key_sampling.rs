@@ -3,7 +3,7 @@
 use common::base::fault_injection::Fault;
 use common::base::limits;
 use common::plan::{buckets_wanted, thin_bounds};
-use common::schema::{InspectedTable, KeySample, TableSchema};
+use common::schema::{EndpointFacts, InspectedTable, KeySample, TableSchema};
 use common::spec::job::{FollowMode, JobPurpose, JobSpec};
 use connector_base::shared::fault_injection;
 use connector_base::{Connector, Error, Result};
@@ -53,7 +53,11 @@ pub async fn sample_tables(
     mut tables: Vec<TableSchema>,
     spec: &JobSpec,
     slots: u32,
+    target: &EndpointFacts,
 ) -> Result<Vec<InspectedTable>> {
+    // The planner makes partitions for this many writers. With buckets for any other number, some
+    // partitions would be twice as large as the rest.
+    let writers = slots.min(target.writers_max);
     if !skips_sampling(spec) {
         source
             .correct_size_estimates(&mut tables, spec.split_bytes_min)
@@ -63,7 +67,7 @@ pub async fn sample_tables(
         .into_iter()
         .enumerate()
         .map(|(index, table)| async move {
-            let sampled = match buckets_wanted(table.bytes_estimate, spec, slots) {
+            let sampled = match buckets_wanted(table.bytes_estimate, spec, writers) {
                 // No bounds are needed for a single bucket or for a table that is not copied.
                 buckets if buckets <= 1 || skips_sampling(spec) => InspectedTable {
                     schema: table,

@@ -347,7 +347,7 @@ impl InspectedPair {
         Ok(SampledSource {
             log,
             notes,
-            tables: sample_tables(source, self.tables.clone(), spec, slots).await?,
+            tables: sample_tables(source, self.tables.clone(), spec, slots, &self.target).await?,
         })
     }
 
