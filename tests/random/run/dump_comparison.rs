@@ -238,11 +238,12 @@ fn count_dump_lines(kind: Kind, dump: &str) -> LineCounts {
 }
 
 /// Normalizes a line of an SQLite dump. Quotes and letter case are ignored in definitions, as
-/// SQLite ignores them.
+/// SQLite ignores them. Planner statistics are omitted, as in the other engines' dumps.
 fn normalize_sqlite_line(line: &str) -> String {
     let word = line.split(' ').next().unwrap_or_default();
     match word {
-        "PRAGMA" | "BEGIN" | "COMMIT;" => String::new(),
+        "PRAGMA" | "BEGIN" | "COMMIT;" | "ANALYZE" => String::new(),
+        "INSERT" if line.starts_with("INSERT INTO sqlite_stat") => String::new(),
         "INSERT" => format!("row {line}"),
         _ => {
             let bare = line.replace('"', "").replace("IF NOT EXISTS ", "");
