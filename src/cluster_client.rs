@@ -194,13 +194,17 @@ impl ClusterClient {
             .await
     }
 
-    /// Starts or controls a cutover. `action` is "begin", "look" (a dry run), "abort" or "stopped".
-    pub async fn cut_over(&self, job: &str, action: &str, to: &str) -> Result<JobStatus> {
-        let request = v1::CutOverRequest {
+    /// Controls the running cutover. `action` is "abort" or "stopped".
+    pub async fn control_cutover(&self, job: &str, action: &str) -> Result<JobStatus> {
+        self.cut_over(v1::CutOverRequest {
             job: job.to_owned(),
             action: action.to_owned(),
-            to: to.to_owned(),
-        };
+            ..v1::CutOverRequest::default()
+        })
+        .await
+    }
+
+    pub async fn cut_over(&self, request: v1::CutOverRequest) -> Result<JobStatus> {
         self.call(async |mut admin: AdminStub| admin.cut_over(request.clone()).await)
             .await
     }

@@ -1,5 +1,5 @@
-//! Handles SIGINT (Ctrl-C) and SIGTERM. The first signal requests a clean stop, and the second
-//! exits immediately.
+//! Handles SIGINT (Ctrl-C), SIGTERM and SIGHUP. The first signal requests a clean stop, and the second
+//! exits immediately. SIGHUP never counts as the second, because a lost terminal sends it twice.
 
 use std::io;
 
@@ -11,6 +11,7 @@ use tokio::sync::watch;
 pub enum StopSignal {
     Interrupt,
     Terminate,
+    Hangup,
 }
 
 impl StopSignal {
@@ -18,7 +19,7 @@ impl StopSignal {
     pub fn exit_code(self) -> u8 {
         match self {
             StopSignal::Interrupt => 130,
-            StopSignal::Terminate => 143,
+            StopSignal::Terminate | StopSignal::Hangup => 143,
         }
     }
 }
@@ -30,7 +31,7 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Waits for the first SIGINT or SIGTERM.
+    /// Waits for the first signal.
     pub async fn wait_for_stop(&mut self) -> StopSignal {
         match self.first.wait_for(Option::is_some).await.map(|stop| *stop) {
             Ok(Some(stop)) => stop,
@@ -63,22 +64,38 @@ async fn wait_for_stdin_eof() {
     let _ = wait.await;
 }
 
-/// Receives SIGINT and SIGTERM from the operating system. Owned and polled by `main`.
+/// Receives the stop signals from the operating system. Owned and polled by `main`.
 pub struct SignalListener {
     interrupt: Signal,
     terminate: Signal,
+    /// `None` under `nohup`.
+    hangup: Option<Signal>,
     first: watch::Sender<Option<StopSignal>>,
 }
 
-/// Installs the handlers for SIGINT and SIGTERM.
+/// Installs the handlers for the stop signals.
 pub fn install_handlers() -> io::Result<(SignalListener, Signals)> {
     let (sender, receiver) = watch::channel(None);
     let listener = SignalListener {
         interrupt: signal(SignalKind::interrupt())?,
         terminate: signal(SignalKind::terminate())?,
+        hangup: (!is_hangup_ignored())
+            .then(|| signal(SignalKind::hangup()))
+            .transpose()?,
         first: sender,
     };
     Ok((listener, Signals { first: receiver }))
+}
+
+/// Returns whether the process was started with SIGHUP ignored, which a handler would override.
+/// Without `/proc` that is unknown, and only a process whose output is a terminal handles SIGHUP.
+fn is_hangup_ignored() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    match mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()) {
+        Some(mask) => mask & 1 << (SignalKind::hangup().as_raw_value() - 1) != 0,
+        None => !io::IsTerminal::is_terminal(&io::stdout()),
+    }
 }
 
 impl SignalListener {
@@ -86,11 +103,14 @@ impl SignalListener {
     pub async fn wait_for_second(mut self) -> StopSignal {
         let first = self.next().await;
         self.first.send_replace(Some(first));
+        self.hangup = None;
         self.next().await
     }
 
     async fn next(&mut self) -> StopSignal {
+        let hangup = async { self.hangup.as_mut()?.recv().await };
         tokio::select! {
+            Some(()) = hangup => StopSignal::Hangup,
             _ = self.interrupt.recv() => StopSignal::Interrupt,
             _ = self.terminate.recv() => StopSignal::Terminate,
         }

@@ -60,6 +60,8 @@ metrics! {
     BuildInfo = "sterna_build_info", Gauge: "Always 1; the labels give the version and role of this process";
     JobState = "sterna_job_state", Gauge: "1 for the job's current phase, 0 for all other phases";
     JobAuthority = "sterna_job_authority", Gauge: "1 for the active side of a CDC job, to which applications write";
+    ReverseReplicationStopped = "sterna_reverse_replication_stopped", Gauge: "1 if reverse replication has failed, is paused or omits a table, which prevents failback; \
+         absent without reverse replication";
     JobProgress = "sterna_job_progress_ratio", Gauge: "Fraction of the job's partitions that are committed";
     Partitions = "sterna_partitions", Gauge: "Number of the job's partitions in each state";
     PartitionsRedone = "sterna_partitions_redone_total", Counter: "Partitions copied again after a worker loss or failure";
@@ -166,6 +168,7 @@ impl StateCollector {
             }
             Metric::JobState
             | Metric::JobAuthority
+            | Metric::ReverseReplicationStopped
             | Metric::JobProgress
             | Metric::Partitions
             | Metric::PartitionsRedone
@@ -275,7 +278,7 @@ impl StateCollector {
 
 fn job_samples(metric: Metric, state: &State) -> Samples {
     let mut samples = Samples::new();
-    for (_, job) in newest_of_each_name(state) {
+    for (id, job) in newest_of_each_name(state) {
         let name = job.spec.name.clone();
         let (total, committed) = (job.partitions().len() as u32, job.committed());
         match metric {
@@ -288,6 +291,10 @@ fn job_samples(metric: Metric, state: &State) -> Samples {
                     let labels = vec![("job", name.clone()), ("side", side.to_string())];
                     (labels, f64::from(u8::from(job.authority == side)))
                 }));
+            }
+            Metric::ReverseReplicationStopped => {
+                let is_stopped = status::is_reverse_replication_stopped(state, id, job);
+                samples.extend(is_stopped.map(|is| (vec![("job", name)], f64::from(u8::from(is)))));
             }
             Metric::JobProgress => {
                 let ratio = f64::from(committed) / f64::from(total.max(1));

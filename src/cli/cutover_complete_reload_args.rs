@@ -1,9 +1,9 @@
-//! Command-line options of `sterna cutover`, `reverse`, `complete` and `reload`, which act on a
-//! running CDC job.
+//! Command-line options of `sterna cutover`, `reverse`, `complete`, `reload` and `operator
+//! unblock`, which act on a CDC job.
 
 use clap::{Args, ValueEnum};
 
-use super::JobArg;
+use super::{JobArg, JobArgs};
 
 #[derive(Clone, Debug, Args)]
 #[command(
@@ -29,7 +29,7 @@ pub struct CutoverArgs {
     #[command(flatten)]
     pub job: JobArg,
     /// Inspect or control a cutover instead of starting one
-    #[arg(value_enum, conflicts_with_all = ["dry_run", "yes", "wait"])]
+    #[arg(value_enum, conflicts_with_all = ["dry_run", "yes", "wait", "no_reverse"])]
     pub action: Option<CutoverAction>,
     #[command(flatten)]
     pub how: SwitchArgs,
@@ -66,6 +66,37 @@ pub struct SwitchArgs {
     /// Wait until the cutover has finished or has been rolled back
     #[arg(long)]
     pub wait: bool,
+    /// Do not replicate back to the old side, which gives up failback
+    #[arg(long)]
+    pub no_reverse: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "Use this only if no Sterna process is running the job and the job cannot be
+restarted at once. If both databases are blocked, the command reopens the
+one that has every write, and keeps the other one blocked.
+
+Examples:
+  sterna operator unblock postgres://me@db1/shop postgres://me@db2/shop --dry-run
+  sterna operator unblock -f shop.toml --yes"
+)]
+#[command(mut_args(hide_copy_options))]
+pub struct UnblockArgs {
+    #[command(flatten)]
+    pub job: JobArgs,
+    /// Show the active side without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Skip the confirmation prompt, which is shown only on a terminal
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+/// Hides the options of a job that do not select its databases.
+fn hide_copy_options(arg: clap::Arg) -> clap::Arg {
+    let is_shown = ["source", "target", "file", "dry_run", "yes"].contains(&arg.get_id().as_str());
+    arg.hide(!is_shown)
 }
 
 #[derive(Clone, Debug, Args)]

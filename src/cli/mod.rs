@@ -24,7 +24,7 @@ pub use self::clone_follow_plan_args::{
     VerifyModeArg,
 };
 pub use self::cutover_complete_reload_args::{
-    CompleteArgs, CutoverAction, CutoverArgs, ReloadArgs, ReverseArgs, SwitchArgs,
+    CompleteArgs, CutoverAction, CutoverArgs, ReloadArgs, ReverseArgs, SwitchArgs, UnblockArgs,
 };
 use self::help_text::EXAMPLES;
 pub use self::help_text::EXIT_CODES;
@@ -408,6 +408,8 @@ pub enum OperatorCommand {
     /// Manage the replication slots that CDC jobs hold on a PostgreSQL source
     #[command(subcommand)]
     Slot(SlotCommand),
+    /// Reopen the correct database after all Sterna processes were lost during a cutover
+    Unblock(Box<UnblockArgs>),
 }
 
 #[derive(Debug, Subcommand)]

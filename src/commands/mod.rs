@@ -11,6 +11,7 @@ mod preflight_check;
 mod repair;
 mod replication_slots;
 mod restore;
+mod unblock_writes;
 mod verify;
 
 use common::cutover::Side;
@@ -82,6 +83,9 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
         }
         Command::Operator(OperatorCommand::Slot(command)) => {
             replication_slots::run(command, &global).await
+        }
+        Command::Operator(OperatorCommand::Unblock(args)) => {
+            Box::pin(unblock_writes::run(*args, &global)).await
         }
         Command::Operator(command) => {
             raft_and_transaction_admin::run(command, &client()?, &global).await

@@ -36,6 +36,8 @@ const POLL_INTERVAL_MIN: Duration = Duration::from_millis(40);
 const POLL_INTERVAL_STEADY: Duration = Duration::from_millis(250);
 /// After a copy has run for this long, the user is shown how to throttle or pause it.
 const CONTROL_HINT_DELAY: Duration = Duration::from_secs(8);
+/// Interval between warnings about stopped reverse replication.
+const FAILBACK_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum wait at shutdown for a cutover to roll back or, after its commit point, to finish.
 const CUTOVER_DEADLINE: Duration = Duration::from_secs(30);
 /// Maximum wait at shutdown for workers to roll back running work and disconnect.
@@ -235,7 +237,7 @@ async fn abort_or_finish_cutover(client: &ClusterClient, name: &str) {
         if !is_active(&client.job_status(name).await?) {
             return Ok(());
         }
-        if let Err(failure) = client.cut_over(name, "abort", "").await {
+        if let Err(failure) = client.control_cutover(name, "abort").await {
             tracing::info!(%failure, "could not abort the cutover; waiting for it to finish");
         }
         while is_active(&client.job_status(name).await?) {
@@ -308,6 +310,7 @@ async fn watch_job(
     progress: &mut ProgressDisplay,
 ) -> Result<JobStatus> {
     let (started, mut in_sync) = (Instant::now(), false);
+    let mut warned_at: Option<Instant> = None;
     loop {
         let polled_at = Instant::now();
         let mut status = client.job_status(&spec.name).await?;
@@ -323,6 +326,13 @@ async fn watch_job(
         if let (Some(follow), false) = (live, in_sync) {
             in_sync = true;
             progress.print_message(&cdc_status::in_sync_line(follow));
+        }
+        let problems = cdc_status::failback_problems(&status);
+        if problems.is_empty() || status.follow.iter().any(|follow| follow.completing) {
+            warned_at = None;
+        } else if warned_at.is_none_or(|at| at.elapsed() >= FAILBACK_WARNING_INTERVAL) {
+            warned_at = Some(Instant::now());
+            progress.print_message(&problems.join("\n"));
         }
         let interval = (started.elapsed() / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_STEADY);
         let pause = poll_interval(&status, interval).max(polled_at.elapsed() * 5);

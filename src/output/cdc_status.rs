@@ -43,6 +43,25 @@ pub fn retained_resources_hint(status: &JobStatus, spec: &JobSpec) -> Option<Str
     Some(format!("{give_up}; until then, the source {what}"))
 }
 
+/// Returns a line for each problem of reverse replication, which applications do not notice.
+pub fn failback_problems(status: &JobStatus) -> Vec<String> {
+    let Some(reverse) = status
+        .cutover
+        .as_ref()
+        .and_then(|cutover| cutover.reverse.as_ref())
+    else {
+        return Vec::new();
+    };
+    let stopped = reverse.closed_since_ms.map(|since| {
+        let why = { reverse.failure.as_ref() }.map_or(String::new(), |why| format!(": {why}"));
+        let since = output::format_timestamp(since.0);
+        format!("failback    unavailable: reverse replication stopped at {since}{why}")
+    });
+    let warnings = reverse.warnings.iter();
+    let warnings = warnings.map(|warning| format!("warning     {warning}"));
+    stopped.into_iter().chain(warnings).collect()
+}
+
 /// Returns the CDC fields of a progress line. Empty unless changes are being applied.
 pub fn progress_fields(status: &JobStatus) -> Vec<String> {
     let Some(follow) = &status.follow else {

@@ -10,8 +10,8 @@ use crate::schema::table_hierarchy::TableHierarchy;
 use crate::spec::job::JobSpec;
 
 /// Returns the tables to detach from their parents on the target. Returns none for archives, for
-/// target tables that may hold rows from other sources, and for reverse replication, which never
-/// alters tables.
+/// target tables that may hold rows from other sources, and for reverse replication of a fixed
+/// list of tables.
 pub fn partitions_to_detach(
     spec: &JobSpec,
     target: Engine,
@@ -27,7 +27,7 @@ pub fn partitions_to_detach(
     let mut dropped: Vec<usize> = (0..tables.len()).filter(is_dropped).collect();
     if dropped.is_empty()
         || spec.shares_tables()
-        || spec.reverse.is_some()
+        || spec.has_fixed_tables()
         || spec.target.is_archive()
     {
         return Vec::new();

@@ -17,8 +17,8 @@ use crate::verify::SchemaDifference;
 pub fn revises_objects(plan: &Plan, spec: &JobSpec) -> bool {
     let (from, to) = (&plan.source, &plan.target);
     let is_own = from.engine == to.engine && !flavors_differ(from, to) && to.archive.is_none();
-    let is_first = spec.reload.is_none() && spec.reverse.is_none() && !spec.has_rows();
-    plan.follow != FollowMode::Off && plan.surveyed && is_own && is_first
+    let creates = spec.reload.is_none() && spec.migrates_objects();
+    plan.follow != FollowMode::Off && plan.surveyed && is_own && creates
 }
 
 /// Returns the objects of the original plan, followed by those that one revision added and a later
@@ -62,8 +62,14 @@ pub fn revised_objects(plan: &Plan, now: Vec<SchemaObject>) -> Option<Vec<Schema
     (!all_same).then_some(revised)
 }
 
-fn alteration_kind(kind: &str) -> String {
+/// Returns the pseudo kind of the statements that alter an object of `kind`.
+pub(crate) fn alteration_kind(kind: &str) -> String {
     format!("change of {kind}")
+}
+
+/// Returns whether the entry alters another object of the plan instead of defining one.
+pub fn is_alteration(object: &SchemaObject) -> bool {
+    object.kind.starts_with(&alteration_kind(""))
 }
 
 /// Returns whether two objects have the same definition. Sequence values are ignored, because they
@@ -99,5 +105,6 @@ pub fn is_fixed_by_revision(difference: &SchemaDifference, plan: &Plan, spec: &J
     let planned =
         objects.rfind(|known| known.name == difference.name && kinds.contains(&known.kind));
     let is_late = planned.is_none_or(|planned| planned.stage == ObjectStage::AfterData);
-    revises_objects(plan, spec) && !is_of_table && difference.expected.is_some() && is_late
+    let is_dropped = difference.expected.is_none();
+    revises_objects(plan, spec) && !is_of_table && is_late && (!is_dropped || spec.mirrors_schema())
 }

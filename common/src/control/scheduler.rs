@@ -438,6 +438,8 @@ mod tests {
             held: false,
             proven: VerificationCoverage::Never,
             is_first: true,
+            mirrored: false,
+            without_reverse: false,
             dropped: Default::default(),
         }));
         assert_eq!(free.take(false), None);

@@ -5,6 +5,7 @@
 //! the *old side* to the *new side*.
 
 mod lag_and_timeout_decisions;
+pub mod mirrored_objects;
 pub mod reverse_replication_plan;
 pub mod schema_changes;
 pub mod sequence_values;
@@ -17,10 +18,13 @@ use serde::{Deserialize, Serialize};
 pub use self::lag_and_timeout_decisions::{
     check_lag, decide_cutovers, estimate_downtime_ms, is_caught_up,
 };
-use crate::base::id::{JobId, TableNo};
+use crate::base::error_code::{Code, Failure};
+use crate::base::id::{JobId, JobUid, TableNo};
 #[doc(hidden)]
 pub use crate::compat::cutover::*;
 use crate::plan::preflight_result::CheckScope;
+use crate::spec::job::{Endpoint, SecretRef};
+use crate::spec::job_file::with_user;
 
 /// The source or target of the original job, regardless of the current replication direction.
 /// Applications write to the **active side**.
@@ -96,6 +100,31 @@ pub struct CutoverOptions {
     /// The hook that resumes paused clients. It also runs after an abort.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub release: Option<Hook>,
+    /// The application's account, which must be able to log in to the new side.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub probe: Option<LoginProbe>,
+}
+
+/// An account with which a cutover tests the login to the new side.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoginProbe {
+    pub user: String,
+    pub password: Option<SecretRef>,
+}
+
+impl LoginProbe {
+    /// Returns `server` with the probe's account.
+    pub fn endpoint(&self, server: &Endpoint) -> Result<Endpoint, Failure> {
+        let (scheme, rest) = server.url.split_once("://").unwrap_or_default();
+        let authority = rest.split(['/', '?']).next().unwrap_or_default();
+        let address = &rest[authority.rfind('@').map_or(0, |at| at + 1)..];
+        let url = with_user(&format!("{scheme}://{address}"), &self.user);
+        Ok(Endpoint {
+            url: url
+                .map_err(|why| Failure::new(Code::Usage, format!("cutover.probe.user {why}")))?,
+            password: self.password.clone(),
+        })
+    }
 }
 
 impl Default for CutoverOptions {
@@ -109,6 +138,7 @@ impl Default for CutoverOptions {
             hold: None,
             switch: None,
             release: None,
+            probe: None,
         }
     }
 }
@@ -228,6 +258,12 @@ pub struct CutoverTask {
     /// sequences.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub dropped: BTreeSet<TableNo>,
+    /// Whether the job that replicates to the new side also replicates schema changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub mirrored: bool,
+    /// Whether the attempt was requested with `--no-reverse`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub without_reverse: bool,
 }
 
 /// The extent to which source and target have been verified to be equal.
@@ -249,6 +285,13 @@ pub enum VerificationCoverage {
 pub enum CutoverOperation {
     /// Run the cutover's preflight checks on both sides, without changing anything.
     Look,
+    /// Compare the schemas, and rehearse the objects and privileges of the new side. Like
+    /// `RejectLateDdl`, this is a task of the job that replicates to the new side.
+    CheckDefinitions,
+    /// Log in to the new side as the application.
+    Probe,
+    /// With writes blocked, check that no table or column was added since the checks.
+    RejectLateDdl,
     /// Install the write blocks: enabled on the new side, disabled on the old side.
     Arm,
     Hook {
@@ -284,6 +327,9 @@ impl CutoverOperation {
     pub fn name(&self) -> &'static str {
         match self {
             CutoverOperation::Look => "look",
+            CutoverOperation::CheckDefinitions => "check_definitions",
+            CutoverOperation::Probe => "probe",
+            CutoverOperation::RejectLateDdl => "reject_late_ddl",
             CutoverOperation::Arm => "arm",
             CutoverOperation::Hook { hook, .. } => hook.name(),
             CutoverOperation::Close => "close",
@@ -304,6 +350,9 @@ impl CutoverOperation {
             | CutoverOperation::Disarm { .. }
             | CutoverOperation::Lift { .. } => true,
             CutoverOperation::Look
+            | CutoverOperation::CheckDefinitions
+            | CutoverOperation::Probe
+            | CutoverOperation::RejectLateDdl
             | CutoverOperation::Arm
             | CutoverOperation::Close
             | CutoverOperation::Settle
@@ -326,6 +375,36 @@ pub struct ReverseReplication {
     /// an accepted loss.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unlike: Vec<(String, String)>,
+    /// The UID of the original job, which names its write blocks. `None` if an older version created
+    /// this job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<JobUid>,
+    /// Whether the job also replicates schema changes, by reloading tables.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub mirrors_schema: bool,
+}
+
+impl ReverseReplication {
+    /// Returns the settings of a job that replicates a fixed list of tables.
+    pub fn new(of: JobId, round: u32, feeds: Side) -> ReverseReplication {
+        ReverseReplication {
+            of,
+            round,
+            feeds,
+            unlike: Vec::new(),
+            owner: None,
+            mirrors_schema: false,
+        }
+    }
+}
+
+/// The result of installing the write blocks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstalledBlocks {
+    /// The longest time for which that made one table of the old side unavailable.
+    pub blocked_ms: u64,
+    /// The new side's tables that are not part of the job, and must not be replicated back.
+    pub unrelated_tables: Vec<String>,
 }
 
 /// The method of blocking writes on the source: `stop` under `[cutover]`. All methods except

@@ -9,8 +9,9 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, TableNo};
 use crate::engine::type_name_parser;
 use crate::plan::data_loss::{Fidelity, Loss, LossAcceptance};
+use crate::plan::mapping::flavors_differ;
 use crate::plan::preflight_result::{Check, CheckOutcome, CheckScope};
-use crate::plan::{self, Plan, TablePlan};
+use crate::plan::{self, Plan, TablePlan, naming};
 use crate::schema::{
     Catalog, CdcAvailability, CellForm, Column, EndpointFacts, ExistingObjects, InspectedTable,
     KeySample, TableSchema,
@@ -22,8 +23,8 @@ use crate::spec::transform_rules::{ColumnRule, TableRule};
 
 /// Maximum number of names listed in one message.
 const SHOWN_MAX: usize = 10;
-const DISABLE_REVERSE_REMEDY: &str = "to cut over without reverse replication or failback, set `reverse = false` under \
-     [cutover] in the job file and run `sterna apply -f FILE`";
+const DISABLE_REVERSE_REMEDY: &str = "to cut over without reverse replication or failback, add --no-reverse, or set \
+     `reverse = false` under [cutover] in the job file";
 /// Losses that affect only rare values. The check lists them without raising a warning.
 const RARE_LOSSES: [Loss; 7] = [
     Loss::ZeroDate,
@@ -40,6 +41,21 @@ const RARE_LOSSES: [Loss; 7] = [
 pub fn converts_rows(plan: &Plan) -> bool {
     let mut tables = plan.tables.iter();
     !is_same_engine(plan) || tables.any(|table| table.form == CellForm::Canonical)
+}
+
+/// Returns whether reverse replication can also replicate schema changes: both sides must have the
+/// same dialect, names and values, and the job must own the target's rows.
+pub fn can_mirror_schema(spec: &JobSpec, plan: &Plan) -> bool {
+    let has_same_names = spec.rules.is_empty()
+        && spec.schema_map.is_empty()
+        && naming::default_schema_rename(spec).is_none()
+        && plan.source.folds_names == plan.target.folds_names;
+    has_same_names
+        && plan.strategy.overlaps_phases
+        && spec.casts.is_empty()
+        && !spec.shares_tables()
+        && !converts_rows(plan)
+        && !flavors_differ(&plan.source, &plan.target)
 }
 
 fn is_same_engine(plan: &Plan) -> bool {
@@ -138,6 +154,17 @@ pub fn replication_job_spec(
         reverse: Some(reverse),
         ..spec.clone()
     };
+    if stream.mirrors_schema() {
+        if to_source {
+            stream.exchange_ends();
+            stream.cutover.stop = spec.cutover.stop.clone();
+        }
+        stream.include.clone_from(&spec.include);
+        stream.exclude.clone_from(&spec.exclude);
+        // Applications do not notice when reverse replication stops, so it never waits for the user.
+        (stream.drift, stream.set_replica_identity) = (DriftMode::Apply, true);
+        return stream;
+    }
     if to_source {
         invert_spec(&mut stream, plan, &tables);
         return stream;
@@ -296,12 +323,7 @@ pub fn predict_reverse_check(spec: &JobSpec, plan: &Plan) -> Check {
     if let Some(closed) = check_irreversible(plan) {
         return closed;
     }
-    let reverse = ReverseReplication {
-        of: JobId(0),
-        round: 1,
-        feeds: Side::Source,
-        unlike: Vec::new(),
-    };
+    let reverse = ReverseReplication::new(JobId(0), 1, Side::Source);
     let stream = replication_job_spec(spec, plan, |_| true, reverse);
     let inspected = plan.tables.iter().map(|table| InspectedTable {
         schema: expected_target_table(table, plan),
@@ -541,12 +563,7 @@ pub(super) mod tests {
         ] {
             let spec = renaming_job(from, to);
             let plan = customer_plan(&spec);
-            let reverse = ReverseReplication {
-                of: JobId(1),
-                round: 1,
-                feeds: Side::Source,
-                unlike: Vec::new(),
-            };
+            let reverse = ReverseReplication::new(JobId(1), 1, Side::Source);
             let back = replication_job_spec(&spec, &plan, |_| true, reverse);
             assert_eq!(back.include, ["client"]);
             assert_eq!(back.source.url, spec.target.url);
@@ -599,12 +616,7 @@ pub(super) mod tests {
         let mut born = column("born", "date", CanonicalType::Date);
         born.nullable = false;
         let plan = plan_with_columns(&spec, vec![born]);
-        let reverse = ReverseReplication {
-            of: JobId(1),
-            round: 1,
-            feeds: Side::Source,
-            unlike: Vec::new(),
-        };
+        let reverse = ReverseReplication::new(JobId(1), 1, Side::Source);
         let back = replication_job_spec(&spec, &plan, |_| true, reverse);
         let unlike = back.reverse.as_ref().map(|reverse| reverse.unlike.clone());
         assert_eq!(

@@ -1,5 +1,5 @@
 //! Handles schema changes made on the source between planning and cutover. Determines which ones
-//! the first cutover applies to the target, which it only reports, and which objects it drops again
+//! a cutover applies to the new side, which it only reports, and which objects it drops again
 //! if it is aborted.
 
 use std::collections::BTreeSet;
@@ -23,6 +23,9 @@ pub fn check_schema_changes(changed: &[SchemaDifference], plan: &Plan, spec: &Jo
         let failure = schema_drift_and_failures::drift_failure(&lost, &plan.tables, spec, true);
         let check = Check::failed(CHECK_NAME, CheckScope::Both, failure.code, failure.what);
         let check = check.means("data would be missing on the target after the cutover");
+        if spec.has_fixed_tables() {
+            return check.fix("-- make the same changes on the inactive side");
+        }
         return failure.fixes.into_iter().fold(check, Check::fix);
     }
     let is_applied = |change: &SchemaDifference| is_applied_at_cutover(change, plan, spec);
@@ -37,12 +40,12 @@ pub fn check_schema_changes(changed: &[SchemaDifference], plan: &Plan, spec: &Jo
     check_unapplied_changes(&others)
 }
 
-/// Returns whether the job's first cutover applies this schema change to the target automatically.
+/// Returns whether a cutover applies this schema change to the target automatically.
 pub fn is_applied_at_cutover(change: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
     let keys = &plan.target.engine.facts().keys;
     let can = change.kind == "index" || (change.kind == "foreign_key" && !keys.in_definition);
     let is_replicated = spec.drift == DriftMode::Apply
-        && spec.makes_tables()
+        && (spec.makes_tables() || spec.mirrors_schema())
         && (change.kind == "index" || (change.kind == "default" && !keys.in_definition));
     let is_key =
         (is_replicated || (can && change.found.is_none())) && manages_target_keys(plan, spec);
@@ -54,7 +57,7 @@ pub fn is_applied_at_cutover(change: &SchemaDifference, plan: &Plan, spec: &JobS
 pub fn manages_target_keys(plan: &Plan, spec: &JobSpec) -> bool {
     let fills = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
     let user_managed = fills && plan.source.engine != plan.target.engine;
-    plan.surveyed && !spec.has_rows() && !user_managed
+    plan.surveyed && spec.migrates_objects() && !user_managed
 }
 
 /// Replaces the differences of each table dropped on the source by the removal of its foreign keys.
@@ -91,7 +94,7 @@ pub fn check_unapplied_changes(changed: &[SchemaDifference]) -> Check {
         return Check::passed(
             CHECK_NAME,
             CheckScope::Both,
-            "the target has all schema changes made on the source",
+            "the new side has all schema changes",
         );
     }
     Check::warning(
@@ -104,6 +107,11 @@ pub fn check_unapplied_changes(changed: &[SchemaDifference]) -> Check {
         "these schema changes were made after the job was planned and are not migrated; \
              apply them to the target manually",
     )
+}
+
+/// Returns whether a `definitions` check found no schema change at all.
+pub fn is_unchanged(check: &Check) -> bool {
+    *check == check_unapplied_changes(&[])
 }
 
 /// Returns the planned events and triggers that would write to the target while it still receives

@@ -493,7 +493,7 @@ fn objects_to_migrate(
     }
     let tables = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
     let mut objects = table_schema::transform_objects(objects, &tables, spec, notes);
-    if spec.reverse.is_some() {
+    if spec.has_fixed_tables() {
         // The objects already exist on the other side.
         objects.clear();
     }

@@ -468,6 +468,8 @@ pub enum TaskResult {
     /// The new side's change log position during a cutover. All later changes there are application
     /// writes.
     Placed(Position),
+    /// The write blocks of a cutover are installed.
+    Armed(crate::cutover::InstalledBlocks),
     /// The result of comparing a replicated table on source and target.
     Compared(CompareResult),
     /// The result of comparing one key range on source and target.

@@ -1,6 +1,7 @@
 //! The engine-independent description of a database: tables, columns, keys, the inspected catalog,
 //! and the canonical types used between engines.
 
+pub mod access_control;
 pub mod object_dependencies;
 mod schema_object;
 pub mod server_identity;

@@ -94,11 +94,19 @@ pub enum Command {
         #[serde(default)]
         lift: bool,
     },
-    /// Start a cutover to side `to`, or with `dry_run` only run its checks.
+    /// [`Command::Switch`] with the steps of older versions, whose Raft logs must replay unchanged.
     CutOver {
         job: JobId,
         to: Side,
         dry_run: bool,
+    },
+    /// Start a cutover to side `to`, or with `dry_run` only run its checks.
+    Switch {
+        job: JobId,
+        to: Side,
+        dry_run: bool,
+        /// Skip reverse replication, whatever the job's options say.
+        without_reverse: bool,
     },
     /// Record the user's confirmation that writes to the source were stopped manually.
     StoppedByHand {

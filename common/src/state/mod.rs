@@ -93,7 +93,19 @@ impl State {
                 self.set_intent(job, intent)
             }
             Command::Complete { job, lift } => self.request_completion(job, lift),
-            Command::CutOver { job, to, dry_run } => self.start_cutover(job, to, dry_run),
+            Command::CutOver { job, to, dry_run } => self.start_cutover(job, to, dry_run, None),
+            Command::Switch {
+                job,
+                to,
+                dry_run,
+                without_reverse,
+            } => {
+                let progress = cutover::attempt::SwitchProgress {
+                    without_reverse,
+                    ..Default::default()
+                };
+                self.start_cutover(job, to, dry_run, Some(progress))
+            }
             Command::StoppedByHand { job } => self.confirm_manual_stop(job),
             Command::StopWrites { job, round } => self.stop_writes(job, round),
             Command::SwitchAuthority { job, round } => self.switch_active_side(job, round),

@@ -8,9 +8,11 @@ use crate::base::error_code::Failure;
 use crate::base::id::{JobId, Millis};
 use crate::control::cluster_observations::ClusterView;
 use crate::cutover::{Side, check_lag, estimate_downtime_ms};
+use crate::plan::naming::shell_word;
 use crate::plan::preflight_result::Check;
 use crate::protocol::task::TaskKind;
-use crate::state::{CutoverAttempt, CutoverStep, Ending, Job, Phase, State};
+use crate::spec::job::exact_pattern;
+use crate::state::{CutoverAttempt, CutoverStep, Ending, Intent, Job, Phase, State};
 
 /// The cutover section of a `JobStatus`. Present once a cutover has been requested.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -63,6 +65,10 @@ pub struct ReverseStatus {
     /// Time at which reverse replication failed or was cancelled, which makes failback unavailable.
     pub closed_since_ms: Option<Millis>,
     pub failure: Option<Failure>,
+    /// Problems that need attention: a change log that grows on the active side, and tables that are
+    /// not replicated.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Returns the job's cutover status, or `None` if no cutover was ever requested.
@@ -123,12 +129,18 @@ fn retried_failure(job: &Job, cutover: &CutoverAttempt) -> Option<Failure> {
     let steps = steps.filter(|(_, task)| matches!(task.kind, TaskKind::Cutover(_)));
     let mut tasks = job.waiting_tasks().chain(steps);
     let mut failure = tasks.find_map(|(_, task)| task.last_failure.clone())?;
+    let (to, back) = (cutover.to, cutover.to.other());
+    let verb = match back {
+        Side::Source => "reverse",
+        Side::Target => "cutover",
+    };
+    if job.has_failing_hook() {
+        failure = failure.fix(format!(
+            "sterna {verb} -j {}: if the hook cannot be fixed, this switches back to the {back}",
+            job.spec.name
+        ));
+    }
     if job.lacks_new_side() {
-        let (to, back) = (cutover.to, cutover.to.other());
-        let verb = match back {
-            Side::Source => "reverse",
-            Side::Target => "cutover",
-        };
         failure.what = format!(
             "{}; the {to} is the active side, but no write to it is known: unless it received \
              one, the {back} still has every row",
@@ -170,5 +182,39 @@ fn reverse_status(
         lag_ms: follow_status(stream, reverse, view).and_then(|follow| follow.lag_ms),
         closed_since_ms: closed.then(|| reverse.ended_at.unwrap_or(state.now())),
         failure,
+        warnings: reverse_warnings(job, reverse, closed),
     })
+}
+
+/// Returns whether the job's reverse replication needs attention, or `None` if it has none.
+pub fn is_reverse_replication_stopped(state: &State, id: JobId, job: &Job) -> Option<bool> {
+    let reverse = reverse_status(state, id, job, None)?;
+    Some(reverse.closed_since_ms.is_some() || !reverse.warnings.is_empty())
+}
+
+fn reverse_warnings(job: &Job, reverse: &Job, is_stopped: bool) -> Vec<String> {
+    let (name, active) = (&job.spec.name, job.authority);
+    let is_released = reverse.phase == Phase::Cancelled || reverse.is_lost_reverse_replication();
+    let retains = (is_stopped && !is_released) || reverse.intent == Intent::Pause;
+    let retained = reverse
+        .spec
+        .source
+        .engine()
+        .and_then(|engine| engine.facts().kept);
+    let retained = retained.filter(|_| retains).map(|what| {
+        format!(
+            "the {active} {}, which can fill its disk; run `sterna resume -j {name}` or `sterna \
+             complete -j {name}`",
+            what.replace("UID", &reverse.uid.0)
+        )
+    });
+    let failed = reverse.not_reloaded.iter().map(|(table, why)| {
+        format!(
+            "table {table} is not replicated, which prevents failback: {}; after fixing that, run \
+             `sterna reload -j {name} -t {}`",
+            why.what,
+            shell_word(&exact_pattern(table))
+        )
+    });
+    retained.into_iter().chain(failed).collect()
 }

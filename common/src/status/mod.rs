@@ -15,7 +15,9 @@ use serde::{Deserialize, Serialize};
 
 pub use self::bottleneck::NO_WORKER;
 pub use self::cdc::{FollowStage, FollowStatus, follow_status};
-pub use self::cutover::{CutoverStatus, ReverseStatus, StepDuration, cutover_status};
+pub use self::cutover::{
+    CutoverStatus, ReverseStatus, StepDuration, cutover_status, is_reverse_replication_stopped,
+};
 pub use self::event_json::event_to_json;
 pub use self::throttle::ThrottleStatus;
 pub use self::verification_method_and_notes::VerificationBasis;

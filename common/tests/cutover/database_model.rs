@@ -118,8 +118,14 @@ impl CutoverWorld {
         stale: bool,
     ) -> TaskOutcome {
         match act {
-            CutoverOperation::Look => return Ok(TaskResult::Checked(Vec::new())),
-            CutoverOperation::Hook { .. } | CutoverOperation::TakeBack => {}
+            CutoverOperation::Look
+            | CutoverOperation::CheckDefinitions
+            | CutoverOperation::Probe => {
+                return Ok(TaskResult::Checked(Vec::new()));
+            }
+            CutoverOperation::Hook { .. }
+            | CutoverOperation::TakeBack
+            | CutoverOperation::RejectLateDdl => {}
             CutoverOperation::Arm => {
                 self.install_write_block(new, token, true, stale)?;
                 self.install_write_block(new.other(), token, false, stale)?;

@@ -25,7 +25,8 @@ impl CutoverWorld {
     fn cut_over_and_back(&mut self) {
         for _ in 0..2 {
             let to = self.active_side().other();
-            let command = Command::CutOver {
+            let command = Command::Switch {
+                without_reverse: false,
                 job: JOB,
                 to,
                 dry_run: false,

@@ -240,10 +240,11 @@ impl AdminService {
                 failure: Failure::new(Code::CutoverAborted, "aborted by the user"),
             },
             ("stopped", _) => Command::StoppedByHand { job },
-            (action @ ("begin" | "look"), Ok(to)) => Command::CutOver {
+            (action @ ("begin" | "look"), Ok(to)) => Command::Switch {
                 job,
                 to,
                 dry_run: action == "look",
+                without_reverse: request.without_reverse,
             },
             (action, _) => {
                 let what = format!(

@@ -18,7 +18,7 @@ pub async fn run(
         OperatorCommand::Raft(command) => run_raft_command(command, client, global).await?,
         OperatorCommand::Txn(TxnCommand::List) => print_transactions(client, global).await?,
         // Replication slot commands need no cluster and are dispatched separately.
-        OperatorCommand::Slot(_) => {}
+        OperatorCommand::Slot(_) | OperatorCommand::Unblock(_) => {}
     }
     Ok(0)
 }

@@ -10,6 +10,7 @@ use common::cutover::Side;
 use common::plan::preflight_result::{Check, CheckOutcome};
 use common::state::{CutoverStep, cutover_refusal};
 use common::status::{CutoverStatus, JobStatus};
+use proto::v1::CutOverRequest;
 use tokio::time::sleep;
 
 use crate::cli::{CutoverAction, CutoverArgs, GlobalArgs, OutputFormat, SwitchArgs};
@@ -37,13 +38,13 @@ pub async fn run(
             print_status(&status, global)
         }
         Some(CutoverAction::Stopped) => {
-            client.cut_over(job, "stopped", "").await?;
+            client.control_cutover(job, "stopped").await?;
             let next = format!("next: sterna cutover status -j {job}");
             output::print_note(global.quiet, &next);
             Ok(0)
         }
         Some(CutoverAction::Abort) => {
-            client.cut_over(job, "abort", "").await?;
+            client.control_cutover(job, "abort").await?;
             let mut silenced = global.quiet;
             let on_progress = |cutover: &CutoverStatus| {
                 if let Some(failure) = &cutover.tried_again {
@@ -72,8 +73,14 @@ pub async fn switch_to(
     global: &GlobalArgs,
     mut signals: Signals,
 ) -> Result<u8> {
+    let request = |action: &str| CutOverRequest {
+        job: job.to_owned(),
+        action: action.to_owned(),
+        to: to.to_string(),
+        without_reverse: args.no_reverse,
+    };
     if args.dry_run {
-        return report_dry_run(job, to, client, global).await;
+        return report_dry_run(request("look"), client, global).await;
     }
     if !args.yes {
         let question = format!(
@@ -83,8 +90,8 @@ pub async fn switch_to(
         );
         confirmation::ask_confirmation(&question).await?;
     }
-    if let Err(failure) = client.cut_over(job, "begin", &to.to_string()).await {
-        return Err(with_all_blockers(failure, job, to, client).await);
+    if let Err(failure) = client.cut_over(request("begin")).await {
+        return Err(with_all_blockers(failure, request("look"), client).await);
     }
     if !args.wait {
         let next = format!("next: sterna cutover status -j {job}");
@@ -104,7 +111,7 @@ pub async fn switch_to(
         .as_ref()
         .and_then(|cutover| cutover.failure.clone());
     if let Some(failure) = failure {
-        return Err(with_all_blockers(failure, job, to, client).await);
+        return Err(with_all_blockers(failure, request("look"), client).await);
     }
     if status.authority.is_some_and(|side| side != to) {
         let what = format!(
@@ -117,20 +124,25 @@ pub async fn switch_to(
 }
 
 /// Extends a cutover refusal with all other blocking problems, which it finds with a dry run.
-async fn with_all_blockers(first: Failure, job: &str, to: Side, client: &ClusterClient) -> Failure {
+async fn with_all_blockers(
+    first: Failure,
+    dry_run: CutOverRequest,
+    client: &ClusterClient,
+) -> Failure {
     if first.code != Code::CutoverRefused {
         return first;
     }
-    let status = request_dry_run(job, to, client).await.ok();
+    let status = request_dry_run(dry_run, client).await.ok();
     match status.and_then(|status| status.cutover) {
         Some(cutover) if has_blockers(&cutover) => cutover_refusal(&cutover.checks),
         _ => first,
     }
 }
 
-async fn request_dry_run(job: &str, to: Side, client: &ClusterClient) -> Result<JobStatus> {
-    client.cut_over(job, "look", &to.to_string()).await?;
-    wait_for_cutover(job, client, |_| {}).await
+async fn request_dry_run(dry_run: CutOverRequest, client: &ClusterClient) -> Result<JobStatus> {
+    let job = dry_run.job.clone();
+    client.cut_over(dry_run).await?;
+    wait_for_cutover(&job, client, |_| {}).await
 }
 
 fn has_blockers(cutover: &CutoverStatus) -> bool {
@@ -197,12 +209,11 @@ fn warning_lines(cutover: &CutoverStatus) -> Vec<String> {
 /// Runs the cutover checks on both sides and prints the results. Returns exit status 13 if a check
 /// blocks the cutover.
 async fn report_dry_run(
-    job: &str,
-    to: Side,
+    dry_run: CutOverRequest,
     client: &ClusterClient,
     global: &GlobalArgs,
 ) -> Result<u8> {
-    let status = request_dry_run(job, to, client).await?;
+    let status = request_dry_run(dry_run, client).await?;
     let Some(cutover) = &status.cutover else {
         return Err(Failure::new(
             Code::Internal,
@@ -344,16 +355,8 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
         lines.push(format!("aborted     {failure}"));
     }
     match &cutover.reverse {
-        Some(reverse) => match reverse.closed_since_ms {
-            Some(since) => {
-                let why =
-                    { reverse.failure.as_ref() }.map_or(String::new(), |why| format!(": {why}"));
-                let since = output::format_timestamp(since.0);
-                lines.push(format!(
-                    "failback    unavailable: reverse replication stopped at {since}{why}"
-                ));
-            }
-            None => {
+        Some(reverse) => {
+            if reverse.closed_since_ms.is_none() {
                 let lag = reverse.lag_ms.map_or("lag unknown".to_owned(), |ms| {
                     format!("lag {}", cdc_status::format_seconds(ms))
                 });
@@ -362,7 +365,8 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
                     reverse.feeds
                 ));
             }
-        },
+            lines.extend(cdc_status::failback_problems(status));
+        }
         None if status.phase == common::state::Phase::CutOver => {
             let line = format!(
                 "failback    unavailable: changes are not replicated to the {}",

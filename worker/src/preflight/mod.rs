@@ -3,6 +3,7 @@
 //!
 //! `sterna check`, `sterna plan` and the inspect task run them. No check modifies a database.
 
+pub(crate) mod access_control;
 mod catalog_visibility;
 mod clock_and_disk;
 pub mod ddl_dry_run;
@@ -91,6 +92,8 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
         checks.extend(overwrite_after_cutover::check(from, to, spec, &tables).await);
         checks.push(same_database::check(&**source, &**target, spec, &tables).await);
         checks.extend(check_hosts(&**source, &**target, spec, &tables).await);
+        checks
+            .extend(access_control::check(from.0, to.0, (from.1.engine, to.1.engine), spec).await);
     }
     if let (Ok(source), Ok(target), Ok(from), Ok(to)) = (&source, &target, &at_source, &at_target)
         && ddl_dry_run::is_required(spec, (&from.facts, &to.facts), &from.objects)
@@ -142,6 +145,7 @@ pub async fn before_job(
     checks.extend(visibility);
     checks.extend(at_target);
     checks.extend(host_checks);
+    checks.extend(access_control::check(source, target, (from.engine, to.engine), spec).await);
     checks.extend(overwrite_after_cutover::check((source, from), (target, to), spec, tables).await);
     checks.extend(
         index_and_key_name_conflicts::check(target, spec, (tables, existing), (from, to)).await,

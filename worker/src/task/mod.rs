@@ -285,7 +285,9 @@ async fn context_for_task(
 ) -> Result<Arc<LoadedJob>> {
     match task {
         // If the target is unreachable, use the tables of the original plan.
-        TaskKind::Cutover(step) if matches!(step.act, CutoverOperation::Lift { .. }) => {
+        TaskKind::Cutover(step)
+            if matches!(step.act, CutoverOperation::Lift { .. }) && !is_plan_revised(&job) =>
+        {
             Ok(with_altered_tables(Arc::clone(&job), shared, pins)
                 .await
                 .unwrap_or(job))
@@ -293,6 +295,8 @@ async fn context_for_task(
         task if task.first_member().table().is_some() && is_plan_revised(&job) => {
             Ok(with_staging_tables(job))
         }
+        // After a cutover, the plan is newer than the checkpoint of the original replication.
+        TaskKind::Cutover(step) if !step.is_first && is_plan_revised(&job) => Ok(job),
         task if runs_after_cdc(task) => with_altered_tables(job, shared, pins).await,
         _ => Ok(with_staging_tables(job)),
     }

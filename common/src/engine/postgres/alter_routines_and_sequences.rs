@@ -1,14 +1,20 @@
-//! Generates the statements that alter PostgreSQL routines and sequences in place.
+//! Generates the statements that alter PostgreSQL routines, views and sequences in place.
 
 use crate::schema::SchemaObject;
 
-/// Returns the statements that alter a routine or sequence from `before` to `now`, or `None` if it
+/// Returns the statements that alter an object from `before` to `now`, or `None` if it
 /// cannot be altered in place.
 pub fn alter_object_statements(before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
     match now.kind.as_str() {
         // An immutable function cannot be replaced, because indexes and generated columns store its
         // results.
         "function" | "procedure" if !is_immutable(before) => Some(now.statements.clone()),
+        "view" => {
+            let mut statements = now.statements.clone();
+            let create = statements.first_mut()?;
+            *create = create.replacen("CREATE VIEW", "CREATE OR REPLACE VIEW", 1);
+            Some(statements)
+        }
         "sequence" => {
             let (_, rest) = now.statements.first()?.split_once("SEQUENCE ")?;
             let cycle = if rest.ends_with(" CYCLE") {

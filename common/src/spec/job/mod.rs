@@ -401,6 +401,22 @@ impl JobSpec {
         self.target_mode == TargetMode::Append && !self.has_rows()
     }
 
+    /// Returns whether the job is reverse replication that also replicates schema changes.
+    pub fn mirrors_schema(&self) -> bool {
+        { self.reverse.as_ref() }.is_some_and(|reverse| reverse.mirrors_schema)
+    }
+
+    /// Returns whether the job is reverse replication of a fixed list of tables, which it never
+    /// alters or reloads.
+    pub fn has_fixed_tables(&self) -> bool {
+        self.reverse.is_some() && !self.mirrors_schema()
+    }
+
+    /// Returns whether the job creates indexes, keys and other objects on its target.
+    pub fn migrates_objects(&self) -> bool {
+        !self.has_rows() || self.mirrors_schema()
+    }
+
     /// Returns the rule for a source table, if any.
     pub fn rule_of(&self, source: &TableSchema) -> Option<&TableRule> {
         let name = source.full_name();

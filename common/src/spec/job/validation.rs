@@ -111,7 +111,9 @@ impl JobSpec {
                  --allow-changing-source",
             ),
             (
-                self.grants && self.source.engine() != self.target.engine(),
+                self.grants
+                    && self.source.engine() != self.target.engine()
+                    && !(self.source.is_archive() || self.target.is_archive()),
                 "grants",
                 "works only between servers of the same engine; create the accounts on the \
                  target yourself",

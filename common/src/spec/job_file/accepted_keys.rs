@@ -146,6 +146,13 @@ sections! {
         "hold": "[hook](#hooks)" = Unset, [], "Pauses client traffic. Requires `release`.";
         "switch": "[hook](#hooks)" = Unset, [], "Switches client traffic to the new active side.";
         "release": "[hook](#hooks)" = Unset, [], "Resumes client traffic, also after a rollback.";
+        "probe": "[table](#cutoverprobe)" = Unset, [], "Logs in to the new side as the application.";
+    }
+    PROBE = "`[cutover.probe]`",
+        "The dry run and the cutover log in with this account. A failure refuses the cutover before\n\
+         writes are blocked." {
+        "user": "string" = Required, [], "The application's account.";
+        "password": "[secret](#secrets)" = Unset, [], "Its password.";
     }
     CHUNK = "`[chunk]`",
         "Sizes are based on the source's estimates. The defaults of `bucket_bytes` and\n\

@@ -1,7 +1,7 @@
 //! Parses the `[cutover]` section of a job file: limits, the write block method and hooks.
 
 use super::{ConfigNode, ConfigValue, Fields, JobFileParser, accepted_keys, join_path};
-use crate::cutover::{CutoverOptions, Hook, HookKind, HookRun, WriteBlockMethod};
+use crate::cutover::{CutoverOptions, Hook, HookKind, HookRun, LoginProbe, WriteBlockMethod};
 
 /// The default timeout of a hook.
 const HOOK_TIMEOUT_MS: u64 = 10_000;
@@ -32,12 +32,21 @@ impl JobFileParser {
         options.hold = self.read_hook(&fields, HookKind::Hold.name());
         options.switch = self.read_hook(&fields, HookKind::Switch.name());
         options.release = self.read_hook(&fields, HookKind::Release.name());
+        options.probe = fields.get("probe").and_then(|node| self.read_probe(node));
         if options.hold.is_some() && options.release.is_none() {
             let message = "is required when `hold` is set; otherwise paused clients would never be \
                  resumed";
             self.report_at("cutover.release", message);
         }
         options
+    }
+
+    fn read_probe(&mut self, node: &ConfigNode) -> Option<LoginProbe> {
+        let fields = self.read_fields(node, "cutover.probe", &accepted_keys::PROBE);
+        let password = { fields.get("password") }
+            .and_then(|node| self.read_secret(node, "cutover.probe.password"));
+        let user = self.read_string(&fields, "cutover.probe.user", true)?;
+        Some(LoginProbe { user, password })
     }
 
     fn read_duration(&mut self, fields: &Fields<'_>, path: &str) -> Option<u64> {

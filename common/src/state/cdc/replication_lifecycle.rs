@@ -299,7 +299,7 @@ impl Job {
         let swapped = { self.live_tasks() }.any(|task| matches!(task.kind, TaskKind::Join(_)));
         let altered =
             { self.followed.as_ref() }.is_some_and(|checkpoint| !checkpoint.altered.is_empty());
-        let may_have_new = altered && !self.has_legacy_plan() && !self.spec.has_rows();
+        let may_have_new = altered && !self.has_legacy_plan() && self.spec.migrates_objects();
         // The foreign keys were waiting for a table that has been dropped or excluded.
         let waited =
             !self.apart.aside.is_empty() && !self.spec.has_rows() && !self.spec.target.is_archive();
@@ -325,7 +325,7 @@ impl Job {
     /// Adds the tasks that create non-table objects, unless another tool loaded the target and so
     /// created them.
     pub(crate) fn add_final_objects(&mut self) -> bool {
-        !self.spec.has_rows() && self.add_objects()
+        self.spec.migrates_objects() && self.add_objects()
     }
 
     fn has_follow(&self, to: CdcStopPoint) -> bool {

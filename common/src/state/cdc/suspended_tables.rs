@@ -159,9 +159,8 @@ impl Job {
     /// Schedules a reload if only that can resolve the failure: the change log contains an unusable
     /// value, or the table was altered during its copy.
     pub(crate) fn queue_reload_for_failure(&mut self, failure: &Failure, failed_in: Phase) {
-        if self.spec.reverse.is_some() || self.spec.target.is_archive() {
-            // Reverse replication must not replace the application's tables, and a backup cannot
-            // reload tables.
+        if self.spec.has_fixed_tables() || self.spec.target.is_archive() {
+            // Neither kind of job can reload tables.
             return;
         }
         let value = matches!(
@@ -209,8 +208,11 @@ impl Job {
     /// Returns the command that reloads the table, or `None` if this job cannot reload it now.
     pub(crate) fn reload_remedy(&self, table: TableNo) -> Option<Remedy> {
         let spec = &self.spec;
-        let is_own = spec.reload.is_none() && spec.reverse.is_none() && !spec.target.is_archive();
-        let may = is_own && spec.makes_tables() && self.is_followed() && !self.is_cutting_over();
+        let is_own = spec.reload.is_none() && !spec.target.is_archive();
+        let may = is_own
+            && (spec.makes_tables() || spec.mirrors_schema())
+            && self.is_followed()
+            && !self.is_cutting_over();
         let table = self.plan.as_ref()?.tables.get(table.0 as usize)?;
         may.then(|| spec.reload_remedy(&table.source.full_name()))
     }

@@ -30,11 +30,17 @@ impl State {
         id: JobId,
         tables: Vec<String>,
     ) -> Result<Applied, Rejected> {
+        // After a cutover, tables are reloaded from the active side.
+        let mirror = self
+            .stream_of(id)
+            .filter(|(_, job)| job.spec.mirrors_schema());
+        let id = mirror.map_or(id, |(stream, _)| stream);
+        let is_cutting_over = self.cutover_owner(id).is_some();
         let job = self.job_mut(id)?;
         let refused = |what: String| Err(Rejected::WrongState(what));
-        if !job.is_followed() || job.spec.reload.is_some() || job.spec.reverse.is_some() {
-            let what = "tables can be reloaded only in a CDC job, and not in its reload or reverse \
-                 replication jobs";
+        if !job.is_followed() || job.spec.reload.is_some() || job.spec.has_fixed_tables() {
+            let what = "tables can be reloaded only in a CDC job, and after a cutover only if both \
+                 sides have the same engine, names and values";
             return refused(what.to_owned());
         }
         if job.spec.target.is_archive() {
@@ -50,7 +56,7 @@ impl State {
         let is_copied = job.committed() as usize == job.partitions().len();
         // The uncopied partitions of these tables are then skipped.
         let can_resume = is_copied || job.failed_in == Some(Phase::Copying);
-        if job.is_cutting_over() {
+        if is_cutting_over {
             return refused("a cutover of the job is in progress".to_owned());
         }
         match job.phase {
@@ -84,15 +90,18 @@ impl State {
 
     /// Starts a reload of the queued tables, unless one is already running.
     pub(crate) fn begin_reload(&mut self, id: JobId) {
-        let busy = self.reload_of(id).is_some();
+        let busy = self.reload_of(id).is_some() || self.cutover_owner(id).is_some();
         let number = self.next_job + 1;
         let (uid, now) = (child_job_uid(&self.jobs[&id].uid, number), self.now);
         let job = self
             .jobs
             .get_mut(&id)
             .expect("the caller checked that the job exists");
-        let cuts_over = job.is_cutting_over() || job.spec.reverse.is_some();
-        if busy || cuts_over || job.phase != Phase::Following || job.intent == Intent::Cancel {
+        if busy
+            || job.spec.has_fixed_tables()
+            || job.phase != Phase::Following
+            || job.intent == Intent::Cancel
+        {
             return;
         }
         job.queue_automatic_reloads();
@@ -112,6 +121,7 @@ impl State {
             follow: FollowMode::Live,
             drift: DriftMode::Stop,
             from: None,
+            reverse: None,
             ..job.spec.clone()
         };
         let names: Vec<&str> = job.not_reloaded.keys().map(String::as_str).collect();

@@ -17,7 +17,7 @@ use crate::plan::preflight_result::Check;
 pub enum CutoverStep {
     /// Preflight checks run on both sides. A dry run ends after this step.
     Checking,
-    /// Indexes and foreign keys added on the source since the copy are created. Replication pauses
+    /// Indexes and foreign keys added on the old side are created. Replication pauses
     /// meanwhile.
     Defining,
     /// The write blocks are installed and reverse replication is prepared, while applications keep
@@ -150,4 +150,57 @@ pub struct CutoverAttempt {
     /// For a dry run, the most recent real attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Box<CutoverAttempt>>,
+    /// `None` for an attempt that an older version started, which has fewer tasks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub switch: Option<SwitchProgress>,
+}
+
+/// The options and intermediate results of an attempt started by `Command::Switch`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SwitchProgress {
+    pub without_reverse: bool,
+    /// Whether the job that replicates to the new side also replicates schema changes.
+    pub mirrored: bool,
+    /// The time for which applications were blocked before the write downtime began.
+    pub blocked_ms: u64,
+    /// The new side's tables that are not part of the job.
+    pub unrelated_tables: Vec<String>,
+    /// Whether the new side has its write block and objects, so that reverse replication is planned.
+    pub is_armed: bool,
+}
+
+impl CutoverAttempt {
+    pub(super) fn new(round: u32, to: Side, stream: JobId, now: Millis) -> CutoverAttempt {
+        CutoverAttempt {
+            round,
+            to,
+            dry_run: false,
+            stopped_by_hand: false,
+            step: CutoverStep::Checking,
+            asked_at: now,
+            step_since: now,
+            stopped_at: None,
+            stood_ms: None,
+            took: Vec::new(),
+            found: Vec::new(),
+            dropped: BTreeSet::new(),
+            stream,
+            reverse: None,
+            settled: None,
+            failure: None,
+            once_more: Vec::new(),
+            last: None,
+            switch: None,
+        }
+    }
+
+    pub(super) fn is_legacy(&self) -> bool {
+        self.switch.is_none()
+    }
+
+    pub(super) fn is_without_reverse(&self) -> bool {
+        self.switch
+            .as_ref()
+            .is_some_and(|switch| switch.without_reverse)
+    }
 }

@@ -1,10 +1,10 @@
-//! Emergency failback when the new side becomes unreachable after the commit point but before
-//! accepting any write. The old side still has every row, and becomes active again at the user's
-//! request.
+//! Failback from an attempt that is stuck after its commit point. If the new side became unreachable
+//! before accepting any write, the old side still has every row and becomes active again at once. If
+//! a hook keeps failing, an ordinary failback replaces the attempt.
 
-use crate::base::id::JobId;
+use crate::base::id::{JobId, Millis};
 use crate::base::limits::ATTEMPTS_MAX;
-use crate::cutover::CutoverOperation;
+use crate::cutover::{CutoverOperation, HookKind};
 use crate::protocol::task::TaskKind;
 use crate::state::{CutoverAttempt, CutoverStep, Ending, EventKind, Job, State};
 
@@ -23,6 +23,34 @@ impl Job {
             let is_open_task = matches!(&task.kind, TaskKind::Cutover(step) if step.act == open);
             is_open_task && task.attempts >= ATTEMPTS_MAX
         })
+    }
+
+    /// Returns whether the new side accepts writes, but the hook that switches or resumes clients has
+    /// failed.
+    pub fn has_failing_hook(&self) -> bool {
+        let steps = [CutoverStep::Switching, CutoverStep::Releasing];
+        let mut tasks = self.index.tasks.iter().map(|no| &self.tasks[no.0 as usize]);
+        { self.cutover.as_deref() }.is_some_and(|cutover| steps.contains(&cutover.step))
+            && tasks.any(|task| {
+                matches!(task.kind, TaskKind::Cutover(_))
+                    && task.last_failure.is_some()
+                    && !self.is_background_task(&task.kind)
+            })
+    }
+
+    /// Ends the current attempt, whose hook keeps failing, in favor of `next`. Clients may have been
+    /// unable to write all along, and must be resumed even if `next` is rolled back.
+    pub(super) fn hand_over_attempt(&mut self, next: &mut CutoverAttempt) {
+        let stopped_at = self.cutover.as_deref().and_then(|before| before.stopped_at);
+        if let (Some(switch), Some(stopped_at)) = (&mut next.switch, stopped_at) {
+            switch.blocked_ms = next.asked_at.since(stopped_at);
+        }
+        if self.has_paused_clients() {
+            let (hook, authority) = (HookKind::Release, self.authority);
+            let release = CutoverOperation::Hook { hook, authority };
+            next.once_more.push((release, Millis(0)));
+        }
+        self.drop_step_tasks();
     }
 }
 
@@ -45,24 +73,10 @@ impl State {
         // dropped.
         job.drop_step_tasks();
         job.cutover = Some(Box::new(CutoverAttempt {
-            round,
-            to,
-            dry_run: false,
-            stopped_by_hand: false,
             step: CutoverStep::Opening,
-            asked_at: now,
-            step_since: now,
             stopped_at: before.stopped_at,
-            stood_ms: None,
-            took: Vec::new(),
-            found: Vec::new(),
             dropped: before.dropped,
-            stream: id,
-            reverse: None,
-            settled: None,
-            failure: None,
-            once_more: Vec::new(),
-            last: None,
+            ..CutoverAttempt::new(round, to, id, now)
         }));
         // The lost side may have enabled writes just before it failed, so block them if it returns.
         job.add_cutover_task(CutoverOperation::Close);

@@ -10,15 +10,16 @@
 //!   per attempt. Each starts at a position read while both sides were blocked, so it never replays
 //!   another job's writes.
 
-mod add_new_indexes_and_keys;
 pub(super) mod attempt;
 mod emergency_failback;
 mod manual_write_block;
 mod reverse_replication;
 mod rollback_and_cleanup;
 mod step_transitions;
+mod sync_schema;
 mod verification;
 
+use self::attempt::SwitchProgress;
 use super::{Applied, CutoverAttempt, CutoverStep, EventKind, Intent, Job, Phase, Rejected, State};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::JobId;
@@ -28,6 +29,9 @@ use crate::cutover::{Side, reverse_replication_plan};
 use crate::plan::preflight_result::{Check, CheckOutcome};
 use crate::spec::job::FollowMode;
 
+const UNREPLICATED_TABLES: &str =
+    "some tables are not being replicated; `sterna status` lists them";
+
 impl State {
     /// Starts a cutover attempt, or with `dry_run` only its checks.
     pub(super) fn start_cutover(
@@ -35,20 +39,24 @@ impl State {
         id: JobId,
         to: Side,
         dry_run: bool,
+        switch: Option<SwitchProgress>,
     ) -> Result<Applied, Rejected> {
         let now = self.now;
         let job = self.job_mut(id)?;
         let before = job.cutover.as_deref();
+        let replaces_attempt = switch.is_some() && !dry_run && job.has_failing_hook();
         if let Some(active) = before.filter(|cutover| !cutover.step.is_over()) {
             if (active.to, active.dry_run) == (to, dry_run) {
                 // A retry of the same request, whose response was lost.
                 return Ok(Applied::Done);
             }
-            if dry_run || !job.lacks_new_side() {
+            if !dry_run && job.lacks_new_side() {
+                self.emergency_failback(id);
+                return Ok(Applied::Done);
+            }
+            if !replaces_attempt {
                 return Err(already_in_progress(active, dry_run));
             }
-            self.emergency_failback(id);
-            return Ok(Applied::Done);
         }
         // A dry run does not use up an attempt number, and the last real attempt stays visible in
         // the status.
@@ -59,46 +67,54 @@ impl State {
             before => before.map(|before| Box::new(before.clone())),
         };
         job.check_cutover_allowed(to)?;
-        if self.reload_of(id).is_some() {
-            return Err(wrong_state(
-                "tables of the job are being reloaded; wait for the reload to finish",
-            ));
-        }
-        let stream = self.running_replication_job(id)?;
-        let irreversible = self.jobs[&id].irreversibility_check(to);
-        let found: Vec<Check> = [self.proof(id)].into_iter().chain(irreversible).collect();
-        if !dry_run
-            && found
-                .iter()
-                .any(|check| check.grade == CheckOutcome::Failed)
-        {
-            return Err(Rejected::Refused(cutover_refusal(&found)));
-        }
-        let job = self.job_mut(id)?;
-        job.cutover = Some(Box::new(CutoverAttempt {
-            round,
-            to,
+        let stream = self.replication_job_for_cutover(id)?;
+        let mut attempt = CutoverAttempt {
             dry_run,
-            stopped_by_hand: false,
-            step: CutoverStep::Checking,
-            asked_at: now,
-            step_since: now,
-            stopped_at: None,
-            stood_ms: None,
-            took: Vec::new(),
-            found,
-            dropped: job.apart.aside.keys().copied().collect(),
-            stream,
-            reverse: None,
-            settled: None,
-            failure: None,
-            once_more: Vec::new(),
             last: last.filter(|_| dry_run),
-        }));
+            switch: switch.map(|switch| SwitchProgress {
+                mirrored: self.jobs[&stream].spec.mirrors_schema(),
+                ..switch
+            }),
+            ..CutoverAttempt::new(round, to, stream, now)
+        };
+        let irreversible = self.jobs[&id].irreversibility_check(&attempt);
+        attempt.found = [self.proof(id)].into_iter().chain(irreversible).collect();
+        let is_failed = |check: &Check| check.grade == CheckOutcome::Failed;
+        if !dry_run && attempt.found.iter().any(is_failed) {
+            return Err(Rejected::Refused(cutover_refusal(&attempt.found)));
+        }
+        self.adopt_mirrored_tables(id);
+        let job = self.job_mut(id)?;
+        if replaces_attempt {
+            job.hand_over_attempt(&mut attempt);
+        }
+        attempt.dropped = job.apart.aside.keys().copied().collect();
+        job.cutover = Some(Box::new(attempt));
         let kind = EventKind::CutoverAsked { round, to, dry_run };
         self.log(Some(id), kind);
         self.begin_step(id, CutoverStep::Checking);
         Ok(Applied::Done)
+    }
+
+    /// Returns the job that replicates to the inactive side, or rejects the cutover if that job does
+    /// not replicate every table.
+    fn replication_job_for_cutover(&self, id: JobId) -> Result<JobId, Rejected> {
+        let stream = self.stream_of(id).map_or(id, |(stream, _)| stream);
+        if self.reload_of(stream).is_some() {
+            return Err(wrong_state(
+                "tables of the job are being reloaded; wait for the reload to finish",
+            ));
+        }
+        let job = &self.jobs[&self.running_replication_job(id)?];
+        if job.spec.mirrors_schema() && !job.apart.is_all_followed() {
+            return Err(wrong_state(UNREPLICATED_TABLES));
+        }
+        Ok(stream)
+    }
+
+    fn existing_job(&mut self, id: JobId) -> &mut Job {
+        let job = self.jobs.get_mut(&id);
+        job.expect("the jobs of a cutover exist while it runs")
     }
 
     /// Starts the write downtime by pausing clients and blocking writes, once the new side has
@@ -161,10 +177,7 @@ impl State {
     /// Returns a failure if tables were created, dropped or altered since the attempt began,
     /// because neither the new side nor reverse replication covers them.
     fn schema_change_during_cutover(&self, id: JobId) -> Option<Failure> {
-        let cutover = self.jobs.get(&id)?.cutover.as_deref()?;
-        let unreplicated = &self.jobs.get(&cutover.stream)?.apart;
-        let is_known = |no| cutover.stream == id && cutover.dropped.contains(no);
-        let is_same = unreplicated.is_all_followed() && unreplicated.aside.keys().all(is_known);
+        let is_same = self.has_same_tables(id)?;
         let what = "tables were created, dropped or altered since the cutover began and are not \
              being replicated; `sterna status` lists them";
         (!is_same).then(|| Failure::new(Code::CutoverAborted, what))
@@ -256,6 +269,11 @@ impl Job {
         to_target && !self.spec.cutover.stop.is_triggers()
     }
 
+    /// Returns whether the attempt must set up reverse replication.
+    fn needs_reverse(&self, attempt: &CutoverAttempt) -> bool {
+        self.spec.cutover.reverse && !attempt.is_without_reverse()
+    }
+
     fn check_cutover_allowed(&self, to: Side) -> Result<(), Rejected> {
         let Some(plan) = &self.plan else {
             return Err(wrong_state(format!("the job is {}", self.phase)));
@@ -289,16 +307,15 @@ impl Job {
             return Err(wrong_state(format!("the {to} is already the active side")));
         }
         if !self.apart.is_all_followed() {
-            let what = "some source tables are not being replicated; `sterna status` lists them";
-            return Err(wrong_state(what));
+            return Err(wrong_state(UNREPLICATED_TABLES));
         }
         Ok(())
     }
 
     /// Returns a failed check if reverse replication is requested but the job's rules or casts
     /// cannot be inverted.
-    pub(super) fn irreversibility_check(&self, to: Side) -> Option<Check> {
-        let requested = self.spec.cutover.reverse && to == Side::Target;
+    pub(super) fn irreversibility_check(&self, attempt: &CutoverAttempt) -> Option<Check> {
+        let requested = self.needs_reverse(attempt) && attempt.to == Side::Target;
         { self.plan.as_deref() }
             .filter(|_| requested)
             .and_then(reverse_replication_plan::check_irreversible)

@@ -8,7 +8,7 @@ use crate::base::id::{JobId, TableNo};
 use crate::cdc::Position;
 use crate::cutover::{ReverseReplication, reverse_replication_plan};
 use crate::protocol::task::TaskKind;
-use crate::spec::job::JobSpec;
+use crate::spec::job::{JobSpec, exact_pattern};
 use crate::state::cdc::table_reload::child_job_uid;
 use crate::state::{Ending, Job, Phase, Rejected, State};
 
@@ -91,14 +91,17 @@ impl State {
             return;
         };
         cutover.reverse = Some(JobId(number));
-        let reverse = ReverseReplication {
-            of: id,
-            round: cutover.round,
-            feeds: cutover.to.other(),
-            unlike: Vec::new(),
-        };
-        let uid = child_job_uid(&job.uid, number);
-        let mut stream = Job::new(uid, job.reverse_spec(reverse), now);
+        let mut reverse = ReverseReplication::new(id, cutover.round, cutover.to.other());
+        let mut unrelated = Vec::new();
+        if let (Some(switch), Some(plan)) = (&mut cutover.switch, &job.plan) {
+            reverse.owner = Some(job.uid.clone());
+            reverse.mirrors_schema = reverse_replication_plan::can_mirror_schema(&job.spec, plan);
+            unrelated = std::mem::take(&mut switch.unrelated_tables);
+        }
+        let mut spec = job.reverse_spec(reverse);
+        spec.exclude
+            .extend(unrelated.iter().map(|name| exact_pattern(name)));
+        let mut stream = Job::new(child_job_uid(&job.uid, number), spec, now);
         stream.waits = true;
         stream.begin_phase();
         self.next_job = number;
@@ -119,6 +122,7 @@ impl State {
                 .expect("the reverse job was just listed");
             let spec = JobSpec {
                 include: stream.spec.include.clone(),
+                exclude: stream.spec.exclude.clone(),
                 schema_map: stream.spec.schema_map.clone(),
                 rules: stream.spec.rules.clone(),
                 reverse: stream.spec.reverse.clone(),
@@ -140,7 +144,7 @@ impl State {
             return false;
         };
         let Some(stream) = cutover.reverse.and_then(|id| self.jobs.get(&id)) else {
-            return !self.jobs[&id].spec.cutover.reverse;
+            return !self.jobs[&id].needs_reverse(cutover);
         };
         stream.phase == Phase::Following && stream.step_is_done()
     }
@@ -182,6 +186,13 @@ impl Job {
     /// Returns whether the job failed on a value that its target cannot store.
     pub(crate) fn failed_on_value(&self) -> bool {
         self.failure.as_ref().is_some_and(Failure::names_a_value)
+    }
+
+    /// Returns whether the job is reverse replication that can never resume, so that its change log
+    /// must not fill the active side's disk.
+    pub fn is_lost_reverse_replication(&self) -> bool {
+        let reverse = self.spec.reverse.as_ref();
+        reverse.is_some_and(|reverse| reverse.owner.is_some()) && self.failed_on_value()
     }
 
     /// Builds the specification of a reverse replication job for the tables that are currently

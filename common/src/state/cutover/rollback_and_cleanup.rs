@@ -98,25 +98,27 @@ impl State {
     /// Starts the rollback of a cutover, after which the old side accepts writes and is replicated
     /// again.
     pub(super) fn roll_back_cutover(&mut self, id: JobId, mut failure: Failure) {
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .expect("the caller checked that the job exists");
-        let mut once_more = job.orphaned_hook_actions();
         // Replication must not resume until the copied triggers and events are dropped.
-        let acts_at_target = job.may_have_created_triggers();
+        let schema_job = self.schema_job(id);
+        let acts_at_target =
+            schema_job.is_some_and(|no| self.jobs[&no].may_have_created_triggers());
+        // Objects created for the aborted attempt must be created and refreshed again later.
+        if let Some(stream) = schema_job {
+            self.existing_job(stream).reset_object_tasks();
+        }
+        let job = self.existing_job(id);
+        let mut once_more = job.orphaned_hook_actions();
         once_more.extend(acts_at_target.then_some((CutoverOperation::TakeBack, Millis(0))));
         job.drop_step_tasks();
-        // Objects created for the aborted attempt must be created and refreshed again later.
-        if job.phase == Phase::Following {
-            job.reset_object_tasks();
-        }
         let Some(cutover) = job.cutover.as_deref_mut() else {
             return;
         };
         let (round, stream, reverse) = (cutover.round, cutover.stream, cutover.reverse.take());
+        once_more.append(&mut cutover.once_more);
         let next = match (cutover.step, cutover.stopped_at) {
-            (CutoverStep::Checking | CutoverStep::Defining, _) => CutoverStep::Undone,
+            (CutoverStep::Checking | CutoverStep::Defining, _) if once_more.is_empty() => {
+                CutoverStep::Undone
+            }
             (_, Some(_)) => CutoverStep::Undoing,
             _ => CutoverStep::Disarming,
         };
@@ -208,9 +210,7 @@ impl Job {
     fn may_have_created_triggers(&self) -> bool {
         let has_started = |task: &Task| task.kind == TaskKind::Objects && task.epoch > Epoch(0);
         let has_writers = |plan: &Plan| schema_changes::writing_objects(plan).next().is_some();
-        self.phase == Phase::Following
-            && self.plan.as_deref().is_some_and(has_writers)
-            && self.live_tasks().any(has_started)
+        self.plan.as_deref().is_some_and(has_writers) && self.live_tasks().any(has_started)
     }
 
     fn reset_object_tasks(&mut self) {

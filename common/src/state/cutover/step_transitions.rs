@@ -32,9 +32,9 @@ impl State {
         if let Some(failure) = in_vain.or_else(|| self.missing_reverse_failure(id)) {
             return self.roll_back_cutover(id, failure);
         }
+        self.finish_arming(id);
         while let Some(next) = self.next_step(id) {
-            let job = self.jobs.get_mut(&id).expect("the job of a cutover exists");
-            if job.add_follow_up_tasks(self.now) {
+            if self.add_follow_up_tasks(id) {
                 return;
             }
             self.begin_step(id, next);
@@ -57,13 +57,17 @@ impl State {
     fn missing_reverse_failure(&self, id: JobId) -> Option<Failure> {
         let job = self.jobs.get(&id)?;
         let cutover = job.cutover.as_deref()?;
-        let is_requested = job.spec.cutover.reverse && !cutover.dry_run;
+        let is_requested = job.needs_reverse(cutover) && !cutover.dry_run;
         if !is_requested || cutover.reverse.is_some() || !cutover.step.is_before_commit() {
             return None;
         }
-        if cutover.step < CutoverStep::Arming {
+        let is_unarmed = cutover
+            .switch
+            .as_ref()
+            .is_some_and(|switch| !switch.is_armed);
+        if cutover.step < CutoverStep::Arming || is_unarmed {
             // The Arming step can still create the reverse job, if the mapping is invertible.
-            let closed = job.irreversibility_check(cutover.to)?;
+            let closed = job.irreversibility_check(cutover)?;
             return Some(cutover_refusal(&[closed]));
         }
         let what = "`reverse = true` was set after the cutover had started without reverse \
@@ -98,15 +102,19 @@ impl State {
         round.is_some_and(|round| round.step != CutoverStep::Checking)
     }
 
-    fn next_step(&self, id: JobId) -> Option<CutoverStep> {
+    /// Returns the current attempt if all tasks of its current step are done.
+    fn idle_attempt(&self, id: JobId) -> Option<&CutoverAttempt> {
         let job = self.jobs.get(&id)?;
         let cutover = job.cutover.as_deref()?;
         // After the commit point, the cutover does not wait for the old replication job to end.
-        let before = cutover.step.is_before_commit();
+        let before = cutover.step.is_before_commit()
+            || (cutover.step == CutoverStep::Disarming && !cutover.is_legacy());
         let stream = self.jobs.get(&cutover.stream).filter(|_| before);
-        if job.has_open_step() || stream.is_some_and(Job::has_open_step) {
-            return None;
-        }
+        (!job.has_open_step() && !stream.is_some_and(Job::has_open_step)).then_some(cutover)
+    }
+
+    fn next_step(&self, id: JobId) -> Option<CutoverStep> {
+        let (job, cutover) = (self.jobs.get(&id)?, self.idle_attempt(id)?);
         match cutover.step {
             CutoverStep::Checking if cutover.dry_run => Some(CutoverStep::Done),
             CutoverStep::Checking => Some(CutoverStep::Defining),
@@ -151,7 +159,10 @@ impl State {
             cutover.record_downtime(now);
         }
         match step {
-            CutoverStep::Checking => job.add_cutover_task(CutoverOperation::Look),
+            CutoverStep::Checking => {
+                job.add_cutover_task(CutoverOperation::Look);
+                self.add_stream_task(id, CutoverOperation::CheckDefinitions);
+            }
             CutoverStep::Defining => self.begin_schema_sync(id),
             CutoverStep::Arming => self.prepare_cutover(id, stream),
             CutoverStep::Holding => job.add_hook(HookKind::Hold, to.other()),
@@ -159,36 +170,44 @@ impl State {
             CutoverStep::Draining => self.add_drain_task(stream, DrainMode::CatchUp),
             CutoverStep::Proving => self.begin_cutover_verification(id, stream),
             CutoverStep::Sealing => self.add_drain_task(stream, DrainMode::CatchUpAndFence),
-            CutoverStep::Settling => job.add_cutover_task(CutoverOperation::Settle),
+            CutoverStep::Settling => {
+                job.add_cutover_task(CutoverOperation::Settle);
+                self.add_stream_task(id, CutoverOperation::RejectLateDdl);
+            }
             CutoverStep::Looking => self.add_drain_task(stream, DrainMode::CheckLateWrites),
             CutoverStep::Opening => job.add_cutover_task(CutoverOperation::Open { side: to }),
             CutoverStep::Switching => job.add_hook(HookKind::Switch, to),
             CutoverStep::Releasing => job.add_release_tasks(),
             CutoverStep::Undoing => job.add_unblock_task(),
             CutoverStep::Resuming => job.add_resume_clients_task(),
-            CutoverStep::Disarming => job.add_write_block_removal(),
+            CutoverStep::Disarming => {
+                let drops_objects = stream != id && job.take_deferred(&CutoverOperation::TakeBack);
+                job.add_write_block_removal();
+                if drops_objects {
+                    self.add_stream_task(id, CutoverOperation::TakeBack);
+                }
+            }
             CutoverStep::Undone => self.resume_replication(stream),
             CutoverStep::Nearing | CutoverStep::Ready | CutoverStep::Done => {}
         }
         self.log(Some(id), EventKind::CutoverStep { round, step });
         if step.is_over() {
             // Start any reload that was waiting for the cutover to end.
-            self.begin_reload(id);
+            self.begin_reload(self.stream_of(id).map_or(id, |(stream, _)| stream));
         }
     }
 
-    /// Prepares the cutover while applications still write: installs the write blocks, creates
-    /// remaining objects and sets up reverse replication.
+    /// Prepares the cutover while applications still write: installs the write blocks and creates the
+    /// remaining objects.
     fn prepare_cutover(&mut self, id: JobId, stream: JobId) {
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .expect("the caller checked that the job exists");
+        let job = self.existing_job(id);
         job.add_cutover_task(CutoverOperation::Arm);
-        if job.phase == Phase::Following && !job.has_firing_triggers() {
-            job.add_final_objects();
-        }
-        let reverse = job.spec.cutover.reverse;
+        let is_legacy = job
+            .cutover
+            .as_deref()
+            .is_some_and(CutoverAttempt::is_legacy);
+        let reverse = is_legacy && job.spec.cutover.reverse;
+        self.add_object_sync(id, false);
         // Restart CDC in the mode that writes a checkpoint as soon as it is idle.
         self.stop_continuous_cdc(stream);
         let stream = self
@@ -199,6 +218,48 @@ impl State {
         stream.add_follow(CdcStopPoint::Open);
         if reverse {
             self.create_reverse_job(id);
+        }
+    }
+
+    /// Sets up reverse replication and tests the application's login, once the new side has the
+    /// objects and accounts that both depend on.
+    fn finish_arming(&mut self, id: JobId) {
+        let attempt = self.idle_attempt(id);
+        let Some(attempt) = attempt.filter(|attempt| attempt.step == CutoverStep::Arming) else {
+            return;
+        };
+        let needs_reverse = self.jobs[&id].needs_reverse(attempt);
+        let job = self.existing_job(id);
+        let switch = job
+            .cutover
+            .as_mut()
+            .and_then(|attempt| attempt.switch.as_mut());
+        let Some(switch) = switch.filter(|switch| !switch.is_armed) else {
+            return;
+        };
+        switch.is_armed = true;
+        if job.spec.cutover.probe.is_some() {
+            job.add_cutover_task(CutoverOperation::Probe);
+        }
+        if needs_reverse {
+            self.create_reverse_job(id);
+        }
+    }
+
+    /// Adds the current step's follow-up tasks after its earlier ones have finished. Returns false
+    /// if there are none.
+    fn add_follow_up_tasks(&mut self, id: JobId) -> bool {
+        let now = self.now;
+        let job = self.existing_job(id);
+        match job.cutover.as_deref_mut() {
+            Some(cutover) if cutover.step == CutoverStep::Defining => {
+                self.add_schema_sync_tasks(id)
+            }
+            Some(cutover) if cutover.step == CutoverStep::Releasing => {
+                cutover.record_downtime(now);
+                job.add_deferred_actions()
+            }
+            _ => false,
         }
     }
 
@@ -247,14 +308,8 @@ impl State {
     }
 
     fn begin_cutover_verification(&mut self, id: JobId, stream: JobId) {
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .expect("the caller checked that the job exists");
-        if job.phase == Phase::Following && job.has_firing_triggers() {
-            job.add_final_objects();
-        }
-        let were_compared = job.spec.cutover.max_proof_age_ms.is_some();
+        self.add_object_sync(id, true);
+        let were_compared = self.jobs[&id].spec.cutover.max_proof_age_ms.is_some();
         let stream = self
             .jobs
             .get_mut(&stream)
@@ -270,23 +325,20 @@ impl CutoverAttempt {
     /// Records the write downtime, when writers resume.
     fn record_downtime(&mut self, now: Millis) {
         if let Some(stopped) = self.stopped_at {
-            self.stood_ms.get_or_insert(now.since(stopped));
+            let earlier_ms = self.switch.as_ref().map_or(0, |switch| switch.blocked_ms);
+            self.stood_ms.get_or_insert(earlier_ms + now.since(stopped));
         }
     }
 }
 
 impl Job {
-    /// Adds the current step's follow-up tasks after its earlier ones have finished. Returns false
-    /// if there are none.
-    fn add_follow_up_tasks(&mut self, now: Millis) -> bool {
-        match self.cutover.as_deref_mut() {
-            Some(cutover) if cutover.step == CutoverStep::Defining => self.add_schema_sync_tasks(),
-            Some(cutover) if cutover.step == CutoverStep::Releasing => {
-                cutover.record_downtime(now);
-                self.add_deferred_actions()
-            }
-            _ => false,
-        }
+    /// Removes a deferred action from the current attempt. Returns whether there was one.
+    fn take_deferred(&mut self, action: &CutoverOperation) -> bool {
+        self.cutover.as_deref_mut().is_some_and(|cutover| {
+            let count = cutover.once_more.len();
+            cutover.once_more.retain(|(other, _)| other != action);
+            cutover.once_more.len() < count
+        })
     }
 
     /// Applies the result of a cutover task. `Ok(Err(_))` means that the attempt must be aborted.
@@ -300,7 +352,14 @@ impl Job {
             return Err(wrong_state("that cutover attempt has already ended"));
         };
         match (&step.act, result) {
-            (CutoverOperation::Look, TaskResult::Checked(found)) => {
+            (
+                CutoverOperation::Look
+                | CutoverOperation::CheckDefinitions
+                | CutoverOperation::Probe,
+                TaskResult::Checked(found),
+            ) => {
+                let is_repeated = |check: &Check| found.iter().any(|new| new.name == check.name);
+                cutover.found.retain(|check| !is_repeated(check));
                 cutover.found.extend(found);
                 let failed = |check: &Check| check.grade == CheckOutcome::Failed;
                 if !cutover.dry_run && cutover.found.iter().any(failed) {
@@ -310,8 +369,15 @@ impl Job {
             (CutoverOperation::Settle, TaskResult::Placed(position)) => {
                 cutover.settled = Some(position)
             }
+            (CutoverOperation::Arm, TaskResult::Armed(installed)) => {
+                if let Some(switch) = &mut cutover.switch {
+                    switch.blocked_ms += installed.blocked_ms;
+                    switch.unrelated_tables = installed.unrelated_tables;
+                }
+            }
             (
                 CutoverOperation::Arm
+                | CutoverOperation::RejectLateDdl
                 | CutoverOperation::Close
                 | CutoverOperation::Hook { .. }
                 | CutoverOperation::Open { .. }
@@ -332,22 +398,31 @@ impl Job {
     }
 
     pub(super) fn add_cutover_task(&mut self, act: CutoverOperation) {
-        let Some(cutover) = self.cutover.as_deref() else {
-            return;
-        };
-        let (round, to, dry_run) = (cutover.round, cutover.to, cutover.dry_run);
-        let dropped = cutover.dropped.clone();
-        let held = act == CutoverOperation::Close && self.has_paused_clients();
-        self.add_task(TaskKind::Cutover(Box::new(CutoverTask {
-            round,
-            to,
+        if let Some(cutover) = self.cutover.as_deref() {
+            self.add_task(TaskKind::Cutover(Box::new(self.cutover_task(cutover, act))));
+        }
+    }
+
+    pub(super) fn cutover_task(
+        &self,
+        cutover: &CutoverAttempt,
+        act: CutoverOperation,
+    ) -> CutoverTask {
+        CutoverTask {
+            round: cutover.round,
+            to: cutover.to,
+            held: act == CutoverOperation::Close && self.has_paused_clients(),
             act,
-            dry_run,
-            held,
+            dry_run: cutover.dry_run,
             proven: VerificationCoverage::Never,
             is_first: self.phase == Phase::Following,
-            dropped,
-        })));
+            dropped: cutover.dropped.clone(),
+            mirrored: cutover
+                .switch
+                .as_ref()
+                .is_some_and(|switch| switch.mirrored),
+            without_reverse: cutover.is_without_reverse(),
+        }
     }
 
     /// Returns whether clients may have been paused in this attempt. It checks the tasks, because

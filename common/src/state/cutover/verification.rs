@@ -258,6 +258,8 @@ mod tests {
             held: false,
             proven: VerificationCoverage::Before(0),
             is_first: true,
+            mirrored: false,
+            without_reverse: false,
             dropped: Default::default(),
         })));
         let options = VerifyOptions {

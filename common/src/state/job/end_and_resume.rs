@@ -87,7 +87,8 @@ impl State {
             // backups.
             let stays =
                 ending == Ending::Completed && job.spec.chain == Some(BackupChainRole::Begins);
-            if drop_bookkeeping && job.has_attempted_cdc_setup() && !stays {
+            let releases = drop_bookkeeping || job.is_lost_reverse_replication();
+            if releases && job.has_attempted_cdc_setup() && !stays {
                 job.add_task(TaskKind::Release);
             }
             job.add_task(TaskKind::Resolve {

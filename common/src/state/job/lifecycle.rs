@@ -171,8 +171,12 @@ impl State {
             return self.record_opened(lease.job, no, opened);
         }
         let kind = job.tasks[no.0 as usize].kind.clone();
-        let outcome = job.batched(|job| job.apply_task_result(&kind, result))?;
-        job.set_task_stage(no, TaskStage::Done);
+        let main = job.spec.reverse.as_ref().map(|reverse| reverse.of);
+        // The result of a cutover task belongs to the attempt, which the original job holds.
+        let owner = main.filter(|_| matches!(kind, TaskKind::Cutover(_)));
+        let owner = self.job_mut(owner.unwrap_or(lease.job))?;
+        let outcome = owner.batched(|job| job.apply_task_result(&kind, result))?;
+        self.job_mut(lease.job)?.set_task_stage(no, TaskStage::Done);
         let done = EventKind::TaskDone {
             task: no,
             kind: kind.name().to_owned(),
@@ -185,6 +189,7 @@ impl State {
                 match &kind {
                     TaskKind::Join(join) => self.on_tables_swapped(lease.job, join),
                     TaskKind::Drain(drain) if drain.seal => self.on_replication_fenced(lease.job),
+                    TaskKind::Objects => self.on_objects_created(lease.job),
                     _ => {}
                 }
                 self.advance_cutover(lease.job);

@@ -214,6 +214,7 @@ impl Job {
     pub(crate) fn add_objects(&mut self) -> bool {
         let plan = self.plan.as_ref().expect("indexing follows planning");
         let none = !self.spec.grants
+            && !self.spec.mirrors_schema()
             && !{ plan.objects.iter() }.any(|object| object.stage == ObjectStage::AfterData);
         // In snapshot mode the large objects were copied with the rows.
         let large_objects = self.spec.large_objects && !plan.snapshot;

@@ -78,9 +78,14 @@ fn required_sides(kind: &TaskKind, from: Side, to: Side) -> Vec<Side> {
         TaskKind::Resolve { .. } => vec![to],
         TaskKind::Release => vec![from],
         TaskKind::Cutover(step) => match step.act {
-            CutoverOperation::Look | CutoverOperation::Arm | CutoverOperation::Settle => {
+            CutoverOperation::Look
+            | CutoverOperation::CheckDefinitions
+            | CutoverOperation::RejectLateDdl
+            | CutoverOperation::Arm
+            | CutoverOperation::Settle => {
                 vec![from, to]
             }
+            CutoverOperation::Probe => vec![step.to],
             CutoverOperation::Close
             | CutoverOperation::Hook {
                 hook: HookKind::Hold,
@@ -451,7 +456,12 @@ impl CutoverWorld {
             let to = self.active_side().other();
             let dry_run = self.chance(200);
             let job = JOB;
-            drop(self.model.apply(Command::CutOver { job, to, dry_run }));
+            drop(self.model.apply(Command::Switch {
+                job,
+                to,
+                dry_run,
+                without_reverse: false,
+            }));
         }
         if self.chance(2) {
             drop(self.model.apply(Command::AbortCutover {

@@ -71,7 +71,12 @@ impl CutoverWorld {
             self.tick();
         }
         let (job, to, dry_run) = (JOB, Side::Target, false);
-        let result = self.model.apply(Command::CutOver { job, to, dry_run });
+        let result = self.model.apply(Command::Switch {
+            job,
+            to,
+            dry_run,
+            without_reverse: false,
+        });
         result.expect("the cutover is accepted");
         self.amend(|spec| spec.cutover.reverse = true);
         let job = self.model.state.job(JOB);

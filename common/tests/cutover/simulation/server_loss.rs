@@ -15,7 +15,12 @@ impl CutoverWorld {
                 Some(step) if step >= until => return,
                 None if self.phase() == Phase::Following => {
                     let (job, to, dry_run) = (JOB, Side::Target, false);
-                    drop(self.model.apply(Command::CutOver { job, to, dry_run }));
+                    drop(self.model.apply(Command::Switch {
+                        job,
+                        to,
+                        dry_run,
+                        without_reverse: false,
+                    }));
                 }
                 _ => {}
             }
@@ -111,7 +116,12 @@ impl CutoverWorld {
         let mut refused = 0;
         while refused < 4_000 {
             self.tick();
-            let result = self.model.apply(Command::CutOver { job, to, dry_run });
+            let result = self.model.apply(Command::Switch {
+                job,
+                to,
+                dry_run,
+                without_reverse: false,
+            });
             if result.is_ok() {
                 break;
             }

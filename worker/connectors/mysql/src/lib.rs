@@ -24,10 +24,12 @@ use common::protocol::lease::TxnId;
 use common::protocol::snapshot_task::OutdatedPartitions;
 use common::row::batch::RowBatch;
 use common::row::digest::Digest;
+use common::schema::access_control::AccessRule;
 use common::schema::{
     Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema, WriteCounters,
 };
 use common::spec::job::{Endpoint, JobSpec};
+use connector_base::api::access_control::{AccessGap, AccessRequest};
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::native_value_conversion::ArchiveSupport;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
@@ -43,6 +45,7 @@ use connector_base::{
 };
 
 use self::apply::change_applier;
+use self::catalog::roles_and_grants::AccountScope;
 use self::catalog::{inspection, object_visibility, occupancy, roles_and_grants, value_format};
 use self::cdc::binlog::position;
 use self::connection::session::{MysqlHost, SessionUse};
@@ -204,8 +207,14 @@ impl Connector for MysqlConnector {
         cdc::refresh_sequences(&self.host, objects).await
     }
 
-    async fn accounts(&self, plan: &Plan, _: &JobSpec) -> Result<Vec<SchemaObject>> {
-        roles_and_grants::read_accounts(&self.host, plan).await
+    async fn access_rules(&self, spec: &JobSpec) -> Result<Vec<AccessRule>> {
+        let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
+        let scope = if spec.target.is_archive() {
+            AccountScope::Backup
+        } else {
+            AccountScope::Source
+        };
+        roles_and_grants::read_rules(&mut session, &self.host, scope).await
     }
 
     async fn waits_for(&self, waiting: WaitCondition) -> Result<Option<String>> {
@@ -279,6 +288,10 @@ impl TargetConnector for MysqlConnector {
 
     async fn rehearse(&self, plan: &Plan) -> Result<Option<connector_base::DdlDryRunResult>> {
         dry_run::dry_run_ddl(&self.host, plan).await.map(Some)
+    }
+
+    async fn sync_access(&self, request: AccessRequest) -> Result<Vec<AccessGap>> {
+        ddl::sync_access::sync_access(&self.host, request).await
     }
 
     async fn define(&self, work: DdlRequest) -> Result<()> {

@@ -24,10 +24,12 @@ use common::plan::{Plan, TablePlan};
 use common::protocol::lease::TxnId;
 use common::protocol::snapshot_task::OutdatedPartitions;
 use common::row::digest::Digest;
+use common::schema::access_control::AccessRule;
 use common::schema::{
     Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema, WriteCounters,
 };
 use common::spec::job::{Endpoint, JobSpec};
+use connector_base::api::access_control::{AccessGap, AccessRequest};
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
 use connector_base::api::native_value_conversion::ArchiveSupport;
@@ -44,6 +46,7 @@ use connector_base::{
 };
 
 use self::apply::change_applier;
+use self::catalog::roles_and_grants::RoleScope;
 use self::catalog::{
     inspection, occupancy, roles_and_grants, standby_unlogged_tables, value_format,
 };
@@ -189,8 +192,14 @@ impl Connector for Postgres {
         large_objects::read_chunks(&mut session, read).await
     }
 
-    async fn accounts(&self, _: &Plan, spec: &JobSpec) -> Result<Vec<SchemaObject>> {
-        roles_and_grants::read_roles(&self.host, spec).await
+    async fn access_rules(&self, spec: &JobSpec) -> Result<Vec<AccessRule>> {
+        let mut session = self.host.open_new(Role::Source, PgPurpose::Read).await?;
+        let scope = if spec.target.is_archive() {
+            RoleScope::Backup
+        } else {
+            RoleScope::Source
+        };
+        roles_and_grants::read_rules(&mut session, &self.host.schema, scope).await
     }
 
     async fn waits_for(&self, waiting: WaitCondition) -> Result<Option<String>> {
@@ -277,6 +286,10 @@ impl TargetConnector for Postgres {
 
     async fn rehearse(&self, plan: &Plan) -> Result<Option<connector_base::DdlDryRunResult>> {
         dry_run::dry_run_ddl(&self.host, plan).await
+    }
+
+    async fn sync_access(&self, request: AccessRequest) -> Result<Vec<AccessGap>> {
+        ddl::sync_access::sync_access(&self.host, request).await
     }
 
     async fn define(&self, work: DdlRequest) -> Result<()> {

@@ -388,12 +388,10 @@ impl<'a> CdcTask<'a> {
         is_due && self.to == CdcStopPoint::Open && self.accepts_new_tables()
     }
 
-    /// Returns whether the job must pick up new source tables. Reloads and reverse replication have
-    /// a fixed table list, and inspecting a thousand tables would add seconds to a cutover's write
-    /// downtime.
+    /// Returns whether the job must pick up new source tables. A reload has a fixed table list.
     fn accepts_new_tables(&self) -> bool {
         let spec = &self.ctx.job.spec;
-        spec.reload.is_none() && spec.reverse.is_none()
+        spec.reload.is_none() && !spec.has_fixed_tables()
     }
 
     fn has_reached_stop(&self, position: &Position) -> bool {

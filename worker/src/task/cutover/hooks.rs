@@ -15,9 +15,11 @@ use common::base::error_code::{Code, ErrorClass};
 use common::cutover::{Hook, HookCall, HookRun, Side};
 use common::engine::url_encoding::decode_component;
 use connector_base::{Error, LeaseCheck, Result};
+use rustix::fs::Access;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
+use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout_at};
 use url::Url;
@@ -56,6 +58,55 @@ pub async fn run(hook: &Hook, call: &HookCall, may_exec: bool, current: &LeaseCh
         if Instant::now() >= deadline {
             return Err(failed);
         }
+    }
+}
+
+/// Checks that this worker could call a hook, without calling it: a program must be allowed and
+/// executable, and the host of a URL must accept connections.
+pub async fn ensure_callable(hook: &Hook, call: &HookCall, may_exec: bool) -> Result<()> {
+    let problem = match &hook.run {
+        HookRun::Exec(argv) if !may_exec => return Err(commands_disabled_error(argv, call)),
+        HookRun::Exec(argv) => {
+            let program = argv.first().map_or("", String::as_str);
+            (!is_executable(program)).then(|| format!("{program} is not an executable file"))
+        }
+        HookRun::Http(url) => connection_problem(url, hook.timeout_ms).await,
+    };
+    problem.map_or(Ok(()), |problem| {
+        let what = format!("cannot start {}: {problem}", describe_hook(&hook.run, call));
+        Err(hook_error(ErrorClass::Permanent, what))
+    })
+}
+
+fn is_executable(program: &str) -> bool {
+    let can_run = |path: &Path| path.is_file() && rustix::fs::access(path, Access::EXEC_OK).is_ok();
+    if program.contains('/') {
+        return can_run(Path::new(program));
+    }
+    let folders = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&folders).any(|folder| can_run(&folder.join(program)))
+}
+
+/// Returns why the URL's host accepts no connection. A request through a proxy is not tested.
+async fn connection_problem(url: &str, timeout_ms: u64) -> Option<String> {
+    let url = match Url::parse(url) {
+        Ok(url) => url,
+        Err(error) => return Some(error.to_string()),
+    };
+    let proxies = [format!("{}_proxy", url.scheme()), "all_proxy".to_owned()];
+    let is_set = |name: &String| {
+        [name, &name.to_uppercase()]
+            .iter()
+            .any(|name| std::env::var_os(name).is_some())
+    };
+    if proxies.iter().any(is_set) {
+        return None;
+    }
+    let address = format!("{}:{}", url.host_str()?, url.port_or_known_default()?);
+    let deadline = Instant::now() + Duration::from_millis(timeout_ms);
+    match timeout_at(deadline, TcpStream::connect(address)).await {
+        Ok(connected) => connected.err().map(|error| error.to_string()),
+        Err(_) => Some("the connection timed out".to_owned()),
     }
 }
 
@@ -129,8 +180,13 @@ fn hook_environment(call: &HookCall) -> Vec<(&'static str, String)> {
         variables.push(("STERNA_HOST", host.to_owned()));
         let port = url.port().map_or_else(String::new, |port| port.to_string());
         variables.push(("STERNA_PORT", port));
-        let database = decode_component(url.path().trim_start_matches('/'));
-        variables.push(("STERNA_DATABASE", database));
+    }
+    for (name, url) in [
+        ("STERNA_DATABASE", url),
+        ("STERNA_SOURCE_DATABASE", &call.source_url),
+    ] {
+        let database = |url: Url| decode_component(url.path().trim_start_matches('/'));
+        variables.extend(Url::parse(url).map(|url| (name, database(url))));
     }
     variables
 }

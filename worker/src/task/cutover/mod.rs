@@ -1,7 +1,12 @@
 //! The worker's part of a cutover: executes steps, drains changes, runs hooks and detects late
 //! writes.
 
+mod definitions;
 pub(super) mod drain_changes;
+pub(super) mod endpoint;
 pub mod execute_step;
 pub mod hooks;
 mod late_writes;
+mod prechecks;
+mod probe;
+pub mod recovery;

@@ -42,8 +42,9 @@ pub fn select_tables(
     let all: Vec<String> = tables.iter().map(TableSchema::full_name).collect();
     let names: Vec<&str> = all.iter().map(String::as_str).collect();
     let (chosen, (_, unmatched)) = (spec.choose(engine, &tables), spec.select(&names));
-    // In a reload of several tables, some may have been dropped meanwhile.
-    if !unmatched.is_empty() && (spec.reload.is_none() || chosen.is_empty()) {
+    // Some of the tables of a reload, or of replication after a switch, may have been dropped.
+    let may_be_dropped = spec.reload.is_some() || spec.mirrors_schema();
+    if !unmatched.is_empty() && (!may_be_dropped || chosen.is_empty()) {
         let available = if all.is_empty() {
             "no tables".to_owned()
         } else {

@@ -54,7 +54,7 @@ pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<()> {
 /// Returns the direct partitions of the task's tables, whose indexes it may have to attach.
 async fn table_partitions(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TablePlan>> {
     let plan = ctx.plan()?;
-    if plan.target.archive.is_some() || ctx.job.spec.has_rows() {
+    if plan.target.archive.is_some() || !ctx.job.spec.migrates_objects() {
         return Ok(Vec::new());
     }
     let plan = ctx.whole_plan().await?;
@@ -109,7 +109,7 @@ fn add_reload_remedy(ctx: &TaskContext, table: TableNo, mut error: Error) -> Err
 async fn refresh_auto_increment(ctx: &TaskContext, tables: &mut [TablePlan]) -> Result<()> {
     let (mut sources, mut targets) = (Vec::new(), Vec::new());
     for TablePlan { source, target, .. } in tables {
-        if ctx.job.spec.has_rows() {
+        if !ctx.job.spec.migrates_objects() {
             // The rows and indexes were loaded by another tool, so only the auto-increment value is
             // updated.
             target.indexes.clear();

@@ -12,11 +12,48 @@ use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::SchemaObject;
 use connector_base::Result;
 
+use super::mirror_objects;
+use crate::preflight::access_control::AccessMigration;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::verify::schema_check;
 
 pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    let (source, target) = (ctx.source()?, ctx.target()?);
+    let access = AccessMigration {
+        source: &*source,
+        target: &*target,
+        engine: plan.source.engine,
+        spec,
+        plan: Some(plan),
+    };
+    let mut rules = Vec::new();
+    if spec.grants && !spec.target.is_archive() {
+        rules = ctx.meter.timed(WaitOn::Source, access.read_rules()).await?;
+        // Policies and definers refer to accounts. A MySQL view also needs its definer's privileges.
+        access.apply(rules.clone(), ctx.lease_check()).await?;
+    }
+    if spec.mirrors_schema() {
+        Box::pin(mirror_objects::sync_for_cutover(ctx)).await?;
+    } else {
+        create_planned_objects(ctx).await?;
+    }
+    if !rules.is_empty() {
+        access.apply(rules, ctx.lease_check()).await?;
+    }
+    if plan.former.is_none() {
+        return Ok(TaskResult::Done);
+    }
+    // The target may have rejected revised objects, and a cutover does not verify the schema after
+    // this step.
+    match Box::pin(schema_check::run(ctx, None)).await {
+        Err(error) if error.class == ErrorClass::Permanent => Ok(TaskResult::Done),
+        checked => checked,
+    }
+}
+
+async fn create_planned_objects(ctx: &TaskContext) -> Result<TaskResult> {
     let plan = ctx.plan()?;
     let mut objects = plan.objects.clone();
     // Skip views that the source has replaced with tables, which the target already has.
@@ -27,28 +64,8 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         FollowMode::Off => refresh_sequence_values(ctx, &mut objects).await?,
         _ => refresh(ctx, &mut objects).await?,
     }
-    if ctx.job.spec.grants {
-        // Accounts contain password hashes, so they are not in the plan, which is stored and
-        // displayed.
-        let source = ctx.source()?;
-        let query = source.accounts(plan, &ctx.job.spec);
-        objects.extend(ctx.meter.timed(WaitOn::Source, query).await?);
-    }
-    let creating = ctx.run_ddl_with(
-        TaskKind::Objects,
-        plan.tables.iter().map(TablePlan::definitions).collect(),
-        objects,
-    );
-    let done = creating.await?;
-    if plan.former.is_none() {
-        return Ok(done);
-    }
-    // The target may have rejected revised objects, and a cutover does not verify the schema after
-    // this step.
-    match Box::pin(schema_check::run(ctx, None)).await {
-        Err(error) if error.class == ErrorClass::Permanent => Ok(done),
-        checked => checked,
-    }
+    let tables = plan.tables.iter().map(TablePlan::definitions).collect();
+    ctx.run_ddl_with(TaskKind::Objects, tables, objects).await
 }
 
 async fn refresh(ctx: &TaskContext, objects: &mut Vec<SchemaObject>) -> Result<()> {

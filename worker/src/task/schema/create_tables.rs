@@ -28,9 +28,12 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         table
     };
     let tables = plan.tables.iter().map(for_creation).collect();
-    let result = ctx
-        .run_ddl_with(TaskKind::Create, tables, plan.objects.clone())
-        .await;
+    let mut objects = plan.objects.clone();
+    if ctx.job.spec.reverse.is_some() {
+        // The active side is not changed before the commit point, and has these objects anyway.
+        objects.clear();
+    }
+    let result = ctx.run_ddl_with(TaskKind::Create, tables, objects).await;
     result.map_err(|error| add_remedies(ctx, error))
 }
 

@@ -4,5 +4,6 @@ pub(super) mod create_foreign_keys;
 pub(super) mod create_indexes;
 pub(super) mod create_objects;
 pub(super) mod create_tables;
+pub(super) mod mirror_objects;
 pub(super) mod replicate_drop_table;
 mod table_ddl;

@@ -404,6 +404,9 @@ pub struct TableSwap {
     /// Target tables that are no longer replicated, such as tables renamed on the source. Their
     /// indexes and keys are renamed or dropped if the names conflict with those of the new table.
     pub left: Arc<[TableSchema]>,
+    /// `Some` if the caller recreates triggers, policies and the named views after the swap, so that
+    /// those that do not fit the new table may be dropped.
+    pub recreated: Option<Arc<[String]>>,
 }
 
 /// A request for rows by key.

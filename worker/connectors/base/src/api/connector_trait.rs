@@ -6,6 +6,7 @@ use common::plan::Plan;
 use common::plan::page_ranges::HeapLayout;
 use common::plan::preflight_result::Check;
 use common::row::digest::Digest;
+use common::schema::access_control::{AccessRule, rules_for_job};
 use common::schema::{
     EndpointFacts, Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema,
     WriteCounters,
@@ -175,11 +176,18 @@ pub trait Connector: Send + Sync {
         Ok(values)
     }
 
-    /// Returns statements that recreate this database's accounts and their privileges on another
-    /// server of the same engine. The result contains password hashes and must never be stored.
-    async fn accounts(&self, plan: &Plan, spec: &JobSpec) -> Result<Vec<SchemaObject>> {
-        let _ = (plan, spec);
+    /// Returns this database's accounts, owners and privileges. Unless the job is a backup, the result
+    /// contains password hashes and must never be stored.
+    async fn access_rules(&self, spec: &JobSpec) -> Result<Vec<AccessRule>> {
+        let _ = spec;
         Ok(Vec::new())
+    }
+
+    /// Returns the statements of the [`Connector::access_rules`] that apply to a plan.
+    async fn accounts(&self, plan: &Plan, spec: &JobSpec) -> Result<Vec<SchemaObject>> {
+        let rules = self.access_rules(spec).await?;
+        let rules = rules_for_job(rules, plan.source.engine, Some(plan), spec);
+        Ok(rules.iter().map(AccessRule::to_object).collect())
     }
 
     /// Runs all preflight checks of this database, even if some fail. A check that cannot run is

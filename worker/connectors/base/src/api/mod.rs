@@ -1,5 +1,6 @@
 //! The traits that connectors implement, with their request, result and error types.
 
+pub mod access_control;
 pub mod applier_tables;
 pub(crate) mod cdc_source;
 pub mod change_stream_and_applier;

@@ -13,6 +13,7 @@ use common::row::batch::RowBatch;
 use common::schema::{SchemaObject, TableRef, TableSchema};
 use common::spec::job::JobSpec;
 
+use super::access_control::{AccessGap, AccessRequest};
 use super::applier_tables::ApplierTables;
 use super::change_stream_and_applier::{ApplierRequest, TargetApplier};
 use super::error::{Error, Result};
@@ -41,6 +42,13 @@ pub trait TargetConnector: Send + Sync {
     /// First registers its session in the fence and terminates sessions of older epochs, so that a
     /// stale worker cannot run DDL later.
     async fn define(&self, work: DdlRequest) -> Result<()>;
+
+    /// Compares the target's accounts, owners and privileges with the request's, and by its mode
+    /// applies the difference. Idempotent. An engine without accounts has no gaps.
+    async fn sync_access(&self, request: AccessRequest) -> Result<Vec<AccessGap>> {
+        let _ = request;
+        Ok(Vec::new())
+    }
 
     /// Writes the large object chunks that are missing or different on the target. Returns whether
     /// any were written.

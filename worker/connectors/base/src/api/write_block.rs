@@ -10,6 +10,8 @@
 //! TRUNCATE triggers. These are detected in the source's change log or by
 //! [`WriteBlocker::columns`].
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::JobUid;
@@ -58,7 +60,20 @@ pub trait WriteBlocker: Send + Sync {
     /// Installs the write block, enabled if `closed`, and any missing triggers on the job's tables
     /// and on other tables through which their rows can be written. Blocks other sessions only
     /// briefly. An existing write block is only switched.
-    async fn arm(&self, work: &WriteBlockRequest, closed: bool) -> Result<()>;
+    /// Returns the longest time for which one table was unavailable.
+    async fn install(&self, work: &WriteBlockRequest, closed: bool) -> Result<Duration>;
+
+    /// Like [`WriteBlocker::install`], without the measurement.
+    async fn arm(&self, work: &WriteBlockRequest, closed: bool) -> Result<()> {
+        self.install(work, closed).await.map(drop)
+    }
+
+    /// Returns the fencing token of the write block's last change, or `None` if none is installed.
+    async fn fencing_token(&self, work: &WriteBlockRequest) -> Result<Option<u64>>;
+
+    /// Records the request's fencing token without changing the state of the write block. Fails if
+    /// the write block has a newer token, and succeeds if none is installed.
+    async fn raise_fencing_token(&self, work: &WriteBlockRequest) -> Result<()>;
 
     /// Fails if a write-blocking trigger is missing, since applications could then write
     /// undetected. May take seconds, so it runs before clients are paused. Engines that can check
@@ -113,6 +128,16 @@ pub trait WriteBlocker: Send + Sync {
         numbers: &[SequenceValue],
     ) -> Result<()> {
         self.raise(work, numbers).await
+    }
+
+    /// Like [`WriteBlocker::continue_counters`], but also moves sequences backward, because the other
+    /// side may have restarted them. Only for a side whose sequences nothing else uses.
+    async fn reset_counters(
+        &self,
+        work: &WriteBlockRequest,
+        numbers: &[SequenceValue],
+    ) -> Result<()> {
+        self.continue_counters(work, numbers).await
     }
 
     /// Returns a new baseline from which [`WriteBlocker::others`] detects external writes to the

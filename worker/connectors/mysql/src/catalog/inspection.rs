@@ -57,7 +57,7 @@ pub async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Ins
             objects = collected.objects;
             notes.extend(collected.notes);
             let left = if spec.grants {
-                "global privileges and privileges granted through roles"
+                "server-wide privileges"
             } else {
                 "accounts and privileges"
             };

@@ -1,105 +1,376 @@
-//! Generates the `CREATE USER` and `GRANT` statements that migrate accounts, including password
-//! hashes.
+//! Reads the accounts, roles and privileges of a database as access rules.
 //!
-//! Only accounts with direct privileges in the source database are included. Global privileges and
-//! privileges granted through roles are not migrated. The statements are idempotent, and an account
-//! that already exists keeps its password.
+//! A source lists the accounts that have privileges in the database, directly, through a database
+//! pattern or through a role. A target lists every account. Privileges are rewritten for the current
+//! database, so that they match whatever it is called. Server-wide privileges are only named.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use common::plan::Plan;
-use common::schema::{ObjectStage, SchemaObject};
-use connector_base::{Result, Role};
+use common::schema::access_control::{AccessKind, AccessRule, PUBLIC};
+use connector_base::Result;
 
 use super::inspection::current_database;
-use crate::connection::quote::{quote_ident, text_literal};
-use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+use crate::connection::privileges::matches_like;
+use crate::connection::quote::{parse_quoted, quote_ident, text_literal};
+use crate::connection::server_variables::current_account;
+use crate::connection::session::{MysqlHost, MysqlSession};
+use crate::error::NO_SUCH_TABLE;
 
-/// Returns one schema object per account, with the statements that create the account and grant its
-/// privileges on the target.
-pub async fn read_accounts(host: &MysqlHost, plan: &Plan) -> Result<Vec<SchemaObject>> {
-    let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    // MySQL password hashes can contain any byte. MariaDB has neither such hashes nor this setting.
-    let _ = session
-        .run("SET SESSION print_identified_with_as_hex = 1")
-        .await;
-    let same = plan.tables.iter();
-    let same = same.filter(|table| table.source.name == table.target.name);
-    let migrated: BTreeSet<&str> = same
-        .map(|table| table.source.name.as_str())
-        .chain(plan.objects.iter().map(|object| object.name.as_str()))
-        .collect();
-    let mut accounts = Vec::new();
-    let database = current_database(&mut session, &host.database).await?;
-    for (user, from) in list_grantees(&mut session, &database).await? {
-        let account = format!("{}@{}", quote_ident(&user), quote_ident(&from));
-        let shown = session
-            .query_value(&format!("SHOW CREATE USER {account}"))
-            .await?;
-        let create = shown.unwrap_or_default();
-        let Some(rest) = create.strip_prefix("CREATE USER ") else {
-            continue;
-        };
-        let mut statements = vec![format!("CREATE USER IF NOT EXISTS {rest}")];
-        for row in session
-            .query_rows(&format!("SHOW GRANTS FOR {account}"))
-            .await?
-        {
-            let grant = row.into_iter().next().flatten().unwrap_or_default();
-            statements.extend(rewrite_grant(&grant, &database, &migrated));
+/// The object of a privilege on the whole current database.
+pub const THIS_DATABASE: &str = "*";
+
+/// The accounts to list.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum AccountScope {
+    /// The accounts of this database, with their password hashes.
+    Source,
+    /// The accounts of this database, locked and without passwords.
+    Backup,
+    /// Every account of the server.
+    Target,
+}
+
+#[derive(Default)]
+struct Account {
+    /// Whether the account can create accounts. Each server has its own administrators.
+    is_admin: bool,
+    /// Whether the account can read or write the tables of every database.
+    has_global_access: bool,
+    /// The roles that are active at login.
+    default_roles: Vec<String>,
+}
+
+/// A role that is granted to an account.
+struct RoleEdge {
+    role: String,
+    member: String,
+    is_admin: bool,
+}
+
+/// Returns a quoted account name. A MariaDB role has no host.
+pub fn account_name(user: &str, host: &str) -> String {
+    match (user, host) {
+        (PUBLIC, "") => PUBLIC.to_owned(),
+        (_, "") => quote_ident(user),
+        _ => format!("{}@{}", quote_ident(user), quote_ident(host)),
+    }
+}
+
+/// Returns the session's account in the form that rules use.
+pub async fn own_account(session: &mut MysqlSession) -> Result<String> {
+    let current = session.query_value("SELECT CURRENT_USER()").await?;
+    let current = current.unwrap_or_default();
+    let (user, host) = current.rsplit_once('@').unwrap_or((&current, ""));
+    Ok(account_name(user, host))
+}
+
+/// Returns the rows of a query on the grant tables. MySQL 5.7 has no tables for roles.
+async fn query<const N: usize>(session: &mut MysqlSession, sql: &str) -> Result<Vec<[String; N]>> {
+    let rows = match session.query_rows(sql).await {
+        Err(failed) if failed.number == NO_SUCH_TABLE => Vec::new(),
+        Err(failed) if failed.error.failure.code == common::base::error_code::Code::Privileges => {
+            let mut error = failed.error;
+            let grantee = current_account(session).await?;
+            error.failure.fixes = vec![format!("GRANT SELECT ON mysql.* TO {grantee}")];
+            return Err(error);
         }
-        accounts.push(SchemaObject {
-            kind: "user".to_owned(),
-            name: format!("{user}@{from}"),
-            stage: ObjectStage::AfterData,
-            statements,
-            undo: Vec::new(),
-            optional: false,
-            needs: Vec::new(),
-        });
+        rows => rows?,
+    };
+    let cells = |row: Vec<Option<String>>| {
+        let mut cells = row.into_iter();
+        std::array::from_fn(|_| cells.next().flatten().unwrap_or_default())
+    };
+    Ok(rows.into_iter().map(cells).collect())
+}
+
+/// Reads the rules of the endpoint's database.
+pub async fn read_rules(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    scope: AccountScope,
+) -> Result<Vec<AccessRule>> {
+    let database = current_database(session, &host.database).await?;
+    let (accounts, edges) = (read_accounts(session).await?, read_edges(session).await?);
+    let mut grantees = read_grantees(session, &database).await?;
+    grantees.retain(|name| accounts.contains_key(name));
+    let listed = match scope {
+        AccountScope::Target => accounts.keys().cloned().collect(),
+        AccountScope::Source | AccountScope::Backup => with_members(&grantees, &edges, &accounts),
+    };
+    let mut rules = Vec::new();
+    // MySQL's CREATE USER names the default roles, so roles come first.
+    let mut ordered = Vec::from_iter(listed.iter().filter(|name| *name != PUBLIC));
+    ordered.sort_by_key(|name| !edges.iter().any(|edge| edge.role == **name));
+    for name in ordered {
+        rules.extend(account_rules(session, name, scope).await?);
+    }
+    rules.extend(role_rules(&listed, &edges, &accounts, session.info.mariadb));
+    let own = own_account(session).await?;
+    for (name, account) in &accounts {
+        let is_application = !account.is_admin && *name != own;
+        if account.has_global_access && (is_application || scope == AccountScope::Target) {
+            let what = "the server-wide privileges";
+            rules.push(unsupported(AccessKind::Attribute, name, what));
+        }
+    }
+    let (objects, definers) = read_objects(session, &database).await?;
+    for definer in definers.difference(&listed) {
+        let what = "the privileges, for views and routines defined in the name";
+        rules.push(unsupported(AccessKind::Caveat, definer, what));
+    }
+    for name in &grantees {
+        let lines: Vec<[String; 1]> = query(session, &format!("SHOW GRANTS FOR {name}")).await?;
+        rules.extend(privilege_rules(name, &lines.concat(), &database, &objects));
+    }
+    rules.extend(objects.into_iter().map(|(object, table)| AccessRule {
+        table,
+        database_wide: object == THIS_DATABASE,
+        ..AccessRule::new(AccessKind::Owner, "", &object, String::new())
+    }));
+    Ok(rules)
+}
+
+fn unsupported(kind: AccessKind, account: &str, what: &str) -> AccessRule {
+    AccessRule {
+        optional: true,
+        ..AccessRule::new(kind, account, what, String::new())
+    }
+}
+
+/// Returns all accounts and roles except the system's and the anonymous account.
+async fn read_accounts(session: &mut MysqlSession) -> Result<BTreeMap<String, Account>> {
+    let sql = "SELECT user, host, Create_user_priv = 'Y', 'Y' IN (Select_priv, Insert_priv, Update_priv, \
+               Delete_priv) FROM mysql.user WHERE user NOT LIKE 'mysql.%' AND user NOT IN ('', 'mariadb.sys')";
+    let mut accounts = BTreeMap::new();
+    for [user, host, is_admin, has_global_access] in query(session, sql).await? {
+        let account = Account {
+            is_admin: is_admin == "1",
+            has_global_access: has_global_access == "1",
+            default_roles: Vec::new(),
+        };
+        accounts.insert(account_name(&user, &host), account);
+    }
+    let sql = if session.info.mariadb {
+        "SELECT user, host, default_role, '' FROM mysql.user WHERE default_role <> ''"
+    } else {
+        "SELECT user, host, default_role_user, default_role_host FROM mysql.default_roles ORDER BY 3, 4"
+    };
+    for [user, host, role, role_host] in query(session, sql).await? {
+        if let Some(account) = accounts.get_mut(&account_name(&user, &host)) {
+            account.default_roles.push(account_name(&role, &role_host));
+        }
     }
     Ok(accounts)
 }
 
-async fn list_grantees(
-    session: &mut MysqlSession,
-    database: &str,
-) -> Result<Vec<(String, String)>> {
+async fn read_edges(session: &mut MysqlSession) -> Result<Vec<RoleEdge>> {
+    let sql = if session.info.mariadb {
+        "SELECT role, '', user, host, admin_option FROM mysql.roles_mapping"
+    } else {
+        "SELECT from_user, from_host, to_user, to_host, with_admin_option FROM mysql.role_edges"
+    };
+    let edge = |[role, role_host, user, host, admin]: [String; 5]| RoleEdge {
+        role: account_name(&role, &role_host),
+        member: account_name(&user, &host),
+        is_admin: admin == "Y",
+    };
+    Ok(query(session, sql).await?.into_iter().map(edge).collect())
+}
+
+async fn read_grantees(session: &mut MysqlSession, database: &str) -> Result<BTreeSet<String>> {
     let database = text_literal(database);
     // In `mysql.db`, the database name is a LIKE pattern.
     let sql = format!(
-        "SELECT user, host FROM mysql.db WHERE {database} LIKE db AND host <> '' UNION SELECT user, host FROM \
-         mysql.tables_priv WHERE db = {database} UNION SELECT user, host FROM mysql.procs_priv WHERE db = \
-         {database} ORDER BY 1, 2"
+        "SELECT user, host FROM mysql.db WHERE {database} LIKE db UNION SELECT user, host FROM \
+         mysql.tables_priv WHERE db = {database} UNION SELECT user, host FROM mysql.procs_priv WHERE db = {database}"
     );
-    let rows = session.query_rows(&sql).await?;
-    let user = |row: Vec<Option<String>>| {
-        let mut cells = row.into_iter().flatten();
-        let user = cells.next()?;
-        // Skip system accounts and the anonymous account.
-        let is_own = user.is_empty() || user.starts_with("mysql.") || user == "mariadb.sys";
-        Some((user, cells.next()?)).filter(|_| !is_own)
-    };
-    Ok(rows.into_iter().filter_map(user).collect())
+    let rows = query(session, &sql).await?.into_iter();
+    Ok(rows
+        .map(|[user, host]| account_name(&user, &host))
+        .collect())
 }
 
-/// Rewrites a line of `SHOW GRANTS` to refer to the current database: ``GRANT SELECT ON `shop`.* TO
-/// …`` becomes `GRANT SELECT ON * TO …`. Returns `None` if the grant is outside `database` or names
-/// an object that the target lacks.
-fn rewrite_grant(grant: &str, database: &str, migrated: &BTreeSet<&str>) -> Option<String> {
-    let (privileges, rest) = grant.split_once(" ON ")?;
-    let kind = ["PROCEDURE ", "FUNCTION "].iter();
-    let kind = kind.copied().find(|kind| rest.starts_with(kind));
-    let rest = &rest[kind.map_or(0, str::len)..];
-    let pattern = database.replace('_', "\\_").replace('%', "\\%");
-    let names = [quote_ident(database), quote_ident(&pattern)];
-    let tail = names
-        .iter()
-        .find_map(|name| rest.strip_prefix(&format!("{name}.")))?;
-    let (what, to) = tail.split_once(" TO ")?;
-    let name = what.trim_matches('`').replace("``", "`");
-    let is_migrated = what == "*" || migrated.contains(name.as_str());
-    is_migrated.then(|| format!("{privileges} ON {}{what} TO {to}", kind.unwrap_or_default()))
+/// Returns the objects that can have privileges, each with its table name if it is a table, and the
+/// definers of views and stored programs.
+async fn read_objects(
+    session: &mut MysqlSession,
+    database: &str,
+) -> Result<(BTreeMap<String, Option<String>>, BTreeSet<String>)> {
+    let database = text_literal(database);
+    let mut objects = BTreeMap::from([(THIS_DATABASE.to_owned(), None)]);
+    let mut definers = BTreeSet::new();
+    for sql in [
+        "SELECT 'TABLE', table_name, table_type NOT IN ('VIEW', 'SEQUENCE'), '' FROM information_schema.tables \
+         WHERE table_schema",
+        "SELECT 'TABLE', table_name, 0, IF(security_type = 'DEFINER', definer, '') FROM information_schema.views \
+         WHERE table_schema",
+        "SELECT routine_type, routine_name, 0, IF(security_type = 'DEFINER', definer, '') FROM \
+         information_schema.routines WHERE routine_schema",
+    ] {
+        for [kind, name, is_table, definer] in
+            query(session, &format!("{sql} = {database}")).await?
+        {
+            let object = format!("{kind} {}", quote_ident(&name));
+            objects.insert(object, (is_table == "1").then_some(name));
+            let definer = definer.rsplit_once('@');
+            definers.extend(definer.map(|(user, host)| account_name(user, host)));
+        }
+    }
+    Ok((objects, definers))
+}
+
+/// Returns `grantees` and every account that has one of them as a role, except administrators.
+fn with_members(
+    grantees: &BTreeSet<String>,
+    edges: &[RoleEdge],
+    accounts: &BTreeMap<String, Account>,
+) -> BTreeSet<String> {
+    let mut listed = grantees.clone();
+    let mut unvisited = Vec::from_iter(grantees);
+    while let Some(role) = unvisited.pop() {
+        for edge in edges.iter().filter(|edge| edge.role == *role) {
+            let member = accounts.get(&edge.member);
+            if member.is_some_and(|member| !member.is_admin) && listed.insert(edge.member.clone()) {
+                unvisited.push(&edge.member);
+            }
+        }
+    }
+    listed
+}
+
+async fn account_rules(
+    session: &mut MysqlSession,
+    name: &str,
+    scope: AccountScope,
+) -> Result<Vec<AccessRule>> {
+    let account = |create| AccessRule::new(AccessKind::Account, name, "", create);
+    if parse_quoted(name.as_bytes()).1 == name.len() {
+        return Ok(vec![account(format!("CREATE ROLE IF NOT EXISTS {name}"))]);
+    }
+    if scope != AccountScope::Source {
+        let create = format!("CREATE USER IF NOT EXISTS {name} ACCOUNT LOCK");
+        let what = "the password, and therefore the login,";
+        return Ok(vec![
+            account(create),
+            unsupported(AccessKind::Caveat, name, what),
+        ]);
+    }
+    // MySQL password hashes can contain any byte. MariaDB has neither such hashes nor this setting.
+    let _ = session
+        .run("SET SESSION print_identified_with_as_hex = 1")
+        .await;
+    let shown: Vec<[String; 1]> = query(session, &format!("SHOW CREATE USER {name}")).await?;
+    let create = shown.concat().concat();
+    Ok(vec![account(create.replacen(
+        "CREATE USER ",
+        "CREATE USER IF NOT EXISTS ",
+        1,
+    ))])
+}
+
+/// Returns the role memberships and default roles among the `listed` accounts.
+fn role_rules(
+    listed: &BTreeSet<String>,
+    edges: &[RoleEdge],
+    accounts: &BTreeMap<String, Account>,
+    is_mariadb: bool,
+) -> Vec<AccessRule> {
+    let membership = |member: &str, sql| AccessRule::new(AccessKind::Membership, member, "", sql);
+    let mut rules = Vec::new();
+    for RoleEdge {
+        role,
+        member,
+        is_admin,
+    } in edges
+    {
+        if listed.contains(role) && listed.contains(member) {
+            let grant = format!("GRANT {role} TO {member}");
+            rules.push(membership(member, grant.clone()));
+            rules
+                .extend(is_admin.then(|| membership(member, format!("{grant} WITH ADMIN OPTION"))));
+        }
+    }
+    let preposition = if is_mariadb { "FOR" } else { "TO" };
+    for (name, account) in accounts.iter().filter(|(name, _)| listed.contains(*name)) {
+        let roles = account.default_roles.iter();
+        let roles = Vec::from_iter(roles.filter(|role| listed.contains(*role)).cloned());
+        if !roles.is_empty() {
+            let set = format!("SET DEFAULT ROLE {} {preposition} {name}", roles.join(", "));
+            rules.push(membership(name, set));
+        }
+    }
+    rules
+}
+
+/// A line of `SHOW GRANTS` that concerns the database.
+struct ShownGrant<'a> {
+    privileges: &'a str,
+    /// The database name or pattern, without quotes.
+    database: String,
+    object: String,
+    option: &'static str,
+}
+
+/// Parses a line such as ``GRANT SELECT ON `shop`.* TO `app`@`%` ``. Returns `None` for other
+/// statements, global privileges, and the privileges of other accounts, such as nested roles.
+fn parse_grant<'a>(line: &'a str, account: &str) -> Option<ShownGrant<'a>> {
+    const GRANT_OPTION: &str = " WITH GRANT OPTION";
+    let (line, option) = match line.strip_suffix(GRANT_OPTION) {
+        Some(line) => (line, GRANT_OPTION),
+        None => (line, ""),
+    };
+    // MySQL 5.7 prints accounts in single quotes.
+    let grantees = [account.to_owned(), account.replace('`', "'")];
+    let line = { grantees.iter() }.find_map(|name| line.strip_suffix(&format!(" TO {name}")))?;
+    let (privileges, rest) = line.strip_prefix("GRANT ")?.split_once(" ON ")?;
+    let (kind, rest) = rest.split_at(rest.find('`').filter(|_| !rest.starts_with('*'))?);
+    let (database, length) = parse_quoted(rest.as_bytes());
+    let object = match (kind, rest[length..].strip_prefix('.')?) {
+        (_, THIS_DATABASE) => THIS_DATABASE.to_owned(),
+        ("", name) => format!("TABLE {name}"),
+        (kind, name) => format!("{kind}{name}"),
+    };
+    Some(ShownGrant {
+        privileges,
+        database: String::from_utf8_lossy(&database).into_owned(),
+        object,
+        option,
+    })
+}
+
+/// Returns an account's privileges in `database`. Of several matching database patterns, the server
+/// applies only the one with the longest literal prefix.
+fn privilege_rules(
+    account: &str,
+    lines: &[String],
+    database: &str,
+    objects: &BTreeMap<String, Option<String>>,
+) -> Vec<AccessRule> {
+    let grants = lines.iter().filter_map(|line| parse_grant(line, account));
+    let (mut patterns, mut grants): (Vec<_>, Vec<_>) =
+        grants.partition(|grant| grant.object == THIS_DATABASE);
+    grants.retain(|grant| grant.database == database);
+    patterns.retain(|grant| matches_like(&grant.database, database));
+    let is_exact = |grant: &ShownGrant<'_>| grant.database.replace('\\', "") == database;
+    patterns.sort_by_key(|grant| (is_exact(grant), grant.database.find(['%', '_'])));
+    grants.extend(patterns.pop());
+    let rule = |grant: ShownGrant<'_>| {
+        let ShownGrant {
+            privileges,
+            object,
+            option,
+            ..
+        } = &grant;
+        let sql = format!("GRANT {privileges} ON {object} TO {account}{option}");
+        let mut rule = AccessRule::new(AccessKind::Privilege, account, object, sql);
+        // Revoking a pattern would affect other databases.
+        if grant.database == database {
+            rule.revoke = format!("REVOKE {privileges} ON {object} FROM {account}");
+        }
+        rule.table.clone_from(objects.get(object)?);
+        Some(rule)
+    };
+    grants.into_iter().filter_map(rule).collect()
 }
 
 #[cfg(test)]
@@ -107,31 +378,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn migrates_only_grants_within_the_database() {
-        let migrated = BTreeSet::from(["t", "p"]);
-        for (grant, expected) in [
-            (
-                "GRANT SELECT, INSERT ON `my\\_shop`.* TO `app`@`%`",
-                Some("GRANT SELECT, INSERT ON * TO `app`@`%`"),
+    fn grants_are_rewritten_for_the_current_database() {
+        let lines = [
+            "GRANT USAGE ON *.* TO `app`@`%` IDENTIFIED BY PASSWORD '*1'",
+            "GRANT DELETE ON `%`.* TO `app`@`%`",
+            "GRANT SELECT, INSERT ON `my\\_sh%`.* TO `app`@`%` WITH GRANT OPTION",
+            "GRANT UPDATE ON `other`.* TO `app`@`%`",
+            "GRANT UPDATE (`a`) ON `my_shop`.`t` TO `app`@`%`",
+            "GRANT UPDATE ON `my_shop`.`gone` TO `app`@`%`",
+            "GRANT EXECUTE ON FUNCTION `my_shop`.`f` TO `app`@`%`",
+            "GRANT DROP ON `my_shop`.* TO `nested_role`",
+        ];
+        let objects = ["*", "TABLE `t`", "FUNCTION `f`"].map(|name| (name.to_owned(), None));
+        let rules = privilege_rules(
+            "`app`@`%`",
+            &lines.map(str::to_owned),
+            "my_shop",
+            &objects.into(),
+        );
+        assert_eq!(
+            Vec::from_iter(
+                rules
+                    .iter()
+                    .map(|rule| (rule.grant.as_str(), rule.revoke.is_empty()))
             ),
-            (
-                "GRANT SELECT (`a`) ON `my_shop`.`t` TO `app`@`%` WITH GRANT OPTION",
-                Some("GRANT SELECT (`a`) ON `t` TO `app`@`%` WITH GRANT OPTION"),
-            ),
-            (
-                "GRANT EXECUTE ON PROCEDURE `my_shop`.`p` TO `app`@`%`",
-                Some("GRANT EXECUTE ON PROCEDURE `p` TO `app`@`%`"),
-            ),
-            ("GRANT SELECT ON `my_shop`.`gone` TO `app`@`%`", None),
-            ("GRANT SELECT ON `other`.* TO `app`@`%`", None),
-            ("GRANT USAGE ON *.* TO `app`@`%`", None),
-            ("GRANT `role` TO `app`@`%`", None),
-        ] {
-            assert_eq!(
-                rewrite_grant(grant, "my_shop", &migrated).as_deref(),
-                expected,
-                "{grant}"
-            );
-        }
+            [
+                ("GRANT UPDATE (`a`) ON TABLE `t` TO `app`@`%`", false),
+                ("GRANT EXECUTE ON FUNCTION `f` TO `app`@`%`", false),
+                (
+                    "GRANT SELECT, INSERT ON * TO `app`@`%` WITH GRANT OPTION",
+                    true
+                ),
+            ]
+        );
     }
 }

@@ -65,9 +65,11 @@ struct Grant {
 impl Grant {
     fn parse(line: &str, verb: &str, preposition: &str) -> Option<Grant> {
         let (privileges, rest) = line.strip_prefix(verb)?.split_once(" ON ")?;
+        let option = rest
+            .contains(" WITH GRANT OPTION")
+            .then_some("GRANT OPTION");
         Some(Grant {
-            privileges: privileges
-                .split(',')
+            privileges: { privileges.split(',').chain(option) }
                 .map(|one| one.trim().to_owned())
                 .collect(),
             scope: rest.split(preposition).next()?.to_lowercase(),
@@ -76,7 +78,9 @@ impl Grant {
 }
 
 fn scopes<'a>(grants: &'a [Grant], privilege: &'a str) -> impl Iterator<Item = &'a str> {
-    let covers = move |one: &String| one == "ALL PRIVILEGES" || one == privilege;
+    let covers = move |one: &String| {
+        one == privilege || (one == "ALL PRIVILEGES" && privilege != "GRANT OPTION")
+    };
     let matching = grants
         .iter()
         .filter(move |grant| grant.privileges.iter().any(covers));
@@ -152,7 +156,7 @@ impl Grants {
 }
 
 /// Matches `name` against a `LIKE` pattern, as used for database names in grants.
-fn matches_like(pattern: &str, name: &str) -> bool {
+pub fn matches_like(pattern: &str, name: &str) -> bool {
     let (mut symbols, mut letters) = (pattern.chars(), name.chars());
     match (symbols.next(), letters.next()) {
         // A backslash escapes the next character. MariaDB displays it doubled.

@@ -36,12 +36,21 @@ pub async fn list_writers(
     session: &mut MysqlSession,
     older_than_s: u32,
 ) -> Result<Vec<ActiveWriter>> {
+    list_transactions(session, "t.trx_rows_modified > 0", older_than_s).await
+}
+
+/// Like [`list_writers`], for the transactions `t` of the sessions `p` that satisfy `condition`.
+pub async fn list_transactions(
+    session: &mut MysqlSession,
+    condition: &str,
+    older_than_s: u32,
+) -> Result<Vec<ActiveWriter>> {
     // `trx_started` is in the system time zone.
     session.run("SET time_zone = 'SYSTEM'").await?;
     let sql = format!(
         "SELECT p.id, CONCAT('session ', p.id, ' of ', p.user, COALESCE(CONCAT(' on ', p.db), ''), ' (', \
          LOWER(p.command), ', open since ', t.trx_started, ')') FROM information_schema.innodb_trx t JOIN \
-         information_schema.processlist p ON p.id = t.trx_mysql_thread_id WHERE t.trx_rows_modified > 0 \
+         information_schema.processlist p ON p.id = t.trx_mysql_thread_id WHERE {condition} \
          AND p.id <> CONNECTION_ID() AND t.trx_started <= NOW() - INTERVAL {older_than_s} SECOND ORDER BY \
          t.trx_started LIMIT {NAMED_MAX}"
     );

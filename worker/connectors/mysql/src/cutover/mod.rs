@@ -10,10 +10,12 @@
 
 mod active_writers;
 mod blocked_tables;
+mod events;
 mod read_only_mode;
 mod readiness_checks;
 mod sequences;
 mod target_write_detection;
+mod trigger_ddl;
 
 use std::time::Duration;
 
@@ -33,10 +35,10 @@ use connector_base::{
     CutoverRole, Error, ExternalWrites, Result, Role, WriteBaselineRequest, WriteBlockRequest,
     WriteBlocker,
 };
-use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use self::blocked_tables::{BlockedTables, tables_to_block};
+use self::trigger_ddl::{TriggerStatement, run_with_lock_retries};
 use crate::MysqlConnector;
 use crate::connection::quote::{quote_ident, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
@@ -45,11 +47,6 @@ use crate::load::metadata_tables;
 
 /// Name of the write block's control table, which has one row per job.
 const CONTROL_TABLE: &str = "sterna_gate";
-/// Number of sessions that create or drop write-blocking triggers in parallel.
-const DDL_SESSIONS: usize = 4;
-/// Delay between attempts to get a table's metadata lock. New queries on the table queue behind
-/// each attempt.
-const TABLE_LOCK_RETRY_DELAY: Duration = Duration::from_millis(400);
 /// Delay between attempts to lock the write block's control row.
 const BLOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum time to wait for prepared XA transactions to commit or roll back.
@@ -60,8 +57,6 @@ const DEADLOCK: u16 = 1213;
 const OPEN: u8 = 0;
 const CLOSED: u8 = 1;
 
-const TRIGGER_EXISTS: u16 = 1359;
-const NO_SUCH_TRIGGER: u16 = 1360;
 /// The DML events that each need a write-blocking trigger.
 const TRIGGER_EVENTS: [&str; 3] = ["INSERT", "UPDATE", "DELETE"];
 
@@ -151,7 +146,7 @@ fn missing_trigger_sql(
     work: &WriteBlockRequest,
     tables: &BlockedTables,
     installed: &[InstalledTrigger],
-) -> Vec<String> {
+) -> Vec<TriggerStatement> {
     let number = |trigger: &InstalledTrigger| -> Option<usize> {
         let digits = trigger.name.trim_end_matches('`').rsplit('_').next()?;
         digits.parse().ok()
@@ -164,74 +159,16 @@ fn missing_trigger_sql(
         next += 1;
         let (database, name) = (quote_ident(&table.0), quote_ident(&table.1));
         let trigger = quote_ident(&format!("{BLOCK_TRIGGER_PREFIX}{job}_{next}"));
-        statements.push(format!(
+        let sql = format!(
             "CREATE TRIGGER {database}.{trigger} BEFORE {event} ON {database}.{name} FOR EACH ROW BEGIN \
              DECLARE shut INT DEFAULT 0; IF @sterna_pass IS NULL THEN SELECT closed INTO shut FROM \
              {control} WHERE job = '{job}' LOCK IN SHARE MODE; IF shut = 1 THEN SIGNAL SQLSTATE 'HY000' \
              SET MYSQL_ERRNO = 1290, MESSAGE_TEXT = {refusal}; END IF; END IF; END"
-        ));
+        );
+        let table = table.clone();
+        statements.push(TriggerStatement { table, sql });
     }
     statements
-}
-
-/// Runs statements that each lock one table, retrying those that hit a lock timeout. Fails if none
-/// succeeds within the time limit.
-async fn run_with_lock_retries(
-    host: &MysqlHost,
-    work: &WriteBlockRequest,
-    action: &str,
-    all: Vec<String>,
-) -> Result<()> {
-    let max_wait = Duration::from_millis(limits::TRIGGER_LOCK_TIMEOUT_MS);
-    let mut deadline = Instant::now() + max_wait;
-    let mut left = all;
-    while !left.is_empty() {
-        let count = left.len();
-        let chunk_size = count.div_ceil(DDL_SESSIONS);
-        let each = left
-            .chunks(chunk_size)
-            .map(|chunk| try_statements(host, work, chunk));
-        let again = try_join_all(each).await?;
-        left = again.into_iter().flatten().collect();
-        if left.is_empty() {
-            return Ok(());
-        }
-        if left.len() < count {
-            deadline = Instant::now() + max_wait;
-        }
-        if Instant::now() >= deadline {
-            let mut session = open_session(host, work).await?;
-            let writers = active_writers::describe_writers(&mut session, 0).await?;
-            return Err(work.in_the_way(action, &writers));
-        }
-        sleep(TABLE_LOCK_RETRY_DELAY).await;
-    }
-    Ok(())
-}
-
-/// Runs each statement once and returns those that failed on a lock conflict.
-async fn try_statements(
-    host: &MysqlHost,
-    work: &WriteBlockRequest,
-    some: &[String],
-) -> Result<Vec<String>> {
-    let mut session = open_session(host, work).await?;
-    let mut again = Vec::new();
-    for sql in some {
-        work.current.still_ours().await?;
-        match session
-            .run_with_timeout(sql, limits::TRANSFER_DEADLINE_MS)
-            .await
-        {
-            Err(failed) if is_lock_conflict(&failed) => again.push(sql.clone()),
-            // The table was dropped, or another worker has already run the statement.
-            Err(failed)
-                if [NO_SUCH_TABLE, TRIGGER_EXISTS, NO_SUCH_TRIGGER].contains(&failed.number) => {}
-            Err(failed) => return Err(readiness_checks::with_trust_remedy(failed)),
-            Ok(_) => {}
-        }
-    }
-    Ok(again)
 }
 
 /// Creates the control table and the job's row if missing. Returns whether the row has the state
@@ -273,7 +210,7 @@ async fn install_write_block(
     host: &MysqlHost,
     work: &WriteBlockRequest,
     closed: bool,
-) -> Result<()> {
+) -> Result<Duration> {
     let mut session = open_session(host, work).await?;
     let state = if closed { CLOSED } else { OPEN };
     // Skip the update if the state is already correct. It would wait for current writers and stall
@@ -284,11 +221,14 @@ async fn install_write_block(
     let tables = tables_to_block(&mut session, host, work).await?;
     let installed = list_triggers(&mut session, host, work, Some(&tables)).await?;
     let statements = missing_trigger_sql(host, work, &tables, &installed);
+    let mut unavailable = Duration::ZERO;
     if !statements.is_empty() {
         if !closed {
             active_writers::wait_for_old_snapshots(&mut session).await?;
         }
-        run_with_lock_retries(host, work, "creating write-blocking triggers", statements).await?;
+        unavailable =
+            run_with_lock_retries(host, work, "creating write-blocking triggers", statements)
+                .await?;
         let installed = list_triggers(&mut session, host, work, Some(&tables)).await?;
         if let Some(names) = tables_without_triggers(&tables, &installed) {
             let what = format!(
@@ -301,9 +241,41 @@ async fn install_write_block(
     if closed {
         // Ordinary writers have ended: updating the control row or creating the triggers waited for
         // them.
-        wait_for_prepared(&mut session, work).await
-    } else {
-        Ok(())
+        wait_for_prepared(&mut session, work).await?;
+    }
+    Ok(unavailable)
+}
+
+async fn read_token(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+) -> Result<Option<u64>> {
+    let sql = format!(
+        "SELECT turn FROM {} WHERE job = '{}'",
+        control_table(host),
+        work.job
+    );
+    match session.query_value(&sql).await {
+        Err(failed) if failed.number == NO_SUCH_TABLE => Ok(None),
+        token => Ok(token?.and_then(|token| token.parse().ok())),
+    }
+}
+
+async fn raise_token(host: &MysqlHost, work: &WriteBlockRequest) -> Result<()> {
+    let mut session = open_session(host, work).await?;
+    let (control, job, token) = (control_table(host), &work.job, work.turn);
+    if read_token(&mut session, host, work)
+        .await?
+        .is_some_and(|held| held < token)
+    {
+        let update =
+            format!("UPDATE {control} SET turn = {token} WHERE job = '{job}' AND turn < {token}");
+        session.run(&update).await?;
+    }
+    match read_token(&mut session, host, work).await? {
+        Some(held) if held > token => Err(work.passed(&held.to_string())),
+        _ => Ok(()),
     }
 }
 
@@ -335,9 +307,8 @@ async fn set_block_state(
             Err(failed) => return Err(failed.into()),
         }
     }
-    let held = format!("SELECT turn FROM {control} WHERE job = '{job}'");
-    match session.query_value(&held).await? {
-        Some(held) => Err(work.passed(&held)),
+    match read_token(session, host, work).await? {
+        Some(held) => Err(work.passed(&held.to_string())),
         None => Err(work.unguarded()),
     }
 }
@@ -383,6 +354,7 @@ async fn block_writes(host: &MysqlHost, work: &WriteBlockRequest) -> Result<()> 
             active_writers::wait_for_writers(&mut session, work).await?
         }
     }
+    events::set_running(&mut session, host, work, false).await?;
     wait_for_prepared(&mut session, work).await
 }
 
@@ -426,15 +398,7 @@ async fn has_control_row(
     host: &MysqlHost,
     work: &WriteBlockRequest,
 ) -> Result<bool> {
-    let sql = format!(
-        "SELECT 1 FROM {} WHERE job = '{}'",
-        control_table(host),
-        work.job
-    );
-    match session.query_row(&sql).await {
-        Err(failed) if failed.number == NO_SUCH_TABLE => Ok(false),
-        row => Ok(row?.is_some()),
-    }
+    Ok(read_token(session, host, work).await?.is_some())
 }
 
 /// Waits for the XA transactions that were already prepared when writes were blocked. They can
@@ -480,7 +444,10 @@ async fn remove_write_block(host: &MysqlHost, work: &WriteBlockRequest) -> Resul
     // Drop the triggers first. Without the control table, they would fail every write.
     let installed = list_triggers(&mut session, host, work, None).await?;
     let drops = installed.iter();
-    let drops = drops.map(|trigger| format!("DROP TRIGGER IF EXISTS {}", trigger.name));
+    let drops = drops.map(|trigger| TriggerStatement {
+        table: trigger.table.clone(),
+        sql: format!("DROP TRIGGER IF EXISTS {}", trigger.name),
+    });
     run_with_lock_retries(
         host,
         work,
@@ -590,8 +557,16 @@ impl WriteBlocker for MysqlConnector {
         list_write_blocks(&self.host, role).await
     }
 
-    async fn arm(&self, work: &WriteBlockRequest, closed: bool) -> Result<()> {
+    async fn install(&self, work: &WriteBlockRequest, closed: bool) -> Result<Duration> {
         install_write_block(&self.host, work, closed).await
+    }
+
+    async fn fencing_token(&self, work: &WriteBlockRequest) -> Result<Option<u64>> {
+        read_token(&mut open_session(&self.host, work).await?, &self.host, work).await
+    }
+
+    async fn raise_fencing_token(&self, work: &WriteBlockRequest) -> Result<()> {
+        raise_token(&self.host, work).await
     }
 
     async fn still_guarded(&self, work: &WriteBlockRequest) -> Result<()> {
@@ -604,7 +579,8 @@ impl WriteBlocker for MysqlConnector {
 
     async fn open(&self, work: &WriteBlockRequest) -> Result<()> {
         let mut session = open_session(&self.host, work).await?;
-        unblock_writes(&mut session, &self.host, work).await
+        unblock_writes(&mut session, &self.host, work).await?;
+        events::set_running(&mut session, &self.host, work, true).await
     }
 
     async fn disarm(&self, work: &WriteBlockRequest) -> Result<()> {

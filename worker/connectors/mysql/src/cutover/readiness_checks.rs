@@ -13,8 +13,8 @@ use connector_base::shared::preflight::check_result_builders::{
 use connector_base::{CutoverRole, Error, Probed, Result, WriteBlockRequest};
 use tokio::time::sleep;
 
-use super::active_writers::list_writers;
-use super::read_only_mode;
+use super::active_writers::list_transactions;
+use super::{events, has_control_row, read_only_mode};
 use crate::connection::galera;
 use crate::connection::open_transactions::kill_remedy;
 use crate::connection::privileges::Grants;
@@ -80,6 +80,12 @@ pub async fn run_cutover_checks(
             checks.push(checker.finish_check("write-stop-gaps", answer));
             let answer = checker.check_reverse_triggers().await;
             checks.push(checker.finish_check("way-back-triggers", answer));
+            let answer = checker.check_reverse_privileges().await;
+            checks.push(checker.finish_check("way-back-privileges", answer));
+            let answer = events::check(&mut checker.session, host, work).await;
+            checks.push(checker.finish_check("write-stop-events", answer));
+            let answer = checker.check_other_consumers().await;
+            checks.push(checker.finish_check("other-consumers", answer));
         }
         CutoverRole::New => {
             let answer = checker.check_other_writers().await;
@@ -151,10 +157,20 @@ impl MysqlCutoverChecker<'_> {
 
     async fn check_long_transactions(&mut self) -> Result<Check> {
         let name = "write-stop-transactions";
-        let writers = list_writers(&mut self.session, LONG_SECONDS).await?;
+        let mut condition = "t.trx_rows_modified > 0".to_owned();
+        if self.work.stop.is_triggers()
+            && !has_control_row(&mut self.session, self.host, self.work).await?
+        {
+            // A reader, such as a dump, holds the metadata locks that creating the triggers needs.
+            condition = format!(
+                "({condition} OR p.db = {})",
+                text_literal(&self.host.database)
+            );
+        }
+        let writers = list_transactions(&mut self.session, &condition, LONG_SECONDS).await?;
         if writers.is_empty() {
             let found =
-                format!("no write transaction has been open for more than {LONG_SECONDS} s");
+                format!("no blocking transaction has been open for more than {LONG_SECONDS} s");
             return Ok(self.passed(name, found));
         }
         let (fixes, sessions): (Vec<String>, Vec<String>) = writers
@@ -164,7 +180,7 @@ impl MysqlCutoverChecker<'_> {
         let check = self
             .failed(name, Code::OpenTransaction, format_name_list(&sessions))
             .means(
-                "writes would be blocked until these transactions end; wait for them or kill \
+                "the cutover cannot block writes until these transactions end; wait for them or kill \
                  them, then retry the cutover",
             );
         Ok(with_fixes(check, fixes))
@@ -277,6 +293,49 @@ impl MysqlCutoverChecker<'_> {
              so reverse replication is not possible while they exist",
             );
         Ok(with_fixes(check, fixes))
+    }
+
+    /// Fails if the user could not apply the changes of reverse replication.
+    async fn check_reverse_privileges(&mut self) -> Result<Check> {
+        let name = "way-back-privileges";
+        let (grants, database) = (
+            Grants::current(&mut self.session).await?,
+            &self.host.database,
+        );
+        let mut lacking = vec!["INSERT", "UPDATE", "DELETE", "CREATE"];
+        lacking.retain(|privilege| !grants.might_allow(privilege, database));
+        if lacking.is_empty() {
+            return Ok(self.passed(name, "the user can apply replicated changes"));
+        }
+        let (grantee, lacking) = (
+            current_account(&mut self.session).await?,
+            lacking.join(", "),
+        );
+        Ok(self
+            .failed(name, Code::Privileges, format!("{grantee} lacks {lacking}"))
+            .means("reverse replication could not write to this database")
+            .fix(format!(
+                "GRANT {lacking} ON {}.* TO {grantee}",
+                quote_ident(database)
+            )))
+    }
+
+    /// Warns about replicas and other tools that read the binlog, which a cutover does not move.
+    async fn check_other_consumers(&mut self) -> Result<Check> {
+        let name = "other-consumers";
+        let sql = "SELECT CONCAT(user, '@', host) FROM information_schema.processlist WHERE command LIKE \
+                   'Binlog Dump%' AND user <> SUBSTRING_INDEX(USER(), '@', 1)";
+        let rows = self.session.query_rows(sql).await?;
+        let readers: Vec<String> = rows.into_iter().flatten().flatten().collect();
+        if readers.is_empty() {
+            return Ok(self.passed(name, "no other user reads the binlog"));
+        }
+        let found = format!(
+            "other readers of the binlog: {}",
+            format_name_list(&readers)
+        );
+        Ok(Check::warning(name, self.work.end, Code::CheckFound, found)
+            .means("these consumers stay on this side, and receive changes only while reverse replication runs"))
     }
 
     /// Fails if other users have uncommitted writes on the inactive side. Sessions of Sterna's user

@@ -6,4 +6,5 @@ pub(crate) mod indexes_and_keys;
 pub(crate) mod leased_session;
 pub(crate) mod schema_tasks;
 pub(crate) mod sql_builder;
+pub(crate) mod sync_access;
 pub(crate) mod table_lookup;

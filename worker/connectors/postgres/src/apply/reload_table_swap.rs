@@ -8,7 +8,7 @@
 //! reach the position of the new copy, its rows may reference rows that have not been replicated
 //! yet. A foreign key whose referenced table or key is still missing is created when the job ends.
 
-use common::base::error_code::Code;
+use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::base::remedy::Remedy;
 use common::plan::TablePlan;
@@ -16,6 +16,7 @@ use common::schema::{PartitionRole, TableSchema};
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result, TableSwap};
 
+use crate::catalog::objects::CREATE_POLICY;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::PgSession;
 use crate::ddl::reload_staging_tables::{
@@ -34,6 +35,8 @@ const DEPENDENTS_ERROR_PREFIX: &str = "cannot transfer dependent objects to the 
 struct PostSwapStatements {
     /// Statements that restore the privileges, views and triggers of the old tables.
     dependents: Vec<String>,
+    /// Like `dependents`, for objects that the caller recreates if they no longer fit their table.
+    optional_dependents: Vec<String>,
     routines: Vec<String>,
     drops: Vec<String>,
     /// Statements that attach table partitions and child tables, which requires the old tables to
@@ -108,6 +111,7 @@ async fn run_post_swap_statements(
 ) -> Result<()> {
     let PostSwapStatements {
         dependents,
+        optional_dependents,
         routines,
         drops,
         attachments,
@@ -115,12 +119,27 @@ async fn run_post_swap_statements(
         optional_keys,
         new_table_keys,
     } = statements;
-    for statement in [dependents, routines, drops, attachments, referencing_keys]
-        .into_iter()
-        .flatten()
-    {
-        let changed = at.execute(statement).await;
-        changed.map_err(|failed| failed.context(DEPENDENTS_ERROR_PREFIX))?;
+    for (statements, is_optional) in [
+        (dependents, false),
+        (optional_dependents, true),
+        (routines, false),
+        (drops, false),
+        (attachments, false),
+        (referencing_keys, false),
+    ] {
+        for statement in statements {
+            match at
+                .execute(&format!(
+                    "SAVEPOINT restored; {statement};\nRELEASE restored"
+                ))
+                .await
+            {
+                Err(failed) if is_optional && failed.error.class == ErrorClass::Permanent => {
+                    at.execute("ROLLBACK TO restored; RELEASE restored").await?;
+                }
+                outcome => outcome.map_err(|failed| failed.context(DEPENDENTS_ERROR_PREFIX))?,
+            }
+        }
     }
     for key in optional_keys {
         if !try_add_foreign_key(at, key).await? {
@@ -288,11 +307,12 @@ async fn detach_dependents(
         return Ok(());
     };
     remove_inheritance(ddl, &old, &swap.left).await?;
-    ensure_swappable(&mut ddl.session, &old, &name).await?;
+    ensure_swappable(&mut ddl.session, &old, &name, swap.recreated.as_deref()).await?;
     let loose = { swap.left.iter() }.chain(plans.iter().map(|plan| &plan.target));
     let loose = sql_builder::oid_array(loose, &ddl.schema);
+    let (names, is_recreated) = ((&*old, &*name, &*staging), swap.recreated.is_some());
     for statement in
-        plan_dependent_transfer(ddl, (&old, &name, &staging), (copied, &loose), post_swap).await?
+        plan_dependent_transfer(ddl, names, (copied, &loose), is_recreated, post_swap).await?
     {
         let changed = ddl.execute(&statement).await;
         changed.map_err(|failed| failed.context(DEPENDENTS_ERROR_PREFIX))?;
@@ -313,7 +333,9 @@ async fn swap_table(
     );
     let schema = table.schema.clone().unwrap_or_else(|| ddl.schema.clone());
     if let Some(old) = relation_oid(&mut ddl.session, &name).await? {
-        let is_deferred = table.member.is_none() && prepare_deferred_drop(ddl, &old, &name).await?;
+        let is_deferred = table.member.is_none()
+            && swap.recreated.is_none()
+            && prepare_deferred_drop(ddl, &old, &name).await?;
         let old_schema = format!(
             "{}{OLD_SCHEMA_SUFFIX}",
             new.schema.as_deref().unwrap_or_default()
@@ -325,7 +347,12 @@ async fn swap_table(
             .await?;
         // A table partition may already have been dropped with its partitioned table.
         let old = format!("{old_schema}.{}", ident(&table.name));
-        let drop = format!("DROP TABLE IF EXISTS {old}");
+        let cascade = if swap.recreated.is_some() {
+            " CASCADE"
+        } else {
+            ""
+        };
+        let drop = format!("DROP TABLE IF EXISTS {old}{cascade}");
         post_swap.drops.push(if is_deferred {
             // The trial drop proves that no dependent object remains, because
             // `drop_staging_schemas` later drops with CASCADE.
@@ -386,16 +413,35 @@ async fn prepare_deferred_drop(at: &mut DdlSession, old: &str, name: &str) -> Re
     Ok(true)
 }
 
-/// Fails if the old table has a materialized view, policy or child table, because the swap would
-/// lose that object or change row visibility.
-async fn ensure_swappable(session: &mut PgSession, old: &str, name: &str) -> Result<()> {
+/// Fails if the swap would lose an object or change row visibility. Without `recreated`, the old table
+/// can have no materialized view or policy. With it, every view above the table must be listed there,
+/// and no column can have the table's row type. It can never have a child table.
+async fn ensure_swappable(
+    session: &mut PgSession,
+    old: &str,
+    name: &str,
+    recreated: Option<&[String]>,
+) -> Result<()> {
+    let is_lost = match recreated {
+        Some(views) => format!(
+            "v.oid::regclass::text <> ALL ({})",
+            sql_builder::text_array(views)
+        ),
+        None => "v.relkind = 'm' AND above.depth = 1".to_owned(),
+    };
     let sql = format!(
-        "SELECT 'm', v.oid::regclass::text FROM pg_depend d JOIN pg_rewrite r ON r.oid = d.objid \
-         JOIN pg_class v ON v.oid = r.ev_class AND v.relkind = 'm' \
-         WHERE d.classid = 'pg_rewrite'::regclass AND d.refobjid = {old} \
-         UNION ALL SELECT 'p', polname::text FROM pg_policy WHERE polrelid = {old} \
+        "WITH RECURSIVE above(oid, depth) AS (SELECT {old}::oid, 0 UNION SELECT r.ev_class, least(depth + 1, 2) \
+         FROM above JOIN pg_depend d ON d.classid = 'pg_rewrite'::regclass AND d.refobjid = above.oid \
+         JOIN pg_rewrite r ON r.oid = d.objid) \
+         SELECT v.relkind::text, v.oid::regclass::text FROM above JOIN pg_class v USING (oid) \
+         WHERE v.relkind IN ('v', 'm') AND {is_lost} \
+         UNION ALL SELECT 'p', polname::text FROM pg_policy WHERE polrelid = {old} AND NOT {cascades} \
+         UNION ALL SELECT 't', a.attrelid::regclass::text FROM pg_type y JOIN pg_attribute a ON a.atttypid IN \
+         (y.oid, y.typarray) JOIN pg_class c ON c.oid = a.attrelid WHERE y.typrelid = {old} AND c.relkind IN \
+         ('r', 'p', 'c') AND {cascades} \
          UNION ALL SELECT 'r', h.oid::regclass::text FROM pg_inherits JOIN pg_class h ON h.oid = inhrelid \
-         WHERE inhparent = {old} AND NOT h.relispartition ORDER BY 1 LIMIT 1"
+         WHERE inhparent = {old} AND NOT h.relispartition ORDER BY 1 LIMIT 1",
+        cascades = recreated.is_some()
     );
     let row = session.row(&sql).await?;
     let Some([Some(kind), Some(dependent)]) = row.as_deref() else {
@@ -405,6 +451,11 @@ async fn ensure_swappable(session: &mut PgSession, old: &str, name: &str) -> Res
         "m" => (
             "materialized view",
             format!("drop the materialized view {dependent}"),
+        ),
+        "v" => ("view", format!("drop the view {dependent}")),
+        "t" => (
+            "a column of",
+            format!("change the column type in {dependent}"),
         ),
         "p" => ("policy", format!("drop the policy {dependent}")),
         _ => (
@@ -427,6 +478,7 @@ async fn plan_dependent_transfer(
     ddl: &mut DdlSession,
     (old, name, new): (&str, &str, &str),
     (copied, loose): (&str, &str),
+    is_recreated: bool,
     post_swap: &mut PostSwapStatements,
 ) -> Result<Vec<String>> {
     // Make the server print schema-qualified names.
@@ -456,8 +508,13 @@ async fn plan_dependent_transfer(
         keys.extend(key.map(|key| with_not_valid(&key, kind == "p")));
     }
     // Restore the owner first: a sequence must have the same owner as its table.
-    for row in ddl.session.rows(&other_dependents_query(old, name)).await? {
-        post_swap.dependents.extend(row.into_iter().flatten());
+    let privileges = query_first_column(&mut ddl.session, &privileges_query(old, name)).await?;
+    post_swap.dependents.extend(privileges);
+    let objects =
+        query_first_column(&mut ddl.session, &dependent_objects_query(old, name, new)).await?;
+    match is_recreated {
+        true => post_swap.optional_dependents.extend(objects),
+        false => post_swap.dependents.extend(objects),
     }
     for (sql, list) in [
         (
@@ -532,22 +589,39 @@ fn retained_partitions_query(old: &str, name: &str, copied: &str) -> String {
     )
 }
 
-/// Returns the query that generates statements to restore the old table's owner, privileges, views
-/// and triggers on the new table.
-fn other_dependents_query(old: &str, name: &str) -> String {
+/// Returns the query that generates statements to restore the old table's owner, privileges and
+/// row-level security on the new table.
+fn privileges_query(old: &str, name: &str) -> String {
     format!(
         "SELECT format('ALTER TABLE %s OWNER TO %I', {table}, pg_get_userbyid(relowner)) FROM pg_class \
-         WHERE oid = {old} AND pg_get_userbyid(relowner) <> current_user UNION ALL SELECT format('GRANT \
-         %s ON %s TO %s%s', a.privilege_type, {table}, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE \
-         quote_ident(pg_get_userbyid(a.grantee)) END, CASE WHEN a.is_grantable THEN ' WITH GRANT OPTION' \
-         ELSE '' END) FROM pg_class c CROSS JOIN LATERAL aclexplode(c.relacl) a WHERE c.oid = {old} AND \
-         a.grantee <> c.relowner UNION ALL SELECT format('CREATE OR REPLACE VIEW %s%s AS %s', \
-         v.oid::regclass, ' WITH (' || array_to_string(v.reloptions, ', ') || ')', \
-         rtrim(pg_get_viewdef(v.oid), ';')) FROM pg_class v WHERE v.relkind = 'v' AND v.oid IN (SELECT \
-         r.ev_class FROM pg_depend d JOIN pg_rewrite r ON r.oid = d.objid WHERE d.classid = \
-         'pg_rewrite'::regclass AND d.refobjid = {old}) UNION ALL SELECT pg_get_triggerdef(oid) FROM \
-         pg_trigger WHERE tgrelid = {old} AND NOT tgisinternal AND tgparentid = 0",
+         WHERE oid = {old} AND pg_get_userbyid(relowner) <> current_user UNION ALL SELECT format('ALTER TABLE \
+         %s %s ROW LEVEL SECURITY', {table}, s.verb) FROM pg_class c, LATERAL (VALUES ('ENABLE', \
+         c.relrowsecurity), ('FORCE', c.relforcerowsecurity)) s(verb, is_set) WHERE c.oid = {old} AND s.is_set \
+         UNION ALL SELECT format('GRANT %s ON %s TO %s%s', a.privilege_type, {table}, {GRANTEE}) FROM pg_class c, \
+         aclexplode(nullif(c.relacl, '{{}}')) a WHERE c.oid = {old} AND a.grantee <> c.relowner",
         table = quote_literal(name)
+    )
+}
+
+/// The grantee and grant option of a row `a` of `aclexplode`, as arguments of `format`.
+const GRANTEE: &str = "CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(a.grantee)) END, \
+     CASE WHEN a.is_grantable THEN ' WITH GRANT OPTION' END";
+
+/// Returns the query that generates statements to restore the old table's views, triggers and
+/// policies on the new table, and the privileges on the columns that `new` still has.
+fn dependent_objects_query(old: &str, name: &str, new: &str) -> String {
+    format!(
+        "SELECT format('CREATE OR REPLACE VIEW %s%s AS %s', v.oid::regclass, ' WITH (' || \
+         array_to_string(v.reloptions, ', ') || ')', rtrim(pg_get_viewdef(v.oid), ';')) FROM pg_class v WHERE \
+         v.relkind = 'v' AND v.oid IN (SELECT r.ev_class FROM pg_depend d JOIN pg_rewrite r ON r.oid = d.objid \
+         WHERE d.classid = 'pg_rewrite'::regclass AND d.refobjid = {old}) UNION ALL SELECT \
+         pg_get_triggerdef(oid) FROM pg_trigger WHERE tgrelid = {old} AND NOT tgisinternal AND tgparentid = 0 \
+         UNION ALL SELECT {CREATE_POLICY} FROM pg_policy p JOIN pg_class c ON c.oid = p.polrelid WHERE c.oid = {old} \
+         UNION ALL SELECT format('GRANT %s (%I) ON %s TO %s%s', a.privilege_type, t.attname, {}, {GRANTEE}) FROM \
+         pg_attribute t JOIN pg_attribute n ON n.attrelid = to_regclass({}) AND n.attname = t.attname, \
+         aclexplode(t.attacl) a WHERE t.attrelid = {old}",
+        quote_literal(name),
+        quote_literal(new)
     )
 }
 

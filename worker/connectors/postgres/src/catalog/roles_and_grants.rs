@@ -1,197 +1,262 @@
-//! Reads the roles that have privileges in the source database, with their password hashes,
-//! settings and grants, as statements to run on the target.
+//! Reads the roles, owners, privileges and settings of a database as access rules.
 //!
-//! Each statement is idempotent and skips objects that the target lacks. An existing role keeps its
-//! password. LOGIN is the only privileged attribute that is copied, so a superuser must be created
-//! manually.
+//! A source lists the roles that have privileges in the database, their members and their groups. A
+//! target lists every role. Names are fully qualified, so that both sides print equal statements.
+//! Built-in roles and those of managed services are never created, and their rules are optional.
 
-use std::collections::BTreeMap;
-
-use common::plan::naming;
-use common::schema::{Engine, ObjectStage, SchemaObject};
-use common::spec::job::JobSpec;
+use common::schema::access_control::AccessRule;
 use connector_base::Result;
-use serde::Deserialize;
 
-use super::table_queries::{USER_SCHEMAS, query_as};
-use crate::cdc::catalog_lookup;
+use super::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
 use crate::connection::quote::quote_literal;
-use crate::connection::session::PgEndpoint;
+use crate::connection::session::PgSession;
 
-/// Placeholder for the name of the target database, substituted when the statement runs.
-const DATABASE_PLACEHOLDER: &str = "sterna:database";
+/// Stands for the database, whose name differs between source and target.
+pub const THIS_DATABASE: &str = "DATABASE sterna:database";
 /// Settings whose values are lists. The catalog stores their elements already quoted where
 /// necessary.
 const LIST_SETTINGS: &str = "('search_path', 'temp_tablespaces', 'local_preload_libraries', \
      'session_preload_libraries', 'shared_preload_libraries', 'unix_socket_directories')";
+/// Settings that describe one side of a cutover, and must not follow the application.
+const SIDE_SETTINGS: &str = "('default_transaction_read_only', 'session_replication_role')";
+/// Condition on `pg_roles r` for the roles that come with a server or a managed service.
+const IS_BUILT_IN: &str =
+    "(r.oid < 16384 OR r.rolname ~ '^(pg_|rds_|rdsadmin|cloudsql|alloydb|azure_|azuresu)')";
 
-/// A statement that sets up a role on the target, with the SQL condition under which it runs.
-#[derive(Debug, Deserialize)]
-struct RoleStatement {
-    role: String,
-    condition: String,
-    sql: String,
+/// The roles to list.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum RoleScope {
+    /// The roles of this database, with password hashes if they are readable.
+    Source,
+    /// The roles of this database, without password hashes.
+    Backup,
+    /// Every role of the server.
+    Target,
 }
 
-/// Returns one schema object per role, with the statements that recreate the role and its grants.
-/// Implements `Connector::accounts`.
-pub async fn read_roles(host: &PgEndpoint, spec: &JobSpec) -> Result<Vec<SchemaObject>> {
-    let mut moves = naming::schema_renames(spec);
-    moves.extend(naming::default_schema_rename(spec));
-    let mut session = catalog_lookup::open_catalog_session(host).await?;
-    let may = "SELECT has_table_privilege('pg_catalog.pg_authid', 'SELECT')::text";
-    let sees_hashes = session.scalar(may).await?.as_deref() == Some("true");
-    let mut roles: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for query in [
-        create_roles_query(sees_hashes),
-        role_settings_query(),
+/// Reads the rules of the session's database, whose unqualified tables are in `default_schema`.
+/// Changes the session's `search_path`.
+pub async fn read_rules(
+    session: &mut PgSession,
+    default_schema: &str,
+    scope: RoleScope,
+) -> Result<Vec<AccessRule>> {
+    session.set_search_path(&["pg_catalog"]).await?;
+    let readable = "SELECT has_table_privilege('pg_catalog.pg_authid', 'SELECT')::text";
+    let sees_hashes =
+        scope == RoleScope::Source && session.scalar(readable).await?.as_deref() == Some("true");
+    let parts = [
+        accounts_query(sees_hashes),
+        attributes_query(scope),
         memberships_query(),
-    ]
-    .into_iter()
-    .chain(grant_queries())
-    {
-        let query = format!("WITH RECURSIVE {} {query}", relevant_roles_cte());
-        for deed in query_as::<RoleStatement>(&mut session, &query).await? {
-            let statements = vec![deed.condition, deed.sql];
-            let mut deed = role_object(deed.role, statements);
-            // Apply schema renames to the condition and the statement before they are nested in
-            // string literals.
-            Engine::Postgres.dialect().rename_object(&mut deed, &moves);
-            // Quotes the names that PostgreSQL 16 reserves, which is harmless on older targets.
-            Engine::Postgres
-                .dialect()
-                .respell("16", Vec::new(), std::slice::from_mut(&mut deed));
-            let [condition, sql] = deed.statements.as_slice() else {
-                continue;
-            };
-            let block = format!(
-                "BEGIN IF {condition} THEN EXECUTE replace({}, '{DATABASE_PLACEHOLDER}', \
-                 quote_ident(current_database())); END IF; END",
-                quote_literal(sql)
-            );
-            let statement = format!("DO {}", quote_literal(&block));
-            roles.entry(deed.name).or_default().push(statement);
-        }
-    }
-    let roles = roles.into_iter();
-    Ok(roles.map(|(name, all)| role_object(name, all)).collect())
+        owners_query(),
+        privileges_query(),
+        default_privileges_query(),
+        settings_query(),
+    ];
+    let sql = format!(
+        "WITH RECURSIVE {}, {}, rules(kind, account, object, \"table\", \"grant\", revoke, optional, \
+         database_wide, rank) AS ({}) SELECT kind, account, object, \"table\", \"grant\", revoke, optional, \
+         database_wide FROM rules ORDER BY rank, object, account, \"grant\"",
+        objects_cte(default_schema),
+        roles_cte(scope),
+        parts.join(" UNION ALL ")
+    );
+    query_as(session, &sql).await
 }
 
-fn role_object(name: String, statements: Vec<String>) -> SchemaObject {
-    SchemaObject {
-        kind: "role".to_owned(),
-        name,
-        stage: ObjectStage::AfterData,
-        statements,
-        undo: Vec::new(),
-        optional: false,
-        needs: Vec::new(),
-    }
-}
-
-/// Returns the CTEs that define `s`: the roles that own an object, hold a privilege or appear in a
-/// policy in this database, and the roles of which those are members.
-fn relevant_roles_cte() -> String {
+/// Returns the CTEs `o`, the objects that have an owner, and `acl`, their privileges. `rank` puts
+/// containers before their contents, and tables before their sequences.
+fn objects_cte(default_schema: &str) -> String {
+    let scoped = |class: &str,
+                  prefix: &str,
+                  keyword: &str,
+                  (acl, kind): (&str, &str),
+                  rest: &str| {
+        format!(
+            "SELECT {keyword} || ' ' || (pg_identify_object(x.tableoid, x.oid, 0)).identity, \
+             x.{prefix}owner, {acl}, {kind}, NULL, NULL::oid, 4 FROM {class} x JOIN pg_namespace n ON \
+             n.oid = x.{prefix}namespace WHERE {USER_SCHEMAS} AND {} AND NOT EXISTS (SELECT FROM pg_depend i \
+             WHERE i.classid = x.tableoid AND i.objid = x.oid AND i.deptype = 'i'){rest}",
+            not_in_extension(class, "x.oid")
+        )
+    };
+    let no_acl = ("NULL::aclitem[]", "NULL");
+    let is_declared = " AND (x.typtype IN ('e', 'd', 'r') OR EXISTS (SELECT FROM pg_class c WHERE \
+                       c.oid = x.typrelid AND c.relkind = 'c'))";
+    let not_write_block = " AND x.proname !~ '^sterna_gate_'";
+    let others = [
+        scoped(
+            "pg_proc",
+            "pro",
+            "'ROUTINE'",
+            ("x.proacl", "'f'"),
+            not_write_block,
+        ),
+        scoped("pg_type", "typ", "'TYPE'", ("x.typacl", "'T'"), is_declared),
+        scoped("pg_collation", "coll", "'COLLATION'", no_acl, ""),
+        scoped("pg_operator", "opr", "'OPERATOR'", no_acl, ""),
+        scoped("pg_statistic_ext", "stx", "'STATISTICS'", no_acl, ""),
+        scoped(
+            "pg_ts_config",
+            "cfg",
+            "'TEXT SEARCH CONFIGURATION'",
+            no_acl,
+            "",
+        ),
+        scoped("pg_ts_dict", "dict", "'TEXT SEARCH DICTIONARY'", no_acl, ""),
+    ];
     format!(
-        "acls(acl, owner) AS MATERIALIZED (SELECT c.relacl, c.relowner FROM pg_class c JOIN pg_namespace n ON \
-         n.oid = c.relnamespace WHERE c.relkind IN ('r', 'p', 'v', 'm', 'S') AND {USER_SCHEMAS} UNION ALL SELECT \
-         a.attacl, c.relowner FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid JOIN pg_namespace n ON \
-         n.oid = c.relnamespace WHERE a.attacl IS NOT NULL AND {USER_SCHEMAS} UNION ALL SELECT p.proacl, p.proowner \
-         FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace WHERE {USER_SCHEMAS} UNION ALL SELECT n.nspacl, \
-         n.nspowner FROM pg_namespace n WHERE {USER_SCHEMAS} UNION ALL SELECT datacl, datdba FROM pg_database WHERE \
-         datname = current_database()), named(oid) AS ((SELECT x.grantee FROM acls CROSS JOIN LATERAL \
-         aclexplode(acls.acl) x UNION SELECT owner FROM acls UNION SELECT unnest(polroles) FROM pg_policy) UNION \
-         SELECT m.roleid FROM named JOIN pg_auth_members m ON m.member = named.oid), s AS MATERIALIZED (SELECT \
-         r.oid, quote_ident(r.rolname) AS role FROM pg_roles r JOIN named ON named.oid = r.oid WHERE r.oid <> 10 \
-         AND r.rolname !~ '^pg_')"
+        "o(name, owner, acl, acl_type, tab, relid, rank) AS MATERIALIZED (\
+         SELECT '{THIS_DATABASE}', datdba, datacl, 'd', NULL, NULL::oid, 0 FROM pg_database \
+         WHERE datname = current_database() \
+         UNION ALL SELECT 'SCHEMA ' || quote_ident(n.nspname), n.nspowner, n.nspacl, 'n', NULL, NULL, 1 \
+         FROM pg_namespace n WHERE {USER_SCHEMAS} AND {} \
+         UNION ALL SELECT CASE c.relkind WHEN 'S' THEN 'SEQUENCE ' ELSE 'TABLE ' END || c.oid::regclass, \
+         c.relowner, c.relacl, CASE c.relkind WHEN 'S' THEN 's' ELSE 'r' END, \
+         (SELECT concat(nullif(m.nspname, {}) || '.', t.relname) FROM pg_class t JOIN pg_namespace m ON \
+         m.oid = t.relnamespace WHERE t.relkind IN ('r', 'p') AND t.oid = CASE c.relkind WHEN 'S' THEN \
+         (SELECT min(d.refobjid) FROM pg_depend d WHERE d.classid = c.tableoid AND d.objid = c.oid AND \
+         d.refclassid = c.tableoid AND d.deptype IN ('a', 'i')) ELSE c.oid END), c.oid, \
+         CASE c.relkind WHEN 'S' THEN 3 ELSE 2 END FROM pg_class c JOIN pg_namespace n ON \
+         n.oid = c.relnamespace WHERE c.relkind IN ('r', 'p', 'v', 'm', 'S') AND {USER_SCHEMAS} AND {} \
+         UNION ALL {}), \
+         acl(name, tab, rank, grantee, privilege, col, is_grantable, is_revoked) AS MATERIALIZED (\
+         SELECT o.name, o.tab, o.rank, x.grantee, x.privilege_type, '', x.is_grantable, false FROM o, \
+         aclexplode(nullif(coalesce(o.acl, acldefault(o.acl_type::\"char\", o.owner)), '{{}}')) x \
+         WHERE x.grantee <> o.owner \
+         UNION SELECT o.name, o.tab, o.rank, x.grantee, x.privilege_type, format(' (%I)', a.attname), \
+         x.is_grantable, false FROM o JOIN pg_attribute a ON a.attrelid = o.relid AND NOT a.attisdropped, \
+         aclexplode(a.attacl) x \
+         UNION SELECT o.name, o.tab, o.rank, o.owner, x.privilege_type, '', false, true FROM o, \
+         aclexplode(acldefault(o.acl_type::\"char\", o.owner)) x WHERE o.acl IS NOT NULL AND \
+         x.grantee = o.owner AND NOT EXISTS (SELECT FROM aclexplode(nullif(o.acl, '{{}}')) y WHERE \
+         y.grantee = o.owner AND y.privilege_type = x.privilege_type))",
+        not_in_extension("pg_namespace", "n.oid"),
+        quote_literal(default_schema),
+        not_in_extension("pg_class", "c.oid"),
+        others.join(" UNION ALL ")
     )
 }
 
-/// Returns the query that generates CREATE ROLE statements. Without access to the hashes in
-/// `pg_authid`, the roles are created without passwords.
-fn create_roles_query(sees_hashes: bool) -> String {
-    let (password, hashes) = if sees_hashes {
-        (
-            "coalesce(' PASSWORD ' || quote_literal(h.rolpassword), '')",
-            "LEFT JOIN pg_authid h ON h.oid = s.oid",
-        )
-    } else {
-        ("''", "")
+/// Returns the CTEs `g`, every grantee, and `s`, the roles to list. Administrators are not listed
+/// merely because they are members of a role: each server has its own.
+fn roles_cte(scope: RoleScope) -> String {
+    let listed = match scope {
+        RoleScope::Target => "true",
+        RoleScope::Source | RoleScope::Backup => "NOT g.built_in AND g.oid IN (TABLE above)",
     };
     format!(
-        "SELECT s.role, format('to_regrole(%L) IS NULL', s.role) AS condition, format('CREATE ROLE %s %s %s \
-         CONNECTION LIMIT %s', s.role, CASE WHEN r.rolcanlogin THEN 'LOGIN' ELSE 'NOLOGIN' END, CASE WHEN \
-         r.rolinherit THEN 'INHERIT' ELSE 'NOINHERIT' END, r.rolconnlimit) || coalesce(' VALID UNTIL ' || \
-         quote_literal(r.rolvaliduntil), '') || {password} AS sql FROM s JOIN pg_roles r ON r.oid = s.oid {hashes}"
+        "g AS MATERIALIZED (SELECT r.oid, quote_ident(r.rolname) AS role, {IS_BUILT_IN} AS built_in, \
+         r.rolsuper OR (r.rolname = current_user AND (r.rolcreaterole OR r.rolreplication)) AS is_admin \
+         FROM pg_roles r UNION ALL SELECT 0, 'PUBLIC', false, false), \
+         edges AS MATERIALIZED (SELECT m.roleid, m.member, m.admin_option, \
+         coalesce((to_jsonb(m) -> 'inherit_option')::bool, r.rolinherit) AS inherits, r.rolinherit, \
+         coalesce((to_jsonb(m) -> 'set_option')::bool, true) AS sets FROM pg_auth_members m JOIN pg_roles r \
+         ON r.oid = m.member), \
+         below(oid) AS ((SELECT owner FROM o UNION SELECT grantee FROM acl UNION SELECT unnest(polroles) \
+         FROM pg_policy UNION SELECT defaclrole FROM pg_default_acl UNION SELECT x.grantee FROM pg_default_acl, \
+         aclexplode(nullif(defaclacl, '{{}}')) x UNION SELECT oid FROM g WHERE role ~ '^pg_(read|write)_all_data$') \
+         UNION SELECT e.member FROM below JOIN g ON g.oid = below.oid JOIN edges e ON e.roleid = g.oid \
+         JOIN g m ON m.oid = e.member WHERE (e.inherits OR e.sets) AND NOT m.is_admin AND NOT m.built_in \
+         AND (NOT g.built_in OR g.role ~ '_all_data$')), \
+         above(oid) AS (TABLE below UNION SELECT e.roleid FROM above JOIN g ON g.oid = above.oid JOIN edges e \
+         ON e.member = g.oid WHERE (e.inherits OR e.sets) AND NOT g.is_admin AND NOT g.built_in), \
+         s AS MATERIALIZED (SELECT g.* FROM g WHERE g.oid <> 0 AND {listed})"
     )
 }
 
-fn role_settings_query() -> String {
+/// Returns the roles, and a caveat for each login whose password hash cannot be included.
+fn accounts_query(sees_hashes: bool) -> String {
+    let password = if sees_hashes {
+        "(SELECT ' PASSWORD ' || quote_literal(rolpassword) FROM pg_authid WHERE oid = s.oid)"
+    } else {
+        "NULL"
+    };
     format!(
-        "SELECT s.role, 'true' AS condition, format('ALTER ROLE %s%s SET %I TO %s', s.role, CASE WHEN \
-         g.setdatabase <> 0 THEN ' IN DATABASE {DATABASE_PLACEHOLDER}' ELSE '' END, v.name, CASE WHEN v.name IN {LIST_SETTINGS} AND \
-         v.value <> '' THEN v.value ELSE quote_literal(v.value) END) AS sql FROM s JOIN pg_db_role_setting g ON \
-         g.setrole = s.oid AND g.setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = \
-         current_database())) CROSS JOIN LATERAL (SELECT split_part(c, '=', 1) AS name, substr(c, strpos(c, '=') \
-         + 1) AS value FROM unnest(g.setconfig) c) v"
+        "SELECT 'account', s.role, '', NULL, concat('CREATE ROLE ', s.role, CASE WHEN r.rolcanlogin THEN \
+         ' LOGIN' END, CASE WHEN NOT r.rolinherit THEN ' NOINHERIT' END, ' CONNECTION LIMIT ', r.rolconnlimit, \
+         ' VALID UNTIL ' || quote_literal(r.rolvaliduntil), {password}), '', false, false, 0 FROM s JOIN \
+         pg_roles r USING (oid) UNION ALL SELECT 'caveat', s.role, 'the password', NULL, '', '', true, false, 0 \
+         FROM s JOIN pg_roles r USING (oid) WHERE r.rolcanlogin AND NOT {sees_hashes}"
     )
 }
 
+/// Returns the privileged attributes. Only BYPASSRLS is copied, because it decides which rows a
+/// role sees. The attributes of Sterna's own role on the source serve only the migration.
+fn attributes_query(scope: RoleScope) -> String {
+    format!(
+        "SELECT 'attribute', s.role, 'the attribute ' || a.name, NULL, CASE a.name WHEN 'BYPASSRLS' THEN \
+         format('ALTER ROLE %s BYPASSRLS', s.role) ELSE '' END, '', true, false, 0 FROM s JOIN pg_roles r \
+         USING (oid), LATERAL (VALUES ('SUPERUSER', r.rolsuper), ('BYPASSRLS', r.rolbypassrls), ('CREATEROLE', \
+         r.rolcreaterole), ('CREATEDB', r.rolcreatedb), ('REPLICATION', r.rolreplication)) a(name, is_set) \
+         WHERE a.is_set AND (r.rolname <> current_user OR {})",
+        scope == RoleScope::Target
+    )
+}
+
+/// Returns the memberships. ADMIN OPTION is a rule of its own, so that an existing membership is
+/// recognized with or without it.
 fn memberships_query() -> String {
-    "SELECT s.role, 'true' AS condition, format('GRANT %I TO %s%s', o.rolname, s.role, CASE WHEN m.admin_option \
-     THEN ' WITH ADMIN OPTION' ELSE '' END) AS sql FROM s JOIN pg_auth_members m ON m.member = s.oid JOIN \
-     pg_roles o ON o.oid = m.roleid"
+    "SELECT DISTINCT 'membership', s.role, '', NULL, format('GRANT %s TO %s%s', g.role, s.role, v.options), '', \
+     g.built_in OR g.is_admin OR s.is_admin OR v.options <> '', false, 0 FROM s JOIN edges e ON e.member = s.oid JOIN g ON \
+     g.oid = e.roleid, LATERAL (VALUES (CASE WHEN e.inherits = e.rolinherit AND e.sets THEN '' ELSE \
+     format(' WITH INHERIT %s, SET %s', e.inherits::text, e.sets::text) END), (CASE WHEN e.admin_option AND \
+     e.inherits = e.rolinherit AND e.sets THEN ' WITH ADMIN OPTION' END)) v(options) WHERE v.options IS NOT NULL \
+     AND (e.inherits OR e.sets) AND (g.oid IN (SELECT oid FROM s) OR (g.built_in AND NOT s.is_admin))"
         .to_owned()
 }
 
-/// Returns the queries that generate GRANT and REVOKE statements. An owner's implicit privileges
-/// are granted explicitly, because the job's user owns the tables on the target.
-fn grant_queries() -> [String; 6] {
-    // MAINTAIN was added in PostgreSQL 17, and older targets reject it.
-    let granted = "string_agg(x.privilege_type, ', ' ORDER BY x.privilege_type) FILTER (WHERE \
-                   x.privilege_type <> 'MAINTAIN')";
-    let option = "CASE WHEN x.is_grantable THEN ' WITH GRANT OPTION' ELSE '' END";
-    [
-        format!(
-            "SELECT s.role, format('to_regclass(%L) IS NOT NULL', c.oid::regclass) AS condition, format('GRANT %s \
-             ON %s%s TO %s%s', {granted}, CASE c.relkind WHEN 'S' THEN 'SEQUENCE ' ELSE '' END, c.oid::regclass, \
-             s.role, {option}) AS sql FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace CROSS JOIN \
-             LATERAL aclexplode(coalesce(c.relacl, acldefault(CASE c.relkind WHEN 'S' THEN 's' ELSE 'r' \
-             END::\"char\", c.relowner))) x JOIN s ON s.oid = x.grantee WHERE c.relkind IN ('r', 'p', 'v', 'm', 'S') \
-             AND {USER_SCHEMAS} GROUP BY s.role, c.oid, c.relkind, x.is_grantable"
-        ),
-        format!(
-            "SELECT s.role, format('to_regclass(%L) IS NOT NULL', c.oid::regclass) AS condition, format('GRANT %s \
-             (%I) ON %s TO %s%s', x.privilege_type, a.attname, c.oid::regclass, s.role, {option}) AS sql FROM \
-             pg_attribute a JOIN pg_class c ON c.oid = a.attrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
-             CROSS JOIN LATERAL aclexplode(a.attacl) x JOIN s ON s.oid = x.grantee WHERE {USER_SCHEMAS}"
-        ),
-        format!(
-            "SELECT s.role, format('to_regprocedure(%L) IS NOT NULL', p.oid::regprocedure) AS condition, \
-             format('GRANT EXECUTE ON ROUTINE %s TO %s%s', p.oid::regprocedure, s.role, {option}) AS sql FROM \
-             pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace CROSS JOIN LATERAL \
-             aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) x JOIN s ON s.oid = x.grantee WHERE \
-             {USER_SCHEMAS}"
-        ),
-        // PUBLIC can execute a new routine by default, so a revocation on the source must be
-        // repeated.
-        format!(
-            "SELECT quote_ident(o.rolname) AS role, format('to_regprocedure(%L) IS NOT NULL', \
-             p.oid::regprocedure) AS condition, format('REVOKE ALL ON ROUTINE %s FROM PUBLIC', \
-             p.oid::regprocedure) AS sql FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace JOIN pg_roles \
-             o ON o.oid = p.proowner WHERE p.proacl IS NOT NULL AND {USER_SCHEMAS} AND NOT EXISTS (SELECT FROM \
-             aclexplode(p.proacl) x WHERE x.grantee = 0)"
-        ),
-        format!(
-            "SELECT s.role, format('to_regnamespace(%L) IS NOT NULL', quote_ident(n.nspname)) AS condition, \
-             format('GRANT %s ON SCHEMA %I TO %s%s', {granted}, n.nspname, s.role, {option}) AS sql FROM \
-             pg_namespace n CROSS JOIN LATERAL aclexplode(coalesce(n.nspacl, acldefault('n', n.nspowner))) x JOIN s \
-             ON s.oid = x.grantee WHERE {USER_SCHEMAS} GROUP BY s.role, n.nspname, x.is_grantable"
-        ),
-        format!(
-            "SELECT s.role, 'true' AS condition, format('GRANT %s ON DATABASE {DATABASE_PLACEHOLDER} TO %s%s', {granted}, \
-             s.role, {option}) AS sql FROM pg_database d CROSS JOIN LATERAL aclexplode(d.datacl) x JOIN s ON s.oid = \
-             x.grantee WHERE d.datname = current_database() GROUP BY s.role, x.is_grantable"
-        ),
-    ]
+fn owners_query() -> String {
+    "SELECT 'owner', g.role, o.name, o.tab, format('ALTER %s OWNER TO %s', o.name, g.role), '', g.built_in OR \
+     r.rolsuper OR o.rank = 0 OR o.name = 'SCHEMA public', o.rank = 0 OR o.name = 'SCHEMA public', o.rank FROM o \
+     JOIN g ON g.oid = o.owner JOIN pg_roles r ON r.oid = g.oid"
+        .to_owned()
+}
+
+/// Returns the privileges of each grantee, and those that an owner has revoked from itself. MAINTAIN
+/// is separate, because servers before PostgreSQL 17 reject it.
+fn privileges_query() -> String {
+    "SELECT 'privilege', role, name, tab, CASE WHEN is_revoked THEN removes ELSE adds END, CASE WHEN is_revoked \
+     THEN adds ELSE removes END, optional, false, rank FROM (SELECT *, format('GRANT %s ON %s TO %s%s', list, name, \
+     role, CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END) AS adds, format('REVOKE %s ON %s FROM %s CASCADE', \
+     list, name, role) AS removes FROM (SELECT g.role, a.name, a.tab, a.rank, a.is_grantable, a.is_revoked, \
+     g.built_in OR a.rank = 0 OR a.name = 'SCHEMA public' OR a.privilege = 'MAINTAIN' AS optional, \
+     string_agg(a.privilege || a.col, ', ' ORDER BY a.privilege COLLATE \"C\") AS list FROM acl a JOIN g ON \
+     g.oid = a.grantee GROUP BY 1, 2, 3, 4, 5, 6, 7, a.col, a.privilege = 'MAINTAIN') grouped) privileges"
+        .to_owned()
+}
+
+/// Returns the default privileges. An entry for a schema adds to the defaults, while one for the
+/// database replaces them.
+fn default_privileges_query() -> String {
+    let actual =
+        "SELECT grantee, privilege_type, is_grantable FROM aclexplode(nullif(d.defaclacl, '{}'))";
+    let built_in = "SELECT grantee, privilege_type, is_grantable FROM aclexplode(acldefault(\
+                    translate(d.defaclobjtype::text, 'S', 's')::\"char\", d.defaclrole)) WHERE d.defaclnamespace = 0";
+    format!(
+        "SELECT 'default_privilege', f.role, coalesce('SCHEMA ' || quote_ident(n.nspname), '{THIS_DATABASE}'), \
+         NULL, CASE WHEN x.is_added THEN v.adds ELSE v.removes END, CASE WHEN x.is_added THEN v.removes ELSE \
+         v.adds END, f.built_in OR f.is_admin OR g.built_in OR x.privilege_type = 'MAINTAIN', false, 0 FROM \
+         pg_default_acl d JOIN g f ON f.oid = d.defaclrole LEFT JOIN pg_namespace n ON n.oid = d.defaclnamespace \
+         CROSS JOIN LATERAL (SELECT *, true AS is_added FROM ({actual} EXCEPT {built_in}) a UNION ALL SELECT *, false \
+         FROM ({built_in} EXCEPT {actual}) b) x JOIN g ON g.oid = x.grantee, LATERAL (SELECT concat('ALTER DEFAULT \
+         PRIVILEGES FOR ROLE ', f.role, ' IN SCHEMA ' || quote_ident(n.nspname)) AS head, x.privilege_type || ' ON ' || \
+         CASE d.defaclobjtype WHEN 'r' THEN 'TABLES' WHEN 'S' THEN 'SEQUENCES' WHEN 'f' THEN 'FUNCTIONS' WHEN 'T' \
+         THEN 'TYPES' WHEN 'n' THEN 'SCHEMAS' ELSE 'LARGE OBJECTS' END AS what) p, LATERAL (SELECT format('%s GRANT \
+         %s TO %s%s', p.head, p.what, g.role, CASE WHEN x.is_grantable THEN ' WITH GRANT OPTION' END) AS adds, \
+         format('%s REVOKE %s FROM %s', p.head, p.what, g.role) AS removes) v"
+    )
+}
+
+fn settings_query() -> String {
+    format!(
+        "SELECT 'setting', coalesce(s.role, 'PUBLIC'), '', NULL, format('ALTER %s SET %s TO %s', concat_ws(' IN ', \
+         'ROLE ' || s.role, CASE WHEN d.setdatabase <> 0 THEN '{THIS_DATABASE}' END), quote_ident(v.name), CASE WHEN \
+         v.name IN {LIST_SETTINGS} AND v.value NOT IN ('', '\"\"') THEN v.value ELSE quote_literal(v.value) END), '', true, \
+         d.setrole = 0, 0 FROM pg_db_role_setting d LEFT JOIN s ON s.oid = d.setrole, LATERAL (SELECT \
+         split_part(c, '=', 1) AS name, substr(c, strpos(c, '=') + 1) AS value FROM unnest(d.setconfig) c) v WHERE \
+         v.name NOT IN {SIDE_SETTINGS} AND (s.oid IS NOT NULL OR (d.setrole = 0 AND d.setdatabase <> 0)) AND \
+         d.setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))"
+    )
 }

@@ -15,7 +15,7 @@ mod sequences;
 pub(crate) mod target_write_detection;
 mod unreported_schema_changes;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -259,13 +259,15 @@ async fn function_location(
 }
 
 /// Runs statements that each lock one table, with a short lock timeout. Retries those that time
-/// out, and fails if none succeeds within the time limit.
+/// out, and fails if none succeeds within the time limit. Returns the longest total time of one
+/// statement.
 async fn run_with_lock_retries(
     session: &mut PgSession,
     work: &WriteBlockRequest,
     action: &str,
     mut left: Vec<String>,
-) -> Result<()> {
+) -> Result<Duration> {
+    let mut blocked: BTreeMap<String, Duration> = BTreeMap::new();
     let max_wait = Duration::from_millis(limits::TRIGGER_LOCK_TIMEOUT_MS);
     let mut deadline = Instant::now() + max_wait;
     let timeout = format!("SET lock_timeout = {LOCK_WAIT_MS}");
@@ -274,7 +276,10 @@ async fn run_with_lock_retries(
         let mut retries = Vec::new();
         for sql in std::mem::take(&mut left) {
             work.current.still_ours().await?;
-            match session.run(&sql).await {
+            let started = Instant::now();
+            let outcome = session.run(&sql).await;
+            *blocked.entry(sql.clone()).or_default() += started.elapsed();
+            match outcome {
                 Err(failed) if failed.sqlstate == LOCK_NOT_AVAILABLE => retries.push(sql),
                 // The table was dropped concurrently.
                 Err(failed) if failed.sqlstate == UNDEFINED_TABLE => {}
@@ -298,7 +303,7 @@ async fn run_with_lock_retries(
     session
         .run(&format!("SET lock_timeout = {}", limits::LOCK_WAIT_MS))
         .await?;
-    Ok(())
+    Ok(blocked.into_values().max().unwrap_or_default())
 }
 
 /// Returns the virtual IDs of the transactions that hold a write lock on one of the tables.
@@ -336,7 +341,7 @@ async fn install_write_block(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
     blocked: bool,
-) -> Result<()> {
+) -> Result<Duration> {
     let mut session = open_session(host, work).await?;
     let function = function_location(&mut session, host, work).await?;
     set_blocked(&mut session, &function, work, blocked).await?;
@@ -351,7 +356,7 @@ async fn install_write_block(
         )
     });
     let creates = creates.collect();
-    run_with_lock_retries(
+    let unavailable = run_with_lock_retries(
         &mut session,
         work,
         "creating write-blocking triggers",
@@ -359,9 +364,44 @@ async fn install_write_block(
     )
     .await?;
     if blocked {
-        wait_for_writers(&mut session, work, &tables).await
-    } else {
-        Ok(())
+        wait_for_writers(&mut session, work, &tables).await?;
+    }
+    Ok(unavailable)
+}
+
+/// Returns the fencing token in the write block function, and the function's definition.
+async fn read_token(
+    session: &mut PgSession,
+    work: &WriteBlockRequest,
+) -> Result<Option<(u64, String)>> {
+    let sql = format!(
+        "SELECT substring(prosrc, 'by turn ([0-9]+)'), pg_get_functiondef(oid) FROM pg_catalog.pg_proc \
+         WHERE proname = {}",
+        quote_literal(&block_function_name(work))
+    );
+    let mut cells = session.row(&sql).await?.into_iter().flatten().flatten();
+    Ok(cells
+        .next()
+        .and_then(|token| token.parse().ok())
+        .zip(cells.next()))
+}
+
+async fn raise_token(host: &PgEndpoint, work: &WriteBlockRequest) -> Result<()> {
+    let mut session = open_session(host, work).await?;
+    let lock = format!(
+        "BEGIN; SELECT pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended({}, 0))",
+        quote_literal(&block_function_name(work))
+    );
+    session.run(&lock).await?;
+    match read_token(&mut session, work).await? {
+        Some((held, _)) if held > work.turn => Err(work.passed(&held.to_string())),
+        Some((held, create)) => {
+            let marker = |token| format!("by turn {token}");
+            let create = create.replacen(&marker(held), &marker(work.turn), 1);
+            session.run(&format!("{create}; COMMIT")).await?;
+            Ok(())
+        }
+        None => Ok(()),
     }
 }
 
@@ -480,8 +520,19 @@ impl WriteBlocker for Postgres {
         list_write_blocks(&self.host, role).await
     }
 
-    async fn arm(&self, work: &WriteBlockRequest, closed: bool) -> Result<()> {
+    async fn install(&self, work: &WriteBlockRequest, closed: bool) -> Result<Duration> {
         install_write_block(&self.host, work, closed).await
+    }
+
+    async fn fencing_token(&self, work: &WriteBlockRequest) -> Result<Option<u64>> {
+        let mut session = open_session(&self.host, work).await?;
+        Ok(read_token(&mut session, work)
+            .await?
+            .map(|(token, _)| token))
+    }
+
+    async fn raise_fencing_token(&self, work: &WriteBlockRequest) -> Result<()> {
+        raise_token(&self.host, work).await
     }
 
     async fn close(&self, work: &WriteBlockRequest) -> Result<()> {
@@ -523,6 +574,15 @@ impl WriteBlocker for Postgres {
         numbers: &[SequenceValue],
     ) -> Result<()> {
         sequences::advance_to_values(&self.host, work, numbers, sequences::ValueOrigin::Sequences)
+            .await
+    }
+
+    async fn reset_counters(
+        &self,
+        work: &WriteBlockRequest,
+        numbers: &[SequenceValue],
+    ) -> Result<()> {
+        sequences::advance_to_values(&self.host, work, numbers, sequences::ValueOrigin::Mirror)
             .await
     }
 

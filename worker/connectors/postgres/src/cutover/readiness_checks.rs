@@ -74,6 +74,8 @@ pub async fn run_cutover_checks(
             checks.push(checker.finish_check("write-stop-gaps", result));
             let result = checker.check_reverse_triggers().await;
             checks.push(checker.finish_check("way-back-triggers", result));
+            let result = checker.check_other_consumers().await;
+            checks.push(checker.finish_check("other-consumers", result));
         }
         CutoverRole::New => {
             let result = checker.check_other_writers().await;
@@ -324,6 +326,26 @@ impl PgCutoverChecker<'_> {
              reverse replication applies to this database",
             );
         Ok(with_fixes(check, fixes))
+    }
+
+    /// Warns about the logical replication slots of other tools, which a cutover does not move.
+    async fn check_other_consumers(&mut self) -> Result<Check> {
+        let name = "other-consumers";
+        let sql = "SELECT slot_name::text FROM pg_catalog.pg_replication_slots WHERE database = \
+                   current_database() AND slot_name !~ '^sterna_' ORDER BY 1";
+        let (slots, _) = self.query_pairs(sql).await?;
+        if slots.is_empty() {
+            return Ok(self.passed(
+                name,
+                "no other tool has a replication slot in this database",
+            ));
+        }
+        let found = format!(
+            "replication slots of other tools: {}",
+            format_name_list(&slots)
+        );
+        Ok(Check::warning(name, self.work.end, Code::CheckFound, found)
+            .means("these consumers stay on this side, and receive changes only while reverse replication runs"))
     }
 
     /// Checks for other sessions that are writing to the inactive side. Only sessions with a

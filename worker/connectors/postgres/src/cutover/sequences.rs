@@ -112,6 +112,8 @@ pub enum ValueOrigin {
     /// The same sequences on another PostgreSQL server. Their values are used regardless of the
     /// table contents.
     Sequences,
+    /// Like `Sequences`, but the values may also be lower than the current ones.
+    Mirror,
     /// Counters of any engine, which are only lower bounds.
     Counters,
 }
@@ -146,7 +148,7 @@ pub async fn advance_to_values(
     {
         let key = (TableNo(column.table_index), column.column.clone());
         match by_column.get(&key).copied() {
-            Some(next) if origin == ValueOrigin::Sequences => {
+            Some(next) if origin != ValueOrigin::Counters => {
                 by_name.entry(column.sequence.as_str()).or_insert(next);
             }
             counter => counters.push((column, counter)),
@@ -160,7 +162,7 @@ pub async fn advance_to_values(
         statements.push(continue_at(
             name,
             next.cast_signed().into(),
-            cycling.contains(name),
+            origin == ValueOrigin::Mirror || cycling.contains(name),
         ));
     }
     for (column, counter) in counters {

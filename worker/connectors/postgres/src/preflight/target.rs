@@ -33,6 +33,9 @@ pub async fn run_target_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> 
         let result = check_large_objects(checker).await;
         checks.push(checker.finish_check("large-objects", result).await);
     }
+    if let Some(result) = check_forced_row_security(checker).await.transpose() {
+        checks.push(checker.finish_check("row-security", result).await);
+    }
     let result = target_triggers::check_replication_role(checker).await;
     checks.push(checker.finish_check("replication-role", result).await);
     checker.prefetch(&[TWO_PHASE_QUERY, WRITERS_QUERY]).await;
@@ -47,6 +50,34 @@ pub async fn run_target_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> 
     let result = check_space(checker).await;
     checks.push(checker.finish_check("space", result).await);
     checks
+}
+
+/// Fails if the job creates tables with FORCE ROW LEVEL SECURITY, whose policies would hide rows from
+/// its own role although that owns them. Returns `None` if it creates none.
+async fn check_forced_row_security(checker: &mut PostgresChecker<'_>) -> Result<Option<Check>> {
+    let name = "row-security";
+    let forces = |sql: &String| sql.ends_with(" FORCE ROW LEVEL SECURITY");
+    let objects = checker.request.objects.iter();
+    let forced = objects.filter(|object| object.statements.iter().any(forces));
+    let tables = Vec::from_iter(forced.map(|object| object.name.clone()));
+    if tables.is_empty() {
+        return Ok(None);
+    }
+    let sql = "SELECT count(*)::text FROM pg_catalog.pg_roles WHERE rolname = current_user AND \
+               (rolsuper OR rolbypassrls)";
+    if checker.query_row(sql).await?.number(0) > 0 {
+        return Ok(Some(
+            checker.passed(name, "the role bypasses row-level security"),
+        ));
+    }
+    let user = ident(&checker.host.options.user);
+    let found = format!(
+        "row-level security is forced on {}",
+        format_name_list(&tables)
+    );
+    let check = checker.failed(name, Code::Privileges, found);
+    let check = check.means("the role could neither verify these tables nor apply changes to them");
+    Ok(Some(check.fix(format!("ALTER ROLE {user} BYPASSRLS"))))
 }
 
 /// Fails if the target already has large objects. Copied large objects keep their OIDs and would

@@ -45,6 +45,7 @@ pub async fn swap_tables(session: &mut SqliteSession, tables: &[TableSwap]) -> R
         beside,
         table,
         left,
+        ..
     } in tables
     {
         let exists_sql = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = ?";

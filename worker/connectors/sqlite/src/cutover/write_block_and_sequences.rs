@@ -5,6 +5,7 @@
 //! writer can use an older snapshot.
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use common::base::error_code::{Code, ErrorClass};
@@ -94,6 +95,17 @@ async fn acquire_write_lock(session: &mut SqliteSession, work: &WriteBlockReques
     work.current.still_ours().await
 }
 
+async fn read_token(session: &mut SqliteSession, work: &WriteBlockRequest) -> Result<Option<u64>> {
+    if !has_block_table(session).await? {
+        return Ok(None);
+    }
+    let sql = format!("SELECT turn FROM {BLOCK_TABLE} WHERE job = ?");
+    Ok(session
+        .query_i64(&sql, args([&work.job.0]))
+        .await?
+        .map(i64::unsigned_abs))
+}
+
 /// Enables or disables the write block in the open transaction, after checking the fencing token.
 /// Returns `false` if the job has no write block.
 async fn update_block_state(
@@ -101,15 +113,11 @@ async fn update_block_state(
     work: &WriteBlockRequest,
     blocked: bool,
 ) -> Result<bool> {
-    if !has_block_table(session).await? {
-        return Ok(false);
-    }
     let (job, token) = (literal(&work.job.0), work.turn);
-    let row = format!("SELECT turn FROM {BLOCK_TABLE} WHERE job = {job}");
-    let Some(held) = session.query_i64(&row, args([])).await? else {
+    let Some(held) = read_token(session, work).await? else {
         return Ok(false);
     };
-    if held.unsigned_abs() > token {
+    if held > token {
         return Err(work.passed(&held.to_string()));
     }
     let blocked = u8::from(blocked);
@@ -437,8 +445,31 @@ impl WriteBlocker for SqliteConnector {
         gates.map(WriteBlockListing::Known)
     }
 
-    async fn arm(&self, work: &WriteBlockRequest, closed: bool) -> Result<()> {
-        install_write_block(&self.path, work, closed).await
+    async fn install(&self, work: &WriteBlockRequest, closed: bool) -> Result<Duration> {
+        // Every transaction of the installation holds the database's only write lock.
+        let started = Instant::now();
+        install_write_block(&self.path, work, closed).await?;
+        Ok(started.elapsed())
+    }
+
+    async fn fencing_token(&self, work: &WriteBlockRequest) -> Result<Option<u64>> {
+        let mut session = open_session(&self.path, work).await?;
+        let token = read_token(&mut session, work).await;
+        session.close().await;
+        token
+    }
+
+    async fn raise_fencing_token(&self, work: &WriteBlockRequest) -> Result<()> {
+        let mut session = open_session(&self.path, work).await?;
+        let raised = async {
+            acquire_write_lock(&mut session, work).await?;
+            let blocked = is_blocked(&mut session, work).await?;
+            update_block_state(&mut session, work, blocked).await?;
+            session.commit().await
+        };
+        let raised = raised.await;
+        session.close().await;
+        raised
     }
 
     async fn close(&self, work: &WriteBlockRequest) -> Result<()> {

@@ -55,7 +55,7 @@ impl<'a> ApplySession<'a> {
         });
         let spec = &ctx.job.spec;
         Ok(Self {
-            reloadable_job: Some(spec).filter(|_| spec.reverse.is_none()),
+            reloadable_job: Some(spec).filter(|_| !spec.has_fixed_tables()),
             meter: &ctx.meter,
             applier: Arc::new(Mutex::new(applier)),
             tables: tables.collect::<Result<_>>()?,

@@ -29,7 +29,9 @@ const REDEFINED_REASON: &str = "its constraints or defaults changed";
 /// target tables itself.
 pub fn is_enabled(ctx: &TaskContext) -> Result<bool> {
     let spec = &ctx.job.spec;
-    let is_own = spec.reload.is_none() && spec.makes_tables() && !spec.target.is_archive();
+    let is_own = spec.reload.is_none()
+        && (spec.makes_tables() || spec.mirrors_schema())
+        && !spec.target.is_archive();
     Ok(spec.drift == DriftMode::Apply
         && is_own
         && schema_changes::manages_target_keys(ctx.plan()?, spec))

@@ -28,6 +28,8 @@ use crate::runtime::loaded_job::{LoadedJob, PlanScope};
 use crate::runtime::progress_meter::ProgressMeter;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc;
+use crate::task::cutover::endpoint::block_reloaded_tables;
+use crate::task::schema::mirror_objects;
 
 pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
     let contexts = &ctx.shared.contexts;
@@ -70,7 +72,7 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
     // The list is empty if an earlier attempt completed the swap but its result was lost.
     if !joining.tables.is_empty() {
         fault_injection::point(Fault::JoinBeforeExchange).await?;
-        let swaps = build_swaps(&job, &joining, &buffer.suspended_targets())?;
+        let swaps = build_swaps(ctx, &job, &joining, &buffer.suspended_targets())?;
         if let Err(error) = buffer.table_editor().swap(&swaps).await {
             // After a permanent error no table was changed, so cancel the swap.
             if error.class == ErrorClass::Permanent {
@@ -81,10 +83,25 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
             return Err(error);
         }
         fault_injection::point(Fault::JoinAfterExchange).await?;
+        if ctx.job.spec.mirrors_schema() {
+            // The swap has happened, so only a retry can finish it.
+            let finished = Box::pin(finish_mirrored_swap(ctx, &joining)).await;
+            finished.map_err(|error| Error {
+                class: ErrorClass::Transient,
+                ..error
+            })?;
+        }
         let dropped = dropped_foreign_keys::find_dropped_keys(ctx, joining.foreign_keys).await?;
         buffer.table_editor().finish_swap(ctx, dropped).await?;
     }
     Ok(TaskResult::Followed(Box::new(buffer.checkpoint().clone())))
+}
+
+/// Restores the write block and the dependent objects of tables on the inactive side of a cutover.
+async fn finish_mirrored_swap(ctx: &TaskContext, swap: &PendingSwap) -> Result<()> {
+    let tables = swap.tables.values().map(|table| table.target.clone());
+    block_reloaded_tables(ctx, tables.collect()).await?;
+    mirror_objects::sync_after_reload(ctx).await
 }
 
 fn reload_plan(job: &LoadedJob) -> Result<&Plan> {
@@ -192,6 +209,7 @@ async fn catch_up_live_tables(ctx: &TaskContext, join: &TableSwapTask, at: Posit
 }
 
 fn build_swaps(
+    ctx: &TaskContext,
     job: &LoadedJob,
     pending: &PendingSwap,
     left: &Arc<[TableSchema]>,
@@ -204,6 +222,13 @@ fn build_swaps(
     };
     let reload = job.spec.reload.as_ref().ok_or_else(missing)?;
     let staged = connector::staging_plan(reload_plan(job)?, reload);
+    let objects = ctx.plan()?.objects.iter();
+    let recreated: Option<Arc<[String]>> = { ctx.job.spec.mirrors_schema() }.then(|| {
+        objects
+            .filter(|object| object.kind.ends_with("view"))
+            .map(|view| view.name.clone())
+            .collect()
+    });
     let pair = |table: &TablePlan| {
         let name = table.source.full_name();
         let staging = { staged.tables.iter() }.find(|staging| staging.source.full_name() == name);
@@ -211,6 +236,7 @@ fn build_swaps(
             beside: staging?.clone(),
             table: table.clone(),
             left: Arc::clone(left),
+            recreated: recreated.clone(),
         })
     };
     let pairs: Option<Vec<TableSwap>> = pending.tables.values().map(pair).collect();

@@ -15,6 +15,7 @@ use connector_base::shared::connection::query_batch::QueryBatch;
 use serde::Deserialize;
 
 use self::missing_deps::MissingDependencies;
+pub use self::post_data_queries::CREATE_POLICY;
 use self::pre_data_queries::{IS_PLAIN_AGGREGATE, IS_SUPERUSER_CAST, ObjectQuery};
 use super::sequence_privileges::IS_READABLE;
 use super::table_queries::{CatalogQueries, USER_SCHEMAS, not_in_extension, query_as};
@@ -352,15 +353,13 @@ pub async fn add_unmigrated_notes(
             "row-level security policies refer to roles that must exist on the target: {roles}"
         ));
     }
-    let omitted = if spec.grants {
-        "owners, default privileges, privileges on types"
+    notes.push(if spec.grants || spec.target.is_archive() {
+        "security labels, tablespaces and the database's comment are not migrated".to_owned()
     } else {
-        "roles, owners, privileges"
-    };
-    notes.push(format!(
-        "{omitted}, security labels, tablespaces, and the database's comment and settings are \
-         not migrated: the target user owns all created objects"
-    ));
+        "roles, owners, privileges, security labels, tablespaces, and the database's comment and \
+         settings are not migrated: the target user owns all created objects"
+            .to_owned()
+    });
     Ok(())
 }
 

@@ -149,15 +149,17 @@ fn triggers_query() -> String {
     )
 }
 
-fn row_security_queries() -> [String; 2] {
-    let name = "format('%I on %s', p.polname, c.oid::regclass)";
-    let create = "format('CREATE POLICY %I ON %s AS %s FOR %s TO %s%s%s', p.polname, \
+/// The statement that creates the policy `p` of the table `c`.
+pub const CREATE_POLICY: &str = "format('CREATE POLICY %I ON %s AS %s FOR %s TO %s%s%s', p.polname, \
          c.oid::regclass, CASE WHEN p.polpermissive THEN 'PERMISSIVE' ELSE 'RESTRICTIVE' END, CASE \
          p.polcmd WHEN 'r' THEN 'SELECT' WHEN 'a' THEN 'INSERT' WHEN 'w' THEN 'UPDATE' WHEN 'd' \
          THEN 'DELETE' ELSE 'ALL' END, (SELECT string_agg(CASE WHEN o = 0 THEN 'PUBLIC' ELSE \
          quote_ident(pg_get_userbyid(o)) END, ', ') FROM unnest(p.polroles) o), ' USING (' || \
          pg_get_expr(p.polqual, p.polrelid) || ')', ' WITH CHECK (' || pg_get_expr(\
          p.polwithcheck, p.polrelid) || ')')";
+
+fn row_security_queries() -> [String; 2] {
+    let name = "format('%I on %s', p.polname, c.oid::regclass)";
     let comment = comment_sql(
         "POLICY",
         "format('%I ON %s', p.polname, c.oid::regclass)",
@@ -173,7 +175,7 @@ fn row_security_queries() -> [String; 2] {
         format!(
             "SELECT {}, p.oid::int8 AS at FROM pg_policy p JOIN pg_class c ON c.oid = p.polrelid {condition} ORDER \
              BY p.oid",
-            select_list("'policy'", name, "c.oid", &[create, &comment], undo)
+            select_list("'policy'", name, "c.oid", &[CREATE_POLICY, &comment], undo)
         ),
         format!(
             "SELECT {} FROM pg_class c {condition} AND c.relkind IN ('r', 'p') AND \

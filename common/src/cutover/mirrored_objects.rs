@@ -1,0 +1,91 @@
+//! Computes the DDL that gives the inactive side the active side's views, routines and other
+//! non-table objects, after an earlier cutover has created them on both sides.
+//!
+//! An object is altered in place where possible, which keeps its privileges and dependents. Objects
+//! that only ever existed on the inactive side are left alone.
+
+use std::collections::BTreeMap;
+
+use crate::cdc::refresh_planned_objects;
+use crate::plan::Plan;
+use crate::schema::{ExistingObjects, ObjectStage, SchemaObject};
+use crate::verify::schema_diff;
+
+/// The way in which an object with an outdated definition is updated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ObjectUpdate {
+    /// Alter it, if the engine can.
+    InPlace,
+    /// Drop it and create it again.
+    Recreate,
+}
+
+/// Returns the objects to create on a side that has the objects `existing` and should have `wanted`.
+pub fn object_changes(
+    plan: &Plan,
+    wanted: &[SchemaObject],
+    existing: Vec<SchemaObject>,
+    update: ObjectUpdate,
+) -> Vec<SchemaObject> {
+    let existing = ExistingObjects {
+        tables: Vec::new(),
+        objects: existing,
+    };
+    let (present, wanted_by_name) = (by_name(&existing.objects), by_name(wanted));
+    let former = refresh_planned_objects::former_objects(plan).iter().rev();
+    let dropped = former.filter(|object| {
+        let key = (object.kind.as_str(), object.name.as_str());
+        !wanted_by_name.contains_key(&key) && present.contains_key(&key) && is_replaceable(object)
+    });
+    let mut changes = Vec::from_iter(dropped.map(|object| always_run(object, object.undo.clone())));
+    let differences = schema_diff::diff_schemas(&plan.target, true, &[], wanted, &existing);
+    for difference in differences {
+        let key = (difference.kind.as_str(), difference.name.as_str());
+        let Some(object) = wanted_by_name.get(&key) else {
+            continue;
+        };
+        let statements = match (present.get(&key), update) {
+            (None, _) => Some(object.statements.clone()),
+            (Some(_), _) if object.undo.is_empty() => Some(object.statements.clone()),
+            (Some(before), ObjectUpdate::InPlace) => {
+                plan.target.engine.dialect().change(before, object)
+            }
+            (Some(_), ObjectUpdate::Recreate) => {
+                is_replaceable(object).then(|| [&object.undo[..], &object.statements].concat())
+            }
+        };
+        changes.extend(statements.map(|statements| always_run(object, statements)));
+    }
+    changes
+}
+
+fn by_name(objects: &[SchemaObject]) -> BTreeMap<(&str, &str), &SchemaObject> {
+    let keyed = objects.iter();
+    keyed
+        .map(|object| ((object.kind.as_str(), object.name.as_str()), object))
+        .collect()
+}
+
+/// Returns whether dropping the object loses nothing but its definition.
+fn is_replaceable(object: &SchemaObject) -> bool {
+    let is_routine = ["function", "procedure"].contains(&object.kind.as_str());
+    !object.undo.is_empty() && (is_routine || object.stage == ObjectStage::AfterData)
+}
+
+/// Returns an optional object of a kind that no target has, so that its statements always run.
+fn always_run(object: &SchemaObject, statements: Vec<String>) -> SchemaObject {
+    SchemaObject {
+        kind: refresh_planned_objects::alteration_kind(&object.kind),
+        stage: ObjectStage::AfterData,
+        statements,
+        undo: Vec::new(),
+        optional: true,
+        ..object.clone()
+    }
+}
+
+/// Returns whether the object decides which rows an account sees. A cutover must not proceed while
+/// such an object differs.
+pub fn restricts_rows(kind: &str) -> bool {
+    ["policy", "row level security of"].contains(&kind)
+}

@@ -1,0 +1,208 @@
+//! Keeps the schema of the new side equal to that of the old side. All of it runs on the job that
+//! replicates to the new side, so every attempt and direction takes the same path.
+//!
+//! A CDC job normally creates new indexes, foreign keys and other objects on completion, but after a
+//! cutover applications need them immediately.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::base::id::{JobId, TableNo};
+use crate::cdc::refresh_planned_objects;
+use crate::cutover::{CutoverOperation, Side, schema_changes};
+use crate::plan::TablePlan;
+use crate::plan::partitioner::TableSplit;
+use crate::protocol::task::{CdcStopPoint, TaskKind};
+use crate::state::{Job, Phase, State, TableTotals};
+
+impl State {
+    /// Returns the job that creates indexes and objects on the new side in the current attempt of
+    /// job `id`, if its replication job does that.
+    pub(super) fn schema_job(&self, id: JobId) -> Option<JobId> {
+        let cutover = self.jobs[&id].cutover.as_deref()?;
+        let stream = self.jobs.get(&cutover.stream)?;
+        let migrates_schema = cutover.stream == id || stream.spec.mirrors_schema();
+        (migrates_schema && stream.phase == Phase::Following).then_some(cutover.stream)
+    }
+
+    /// Adds a cutover task to the attempt's replication job, whose source is the old side.
+    pub(super) fn add_stream_task(&mut self, id: JobId, act: CutoverOperation) {
+        let job = &self.jobs[&id];
+        let Some(cutover) = job
+            .cutover
+            .as_deref()
+            .filter(|cutover| !cutover.is_legacy())
+        else {
+            return;
+        };
+        let (stream, mut task) = (cutover.stream, job.cutover_task(cutover, act));
+        let stream = self.existing_job(stream);
+        task.dropped = stream.apart.aside.keys().copied().collect();
+        stream.add_task(TaskKind::Cutover(Box::new(task)));
+    }
+
+    /// Lets the new side catch up and then pauses replication, since applying changes would block on
+    /// the index builds.
+    pub(super) fn begin_schema_sync(&mut self, id: JobId) {
+        let stream = self.schema_job(id);
+        if let Some(stream) = stream.filter(|stream| !self.jobs[stream].has_legacy_plan()) {
+            self.stop_continuous_cdc(stream);
+            self.existing_job(stream)
+                .add_follow(CdcStopPoint::BeforeCutover);
+        }
+    }
+
+    /// Adds the step's next tasks: indexes, then foreign keys, then a schema comparison. Returns
+    /// false when all are done.
+    pub(super) fn add_schema_sync_tasks(&mut self, id: JobId) -> bool {
+        let Some(stream) = self.schema_job(id) else {
+            return false;
+        };
+        let job = self.existing_job(stream);
+        let has_more = match job.tasks.last().map(|task| task.kind.first_member()) {
+            Some(TaskKind::Follow { .. }) => {
+                job.batched(|job| job.add_late_indexes() || job.add_final_foreign_keys())
+            }
+            Some(TaskKind::Index { .. }) => job.batched(Job::add_final_foreign_keys),
+            Some(TaskKind::ForeignKeys { .. }) => false,
+            Some(TaskKind::Catalogue { .. }) => {
+                self.update_definitions_check(id, true);
+                self.adopt_mirrored_tables(id);
+                return false;
+            }
+            _ => return false,
+        };
+        if !has_more {
+            job.add_task(TaskKind::Catalogue { mark: None });
+        }
+        true
+    }
+
+    /// Adds the task that creates views, triggers and other objects on the new side. Triggers that
+    /// would fire on replicated changes wait until writes are blocked (`is_blocked`).
+    pub(super) fn add_object_sync(&mut self, id: JobId, is_blocked: bool) {
+        let job = self.schema_job(id).map(|stream| self.existing_job(stream));
+        if let Some(job) = job.filter(|job| job.has_firing_triggers() == is_blocked) {
+            job.add_final_objects();
+        }
+    }
+
+    /// Reports the revised objects that the new side has rejected, if job `stream` created them for
+    /// a cutover.
+    pub(crate) fn on_objects_created(&mut self, stream: JobId) {
+        let is_revised = { self.jobs[&stream].plan.iter() }.any(|plan| plan.former.is_some());
+        if let Some(id) = self.cutover_owner(stream).filter(|_| is_revised) {
+            self.update_definitions_check(id, false);
+        }
+    }
+
+    /// Replaces the predicted `definitions` check with the schema differences that actually remain.
+    /// With `objects_follow`, it omits those that the objects task will still remove.
+    fn update_definitions_check(&mut self, id: JobId, objects_follow: bool) {
+        let Some(stream) = self.schema_job(id).map(|stream| &self.jobs[&stream]) else {
+            return;
+        };
+        let Some(plan) = &stream.plan else { return };
+        let dropped = stream.apart.aside.keys().copied().collect();
+        let mut changed =
+            schema_changes::adjust_for_dropped_tables(stream.changed.clone(), plan, &dropped);
+        changed.retain(|change| {
+            !objects_follow
+                || !refresh_planned_objects::is_fixed_by_revision(change, plan, &stream.spec)
+        });
+        let left = schema_changes::check_unapplied_changes(&changed);
+        let attempt = self.existing_job(id).cutover.iter_mut();
+        for check in attempt.flat_map(|attempt| &mut attempt.found) {
+            if check.name == left.name {
+                check.clone_from(&left);
+            }
+        }
+    }
+
+    /// Updates the plan of a job that was cut over with the tables that its replication job has since
+    /// added, altered or seen dropped. Write blocks and the next replication job use that plan.
+    pub(super) fn adopt_mirrored_tables(&mut self, id: JobId) {
+        let mirror = self.stream_of(id).map(|(_, stream)| stream);
+        let Some(mirror) = mirror.filter(|stream| stream.spec.mirrors_schema()) else {
+            return;
+        };
+        let (Some(mirrored), unreplicated) = (mirror.plan.clone(), mirror.apart.clone()) else {
+            return;
+        };
+        let job = self.existing_job(id);
+        let Some(plan) = job.plan.as_mut().map(Arc::make_mut) else {
+            return;
+        };
+        let numbered = (0u32..).map(TableNo).zip(&plan.tables);
+        let numbers =
+            BTreeMap::from_iter(numbered.map(|(no, table)| (table.source.full_name(), no)));
+        for (mirrored_no, table) in (0u32..).map(TableNo).zip(&mirrored.tables) {
+            let no = numbers.get(&table.source.full_name()).copied();
+            let no = no.unwrap_or(TableNo(plan.tables.len() as u32));
+            let table = as_planned_forward(table, job.authority, plan.tables.get(no.0 as usize));
+            match plan.tables.get_mut(no.0 as usize) {
+                Some(known) => *known = table,
+                None => {
+                    plan.tables.push(table);
+                    job.totals.push(TableTotals::default());
+                }
+            }
+            match unreplicated.aside.get(&mirrored_no) {
+                Some(suspension) if suspension.gone => {
+                    job.apart.aside.insert(no, suspension.clone())
+                }
+                _ => job.apart.aside.remove(&no),
+            };
+        }
+        job.revision += 1;
+        job.reindex();
+        if let Some(cutover) = job
+            .cutover
+            .as_deref_mut()
+            .filter(|cutover| !cutover.step.is_over())
+        {
+            cutover.dropped = job.apart.aside.keys().copied().collect();
+        }
+    }
+
+    /// Returns whether the replication job of the current attempt has found no new, altered or
+    /// dropped table since the attempt began.
+    pub(super) fn has_same_tables(&self, id: JobId) -> Option<bool> {
+        let job = self.jobs.get(&id)?;
+        let cutover = job.cutover.as_deref()?;
+        let stream = self.jobs.get(&cutover.stream)?;
+        let names = |job: &Job, tables: &mut dyn Iterator<Item = &TableNo>| -> BTreeSet<String> {
+            let tables = tables.filter_map(|no| job.plan.as_ref()?.tables.get(no.0 as usize));
+            tables.map(|table| table.source.full_name()).collect()
+        };
+        let dropped = names(stream, &mut stream.apart.aside.keys());
+        let known = names(job, &mut cutover.dropped.iter());
+        Some(stream.apart.is_all_followed() && dropped.is_subset(&known))
+    }
+}
+
+/// Returns a table of a replication job that reads from `active`, as the original job would plan it.
+fn as_planned_forward(table: &TablePlan, active: Side, known: Option<&TablePlan>) -> TablePlan {
+    let mut table = table.clone();
+    if active == Side::Target {
+        std::mem::swap(&mut table.source, &mut table.target);
+    }
+    table.split = known.map_or(TableSplit::Elsewhere, |known| known.split.clone());
+    table
+}
+
+impl Job {
+    /// Adds an index task for each altered table. Returns false if there is none.
+    fn add_late_indexes(&mut self) -> bool {
+        let altered = self
+            .followed
+            .iter()
+            .flat_map(|checkpoint| checkpoint.altered.keys());
+        let altered = altered.filter(|table| !self.apart.aside.contains_key(table));
+        let tables: Vec<TableNo> = altered.copied().collect();
+        for table in &tables {
+            self.add_task(TaskKind::Index { table: *table });
+        }
+        !tables.is_empty()
+    }
+}

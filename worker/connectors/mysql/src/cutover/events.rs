@@ -1,0 +1,101 @@
+//! Stops scheduled events on the inactive side, where their DDL would bypass the write block.
+//!
+//! The status `DISABLE ON SLAVE` marks the stopped events, so those that the user disabled stay
+//! disabled when the side becomes active again.
+
+use common::base::error_code::{Code, ErrorClass};
+use common::plan::preflight_result::Check;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
+use connector_base::{Result, WriteBlockRequest};
+
+use crate::catalog::roles_and_grants::{account_name, own_account};
+use crate::connection::privileges::Grants;
+use crate::connection::quote::{quote_ident, text_literal};
+use crate::connection::session::{MysqlHost, MysqlSession};
+
+const ENABLED: &str = "status = 'ENABLED'";
+/// MySQL 8.4 calls the status `REPLICA_SIDE_DISABLED`.
+const STOPPED: &str = "status LIKE '%SIDE_DISABLED'";
+
+/// Returns the quoted name and definer of the database's events that satisfy `condition`.
+async fn list(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    condition: &str,
+) -> Result<Vec<(String, String)>> {
+    let sql = format!(
+        "SELECT event_name, definer FROM information_schema.events WHERE event_schema = {} AND {condition}",
+        text_literal(&host.database)
+    );
+    let event = |row: Vec<Option<String>>| {
+        let mut cells = row.into_iter().flatten();
+        let (name, definer) = (cells.next()?, cells.next()?);
+        let (user, from) = definer.rsplit_once('@')?;
+        Some((quote_ident(&name), account_name(user, from)))
+    };
+    Ok(session
+        .query_rows(&sql)
+        .await?
+        .into_iter()
+        .filter_map(event)
+        .collect())
+}
+
+/// Stops the enabled events, or starts the stopped ones. An event that the account cannot alter is
+/// left as it is; the readiness check names it.
+pub(super) async fn set_running(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    is_running: bool,
+) -> Result<()> {
+    let (condition, status) = match is_running {
+        true => (STOPPED, "ENABLE"),
+        false => (ENABLED, "DISABLE ON SLAVE"),
+    };
+    for (name, definer) in list(session, host, condition).await? {
+        work.current.still_ours().await?;
+        // Without DEFINER, the event would run with Sterna's privileges afterwards.
+        let database = quote_ident(&host.database);
+        let sql = format!("ALTER DEFINER = {definer} EVENT {database}.{name} {status}");
+        match session.run(&sql).await {
+            Err(failed) if failed.error.class == ErrorClass::Permanent => {
+                tracing::warn!(event = %name, error = %failed.error, "cannot change the status of a scheduled event");
+            }
+            outcome => drop(outcome?),
+        }
+    }
+    Ok(())
+}
+
+/// Warns about the enabled events that the account cannot stop without changing their definer.
+pub(super) async fn check(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+) -> Result<Check> {
+    let name = "write-stop-events";
+    let mut events = list(session, host, ENABLED).await?;
+    if !events.is_empty() {
+        let (grants, own) = (Grants::current(session).await?, own_account(session).await?);
+        let sets_definer = ["SUPER", "SET USER", "SET_USER_ID", "SET_ANY_DEFINER"]
+            .iter()
+            .any(|privilege| grants.might_allow_globally(privilege));
+        events.retain(|(_, definer)| !sets_definer && *definer != own);
+    }
+    if events.is_empty() {
+        return Ok(Check::passed(
+            name,
+            work.end,
+            "scheduled events run only on the active side",
+        ));
+    }
+    let names = Vec::from_iter(events.into_iter().map(|(name, _)| name));
+    let found = format!(
+        "the user cannot stop the events of other definers: {}",
+        format_name_list(&names)
+    );
+    Ok(Check::warning(name, work.end, Code::Privileges, found)
+        .means("these events would run on both sides")
+        .fix("-- disable them as their definer after the cutover"))
+}

@@ -1,0 +1,272 @@
+//! Gives the target the roles, owners and privileges of the source, or rehearses that in a
+//! transaction that is rolled back.
+//!
+//! No superuser is needed. Sterna's role becomes a member of every owner, which PostgreSQL requires
+//! to transfer an object, and through which Sterna keeps its access to the tables.
+
+use std::collections::BTreeSet;
+
+use common::base::error_code::ErrorClass;
+use common::base::limits;
+use common::schema::SchemaObject;
+use common::schema::access_control::{AccessKind, AccessRule, pending_changes};
+use connector_base::api::access_control::{AccessGap, AccessMode, AccessRequest};
+use connector_base::{Error, Result, Role};
+
+use super::create_objects::{self, object_key};
+use super::{DDL_SETTINGS, DdlSession, query_first_column, sql_builder};
+use crate::catalog::roles_and_grants::{RoleScope, THIS_DATABASE, read_rules};
+use crate::catalog::table_queries::USER_SCHEMAS;
+use crate::connection::quote::{ident, quote_literal};
+use crate::connection::session::{PgEndpoint, PgPurpose};
+
+/// SQLSTATE of a role that a concurrent job or an interrupted batch has created.
+const DUPLICATE_OBJECT: &str = "42710";
+/// Maximum number of objects tried in a rehearsal. Each holds locks until the rollback.
+const REHEARSED_OBJECTS_MAX: usize = 1_000;
+
+/// Implements `TargetConnector::sync_access`.
+pub async fn sync_access(host: &PgEndpoint, request: AccessRequest) -> Result<Vec<AccessGap>> {
+    let mut session = host.open_new(Role::Target, PgPurpose::Ddl).await?;
+    session.run(DDL_SETTINGS).await?;
+    let own_role = session.scalar("SELECT quote_ident(current_user)").await?;
+    let mut sync = AccessSync {
+        ddl: DdlSession {
+            session,
+            lease: request.current,
+            schema: host.schema.clone(),
+            same_engine: true,
+        },
+        database: format!("DATABASE {}", ident(&host.database)),
+        own_role: own_role.unwrap_or_default(),
+        wanted: request.rules,
+        is_rehearsal: request.mode != AccessMode::Apply,
+        gaps: Vec::new(),
+        failed: BTreeSet::new(),
+    };
+    let outcome = match &request.mode {
+        AccessMode::Compare => sync.report_remaining(|rule| !rule.optional).await,
+        AccessMode::Rehearse(objects) => sync.rehearse(objects).await,
+        AccessMode::Apply => sync.apply().await,
+    };
+    // Closing the session also rolls back a rehearsal.
+    sync.ddl.session.close();
+    outcome.map(|()| sync.gaps)
+}
+
+struct AccessSync {
+    ddl: DdlSession,
+    /// The replacement for [`THIS_DATABASE`].
+    database: String,
+    own_role: String,
+    wanted: Vec<AccessRule>,
+    is_rehearsal: bool,
+    gaps: Vec<AccessGap>,
+    /// The statements that have been reported as gaps.
+    failed: BTreeSet<String>,
+}
+
+impl AccessSync {
+    async fn rehearse(&mut self, objects: &[SchemaObject]) -> Result<()> {
+        self.ddl.execute("BEGIN").await?;
+        if !self.wanted.is_empty() {
+            self.apply().await?;
+        }
+        self.try_objects(objects).await?;
+        Ok(self.ddl.execute("ROLLBACK").await?)
+    }
+
+    async fn apply(&mut self) -> Result<()> {
+        let mut pending = self.pending().await?;
+        pending.retain(|rule| rule.kind <= AccessKind::Membership);
+        self.run(&pending).await?;
+        self.join_owners().await?;
+        self.transfer_ownership().await?;
+        // A change of owner rewrites the object's privileges, so they are compared only now.
+        let mut pending = self.pending().await?;
+        pending.retain(|rule| rule.kind > AccessKind::Owner);
+        self.run(&pending).await?;
+        // Without the grant option, GRANT only sends a warning. A rehearsal has not transferred the
+        // objects in schemas, so their privileges cannot be equal yet.
+        let is_rehearsal = self.is_rehearsal;
+        self.report_remaining(|rule| {
+            rule.kind == AccessKind::Privilege && (!is_rehearsal || is_container(rule))
+        })
+        .await
+    }
+
+    async fn pending(&mut self) -> Result<Vec<AccessRule>> {
+        let DdlSession {
+            session, schema, ..
+        } = &mut self.ddl;
+        let existing = read_rules(session, schema, RoleScope::Target).await?;
+        let mut pending = pending_changes(&self.wanted, &existing, &self.own_role);
+        for rule in &mut pending {
+            rule.grant = rule.grant.replacen(THIS_DATABASE, &self.database, 1);
+        }
+        Ok(pending)
+    }
+
+    async fn report_remaining(&mut self, counts: impl Fn(&AccessRule) -> bool) -> Result<()> {
+        let mut pending = self.pending().await?;
+        pending.retain(|rule| counts(rule) && !self.failed.contains(&rule.grant));
+        self.gaps.extend(pending.iter().map(AccessGap::missing));
+        Ok(())
+    }
+
+    /// Makes Sterna's role a member of each role that owns objects or has default privileges. The
+    /// rules of a role that it cannot join become one gap.
+    async fn join_owners(&mut self) -> Result<()> {
+        let needs_membership = |rule: &AccessRule| {
+            matches!(rule.kind, AccessKind::Owner | AccessKind::DefaultPrivilege)
+        };
+        let pending = self.pending().await?;
+        // The tables may not exist yet, but the owners of a schema or database are known to differ.
+        let rules = self.wanted.iter().filter(|rule| !is_container(rule));
+        let rules = Vec::from_iter(rules.chain(&pending).filter(|rule| needs_membership(rule)));
+        let owners = BTreeSet::from_iter(rules.iter().map(|rule| &rule.account));
+        let can_set = if self.ddl.session.server.version_num >= 160_000 {
+            "SET"
+        } else {
+            "MEMBER"
+        };
+        let joins = Vec::from_iter(owners.into_iter().map(|owner| {
+            let mut owned = rules.iter().filter(|rule| rule.account == *owner);
+            let grant = format!("GRANT {owner} TO {}", self.own_role);
+            let description = "the ownership of the objects";
+            AccessRule {
+                optional: owned.all(|rule| rule.optional),
+                ..AccessRule::new(AccessKind::Attribute, owner, description, grant)
+            }
+        }));
+        for join in joins {
+            let role = format!("to_regrole({})", quote_literal(&join.account));
+            let sql = format!(
+                "SELECT (pg_has_role({role}, 'USAGE') AND pg_has_role({role}, '{can_set}'))::text"
+            );
+            if self.ddl.session.scalar(&sql).await?.as_deref() == Some("true") {
+                continue;
+            }
+            self.run(std::slice::from_ref(&join)).await?;
+            if self.failed.contains(&join.grant) {
+                let is_lost =
+                    |rule: &AccessRule| rule.account == join.account && needs_membership(rule);
+                // An owner rule also marks its object as one of the job's.
+                for rule in self.wanted.iter_mut().filter(|rule| is_lost(rule)) {
+                    rule.grant.clear();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Changes the owners. A new owner needs CREATE on the object's schema, which it gets meanwhile.
+    async fn transfer_ownership(&mut self) -> Result<()> {
+        let mut pending = self.pending().await?;
+        pending.retain(|rule| rule.kind == AccessKind::Owner);
+        let (containers, objects): (Vec<_>, Vec<_>) = pending.into_iter().partition(is_container);
+        self.run(&containers).await?;
+        // A rehearsal would hold an exclusive lock on every table.
+        if self.is_rehearsal || objects.is_empty() {
+            return Ok(());
+        }
+        let owners = BTreeSet::from_iter(objects.iter().map(|rule| rule.account.clone()));
+        let sql = format!(
+            "SELECT format('CREATE ON SCHEMA %I {{}} %s', n.nspname, r) FROM pg_namespace n, unnest({}) r \
+             WHERE {USER_SCHEMAS} AND NOT has_schema_privilege(to_regrole(r), n.oid, 'CREATE') AND \
+             has_schema_privilege(n.oid, 'CREATE WITH GRANT OPTION') AND current_setting('is_superuser') = 'off'",
+            sql_builder::text_array(&Vec::from_iter(owners))
+        );
+        let loans = query_first_column(&mut self.ddl.session, &sql).await?;
+        let statements = |verb: &str, preposition: &str| {
+            let statement =
+                |loan: &String| format!("{verb} {}", loan.replacen("{}", preposition, 1));
+            Vec::from_iter(loans.iter().map(statement))
+        };
+        self.ddl.execute_each(&statements("GRANT", "TO")).await?;
+        self.run(&objects).await?;
+        Ok(self.ddl.execute_each(&statements("REVOKE", "FROM")).await?)
+    }
+
+    /// Applies rules in batches, and records a gap for each one that has no statement or fails.
+    async fn run(&mut self, rules: &[AccessRule]) -> Result<()> {
+        let (unsupported, rules): (Vec<_>, Vec<_>) =
+            rules.iter().partition(|rule| rule.grant.is_empty());
+        self.gaps
+            .extend(unsupported.into_iter().map(AccessGap::missing));
+        for batch in rules.chunks(limits::BATCH_TABLES_MAX) {
+            let statements = Vec::from_iter(batch.iter().map(|rule| rule.grant.clone()));
+            if batch.len() > 1 && self.try_statements(&statements).await?.is_none() {
+                continue;
+            }
+            for rule in batch {
+                let statement = std::slice::from_ref(&rule.grant);
+                if let Some(error) = self.try_statements(statement).await? {
+                    self.gaps.push(AccessGap::rejected(rule, &error));
+                    self.failed.insert(rule.grant.clone());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs statements up to the first one that the server rejects, and returns its error.
+    async fn try_statements(&mut self, statements: &[String]) -> Result<Option<Error>> {
+        let outcome = if self.is_rehearsal {
+            let script = format!(
+                "SAVEPOINT tried; {};\nRELEASE tried",
+                statements.join(";\n")
+            );
+            self.ddl.execute(&script).await
+        } else {
+            self.ddl.execute_each(statements).await
+        };
+        let Err(failed) = outcome else {
+            return Ok(None);
+        };
+        if failed.error.class != ErrorClass::Permanent {
+            return Err(failed.into());
+        }
+        if self.is_rehearsal {
+            self.ddl.execute("ROLLBACK TO tried; RELEASE tried").await?;
+        }
+        let is_done = statements.len() == 1 && failed.sqlstate == DUPLICATE_OBJECT;
+        Ok((!is_done).then_some(failed.error))
+    }
+
+    /// Tries to create the objects that the target lacks, and records those that fail even after all
+    /// others exist. Sequence values cannot be rolled back, and a refresh could take hours.
+    async fn try_objects(&mut self, objects: &[SchemaObject]) -> Result<()> {
+        let schema = self.ddl.schema.clone();
+        self.ddl.session.set_search_path(&[&schema]).await?;
+        let existing =
+            create_objects::read_existing_objects(&mut self.ddl.session, objects).await?;
+        let missing = objects.iter().filter(|object| {
+            !object.undo.is_empty() && !existing.contains_key(&object_key(object))
+        });
+        let mut waiting = Vec::from_iter(missing.take(REHEARSED_OBJECTS_MAX));
+        loop {
+            let mut rejected = Vec::new();
+            for object in &waiting {
+                let error = self.try_statements(&object.statements).await?;
+                rejected.extend(error.map(|error| (*object, error)));
+            }
+            if rejected.len() < waiting.len() {
+                waiting = rejected.into_iter().map(|(object, _)| object).collect();
+                continue;
+            }
+            self.gaps
+                .extend(rejected.iter().map(|(object, error)| AccessGap {
+                    what: format!("{}: {}", object.title(), error.server_message()),
+                    fix: None,
+                    is_fatal: !object.optional,
+                }));
+            return Ok(());
+        }
+    }
+}
+
+/// Returns whether the rule concerns the database or a schema.
+fn is_container(rule: &AccessRule) -> bool {
+    rule.object == THIS_DATABASE || rule.object.starts_with("SCHEMA ")
+}

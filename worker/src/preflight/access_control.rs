@@ -1,0 +1,161 @@
+//! Migrates accounts, owners and privileges, and reports in advance what cannot be migrated. Copies,
+//! cutovers and restores share this code.
+
+use common::base::error_code::{Code, ErrorClass};
+use common::plan::Plan;
+use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::access_control::{AccessRule, rules_for_job};
+use common::schema::{Engine, SchemaObject};
+use common::spec::job::JobSpec;
+use connector_base::api::access_control::{AccessGap, AccessMode, AccessRequest};
+use connector_base::shared::preflight::check_result_builders::{check_not_run, with_fixes};
+use connector_base::{Connector, LeaseCheck, Result};
+
+const CHECK_NAME: &str = "grants";
+/// Maximum number of gaps that a check names.
+const GAPS_SHOWN_MAX: usize = 20;
+
+/// The two databases of a job, which have the same engine.
+pub struct AccessMigration<'a> {
+    pub source: &'a dyn Connector,
+    pub target: &'a dyn Connector,
+    pub engine: Engine,
+    pub spec: &'a JobSpec,
+    /// `None` before the job is planned.
+    pub plan: Option<&'a Plan>,
+}
+
+impl AccessMigration<'_> {
+    /// Reads the source's rules. They contain password hashes, so they are never part of the plan,
+    /// which is stored and displayed.
+    pub async fn read_rules(&self) -> Result<Vec<AccessRule>> {
+        let mut rules = self.source.access_rules(self.spec).await?;
+        if self.plan.is_none() {
+            // The target has no tables yet, but their owners and grantees can already be checked.
+            rules.retain(|rule| rule.table.is_none() || !rule.is_for_columns());
+            rules.iter_mut().for_each(|rule| rule.table = None);
+        }
+        Ok(rules_for_job(rules, self.engine, self.plan, self.spec))
+    }
+
+    /// Applies `rules` to the target. Fails unless every rule that is not optional holds afterwards.
+    pub async fn apply(&self, rules: Vec<AccessRule>, current: LeaseCheck) -> Result<()> {
+        let check = to_check(self.sync(rules, AccessMode::Apply, current).await?);
+        if check.code.is_some() {
+            tracing::info!(gaps = %check.found, "some privileges were not migrated");
+        }
+        super::blocking_error(&[check]).map_or(Ok(()), Err)
+    }
+
+    /// Tries the source's rules, if `with_rules` is set, and `objects` on the target, without
+    /// leaving a trace.
+    pub async fn rehearse(&self, with_rules: bool, objects: Vec<SchemaObject>) -> Check {
+        let rehearsal = async {
+            let rules = match with_rules {
+                true => self.read_rules().await?,
+                false => Vec::new(),
+            };
+            let mode = AccessMode::Rehearse(objects);
+            self.sync(rules, mode, LeaseCheck::always()).await
+        };
+        match rehearsal.await {
+            Ok(gaps) => to_check(gaps),
+            Err(error) => check_not_run(CHECK_NAME, CheckScope::Both, error),
+        }
+    }
+
+    /// Warns about the owners and privileges that the target lacks, for a job that does not migrate
+    /// them. Returns `None` if there are none, or if an account may not read them.
+    pub async fn compare(&self) -> Result<Option<Check>> {
+        let comparison = async {
+            let rules = self.read_rules().await?;
+            self.sync(rules, AccessMode::Compare, LeaseCheck::always())
+                .await
+        };
+        let gaps = match comparison.await {
+            Err(error) if error.class == ErrorClass::Permanent => return Ok(None),
+            gaps => gaps?,
+        };
+        let found = format!("the new side lacks: {}", describe(&gaps));
+        let check = Check::warning("grants-differ", CheckScope::Both, Code::Privileges, found)
+            .means("the application may be unable to log in there, or may see other rows")
+            .fix("-- apply these by hand, or start the job with --grants");
+        Ok((!gaps.is_empty()).then_some(check))
+    }
+
+    async fn sync(
+        &self,
+        rules: Vec<AccessRule>,
+        mode: AccessMode,
+        current: LeaseCheck,
+    ) -> Result<Vec<AccessGap>> {
+        let request = AccessRequest {
+            rules,
+            mode,
+            current,
+        };
+        self.target.writable()?.sync_access(request).await
+    }
+}
+
+/// Rehearses the accounts and privileges of a job with `--grants` before it creates anything.
+pub(super) async fn check(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    (engine, to): (Engine, Engine),
+    spec: &JobSpec,
+) -> Option<Check> {
+    let creates = spec.purpose.is_migration() && spec.reload.is_none() && !spec.has_rows();
+    if !spec.grants || !creates || spec.target.is_archive() {
+        return None;
+    }
+    if engine != to {
+        let found = format!("the backup has the accounts of {}", engine.title());
+        let check = Check::failed(CHECK_NAME, CheckScope::Both, Code::Usage, found);
+        let check = check.means("--grants works only between servers of the same engine");
+        return Some(check.fix("-- omit --grants, and create the accounts on the target yourself"));
+    }
+    let migration = AccessMigration {
+        source,
+        target,
+        engine,
+        spec,
+        plan: None,
+    };
+    Some(migration.rehearse(true, Vec::new()).await)
+}
+
+fn describe(gaps: &[AccessGap]) -> String {
+    let shown = gaps.iter().take(GAPS_SHOWN_MAX).map(|gap| gap.what.clone());
+    let hidden = gaps.len().checked_sub(GAPS_SHOWN_MAX + 1);
+    let hidden = hidden.map(|more| format!("{} more", more + 1));
+    Vec::from_iter(shown.chain(hidden)).join("; ")
+}
+
+fn to_check(mut gaps: Vec<AccessGap>) -> Check {
+    gaps.sort_by_key(|gap| !gap.is_fatal);
+    let (found, scope) = (describe(&gaps), CheckScope::Both);
+    let check = match gaps.first() {
+        None => {
+            return Check::passed(
+                CHECK_NAME,
+                scope,
+                "the new side accepts all grants and definitions",
+            );
+        }
+        Some(gap) if gap.is_fatal => Check::failed(CHECK_NAME, scope, Code::Privileges, found)
+            .means("the target rejects these, so applications would not have their usual access"),
+        Some(_) => Check::warning(
+            CHECK_NAME,
+            scope,
+            Code::Privileges,
+            format!("not migrated: {found}"),
+        )
+        .means("set these on the target as its administrator before applications connect"),
+    };
+    let fixes = gaps
+        .into_iter()
+        .take(GAPS_SHOWN_MAX)
+        .filter_map(|gap| gap.fix);
+    with_fixes(check, fixes.collect::<Vec<_>>())
+}

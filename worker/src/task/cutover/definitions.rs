@@ -1,0 +1,91 @@
+//! The cutover tasks of the replication job, which reads from the old side and writes to the new
+//! one: they compare the two schemas and rehearse what the cutover will create.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::cutover::{CutoverTask, Side, schema_changes};
+use common::plan::preflight_result::Check;
+use common::schema::{ObjectStage, TableRef, TableSchema};
+use connector_base::Result;
+
+use super::endpoint::CutoverEndpoint;
+use crate::preflight::{self, access_control::AccessMigration};
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::verify::schema_check;
+
+/// Checks for schema changes that the new side lacks, and whether it accepts the objects, owners and
+/// privileges that it is about to get.
+pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    let mut checks = Vec::new();
+    if plan.surveyed {
+        let found = check_schema_changes(ctx, step).await;
+        checks.push(
+            found.unwrap_or_else(|error| schema_changes::unreadable_catalog_warning(error.failure)),
+        );
+    }
+    if plan.source.engine != plan.target.engine {
+        return Ok(checks);
+    }
+    let (source, target) = (ctx.source()?, ctx.target()?);
+    let migration = AccessMigration {
+        source: &*source,
+        target: &*target,
+        engine: plan.source.engine,
+        spec,
+        plan: Some(plan),
+    };
+    let migrates_grants = spec.grants && spec.migrates_objects();
+    if spec.migrates_objects() {
+        let is_unchanged =
+            step.dropped.is_empty() && checks.iter().all(schema_changes::is_unchanged);
+        let objects = plan.objects.iter();
+        // A mirroring job's plan is as old as the last cutover, and its objects exist already.
+        let objects = objects
+            .filter(|object| object.stage == ObjectStage::AfterData && !spec.mirrors_schema());
+        let objects = objects.cloned().map(|mut object| {
+            // The source may have changed the object since planning.
+            object.optional |= !is_unchanged;
+            object
+        });
+        checks.push(migration.rehearse(migrates_grants, objects.collect()).await);
+    }
+    if !migrates_grants {
+        checks.extend(migration.compare().await?);
+    }
+    Ok(checks)
+}
+
+async fn check_schema_changes(ctx: &TaskContext, step: &CutoverTask) -> Result<Check> {
+    let (plan, changed) = (ctx.plan()?, schema_check::find_schema_changes(ctx).await?);
+    let changed = schema_changes::adjust_for_dropped_tables(changed, plan, &step.dropped);
+    Ok(schema_changes::check_schema_changes(
+        &changed,
+        plan,
+        &ctx.job.spec,
+    ))
+}
+
+/// Fails if a table or column was added on the old side after the pre-cutover checks, because its
+/// data would be lost. Reads the full catalog, which can take seconds, only if an unknown name
+/// appears.
+pub async fn reject_late_ddl(ctx: &TaskContext, step: &CutoverTask) -> Result<()> {
+    if !ctx.plan()?.surveyed {
+        return Ok(());
+    }
+    let old = CutoverEndpoint::open(ctx, step, Side::Source)?;
+    let mut columns = old.connector.guardable()?.columns(&old.work).await?;
+    let tables = old.work.tables.iter();
+    let known: BTreeMap<TableRef, &TableSchema> =
+        tables.map(|planned| (planned.place(), planned)).collect();
+    columns.retain(|(table, column)| {
+        { known.get(table) }.is_none_or(|known| known.column(column).is_none())
+    });
+    let names: BTreeSet<String> = columns.iter().map(|(table, _)| table.to_string()).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    if ctx.job.spec.select(&names).0.is_empty() {
+        return Ok(());
+    }
+    let found = check_schema_changes(ctx, step).await?;
+    preflight::blocking_error(&[found]).map_or(Ok(()), Err)
+}

@@ -1,0 +1,210 @@
+//! One side of a cutover, with its write block and the hooks that act on it.
+
+use std::time::Duration;
+
+use common::base::id::TableNo;
+use common::cutover::{
+    CutoverTask, HookCall, HookKind, Side, VerificationCoverage, WriteBlockMethod,
+};
+use common::plan::preflight_result::Check;
+use common::plan::{Plan, TablePlan};
+use common::protocol::lease::WorkUnit;
+use common::schema::TableSchema;
+use connector_base::api::external_write_check;
+use connector_base::{Connector, CutoverRole, ExternalWrites, Result, WriteBlockRequest};
+
+use super::hooks;
+use crate::runtime::work_unit_context::TaskContext;
+
+pub(super) async fn call_hook(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    kind: HookKind,
+    authority: Side,
+) -> Result<()> {
+    let Some(hook) = ctx.job.spec.cutover.hook(kind) else {
+        return Ok(());
+    };
+    let call = hook_call(ctx, step, kind, authority);
+    hooks::run(hook, &call, ctx.shared.exec_hooks, &ctx.lease_check()).await
+}
+
+pub(super) fn hook_call(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    hook: HookKind,
+    authority: Side,
+) -> HookCall {
+    let spec = &ctx.job.spec;
+    HookCall {
+        job: spec.name.clone(),
+        hook,
+        round: step.round,
+        authority,
+        source_url: spec.source.url.clone(),
+        target_url: spec.target.url.clone(),
+    }
+}
+
+/// Returns the plan without the tables that were dropped on the source. Write blocks and sequence
+/// values identify tables by their index in this plan.
+pub(super) fn plan_without_dropped(ctx: &TaskContext, step: &CutoverTask) -> Result<Plan> {
+    let mut plan = ctx.plan()?.clone();
+    let mut numbers = (0u32..).map(TableNo);
+    let mut is_dropped = || numbers.next().is_some_and(|no| step.dropped.contains(&no));
+    plan.tables.retain(|_| !is_dropped());
+    Ok(plan)
+}
+
+fn schemas_on_side(side: Side, tables: Vec<TablePlan>) -> Vec<TableSchema> {
+    let schema = |table: TablePlan| match side {
+        Side::Source => table.source,
+        Side::Target => table.target,
+    };
+    tables.into_iter().map(schema).collect()
+}
+
+/// One side of a cutover: its connector and the parameters of its write block.
+pub(super) struct CutoverEndpoint {
+    pub side: Side,
+    pub connector: Box<dyn Connector>,
+    pub work: WriteBlockRequest,
+}
+
+impl CutoverEndpoint {
+    pub(super) fn open(
+        ctx: &TaskContext,
+        step: &CutoverTask,
+        side: Side,
+    ) -> Result<CutoverEndpoint> {
+        let connector = match side {
+            Side::Source => ctx.source()?,
+            Side::Target => ctx.target()?,
+        };
+        let task = match ctx.lease.unit {
+            WorkUnit::Task(no) => u64::from(no.0),
+            WorkUnit::Partition(_) => 0,
+        };
+        let work = WriteBlockRequest {
+            job: ctx.job.uid.clone(),
+            name: ctx.job.spec.name.clone(),
+            end: side.end(),
+            turn: task << 32 | u64::from(ctx.lease.epoch.0),
+            tables: schemas_on_side(side, plan_without_dropped(ctx, step)?.tables),
+            stop: match side {
+                Side::Source => ctx.job.spec.cutover.stop.clone(),
+                Side::Target => WriteBlockMethod::Triggers,
+            },
+            current: ctx.lease_check(),
+        };
+        Ok(CutoverEndpoint {
+            side,
+            connector,
+            work,
+        })
+    }
+
+    pub(super) async fn verify_triggers(&self) -> Result<()> {
+        if !self.work.stop.is_triggers() {
+            return Ok(());
+        }
+        let guard = self.connector.guardable()?;
+        guard.still_guarded(&self.work).await
+    }
+
+    /// Installs the write block on this side, and enables it if `closed` is true. Returns the time
+    /// for which that blocked applications.
+    pub(super) async fn install_write_block(
+        &self,
+        ctx: &TaskContext,
+        step: &CutoverTask,
+        closed: bool,
+    ) -> Result<Duration> {
+        if self.work.stop.is_triggers() {
+            let guard = self.connector.guardable()?;
+            return guard.install(&self.work, closed).await;
+        }
+        if closed {
+            // Writes have been blocked here since the previous cutover.
+            self.block_writes(ctx, step).await?;
+        }
+        Ok(Duration::ZERO)
+    }
+
+    pub(super) async fn block_writes(&self, ctx: &TaskContext, step: &CutoverTask) -> Result<()> {
+        self.call_write_block_hook(ctx, step, HookKind::Close)
+            .await?;
+        self.connector.guardable()?.close(&self.work).await
+    }
+
+    /// Calls the user's hook that blocks or unblocks writes, if one is configured and this side is
+    /// the source.
+    pub(super) async fn call_write_block_hook(
+        &self,
+        ctx: &TaskContext,
+        step: &CutoverTask,
+        kind: HookKind,
+    ) -> Result<()> {
+        match self.side {
+            Side::Source => call_hook(ctx, step, kind, Side::Source).await,
+            Side::Target => Ok(()),
+        }
+    }
+
+    /// Checks whether other clients wrote to this side while it was inactive. A failure to find out
+    /// does not prevent the cutover.
+    pub(super) async fn check_other_writers(
+        &self,
+        ctx: &TaskContext,
+        coverage: VerificationCoverage,
+    ) -> Result<Check> {
+        // Include dropped tables, so that table numbers are the same as when CDC started.
+        let all = WriteBlockRequest {
+            tables: schemas_on_side(self.side, ctx.plan()?.tables.clone()),
+            ..self.work.clone()
+        };
+        let found = self.connector.guardable()?.others(&all).await;
+        let found = found.unwrap_or_else(|error| ExternalWrites::Unknown(error.failure.what));
+        let (end, job) = (self.work.end, &self.work.name);
+        Ok(external_write_check::check_external_writes(
+            end, job, found, coverage,
+        ))
+    }
+
+    pub(super) async fn run_checks(&self, role: CutoverRole) -> Result<Vec<Check>> {
+        let blocker = self.connector.guardable()?;
+        Ok(blocker.findings(&self.work, role).await)
+    }
+}
+
+/// Installs the write-blocking triggers on the tables that reverse replication has just reloaded.
+pub async fn block_reloaded_tables(ctx: &TaskContext, tables: Vec<TableSchema>) -> Result<()> {
+    let spec = &ctx.job.spec;
+    let reverse = spec
+        .reverse
+        .as_ref()
+        .filter(|_| spec.cutover.stop.is_triggers());
+    let Some((job, side)) =
+        reverse.and_then(|reverse| Some((reverse.owner.clone()?, reverse.feeds)))
+    else {
+        return Ok(());
+    };
+    let mut work = WriteBlockRequest {
+        job,
+        name: spec
+            .name
+            .rsplit_once('/')
+            .map_or(spec.name.as_str(), |(name, _)| name)
+            .to_owned(),
+        end: side.end(),
+        turn: 0,
+        tables,
+        stop: WriteBlockMethod::Triggers,
+        current: ctx.lease_check(),
+    };
+    let target = ctx.target()?;
+    // Reuse the token of the last cutover, so that the next one can still change the write block.
+    let token = target.guardable()?.fencing_token(&work).await?;
+    work.turn = token.ok_or_else(|| work.unguarded())?;
+    target.guardable()?.arm(&work, true).await
+}

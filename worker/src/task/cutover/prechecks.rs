@@ -1,0 +1,276 @@
+//! The checks of both databases, the hooks and reverse replication with which a cutover begins.
+
+use std::collections::BTreeSet;
+
+use common::base::error_code::{Code, ErrorClass};
+use common::cutover::{
+    CutoverTask, HookKind, ReverseReplication, Side, WriteBlockMethod, reverse_replication_plan,
+};
+use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
+use common::plan::{self, Plan, naming};
+use common::schema::TableSchema;
+use common::spec::job::JobSpec;
+use connector_base::shared::preflight::check_result_builders::with_fixes;
+use connector_base::{CheckRequest, CutoverRole, Error, Result, Role};
+
+use super::endpoint::{CutoverEndpoint, hook_call};
+use super::{hooks, probe};
+use crate::preflight::{self, same_database};
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::inspect::source_and_target;
+
+const NAMES_SHOWN_MAX: usize = 10;
+
+pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
+    let (old, new) = (
+        CutoverEndpoint::open(ctx, step, step.to.other())?,
+        CutoverEndpoint::open(ctx, step, step.to)?,
+    );
+    let reverse = check_reverse_replication(ctx, step, &old, &new);
+    let unreplicated = Box::pin(check_unreplicated_tables(ctx, step, &old));
+    let scope = check_read_only_scope(ctx, &old, &new);
+    let others = Box::pin(new.check_other_writers(ctx, step.proven));
+    let hooks = Box::pin(check_hooks(ctx, step));
+    let sides = async {
+        tokio::join!(
+            old.run_checks(CutoverRole::Old),
+            new.run_checks(CutoverRole::New)
+        )
+    };
+    let (sides, reverse, unreplicated, scope, others, hooks) =
+        tokio::join!(sides, reverse, unreplicated, scope, others, hooks);
+    let others = [others?].into_iter().chain(hooks).collect();
+    let mut found = [sides.0?, sides.1?, others, reverse?, unreplicated, scope?].concat();
+    found.extend(unreplicated_children(ctx, step, &old).await?);
+    found.extend(Box::pin(probe::check(ctx, step, false)).await?);
+    reverse_replication_plan::filter_reverse_checks(&mut found, needs_reverse(ctx, step));
+    match preflight::blocking_error(&found) {
+        // Retry after a brief server outage instead of refusing the cutover.
+        Some(error) if !step.dry_run && error.class == ErrorClass::Transient => Err(error),
+        _ => Ok(found),
+    }
+}
+
+fn needs_reverse(ctx: &TaskContext, step: &CutoverTask) -> bool {
+    ctx.job.spec.cutover.reverse && !step.without_reverse
+}
+
+/// Returns whether the job that replicates to the new side finds new tables by itself.
+fn detects_new_tables(step: &CutoverTask) -> bool {
+    step.is_first || step.mirrored
+}
+
+/// Checks that each configured hook can be called. Returns nothing if there are no hooks.
+async fn check_hooks(ctx: &TaskContext, step: &CutoverTask) -> Vec<Check> {
+    let mut checks = Vec::new();
+    for kind in [
+        HookKind::Hold,
+        HookKind::Close,
+        HookKind::Switch,
+        HookKind::Release,
+    ] {
+        let Some(hook) = ctx.job.spec.cutover.hook(kind) else {
+            continue;
+        };
+        let (name, call) = (
+            format!("hook-{}", kind.name()),
+            hook_call(ctx, step, kind, step.to),
+        );
+        checks.push(
+            match hooks::ensure_callable(hook, &call, ctx.shared.exec_hooks).await {
+                Ok(()) => Check::passed(&name, CheckScope::Both, "the hook can be called"),
+                Err(Error { failure, .. }) => {
+                    let check = Check::failed(&name, CheckScope::Both, failure.code, failure.what);
+                    with_fixes(
+                        check.means("the cutover would fail while clients cannot write"),
+                        failure.fixes,
+                    )
+                }
+            },
+        );
+    }
+    checks
+}
+
+/// Returns a failed check if making the old side read-only would also make the new side read-only.
+async fn check_read_only_scope(
+    ctx: &TaskContext,
+    old: &CutoverEndpoint,
+    new: &CutoverEndpoint,
+) -> Result<Vec<Check>> {
+    let spec = &ctx.job.spec;
+    if old.work.stop != WriteBlockMethod::ReadOnly || spec.source.engine() != spec.target.engine() {
+        return Ok(Vec::new());
+    }
+    let together = same_database::share_read_only_scope(&*old.connector, &*new.connector).await?;
+    let refused = together.then(|| {
+        let why = "source and target are on the same server or in the same database";
+        old.work
+            .never_read_only(why, "applications could not write to the target either")
+    });
+    Ok(refused.into_iter().collect())
+}
+
+/// Checks that reverse replication is possible: the new side must support CDC, and its values must
+/// convert back to the old side's types.
+async fn check_reverse_replication(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    old: &CutoverEndpoint,
+    new: &CutoverEndpoint,
+) -> Result<Vec<Check>> {
+    let (job, plan) = (&ctx.job.spec, ctx.plan()?);
+    let closed =
+        step.to == Side::Target && reverse_replication_plan::check_irreversible(plan).is_some();
+    if !needs_reverse(ctx, step) || closed {
+        return Ok(Vec::new());
+    }
+    let reverse = ReverseReplication {
+        mirrors_schema: reverse_replication_plan::can_mirror_schema(job, plan),
+        ..ReverseReplication::new(ctx.lease.job, step.round, step.to.other())
+    };
+    let stream = reverse_replication_plan::replication_job_spec(
+        job,
+        plan,
+        |no| !step.dropped.contains(&no),
+        reverse,
+    );
+    let request = CheckRequest {
+        role: Role::Source,
+        spec: stream.clone(),
+        tables: new.work.tables.clone(),
+        objects: Vec::new(),
+        other: None,
+    };
+    let found = new.connector.check(request).await.into_iter();
+    let failed = found.filter(|check| check.grade == CheckOutcome::Failed);
+    let mut named: Vec<Check> = failed
+        .map(|check| Check {
+            name: format!("way-back-{}", check.name),
+            end: new.work.end,
+            ..check
+        })
+        .collect();
+    // The forward direction was already planned when the job started.
+    if named.is_empty() && step.to == Side::Target && reverse_replication_plan::converts_rows(plan)
+    {
+        let planned = match Box::pin(plan_reverse_replication(&stream, old, new)).await {
+            Err(error) if error.class == ErrorClass::Transient => return Err(error),
+            planned => planned.map_err(|error| error.failure),
+        };
+        named.push(reverse_replication_plan::check_reverse_plan(planned));
+    }
+    Ok(named)
+}
+
+/// Builds the plan for reverse replication from the current schemas of both sides.
+async fn plan_reverse_replication(
+    stream: &JobSpec,
+    old: &CutoverEndpoint,
+    new: &CutoverEndpoint,
+) -> Result<Plan> {
+    let (source, target) = (&*new.connector, &*old.connector);
+    let mut seen = source_and_target::inspect_both(source, target, stream).await?;
+    if let Some(failure) = seen.target_conflict.take() {
+        return Err(Error::refused(failure));
+    }
+    let catalog = seen.build_catalog(source, stream, 1).await?;
+    plan::build_plan(catalog, stream, 0, 1).map_err(Error::refused)
+}
+
+/// Fails if a migrated table has gained a partition or an inheritance child since the first cutover. The change
+/// stream has a fixed list of tables, so the parent table would lack those rows on the other side.
+pub async fn unreplicated_children(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    old: &CutoverEndpoint,
+) -> Result<Option<Check>> {
+    if detects_new_tables(step) {
+        return Ok(None);
+    }
+    let (spec, plan) = (&ctx.job.spec, ctx.plan()?);
+    // Between two engines a partitioned table is replicated through its root.
+    let via_root = plan.source.engine != plan.target.engine;
+    let mut children = old
+        .connector
+        .guardable()?
+        .unlisted_children(&old.work)
+        .await?;
+    children.retain(|child| {
+        let name = child.table.to_string();
+        match (child.is_partition, old.side) {
+            (true, _) if via_root => false,
+            // An include pattern selects a table's partitions, but not its inheritance children.
+            (false, Side::Source) => spec.chooses(&name),
+            _ => !spec.excludes(&name),
+        }
+    });
+    if children.is_empty() {
+        return Ok(None);
+    }
+    let shown = &children[..children.len().min(NAMES_SHOWN_MAX)];
+    let names: Vec<String> = shown.iter().map(|child| child.table.to_string()).collect();
+    let (count, names, to) = (children.len(), names.join(", "), step.to);
+    let found = format!("partitions or child tables that are not replicated ({count}): {names}");
+    let check = Check::failed("unreplicated-partitions", old.work.end, Code::CutoverRefused, found)
+        .means(format!("their parent tables would lack these rows at the {to}"))
+        .fix(format!(
+            "-- pause the writers of these tables, detach the tables, run the command again, then copy them to the \
+             {to} and attach them there"
+        ));
+    Ok(Some(
+        shown
+            .iter()
+            .map(|child| child.detach_sql.clone())
+            .fold(check, Check::fix),
+    ))
+}
+
+/// Warns about tables on the active side that are not replicated. Replication covers only the
+/// tables of the previous cutover, so newer tables would be missing on the other side.
+async fn check_unreplicated_tables(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    old: &CutoverEndpoint,
+) -> Vec<Check> {
+    if detects_new_tables(step) {
+        return Vec::new();
+    }
+    let mut spec = ctx.job.spec.clone();
+    if step.to == Side::Source {
+        spec.exchange_ends();
+        // The patterns refer to source table names.
+        spec.include.clear();
+        spec.exclude.clear();
+    }
+    let warning =
+        |code: Code, found: String| Check::warning("tables-left-behind", old.work.end, code, found);
+    let seen = match old.connector.inspect(Role::Source, &spec).await {
+        Ok(seen) => seen,
+        Err(error) => {
+            // A failed inspection is no reason to refuse the cutover.
+            let impact = "could not check for tables created since the last cutover";
+            return vec![warning(error.failure.code, error.failure.what).means(impact)];
+        }
+    };
+    let known: BTreeSet<String> = { old.work.tables.iter() }
+        .map(TableSchema::full_name)
+        .collect();
+    let is_known = |name: &str| known.contains(name);
+    let chosen = spec.choose(seen.facts.engine, &seen.tables);
+    let new: Vec<&str> = { chosen.iter().map(String::as_str) }
+        .filter(|name| !is_known(name) && !naming::is_shadow_table(name, is_known))
+        .collect();
+    if new.is_empty() {
+        return Vec::new();
+    }
+    let shown = new[..new.len().min(NAMES_SHOWN_MAX)].join(", ");
+    let found = format!("tables that are not replicated ({}): {shown}", new.len());
+    let impact = format!(
+        "these tables were created after the last cutover or were never part of the job, and \
+         remain on the {}; copy any that applications need to the {} with a separate job",
+        step.to.other(),
+        step.to
+    );
+    vec![warning(Code::CutoverRefused, found).means(impact)]
+}

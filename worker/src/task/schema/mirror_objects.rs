@@ -1,0 +1,68 @@
+//! Updates the inactive side of a job that was cut over: its views, routines and other objects at a
+//! cutover, and also after a table reload, which may have dropped some of them.
+
+use common::base::error_code::Code;
+use common::cdc::refresh_planned_objects::is_alteration;
+use common::cutover::mirrored_objects::{ObjectUpdate, object_changes, restricts_rows};
+use common::cutover::schema_changes;
+use common::plan::TablePlan;
+use common::protocol::task::TaskKind;
+use common::schema::SchemaObject;
+use common::verify::schema_drift_and_failures::summarize_differences;
+use connector_base::{Error, Result, Role};
+
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::verify::schema_check;
+
+/// Gives the new side of a cutover the planned objects, and refreshes its materialized views.
+pub async fn sync_for_cutover(ctx: &TaskContext) -> Result<()> {
+    let mut wanted = ctx.plan()?.objects.clone();
+    wanted.retain(|object| !is_alteration(object));
+    sync(ctx, &wanted).await?;
+    wanted.retain(|object| object.is_state() && !object.is_value());
+    run_ddl(ctx, wanted).await?;
+    let mut unsafe_differences = schema_check::find_schema_changes(ctx).await?;
+    unsafe_differences.retain(|difference| restricts_rows(&difference.kind));
+    if unsafe_differences.is_empty() {
+        return Ok(());
+    }
+    let what = summarize_differences(&unsafe_differences);
+    let mut error = Error::permanent(Code::SchemaDrift, what);
+    error.failure = error
+        .failure
+        .fix("give both sides the same row-level security, then start the cutover again");
+    Err(error)
+}
+
+/// Restores the objects of reloaded tables, except those that would act on replicated changes.
+pub async fn sync_after_reload(ctx: &TaskContext) -> Result<()> {
+    let seen = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
+    let (mut current, _) = schema_check::replan(ctx, seen)?;
+    let writers = Vec::from_iter(schema_changes::writing_objects(&current).cloned());
+    let target = ctx.target()?.inspect(Role::Source, &ctx.job.spec).await?;
+    current.objects.retain(|object| !writers.contains(object));
+    // The existing triggers and events stay as they are.
+    let is_writer = |object: &SchemaObject| writers.iter().any(|writer| writer.kind == object.kind);
+    current
+        .objects
+        .extend(target.objects.into_iter().filter(is_writer));
+    sync(ctx, &current.objects).await
+}
+
+async fn sync(ctx: &TaskContext, wanted: &[SchemaObject]) -> Result<()> {
+    for update in [ObjectUpdate::InPlace, ObjectUpdate::Recreate] {
+        let target = ctx.target()?.inspect(Role::Source, &ctx.job.spec).await?;
+        let changes = object_changes(ctx.plan()?, wanted, target.objects, update);
+        run_ddl(ctx, changes).await?;
+    }
+    Ok(())
+}
+
+async fn run_ddl(ctx: &TaskContext, objects: Vec<SchemaObject>) -> Result<()> {
+    if !objects.is_empty() {
+        let tables = ctx.plan()?.tables.iter().map(TablePlan::definitions);
+        ctx.run_ddl_with(TaskKind::Objects, tables.collect(), objects)
+            .await?;
+    }
+    Ok(())
+}
