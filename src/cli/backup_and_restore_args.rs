@@ -18,6 +18,8 @@ pub enum BackupCommand {
     List(ArchiveArgs),
     /// Show a backup's tables and the source position at which it is consistent
     Show(BackupShowArgs),
+    /// List the transactions and schema changes in incremental backups, by time and table
+    Log(BackupLogArgs),
     /// Check backups for missing or corrupt files
     Check(BackupCheckArgs),
     /// Remove expired backups according to retention rules, and abandoned unfinished backups
@@ -41,8 +43,7 @@ Archive URLs:
 Examples:
   sterna backup create mysql://me@db1/shop file:///backups/shop
   sterna backup create postgres://me@db1/shop s3://backups/shop -x '*_tmp'
-  sterna backup create postgres://me@db1/shop s3://backups/shop --keep-log       # weekly
-  sterna backup create postgres://me@db1/shop s3://backups/shop --since latest   # hourly"
+  sterna backup create postgres://me@db1/shop s3://backups/shop --full-every 7d   # hourly"
 )]
 pub struct BackupCreateArgs {
     #[command(flatten)]
@@ -55,6 +56,10 @@ pub struct BackupCreateArgs {
     /// build on it
     #[arg(long, conflicts_with = "since")]
     pub keep_log: bool,
+    /// Create an incremental backup, or a full backup with --keep-log if the last one is this old
+    /// or cannot be continued
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with_all = ["since", "keep_log"])]
+    pub full_every: Option<Duration>,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -117,10 +122,11 @@ pub struct BackupShowArgs {
 #[command(
     after_help = "Always checks the manifests and the sizes of all files, and reports what is
 damaged and what can still be restored. Exits with status 0 if nothing is
-damaged, 6 if the archive has no backup, and 12 if a backup is damaged.
+damaged, 6 if the archive has no backup or none within --max-age, and 12 if a
+backup is damaged.
 
 Examples:
-  sterna backup check s3://backups/shop
+  sterna backup check s3://backups/shop --max-age 2h
   sterna backup check s3://backups/shop --read-data 10%   # a new sample in each run
   sterna backup check file:///backups/shop 2026-12-18T170000Z-7f3a9c01 --read-data 100%"
 )]
@@ -132,6 +138,36 @@ pub struct BackupCheckArgs {
     /// Also read this percentage of the data and verify its checksums
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
     pub read_data: Option<u32>,
+    /// Fail if the latest point to which all tables can be restored is older than this
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub max_age: Option<Duration>,
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "Times are in UTC. To undo an entry, restore to an earlier time, or to the
+position of the entry before it.
+
+Examples:
+  sterna backup log s3://backups/shop --min-rows 1000
+  sterna backup log s3://backups/shop -t orders --from '2026-12-18 16:00'"
+)]
+pub struct BackupLogArgs {
+    /// URL of the archive
+    pub archive: String,
+    /// List only the tables that match PATTERN; can be repeated
+    #[arg(short = 't', long = "table", value_name = "PATTERN")]
+    pub tables: Vec<String>,
+    /// Start of the period, in the format of `sterna restore --to-time` [default: 24 hours before
+    /// its end]
+    #[arg(long, value_name = "TIME")]
+    pub from: Option<String>,
+    /// End of the period [default: the end of the latest backup]
+    #[arg(long, value_name = "TIME")]
+    pub to: Option<String>,
+    /// Omit changes of fewer rows, except TRUNCATE and schema changes
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    pub min_rows: u64,
 }
 
 #[derive(Clone, Debug, Args)]

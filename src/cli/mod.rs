@@ -15,8 +15,8 @@ use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
 use common::state::Phase;
 
 pub use self::backup_and_restore_args::{
-    ArchiveArgs, BackupCheckArgs, BackupCommand, BackupCreateArgs, BackupShowArgs, PruneArgs,
-    RestoreArgs,
+    ArchiveArgs, BackupCheckArgs, BackupCommand, BackupCreateArgs, BackupLogArgs, BackupShowArgs,
+    PruneArgs, RestoreArgs,
 };
 pub use self::check_verify_repair_args::{CheckArgs, RepairArgs, VerifyArgs};
 pub use self::clone_follow_plan_args::{

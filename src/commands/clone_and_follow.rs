@@ -39,17 +39,7 @@ pub async fn run_spec(
         let what = "--complete applies only to a CDC job: add --follow";
         return Err(Failure::new(Code::Usage, what));
     }
-    let options = RunOptions {
-        spec: &spec,
-        secrets: secrets.clone(),
-        workers: args.job.workers,
-        slots: args.job.slots,
-        state_dir: args.state_dir.as_deref(),
-        progress: args.progress,
-        complete: args.complete,
-        yes: args.yes,
-        reload: &args.reload,
-    };
+    let options = run_options(&args, &spec, &secrets);
     if args.cancel {
         let ended = embedded::cancel_job(options, global, signals).await?;
         output::print_line(if ended {
@@ -60,22 +50,50 @@ pub async fn run_spec(
         })?;
         return Ok(0);
     }
-    match embedded::run_job(options, global, signals).await? {
+    let outcome = embedded::run_job(options, global, signals).await?;
+    report_outcome(outcome, (&spec, &secrets), global).await
+}
+
+pub fn run_options<'a>(
+    args: &'a CloneArgs,
+    spec: &'a JobSpec,
+    secrets: &Secrets,
+) -> RunOptions<'a> {
+    RunOptions {
+        spec,
+        secrets: secrets.clone(),
+        workers: args.job.workers,
+        slots: args.job.slots,
+        state_dir: args.state_dir.as_deref(),
+        progress: args.progress,
+        complete: args.complete,
+        yes: args.yes,
+        reload: &args.reload,
+    }
+}
+
+/// Prints the result of a run and returns the exit status.
+pub async fn report_outcome(
+    outcome: RunOutcome,
+    (spec, secrets): (&JobSpec, &Secrets),
+    global: &GlobalArgs,
+) -> Result<u8> {
+    match outcome {
         RunOutcome::Stopped(stop, held) => {
             let message = "committed rows are kept";
             Ok(embedded::report_stopped(stop, message, held, global))
         }
         RunOutcome::Done(ended) => {
             let backup = if is_archive(&spec.target.url) {
-                find_job_backup(&spec.target, &secrets, &ended.status.uid).await
+                find_job_backup(&spec.target, secrets, &ended.status.uid).await
             } else {
                 None
             };
             let since = match &backup {
-                Some(backup) => incremental::incremental_report(&spec, &secrets, backup).await,
+                Some(backup) => incremental::incremental_report(spec, secrets, backup).await,
                 None => None,
             };
-            let exit = report_result(&ended.status, &spec, (backup.as_deref(), since), global)?;
+            let exit = report_result(&ended.status, spec, (backup.as_deref(), since), global)?;
             ended.mark_reported();
             Ok(exit)
         }

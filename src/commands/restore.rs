@@ -1,5 +1,6 @@
 //! `sterna restore`: runs a copy job whose source is a backup, optionally up to a point in time.
 
+use common::archive::ArchiveTimestamp;
 use common::base::error_code::{Code, Failure};
 use common::engine::archive::{self, RecoveryTarget};
 
@@ -34,15 +35,19 @@ pub async fn run(mut args: RestoreArgs, global: &GlobalArgs, signals: Signals) -
 /// Returns the time or position to restore to, or `None` to restore the whole backup.
 fn restore_point(args: &RestoreArgs) -> Result<Option<RecoveryTarget>> {
     match (&args.to_time, &args.to_position) {
-        (Some(text), _) => {
-            let time = archive::parse_recovery_time(text, &local_time_zone());
-            let time =
-                time.map_err(|why| Failure::new(Code::Usage, format!("--to-time: {why}")))?;
-            Ok(Some(RecoveryTarget::Time(time)))
-        }
+        (Some(text), _) => Ok(Some(RecoveryTarget::Time(parse_time_option(
+            "--to-time",
+            text,
+        )?))),
         (None, Some(position)) => Ok(Some(RecoveryTarget::Position(position.clone()))),
         (None, None) => Ok(None),
     }
+}
+
+/// Parses the time given to `option`. A time without an offset is local.
+pub fn parse_time_option(option: &str, text: &str) -> Result<ArchiveTimestamp> {
+    let time = archive::parse_recovery_time(text, &local_time_zone());
+    time.map_err(|why| Failure::new(Code::Usage, format!("{option}: {why}")))
 }
 
 /// Returns the name of the local time zone, or an empty string if it cannot be determined.
@@ -62,7 +67,7 @@ fn local_time_zone() -> String {
 }
 
 /// Returns the URL of the backup `name` within the archive at `url`.
-fn backup_url(url: &str, name: &str) -> String {
+pub fn backup_url(url: &str, name: &str) -> String {
     let (location, options) = url.split_at(url.find('?').unwrap_or(url.len()));
     format!("{}/{name}{options}", location.trim_end_matches('/'))
 }

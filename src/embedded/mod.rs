@@ -73,6 +73,8 @@ pub enum RunOutcome {
 /// A job that has ended but whose result has not been reported to the user yet.
 pub struct FinishedJob {
     pub status: JobStatus,
+    /// Whether an earlier run had already read the source, so the result lacks the writes since then.
+    pub is_stale: bool,
     dir: StateDir,
 }
 
@@ -133,8 +135,9 @@ pub async fn run_job(
     }
     Ok(match end? {
         WatchOutcome::Stopped(stop, hint) => RunOutcome::Stopped(stop, hint),
-        WatchOutcome::Done(status) => RunOutcome::Done(Box::new(FinishedJob {
+        WatchOutcome::Done { status, is_stale } => RunOutcome::Done(Box::new(FinishedJob {
             status: *status,
+            is_stale,
             dir,
         })),
     })
@@ -155,14 +158,17 @@ pub fn require_completed(status: &JobStatus) -> Result<()> {
 /// The reason why monitoring of a job stopped: a signal, or the end of the job.
 enum WatchOutcome {
     Stopped(StopSignal, Option<String>),
-    Done(Box<JobStatus>),
+    Done {
+        status: Box<JobStatus>,
+        is_stale: bool,
+    },
 }
 
 impl WatchOutcome {
     /// Returns the error if a full backup resumed from the job `earlier` can no longer be finished.
     /// The caller then starts a new backup instead.
     fn unresumable_backup(&self, spec: &JobSpec, earlier: Option<&str>) -> Option<&Failure> {
-        let WatchOutcome::Done(status) = self else {
+        let WatchOutcome::Done { status, .. } = self else {
             return None;
         };
         let has_failed = status.phase == Phase::Failed && earlier == Some(&status.uid);
@@ -183,10 +189,10 @@ async fn start_and_watch(
     let spec = options.spec;
     let client = ClusterClient::new(&embedded.addresses())?;
     let mut stop = signals.clone();
-    tokio::select! {
+    let is_stale = tokio::select! {
         begun = resume::start_or_resume(&client, dir, options, progress) => begun?,
         stop = stop.wait_for_stop() => return Ok(WatchOutcome::Stopped(stop, None)),
-    }
+    };
     if options.complete {
         if !options.yes {
             confirmation::confirm_completion(&client.job_status(&spec.name).await?).await?;
@@ -209,7 +215,7 @@ async fn start_and_watch(
     let hint = (spec.follow != FollowMode::Live).then_some(hint);
     let stop = tokio::select! {
         status = watch_job((embedded, &client), spec, hint, progress) => {
-            return Ok(WatchOutcome::Done(Box::new(status?)));
+            return Ok(WatchOutcome::Done { status: Box::new(status?), is_stale });
         }
         stop = signals.wait_for_stop() => stop,
     };

@@ -77,13 +77,11 @@ fn choose_start_action(
         (_, Intent::Cancel) => StartAction::Replace,
         // Restart an incremental backup: the new job captures the same changes and is planned from
         // the current tables.
-        _ if known.is_some_and(|known| {
-            let is_over = before.phase == Phase::Failed || known.chain != spec.chain;
-            known.since().is_some() && is_over
-        }) =>
-        {
+        (Phase::Failed, _) if known.is_some_and(|known| known.since().is_some()) => {
             StartAction::Replace
         }
+        // Scheduled backups of different kinds share a state directory and must not block each other.
+        _ if known.is_some_and(|known| known.chain != spec.chain) => StartAction::Replace,
         _ if failure.is_some_and(|failure| spec.is_lost_backup(failure)) => StartAction::Replace,
         _ if !same && (untouched || compares) => StartAction::Replace,
         _ if spoiled && (spec.is_destructive() || compares) => StartAction::Replace,
@@ -108,12 +106,13 @@ fn unknown_options(before: &JobStatus) -> Failure {
     )
 }
 
+/// Returns whether the job is from an earlier run and had already finished reading the source.
 pub async fn start_or_resume(
     client: &ClusterClient,
     dir: &mut StateDir,
     options: &RunOptions<'_>,
     progress: &ProgressDisplay,
-) -> Result<()> {
+) -> Result<bool> {
     let spec = options.spec;
     // Writing is safe now, because the embedded coordinator holds the directory's lock.
     dir.save(None)?;
@@ -126,8 +125,15 @@ pub async fn start_or_resume(
     // report.
     let unreported = { submitted.as_ref() }.is_some_and(|s| !s.reported && s.spec == *spec);
     if unreported && { before.as_ref() }.is_some_and(|job| job.phase == Phase::Completed) {
-        return Ok(());
+        return Ok(true);
     }
+    let has_read_source = before.as_ref().is_some_and(|job| match job.phase {
+        Phase::Indexing | Phase::Verifying => true,
+        Phase::Failed => {
+            job.partitions.committed > 0 && job.partitions.committed == job.partitions.total
+        }
+        _ => false,
+    });
     let known = submitted.as_ref().map(|submitted| &submitted.spec);
     let mut next = choose_start_action(before.as_ref(), known, spec);
     tracing::info!(?next, state_dir = %dir.path().display(), "starting the job");
@@ -138,7 +144,7 @@ pub async fn start_or_resume(
         StartAction::Refuse(failure) => return Err(failure.clone()),
         StartAction::Continue => {
             progress.print_message("resuming the job from the previous run");
-            return reload(client, options).await;
+            return reload(client, options).await.map(|()| has_read_source);
         }
         StartAction::Resume | StartAction::Amend => {
             progress.print_message("resuming the job from the previous run");
@@ -146,7 +152,7 @@ pub async fn start_or_resume(
             if options.reload.is_empty() || !has_failed {
                 resume(client, &spec.name).await?;
             }
-            return reload(client, options).await;
+            return reload(client, options).await.map(|()| has_read_source);
         }
         StartAction::Replace | StartAction::Submit if !options.reload.is_empty() => {
             let what = "--reload requires a job that can be resumed, but there is none for this \
@@ -169,7 +175,7 @@ pub async fn start_or_resume(
         reported: false,
     };
     dir.save(Some(submitted))?;
-    client.submit(spec, &uid).await.map(|_| ())
+    client.submit(spec, &uid).await.map(|_| false)
 }
 
 /// Applies changed options to the previous job. If they can no longer be changed, chooses to start

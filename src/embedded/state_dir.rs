@@ -177,6 +177,15 @@ fn link_path(path: &Path) -> Option<PathBuf> {
     )
 }
 
+/// Returns the job that was last submitted from the state directory `dir`.
+pub fn submitted_from(dir: &Path) -> Option<SubmittedJob> {
+    read_metadata(dir)?.submitted
+}
+
+fn read_metadata(dir: &Path) -> Option<StateDirMetadata> {
+    serde_json::from_str(&std::fs::read_to_string(dir.join(METADATA_FILE)).ok()?).ok()
+}
+
 /// Returns the `--state-dir` option that selects `dir`, or an empty string if `dir` is the default.
 pub fn state_dir_option(dir: &Path, identity: &StateDirMetadata) -> String {
     let usual = default_path(&identity.source, &identity.target).ok();
@@ -203,9 +212,8 @@ fn find_matching(
 ) -> Option<(PathBuf, StateDirMetadata)> {
     let all = std::fs::read_dir(base_dir().ok()?).ok()?;
     let mut all = all.flatten().filter_map(|entry| {
-        let text = std::fs::read_to_string(entry.path().join(METADATA_FILE)).ok()?;
-        let dir = entry.path().canonicalize().ok()?;
-        Some((dir, serde_json::from_str::<StateDirMetadata>(&text).ok()?))
+        let metadata = read_metadata(&entry.path())?;
+        Some((entry.path().canonicalize().ok()?, metadata))
     });
     all.find(|(_, known)| {
         known

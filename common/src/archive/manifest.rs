@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ArchiveTimestamp, BackupScope, BackupSelection, FILE_BYTES_MAX, METADATA_BYTES_MAX, excerpt,
-    is_backup_name, sha256,
+    ArchiveTimestamp, BackupScope, BackupSelection, FILE_BYTES_MAX, METADATA_BYTES_MAX,
+    TableChanges, excerpt, is_backup_name, sha256,
 };
 use crate::base::error_code::{Code, Failure};
 use crate::base::limits::MESSAGE_BYTES_MAX;
@@ -20,8 +20,8 @@ use crate::row::digest::Digest;
 use crate::schema::Engine;
 
 /// The newest manifest format that this version can read. The format written depends on
-/// [`BackupKind::format`].
-pub const MANIFEST_FORMAT: u32 = 2;
+/// [`Manifest::required_format`].
+pub const MANIFEST_FORMAT: u32 = 3;
 
 /// Start of the line that holds the manifest's own checksum.
 const CHECKSUM_LINE_PREFIX: &str = "  \"sha256\": \"";
@@ -61,6 +61,12 @@ pub struct Manifest {
     /// belong.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub transactions: Vec<DataObject>,
+    #[serde(default, skip_serializing_if = "TableChanges::is_empty")]
+    pub table_changes: TableChanges,
+    /// For the last backup of a chain, the full backup that starts the next chain. Together they
+    /// leave no gap.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub superseded_by: Option<String>,
     /// One line for each source object or property that the backup omits.
     #[serde(default)]
     pub notes: Vec<String>,
@@ -183,6 +189,15 @@ struct ManifestHeader {
 }
 
 impl Manifest {
+    /// Returns the oldest format whose readers restore this backup correctly.
+    pub fn required_format(&self) -> u32 {
+        if self.table_changes.is_empty() {
+            self.kind.format()
+        } else {
+            3
+        }
+    }
+
     /// Serializes the manifest as JSON, with its checksum as the last field.
     pub fn to_text(&self) -> String {
         // The manifest holds only strings and numbers, so serialization cannot fail.
@@ -252,6 +267,10 @@ impl Manifest {
                 return Err("is incremental but names no parent".to_owned());
             }
             (_, Some(parent)) => return Err(format!("has an invalid parent: {parent:.64}")),
+        }
+        let copy = self.table_changes.copy.as_ref().map(|copy| &copy.backup);
+        if let Some(name) = copy.filter(|name| self.parent.is_none() || !is_backup_name(name)) {
+            return Err(format!("has an invalid table copy: {name:.64}"));
         }
         let fields = [&self.sterna, &self.job, &self.source.version].into_iter();
         let mut fields = fields
@@ -328,13 +347,14 @@ impl Manifest {
     /// Returns the reason why this backup is not the direct successor of `parent`, or `None` if it
     /// is.
     pub fn misfit(&self, parent: &Manifest) -> Option<&'static str> {
-        let names = |manifest: &Manifest| -> Vec<String> {
+        let names = |manifest: &Manifest| -> BTreeSet<String> {
             manifest
                 .tables
                 .iter()
                 .map(|table| table.name.clone())
                 .collect()
         };
+        let has_same_tables = self.table_changes.copy.is_none() && parent.table_changes.is_empty();
         let wrong = [
             (
                 self.kind == BackupKind::Full,
@@ -349,7 +369,7 @@ impl Manifest {
                 "does not start at the change log position where its parent backup ends",
             ),
             (
-                names(self) != names(parent),
+                has_same_tables && names(self) != names(parent),
                 "contains different tables than its parent backup",
             ),
         ];
@@ -379,6 +399,8 @@ mod tests {
             exact: 0,
         };
         Manifest {
+            superseded_by: None,
+            table_changes: Default::default(),
             format: BackupKind::Full.format(),
             sterna: "0.1.0".to_owned(),
             kind: BackupKind::Full,

@@ -7,6 +7,7 @@ mod backup_names_and_layout;
 mod backup_scope;
 mod manifest;
 pub mod retention;
+mod schema_changes;
 mod timestamp;
 
 pub use self::backup_names_and_layout::{
@@ -17,6 +18,9 @@ pub use self::backup_scope::{BackupScope, BackupSelection};
 pub use self::manifest::{
     AbandonedMarker, BackupKind, BackupSource, DataObject, MANIFEST_FORMAT, Manifest,
     ManifestTable, StoredObject, parse_abandoned_marker,
+};
+pub use self::schema_changes::{
+    COPIES_FOLDER, SchemaChange, SchemaChangeEffect, TableChanges, TableCopy,
 };
 pub use self::timestamp::ArchiveTimestamp;
 #[doc(hidden)]

@@ -53,18 +53,23 @@ impl TryFrom<String> for ArchiveTimestamp {
 }
 
 /// Also accepts shorter forms such as `2026-12-18` and `2026-12-18 17:00`. The separator is `T` or
-/// a space; seconds, fraction and `Z` are optional. The time zone is always UTC.
+/// a space; seconds, fraction and `Z` are optional. Without an offset, the time zone is
+/// UTC.
 impl FromStr for ArchiveTimestamp {
     type Err = String;
 
     fn from_str(text: &str) -> Result<ArchiveTimestamp, String> {
-        let bare = text.strip_suffix('Z').unwrap_or(text).replacen(' ', "T", 1);
+        let bare = text.strip_suffix('Z').or(text.strip_suffix(" UTC"));
+        let bare = bare.unwrap_or(text).replacen(' ', "T", 1);
+        let with_offset = || Some(Offset::UTC.to_datetime(bare.parse().ok()?));
         let formats = ["%Y-%m-%d", "%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:%S%.f"];
         let read =
             { formats.iter() }.find_map(|pattern| DateTime::strptime(pattern, bare.as_str()).ok());
-        let timestamp = read.and_then(ArchiveTimestamp::from_utc);
+        let timestamp = read
+            .or_else(with_offset)
+            .and_then(ArchiveTimestamp::from_utc);
         timestamp.ok_or_else(|| {
-            format!("{text:?} is not a valid timestamp: use UTC, in the form 2026-12-18T17:00:00Z")
+            format!("{text:?} is not a valid timestamp: use the form 2026-12-18T17:00:00Z")
         })
     }
 }

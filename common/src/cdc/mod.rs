@@ -11,6 +11,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::archive::SchemaChange;
 use crate::base::id::{JobUid, Millis, TableNo};
 use crate::base::limits::FOLLOW_IN_SYNC_MS;
 use crate::plan::TablePlan;
@@ -142,6 +143,9 @@ pub struct Checkpoint {
     /// queried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<Millis>,
+    /// Incremental backups only: the schema changes found so far, in log order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schema_changes: Vec<SchemaChange>,
 }
 
 /// Tables that match the job's patterns but are not being replicated.

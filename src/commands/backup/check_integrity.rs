@@ -2,7 +2,7 @@
 //! them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use common::archive::is_backup_name;
 use common::base::error_code::{Code, Failure};
@@ -58,12 +58,43 @@ pub async fn run(args: BackupCheckArgs, global: &GlobalArgs) -> Result<u8> {
         }))?,
         OutputFormat::Table => output::print_line(&render_text(&all))?,
     }
-    let Some(failure) = damage_failure(&all, &args.archive) else {
+    let mut failure = damage_failure(&all, &args.archive);
+    if let (None, Some(max_age)) = (&failure, args.max_age) {
+        failure = age_failure(&archive, &all, max_age).await?;
+    }
+    let Some(failure) = failure else {
         return Ok(0);
     };
     // Print to stderr only, because the report on stdout already describes the damage.
     error::print_to_stderr(&failure, crate::logging::use_color(global));
     Ok(failure.code.exit())
+}
+
+/// Returns an error if the latest point to which the `checked` backups restore all their tables is
+/// older than `max_age`.
+async fn age_failure(
+    archive: &StoreFolder,
+    checked: &[BackupCheckResult],
+    max_age: Duration,
+) -> Result<Option<Failure>> {
+    let found = backup_catalog::list_backups(archive)
+        .await
+        .map_err(|error| error.failure)?;
+    let complete = backup_catalog::complete_backups(&found);
+    let checked = checked
+        .iter()
+        .filter_map(|backup| complete.get(backup.name.as_str()));
+    let points = checked
+        .filter(|backup| !backup.has_outdated_tables)
+        .map(|backup| backup.until);
+    let latest = points.max().unwrap_or_default();
+    let age = Duration::from_millis(backup_catalog::current_time().0.since(latest.0));
+    let what = format!(
+        "the latest restorable point, {latest}, is {} old, which exceeds --max-age",
+        output::format_duration(age)
+    );
+    let fix = "check the output of the scheduled `sterna backup create`, and run it now";
+    Ok((age > max_age).then(|| Failure::new(Code::NoSuchBackup, what).fix(fix)))
 }
 
 /// Returns the names of all backups that have a manifest, whether or not it is readable.

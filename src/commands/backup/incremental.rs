@@ -1,67 +1,58 @@
-//! Incremental backups: turns `--since` and `--keep-log` of `sterna backup create` into job
-//! options, and reports the result.
+//! Finds the parent of an incremental backup in the archive, and summarizes a finished one.
 
-use common::archive::{DataObject, Manifest};
+use std::collections::BTreeSet;
+
+use common::archive::{ArchiveTimestamp, DataObject, Manifest};
 use common::base::error_code::{Code, Failure};
-use common::cdc::{DriftMode, FollowMode};
-use common::spec::job::{BackupChainRole, IncrementalBase, JobSpec, VerifyMode};
+use common::base::id::JobUid;
+use common::spec::job::{IncrementalBase, JobSpec};
 use connector_archive::StoreFolder;
 use connector_archive::backup::backup_catalog::{self, latest_selection};
+use connector_archive::incremental::log_retention_markers::{ChainEnds, LogRetentionMarkers};
 use connector_archive::incremental::parent_validation;
 use connector_base::shared::connection::secrets::Secrets;
 
-use super::validate_backup_name;
-use crate::cli::BackupCreateArgs;
-use crate::config::job_builder;
 use crate::output;
 use crate::output::error::Result;
 
-/// Applies `--since` or `--keep-log` to the job, resolving the parent backup in the archive.
-pub async fn apply_chain_options(
-    args: &BackupCreateArgs,
-    spec: &mut JobSpec,
-    secrets: &Secrets,
-) -> Result<()> {
-    spec.chain = match &args.since {
-        None if !args.keep_log => return Ok(()),
-        None => Some(BackupChainRole::Begins),
-        Some(base) => {
-            // An incremental backup stores only changes from the source's change log, so it has no
-            // table rows to verify.
-            spec.verify = VerifyMode::None;
-            spec.drift = DriftMode::Stop;
-            Some(BackupChainRole::Since(
-                resolve_parent(base, spec, secrets).await?,
-            ))
-        }
-    };
-    if spec.follow == FollowMode::Auto {
-        spec.follow = FollowMode::PointInTime;
-    }
-    job_builder::validate_job(spec)
+/// A backup that an incremental backup can continue.
+pub struct ParentBackup {
+    pub base: IncrementalBase,
+    /// The start time of the chain's full backup.
+    pub chain_began: ArchiveTimestamp,
+    /// The source tables that need a new copy.
+    pub outdated: BTreeSet<String>,
 }
 
-async fn resolve_parent(
-    requested: &str,
-    spec: &JobSpec,
-    secrets: &Secrets,
-) -> Result<IncrementalBase> {
+/// Returns the last backups of the chains in the job's series that must be continued.
+pub async fn find_chain_ends(spec: &JobSpec, secrets: &Secrets) -> Result<ChainEnds> {
     let found = async {
         let archive = StoreFolder::open(&spec.target, secrets)?;
-        let name = match requested {
-            // The same keyword as in restic.
-            "latest" => latest_selection::latest_in_series(&archive, &spec.backup_scope()).await?,
-            name => name.to_owned(),
-        };
-        backup_catalog::load_chain(&archive, &name).await
+        let latest = latest_selection::latest_in_series(&archive, &spec.backup_scope()).await?;
+        LogRetentionMarkers::of(&spec.target, secrets)?
+            .chain_ends(&latest)
+            .await
     };
-    if requested != "latest" {
-        validate_backup_name(requested)?;
+    found
+        .await
+        .map_err(|error| advise_full_backup(error.failure, spec))
+}
+
+fn advise_full_backup(failure: Failure, spec: &JobSpec) -> Failure {
+    match failure.code {
+        Code::NoSuchBackup | Code::ArchiveDamaged => failure.fix(spec.full_backup()),
+        _ => failure,
     }
-    let chain = found.await.map_err(|error| match error.failure.code {
-        Code::NoSuchBackup | Code::ArchiveDamaged => error.failure.fix(spec.full_backup()),
-        _ => error.failure,
-    })?;
+}
+
+/// Loads the chain that ends with the backup `name`. Fails unless it can be continued.
+pub async fn resolve_parent(name: &str, spec: &JobSpec, secrets: &Secrets) -> Result<ParentBackup> {
+    let found = async {
+        backup_catalog::load_chain(&StoreFolder::open(&spec.target, secrets)?, name).await
+    };
+    let chain = found
+        .await
+        .map_err(|error| advise_full_backup(error.failure, spec))?;
     let (Some(first), Some(last)) = (chain.first(), chain.last()) else {
         return Err(Failure::new(Code::Internal, "the backup chain is empty"));
     };
@@ -73,10 +64,38 @@ async fn resolve_parent(
         );
         return Err(Failure::new(Code::LogUnusable, what).fix(spec.full_backup()));
     }
-    Ok(IncrementalBase {
-        backup: last.name.clone(),
-        keeper: common::base::id::JobUid(first.manifest.job.clone()),
+    Ok(ParentBackup {
+        base: IncrementalBase {
+            backup: last.name.clone(),
+            keeper: JobUid(first.manifest.job.clone()),
+            copy: None,
+            superseded_by: None,
+        },
+        chain_began: first.manifest.began,
+        outdated: last.manifest.table_changes.outdated.clone(),
     })
+}
+
+/// Returns the report lines for the tables that a backup copied again, lacks or saw dropped.
+pub fn describe_table_changes(manifest: &Manifest) -> Vec<String> {
+    let changes = &manifest.table_changes;
+    let copied = changes
+        .copy
+        .iter()
+        .flat_map(|copy| copy.tables.keys().cloned());
+    let lists = [
+        ("copied  ", &copied.collect()),
+        ("outdated", &changes.outdated),
+        ("dropped ", &changes.dropped),
+    ];
+    let lists = lists.into_iter().filter(|(_, tables)| !tables.is_empty());
+    let line = |(label, tables): (&str, &BTreeSet<String>)| {
+        format!(
+            "{label}  {}",
+            Vec::from_iter(tables.iter().cloned()).join(", ")
+        )
+    };
+    lists.map(line).collect()
 }
 
 /// Summary of a finished incremental backup, as text and as JSON.
@@ -134,6 +153,7 @@ fn report_from_manifest(manifest: &Manifest, since: &str) -> IncrementalReport {
         ]
     };
     lines.push(sum);
+    lines.extend(describe_table_changes(manifest));
     lines.push(format!("since     {since}"));
     if let Some(to) = &manifest.to {
         lines.push(format!("position  the source as of {to}"));
@@ -142,6 +162,7 @@ fn report_from_manifest(manifest: &Manifest, since: &str) -> IncrementalReport {
         text: lines.join("\n"),
         json: serde_json::json!({
             "since": since, "rows": manifest.rows(), "transactions": transactions, "bytes": manifest.bytes(),
+            "table_changes": manifest.table_changes,
         }),
     }
 }

@@ -1,11 +1,13 @@
 //! `sterna backup`: dispatches the backup subcommands.
 //!
-//! Creating a backup runs an ordinary copy job. The other subcommands access the archive directly
+//! Creating a backup runs ordinary copy jobs. The other subcommands access the archive directly
 //! and need no job or cluster.
 
 mod check_integrity;
+mod create;
 pub(super) mod incremental;
 mod list_and_show;
+mod log;
 mod prune;
 mod retention;
 
@@ -19,8 +21,7 @@ use connector_archive::StoreFolder;
 use connector_archive::backup::backup_catalog;
 use connector_base::shared::connection::secrets::Secrets;
 
-use super::clone_and_follow;
-use crate::cli::{BackupCommand, BackupCreateArgs, GlobalArgs};
+use crate::cli::{BackupCommand, GlobalArgs};
 use crate::config::{endpoint_url, job_builder};
 use crate::output::error::Result;
 use crate::signals::Signals;
@@ -32,9 +33,10 @@ type CancellableCommand<'a> = Pin<Box<dyn Future<Output = Result<u8>> + 'a>>;
 pub async fn run(command: BackupCommand, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
     let work: CancellableCommand<'_> = match command {
         // This runs a job, which handles signals itself in order to stop cleanly.
-        BackupCommand::Create(args) => return create(*args, global, signals).await,
+        BackupCommand::Create(args) => return create::run(*args, global, signals).await,
         BackupCommand::List(args) => Box::pin(list_and_show::list(args, global)),
         BackupCommand::Show(args) => Box::pin(list_and_show::show(args, global)),
+        BackupCommand::Log(args) => Box::pin(log::run(args, global)),
         BackupCommand::Check(args) => Box::pin(check_integrity::run(args, global)),
         BackupCommand::Prune(args) => Box::pin(prune::run(args, global)),
     };
@@ -42,19 +44,6 @@ pub async fn run(command: BackupCommand, global: &GlobalArgs, mut signals: Signa
         work = work => work,
         stop = signals.wait_for_stop() => Ok(stop.exit_code()),
     }
-}
-
-async fn create(args: BackupCreateArgs, global: &GlobalArgs, signals: Signals) -> Result<u8> {
-    require_archive_url(args.clone.job.target.as_deref())?;
-    let (mut spec, secrets) = job_builder::build_spec(&args.clone.job)?;
-    incremental::apply_chain_options(&args, &mut spec, &secrets).await?;
-    Box::pin(clone_and_follow::run_spec(
-        args.clone,
-        (spec, secrets),
-        global,
-        signals,
-    ))
-    .await
 }
 
 /// Returns a usage error if `url` is given but is not an archive URL.

@@ -410,6 +410,8 @@ mod tests {
 
     fn full_backup(day: u32) -> ListedBackup {
         let summary = BackupSummary {
+            has_outdated_tables: false,
+            superseded_by: None,
             kind: BackupKind::Full,
             parent: None,
             job: JobUid("1".to_owned()),

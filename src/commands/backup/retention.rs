@@ -10,6 +10,7 @@ use common::archive::retention::{
 };
 use common::archive::{BackupScope, Manifest, backup_start_time};
 use common::base::error_code::Code;
+use common::base::id::Millis;
 use connector_archive::StoreFolder;
 use connector_archive::backup::backup_catalog::{self, BackupState, BackupSummary, ListedBackup};
 use connector_archive::restore::integrity_check::{IntegrityLevel, require_intact};
@@ -160,7 +161,7 @@ impl<'a> BackupInventory<'a> {
             .clone()
             .map(|(name, summary)| RetentionCandidate {
                 name: name.to_owned(),
-                at: backup_start_time(name).unwrap_or(summary.began.0),
+                at: retention_time(name, summary),
                 parent: summary.parent.clone(),
             })
             .collect();
@@ -244,5 +245,14 @@ impl<'a> BackupInventory<'a> {
         let base = chain.last().and_then(|base| self.finished.get(base));
         base.is_some_and(|base| base.parent.is_none())
             && !chain.iter().any(|link| self.damaged.contains(link))
+    }
+}
+
+/// Returns the time by which the rules rank a backup. The last backup of a chain is taken after the
+/// next chain's full backup, but holds the changes before it.
+fn retention_time(name: &str, summary: &BackupSummary) -> Millis {
+    match summary.superseded_by.as_deref().and_then(backup_start_time) {
+        Some(full) => Millis(full.0.saturating_sub(1)),
+        None => backup_start_time(name).unwrap_or(summary.began.0),
     }
 }

@@ -42,6 +42,8 @@ async fn write_backup(archive: &StoreFolder, day: u64) -> (StoreFolder, Manifest
         exact: 0,
     };
     let manifest = Manifest {
+        superseded_by: None,
+        table_changes: Default::default(),
         format: MANIFEST_FORMAT,
         sterna: "0.1.0".to_owned(),
         kind: BackupKind::Full,

@@ -80,7 +80,7 @@ pub fn parse_recovery_time(text: &str, zone: &str) -> Result<ArchiveTimestamp, S
     let exact = text.replacen(' ', "T", 1).parse::<Timestamp>();
     let at = match exact {
         Ok(at) => at,
-        Err(_) if text.ends_with('Z') => return text.parse(),
+        Err(_) if text.ends_with('Z') || text.ends_with(" UTC") => return text.parse(),
         Err(_) => {
             let clocks = text.parse::<ArchiveTimestamp>()?.utc();
             let unknown = |_| format!("{text:?} needs a time zone, as in 2026-12-18T17:00:00Z");
@@ -94,7 +94,7 @@ pub fn parse_recovery_time(text: &str, zone: &str) -> Result<ArchiveTimestamp, S
 }
 
 /// A plan's reference to a backup: `NAME` for all of it, or `NAME@12@2026-12-18T17:00:00.000Z` for
-/// its first 12 transactions.
+/// its first 12 transactions. `12+2` also includes its first 2 schema changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackupRef<'a> {
     pub backup: &'a str,
@@ -106,6 +106,8 @@ pub struct BackupRef<'a> {
 pub struct BackupPrefix<'a> {
     /// Number of transactions to restore from the start of the backup.
     pub transactions: u64,
+    /// Number of the backup's schema changes that precede the recovery point.
+    pub schema_changes: usize,
     /// The resulting recovery point, for display.
     pub at: &'a str,
 }
@@ -114,10 +116,14 @@ impl<'a> BackupRef<'a> {
     pub fn parse(text: &'a str) -> BackupRef<'a> {
         let mut words = text.splitn(3, '@');
         let backup = words.next().unwrap_or_default();
-        let part = match (words.next().map(str::parse), words.next()) {
-            (Some(Ok(transactions)), Some(at)) => Some(BackupPrefix { transactions, at }),
-            _ => None,
-        };
+        let part = words.next().zip(words.next()).and_then(|(counts, at)| {
+            let (transactions, schema_changes) = counts.split_once('+').unwrap_or((counts, "0"));
+            Some(BackupPrefix {
+                transactions: transactions.parse().ok()?,
+                schema_changes: schema_changes.parse().ok()?,
+                at,
+            })
+        });
         BackupRef { backup, part }
     }
 }
@@ -126,7 +132,16 @@ impl fmt::Display for BackupRef<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.part {
             None => f.write_str(self.backup),
-            Some(part) => write!(f, "{}@{}@{}", self.backup, part.transactions, part.at),
+            Some(BackupPrefix {
+                transactions,
+                schema_changes: 0,
+                at,
+            }) => write!(f, "{}@{transactions}@{at}", self.backup),
+            Some(BackupPrefix {
+                transactions,
+                schema_changes,
+                at,
+            }) => write!(f, "{}@{transactions}+{schema_changes}@{at}", self.backup),
         }
     }
 }

@@ -4,7 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{DriftMode, Endpoint, FollowMode, JobPurpose, JobSpec, TargetMode};
-use crate::archive::{BackupScope, BackupSelection, sha256};
+use crate::archive::{BackupScope, BackupSelection, TableCopy, sha256};
+use crate::base::error_code::{Code, Failure};
 use crate::base::id::JobUid;
 use crate::engine::archive::{self, RecoveryTarget};
 use crate::schema::EndpointFacts;
@@ -17,6 +18,9 @@ pub enum BackupChainRole {
     Begins,
     /// An incremental backup, which contains only the changes since its parent.
     Since(IncrementalBase),
+    /// A full backup of the tables that a schema change outdated in the chain of this job. The source
+    /// logs their later changes for that chain.
+    CopiesFor(JobUid),
 }
 
 /// The parent of an incremental backup.
@@ -25,6 +29,27 @@ pub struct IncrementalBase {
     pub backup: String,
     /// The job that took the chain's full backup. The source retains its change log under this UID.
     pub keeper: JobUid,
+    /// The copy from which the parent's outdated tables continue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<Box<TableCopy>>,
+    /// The newer full backup, if this backup only closes the gap up to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub superseded_by: Option<String>,
+}
+
+impl IncrementalBase {
+    /// Returns whether no incremental backup can follow the parent after this failure.
+    pub fn is_unusable_after(failure: &Failure) -> bool {
+        matches!(
+            failure.code,
+            Code::LogLost
+                | Code::LogUnusable
+                | Code::SourceOther
+                | Code::SchemaDrift
+                | Code::ReplayMismatch
+                | Code::NoSuchBackup
+        )
+    }
 }
 
 impl JobSpec {
@@ -34,6 +59,19 @@ impl JobSpec {
             Some(BackupChainRole::Since(since)) => Some(since),
             _ => None,
         }
+    }
+
+    /// Returns whether the job's tables were chosen earlier, so that some may have been dropped.
+    pub fn continues_tables(&self) -> bool {
+        matches!(self.chain, Some(BackupChainRole::CopiesFor(_)))
+            || self.reload.is_some()
+            || self.mirrors_schema()
+    }
+
+    /// Returns whether the job restores an archive to a given time or position.
+    pub fn has_recovery_target(&self) -> bool {
+        let found = RecoveryTarget::take_from(archive::archive_location(&self.source.url));
+        self.source.is_archive() && found.is_ok_and(|(_, until)| until.is_some())
     }
 
     /// The scope that a backup made by this job records.

@@ -16,12 +16,14 @@ use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, TablePlan, naming};
 use common::protocol::lease::TxnId;
 use common::protocol::task::TaskKind;
+use common::schema::access_control::AccessRule;
 use common::schema::table_hierarchy::TableHierarchy;
 use common::schema::{
     CellForm, EndpointFacts, Engine, InspectedTable, KeyBound, KeySample, PartitionRole,
     SchemaObject, TableRef, TableSchema, WriteCounters,
 };
 use common::spec::job::{Endpoint, JobSpec};
+use connector_base::api::access_control::{AccessGap, AccessRequest};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::fault_injection;
 use connector_base::shared::preflight::check_result_builders::check_not_run;
@@ -37,7 +39,7 @@ use crate::backup::backup_catalog::{self, current_time};
 use crate::backup::change_staging_applier::{self, ArchiveApplier};
 use crate::backup::partition_writer::ArchivePartitionWriter;
 use crate::backup::two_phase_commit_records::{
-    BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, SCHEMA_OBJECTS_PATH,
+    ACCOUNTS_PATH, BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, SCHEMA_OBJECTS_PATH,
 };
 use crate::backup::{finalize, merge_changes};
 use crate::incremental::parent_validation;
@@ -196,6 +198,16 @@ impl ArchiveConnector {
             .map(|table| table.schema.clone())
             .collect();
         let mut notes: Vec<String> = backup.describe_chain().into_iter().collect();
+        notes.extend(backup.gaps.check(
+            schema,
+            spec,
+            &archive::describe_backup_ref(&backup.name),
+        )?);
+        let has_accounts = schema.accounts.iter().any(|rules| !rules.is_empty());
+        let is_restore = spec.purpose.is_migration() && spec.target.engine() == Some(schema.engine);
+        if has_accounts && is_restore && !spec.grants {
+            notes.push("owners and privileges are not restored, so applications may lose access: add --grants".to_owned());
+        }
         if let Some(SelectedBackup {
             name,
             skipped: Some(skipped),
@@ -264,6 +276,7 @@ impl ArchiveConnector {
             let layout =
                 ParquetLayout::new(&table.schema, table.form, schema.engine, &schema.objects)?;
             files.push(TableFileSet {
+                folder: backup.data_folder(&table.schema.full_name()),
                 projection: Arc::new(ParquetProjection {
                     form: request.form,
                     columns: column_indexes(&layout, &request.canonical)?,
@@ -300,9 +313,9 @@ impl ArchiveConnector {
         }
         fault_injection::point(Fault::CreateBeforeBooks).await?;
         let schema = BackupSchema::from_work(self.engine, self.version.clone(), work);
-        let parent = work.spec.since().map(|since| since.backup.clone());
-        if let Some(parent) = &parent {
-            parent_validation::check_tables(&self.bucket, (&work.spec, parent), &schema).await?;
+        let base = work.spec.since();
+        if let Some(base) = base {
+            parent_validation::check_tables(&self.bucket, (&work.spec, base), &schema).await?;
         }
         let text = schema.to_json()?;
         // Include the epoch: an interrupted attempt may have left a schema file with different
@@ -315,7 +328,9 @@ impl ArchiveConnector {
         let record = BackupStartRecord {
             schema,
             began: current_time(),
-            parent,
+            parent: base.map(|base| base.backup.clone()),
+            copy: base.and_then(|base| base.copy.clone()),
+            superseded_by: base.and_then(|base| base.superseded_by.clone()),
             database: archive::url_database_name(&work.spec.source.url),
             scope: Some(work.spec.backup_scope()),
         };
@@ -396,16 +411,23 @@ impl Connector for ArchiveConnector {
             request.form = CellForm::Native;
         }
         let files = self.files_for_request(&backup, &request).await?;
-        Ok(Box::new(ArchiveReader::start(
-            backup.folder,
-            files,
-            reshape,
-            request.room,
-        )))
+        Ok(Box::new(ArchiveReader::start(files, reshape, request.room)))
     }
 
     async fn refresh(&self, _: &mut Vec<SchemaObject>, _: &JobSpec) -> Result<()> {
         Ok(())
+    }
+
+    async fn access_rules(&self, spec: &JobSpec) -> Result<Vec<AccessRule>> {
+        let backup = self.open_backup_for(Some(spec)).await?;
+        backup.schema.accounts.clone().ok_or_else(|| {
+            let what = format!(
+                "{} has no owners and privileges, because an older Sterna version created it or its \
+                 account could not read them: omit --grants",
+                archive::describe_backup_ref(&backup.name)
+            );
+            Error::permanent(Code::Usage, what)
+        })
     }
 
     async fn next_value(&self, table: &TableSchema) -> Result<Option<u64>> {
@@ -491,13 +513,19 @@ impl TargetConnector for ArchiveConnector {
             TaskKind::Objects => {
                 let records = BackupJobRecords(self.backup_folder()?);
                 records
-                    .put_if_absent(SCHEMA_OBJECTS_PATH, &archived_objects(&work))
+                    .put_encrypted(SCHEMA_OBJECTS_PATH, &archived_objects(&work))
                     .await
-                    .map(drop)
             }
             // Keys and other definitions are already in the schema file.
             _ => Ok(()),
         }
+    }
+
+    async fn sync_access(&self, request: AccessRequest) -> Result<Vec<AccessGap>> {
+        let records = BackupJobRecords(self.backup_folder()?);
+        request.current.still_ours().await?;
+        records.put_encrypted(ACCOUNTS_PATH, &request.rules).await?;
+        Ok(Vec::new())
     }
 
     async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>> {

@@ -32,6 +32,18 @@ impl StoreOperation {
     }
 }
 
+/// Ignores a denied deletion of leftover files. Backups also work with credentials that cannot
+/// delete, and `backup prune` removes the files with other credentials.
+pub fn unless_denied(deleted: Result<(), Error>) -> Result<(), Error> {
+    match deleted {
+        Err(error) if error.failure.code == Code::Privileges => {
+            tracing::debug!(%error, "leftover files stay in the archive");
+            Ok(())
+        }
+        deleted => deleted,
+    }
+}
+
 /// Returns whether the bucket itself is missing. Stores report this with the same status as a
 /// missing object.
 pub fn is_missing_bucket(error: &Store) -> bool {
@@ -56,6 +68,10 @@ pub fn classify(doing: StoreOperation, object: &str, error: &Store) -> Error {
         }
         // Denied by a bucket policy or by directory permissions.
         Store::PermissionDenied { .. } => Error::permanent(Code::Privileges, what),
+        // S3 answers a bulk deletion with status 200 and an error code for each key.
+        _ if doing == StoreOperation::Removing && response.contains("AccessDenied") => {
+            Error::permanent(Code::Privileges, what)
+        }
         Store::NotFound { .. } => Error::permanent(Code::ArchiveDamaged, what),
         Store::InvalidPath { .. }
         | Store::NotSupported { .. }

@@ -1,11 +1,11 @@
-//! The source side of incremental backups: finds the start position in the change log, rejects
-//! changes that need a full backup, and releases the log retained for superseded backups.
+//! The source side of incremental backups: finds the start position in the change log, reports
+//! failures that need a full backup, and releases the log retained for superseded backups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::base::error_code::{Code, ErrorClass};
+use common::base::error_code::ErrorClass;
 use common::base::id::Millis;
-use common::cdc::StartPosition;
+use common::cdc::{StartPosition, UnreplicatedTables};
 use common::protocol::task::TaskResult;
 use common::spec::job::{BackupChainRole, IncrementalBase};
 use connector_archive::incremental::log_retention_markers::LogRetentionMarkers;
@@ -47,7 +47,8 @@ pub async fn parent_end_position(
     opened.await.map_err(|error| advise_full_backup(ctx, error))
 }
 
-/// Returns the CDC task's result, or an error if an incremental backup would miss new tables.
+/// Returns the CDC task's result. The leader is not told about the tables that an incremental backup
+/// has suspended, because a separate job copies them.
 pub fn check_incremental_result(
     ctx: &TaskContext,
     followed: Result<TaskResult>,
@@ -55,37 +56,17 @@ pub fn check_incremental_result(
     if ctx.job.spec.since().is_none() {
         return followed;
     }
-    let followed = followed.map_err(|error| advise_full_backup(ctx, error))?;
-    if let TaskResult::Followed(checkpoint) = &followed
-        && !checkpoint.apart.is_empty()
-    {
-        let new_table_names: Vec<&str> = { checkpoint.apart.newcomers.iter() }
-            .map(String::as_str)
-            .collect();
-        let what = format!(
-            "the source has new tables that the previous backup does not contain: {}",
-            new_table_names.join(", ")
-        );
-        return Err(advise_full_backup(
-            ctx,
-            Error::permanent(Code::SchemaDrift, what),
-        ));
+    let mut followed = followed.map_err(|error| advise_full_backup(ctx, error))?;
+    if let TaskResult::Followed(checkpoint) = &mut followed {
+        checkpoint.apart = UnreplicatedTables::default();
+        checkpoint.schema_changes.clear();
     }
     Ok(followed)
 }
 
 /// Replaces the remedies of a permanent change log error with the advice to take a full backup.
 fn advise_full_backup(ctx: &TaskContext, mut error: Error) -> Error {
-    let of_log = matches!(
-        error.failure.code,
-        Code::LogLost
-            | Code::LogUnusable
-            | Code::SourceOther
-            | Code::SchemaDrift
-            | Code::ReplayMismatch
-            | Code::NoSuchBackup
-    );
-    if of_log && error.class == ErrorClass::Permanent {
+    if IncrementalBase::is_unusable_after(&error.failure) && error.class == ErrorClass::Permanent {
         error.failure.fixes = vec![ctx.job.spec.full_backup()];
     }
     error
@@ -101,11 +82,11 @@ pub async fn record_log_retention(ctx: &TaskContext) -> Result<()> {
     keepers.add(&ctx.job.uid).await
 }
 
-/// Releases the change log retained for older backup chains after a new chain has started. A chain
-/// is kept if it has the latest backup or a backup in progress. After a failure, the next full
-/// backup tries again.
+/// Releases the change log retained for older backup chains. A chain is kept if it has the latest backup
+/// or a backup in progress, or is not closed yet. After a failure, the next backup tries again.
 pub async fn release_superseded_logs(ctx: &TaskContext) {
-    if ctx.job.spec.chain != Some(BackupChainRole::Begins) {
+    let begins = ctx.job.spec.chain == Some(BackupChainRole::Begins);
+    if !begins && ctx.job.spec.since().is_none() {
         return;
     }
     let own = &ctx.job.uid;
@@ -114,11 +95,19 @@ pub async fn release_superseded_logs(ctx: &TaskContext) {
         let log = source.followable()?;
         let retained = log.kept().await?;
         let markers = LogRetentionMarkers::of(&ctx.job.spec.target, &ctx.shared.secrets)?;
-        if !retained.iter().any(|retained| retained.job == *own) {
+        if begins && !retained.iter().any(|retained| retained.job == *own) {
             // This source retains its log by its own settings, so there will be nothing to release.
             markers.forget(own).await?;
         }
-        if retained.iter().all(|retained| retained.job == *own) {
+        let closes = ctx
+            .job
+            .spec
+            .since()
+            .is_some_and(|base| base.superseded_by.is_some());
+        if retained
+            .iter()
+            .all(|retained| retained.job == *ctx.job.keeper() && !closes)
+        {
             return Ok(());
         }
         let jobs = retained

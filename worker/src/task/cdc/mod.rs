@@ -37,6 +37,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub use self::apply::buffer::{ApplyBuffer, take_fence, unlogged_cascades};
 use self::progress::CdcProgressReporter;
+use self::schema_change::backup_history::{self, ChangedTables};
 use self::schema_change::ddl_events::{self, SchemaChangeOutcome};
 use self::schema_change::{enum_values, indexes_and_constraints, new_tables};
 use self::stream_reader::BackgroundReader;
@@ -81,6 +82,8 @@ struct CdcTask<'a> {
     types: Vec<SchemaObject>,
     /// The updated schema objects for the plan, or `None` if they are unchanged.
     revised_objects: Option<Vec<SchemaObject>>,
+    /// For an incremental backup, the tables that differed from the plan at the last poll.
+    changed_tables: ChangedTables,
 }
 
 /// The reason why the task stopped reading a change stream.
@@ -167,6 +170,7 @@ impl<'a> CdcTask<'a> {
             checkpoint_when_idle: false,
             types: enum_values::planned_types(ctx),
             revised_objects: None,
+            changed_tables: ChangedTables::new(),
         }
     }
 
@@ -245,6 +249,7 @@ impl<'a> CdcTask<'a> {
         // Check this only after the stream has verified the server's identity. Another server's log
         // may end earlier.
         if self.has_reached_stop(&buffer.checkpoint().position) {
+            self.record_unlogged_changes(&mut buffer).await?;
             return Ok(Some(buffer.checkpoint().clone()));
         }
         if self.to != CdcStopPoint::Open && !self.stop_exactly {
@@ -274,6 +279,7 @@ impl<'a> CdcTask<'a> {
         match followed? {
             StreamExit::Finished => {
                 Box::pin(buffer.clean_up_orphans(self.source.followable()?)).await?;
+                self.record_unlogged_changes(&mut buffer).await?;
                 buffer.finish().await.map(Some)
             }
             StreamExit::Reopen => Ok(None),
@@ -284,6 +290,13 @@ impl<'a> CdcTask<'a> {
                     .then(|| buffer.checkpoint().clone()))
             }
         }
+    }
+
+    async fn record_unlogged_changes(&self, buffer: &mut ApplyBuffer<'_>) -> Result<()> {
+        if self.ctx.job.spec.since().is_none() {
+            return Ok(());
+        }
+        backup_history::record_remaining(self.ctx, buffer, &self.changed_tables).await
     }
 
     /// Returns whether the source's schema must be polled before the change stream is opened.
@@ -339,6 +352,9 @@ impl<'a> CdcTask<'a> {
             }
         }
         let tables = seen.tables;
+        if ctx.job.spec.since().is_some() {
+            self.changed_tables = backup_history::find_changed_tables(ctx, &tables)?;
+        }
         // Tables are never reloaded during a cutover, which reports the remaining differences
         // instead.
         let mut redefined = indexes_and_constraints::is_enabled(ctx)?

@@ -14,6 +14,7 @@ use common::plan::{TablePlan, mapping};
 use common::protocol::task::TaskResult;
 use common::schema::table_index::TableIndex;
 use common::schema::{Column, TableSchema};
+use common::spec::job::BackupChainRole;
 use connector_base::{CaptureSetupRequest, Connector, Error, Result, Role};
 
 use super::incremental_backup;
@@ -36,14 +37,16 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
             .await
             .map(TaskResult::Secured);
     }
-    if let Some(reload) = &ctx.job.spec.reload {
-        // Publish first: transactions that are open now will have ended once the reload has its
+    let continuing_job = match (&ctx.job.spec.reload, &ctx.job.spec.chain) {
+        (Some(reload), _) => Some(&reload.uid),
+        (None, Some(BackupChainRole::CopiesFor(keeper))) => Some(keeper),
+        _ => None,
+    };
+    if let Some(job) = continuing_job {
+        // Publish first: transactions that are open now will have ended once this copy has its
         // start position.
         let (tables, sets) = (&ctx.plan()?.tables, ctx.job.spec.set_replica_identity);
-        source
-            .followable()?
-            .publish(&reload.uid, tables, sets)
-            .await?;
+        source.followable()?.publish(job, tables, sets).await?;
     }
     let work = CaptureSetupRequest {
         job: ctx.job.uid.clone(),

@@ -20,12 +20,14 @@ use connector_base::shared::fault_injection;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, Error, Inspection, Result, Role, TargetTableState};
 
+use super::backup_base;
 use super::key_sampling::{sample_tables, try_join_prioritized};
 use super::match_target_tables::{map_to_existing_names, missing_tables_failure};
 use super::table_selection::{self, remove_dangling_keys};
 use crate::preflight::{self, ddl_dry_run, same_database, table_limit};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::transforming_reader;
+use connector_archive::incremental::parent_validation;
 
 pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     let (source, target) = (ctx.source()?, ctx.target()?);
@@ -41,6 +43,14 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     if spec.reverse.is_some() {
         source.followable()?.identify(&seen.tables).await?;
     }
+    let base = Box::pin(parent_validation::read_base_tables(
+        spec,
+        &ctx.shared.secrets,
+    ))
+    .await?;
+    if let Some(base) = &base {
+        backup_base::retain_unchanged(&mut seen.tables, base, spec, seen.at_source.facts.engine);
+    }
     let checking = Box::pin(async {
         let checks = seen.run_checks(&*source, &*target, spec).await;
         preflight::blocking_error(&checks)
@@ -53,6 +63,9 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     .await?;
     seen.notes.extend(notes);
     let mut catalog = seen.into_catalog(sampled);
+    if let Some(base) = base {
+        backup_base::restore_changed(&mut catalog, base);
+    }
     let dry_run = Box::pin(ddl_dry_run::check(&*target, spec, &catalog)).await;
     if let Some(error) = preflight::blocking_error(dry_run.as_slice()) {
         return Err(error);

@@ -42,9 +42,11 @@ pub fn select_tables(
     let all: Vec<String> = tables.iter().map(TableSchema::full_name).collect();
     let names: Vec<&str> = all.iter().map(String::as_str).collect();
     let (chosen, (_, unmatched)) = (spec.choose(engine, &tables), spec.select(&names));
-    // Some of the tables of a reload, or of replication after a switch, may have been dropped.
-    let may_be_dropped = spec.reload.is_some() || spec.mirrors_schema();
-    if !unmatched.is_empty() && (!may_be_dropped || chosen.is_empty()) {
+    if spec.since().is_some() {
+        // The changes up to the removal of the last table must still be backed up.
+        return Ok(filter_selected(spec, engine, tables));
+    }
+    if !unmatched.is_empty() && (!spec.continues_tables() || chosen.is_empty()) {
         let available = if all.is_empty() {
             "no tables".to_owned()
         } else {

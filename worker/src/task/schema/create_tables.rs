@@ -1,5 +1,7 @@
 //! Creates the planned tables on the target, with the objects on which they depend.
 
+use std::collections::BTreeMap;
+
 use common::base::error_code::{Code, ErrorClass};
 use common::base::remedy::{Action, Remedy};
 use common::plan::TablePlan;
@@ -7,6 +9,7 @@ use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::CellForm;
 use connector_base::{Error, Result};
 
+use crate::preflight::access_control::AccessMigration;
 use crate::preflight::{self, overwrite_after_cutover};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -34,7 +37,44 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         objects.clear();
     }
     let result = ctx.run_ddl_with(TaskKind::Create, tables, objects).await;
-    result.map_err(|error| add_remedies(ctx, error))
+    let result = result.map_err(|error| add_remedies(ctx, error))?;
+    if plan.target.archive.is_some() {
+        Box::pin(back_up_accounts(ctx)).await?;
+    }
+    Ok(result)
+}
+
+/// Stores the source's accounts, owners and privileges in the backup. Only `--grants` makes it an error
+/// that the source's account may not read them.
+async fn back_up_accounts(ctx: &TaskContext) -> Result<()> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    let (source, target) = (ctx.source()?, ctx.target()?);
+    let access = AccessMigration {
+        source: &*source,
+        target: &*target,
+        engine: plan.source.engine,
+        spec,
+        plan: Some(plan),
+    };
+    let mut rules = match ctx.meter.timed(WaitOn::Source, access.read_rules()).await {
+        Err(error) if error.class == ErrorClass::Permanent && !spec.grants => {
+            tracing::info!(lease = %ctx.lease, %error, "the backup omits owners and privileges");
+            return Ok(());
+        }
+        rules => rules?,
+    };
+    let names = plan
+        .tables
+        .iter()
+        .map(|table| (table.source.full_name(), table.target.full_name()));
+    let names = BTreeMap::from_iter(names);
+    for rule in &mut rules {
+        rule.table = rule
+            .table
+            .as_ref()
+            .and_then(|name| names.get(name).cloned());
+    }
+    access.apply(rules, ctx.lease_check()).await
 }
 
 /// Before tables are dropped or truncated, checks that the backup to restore is intact and that no

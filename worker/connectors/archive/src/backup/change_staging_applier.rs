@@ -387,6 +387,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let records = BackupJobRecords(StoreFolder::in_folder(dir.path()));
         let start = BackupStartRecord {
+            copy: None,
+            superseded_by: None,
             schema: StoredObject::of("schema.json", b""),
             began: ArchiveTimestamp::default(),
             parent: None,

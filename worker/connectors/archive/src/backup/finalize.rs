@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::archive::{
     self, ArchiveTimestamp, BackupKind, BackupSource, DataObject, Manifest, SCHEMA_FILE,
-    StoredObject,
+    StoredObject, TableChanges,
 };
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
@@ -17,10 +17,11 @@ use connector_base::{Error, ResolveRequest, Result};
 
 use super::backup_catalog::{self, current_time};
 use super::two_phase_commit_records::{
-    BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, PartitionFilesRecord,
-    SCHEMA_OBJECTS_PATH,
+    ACCOUNTS_PATH, BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, PLAIN_OBJECTS_PATH,
+    PartitionFilesRecord, SCHEMA_OBJECTS_PATH,
 };
 use super::{change_staging_applier, schema_cache};
+use crate::error::unless_denied;
 use crate::incremental::parent_validation;
 use crate::store::object_operations::StoreFolder;
 use crate::store::schema_file::BackupSchema;
@@ -60,7 +61,7 @@ pub async fn finalize_backup(
         fault_injection::point(Fault::ResolveBeforeForget).await?;
         let name = folder.name().unwrap_or_default().to_owned();
         if backup_catalog::abandon_backup(archive, &name, current_time().0).await? {
-            backup_catalog::delete_backup(archive, &name).await?;
+            unless_denied(backup_catalog::delete_backup(archive, &name).await)?;
         }
         return fault_injection::point(Fault::ResolveAfterForget)
             .await
@@ -71,8 +72,8 @@ pub async fn finalize_backup(
         None => complete_backup(&records, work).await?,
     };
     fault_injection::point(Fault::ResolveBeforeForget).await?;
-    delete_orphan_files(&folder, &manifest).await?;
-    schema_cache::delete_job_records(&folder).await?;
+    unless_denied(delete_orphan_files(&folder, &manifest).await)?;
+    unless_denied(schema_cache::delete_job_records(&folder).await)?;
     fault_injection::point(Fault::ResolveAfterForget).await?;
     Ok(ended)
 }
@@ -119,10 +120,46 @@ async fn final_schema(records: &BackupJobRecords, stored: &StoredObject) -> Resu
             table.schema.auto_increment = table.schema.auto_increment.max(next);
         }
     }
-    if let Some(objects) = records.get(SCHEMA_OBJECTS_PATH).await? {
+    if let Some(objects) = records.get_encrypted(SCHEMA_OBJECTS_PATH).await? {
+        schema.objects = objects;
+    } else if let Some(objects) = records.get(PLAIN_OBJECTS_PATH).await? {
         schema.objects = objects;
     }
+    schema.accounts = records.get_encrypted(ACCOUNTS_PATH).await?;
     Ok(schema)
+}
+
+/// Adds the schema changes of an incremental backup to `schema`, and returns their net effect.
+fn record_schema_changes(
+    schema: &mut BackupSchema,
+    start: &BackupStartRecord,
+    checkpoint: Option<&Checkpoint>,
+) -> TableChanges {
+    let Some(checkpoint) = checkpoint.filter(|_| start.parent.is_some()) else {
+        return TableChanges::default();
+    };
+    let mut changes = TableChanges {
+        copy: start.copy.as_deref().cloned(),
+        outdated: checkpoint.apart.newcomers.clone(),
+        dropped: BTreeSet::new(),
+    };
+    for (no, table) in (0u32..).map(TableNo).zip(&schema.tables) {
+        match checkpoint.apart.aside.get(&no) {
+            Some(suspension) if suspension.gone => {
+                changes.dropped.insert(table.source().full_name())
+            }
+            Some(_) => changes.outdated.insert(table.source().full_name()),
+            None => continue,
+        };
+    }
+    schema
+        .changes
+        .extend(start.copy.iter().map(|copy| copy.to_schema_change()));
+    schema
+        .changes
+        .extend(checkpoint.schema_changes.iter().cloned());
+    schema.changes.sort_by_key(|change| change.position.order);
+    changes
 }
 
 /// Builds the error for a missing job record. Ignoring the record would silently omit rows from the
@@ -231,7 +268,7 @@ async fn build_manifest(records: &BackupJobRecords, work: &ResolveRequest) -> Re
     let Some(start) = records.start_record().await? else {
         return Err(missing_record_error(records, "job/open"));
     };
-    let schema = final_schema(records, &start.schema).await?;
+    let mut schema = final_schema(records, &start.schema).await?;
     // Include the epoch: an interrupted attempt may have left a schema file with different
     // ciphertext.
     let path = match work.epoch.0 {
@@ -239,6 +276,7 @@ async fn build_manifest(records: &BackupJobRecords, work: &ResolveRequest) -> Re
         epoch => format!("schema-{epoch}.json"),
     };
     let checkpoint = change_staging_applier::read_checkpoint(records).await?;
+    let table_changes = record_schema_changes(&mut schema, &start, checkpoint.as_ref());
     let known = (&start, checkpoint.as_ref());
     let (kind, objects, transactions) =
         collect_contents(records, &schema, known, work.partitions).await?;
@@ -255,7 +293,7 @@ async fn build_manifest(records: &BackupJobRecords, work: &ResolveRequest) -> Re
     let (identity, to) = checkpoint.map_or((None, None), |checkpoint| {
         (checkpoint.identity, Some(checkpoint.position))
     });
-    let manifest = Manifest {
+    let mut manifest = Manifest {
         format: kind.format(),
         sterna: env!("CARGO_PKG_VERSION").to_owned(),
         kind,
@@ -276,8 +314,11 @@ async fn build_manifest(records: &BackupJobRecords, work: &ResolveRequest) -> Re
         schema: stored,
         tables: tables.collect(),
         transactions,
+        table_changes,
+        superseded_by: start.superseded_by,
         notes: Vec::new(),
     };
+    manifest.format = manifest.required_format();
     parent_validation::link_to_parent(&records.0, manifest).await
 }
 
@@ -318,6 +359,8 @@ mod tests {
 
     fn single_file_manifest(schema: StoredObject, object: DataObject) -> Manifest {
         Manifest {
+            superseded_by: None,
+            table_changes: Default::default(),
             format: BackupKind::Full.format(),
             sterna: "0".to_owned(),
             kind: BackupKind::Full,
@@ -369,6 +412,8 @@ mod tests {
         assert_eq!(lost.failure.code, Code::ArchiveDamaged);
 
         let backup_schema = BackupSchema {
+            accounts: None,
+            changes: Vec::new(),
             engine: Engine::Sqlite,
             version: "3".to_owned(),
             default_schema: None,
@@ -378,6 +423,8 @@ mod tests {
         let text = Bytes::from(backup_schema.to_json().expect("a text"));
         let schema = folder.write("job/schema-1.json", text).await;
         let start = BackupStartRecord {
+            copy: None,
+            superseded_by: None,
             schema: schema.expect("written"),
             began: ArchiveTimestamp::default(),
             parent: None,
@@ -408,6 +455,7 @@ mod tests {
     /// partition.
     async fn committed_backup(folder: &StoreFolder) -> BackupJobRecords {
         let table = ArchivedTable {
+            source: None,
             folder: "t".to_owned(),
             form: CellForm::Native,
             schema: serde_json::from_value(serde_json::json!({
@@ -417,6 +465,8 @@ mod tests {
             .expect("a table"),
         };
         let backup_schema = BackupSchema {
+            accounts: None,
+            changes: Vec::new(),
             engine: Engine::Sqlite,
             version: "3".to_owned(),
             default_schema: None,
@@ -426,6 +476,8 @@ mod tests {
         let text = Bytes::from(backup_schema.to_json().expect("a text"));
         let schema = folder.write("job/schema-1.json", text).await;
         let start = BackupStartRecord {
+            copy: None,
+            superseded_by: None,
             schema: schema.expect("written"),
             began: ArchiveTimestamp::default(),
             parent: None,
@@ -503,6 +555,8 @@ mod tests {
         let archive = StoreFolder::in_folder(dir.path());
         let folder = archive.within("2026-12-18T170000Z-00000001");
         let backup_schema = BackupSchema {
+            accounts: None,
+            changes: Vec::new(),
             engine: Engine::Sqlite,
             version: "3".to_owned(),
             default_schema: None,
@@ -527,6 +581,8 @@ mod tests {
             .expect("whole");
         let records = BackupJobRecords(folder.clone());
         let start = BackupStartRecord {
+            copy: None,
+            superseded_by: None,
             schema: folder
                 .write("job/schema-1.json", text)
                 .await

@@ -22,23 +22,29 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use common::archive::{ArchiveTimestamp, BackupScope, DataObject, StoredObject};
+use common::archive::{ArchiveTimestamp, BackupScope, DataObject, StoredObject, TableCopy};
 use common::base::error_code::Code;
 use common::base::id::PartitionNo;
 use common::plan::LoadSummary;
 use common::protocol::lease::Epoch;
+use connector_base::api::database_identity::random_lock_id;
 use connector_base::{Error, Result};
 use futures::{StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::error::unless_denied;
 use crate::store::object_operations::{ObjectCreateOutcome, StoreFolder};
 
 /// Folder within a backup that holds the job records.
 pub const JOB_RECORDS_PREFIX: &str = "job";
 const OPEN_RECORD_PATH: &str = "job/open";
-/// Path of the record that holds the source's schema objects as of the end of the job.
-pub const SCHEMA_OBJECTS_PATH: &str = "job/objects";
+/// Path of the encrypted record of the source's schema objects as of the end of the job.
+pub const SCHEMA_OBJECTS_PATH: &str = "job/final-objects";
+/// Path of the same record, unencrypted, in a backup that an older version started.
+pub const PLAIN_OBJECTS_PATH: &str = "job/objects";
+/// Path of the encrypted record of the source's accounts, owners and privileges.
+pub const ACCOUNTS_PATH: &str = "job/accounts";
 /// Maximum number of job records read concurrently.
 const CONCURRENT_READS: usize = 16;
 
@@ -55,6 +61,10 @@ pub struct BackupStartRecord {
     pub database: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<BackupScope>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<Box<TableCopy>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub superseded_by: Option<String>,
 }
 
 /// The data files and row digest that one epoch wrote for a partition.
@@ -134,6 +144,23 @@ impl BackupJobRecords {
         note: &T,
     ) -> Result<ObjectCreateOutcome> {
         self.0.create(path, serialize_record(note)?).await
+    }
+
+    /// Like [`Self::put_if_absent`], for a record that must be encrypted if the archive is. Ciphertext
+    /// differs between attempts, so the record at `path` only names the file that holds it.
+    pub async fn put_encrypted<T: Serialize>(&self, path: &str, note: &T) -> Result<()> {
+        let file = format!("{path}-{}.json", random_lock_id());
+        let stored = self.0.write(&file, serialize_record(note)?).await?;
+        self.put_if_absent(path, &stored).await.map(drop)
+    }
+
+    /// Reads a record written by [`Self::put_encrypted`].
+    pub async fn get_encrypted<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>> {
+        let Some(stored) = self.get::<StoredObject>(path).await? else {
+            return Ok(None);
+        };
+        self.parse_record(path, &self.0.read(&stored).await?)
+            .map(Some)
     }
 
     /// Returns the files of `table` after CDC changes were merged, or `None` if no merge is
@@ -340,7 +367,7 @@ impl BackupJobRecords {
         let own =
             |path: &String| parse_partition_epoch(path).is_some_and(|unit| units.contains(&unit));
         let paths = entries.into_iter().map(|entry| entry.path).filter(own);
-        self.0.remove(paths.collect()).await
+        unless_denied(self.0.remove(paths.collect()).await)
     }
 
     /// Returns the record of every committed partition.

@@ -16,13 +16,33 @@ use connector_base::shared::connection::secrets::Secrets;
 use super::parent_validation;
 use crate::backup::backup_catalog::latest_selection::STALE_MS;
 use crate::backup::backup_catalog::{self, BackupState, BackupSummary};
+use crate::error::unless_denied;
 use crate::restore::point_in_time::find_base_backup;
-use crate::store::object_operations::StoreFolder;
+use crate::store::object_operations::{ListedObject, StoreFolder};
 
 const MARKERS_PREFIX: &str = "logs";
 
 /// The change log retention markers of an archive.
 pub struct LogRetentionMarkers(StoreFolder);
+
+/// The last backups of the chains of one series that need another incremental backup.
+pub struct ChainEnds {
+    pub current: String,
+    /// The end of the previous chain, if a gap lies between it and the full backup `current`.
+    pub unclosed: Option<String>,
+}
+
+/// Returns the second latest backup of a series if the latest starts a new chain and no backup has
+/// closed the gap between them yet.
+fn unclosed_chain_end<'a>(
+    series: impl Iterator<Item = (&'a str, &'a BackupSummary)> + Clone,
+) -> Option<&'a str> {
+    let by_name = BTreeMap::from_iter(series.clone());
+    let latest = backup_catalog::latest_backup(series.clone())?;
+    let previous = backup_catalog::latest_backup(series.filter(|(name, _)| *name != latest))?;
+    (by_name[latest].parent.is_none() && by_name[previous].superseded_by.is_none())
+        .then_some(previous)
+}
 
 fn marker_path(job: &JobUid) -> String {
     format!("{MARKERS_PREFIX}/{job}")
@@ -43,7 +63,41 @@ impl LogRetentionMarkers {
 
     /// Deletes the marker of `job` after the source has released its change log.
     pub async fn forget(&self, job: &JobUid) -> Result<()> {
-        self.0.remove(vec![marker_path(job)]).await
+        unless_denied(self.0.remove(vec![marker_path(job)]).await)
+    }
+
+    async fn marked_jobs(&self) -> Result<BTreeSet<JobUid>> {
+        let entries = self.0.list(MARKERS_PREFIX).await?;
+        let job = |entry: &ListedObject| JobUid::parse(entry.path.rsplit_once('/')?.1);
+        Ok(entries.iter().filter_map(job).collect())
+    }
+
+    /// Returns the backups that incremental backups must continue in the series of the backup `latest`.
+    /// A full backup for which the source does not retain its log is passed over.
+    pub async fn chain_ends(&self, latest: &str) -> Result<ChainEnds> {
+        let marked = self.marked_jobs().await?;
+        let found = backup_catalog::list_backups(&self.0).await?;
+        let complete = backup_catalog::complete_backups(&found);
+        let scope = complete.get(latest).map(|latest| &latest.source.scope);
+        let is_marked = |name: &str| {
+            find_base_backup(&complete, name).is_some_and(|base| marked.contains(&base.job))
+        };
+        let mut series = complete.clone();
+        series.retain(|_, backup| Some(&backup.source.scope) == scope && backup.to.is_some());
+        let has_markers = series.keys().any(|name| is_marked(name));
+        // A broken chain stays, so that the caller reports the damage.
+        series.retain(|name, _| {
+            !has_markers || is_marked(name) || find_base_backup(&complete, name).is_none()
+        });
+        let series = series.iter().map(|(name, backup)| (*name, *backup));
+        let unclosed = unclosed_chain_end(series.clone());
+        let unclosed = unclosed.filter(|name| has_markers || complete[name].parent.is_some());
+        Ok(ChainEnds {
+            current: backup_catalog::latest_backup(series)
+                .unwrap_or(latest)
+                .to_owned(),
+            unclosed: unclosed.map(str::to_owned),
+        })
     }
 
     /// Returns the jobs in `retained` whose change log can be released. All jobs in `retained` must belong
@@ -51,27 +105,13 @@ impl LogRetentionMarkers {
     ///
     /// A log is still needed by a backup in progress, and by the next incremental backup, which
     /// continues from the latest backup. The latest may be an incremental backup taken while a full
-    /// backup was finishing.
+    /// backup was finishing. The previous chain also needs its log until it is closed.
     pub async fn past(&self, retained: &BTreeSet<JobUid>, now: Millis) -> Result<BTreeSet<JobUid>> {
-        let marked = self
-            .0
-            .list(MARKERS_PREFIX)
-            .await?
-            .into_iter()
-            .filter_map(|entry| {
-                let (_, job) = entry.path.rsplit_once('/')?;
-                JobUid::parse(job)
-            });
-        let mut jobs: BTreeSet<JobUid> = marked.collect();
+        let mut jobs = self.marked_jobs().await?;
         // List the backups after the markers, because a job adds its marker before it completes its
         // backup.
         let found = backup_catalog::list_backups(&self.0).await?;
-        let complete: BTreeMap<&str, &BackupSummary> = { found.iter() }
-            .filter_map(|found| match &found.state {
-                BackupState::Whole(summary) => Some((found.name.as_str(), &**summary)),
-                _ => None,
-            })
-            .collect();
+        let complete = backup_catalog::complete_backups(&found);
         // Markers may have been deleted externally.
         let full = complete
             .values()
@@ -111,9 +151,11 @@ impl LogRetentionMarkers {
                 backup.source.selection() == selection
                     || (selection.is_none() && !backup.source.is_partial())
             });
+            let unclosed = unclosed_chain_end(series.clone());
             let latest = backup_catalog::latest_backup(series)
                 .filter(|name| newest.0.since(complete[name].until.0) <= STALE_MS);
-            if let Some(base) = latest.and_then(base) {
+            let unclosed = unclosed.filter(|_| latest.is_some());
+            for base in latest.into_iter().chain(unclosed).filter_map(base) {
                 jobs.remove(&base.job);
             }
         }
@@ -160,6 +202,8 @@ mod tests {
         assert_eq!(releasable_jobs(&archive, &retained, 0).await, jobs(&[old]));
         // An incremental backup in progress retains the log of its parent until it is abandoned.
         let start = BackupStartRecord {
+            copy: None,
+            superseded_by: None,
             schema: StoredObject::of("schema.json", b""),
             began: ArchiveTimestamp::default(),
             parent: Some(old.clone()),

@@ -3,12 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::archive::Manifest;
+use common::archive::{ArchiveTimestamp, COPIES_FOLDER, Manifest, TableCopy};
 use common::base::error_code::{Code, ErrorClass, Failure};
+use common::base::id::Millis;
 use common::cdc::StartPosition;
 use common::engine::archive;
-use common::schema::{Column, Index};
-use common::spec::job::{Endpoint, JobSpec};
+use common::plan::naming;
+use common::schema::{Column, Index, TableSchema};
+use common::spec::job::{Endpoint, IncrementalBase, JobSpec};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::{Error, Result};
 
@@ -88,6 +90,13 @@ pub async fn link_to_parent(folder: &StoreFolder, mut manifest: Manifest) -> Res
         Error::permanent(Code::NoSuchBackup, what)
     })?;
     manifest.from.clone_from(&parent.to);
+    if let Some(name) = &manifest.superseded_by
+        && let Some(full) = backup_catalog::find_manifest(&folder.beside(name)).await?
+    {
+        // The full backup must remain the latest one, which the next incremental backup continues.
+        let before_full = ArchiveTimestamp(Millis(full.until().0.0.saturating_sub(1)));
+        manifest.until = Some(manifest.until().min(before_full));
+    }
     match manifest.misfit(&parent) {
         None => Ok(manifest),
         Some(why) => {
@@ -97,16 +106,86 @@ pub async fn link_to_parent(folder: &StoreFolder, mut manifest: Manifest) -> Res
     }
 }
 
-/// Fails if the table definitions differ from those in the parent backup, because the changes could
-/// not be applied to its rows.
+/// Returns the folder that holds the copies of the tables that are outdated in the backup `parent`.
+pub fn copies_folder(archive: &StoreFolder, parent: &str) -> StoreFolder {
+    backup_catalog::backup_folder(archive, parent).within(COPIES_FOLDER)
+}
+
+/// Returns the newest complete copy of the tables that are outdated in the backup `parent`.
+pub async fn find_table_copy(archive: &StoreFolder, parent: &str) -> Result<Option<TableCopy>> {
+    let copies = copies_folder(archive, parent);
+    let found = backup_catalog::list_backups(&copies).await?;
+    let Some(backup) = backup_catalog::complete_backups(&found)
+        .into_keys()
+        .next_back()
+    else {
+        return Ok(None);
+    };
+    let manifest = backup_catalog::require_manifest(&copies, backup).await?;
+    let schema = BackupSchema::read(&copies.within(backup), &manifest).await?;
+    let names = |table: &ArchivedTable| (table.schema.full_name(), table.source().full_name());
+    Ok(manifest.to.clone().map(|to| TableCopy {
+        backup: backup.to_owned(),
+        tables: schema.tables.iter().map(names).collect(),
+        to,
+        until: manifest.until(),
+    }))
+}
+
+/// Returns the parent's manifest, and its schema with the tables whose changes the new backup stores:
+/// those that are still valid in the parent, and those of the new copy.
+async fn read_base(
+    archive: &StoreFolder,
+    base: &IncrementalBase,
+) -> Result<(Manifest, BackupSchema)> {
+    let manifest = backup_catalog::require_manifest(archive, &base.backup).await?;
+    let mut schema = BackupSchema::read(&archive.within(&base.backup), &manifest).await?;
+    schema.tables.retain(|table| {
+        manifest
+            .table_changes
+            .continues(&table.source().full_name())
+    });
+    if let Some(copy) = &base.copy {
+        let copies = copies_folder(archive, &base.backup);
+        let copied = backup_catalog::require_manifest(&copies, &copy.backup).await?;
+        let copied = BackupSchema::read(&copies.within(&copy.backup), &copied).await?;
+        schema
+            .tables
+            .retain(|table| !copy.tables.contains_key(&table.schema.full_name()));
+        schema.tables.extend(copied.tables);
+    }
+    Ok((manifest, schema))
+}
+
+/// Returns the source definitions of the tables whose changes the job stores, as of the parent backup.
+/// Returns `None` for any other job, and if the parent was made with other options or by a version that
+/// did not record the definitions. [`check_tables`] then requires unchanged tables.
+pub async fn read_base_tables(
+    spec: &JobSpec,
+    secrets: &Secrets,
+) -> Result<Option<Vec<TableSchema>>> {
+    let Some(base) = spec.since() else {
+        return Ok(None);
+    };
+    let (manifest, schema) = read_base(&open_archive(&spec.target, secrets)?, base).await?;
+    let is_transformed = !spec.rules.is_empty()
+        || !spec.casts.is_empty()
+        || !naming::schema_renames(spec).is_empty();
+    let is_known = !is_transformed || schema.tables.iter().any(|table| table.source.is_some());
+    let has_same_options = manifest.source.selection() == Some(&spec.backup_scope().selection)
+        && spec.source.engine() == Some(schema.engine);
+    let tables = schema.tables.iter().map(|table| table.source().clone());
+    Ok((is_known && has_same_options).then(|| tables.collect()))
+}
+
+/// Fails if the planned table definitions differ from those in the parent backup, because the changes
+/// could not be applied to its rows.
 pub async fn check_tables(
     archive: &StoreFolder,
-    (spec, parent): (&JobSpec, &str),
+    (spec, base): (&JobSpec, &IncrementalBase),
     now: &BackupSchema,
 ) -> Result<()> {
-    let manifest = backup_catalog::require_manifest(archive, parent).await?;
-    let text = archive.within(parent).read(&manifest.schema).await?;
-    let before = BackupSchema::parse(&manifest.schema.path, &text)?;
+    let (parent, (_, before)) = (&base.backup, read_base(archive, base).await?);
     let found = schema_differences(&before, now);
     if found.is_empty() {
         return Ok(());
@@ -142,21 +221,21 @@ fn schema_differences(before: &BackupSchema, now: &BackupSchema) -> Vec<String> 
     if before.engine != now.engine {
         found.push("the database engine differs".to_owned());
     }
-    if found.is_empty() && old != new {
-        found.push("the table order differs".to_owned());
-    }
     for table in &now.tables {
         let name = table.schema.full_name();
         let known = old_tables.get(&name);
-        let changed = known.and_then(|known| table_difference(known, table));
+        let changed = known.and_then(|known| {
+            let other_form =
+                (known.form != table.form).then(|| "different transformation rules".to_owned());
+            layout_difference(&known.schema, &table.schema).or(other_form)
+        });
         found.extend(changed.map(|what| format!("table {name} has {what}")));
     }
     found
 }
 
-/// Describes a difference in columns, key or cell form between two versions of a table, if there is
-/// one.
-fn table_difference(before: &ArchivedTable, now: &ArchivedTable) -> Option<String> {
+/// Describes a difference in columns or key between two versions of a table, if there is one.
+pub fn layout_difference(old: &TableSchema, new: &TableSchema) -> Option<String> {
     let is_same = |(left, right): (&Column, &Column)| {
         left.name == right.name
             && left.native_type == right.native_type
@@ -165,7 +244,6 @@ fn table_difference(before: &ArchivedTable, now: &ArchivedTable) -> Option<Strin
             && left.collation == right.collation
             && left.generated.is_some() == right.generated.is_some()
     };
-    let (old, new) = (&before.schema, &now.schema);
     let mut pairs = old.columns.iter().zip(&new.columns);
     let changed = pairs.find(|pair| !is_same(*pair)).map(|(column, _)| column);
     let added = new.columns.get(old.columns.len());
@@ -177,13 +255,12 @@ fn table_difference(before: &ArchivedTable, now: &ArchivedTable) -> Option<Strin
         ));
     }
     // Without a primary key, a unique index identifies the rows.
-    let unique = |table: &ArchivedTable| -> Vec<Index> {
-        let unique = table.schema.indexes.iter().filter(|index| index.unique);
+    let unique = |table: &TableSchema| -> Vec<Index> {
+        let unique = table.indexes.iter().filter(|index| index.unique);
         unique.cloned().collect()
     };
     let is_keyed = !new.primary_key.is_empty();
-    if old.primary_key != new.primary_key || (!is_keyed && unique(before) != unique(now)) {
-        return Some("a different primary or unique key".to_owned());
-    }
-    (before.form != now.form).then(|| "different transformation rules".to_owned())
+    let has_other_key =
+        old.primary_key != new.primary_key || (!is_keyed && unique(old) != unique(new));
+    has_other_key.then(|| "a different primary or unique key".to_owned())
 }

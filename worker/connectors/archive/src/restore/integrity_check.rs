@@ -3,13 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use common::archive::{Manifest, StoredObject, sha256};
+use common::archive::{COPIES_FOLDER, MANIFEST_FILE, Manifest, StoredObject, sha256};
 use common::base::error_code::Code;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Result};
 use futures::{StreamExt, TryStreamExt};
 
 use crate::backup::backup_catalog;
+use crate::incremental::parent_validation::copies_folder;
 use crate::store::object_operations::StoreFolder;
 
 /// Maximum number of files read concurrently. Each is held in memory in full.
@@ -46,8 +47,45 @@ pub struct IntegrityReport {
     pub stray_bytes: u64,
 }
 
-/// Checks the files in the folder `backup` against `manifest`.
+/// Checks the files in the folder `backup` against `manifest`, and the table copy that it continues.
 pub async fn check_integrity(
+    backup: &StoreFolder,
+    manifest: &Manifest,
+    depth: ChecksumSample,
+) -> Result<IntegrityReport> {
+    let mut checked = check_files(backup, manifest, depth).await?;
+    let (Some(copy), Some(parent)) = (&manifest.table_changes.copy, &manifest.parent) else {
+        return Ok(checked);
+    };
+    let folder = copies_folder(backup, parent).within(&copy.backup);
+    let path = |file: &str| format!("{parent}/{COPIES_FOLDER}/{}/{file}", copy.backup);
+    match backup_catalog::require_table_copy(&folder).await {
+        Ok(copied) => {
+            let copied = check_files(&folder, &copied, depth).await?;
+            checked.objects += copied.objects;
+            checked.read += copied.read;
+            checked.read_bytes += copied.read_bytes;
+            let damages = copied.damages.into_iter();
+            checked.damages.extend(damages.map(|damage| DamagedFile {
+                path: path(&damage.path),
+                ..damage
+            }));
+        }
+        Err(error) if error.failure.code == Code::ArchiveDamaged => {
+            checked
+                .damages
+                .extend(copy.tables.keys().map(|table| DamagedFile {
+                    table: Some(table.clone()),
+                    path: path(MANIFEST_FILE),
+                    what: error.failure.what.clone(),
+                }));
+        }
+        Err(error) => return Err(error),
+    }
+    Ok(checked)
+}
+
+async fn check_files(
     backup: &StoreFolder,
     manifest: &Manifest,
     depth: ChecksumSample,

@@ -9,3 +9,5 @@ pub(crate) mod open_backup;
 pub(crate) mod point_in_time;
 pub(crate) mod read_request;
 pub(crate) mod reader;
+mod schema_at_point;
+pub mod transaction_log;

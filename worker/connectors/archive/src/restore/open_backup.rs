@@ -14,10 +14,12 @@ use connector_base::{Error, Result};
 
 use super::incremental_merge::{self, ChainChangeFile, IncrementalChanges};
 use super::integrity_check::{IntegrityLevel, require_intact};
+use super::schema_at_point::{self, SchemaGaps};
 use crate::backup::backup_catalog::{self, ChainLink, backup_folder};
 use crate::backup::schema_cache::{self, CACHED_BACKUPS_MAX};
 use crate::backup::two_phase_commit_records::BackupJobRecords;
 use crate::backup::{change_staging_applier, finalize};
+use crate::incremental::parent_validation::copies_folder;
 use crate::store::object_operations::StoreFolder;
 use crate::store::schema_file::{ArchivedTable, BackupSchema};
 
@@ -39,6 +41,49 @@ pub struct OpenBackup {
     /// For a point-in-time restore, the number of transactions to read from the last incremental
     /// backup.
     transaction_limit: Option<u64>,
+    /// The copy from which a table continues, if a schema change outdated its rows in the full backup.
+    copies: Arc<BTreeMap<String, Arc<OpenCopy>>>,
+    pub gaps: Arc<SchemaGaps>,
+}
+
+/// A [`common::archive::TableCopy`] with its manifest.
+struct OpenCopy {
+    /// Index of the incremental backup whose changes follow the copy.
+    first_incremental: usize,
+    parent: String,
+    name: String,
+    manifest: Manifest,
+}
+
+/// Reads the manifest of the latest copy of each table in `schema` that has one.
+async fn open_copies(
+    incrementals: &[ChainLink],
+    schema: &BackupSchema,
+) -> Result<BTreeMap<String, Arc<OpenCopy>>> {
+    let mut pending =
+        BTreeSet::from_iter(schema.tables.iter().map(|table| table.schema.full_name()));
+    let mut copies = BTreeMap::new();
+    for (first_incremental, link) in incrementals.iter().enumerate().rev() {
+        let (Some(copy), Some(parent)) = (&link.manifest.table_changes.copy, &link.manifest.parent)
+        else {
+            continue;
+        };
+        let tables = Vec::from_iter(copy.tables.keys().filter_map(|table| pending.take(table)));
+        if tables.is_empty() {
+            continue;
+        }
+        let copy = Arc::new(OpenCopy {
+            first_incremental,
+            parent: parent.clone(),
+            name: copy.backup.clone(),
+            manifest: backup_catalog::require_table_copy(
+                &copies_folder(&link.folder, parent).within(&copy.backup),
+            )
+            .await?,
+        });
+        copies.extend(tables.into_iter().map(|table| (table, Arc::clone(&copy))));
+    }
+    Ok(copies)
 }
 
 impl OpenBackup {
@@ -76,37 +121,66 @@ impl OpenBackup {
                 manifest: None,
                 incrementals: Arc::default(),
                 transaction_limit: None,
+                copies: Arc::default(),
+                gaps: Arc::default(),
             });
         }
-        let mut links = backup_catalog::load_chain(archive, backup)
-            .await?
-            .into_iter();
-        let Some(full) = links.next() else {
-            return Err(Error::permanent(
-                Code::Internal,
-                "the backup chain is empty",
-            ));
-        };
-        let later: Vec<ChainLink> = links.collect();
-        let last = later.last().unwrap_or(&full);
-        let text = last.folder.read(&last.manifest.schema).await?;
-        let backup = OpenBackup {
-            name: match part {
-                Some(_) => name.to_owned(),
-                None => last.name.clone(),
-            },
-            schema: Arc::new(BackupSchema::parse(&last.manifest.schema.path, &text)?),
-            folder: full.folder,
-            manifest: Some(Arc::new(full.manifest)),
-            incrementals: Arc::new(later),
-            transaction_limit: part.map(|part| part.transactions),
-        };
+        let backup = OpenBackup::open_chain(archive, BackupRef { backup, part }).await?;
         let mut known = known();
         if known.len() >= CACHED_BACKUPS_MAX {
             known.clear();
         }
         known.insert(key(&backup.name), backup.clone());
         Ok(backup)
+    }
+
+    async fn open_chain(archive: &StoreFolder, named: BackupRef<'_>) -> Result<OpenBackup> {
+        let mut links = backup_catalog::load_chain(archive, named.backup).await?;
+        let Some(last) = links.last() else {
+            return Err(Error::permanent(
+                Code::Internal,
+                "the backup chain is empty",
+            ));
+        };
+        let schema = BackupSchema::read(&last.folder, &last.manifest).await?;
+        let (schema, gaps) = match (named.part, links.as_slice()) {
+            (Some(part), [.., parent, _]) => {
+                let before = BackupSchema::read(&parent.folder, &parent.manifest).await?;
+                schema_at_point::within((before, &parent.manifest), schema, part.schema_changes)
+            }
+            _ => schema_at_point::at_end(schema, &last.manifest),
+        };
+        let name = BackupRef {
+            backup: &last.name,
+            part: named.part,
+        }
+        .to_string();
+        let full = links.remove(0);
+        Ok(OpenBackup {
+            name,
+            copies: Arc::new(open_copies(&links, &schema).await?),
+            schema: Arc::new(schema),
+            gaps: Arc::new(gaps),
+            folder: full.folder,
+            manifest: Some(Arc::new(full.manifest)),
+            incrementals: Arc::new(links),
+            transaction_limit: named.part.map(|part| part.transactions),
+        })
+    }
+
+    /// Returns the folder that holds the data files of the table `name`.
+    pub fn data_folder(&self, name: &str) -> StoreFolder {
+        match self.copies.get(name) {
+            Some(copy) => copies_folder(&self.folder, &copy.parent).within(&copy.name),
+            None => self.folder.clone(),
+        }
+    }
+
+    /// Returns the index of the first incremental backup whose changes apply to the table `name`.
+    fn first_incremental(&self, name: &str) -> usize {
+        self.copies
+            .get(name)
+            .map_or(0, |copy| copy.first_incremental)
     }
 
     /// Checks the data files of the job's tables, in every backup of the chain.
@@ -119,10 +193,26 @@ impl OpenBackup {
             self.schema.engine,
             self.schema.tables.iter().map(|table| &table.schema),
         );
-        require_intact(&self.folder, self.files_of(full, &chosen)?, level).await?;
-        for link in self.incrementals.iter() {
+        let mut by_copy: BTreeMap<Option<usize>, BTreeSet<String>> = BTreeMap::new();
+        for name in &chosen {
+            let copy = self.copies.get(name).map(|copy| copy.first_incremental);
+            by_copy.entry(copy).or_default().insert(name.clone());
+        }
+        for tables in by_copy.values() {
+            let any = tables.first().map_or("", String::as_str);
+            let manifest = self.copies.get(any).map_or(&**full, |copy| &copy.manifest);
+            require_intact(
+                &self.data_folder(any),
+                self.files_of(manifest, tables)?,
+                level,
+            )
+            .await?;
+        }
+        for (no, link) in self.incrementals.iter().enumerate() {
+            let mut tables = chosen.clone();
+            tables.retain(|name| self.first_incremental(name) <= no);
             let folder = backup_folder(&self.folder, &link.name);
-            require_intact(&folder, self.files_of(&link.manifest, &chosen)?, level).await?;
+            require_intact(&folder, self.files_of(&link.manifest, &tables)?, level).await?;
         }
         Ok(())
     }
@@ -167,11 +257,12 @@ impl OpenBackup {
         ))
     }
 
-    /// Returns the changes to `table` since the full backup, or `None` if there are none.
+    /// Returns the changes to `table` since its full backup or copy, or `None` if there are none.
     pub fn changes_since_full(&self, table: &ArchivedTable) -> Option<IncrementalChanges> {
         let name = table.schema.full_name();
         let mut files = Vec::new();
-        for (no, link) in self.incrementals.iter().enumerate() {
+        let links = self.incrementals.iter().enumerate();
+        for (no, link) in links.skip(self.first_incremental(&name)) {
             let tables = { link.manifest.tables.iter() }.filter(|table| table.name == name);
             files.extend(tables.flat_map(|table| &table.objects).map(|object| {
                 ChainChangeFile {
@@ -201,6 +292,10 @@ impl OpenBackup {
     ) -> Result<Vec<DataObject>> {
         if let Some(manifest) = &self.manifest {
             let name = table.schema.full_name();
+            let manifest = self
+                .copies
+                .get(&name)
+                .map_or(&**manifest, |copy| &copy.manifest);
             let found = manifest.tables.iter().find(|found| found.name == name);
             return Ok(found
                 .ok_or_else(|| self.missing_table(&name))?

@@ -2,33 +2,24 @@
 //! number of its transactions to apply.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use common::archive::{ArchiveTimestamp, BackupKind, BackupSelection, is_backup_name};
+use common::archive::{
+    ArchiveTimestamp, BackupKind, BackupSelection, SchemaChange, is_backup_name,
+};
 use common::base::error_code::Code;
 use common::cdc::{LogOrder, Position};
 use common::engine::archive::{BackupPrefix, BackupRef, RecoveryTarget};
-use common::schema::{CellForm, Engine};
+use common::schema::Engine;
 use connector_base::{Error, Result};
 
-use super::decoded_batch_channel::run_blocking;
-use crate::backup::backup_catalog::{
-    self, BackupState, BackupSummary, ChainLink, latest_selection,
-};
-use crate::backup::change_compaction::iter_rows;
-use crate::parquet_file::decode::{self, ParquetProjection};
-use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
+use super::transaction_log::{ArchivedCommit, read_transactions};
+use crate::backup::backup_catalog::{self, BackupSummary, ChainLink, latest_selection};
 use crate::source_format_lookup::engine_formats;
 use crate::store::object_operations::StoreFolder;
+use crate::store::schema_file::BackupSchema;
 
 /// Maximum number of backup chains listed in an error message.
 const LISTED_CHAINS_MAX: usize = 3;
-
-/// Commit time and change log position of a source transaction.
-struct ArchivedCommit {
-    committed_at: ArchiveTimestamp,
-    order: LogOrder,
-}
 
 /// A recovery target in a form that can be compared with backups and transactions.
 #[derive(Clone, Copy)]
@@ -78,6 +69,15 @@ impl RestorePoint {
             RestorePoint::Position(order) => order < one.order,
         }
     }
+
+    fn is_before_change(self, change: &SchemaChange) -> bool {
+        match self {
+            RestorePoint::Time(time) => time < change.at,
+            // A change that only a transaction revealed has the position before that transaction.
+            RestorePoint::Position(order) if !change.is_exact => order <= change.position.order,
+            RestorePoint::Position(order) => order < change.position.order,
+        }
+    }
 }
 
 /// Finds the backup that covers `until` and returns its name in the format of [`BackupRef`].
@@ -94,12 +94,7 @@ pub async fn find_backup_as_of(
         return found.ok_or_else(|| not_covered_error(archive, until, spans.as_slice()));
     }
     let found = backup_catalog::list_backups(archive).await?;
-    let complete: BTreeMap<&str, &BackupSummary> = { found.iter() }
-        .filter_map(|found| match &found.state {
-            BackupState::Whole(summary) => Some((found.name.as_str(), &**summary)),
-            _ => None,
-        })
-        .collect();
+    let complete = backup_catalog::complete_backups(&found);
     let covering = latest_selection::covering_backups(archive, &complete, selection).await?;
     let skipped = complete.iter().rev().find(|(name, backup)| {
         backup.kind == BackupKind::Incremental && !covering.contains_key(*name)
@@ -212,7 +207,7 @@ fn not_covered_error(archive: &StoreFolder, until: &RecoveryTarget, spans: &[Str
 /// Returns the backup and transaction at which a restore to `point` must stop, or `None` if the
 /// chain does not cover that point.
 async fn find_stop_point(links: &[ChainLink], point: RestorePoint) -> Result<Option<String>> {
-    let [full, .., last] = links else {
+    let [full, _, ..] = links else {
         // A full backup alone covers no time range: transactions may have committed between its
         // last change and its completion.
         return Ok(None);
@@ -222,71 +217,56 @@ async fn find_stop_point(links: &[ChainLink], point: RestorePoint) -> Result<Opt
     }
     let mut at = full.manifest.until();
     for link in &links[1..] {
-        for (transactions, commit) in (0..).zip(read_transactions(link).await?) {
-            if point.is_before(&commit) {
-                if let RestorePoint::Time(time) = point {
-                    at = time;
+        let (until, to) = (link.manifest.until(), link.manifest.to.as_ref());
+        if matches!(point, RestorePoint::Position(order) if to.is_some_and(|to| to.order == order))
+        {
+            return Ok(Some(link.name.clone()));
+        }
+        let commits = read_transactions(link).await?;
+        let count = commits
+            .iter()
+            .take_while(|commit| !point.is_before(commit))
+            .count();
+        let (included, excluded) = commits.split_at(count);
+        at = included
+            .iter()
+            .fold(at, |at, commit| at.max(commit.committed_at));
+        let stops = !excluded.is_empty() || point.is_covered_by(until, to);
+        if !stops && link.manifest.table_changes.is_empty() {
+            continue;
+        }
+        let changes = BackupSchema::read(&link.folder, &link.manifest)
+            .await?
+            .changes;
+        let is_passed = |change: &SchemaChange| {
+            let precedes = |commit: &ArchivedCommit| change.position.order < commit.order;
+            included.last().is_some_and(precedes)
+                || (excluded.first().is_none_or(precedes) && !point.is_before_change(change))
+        };
+        let schema_changes = changes
+            .iter()
+            .rposition(is_passed)
+            .map_or(0, |last| last + 1);
+        if stops || schema_changes < changes.len() {
+            let at = match point {
+                RestorePoint::Time(time) => time.to_string(),
+                RestorePoint::Position(_) => at.to_string(),
+            };
+            let part = Some(BackupPrefix {
+                transactions: count as u64,
+                schema_changes,
+                at: &at,
+            });
+            return Ok(Some(
+                BackupRef {
+                    backup: &link.name,
+                    part,
                 }
-                let at = at.to_string();
-                let part = Some(BackupPrefix {
-                    transactions,
-                    at: &at,
-                });
-                let backup = &link.name;
-                return Ok(Some(BackupRef { backup, part }.to_string()));
-            }
-            at = at.max(commit.committed_at);
+                .to_string(),
+            ));
         }
     }
-    let is_covered = point.is_covered_by(last.manifest.until(), last.manifest.to.as_ref());
-    Ok(is_covered.then(|| last.name.clone()))
-}
-
-/// Reads the transaction list of an incremental backup, in commit order.
-async fn read_transactions(link: &ChainLink) -> Result<Vec<ArchivedCommit>> {
-    let layout = Arc::new(ParquetLayout::for_transactions()?);
-    let index_of = |name: &str| layout.columns.iter().position(|column| column.name == name);
-    let columns: Vec<usize> = ["at", "file", "offset"]
-        .into_iter()
-        .filter_map(index_of)
-        .collect();
-    let mut all = Vec::new();
-    for object in &link.manifest.transactions {
-        let data = link.folder.read(&object.stored).await?;
-        let (layout, path) = (Arc::clone(&layout), object.stored.path.clone());
-        let projection = ParquetProjection {
-            form: CellForm::Canonical,
-            columns: columns.clone(),
-        };
-        let commits = run_blocking(move || {
-            let (mut commits, mut damaged) = (Vec::new(), false);
-            decode::decode_file(&layout, &projection, &path, data, &mut |batch| {
-                for row in iter_rows(&batch) {
-                    match parse_transaction(&row) {
-                        Some(commit) => commits.push(commit),
-                        None => damaged = true,
-                    }
-                }
-                !damaged
-            })?;
-            if damaged {
-                let what = format!("{path} is not a valid transaction list");
-                Err(Error::permanent(Code::ArchiveDamaged, what))
-            } else {
-                Ok(commits)
-            }
-        });
-        all.extend(commits.await?);
-    }
-    Ok(all)
-}
-
-fn parse_transaction(row: &[Option<&[u8]>]) -> Option<ArchivedCommit> {
-    let text = |at: usize| std::str::from_utf8((*row.get(at)?)?).ok();
-    Some(ArchivedCommit {
-        committed_at: text(0)?.parse().ok()?,
-        order: LogOrder(text(1)?.parse().ok()?, text(2)?.parse().ok()?),
-    })
+    Ok(None)
 }
 
 #[cfg(test)]
@@ -317,6 +297,8 @@ pub mod tests {
             Some(_) => BackupKind::Incremental,
         };
         let manifest = Manifest {
+            superseded_by: None,
+            table_changes: Default::default(),
             format: kind.format(),
             sterna: "0".to_owned(),
             kind,

@@ -20,6 +20,8 @@ use crate::store::object_operations::StoreFolder;
 
 /// The backup files to read for one table, with their layout and the requested columns.
 pub struct TableFileSet {
+    /// The folder that holds `objects`.
+    pub folder: StoreFolder,
     pub layout: Arc<ParquetLayout>,
     pub projection: Arc<ParquetProjection>,
     pub objects: Vec<DataObject>,
@@ -52,14 +54,13 @@ impl ArchiveReader {
     /// Starts a task that reads `files` in order and applies the given conversion, if any, to every
     /// batch.
     pub fn start(
-        backup: StoreFolder,
         files: Vec<TableFileSet>,
         reshape: Option<BatchConverter>,
         reservation: MemoryReservation,
     ) -> ArchiveReader {
         let (sender, batches) = batch_channel::channel();
         let sink = DecodedBatchSink::new(sender, reshape);
-        let task = tokio::spawn(read_files(backup, files, sink, reservation));
+        let task = tokio::spawn(read_files(files, sink, reservation));
         ArchiveReader {
             batches,
             task: Some(AbortOnDropHandle::new(task)),
@@ -87,7 +88,6 @@ impl SourceReader for ArchiveReader {
 }
 
 async fn read_files(
-    backup: StoreFolder,
     files: Vec<TableFileSet>,
     mut sink: DecodedBatchSink,
     memory: MemoryReservation,
@@ -107,7 +107,7 @@ async fn read_files(
             memory
                 .make(usize::try_from(stored).unwrap_or(usize::MAX))
                 .await;
-            let data = backup.read(&object.stored).await?;
+            let data = table.folder.read(&object.stored).await?;
             memory.make(decode::estimate_largest_row(&data)).await;
             let (layout, projection) = (Arc::clone(&table.layout), Arc::clone(&table.projection));
             let path = object.stored.path.clone();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use common::base::error_code::Code;
 use common::spec::job::SecretRef;
 use connector_base::{Error, Result};
-use object_store::{BackoffConfig, ClientOptions, RetryConfig};
+use object_store::{BackoffConfig, Certificate, ClientOptions, RetryConfig};
 use secrecy::SecretString;
 use url::Url;
 
@@ -106,11 +106,47 @@ pub fn client_build_error(config: &StoreClientConfig<'_>, error: &object_store::
 }
 
 /// Returns the HTTP client options. Plain HTTP is allowed only if `endpoint` starts with `http://`.
-pub fn client_options(endpoint: Option<&str>) -> ClientOptions {
+/// The certificates in the file `ca_bundle` are trusted in addition to the system's.
+pub fn client_options(endpoint: Option<&str>, ca_bundle: Option<&str>) -> Result<ClientOptions> {
     let plain = endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
-    ClientOptions::new()
+    let options = ClientOptions::new()
         .with_allow_http(plain)
-        .with_timeout(REQUEST_TIMEOUT)
+        .with_timeout(REQUEST_TIMEOUT);
+    let Some(path) = ca_bundle else {
+        return Ok(options);
+    };
+    let unusable = |why: String| {
+        Error::permanent(
+            Code::Usage,
+            format!("cannot use the CA bundle {path}: {why}"),
+        )
+    };
+    let pem = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
+    let roots = Certificate::from_pem_bundle(&pem).map_err(|error| unusable(error.to_string()))?;
+    if roots.is_empty() {
+        return Err(unusable("it contains no PEM certificate".to_owned()));
+    }
+    Ok(roots
+        .into_iter()
+        .fold(options, ClientOptions::with_root_certificate))
+}
+
+/// Returns the client options that the environment variables with this prefix set, such as
+/// `AZURE_PROXY_URL`, on top of the defaults.
+pub fn client_options_from_env(
+    config: &StoreClientConfig<'_>,
+    prefix: &str,
+) -> Result<ClientOptions> {
+    let mut options = client_options(config.options.endpoint.as_deref(), None)?;
+    for (name, value) in std::env::vars_os() {
+        let key = name
+            .to_str()
+            .and_then(|name| name.strip_prefix(prefix)?.to_ascii_lowercase().parse().ok());
+        if let (Some(key), Some(value)) = (key, value.to_str()) {
+            options = options.with_config(key, value);
+        }
+    }
+    Ok(options)
 }
 
 pub fn retry_config() -> RetryConfig {

@@ -20,7 +20,7 @@ use secrecy::ExposeSecret;
 use url::Url;
 
 use super::client_config::{
-    ArchiveUrlOptions, StoreClientConfig, client_build_error, client_options, invalid_url,
+    ArchiveUrlOptions, StoreClientConfig, client_build_error, client_options_from_env, invalid_url,
     retry_config,
 };
 use super::encryption::EncryptionKeys;
@@ -132,7 +132,7 @@ fn local_location(url: &Url, keys: Option<Arc<EncryptionKeys>>) -> Result<Archiv
 fn build_gcs_store(config: &StoreClientConfig<'_>) -> Result<Arc<dyn ObjectStore>> {
     let mut builder = GoogleCloudStorageBuilder::from_env()
         .with_bucket_name(config.bucket)
-        .with_client_options(client_options(config.options.endpoint.as_deref()))
+        .with_client_options(client_options_from_env(config, "GOOGLE_")?)
         .with_retry(retry_config());
     if let Some(endpoint) = &config.options.endpoint {
         builder = builder.with_base_url(endpoint);
@@ -152,7 +152,7 @@ fn build_gcs_store(config: &StoreClientConfig<'_>) -> Result<Arc<dyn ObjectStore
 fn build_azure_store(config: &StoreClientConfig<'_>) -> Result<Arc<dyn ObjectStore>> {
     let mut builder = MicrosoftAzureBuilder::from_env()
         .with_container_name(config.bucket)
-        .with_client_options(client_options(config.options.endpoint.as_deref()))
+        .with_client_options(client_options_from_env(config, "AZURE_")?)
         .with_retry(retry_config());
     if let Some(endpoint) = &config.options.endpoint {
         builder = builder.with_endpoint(endpoint.clone());

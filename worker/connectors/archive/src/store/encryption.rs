@@ -16,13 +16,13 @@ pub struct EncryptionKeys(inner::Keys);
 impl EncryptionKeys {
     /// Parses the contents of an age identity file.
     pub fn parse(text: &str) -> Result<EncryptionKeys> {
-        let code = if cfg!(feature = "encryption") {
-            Code::ArchiveKey
-        } else {
-            Code::NotBuilt
-        };
         // Never include key material in the error.
-        let refused = |why| Error::permanent(code, format!("the archive encryption key {why}"));
+        let refused = |why| {
+            Error::permanent(
+                Code::ArchiveKey,
+                format!("the archive encryption key {why}"),
+            )
+        };
         let keys = inner::Keys::parse(text).map_err(refused);
         Ok(EncryptionKeys(keys?))
     }
@@ -44,7 +44,6 @@ impl EncryptionKeys {
     }
 }
 
-#[cfg(feature = "encryption")]
 mod inner {
     use std::io::{Read, Write};
 
@@ -125,29 +124,7 @@ mod inner {
     }
 }
 
-#[cfg(not(feature = "encryption"))]
-mod inner {
-    /// An uninhabited placeholder for builds without the `encryption` feature.
-    pub enum Keys {}
-
-    impl Keys {
-        pub fn parse(_: &str) -> Result<Keys, String> {
-            let why = "cannot be used because this build lacks encryption support: rebuild with \
-                 `cargo install --features encryption`";
-            Err(why.to_owned())
-        }
-
-        pub fn seal(&self, _: &[u8]) -> Result<Vec<u8>, String> {
-            match *self {}
-        }
-
-        pub fn open(&self, _: &[u8]) -> Result<Vec<u8>, String> {
-            match *self {}
-        }
-    }
-}
-
-#[cfg(all(test, feature = "encryption"))]
+#[cfg(test)]
 mod tests {
     use age::secrecy::ExposeSecret;
     use bytes::Bytes;

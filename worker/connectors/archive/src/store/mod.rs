@@ -7,4 +7,4 @@ mod client_from_url;
 mod encryption;
 pub mod object_operations;
 mod s3;
-pub(crate) mod schema_file;
+pub mod schema_file;

@@ -5,6 +5,9 @@
 //! If the response to a create is lost, an existing object with identical content counts as
 //! success.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +25,7 @@ use object_store::{Error as Store, ObjectStoreExt, PutMode, PutOptions};
 
 use super::client_from_url::{self, ArchiveLocation};
 use super::encryption::ENCRYPTED_SUFFIX;
-use crate::error::{StoreOperation, classify, is_missing_bucket};
+use crate::error::{StoreOperation, classify, is_missing_bucket, unless_denied};
 
 /// Maximum attempts of a conditional create. S3 rejects a create while another create of the same
 /// key is in flight, even if that one later fails.
@@ -122,6 +125,15 @@ impl StoreFolder {
         })
     }
 
+    /// Returns the file system path of an object or folder, if the archive is a local directory.
+    fn local_path(&self, path: &Path) -> Option<PathBuf> {
+        let root = self.location.local_dir.clone()?;
+        let below = path
+            .prefix_match(&self.location.prefix)?
+            .map(part_to_string);
+        Some(below.fold(root, |path, part| path.join(part)))
+    }
+
     fn store_error(&self, doing: StoreOperation, path: &Path, error: &Store) -> Error {
         classify(doing, &self.display_path(path), error)
     }
@@ -208,6 +220,15 @@ impl StoreFolder {
     /// Creates an object unless one already exists at `path`.
     pub async fn create(&self, path: &str, data: Bytes) -> Result<ObjectCreateOutcome> {
         let at = self.resolve_path(path);
+        let file = self.local_path(&at);
+        if let Some(dir) = file.as_deref().and_then(std::path::Path::parent) {
+            // The store reports any error that matters when it writes the file.
+            let _ = tokio::fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(dir)
+                .await;
+        }
         for _ in 0..CREATE_ATTEMPTS {
             let options = PutOptions::from(PutMode::Create);
             let put = self
@@ -215,7 +236,14 @@ impl StoreFolder {
                 .store
                 .put_opts(&at, data.clone().into(), options);
             let refused = match put.await {
-                Ok(_) => return Ok(ObjectCreateOutcome::New),
+                Ok(_) => {
+                    if let Some(file) = &file {
+                        // Some network file systems have no permission bits.
+                        let _ =
+                            tokio::fs::set_permissions(file, Permissions::from_mode(0o600)).await;
+                    }
+                    return Ok(ObjectCreateOutcome::New);
+                }
                 Err(Store::AlreadyExists { .. }) => None,
                 Err(error) => Some(self.store_error(StoreOperation::Writing, &at, &error)),
             };
@@ -338,13 +366,10 @@ impl StoreFolder {
         let entries = self.list("").await?;
         self.remove(entries.into_iter().map(|entry| entry.path).collect())
             .await?;
-        let Some(root) = &self.location.local_dir else {
+        // Unlike a bucket, a file system keeps empty directories.
+        let Some(folder) = self.local_path(&self.folder) else {
             return Ok(());
         };
-        // Unlike a bucket, a file system keeps empty directories.
-        let below = self.folder.prefix_match(&self.location.prefix);
-        let below = below.into_iter().flatten().map(part_to_string);
-        let folder = below.fold(root.clone(), |path, part| path.join(part));
         match tokio::fs::remove_dir_all(&folder).await {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 let what = format!("cannot remove directory {}: {error}", folder.display());
@@ -382,7 +407,7 @@ impl StoreFolder {
     pub async fn prove_create(&self, probe: &str) -> Result<()> {
         let first = self.create(probe, Bytes::from_static(b"first")).await?;
         let second = self.create(probe, Bytes::from_static(b"second")).await;
-        self.remove(vec![probe.to_owned()]).await?;
+        unless_denied(self.remove(vec![probe.to_owned()]).await)?;
         match (first, second?) {
             (ObjectCreateOutcome::New, ObjectCreateOutcome::There(found)) if found == "first" => {
                 Ok(())

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use common::base::error_code::Code;
 use connector_base::{Error, Result};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, Checksum};
 use object_store::{ObjectStore, StaticCredentialProvider};
 use secrecy::ExposeSecret;
 
@@ -43,8 +43,12 @@ fn configure_builder(
         .or_else(|| variable("AWS_DEFAULT_REGION"))
         .or_else(|| from_profile("region"));
 
+    let ca_bundle = variable("AWS_CA_BUNDLE").or_else(|| from_profile("ca_bundle"));
+
     let mut builder = AmazonS3Builder::new()
-        .with_client_options(client_options(endpoint.as_deref()))
+        .with_client_options(client_options(endpoint.as_deref(), ca_bundle.as_deref())?)
+        // A bucket with Object Lock rejects uploads without a checksum.
+        .with_checksum_algorithm(Checksum::SHA256)
         .with_retry(retry_config());
     for (name, value) in variables
         .iter()

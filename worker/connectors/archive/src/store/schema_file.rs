@@ -3,16 +3,19 @@
 
 use std::collections::BTreeMap;
 
-use common::archive::{excerpt, sha256};
+use common::archive::{Manifest, SchemaChange, excerpt, sha256};
 use common::base::error_code::Code;
 use common::base::limits::MESSAGE_BYTES_MAX;
 use common::plan::{TablePlan, naming};
+use common::schema::access_control::AccessRule;
 use common::schema::{
     CellForm, EndpointFacts, Engine, SchemaObject, TableSchema, object_dependencies,
 };
 use common::spec::job::JobSpec;
 use connector_base::{DdlRequest, Error, Result};
 use serde::{Deserialize, Serialize};
+
+use super::object_operations::StoreFolder;
 
 /// Maximum number of characters of a table name used in its folder name. Leaves room for
 /// three-character escapes.
@@ -31,6 +34,13 @@ pub struct BackupSchema {
     pub default_schema: Option<String>,
     pub tables: Vec<ArchivedTable>,
     pub objects: Vec<SchemaObject>,
+    /// Accounts, owners and privileges, without passwords; `None` if they were not read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accounts: Option<Vec<AccessRule>>,
+    /// The schema changes since the parent backup, in log order. The manifest would show their
+    /// statements unencrypted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<SchemaChange>,
 }
 
 /// A table definition, with the location and cell form of its rows in the backup.
@@ -42,14 +52,32 @@ pub struct ArchivedTable {
     pub form: CellForm,
     #[serde(flatten)]
     pub schema: TableSchema,
+    /// The definition on the source, if rules or casts changed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<Box<TableSchema>>,
+}
+
+impl ArchivedTable {
+    /// Returns the table's definition on the source.
+    pub fn source(&self) -> &TableSchema {
+        self.source.as_deref().unwrap_or(&self.schema)
+    }
 }
 
 impl BackupSchema {
+    /// Reads the schema file of the complete backup in `folder`.
+    pub async fn read(folder: &StoreFolder, manifest: &Manifest) -> Result<BackupSchema> {
+        BackupSchema::parse(&manifest.schema.path, &folder.read(&manifest.schema).await?)
+    }
+
     pub fn from_work(engine: Engine, version: String, work: &DdlRequest) -> BackupSchema {
         let archived = |table: &TablePlan| ArchivedTable {
             folder: table_folder_name(&table.target.full_name()),
             form: table.form,
             schema: table.target.clone(),
+            source: (table.form != CellForm::Native
+                || table.source.place() != table.target.place())
+            .then(|| Box::new(table.source.clone())),
         };
         BackupSchema {
             engine,
@@ -57,6 +85,8 @@ impl BackupSchema {
             default_schema: naming::default_schema(&work.spec.source),
             tables: work.tables.iter().map(archived).collect(),
             objects: archived_objects(work),
+            accounts: None,
+            changes: Vec::new(),
         }
     }
 

@@ -123,6 +123,18 @@ pub struct SchemaChangeEvent {
     pub statement: String,
     /// A short explanation of the statement's effect on existing rows.
     pub why: String,
+    pub evidence: DdlEvidence,
+}
+
+/// The way in which a source revealed a schema change, which tells when it happened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DdlEvidence {
+    /// The change log contains the statement. It may have dropped or renamed the tables.
+    Statement { at: Millis, removes_tables: bool },
+    /// A transaction that committed at this time shows the change, which may be older.
+    Transaction { at: Millis },
+    /// Only the source's catalog shows the change.
+    Catalog,
 }
 
 /// A single column that a statement added, with the value that existing rows received.

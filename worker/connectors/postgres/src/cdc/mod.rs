@@ -27,7 +27,7 @@ use common::cdc::{ChangeBatch, LogOrder, Position};
 use common::plan::TablePlan;
 use common::schema::{CellForm, PartitionRole};
 use connector_base::api::change_stream_and_applier::{
-    ChangeEvent, DdlEffect, SKIP_ALL_CHANGES, SchemaChangeEvent, is_change_skipped,
+    ChangeEvent, DdlEffect, DdlEvidence, SKIP_ALL_CHANGES, SchemaChangeEvent, is_change_skipped,
 };
 use connector_base::{ChangeStream, Error, Result, SourceTransaction, StreamRequest};
 use pgwire_replication::client::ReplicationEvent;
@@ -72,6 +72,8 @@ pub struct PgChangeStream {
     relations: BTreeMap<u32, RelationMapping>,
     generated: BTreeMap<TableNo, GeneratedColumns>,
     transaction: Option<StreamedTransaction>,
+    /// The commit time of the transaction that began last.
+    committed_at: Millis,
     batcher: PgChangeBatcher,
     ready: VecDeque<ChangeEvent>,
     /// The LSN up to which all changes have been delivered or skipped.
@@ -166,6 +168,7 @@ pub async fn open_stream(
         relations: BTreeMap::new(),
         generated: BTreeMap::new(),
         transaction: None,
+        committed_at: Millis::default(),
         batcher: PgChangeBatcher::default(),
         ready: VecDeque::new(),
         position: after,
@@ -174,6 +177,11 @@ pub async fn open_stream(
         last_received: Instant::now(),
         last_emitted: Instant::now(),
     }))
+}
+
+fn unix_time(pg_micros: i64) -> Millis {
+    let ms = pg_micros.div_euclid(1_000).saturating_add(PG_EPOCH_MS);
+    Millis(u64::try_from(ms).unwrap_or(0))
 }
 
 /// Maps source table names to indexes in `tables`. The first of equal names wins.
@@ -239,7 +247,12 @@ impl ChangeStream for PgChangeStream {
 impl PgChangeStream {
     async fn handle_event(&mut self, event: ReplicationEvent) -> Result<()> {
         match event {
-            ReplicationEvent::Begin { final_lsn, xid, .. } => {
+            ReplicationEvent::Begin {
+                final_lsn,
+                xid,
+                commit_time_micros,
+            } => {
+                self.committed_at = unix_time(commit_time_micros);
                 let commit = final_lsn.as_u64();
                 let drift = self.poller.due_drift(commit, self.position);
                 self.ready.extend(drift.map(ChangeEvent::Drift));
@@ -294,10 +307,9 @@ impl PgChangeStream {
         self.emit_batches(batches).await?;
         self.advance_to(end);
         if open.begin_emitted {
-            let ms = micros.div_euclid(1_000).saturating_add(PG_EPOCH_MS);
             self.ready.push_back(ChangeEvent::Commit {
                 position: self.poller.position(end),
-                at: Millis(u64::try_from(ms).unwrap_or(0)),
+                at: unix_time(micros),
             });
             self.has_advanced = false;
         }
@@ -381,6 +393,9 @@ impl PgChangeStream {
                 name,
                 statement,
             }) => self.ready.push_back(ChangeEvent::Drift(SchemaChangeEvent {
+                evidence: DdlEvidence::Transaction {
+                    at: self.committed_at,
+                },
                 position: self.poller.position(self.position),
                 tables: table.iter().copied().collect(),
                 new: Vec::new(),
@@ -444,6 +459,9 @@ impl PgChangeStream {
             let leaves = self.catalog.leaf_partitions(&root).await?;
             if !leaves.iter().all(|leaf| oids.contains(leaf)) {
                 self.ready.push_back(ChangeEvent::Drift(SchemaChangeEvent {
+                    evidence: DdlEvidence::Transaction {
+                        at: self.committed_at,
+                    },
                     position: self.poller.position(self.position),
                     tables: vec![no],
                     new: Vec::new(),
@@ -554,9 +572,11 @@ impl PgChangeStream {
         let name = format!("{}.{}", relation.schema, relation.name);
         let dropped = self.is_dropped(relation.oid).await?;
         if dropped || !self.is_outside_job(&name) {
-            let changed = self
-                .poller
-                .first_changed_table(&mut self.catalog, &self.tables);
+            let changed = self.poller.first_changed_table(
+                &mut self.catalog,
+                &self.tables,
+                self.keeps_history,
+            );
             if let Some((no, name, statement)) = changed.await? {
                 return Ok(RelationMapping::Drifted {
                     table: Some(no),
@@ -566,9 +586,8 @@ impl PgChangeStream {
             }
         }
         // The relation was created and dropped since the last poll, or its table is already
-        // suspended, so its rows can be skipped. An incremental backup still needs them for
-        // point-in-time restore.
-        if dropped && !self.keeps_history {
+        // suspended, so its rows can be skipped.
+        if dropped {
             return Ok(RelationMapping::Dropped);
         }
         Ok(RelationMapping::Drifted {

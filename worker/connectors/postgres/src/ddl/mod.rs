@@ -87,7 +87,13 @@ pub async fn run_ddl_task(host: &PgEndpoint, work: DdlRequest) -> Result<()> {
             let table = work.table(*table)?;
             drop_removed_table(&mut ddl, table, &work.tables).await
         }
-        TaskKind::Objects => create_objects::create_post_data_objects(&mut ddl, &work).await,
+        TaskKind::Objects => {
+            create_objects::create_post_data_objects(&mut ddl, &work).await?;
+            if work.spec.has_recovery_target() {
+                sequences_after_copy::advance_past_rows(&mut ddl, &work).await?;
+            }
+            Ok(())
+        }
         other => {
             let what = format!("task {} is not a DDL task", other.name());
             Err(Error::permanent(Code::Internal, what))

@@ -30,7 +30,7 @@ struct TargetSequence {
 
 /// Returns the job's objects with their sequence values made safe for the target. Values of
 /// sequences that serve only other tables are omitted, and possibly shared sequences only move
-/// forward.
+/// forward. A point-in-time restore has two values per sequence, of which the further one wins.
 pub async fn with_safe_sequence_values(
     ddl: &mut DdlSession,
     work: &DdlRequest,
@@ -55,12 +55,11 @@ pub async fn with_safe_sequence_values(
     });
     let appends = work.spec.target_mode == TargetMode::Append;
     for object in &mut objects {
-        let is_shared =
-            |sequence: &&TargetSequence| appends || !sequence.is_own.unwrap_or(is_alone);
-        let Some(sequence) = sequence_of(object).filter(is_shared) else {
+        let Some(sequence) = sequence_of(object) else {
             continue;
         };
-        for statement in &mut object.statements {
+        let is_shared = appends || !sequence.is_own.unwrap_or(is_alone);
+        for statement in object.statements.iter_mut().skip(usize::from(!is_shared)) {
             *statement = forward_only_setval(sequence, statement).ok_or_else(|| {
                 let what = format!(
                     "cannot parse the value of sequence {} from the statement: {statement}",
@@ -139,6 +138,21 @@ pub async fn advance_sequences(
         let plan = due.get(column.table_index as usize);
         statements.extend(plan.and_then(|plan| advance_sql(ddl, work, plan, &column)));
     }
+    Ok(ddl.execute_each(&statements).await?)
+}
+
+/// Moves sequences past the values of their columns. The WAL does not show that a sequence was
+/// restarted, so the values that a point-in-time restore knows can both be too low.
+pub async fn advance_past_rows(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
+    let name = |plan: &TablePlan| sql_builder::qualified_table_name(&plan.target, &ddl.schema);
+    let names = sql_builder::text_array(&Vec::from_iter(work.tables.iter().map(name)));
+    let mut columns = sequence_columns(&mut ddl.session, &names).await?;
+    columns.retain(|column| !column.cycles);
+    let statements = Vec::from_iter(
+        columns
+            .iter()
+            .filter_map(|column| column.advance(None, true)),
+    );
     Ok(ddl.execute_each(&statements).await?)
 }
 

@@ -10,7 +10,7 @@ use common::base::error_code::{Code, ErrorClass};
 use common::base::id::{Millis, TableNo};
 use common::cdc::{LogOrder, Position};
 use connector_base::api::change_stream_and_applier::{
-    ChangeEvent, SKIP_ALL_CHANGES, SchemaChangeEvent,
+    ChangeEvent, DdlEvidence, SKIP_ALL_CHANGES, SchemaChangeEvent,
 };
 use connector_base::{ChangeStream, Error, Result, StreamRequest};
 use tokio::sync::mpsc;
@@ -392,6 +392,7 @@ impl ChangeTablePoller {
                     .clone()
             };
             return Ok(Some(SchemaChangeEvent {
+                evidence: DdlEvidence::Catalog,
                 position: position.to_position(),
                 tables: drift.iter().map(|drift| drift.table_no).collect(),
                 new: Vec::new(),

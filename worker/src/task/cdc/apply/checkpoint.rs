@@ -2,7 +2,7 @@
 //!
 //! Invariant: a checkpoint is committed in the same target transaction as the changes that it covers.
 
-use common::base::id::Millis;
+use common::base::id::{Millis, TableNo};
 use common::cdc::{Checkpoint, LogOrder, Position, StartPosition, UnreplicatedTables};
 use common::plan::TablePlan;
 use connector_base::api::change_stream_and_applier::{
@@ -43,6 +43,15 @@ impl Checkpointer {
         let mut pending = committed.clone();
         pending.apart.merge(suspended);
         pending.apart.newcomers.retain(|name| !spec.excludes(name));
+        let copy = spec.since().and_then(|base| base.copy.as_ref());
+        if let Some(copy) = copy.filter(|copy| copy.to.order > committed.position.order) {
+            let tables = (0u32..).map(TableNo).zip(&ctx.plan()?.tables);
+            let copied =
+                tables.filter(|(_, table)| copy.tables.contains_key(&table.target.full_name()));
+            pending
+                .since
+                .extend(copied.map(|(no, _)| (no, copy.to.order)));
+        }
         let mut clock = None;
         if spec.target.is_archive() {
             pending.identity = Some(from.identity.clone());

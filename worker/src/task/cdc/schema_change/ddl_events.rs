@@ -16,18 +16,20 @@ use common::schema::{
     Column, ColumnDefault, ExistingObjects, PartitionRole, TableRef, TableSchema,
 };
 use common::verify::{schema_diff, schema_drift_and_failures};
-use connector_base::api::change_stream_and_applier::{AddedColumn, DdlEffect, SchemaChangeEvent};
+use connector_base::api::change_stream_and_applier::{
+    AddedColumn, DdlEffect, DdlEvidence, SchemaChangeEvent,
+};
 use connector_base::{Connector, Error, Result, Role};
 
 use super::indexes_and_constraints::{
     self, columns_changed, dropped_unique_key, has_same_row_layout, lost_change_key, replan_table,
 };
-use super::new_tables;
+use super::{backup_history, new_tables};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::apply::buffer::ApplyBuffer;
 
 /// Maximum length of a DDL statement in messages, in characters.
-const STATEMENT_CHARS_MAX: usize = 200;
+pub(super) const STATEMENT_CHARS_MAX: usize = 200;
 
 /// The way in which CDC continues after a schema change.
 pub enum SchemaChangeOutcome {
@@ -51,6 +53,7 @@ pub fn unlogged_change_event(
     why: &str,
 ) -> SchemaChangeEvent {
     SchemaChangeEvent {
+        evidence: DdlEvidence::Catalog,
         position: buffer.checkpoint().position.clone(),
         tables: vec![no],
         new: Vec::new(),
@@ -75,13 +78,17 @@ pub async fn resolve_schema_change(
         return Err(drift_error(ctx, drift, "the table was being reloaded"));
     }
     let seen = source.inspect(Role::Source, spec).await?;
-    if drift.tables.is_empty() {
+    let is_backup = spec.since().is_some();
+    if drift.tables.is_empty() && (drift.new.is_empty() || !is_backup) {
         return resolve_unplanned_table(ctx, buffer, drift, seen.tables);
     }
     let affected = current_definitions(buffer, drift, &seen.tables);
     let absent = unlisted_tables(buffer, drift, &affected, &seen.tables);
     for table in &absent {
         source.confirm_gone(table).await?;
+    }
+    if is_backup {
+        return backup_history::record_event(ctx, buffer, drift, &seen.tables);
     }
     if let [(no, Some(present))] = affected.as_slice()
         && let Some(settled) = try_adopt_definition(ctx, buffer, drift, *no, present).await?
@@ -129,10 +136,6 @@ fn resolve_unplanned_table(
             aside: BTreeMap::new(),
             newcomers: new_table_names,
         }));
-    }
-    // An incremental backup would lack the rows that the table contained at that time.
-    if ctx.job.spec.since().is_some() {
-        return Err(drift_error(ctx, drift, &drift.why));
     }
     tracing::info!(lease = %ctx.lease, table = %drift.name, "ignoring changes of a table that is not part of the job");
     ignored_tables.retain(|name| !new_table_names.contains(name));

@@ -8,7 +8,7 @@
 
 pub mod latest_selection;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use common::archive::{
@@ -67,6 +67,10 @@ pub struct BackupSummary {
     pub tables: usize,
     pub rows: u64,
     pub bytes: u64,
+    /// Whether some tables cannot be restored from this backup, because they await a new copy.
+    pub has_outdated_tables: bool,
+    /// See [`Manifest::superseded_by`].
+    pub superseded_by: Option<String>,
 }
 
 impl BackupSummary {
@@ -83,6 +87,8 @@ impl BackupSummary {
             tables: manifest.tables.len(),
             rows: manifest.rows(),
             bytes: manifest.bytes(),
+            has_outdated_tables: !manifest.table_changes.outdated.is_empty(),
+            superseded_by: manifest.superseded_by.clone(),
         }
     }
 }
@@ -115,6 +121,15 @@ pub async fn list_backups(archive: &StoreFolder) -> Result<Vec<ListedBackup>> {
         .buffered(CONCURRENT_READS)
         .try_collect()
         .await
+}
+
+/// Returns the complete backups among `found`, by name.
+pub fn complete_backups(found: &[ListedBackup]) -> BTreeMap<&str, &BackupSummary> {
+    let complete = found.iter().filter_map(|found| match &found.state {
+        BackupState::Whole(summary) => Some((found.name.as_str(), &**summary)),
+        _ => None,
+    });
+    complete.collect()
 }
 
 async fn inspect_backup(archive: &StoreFolder, name: String) -> Result<ListedBackup> {
@@ -159,6 +174,14 @@ pub async fn require_manifest(archive: &StoreFolder, name: &str) -> Result<Manif
             archive.url()
         );
         Error::permanent(Code::NoSuchBackup, what)
+    })
+}
+
+/// Reads the manifest of the table copy in `folder`, which an incremental backup depends on.
+pub async fn require_table_copy(folder: &StoreFolder) -> Result<Manifest> {
+    find_manifest(folder).await?.ok_or_else(|| {
+        let what = format!("the table copy {} is missing", folder.url());
+        Error::permanent(Code::ArchiveDamaged, what)
     })
 }
 

@@ -64,6 +64,13 @@ pub struct DmlStatement {
 }
 
 const REASON_DROPPED: &str = "the table was dropped, renamed or replaced";
+
+impl AffectedTables {
+    /// Returns whether the statement may have dropped or renamed the tables.
+    pub fn removes_tables(&self) -> bool {
+        self.why == REASON_DROPPED
+    }
+}
 const REASON_CREATED: &str = "a table with this name was created";
 const REASON_UNKNOWN: &str = "the effect of this statement on existing rows is unknown";
 

@@ -8,15 +8,15 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::{Code, ErrorClass};
-use common::base::id::TableNo;
+use common::base::id::{Millis, TableNo};
 use common::cdc::Position;
 use connector_base::api::change_stream_and_applier::{
-    DdlEffect, SchemaChangeEvent, is_change_skipped,
+    DdlEffect, DdlEvidence, SchemaChangeEvent, is_change_skipped,
 };
 use connector_base::{Error, Result};
 
-use super::BinlogChangeStream;
 use super::transaction_buffer::{DriftNotice, EventGroup};
+use super::{BinlogChangeStream, estimate_commit_ms};
 use crate::cdc::indirect_writes::StoredPrograms;
 use crate::cdc::prerequisites;
 use crate::cdc::statement_classifier::{AffectedTables, DmlStatement};
@@ -40,12 +40,13 @@ impl BinlogChangeStream {
             group.notices.push(notice);
             return Ok(());
         }
+        let at_ms = self.group.as_ref().and_then(|group| group.at_ms);
         let gtid = self.group.take().and_then(|group| group.gtid);
         self.record_transaction(gtid.as_ref(), seconds);
         if self.is_already_applied() {
             Ok(())
         } else {
-            self.report_drift(notice, self.progress.position())
+            self.report_drift(notice, self.progress.position(), at_ms)
                 .await
                 .map(drop)
         }
@@ -117,7 +118,10 @@ impl BinlogChangeStream {
             };
             let notice =
                 DriftNotice::new(touched, &format!("according to the binlog, {what}"), false);
-            if self.report_drift(notice, before.clone()).await? {
+            if self
+                .report_drift(notice, before.clone(), group.at_ms)
+                .await?
+            {
                 return Ok(true);
             }
         }
@@ -135,7 +139,7 @@ impl BinlogChangeStream {
             } else {
                 before.clone()
             };
-            if self.report_drift(notice, position).await? {
+            if self.report_drift(notice, position, group.at_ms).await? {
                 return Ok(self
                     .drift
                     .as_ref()
@@ -147,7 +151,12 @@ impl BinlogChangeStream {
 
     /// Queues a drift event for the affected tables, except those reloaded after this position.
     /// Returns false if nothing remains to report.
-    async fn report_drift(&mut self, notice: DriftNotice, position: Position) -> Result<bool> {
+    async fn report_drift(
+        &mut self,
+        notice: DriftNotice,
+        position: Position,
+        at_ms: Option<u64>,
+    ) -> Result<bool> {
         let DriftNotice {
             mut touched,
             statement,
@@ -166,7 +175,13 @@ impl BinlogChangeStream {
             .map(|no| self.decoder.name(*no))
             .collect();
         names.extend(touched.new.iter().cloned());
+        let seconds = u32::try_from(self.progress.at).unwrap_or(u32::MAX);
+        let at = Millis(at_ms.unwrap_or_else(|| estimate_commit_ms(seconds)));
         self.drift = Some(SchemaChangeEvent {
+            evidence: DdlEvidence::Statement {
+                at,
+                removes_tables: touched.removes_tables(),
+            },
             position,
             tables: touched.tables,
             new: touched.new,

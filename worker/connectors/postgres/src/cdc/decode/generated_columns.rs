@@ -13,7 +13,9 @@ use common::base::id::TableNo;
 use common::base::limits;
 use common::cdc::{ChangeBatch, ChangeOp};
 use common::row::batch::RowBatch;
-use connector_base::api::change_stream_and_applier::{ChangeEvent, DdlEffect, SchemaChangeEvent};
+use connector_base::api::change_stream_and_applier::{
+    ChangeEvent, DdlEffect, DdlEvidence, SchemaChangeEvent,
+};
 use connector_base::{Error, Result};
 use serde::Deserialize;
 
@@ -333,6 +335,9 @@ impl PgChangeStream {
                         computed.column_names()
                     );
                     self.ready.push_back(ChangeEvent::Drift(SchemaChangeEvent {
+                        evidence: DdlEvidence::Transaction {
+                            at: self.committed_at,
+                        },
                         position: self.poller.position(self.position),
                         tables: vec![no],
                         new: Vec::new(),

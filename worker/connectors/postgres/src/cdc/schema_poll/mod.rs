@@ -19,7 +19,7 @@ use common::cdc::{LogOrder, Position};
 use common::plan::TablePlan;
 use common::schema::{CanonicalType, CellForm, PartitionRole};
 use connector_base::Result;
-use connector_base::api::change_stream_and_applier::{DdlEffect, SchemaChangeEvent};
+use connector_base::api::change_stream_and_applier::{DdlEffect, DdlEvidence, SchemaChangeEvent};
 use serde::Deserialize;
 use tokio::time::Instant;
 
@@ -196,18 +196,19 @@ impl SchemaPoller {
     }
 
     /// Polls immediately, and returns the number and name of the first changed table with a
-    /// description of the change.
+    /// description of the change. With `only_partitioned`, other tables are reported as usual, at the
+    /// end of the WAL, so that none of their earlier changes is skipped.
     pub async fn first_changed_table(
         &mut self,
         catalog: &mut StreamCatalog,
         plans: &[TablePlan],
+        only_partitioned: bool,
     ) -> Result<Option<(TableNo, String, String)>> {
         self.pending = None;
         self.poll(catalog, plans).await?;
-        let change = self
-            .pending
-            .as_ref()
-            .and_then(|found| found.changes.first());
+        let mut changes = self.pending.iter().flat_map(|found| &found.changes);
+        let change = changes
+            .find(|change| !only_partitioned || includes_partitions(&plans[change.no.0 as usize]));
         Ok(change.map(|change| (change.no, change.name.clone(), change.statement.clone())))
     }
 
@@ -222,6 +223,7 @@ impl SchemaPoller {
             parts.join(", ")
         };
         Some(SchemaChangeEvent {
+            evidence: DdlEvidence::Catalog,
             position: position::with_catalog_state(position.max(found.lsn), &found.state),
             tables: found.changes.iter().map(|change| change.no).collect(),
             new: Vec::new(),

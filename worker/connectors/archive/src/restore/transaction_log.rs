@@ -1,0 +1,132 @@
+//! Reads the source transactions of an incremental backup, for point-in-time restores and for
+//! `sterna backup log`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use common::archive::{ArchiveTimestamp, DataObject};
+use common::base::error_code::Code;
+use common::cdc::LogOrder;
+use connector_base::{Error, Result};
+use serde::Serialize;
+
+use super::decoded_batch_channel::run_blocking;
+use crate::backup::backup_catalog::ChainLink;
+use crate::backup::change_compaction::iter_rows;
+use crate::parquet_file::decode::{self, ParquetProjection};
+use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
+use crate::store::schema_file::{ArchivedTable, BackupSchema};
+
+/// Commit time and change log position of a source transaction.
+pub struct ArchivedCommit {
+    pub committed_at: ArchiveTimestamp,
+    pub order: LogOrder,
+    /// The position in the server's notation.
+    pub position: String,
+}
+
+/// The net effect of one transaction on one table.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct TableEffect {
+    /// Rows inserted or updated. A backup stores both as the new row.
+    pub written: u64,
+    pub deleted: u64,
+    pub truncated: bool,
+}
+
+/// Reads the transaction list of an incremental backup, in commit order.
+pub async fn read_transactions(link: &ChainLink) -> Result<Vec<ArchivedCommit>> {
+    let parse = |row: &[&str]| {
+        let [_, at, position, file, offset] = row else {
+            return None;
+        };
+        Some(ArchivedCommit {
+            committed_at: at.parse().ok()?,
+            order: LogOrder(file.parse().ok()?, offset.parse().ok()?),
+            position: (*position).to_owned(),
+        })
+    };
+    let layout = Arc::new(ParquetLayout::for_transactions()?);
+    let mut all = Vec::new();
+    for object in &link.manifest.transactions {
+        all.extend(read_leading_columns(link, object, &layout, 5, parse).await?);
+    }
+    Ok(all)
+}
+
+/// Returns the effect on `table` of each transaction that changed it, by index in the transaction list.
+pub async fn read_table_effects(
+    link: &ChainLink,
+    schema: &BackupSchema,
+    table: &ArchivedTable,
+) -> Result<BTreeMap<usize, TableEffect>> {
+    let (name, mut effects) = (
+        table.schema.full_name(),
+        BTreeMap::<usize, TableEffect>::new(),
+    );
+    let stored = link
+        .manifest
+        .tables
+        .iter()
+        .find(|stored| stored.name == name);
+    let Some(stored) = stored.filter(|stored| stored.rows > 0) else {
+        return Ok(effects);
+    };
+    let layout = Arc::new(ParquetLayout::for_changes(
+        &table.schema,
+        table.form,
+        schema.engine,
+        &schema.objects,
+    )?);
+    let parse = |row: &[&str]| {
+        Some((
+            row.first()?.parse::<usize>().ok()?,
+            row.get(1)?.chars().next()?,
+        ))
+    };
+    for object in &stored.objects {
+        for (transaction, operation) in
+            read_leading_columns(link, object, &layout, 2, parse).await?
+        {
+            let effect = effects.entry(transaction).or_default();
+            match operation {
+                'i' | 'p' => effect.written += 1,
+                'd' => effect.deleted += 1,
+                't' => effect.truncated = true,
+                _ => {}
+            }
+        }
+    }
+    Ok(effects)
+}
+
+/// Parses the first `columns` cells of each row of a file. These metadata cells are text in any cell form.
+async fn read_leading_columns<T: Send + 'static>(
+    link: &ChainLink,
+    object: &DataObject,
+    layout: &Arc<ParquetLayout>,
+    columns: usize,
+    parse: fn(&[&str]) -> Option<T>,
+) -> Result<Vec<T>> {
+    let data = link.folder.read(&object.stored).await?;
+    let (layout, path) = (Arc::clone(layout), object.stored.path.clone());
+    run_blocking(move || {
+        let projection = ParquetProjection {
+            form: layout.form,
+            columns: (0..columns).collect(),
+        };
+        let mut rows = Vec::new();
+        decode::decode_file(&layout, &projection, &path, data, &mut |batch| {
+            rows.extend(iter_rows(&batch).map(|row| {
+                let cells = row.into_iter().map(|cell| std::str::from_utf8(cell?).ok());
+                parse(&cells.collect::<Option<Vec<&str>>>()?)
+            }));
+            true
+        })?;
+        rows.into_iter().collect::<Option<Vec<T>>>().ok_or_else(|| {
+            let what = format!("{path} has an invalid transaction number, time or position");
+            Error::permanent(Code::ArchiveDamaged, what)
+        })
+    })
+    .await
+}
