@@ -6,6 +6,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 use test_support::oracle::schema_dumps;
+use test_support::python::python_with;
 use test_support::servers::postgres::bin_dir;
 use test_support::skip::report_skip;
 use test_support::test_env::{Kind, TestEnv};
@@ -49,30 +50,9 @@ pub fn manual_code_block(after: &str) -> String {
 /// cached so that two tests do not install at the same time.
 pub fn duckdb_python() -> Option<PathBuf> {
     static PYTHON: OnceLock<Option<PathBuf>> = OnceLock::new();
-    PYTHON.get_or_init(install_duckdb).clone()
-}
-
-/// Installs DuckDB, if missing, in a virtual environment that all test runs on this machine share.
-fn install_duckdb() -> Option<PathBuf> {
-    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache"));
-    let venv = cache.or(home)?.join("sterna/duckdb");
-    let python = venv.join("bin/python");
-    let is_installed = || {
-        let output = Command::new(&python).args(["-c", "import duckdb"]).output();
-        output.is_ok_and(|output| output.status.success())
-    };
-    if !is_installed() {
-        let script = "python3 -m venv \"$0\" && \"$0/bin/pip\" install -q --timeout 20 duckdb";
-        let install = Command::new("timeout")
-            .args(["120", "sh", "-c", script])
-            .arg(&venv)
-            .output();
-        if !install.is_ok_and(|install| install.status.success()) || !is_installed() {
-            return None;
-        }
-    }
-    Some(python)
+    PYTHON
+        .get_or_init(|| python_with("duckdb", &["duckdb"]))
+        .clone()
 }
 
 #[tokio::test(flavor = "multi_thread")]

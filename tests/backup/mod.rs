@@ -12,6 +12,7 @@ mod mixed_archives;
 mod restart;
 pub(crate) mod restore;
 mod s3_faults;
+mod storage_policies;
 mod transform_rules;
 
 use test_support::data::dataset::sqlite_exec;

@@ -2,7 +2,6 @@
 //! triggers were created on the target, and because of a new source table that the change log does
 //! not record.
 
-use serde_json::Value;
 use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{TestDir, read_lossy};
 use test_support::wait::{secs, until};
@@ -15,11 +14,6 @@ use crate::faults::fixture::server_pool::Engine;
 /// The worker's last fault point before the commit point.
 const LAST_FAULT_POINT: &str = "cutover-settled";
 
-async fn until_step(fixture: &CutoverFixture, step: &str) {
-    let reached = |status: &Value| status["cutover"]["step"] == step;
-    fixture.until(step, reached).await;
-}
-
 async fn check_abort_without_target() {
     let dir = TestDir::new();
     let engines = [Engine::PostgresPrepared; 2];
@@ -31,7 +25,7 @@ async fn check_abort_without_target() {
     let fixture =
         CutoverFixture::start(dir, &pair.source.url, &pair.target.url, &hooks, &held).await;
     fixture.run(&["cutover", "--yes"]).await.expect_ok();
-    until_step(&fixture, "settling").await;
+    fixture.until_step("settling").await;
     pair.target_server().kill();
     let meanwhile = async {
         until("clients to be released", secs(60), || async {
@@ -71,13 +65,13 @@ async fn check_abort_with_triggers() {
     let fixture =
         CutoverFixture::start(dir, &source.url, &target.url, "reverse = false\n", &held).await;
     fixture.run(&["cutover", "--yes"]).await.expect_ok();
-    until_step(&fixture, "closing").await;
+    fixture.until_step("closing").await;
     // The trigger must not exist while changes are still being applied.
     let count_sql = "SELECT CAST(count(*) AS char) FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND \
                 trigger_name = 'more'";
     assert_eq!(query_strings(target, count_sql).await, ["0"]);
     closing.release();
-    until_step(&fixture, "settling").await;
+    fixture.until_step("settling").await;
     fixture.run(&["cutover", "abort"]).await.expect_ok();
     hold.release();
     pair.run_writes(source, INITIAL_LAST_ID).await;
@@ -110,7 +104,7 @@ async fn check_late_table(engine: Engine) {
     let fixture =
         CutoverFixture::start(dir, &source.url, &target.url, "reverse = false\n", &held).await;
     let meanwhile = async {
-        until_step(&fixture, "sealing").await;
+        fixture.until_step("sealing").await;
         let table = "CREATE TABLE late (id int PRIMARY KEY)";
         source.exec(&[table, "INSERT INTO late VALUES (1)"]).await;
         hold.release();

@@ -156,7 +156,7 @@ async fn query_u64(side: &Database, sql: &str) -> u64 {
 }
 
 /// Asserts that writes to `side` fail with Sterna's write-block error.
-async fn assert_writes_blocked(side: &Database) {
+pub async fn assert_writes_blocked(side: &Database) {
     let mut session = HeldSession::connect(side).await;
     for sql in [
         "INSERT INTO word VALUES ('late', 0)",

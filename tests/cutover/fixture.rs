@@ -103,6 +103,37 @@ impl CutoverFixture {
         );
     }
 
+    /// Waits until a dry run of `cutover` or `reverse` passes, for example after a table reload.
+    pub async fn until_ready(&self, verb: &str) {
+        let started = std::time::Instant::now();
+        until("the dry run to pass", secs(120), || async {
+            let dry_run = self.run(&[verb, "--dry-run"]).await;
+            let status = self.run(&["status"]).await;
+            assert!(
+                dry_run.code == 0 || started.elapsed() < secs(200),
+                "{dry_run}\n{status}"
+            );
+            (dry_run.code == 0).then_some(())
+        })
+        .await;
+    }
+
+    /// Waits until the cutover has reached a step.
+    pub async fn until_step(&self, step: &str) {
+        self.until(step, |status| status["cutover"]["step"] == step)
+            .await;
+    }
+
+    pub fn process(&mut self) -> &mut SternaProcess {
+        &mut self.process
+    }
+
+    /// Sends a signal to the process and waits for it to exit. The job can be resumed from the directory.
+    pub async fn stop(self, signal: &str) -> (TestDir, CommandOutput) {
+        self.process.signal(signal);
+        (self.dir, self.process.finish(short_wait()).await)
+    }
+
     /// Completes the job and removes the write blocks. Returns the directory, whose files exist
     /// until it is dropped.
     pub async fn complete(self) -> TestDir {

@@ -3,10 +3,14 @@
 
 mod abort;
 mod active_side;
+mod django_tenants;
 pub(crate) mod engine_pairs;
 pub(crate) mod fixture;
 mod new_partitions;
 mod proxy_hooks;
+mod recovery;
+mod rehearsal;
+mod schema_mirroring;
 mod unlogged_changes;
 mod write_block_modes;
 mod write_downtime;

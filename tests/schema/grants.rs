@@ -7,6 +7,138 @@ use test_support::processes::sterna_command::Sterna;
 use test_support::servers::postgres::PgServer;
 use test_support::test_env::{Kind, TestEnv, connect_mysql};
 
+/// Creates the database `shop` and its owner, who has what a managed service gives its administrator.
+pub const MANAGED_ADMIN: &str = "CREATE ROLE provider; CREATE ROLE admin LOGIN CREATEROLE CREATEDB REPLICATION \
+    BYPASSRLS IN ROLE provider, pg_signal_backend, pg_read_all_stats; GRANT SET ON PARAMETER \
+    session_replication_role, deadlock_timeout TO admin; CREATE DATABASE shop OWNER admin";
+
+/// Returns what the server's own functions say about each application role and each object of `shop`.
+pub fn effective_privileges(server: &PgServer) -> String {
+    let sql = "WITH r AS (SELECT oid, rolname FROM pg_roles WHERE oid >= 16384 AND rolname !~ \
+        '^(job_|admin$|postgres$|provider$)'), n AS (SELECT oid, nspname FROM pg_namespace WHERE nspname !~ \
+        '^(pg_|information_schema|sterna)'), c AS (SELECT c.* FROM pg_class c JOIN n ON n.oid = relnamespace WHERE \
+        relname !~ '^sterna') \
+        SELECT concat_ws(' ', rolname, p, c.oid::regclass) FROM r, c, unnest('{SELECT,INSERT,UPDATE,DELETE,TRUNCATE,\
+        SELECT WITH GRANT OPTION}'::text[]) p WHERE relkind IN ('r', 'p', 'v') AND has_table_privilege(r.oid, c.oid, p) \
+        UNION SELECT concat_ws(' ', rolname, c.oid::regclass, attname) FROM r, c JOIN pg_attribute ON attrelid = c.oid \
+        WHERE relkind = 'r' AND attnum > 0 AND NOT attisdropped AND has_column_privilege(r.oid, c.oid, attnum, 'UPDATE') \
+        UNION SELECT concat_ws(' ', rolname, c.oid::regclass) FROM r, c WHERE CASE relkind WHEN 'S' THEN \
+        has_sequence_privilege(r.oid, c.oid, 'USAGE') END \
+        UNION SELECT concat_ws(' ', rolname, proname, proowner::regrole) FROM r, pg_proc f JOIN n ON n.oid = pronamespace \
+        WHERE proname !~ '^sterna' AND has_function_privilege(r.oid, f.oid, 'EXECUTE') \
+        UNION SELECT concat_ws(' ', rolname, p, nspname) FROM r, n, unnest('{USAGE,CREATE}'::text[]) p WHERE \
+        has_schema_privilege(r.oid, n.oid, p) \
+        UNION SELECT concat_ws(' ', rolname, p) FROM r, unnest('{CONNECT,CREATE,TEMP}'::text[]) p WHERE \
+        has_database_privilege(r.oid, 'shop', p) \
+        UNION SELECT concat_ws(' ', r.rolname, 'in', g.rolname) FROM r, r g WHERE pg_has_role(r.oid, g.oid, 'USAGE') \
+        UNION SELECT concat_ws(' ', oid::regclass, relowner::regrole, relrowsecurity, relforcerowsecurity) FROM c \
+        UNION SELECT concat_ws(' ', tablename, policyname, roles, qual) FROM pg_policies \
+        UNION SELECT concat_ws(' ', defaclrole::regrole, defaclobjtype, defaclacl) FROM pg_default_acl \
+        UNION SELECT concat_ws(' ', setrole::regrole, setconfig) FROM pg_db_role_setting ORDER BY 1";
+    server.sql("shop", sql)
+}
+
+const OWNED_OBJECTS: &str = "SET ROLE admin; CREATE ROLE app LOGIN; CREATE ROLE api; CREATE ROLE writers; \
+    CREATE ROLE web LOGIN IN ROLE writers; GRANT app, api TO admin; REVOKE TEMP ON DATABASE shop FROM PUBLIC; \
+    ALTER DATABASE shop SET work_mem = '7MB'; ALTER ROLE web IN DATABASE shop SET search_path = sales, public; \
+    CREATE SCHEMA sales AUTHORIZATION app; GRANT USAGE ON SCHEMA sales TO api, writers; GRANT CREATE ON SCHEMA public \
+    TO api; SET ROLE app; ALTER DEFAULT PRIVILEGES IN SCHEMA sales GRANT SELECT ON TABLES TO writers; \
+    CREATE TABLE sales.doc (id serial PRIMARY KEY, tenant text, note text); INSERT INTO sales.doc (tenant) VALUES \
+    ('web'), ('other'); ALTER TABLE sales.doc ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON sales.doc TO api USING \
+    (tenant = current_user); GRANT SELECT ON sales.doc TO api WITH GRANT OPTION; GRANT UPDATE (note) ON sales.doc TO \
+    writers; GRANT USAGE ON sales.doc_id_seq TO writers; CREATE TABLE sales.country (id int); GRANT SELECT ON \
+    sales.country TO PUBLIC; CREATE FUNCTION sales.total() RETURNS bigint SECURITY DEFINER LANGUAGE sql AS \
+    'SELECT count(*) FROM sales.doc'; REVOKE ALL ON FUNCTION sales.total FROM PUBLIC; GRANT EXECUTE ON FUNCTION \
+    sales.total TO web; SET ROLE api; CREATE VIEW my_doc AS SELECT * FROM sales.doc; GRANT SELECT ON my_doc TO web";
+
+#[tokio::test]
+async fn copy_and_restore_give_equal_privileges_without_a_superuser() {
+    let servers = [(); 3].map(|()| PgServer::start(&[]));
+    for server in &servers {
+        server.sql("postgres", MANAGED_ADMIN);
+    }
+    servers[0].sql("shop", OWNED_OBJECTS);
+    let [source, copied, restored] = servers
+        .each_ref()
+        .map(|server| server.url("shop").replace("postgres@", "admin@"));
+    let dir = tempfile::tempdir().expect("a directory");
+    let archive = format!("file://{}/archive", dir.path().display());
+    let sterna = |words: &[&str]| {
+        Sterna::new(dir.path(), words).env("XDG_STATE_HOME", &dir.path().display().to_string())
+    };
+
+    let checked = sterna(&["check", &source, &copied, "--grants"]).run().await;
+    assert!(checked.stdout.contains("the password of web"), "{checked}");
+    sterna(&["clone", &source, &copied, "--grants"]).ok().await;
+    sterna(&["backup", "create", &source, &archive]).ok().await;
+    sterna(&["restore", &archive, &restored, "--grants"])
+        .ok()
+        .await;
+    let visible = "SET SESSION AUTHORIZATION web; SELECT count(*), sales.total() FROM my_doc";
+    for server in &servers {
+        assert_eq!(
+            effective_privileges(server),
+            effective_privileges(&servers[0])
+        );
+        assert_eq!(server.sql("shop", visible), "1|2");
+    }
+}
+
+async fn check_roles_and_patterns(kind: Kind) {
+    let (Some(one), Some(two)) = (TestEnv::new(&[kind]).await, TestEnv::new(&[kind]).await) else {
+        return;
+    };
+    let (source, target) = (
+        one.database(kind, "roles").await,
+        two.database(kind, "copy").await,
+    );
+    let default = if kind == Kind::Mariadb { "FOR" } else { "TO" };
+    let cleanup = [
+        "DROP USER IF EXISTS clerk@'%', batch@'%'",
+        "DROP ROLE IF EXISTS readers",
+    ];
+    source
+        .exec(&[
+            "CREATE TABLE t (id int PRIMARY KEY)",
+            "CREATE ROLE readers",
+            "CREATE USER clerk@'%' IDENTIFIED BY 'pw', batch@'%' IDENTIFIED BY 'pw'",
+            "GRANT SELECT ON t TO readers",
+            "GRANT readers TO clerk@'%'",
+            &format!("SET DEFAULT ROLE readers {default} clerk@'%'"),
+            "GRANT DELETE ON `roles%`.* TO batch@'%'",
+        ])
+        .await;
+    one.clone(&source, &target, &["--grants"])
+        .superuser("--grants reads and creates accounts")
+        .ok()
+        .await;
+    for (user, allowed) in [("clerk", [true, false]), ("batch", [false, true])] {
+        for side in [&source, &target] {
+            let mut session =
+                connect_mysql(&side.url.replace("root@", &format!("{user}:pw@"))).await;
+            for (sql, allowed) in ["SELECT * FROM t", "DELETE FROM t"]
+                .into_iter()
+                .zip(allowed)
+            {
+                assert_eq!(
+                    session.query_drop(sql).await.is_ok(),
+                    allowed,
+                    "{user} at {}: {sql}",
+                    side.url
+                );
+            }
+        }
+    }
+    source.exec(&cleanup).await;
+    target.exec(&cleanup).await;
+}
+
+#[tokio::test]
+async fn mysql_roles_and_database_patterns_are_migrated() {
+    check_roles_and_patterns(Kind::Mariadb).await;
+    check_roles_and_patterns(Kind::Mysql9).await;
+}
+
 #[tokio::test]
 async fn mariadb_users_are_migrated() {
     let (one, two) = (

@@ -2,7 +2,7 @@
 
 mod column_defaults;
 mod existing_objects;
-mod grants;
+pub(crate) mod grants;
 mod incompatible_keys;
 mod mysql_non_ascii;
 mod object_kinds;

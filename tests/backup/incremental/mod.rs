@@ -1,5 +1,9 @@
 //! Creating, continuing and restoring incremental backup chains.
 
 mod creation;
+mod fixture;
 mod point_in_time_restore;
 mod postgres_chains;
+mod schema_changes;
+mod simulated_week;
+mod unattended;

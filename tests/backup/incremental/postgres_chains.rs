@@ -1,61 +1,19 @@
 //! Backups of PostgreSQL contain what they claim to, and their chains can be continued.
 
-use test_support::oracle::row_diff::assert_same;
 use test_support::processes::fault_hold::FaultHold;
-use test_support::processes::sterna_command::{Sterna, short_wait};
-use test_support::test_env::{Database, Kind, TestEnv};
-use test_support::wait::until;
+use test_support::processes::sterna_command::short_wait;
+use test_support::test_env::Kind;
 
-use crate::backup::restore::round_trip::local_archive;
+use super::fixture::ChainFixture;
 
-struct ChainFixture {
-    lab: TestEnv,
-    source: Database,
-    archive: Database,
-}
-
-impl ChainFixture {
-    async fn new(setup: &[&str]) -> ChainFixture {
-        let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
-        let source = lab.database(Kind::Postgres, "source").await;
-        source.exec(setup).await;
-        let archive = local_archive(&lab, Kind::Postgres);
-        ChainFixture {
-            lab,
-            source,
-            archive,
-        }
-    }
-
-    fn create(&self, options: &[&str]) -> Sterna {
-        let words = ["backup", "create", &self.source.url, &self.archive.url];
-        Sterna::new(self.lab.dir.path(), &words)
-            .args(options)
-            .env("XDG_STATE_HOME", &self.lab.dir.file("state"))
-    }
-
-    /// Adds an incremental backup, restores the chain, and frees the slots on the shared server.
-    async fn assert_continues(&self) {
-        self.create(&["--since", "latest"]).ok().await;
-        let restored = self.lab.database(Kind::Postgres, "restored").await;
-        self.lab.copy(&self.archive, &restored, &[]).await;
-        assert_same(&self.source, &restored, &[]).await;
-        let drop = "SELECT count(pg_drop_replication_slot(slot_name)) >= 0 FROM pg_replication_slots WHERE database = current_database()";
-        until("the slots to be dropped", short_wait(), || async {
-            self.source.query_bool(drop).await.ok()
-        })
-        .await;
-    }
-}
-
-const TWO_TABLES: &[&str] = &[
+pub const TWO_TABLES: &[&str] = &[
     "CREATE TABLE a (id int PRIMARY KEY, n int); INSERT INTO a VALUES (1, 0)",
     "CREATE TABLE b (id int PRIMARY KEY, n int); INSERT INTO b VALUES (1, 0)",
 ];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_may_share_a_deferrable_key_within_a_transaction() {
-    let chain = ChainFixture::new(&[
+    let chain = ChainFixture::new(Kind::Postgres, &[
         "CREATE TABLE item (id int PRIMARY KEY DEFERRABLE INITIALLY DEFERRED, name text)",
         "ALTER TABLE item REPLICA IDENTITY FULL",
         "INSERT INTO item VALUES (1, 'a'), (2, 'b'), (3, 'b'), (4, NULL), (5, '')",
@@ -83,7 +41,7 @@ async fn rows_may_share_a_deferrable_key_within_a_transaction() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn verification_does_not_advance_the_slot_of_a_chain() {
-    let chain = ChainFixture::new(TWO_TABLES).await;
+    let chain = ChainFixture::new(Kind::Postgres, TWO_TABLES).await;
     let (copying, replayed) = (FaultHold::new(), FaultHold::new());
     let faults = format!(
         "{},{}",
@@ -113,7 +71,7 @@ async fn verification_does_not_advance_the_slot_of_a_chain() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partial_backup_does_not_end_the_complete_chain() {
-    let chain = ChainFixture::new(TWO_TABLES).await;
+    let chain = ChainFixture::new(Kind::Postgres, TWO_TABLES).await;
     chain.create(&["--keep-log"]).ok().await;
     chain.create(&["--keep-log", "-t", "b"]).ok().await;
     chain.source.exec(&["UPDATE a SET n = 1"]).await;
@@ -122,7 +80,7 @@ async fn a_partial_backup_does_not_end_the_complete_chain() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_objects_are_refused_for_archives() {
-    let chain = ChainFixture::new(TWO_TABLES).await;
+    let chain = ChainFixture::new(Kind::Postgres, TWO_TABLES).await;
     let refused = chain.create(&["--large-objects"]).run().await;
     assert!(
         refused.code == 2 && refused.stderr.contains("--large-objects"),

@@ -7,6 +7,7 @@ pub mod golden;
 pub mod network;
 pub mod oracle;
 pub mod processes;
+pub mod python;
 pub mod servers;
 pub mod skip;
 pub mod test_env;

@@ -43,7 +43,7 @@ impl PgBouncer {
             dir.display()
         );
         std::fs::write(dir.join("pgbouncer.ini"), file).expect("written");
-        std::fs::write(dir.join("users"), "\"postgres\" \"\"\n").expect("written");
+        std::fs::write(dir.join("users"), "\"postgres\" \"\"\n\"app\" \"\"\n").expect("written");
         let watchdog = Command::new("sh")
             .args(["-c", RUN_SCRIPT])
             .current_dir("/")

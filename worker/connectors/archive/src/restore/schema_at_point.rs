@@ -22,6 +22,8 @@ pub struct SchemaGaps {
     outdated: BTreeSet<String>,
     /// Changes that the restore omits although they may precede the recovery point.
     uncertain: Vec<SchemaChange>,
+    /// The tables and other objects whose definitions changed at an unknown time between the two backups.
+    redefined: Vec<String>,
 }
 
 impl SchemaGaps {
@@ -71,7 +73,14 @@ impl SchemaGaps {
                 )
             })
         });
-        Ok(notes.collect())
+        let redefined = (!self.redefined.is_empty()).then(|| {
+            format!(
+                "these definitions changed between the backups before and after the recovery point, and \
+                 may be restored in the other version: {}",
+                format_name_list(&self.redefined)
+            )
+        });
+        Ok(notes.chain(redefined).collect())
     }
 }
 
@@ -83,7 +92,7 @@ pub fn at_end(mut schema: BackupSchema, manifest: &Manifest) -> (BackupSchema, S
         .retain(|table| !changes.dropped.contains(&table.source().full_name()));
     let gaps = SchemaGaps {
         outdated: changes.outdated.clone(),
-        uncertain: Vec::new(),
+        ..SchemaGaps::default()
     };
     (schema, gaps)
 }
@@ -98,15 +107,7 @@ pub fn within(
     let (earlier, later) = changes.split_at(passed.min(changes.len()));
     let copied = tables_with(&changes, SchemaChangeEffect::Copied);
     let dropped = tables_with(earlier, SchemaChangeEffect::Dropped);
-    let mut outdated = &parent_manifest.table_changes.outdated | &copied;
-    outdated = &outdated - &tables_with(earlier, SchemaChangeEffect::Copied);
-    for change in earlier {
-        match change.effect {
-            SchemaChangeEffect::Outdated => outdated.extend(change.tables.iter().cloned()),
-            SchemaChangeEffect::Dropped => outdated.retain(|table| !change.tables.contains(table)),
-            SchemaChangeEffect::None | SchemaChangeEffect::Copied => {}
-        }
-    }
+    let outdated = outdated_after(&parent_manifest.table_changes.outdated | &copied, earlier);
     schema
         .tables
         .retain(|table| !dropped.contains(&table.source().full_name()));
@@ -119,6 +120,15 @@ pub fn within(
             .map(|table| (table.schema.full_name(), &table.schema)),
     );
     let mut has_later_definitions = false;
+    let mut gaps = SchemaGaps {
+        outdated,
+        uncertain: later
+            .iter()
+            .filter(|change| !change.is_exact)
+            .cloned()
+            .collect(),
+        redefined: changed_objects(&parent.objects, &schema.objects),
+    };
     for table in &mut schema.tables {
         let name = table.source().full_name();
         let before = before
@@ -128,7 +138,13 @@ pub fn within(
             match redefined.each_ref().map(|tables| tables.contains(&name)) {
                 [false, true] => true,
                 [true, false] => false,
-                _ => !drops_constraint(before, &table.schema),
+                _ => {
+                    gaps.redefined.extend(
+                        (!has_same_definition(before, &table.schema))
+                            .then(|| format!("table {name}")),
+                    );
+                    !drops_constraint(before, &table.schema)
+                }
             }
         });
         match before {
@@ -144,18 +160,46 @@ pub fn within(
     }
     schema.objects = merge_objects(parent.objects, schema.objects, has_later_definitions);
     schema.accounts = parent.accounts.or(schema.accounts);
-    let uncertain = later
-        .iter()
-        .filter(|change| !change.is_exact)
-        .cloned()
-        .collect();
+    (schema, gaps)
+}
+
+/// Returns the tables that are outdated after `changes`, given those that were `outdated` before.
+fn outdated_after(outdated: BTreeSet<String>, changes: &[SchemaChange]) -> BTreeSet<String> {
+    let mut outdated = &outdated - &tables_with(changes, SchemaChangeEffect::Copied);
+    for change in changes {
+        match change.effect {
+            SchemaChangeEffect::Outdated => outdated.extend(change.tables.iter().cloned()),
+            SchemaChangeEffect::Dropped => outdated.retain(|table| !change.tables.contains(table)),
+            SchemaChangeEffect::None | SchemaChangeEffect::Copied => {}
+        }
+    }
+    outdated
+}
+
+fn has_same_definition(before: &TableSchema, after: &TableSchema) -> bool {
     (
-        schema,
-        SchemaGaps {
-            outdated,
-            uncertain,
-        },
+        &before.columns,
+        &before.indexes,
+        &before.foreign_keys,
+        &before.checks,
+    ) == (
+        &after.columns,
+        &after.indexes,
+        &after.foreign_keys,
+        &after.checks,
     )
+}
+
+/// Returns the titles of the objects that were created, altered or dropped, except sequence values.
+fn changed_objects(before: &[SchemaObject], after: &[SchemaObject]) -> Vec<String> {
+    let [before, after] = [before, after].map(|objects| {
+        let defined = objects.iter().filter(|object| !object.is_state());
+        BTreeSet::from_iter(defined.map(|object| (object.title(), &object.statements)))
+    });
+    let titles = before
+        .symmetric_difference(&after)
+        .map(|(title, _)| title.clone());
+    BTreeSet::from_iter(titles).into_iter().collect()
 }
 
 fn tables_with(changes: &[SchemaChange], effect: SchemaChangeEffect) -> BTreeSet<String> {

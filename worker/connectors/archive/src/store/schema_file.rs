@@ -201,6 +201,7 @@ mod tests {
                      folder: _,
                      form: _,
                      schema: _,
+                     source: _,
                  }: ArchivedTable| ();
         test_support::golden::GoldenFiles::default()
             .json::<BackupSchema>("archive/schema")

@@ -1,0 +1,1 @@
+"""A multi-tenant Django application whose tenants are separated by row-level security."""

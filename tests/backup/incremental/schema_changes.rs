@@ -1,0 +1,157 @@
+//! A backup chain holds everything up to a schema change, and continues after it.
+
+use test_support::test_env::Kind;
+
+use super::fixture::{ChainFixture, dump};
+use super::postgres_chains::TWO_TABLES;
+
+const EXIT_NOT_FOUND: i32 = 6;
+
+async fn check_accidents(kind: Kind) {
+    let chain = ChainFixture::new(kind, TWO_TABLES).await;
+    let source = &chain.source;
+    source.exec(&["CREATE TABLE c (id int PRIMARY KEY)"]).await;
+    chain.create(&["--keep-log"]).ok().await;
+    source
+        .exec(&["INSERT INTO a VALUES (2, 0), (3, 0)", "UPDATE b SET n = 1"])
+        .await;
+    let (before, expected) = (chain.moment().await, dump(source));
+    let ddl = [
+        "DROP TABLE a",
+        "ALTER TABLE b ADD w int DEFAULT 7",
+        "UPDATE b SET n = 2",
+        "INSERT INTO c VALUES (1)",
+    ];
+    source.exec(&ddl).await;
+    let between = chain.moment().await;
+    let report = chain
+        .create(&["--since", "latest", "-o", "json"])
+        .ok()
+        .await
+        .json();
+    // Only the altered table is copied again.
+    let copied = &report["report"]["changes"]["table_changes"]["copy"]["tables"];
+    assert_eq!(*copied, serde_json::json!({"b": "b"}), "{report}");
+
+    let (restore, restored) = chain.restore(&["--to-time", &before]).await;
+    restore.expect_ok();
+    assert_eq!(dump(&restored), expected);
+    let (refused, _) = chain.restore(&["--to-time", &between]).await;
+    assert!(
+        refused.code == EXIT_NOT_FOUND && refused.stderr.contains("-x b"),
+        "{refused}"
+    );
+    let (restore, restored) = chain.restore(&["--to-time", &between, "-x", "b"]).await;
+    restore.expect_ok();
+    assert_eq!(
+        restored.query_bool("SELECT count(*) = 1 FROM c").await,
+        Ok(true)
+    );
+
+    let entries = chain.list("log", &["-t", "a"], "entries").await;
+    let summary = entries
+        .iter()
+        .map(|entry| (entry["written"].as_u64(), entry["effect"].as_str()));
+    assert_eq!(
+        Vec::from_iter(summary),
+        [(Some(2), None), (None, Some("dropped"))]
+    );
+    let position = entries[0]["position"].as_str().expect("a position");
+    let (restore, restored) = chain.restore(&["--to-position", position]).await;
+    restore.expect_ok();
+    let state = "SELECT (SELECT count(*) FROM a) = 3 AND (SELECT n FROM b) = 0";
+    assert_eq!(restored.query_bool(state).await, Ok(true));
+
+    // A table whose name returns, and the copy's files, belong to the chain too.
+    source
+        .exec(&[
+            "CREATE TABLE a (name char(1) PRIMARY KEY)",
+            "INSERT INTO a VALUES ('x')",
+            "UPDATE b SET w = 8",
+        ])
+        .await;
+    chain.assert_continues().await;
+    let remove = format!("rm -r {}/*/copies/*/data/b-*", chain.archive.name);
+    assert!(
+        std::process::Command::new("sh")
+            .args(["-c", &remove])
+            .status()
+            .expect("sh runs")
+            .success()
+    );
+    let checked = chain
+        .sterna(&["backup", "check", &chain.archive.url])
+        .run()
+        .await;
+    assert!(
+        checked.code == 12 && checked.stdout.contains("/copies/"),
+        "{checked}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn postgres_is_restored_to_just_before_ddl() {
+    Box::pin(check_accidents(Kind::Postgres)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mariadb_is_restored_to_just_before_ddl() {
+    Box::pin(check_accidents(Kind::Mariadb)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_sequences_are_beyond_every_value_in_use() {
+    let setup = [
+        "CREATE TABLE item (id serial PRIMARY KEY); INSERT INTO item DEFAULT VALUES; CREATE SEQUENCE ticket",
+    ];
+    let chain = ChainFixture::new(Kind::Postgres, &setup).await;
+    chain.create(&["--keep-log"]).ok().await;
+    chain
+        .source
+        .exec(&["INSERT INTO item SELECT FROM generate_series(1, 4); SELECT setval('ticket', 50)"])
+        .await;
+    let before = chain.moment().await;
+    chain.source.exec(&["TRUNCATE item RESTART IDENTITY"]).await;
+    chain.create(&["--since", "latest"]).ok().await;
+    let (restore, restored) = chain.restore(&["--to-time", &before]).await;
+    restore.expect_ok();
+    let next = "SELECT nextval('item_id_seq') = 6 AND nextval('ticket') = 51";
+    assert_eq!(restored.query_bool(next).await, Ok(true));
+    chain.assert_continues().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn masked_table_stays_masked_in_its_new_copy() {
+    let chain = ChainFixture::new(Kind::Postgres, TWO_TABLES).await;
+    let rules = chain.lab.dir.file("job.toml");
+    let (source, archive) = (&chain.source.url, &chain.archive.url);
+    let job = format!(
+        "version = 1\nname = 'masked'\n[source]\nurl = '{source}'\n[target]\nurl = '{archive}'\n[[table]]\nname = 'a'\n\
+         [[table.column]]\nname = 'n'\ndrop = true\n"
+    );
+    std::fs::write(&rules, job).expect("writable");
+    let create = || chain.sterna(&["backup", "create", "-f", &rules, "--full-every", "7d"]);
+    create().ok().await;
+    chain
+        .source
+        .exec(&[
+            "INSERT INTO a VALUES (2, 5)",
+            "ALTER TABLE a ADD w int DEFAULT 7",
+        ])
+        .await;
+    create().ok().await;
+    chain.source.exec(&["INSERT INTO a VALUES (3, 5, 8)"]).await;
+    create().ok().await;
+    let backups = chain.list("list", &[], "backups").await;
+    assert_eq!(
+        backups
+            .iter()
+            .filter(|backup| backup["state"] == "full")
+            .count(),
+        1
+    );
+    let (restore, restored) = chain.restore(&[]).await;
+    restore.expect_ok();
+    let rows = "SELECT string_agg(a::text, '' ORDER BY id) = '(1,7)(2,7)(3,8)' FROM a";
+    assert_eq!(restored.query_bool(rows).await, Ok(true));
+}

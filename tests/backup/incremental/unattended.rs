@@ -1,0 +1,102 @@
+//! Scheduled backups recover from killed, extra and overlapping runs, and leave no gap between chains.
+
+use test_support::processes::fault_hold::FaultHold;
+use test_support::processes::sterna_command::{SternaProcess, short_wait};
+use test_support::test_env::Kind;
+
+use super::fixture::{ChainFixture, dump};
+use super::postgres_chains::TWO_TABLES;
+
+const HOURLY: &[&str] = &["--full-every", "7d"];
+
+async fn start_and_hold(chain: &ChainFixture, options: &[&str], fault: &str) -> SternaProcess {
+    let mut process = chain
+        .create(options)
+        .env("STERNA_LOG", "warn")
+        .env("STERNA_FAULT", fault)
+        .spawn();
+    process
+        .wait_output("fault point stalls", short_wait())
+        .await;
+    process
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn chain_survives_killed_extra_and_overlapping_runs() {
+    let (chain, hold) = (
+        ChainFixture::new(Kind::Postgres, TWO_TABLES).await,
+        FaultHold::new(),
+    );
+    chain.create(HOURLY).ok().await;
+    start_and_hold(&chain, &["--keep-log"], &hold.at("worker-before-prepare"))
+        .await
+        .kill()
+        .await;
+    chain.create(&["--since", "latest"]).ok().await;
+    chain.assert_one_slot().await;
+    chain.create(&[]).ok().await;
+    chain.source.exec(&["UPDATE a SET n = 1"]).await;
+
+    let first = start_and_hold(&chain, HOURLY, &hold.at("follow-after-commit")).await;
+    let mut second = chain.create(HOURLY).spawn();
+    second
+        .wait_output("waiting for another backup", short_wait())
+        .await;
+    hold.release();
+    first.finish(short_wait()).await.expect_ok();
+    second.finish(short_wait()).await.expect_ok();
+
+    // Without its slot, the chain cannot continue.
+    chain.assert_continues().await;
+    let report = chain.create(HOURLY).args(&["-o", "json"]).ok().await.json();
+    assert!(report["report"]["changes"].is_null(), "{report}");
+    chain.assert_continues().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn run_after_a_kill_during_verification_has_the_newer_rows() {
+    let (chain, hold) = (
+        ChainFixture::new(Kind::Postgres, TWO_TABLES).await,
+        FaultHold::new(),
+    );
+    for options in [&[][..], HOURLY] {
+        start_and_hold(&chain, options, &hold.at("resolve-midway"))
+            .await
+            .kill()
+            .await;
+        chain.source.exec(&["UPDATE a SET n = n + 1"]).await;
+        chain.create(options).ok().await;
+        assert_eq!(
+            dump(&chain.restore(&[]).await.1),
+            dump(&chain.source),
+            "{options:?}"
+        );
+    }
+    chain.assert_continues().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_gap_lies_between_two_chains() {
+    let chain = ChainFixture::new(Kind::Postgres, TWO_TABLES).await;
+    chain.create(HOURLY).ok().await;
+    chain.source.exec(&["UPDATE a SET n = 1"]).await;
+    let (moment, expected) = (chain.moment().await, dump(&chain.source));
+    chain.source.exec(&["UPDATE a SET n = 2"]).await;
+    chain.create(&["--full-every", "1ms"]).ok().await;
+    chain.assert_one_slot().await;
+    let (restore, restored) = chain.restore(&["--to-time", &moment]).await;
+    restore.expect_ok();
+    assert_eq!(dump(&restored), expected);
+
+    // The last backup of the old chain has the newest name, but does not keep that chain alive.
+    chain.list("prune", &["--keep-last", "1"], "backups").await;
+    assert_eq!(chain.list("list", &[], "backups").await.len(), 1);
+    for (max_age, code) in [("1h", 0), ("1ms", 6)] {
+        let checked = chain
+            .sterna(&["backup", "check", &chain.archive.url, "--max-age", max_age])
+            .run()
+            .await;
+        assert_eq!(checked.code, code, "{checked}");
+    }
+    chain.assert_continues().await;
+}

@@ -1,0 +1,122 @@
+//! Schema changes on the active side after a cutover reach the other side, in both directions.
+
+use test_support::oracle::schema_dumps;
+use test_support::processes::sterna_command::TestDir;
+
+use super::engine_pairs::{DatabasePair, INITIAL_LAST_ID, assert_writes_blocked};
+use super::fixture::CutoverFixture;
+use crate::faults::fixture::server_control::query_strings;
+use crate::faults::fixture::server_pool::Engine;
+
+/// Statements for each side while it is active, and a query with the expected result after each switch.
+struct Deployments {
+    setup: &'static [&'static str],
+    on_target: &'static [&'static str],
+    on_source: &'static [&'static str],
+    query: &'static str,
+    expected: [&'static str; 2],
+}
+
+const POSTGRES: Deployments = Deployments {
+    setup: &[
+        "CREATE TABLE event (id int PRIMARY KEY) PARTITION BY RANGE (id)",
+        "CREATE TABLE event_0 PARTITION OF event FOR VALUES FROM (0) TO (10)",
+        "CREATE TABLE event_1 PARTITION OF event FOR VALUES FROM (10) TO (20)",
+        "INSERT INTO event VALUES (1), (11)",
+        "CREATE FUNCTION rate() RETURNS int LANGUAGE sql AS 'SELECT 1'",
+        "CREATE MATERIALIZED VIEW total AS SELECT sum(id) AS ids FROM event",
+    ],
+    on_target: &[
+        "DROP TABLE event_0",
+        "CREATE TABLE event_2 PARTITION OF event FOR VALUES FROM (20) TO (30)",
+        "INSERT INTO event VALUES (21)",
+        "ALTER TABLE bill ADD note text DEFAULT 'none'",
+        "CREATE OR REPLACE FUNCTION rate() RETURNS int LANGUAGE sql AS 'SELECT 2'",
+        "REFRESH MATERIALIZED VIEW total",
+    ],
+    on_source: &[
+        "CREATE TABLE event_3 PARTITION OF event FOR VALUES FROM (30) TO (40)",
+        "INSERT INTO event VALUES (31)",
+        "ALTER TABLE word ALTER n TYPE bigint",
+        "CREATE UNIQUE INDEX one_name ON customer (name, id)",
+        "CREATE OR REPLACE FUNCTION rate() RETURNS int LANGUAGE sql AS 'SELECT 3'",
+        "CREATE VIEW words AS SELECT word FROM word",
+        "REFRESH MATERIALIZED VIEW total",
+    ],
+    query: "SELECT concat_ws(' ', rate(), (SELECT ids FROM total), (SELECT sum(id) FROM event))",
+    expected: ["2 32 32", "3 63 63"],
+};
+
+const MARIADB: Deployments = Deployments {
+    setup: &[
+        "CREATE VIEW rate AS SELECT 1 AS n",
+        "CREATE EVENT nightly ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO DELETE FROM word",
+    ],
+    on_target: &[
+        "CREATE TABLE tag (id int PRIMARY KEY)",
+        "INSERT INTO tag VALUES (1)",
+        "ALTER TABLE bill ADD note varchar(9) DEFAULT 'none'",
+        "CREATE OR REPLACE VIEW rate AS SELECT 2 AS n",
+    ],
+    on_source: &[
+        "INSERT INTO tag VALUES (2)",
+        "ALTER TABLE word MODIFY n bigint NOT NULL",
+        "CREATE UNIQUE INDEX one_name ON customer (name, id)",
+        "CREATE OR REPLACE VIEW rate AS SELECT 3 AS n",
+    ],
+    query: "SELECT concat_ws(' ', n, (SELECT sum(id) FROM tag), (SELECT status FROM information_schema.events \
+            WHERE event_schema = DATABASE())) FROM rate",
+    expected: ["2 1 ENABLED", "3 3 ENABLED"],
+};
+
+async fn check_deployments(engine: Engine, deployments: &Deployments) {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([engine; 2], &dir)
+        .await
+        .expect("available");
+    let (source, target) = (&pair.source, &pair.target);
+    source.exec(deployments.setup).await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    fixture.switch("cutover").await;
+    let rounds = [
+        ("reverse", target, source, deployments.on_target),
+        ("cutover", source, target, deployments.on_source),
+    ];
+    for ((verb, old, new, statements), expected) in rounds.into_iter().zip(deployments.expected) {
+        old.exec(statements).await;
+        pair.until_equal().await;
+        fixture.until_ready(verb).await;
+        fixture.switch(verb).await;
+        assert_eq!(
+            query_strings(new, deployments.query).await,
+            [expected],
+            "after {verb}"
+        );
+        assert_writes_blocked(old).await;
+        if new.kind.is_mysql() {
+            let running = "SELECT count(*) FROM information_schema.events WHERE event_schema = DATABASE() AND status = 'ENABLED'";
+            assert_eq!(old.query_bool(running).await, Ok(false));
+        }
+    }
+    pair.run_writes(target, INITIAL_LAST_ID).await;
+    pair.until_equal().await;
+    let dir = fixture.complete().await;
+    let allowed = [
+        ("VALUE of", "sequence values move only at a switch"),
+        ("EVENT", "events run only on the active side"),
+        ("VIEW rate", "the definer depends on who created the view"),
+    ];
+    schema_dumps::assert_same(source, target, &allowed).await;
+    pair.tear_down().await;
+    drop(dir);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn postgres_migrations_and_partition_rotation_follow_each_switch() {
+    Box::pin(check_deployments(Engine::PostgresPrepared, &POSTGRES)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mariadb_migrations_and_events_follow_each_switch() {
+    Box::pin(check_deployments(Engine::Mariadb, &MARIADB)).await;
+}
