@@ -115,6 +115,8 @@ async fn check_late_table(engine: Engine) {
         .contains("table late now exists on the source");
     assert!(aborted.code == EXIT_ABORTED && is_named, "{aborted}");
     fixture.run(&["reload", "-t", "late"]).await.expect_ok();
+    fixture.until_ready("cutover").await;
+    fixture.switch("cutover").await;
     let dir = fixture.complete().await;
     let copied = query_strings(target, "SELECT CAST(id AS text) FROM late").await;
     assert_eq!(copied, ["1"]);

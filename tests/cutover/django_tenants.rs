@@ -169,6 +169,14 @@ async fn django_is_cut_over_migrated_reversed_and_cut_over_again() {
         }
     }
 
+    assert_nothing_is_lost(servers, fixture, [&source, &target]).await;
+}
+
+async fn assert_nothing_is_lost(
+    servers: [Server; 2],
+    fixture: CutoverFixture,
+    [source, target]: [&PgServer; 2],
+) {
     let mut acknowledged = servers.map(Server::stop).concat();
     acknowledged.sort();
     let stored = target.sql(
@@ -182,6 +190,6 @@ async fn django_is_cut_over_migrated_reversed_and_cut_over_again() {
     })
     .await;
     fixture.complete().await;
-    let differences = &dump(&source) ^ &dump(&target);
+    let differences = &dump(source) ^ &dump(target);
     assert!(differences.is_empty(), "{differences:#?}");
 }

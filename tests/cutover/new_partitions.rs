@@ -1,4 +1,5 @@
-//! Partitions and inheritance children that are created after the first cutover.
+//! Partitions and inheritance children that are created after the first cutover, in a job whose
+//! reverse replication has a fixed list of tables.
 
 use test_support::processes::sterna_command::TestDir;
 use test_support::servers::postgres::bin_dir;
@@ -32,7 +33,9 @@ async fn reverse_with_new_children() {
     let hooks = format!(
         "hold = {{ exec = {psql:?}, timeout = '120s' }}\nrelease = {{ exec = ['true'] }}\n"
     );
-    let fixture = CutoverFixture::start(dir, &source.url, &target.url, &hooks, &[]).await;
+    // With a cast, schema changes are not replicated back.
+    let (urls, cast) = ((&*source.url, &*target.url), ["--cast", "money=text"]);
+    let fixture = CutoverFixture::start_with(dir, urls, &hooks, &[], &cast).await;
     fixture.switch("cutover").await;
     let refused_for = async |table: &str| {
         let refused = fixture.run(&["reverse", "--yes", "--wait"]).await;

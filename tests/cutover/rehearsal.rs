@@ -20,7 +20,7 @@ fn grades(dry_run: &CommandOutput, name: &str) -> Vec<String> {
         .unwrap_or_else(|| panic!("{dry_run}"));
     let named = checks.iter().filter(|check| check["name"] == name);
     named
-        .map(|check| check["grade"].as_str().expect("a grade").to_owned())
+        .map(|check| check["verdict"].as_str().expect("a grade").to_owned())
         .collect()
 }
 

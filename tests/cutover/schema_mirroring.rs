@@ -1,9 +1,11 @@
 //! Schema changes on the active side after a cutover reach the other side, in both directions.
 
 use test_support::oracle::schema_dumps;
-use test_support::processes::sterna_command::TestDir;
+use test_support::processes::sterna_command::{TestDir, short_wait};
+use test_support::test_env::{Database, Kind};
+use test_support::wait::until;
 
-use super::engine_pairs::{DatabasePair, INITIAL_LAST_ID, assert_writes_blocked};
+use super::engine_pairs::{DatabasePair, INITIAL_LAST_ID, assert_writes_blocked, has_index};
 use super::fixture::CutoverFixture;
 use crate::faults::fixture::server_control::query_strings;
 use crate::faults::fixture::server_pool::Engine;
@@ -69,6 +71,19 @@ const MARIADB: Deployments = Deployments {
     expected: ["2 1 ENABLED", "3 3 ENABLED"],
 };
 
+async fn table_columns(side: &Database) -> Vec<String> {
+    let schema = if side.kind == Kind::Postgres {
+        "public"
+    } else {
+        &side.name
+    };
+    let sql = format!(
+        "SELECT concat_ws(' ', table_name, column_name, data_type) FROM information_schema.columns WHERE \
+         table_schema = '{schema}' AND table_name <> 'words' AND table_name NOT LIKE 'sterna%' ORDER BY 1"
+    );
+    query_strings(side, &sql).await
+}
+
 async fn check_deployments(engine: Engine, deployments: &Deployments) {
     let dir = TestDir::new();
     let pair = DatabasePair::new([engine; 2], &dir)
@@ -84,7 +99,21 @@ async fn check_deployments(engine: Engine, deployments: &Deployments) {
     ];
     for ((verb, old, new, statements), expected) in rounds.into_iter().zip(deployments.expected) {
         old.exec(statements).await;
-        pair.until_equal().await;
+        if verb == "reverse" && old.kind == Kind::Postgres {
+            // A dropped partition is only detached on the other side.
+            let detached = "SELECT relname::text FROM pg_class WHERE relname = 'event_0' AND NOT relispartition";
+            until("the partition to be detached", short_wait(), || async {
+                query_strings(new, detached).await.pop()
+            })
+            .await;
+            new.exec(&["DROP TABLE event_0"]).await;
+        }
+        until(
+            "both sides to have the same columns",
+            short_wait(),
+            || async { (table_columns(old).await == table_columns(new).await).then_some(()) },
+        )
+        .await;
         fixture.until_ready(verb).await;
         fixture.switch(verb).await;
         assert_eq!(
@@ -98,11 +127,16 @@ async fn check_deployments(engine: Engine, deployments: &Deployments) {
             assert_eq!(old.query_bool(running).await, Ok(false));
         }
     }
+    assert!(has_index(target, "one_name").await);
     pair.run_writes(target, INITIAL_LAST_ID).await;
     pair.until_equal().await;
     let dir = fixture.complete().await;
     let allowed = [
         ("VALUE of", "sequence values move only at a switch"),
+        (
+            "TABLE customer",
+            "AUTO_INCREMENT values move only at a switch",
+        ),
         ("EVENT", "events run only on the active side"),
         ("VIEW rate", "the definer depends on who created the view"),
     ];

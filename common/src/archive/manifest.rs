@@ -15,7 +15,7 @@ use super::{
 };
 use crate::base::error_code::{Code, Failure};
 use crate::base::limits::MESSAGE_BYTES_MAX;
-use crate::cdc::Position;
+use crate::base::log_position::Position;
 use crate::row::digest::Digest;
 use crate::schema::Engine;
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::ArchiveTimestamp;
-use crate::cdc::Position;
+use crate::base::log_position::Position;
 
 /// The folder within a backup that holds the copies of its outdated tables, as an archive of its own.
 pub const COPIES_FOLDER: &str = "copies";

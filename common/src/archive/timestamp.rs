@@ -106,6 +106,21 @@ mod tests {
     }
 
     #[test]
+    fn offsets_and_the_utc_suffix_are_accepted() {
+        for text in [
+            "2026-12-18T18:00:00+01:00",
+            "2026-12-18 12:00-05",
+            "2026-12-18 17:00:00 UTC",
+        ] {
+            assert_eq!(
+                text.parse::<ArchiveTimestamp>(),
+                "2026-12-18T17:00:00Z".parse(),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
     fn invalid_timestamps_are_rejected() {
         for text in [
             "",
@@ -114,7 +129,6 @@ mod tests {
             "2026-02-30",
             "2026-12-18T25:00",
             "2026-12-18T17",
-            "2026-12-18T17:00:00+01:00",
             "2026-12-18T17:00:00.x",
             "1969-12-31",
             "2026-12-18T17:00:00.12ä",

@@ -18,13 +18,11 @@ use serde::{Deserialize, Serialize};
 pub use self::lag_and_timeout_decisions::{
     check_lag, decide_cutovers, estimate_downtime_ms, is_caught_up,
 };
-use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, JobUid, TableNo};
+use crate::base::secret_ref::SecretRef;
 #[doc(hidden)]
 pub use crate::compat::cutover::*;
 use crate::plan::preflight_result::CheckScope;
-use crate::spec::job::{Endpoint, SecretRef};
-use crate::spec::job_file::with_user;
 
 /// The source or target of the original job, regardless of the current replication direction.
 /// Applications write to the **active side**.
@@ -110,21 +108,6 @@ pub struct CutoverOptions {
 pub struct LoginProbe {
     pub user: String,
     pub password: Option<SecretRef>,
-}
-
-impl LoginProbe {
-    /// Returns `server` with the probe's account.
-    pub fn endpoint(&self, server: &Endpoint) -> Result<Endpoint, Failure> {
-        let (scheme, rest) = server.url.split_once("://").unwrap_or_default();
-        let authority = rest.split(['/', '?']).next().unwrap_or_default();
-        let address = &rest[authority.rfind('@').map_or(0, |at| at + 1)..];
-        let url = with_user(&format!("{scheme}://{address}"), &self.user);
-        Ok(Endpoint {
-            url: url
-                .map_err(|why| Failure::new(Code::Usage, format!("cutover.probe.user {why}")))?,
-            password: self.password.clone(),
-        })
-    }
 }
 
 impl Default for CutoverOptions {

@@ -46,9 +46,12 @@ pub fn converts_rows(plan: &Plan) -> bool {
 /// Returns whether reverse replication can also replicate schema changes: both sides must have the
 /// same dialect, names and values, and the job must own the target's rows.
 pub fn can_mirror_schema(spec: &JobSpec, plan: &Plan) -> bool {
+    // With another default schema, the target's unrelated tables would appear to be the source's.
+    let moves_schema =
+        plan.source.engine.facts().has_schemas && naming::default_schema_rename(spec).is_some();
     let has_same_names = spec.rules.is_empty()
         && spec.schema_map.is_empty()
-        && naming::default_schema_rename(spec).is_none()
+        && !moves_schema
         && plan.source.folds_names == plan.target.folds_names;
     has_same_names
         && plan.strategy.overlaps_phases

@@ -14,6 +14,8 @@ pub struct EngineFacts {
     pub url_form: &'static str,
     /// Whether a database is a file, whose path is given in the URL.
     pub is_file: bool,
+    /// Whether the database that a URL names can contain several schemas.
+    pub has_schemas: bool,
     /// For docs/reference/types.md: the engine's heading as a source, the module that tests its
     /// types, and an example URL.
     pub page: (&'static str, &'static str, &'static str),

@@ -100,14 +100,8 @@ pub enum Command {
         to: Side,
         dry_run: bool,
     },
-    /// Start a cutover to side `to`, or with `dry_run` only run its checks.
-    Switch {
-        job: JobId,
-        to: Side,
-        dry_run: bool,
-        /// Skip reverse replication, whatever the job's options say.
-        without_reverse: bool,
-    },
+    /// Start a cutover, or only run its checks.
+    Switch(SwitchRequest),
     /// Record the user's confirmation that writes to the source were stopped manually.
     StoppedByHand {
         job: JobId,
@@ -239,6 +233,17 @@ pub enum Command {
         job: JobId,
         failure: Failure,
     },
+}
+
+/// A request to make side `to` the active side of a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SwitchRequest {
+    pub job: JobId,
+    pub to: Side,
+    /// Only run the checks.
+    pub dry_run: bool,
+    /// Skip reverse replication, whatever the job's options say.
+    pub without_reverse: bool,
 }
 
 impl Command {

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 pub use self::command::{
-    Applied, Command, Decision, Entry, Intent, PlanAttempt, Rejected, WorkerHello,
+    Applied, Command, Decision, Entry, Intent, PlanAttempt, Rejected, SwitchRequest, WorkerHello,
 };
 pub use self::copy::partition_state::{DecidedTransaction, Partition, PartitionStage};
 pub use self::cutover::attempt::{CutoverAttempt, CutoverStep};
@@ -94,18 +94,7 @@ impl State {
             }
             Command::Complete { job, lift } => self.request_completion(job, lift),
             Command::CutOver { job, to, dry_run } => self.start_cutover(job, to, dry_run, None),
-            Command::Switch {
-                job,
-                to,
-                dry_run,
-                without_reverse,
-            } => {
-                let progress = cutover::attempt::SwitchProgress {
-                    without_reverse,
-                    ..Default::default()
-                };
-                self.start_cutover(job, to, dry_run, Some(progress))
-            }
+            Command::Switch(request) => self.start_switch(request),
             Command::StoppedByHand { job } => self.confirm_manual_stop(job),
             Command::StopWrites { job, round } => self.stop_writes(job, round),
             Command::SwitchAuthority { job, round } => self.switch_active_side(job, round),

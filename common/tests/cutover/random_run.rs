@@ -1,7 +1,7 @@
 //! The course of one simulation run: a period with faults, then a fault-free period in which all
 //! operations must finish.
 
-use common::state::{Command, CutoverStep, Phase};
+use common::state::{Command, CutoverStep, Phase, SwitchRequest};
 
 use crate::simulation::CutoverWorld;
 use crate::support::cluster_model::JOB;
@@ -25,12 +25,12 @@ impl CutoverWorld {
     fn cut_over_and_back(&mut self) {
         for _ in 0..2 {
             let to = self.active_side().other();
-            let command = Command::Switch {
+            let command = Command::Switch(SwitchRequest {
                 without_reverse: false,
                 job: JOB,
                 to,
                 dry_run: false,
-            };
+            });
             let _ = self.model.apply(Command::SetIntent {
                 job: JOB,
                 intent: common::state::Intent::Run,

@@ -10,7 +10,7 @@ use common::base::error_code::{Code, Failure};
 use common::base::fault_injection::Fault;
 use common::base::id::{JobId, JobUid, WorkerId};
 use common::base::limits::MESSAGE_BYTES_MAX;
-use common::state::{Applied, Command, Intent, State};
+use common::state::{Applied, Command, Intent, State, SwitchRequest};
 use common::status::{self, API_VERSION, PeerListEntry, PeersStatus};
 use futures::Stream;
 use proto::v1;
@@ -240,12 +240,12 @@ impl AdminService {
                 failure: Failure::new(Code::CutoverAborted, "aborted by the user"),
             },
             ("stopped", _) => Command::StoppedByHand { job },
-            (action @ ("begin" | "look"), Ok(to)) => Command::Switch {
+            (action @ ("begin" | "look"), Ok(to)) => Command::Switch(SwitchRequest {
                 job,
                 to,
                 dry_run: action == "look",
                 without_reverse: request.without_reverse,
-            },
+            }),
             (action, _) => {
                 let what = format!(
                     "invalid cutover request: action {action:?}, destination {:?}",

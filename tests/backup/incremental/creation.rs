@@ -80,8 +80,8 @@ async fn chain_is_created_resumed_pruned_and_checked() {
     let slots = run(&["operator", "slot", "list", &source.url]).ok().await;
     assert_eq!(slots.json()["slots"].as_array().map(Vec::len), Some(1));
     assert_requires_full_backup(create(&["--since", &next]), "no longer exists").await;
-    let masked = ["--since", "latest", "--cast", "a.id=bigint"];
-    assert_requires_full_backup(create(&masked), "a has different").await;
+    let other_tables = ["--since", "latest", "-x", "a"];
+    assert_requires_full_backup(create(&other_tables), "table a was removed").await;
 
     let prune = ["backup", "prune", &archive.url, "--keep-last", "2"];
     let pruned = run(&prune).ok().await.json();

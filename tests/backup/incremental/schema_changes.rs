@@ -48,6 +48,11 @@ async fn check_accidents(kind: Kind) {
         Ok(true)
     );
 
+    check_log_finds_the_position(&chain).await;
+    check_copies_belong_to_the_chain(&chain).await;
+}
+
+async fn check_log_finds_the_position(chain: &ChainFixture) {
     let entries = chain.list("log", &["-t", "a"], "entries").await;
     let summary = entries
         .iter()
@@ -61,9 +66,11 @@ async fn check_accidents(kind: Kind) {
     restore.expect_ok();
     let state = "SELECT (SELECT count(*) FROM a) = 3 AND (SELECT n FROM b) = 0";
     assert_eq!(restored.query_bool(state).await, Ok(true));
+}
 
-    // A table whose name returns, and the copy's files, belong to the chain too.
-    source
+async fn check_copies_belong_to_the_chain(chain: &ChainFixture) {
+    chain
+        .source
         .exec(&[
             "CREATE TABLE a (name char(1) PRIMARY KEY)",
             "INSERT INTO a VALUES ('x')",

@@ -124,6 +124,26 @@ impl Simulation {
         });
     }
 
+    /// Runs the writes and DDL of one hour. Returns whether it has recorded the wanted moment, which must
+    /// not follow DDL that is not backed up yet.
+    async fn run_application(&mut self, hour: usize, wants_moment: bool) -> bool {
+        println!("hour {hour}");
+        self.write().await;
+        let has_moment = wants_moment && !self.has_new_ddl;
+        if has_moment {
+            self.record_moment(hour).await;
+        }
+        if self.random.u8(..4) == 0 {
+            self.change_schema().await;
+            self.write().await;
+            if self.random.u8(..4) == 0 {
+                self.record_moment(hour).await;
+            }
+        }
+        self.write().await;
+        has_moment
+    }
+
     /// Runs the backups of one hour. Returns false if the only run was killed.
     async fn back_up(&mut self, hour: usize) -> bool {
         let chain = &self.chain;
@@ -214,21 +234,8 @@ async fn simulate(kind: Kind, hours: usize, restores: usize) {
     }
     let (mut due, mut pruned) = (0, 0);
     for hour in 0..hours {
-        println!("hour {hour}");
-        week.write().await;
         due += usize::from(chosen.contains(&hour));
-        if due > 0 && !week.has_new_ddl {
-            due -= 1;
-            week.record_moment(hour).await;
-        }
-        if week.random.u8(..4) == 0 {
-            week.change_schema().await;
-            week.write().await;
-            if week.random.u8(..4) == 0 {
-                week.record_moment(hour).await;
-            }
-        }
-        week.write().await;
+        due -= usize::from(week.run_application(hour, due > 0).await);
         if week.back_up(hour).await {
             week.has_new_ddl = false;
             week.restore_moments(hour.saturating_sub(RESTORE_DELAY))

@@ -30,6 +30,7 @@ const FACTS: EngineFacts = EngineFacts {
     aliases: &["mysql2", "mysqlgis", "pymysql", "trilogy"],
     url_form: "mysql://USER@HOST:PORT/DB, mariadb://USER@HOST:PORT/DB",
     is_file: false,
+    has_schemas: false,
     page: ("MySQL and MariaDB", "mariadb", "mysql://u@h/d"),
     flavours: &[
         ServerFlavor {

@@ -36,6 +36,7 @@ const FACTS: EngineFacts = EngineFacts {
     aliases: &["pgsql", "psql", "postgis"],
     url_form: "postgres://USER@HOST:PORT/DB?schema=S",
     is_file: false,
+    has_schemas: true,
     page: ("PostgreSQL", "postgres", "postgres://u@h/d"),
     flavours: &[ServerFlavor {
         title: "PostgreSQL",

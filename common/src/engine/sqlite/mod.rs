@@ -28,6 +28,7 @@ const FACTS: EngineFacts = EngineFacts {
     aliases: &["sqlite2", "sqlite3", "spatialite"],
     url_form: "sqlite:PATH",
     is_file: true,
+    has_schemas: false,
     page: ("SQLite", "sqlite", "sqlite:x"),
     flavours: &[ServerFlavor {
         title: "SQLite",

@@ -489,7 +489,7 @@ pub fn has_secret_option(url: &str) -> bool {
 }
 
 /// Inserts a user name into a URL that has none.
-pub(crate) fn with_user(url: &str, user: &str) -> Result<String, String> {
+fn with_user(url: &str, user: &str) -> Result<String, String> {
     let Some((scheme, rest)) = url.split_once("://") else {
         return if url.is_empty() {
             // The missing or invalid URL has already been reported.

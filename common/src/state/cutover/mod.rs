@@ -20,7 +20,10 @@ mod sync_schema;
 mod verification;
 
 use self::attempt::SwitchProgress;
-use super::{Applied, CutoverAttempt, CutoverStep, EventKind, Intent, Job, Phase, Rejected, State};
+use super::{
+    Applied, CutoverAttempt, CutoverStep, EventKind, Intent, Job, Phase, Rejected, State,
+    SwitchRequest,
+};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::JobId;
 use crate::base::limits::LATE_WRITE_CHECK_VALID_MS;
@@ -33,6 +36,14 @@ const UNREPLICATED_TABLES: &str =
     "some tables are not being replicated; `sterna status` lists them";
 
 impl State {
+    pub(super) fn start_switch(&mut self, request: SwitchRequest) -> Result<Applied, Rejected> {
+        let progress = SwitchProgress {
+            without_reverse: request.without_reverse,
+            ..SwitchProgress::default()
+        };
+        self.start_cutover(request.job, request.to, request.dry_run, Some(progress))
+    }
+
     /// Starts a cutover attempt, or with `dry_run` only its checks.
     pub(super) fn start_cutover(
         &mut self,

@@ -16,7 +16,7 @@ use common::protocol::messages::{
     UnitProgress, WaitTimes, WorkOrder, WorkerReport, worker_directives,
 };
 use common::protocol::task::{CompareResult, TaskKind, TaskResult};
-use common::state::{Command, CutoverStep, Phase};
+use common::state::{Command, CutoverStep, Phase, SwitchRequest};
 
 use crate::database_model::ModelDatabase;
 use crate::support::cluster_model::{ClusterModel, JOB, catalog, position};
@@ -456,12 +456,12 @@ impl CutoverWorld {
             let to = self.active_side().other();
             let dry_run = self.chance(200);
             let job = JOB;
-            drop(self.model.apply(Command::Switch {
+            drop(self.model.apply(Command::Switch(SwitchRequest {
                 job,
                 to,
                 dry_run,
                 without_reverse: false,
-            }));
+            })));
         }
         if self.chance(2) {
             drop(self.model.apply(Command::AbortCutover {

@@ -5,7 +5,7 @@ use common::cutover::{CutoverOperation, Hook, HookRun, Side, WriteBlockMethod};
 use common::protocol::task::TaskKind;
 use common::spec::job::JobSpec;
 use common::spec::transform_rules::TableRule;
-use common::state::{Command, CutoverStep, Phase};
+use common::state::{Command, CutoverStep, Phase, SwitchRequest};
 
 use super::CutoverWorld;
 use crate::support::cluster_model::JOB;
@@ -71,12 +71,12 @@ impl CutoverWorld {
             self.tick();
         }
         let (job, to, dry_run) = (JOB, Side::Target, false);
-        let result = self.model.apply(Command::Switch {
+        let result = self.model.apply(Command::Switch(SwitchRequest {
             job,
             to,
             dry_run,
             without_reverse: false,
-        });
+        }));
         result.expect("the cutover is accepted");
         self.amend(|spec| spec.cutover.reverse = true);
         let job = self.model.state.job(JOB);

@@ -2,7 +2,7 @@
 
 use common::base::error_code::{Code, Failure};
 use common::cutover::Side;
-use common::state::{Command, CutoverStep, Phase};
+use common::state::{Command, CutoverStep, Phase, SwitchRequest};
 
 use super::{CutoverWorld, TICK_MS};
 use crate::support::cluster_model::JOB;
@@ -15,12 +15,12 @@ impl CutoverWorld {
                 Some(step) if step >= until => return,
                 None if self.phase() == Phase::Following => {
                     let (job, to, dry_run) = (JOB, Side::Target, false);
-                    drop(self.model.apply(Command::Switch {
+                    drop(self.model.apply(Command::Switch(SwitchRequest {
                         job,
                         to,
                         dry_run,
                         without_reverse: false,
-                    }));
+                    })));
                 }
                 _ => {}
             }
@@ -116,12 +116,12 @@ impl CutoverWorld {
         let mut refused = 0;
         while refused < 4_000 {
             self.tick();
-            let result = self.model.apply(Command::Switch {
+            let result = self.model.apply(Command::Switch(SwitchRequest {
                 job,
                 to,
                 dry_run,
                 without_reverse: false,
-            });
+            }));
             if result.is_ok() {
                 break;
             }

@@ -276,17 +276,26 @@ impl<'a> CdcTask<'a> {
             drop(buffer);
             return Box::pin(self.handle_reread_failure(no, refused.clone())).await;
         }
-        match followed? {
+        self.leave_stream(&mut buffer, followed?).await
+    }
+
+    /// Returns the final checkpoint, or `None` if the stream must be reopened.
+    async fn leave_stream(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        exit: StreamExit,
+    ) -> Result<Option<Checkpoint>> {
+        match exit {
             StreamExit::Finished => {
                 Box::pin(buffer.clean_up_orphans(self.source.followable()?)).await?;
-                self.record_unlogged_changes(&mut buffer).await?;
+                self.record_unlogged_changes(buffer).await?;
                 buffer.finish().await.map(Some)
             }
             StreamExit::Reopen => Ok(None),
             StreamExit::SchemaChange(drift) => {
-                self.handle_schema_change(&mut buffer, &drift).await?;
+                self.handle_schema_change(buffer, &drift).await?;
                 Ok(self
-                    .must_report_tables(&buffer)
+                    .must_report_tables(buffer)
                     .then(|| buffer.checkpoint().clone()))
             }
         }

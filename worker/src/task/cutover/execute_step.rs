@@ -1,7 +1,9 @@
 //! Executes one step of a cutover on one or both databases. The replicated state machine determines
 //! the order of steps, and each connector implements the write block.
 
+use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
+use common::cdc::Position;
 use common::cutover::sequence_values::map_sequence_values;
 use common::cutover::{
     CutoverOperation, CutoverTask, HookKind, InstalledBlocks, reverse_replication_plan,
@@ -179,7 +181,13 @@ async fn finalize_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Task
     )?;
     preflight::blocking_error(children.as_slice()).map_or(Ok(()), Err)?;
     fault_injection::point(Fault::CutoverSettleMidway).await?;
-    Ok(TaskResult::Placed(
-        new.connector.followable()?.log_end().await?,
-    ))
+    match new.connector.followable()?.log_end().await {
+        // SQLite has no change log unless reverse replication has created one.
+        Err(error)
+            if error.failure.code == Code::LogLost && !prechecks::needs_reverse(ctx, step) =>
+        {
+            Ok(TaskResult::Placed(Position::default()))
+        }
+        end => end.map(TaskResult::Placed),
+    }
 }

@@ -51,7 +51,7 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     }
 }
 
-fn needs_reverse(ctx: &TaskContext, step: &CutoverTask) -> bool {
+pub fn needs_reverse(ctx: &TaskContext, step: &CutoverTask) -> bool {
     ctx.job.spec.cutover.reverse && !step.without_reverse
 }
 

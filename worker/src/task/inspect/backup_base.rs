@@ -19,6 +19,10 @@ pub fn layout_change(
     layout_difference(planned, now)?;
     let mut now = now.clone();
     mapping::prepare_canonical_read(&mut now, spec, engine, engine);
+    // The expression of a generated column that a rule renames or drops is not recorded.
+    for (column, planned) in now.columns.iter_mut().zip(&planned.columns) {
+        column.generated.take_if(|_| planned.generated.is_none());
+    }
     layout_difference(planned, &now)
 }
 

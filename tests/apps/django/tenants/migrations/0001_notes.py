@@ -4,7 +4,7 @@ from django.db import migrations, models
 
 POLICY = """
 ALTER TABLE tenants_note ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
-CREATE POLICY own_rows ON tenants_note USING (tenant = current_setting('app.tenant'));
+CREATE POLICY own_rows ON tenants_note USING (tenant = current_setting('app.tenant', true));
 CREATE VIEW note_count AS SELECT count(*) FROM tenants_note;
 GRANT SELECT ON note_count TO reporting;
 ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO reporting

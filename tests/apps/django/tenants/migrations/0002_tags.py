@@ -4,7 +4,7 @@ from django.db import migrations, models
 
 POLICY = """
 ALTER TABLE tenants_tag ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
-CREATE POLICY own_rows ON tenants_tag USING (tenant = current_setting('app.tenant'))
+CREATE POLICY own_rows ON tenants_tag USING (tenant = current_setting('app.tenant', true))
 """
 
 

@@ -195,10 +195,13 @@ mod tests {
         let names = [1, 2, 3, 4].map(|no| format!("2026-12-18T1{no}0000Z-0000000{no}"));
         let [old, other, next, away] = &names;
         create_backup(&archive, old, None, "2026-12-18 11:00").await;
+        // The chain before the latest one is retained until it is closed.
+        let unclosed = &"2026-12-18T113000Z-00000005".to_owned();
+        create_backup(&archive, unclosed, None, "2026-12-18 11:30").await;
         create_backup(&archive, other, None, "2026-12-18 12:00").await;
         // A backup of a different source.
         create_backup(&archive, away, None, "2026-12-18 14:00").await;
-        let retained = jobs(&[old, other]);
+        let retained = jobs(&[old, unclosed, other]);
         assert_eq!(releasable_jobs(&archive, &retained, 0).await, jobs(&[old]));
         // An incremental backup in progress retains the log of its parent until it is abandoned.
         let start = BackupStartRecord {
@@ -219,7 +222,7 @@ mod tests {
         create_backup(&archive, next, Some(old), "2026-12-18 13:00").await;
         assert_eq!(
             releasable_jobs(&archive, &retained, 0).await,
-            jobs(&[other])
+            jobs(&[unclosed, other])
         );
     }
 

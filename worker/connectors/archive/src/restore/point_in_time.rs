@@ -291,7 +291,8 @@ pub mod tests {
         until: &str,
     ) {
         let folder = archive.within(name);
-        let schema = folder.write(SCHEMA_FILE, Bytes::from_static(b"{}")).await;
+        let schema = br#"{"engine": "sqlite", "version": "", "tables": [], "objects": []}"#;
+        let schema = folder.write(SCHEMA_FILE, Bytes::from_static(schema)).await;
         let kind = match parent {
             None => BackupKind::Full,
             Some(_) => BackupKind::Incremental,
@@ -337,7 +338,7 @@ pub mod tests {
             let found = find_backup_as_of(&archive, &until, &BackupSelection::default()).await;
             let found = found.map_err(|error| error.failure.code);
             let expected = if is_known {
-                Ok(INCREMENTAL.to_owned())
+                Ok(format!("{INCREMENTAL}@0@2026-12-18T{clock}:00.000Z"))
             } else {
                 Err(Code::NoSuchBackup)
             };

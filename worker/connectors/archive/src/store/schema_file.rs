@@ -77,7 +77,7 @@ impl BackupSchema {
             schema: table.target.clone(),
             source: (table.form != CellForm::Native
                 || table.source.place() != table.target.place())
-            .then(|| Box::new(table.source.clone())),
+            .then(|| Box::new(source_definition(table))),
         };
         BackupSchema {
             engine,
@@ -153,6 +153,19 @@ impl BackupSchema {
             Error::permanent(Code::ArchiveDamaged, what)
         })
     }
+}
+
+/// Returns the source's definition of a table in a backup's plan. The plan reads generated columns as
+/// ordinary ones, and keeps their expressions only in the archived definition.
+pub fn source_definition(table: &TablePlan) -> TableSchema {
+    let mut source = table.source.clone();
+    for column in &mut source.columns {
+        column.generated = table
+            .target
+            .column(&column.name)
+            .and_then(|archived| archived.generated.clone());
+    }
+    source
 }
 
 /// Returns the job's schema objects, with their table dependencies renamed to the names used in the

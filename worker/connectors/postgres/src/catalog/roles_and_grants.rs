@@ -65,9 +65,8 @@ pub async fn read_rules(
     query_as(session, &sql).await
 }
 
-/// Returns the CTEs `o`, the objects that have an owner, and `acl`, their privileges. `rank` puts
-/// containers before their contents, and tables before their sequences.
-fn objects_cte(default_schema: &str) -> String {
+/// Returns the rows of the CTE `o` for routines, types and the other objects that are not relations.
+fn other_objects_query() -> String {
     let scoped = |class: &str,
                   prefix: &str,
                   keyword: &str,
@@ -106,6 +105,12 @@ fn objects_cte(default_schema: &str) -> String {
         ),
         scoped("pg_ts_dict", "dict", "'TEXT SEARCH DICTIONARY'", no_acl, ""),
     ];
+    others.join(" UNION ALL ")
+}
+
+/// Returns the CTEs `o`, the objects that have an owner, and `acl`, their privileges. `rank` puts
+/// containers before their contents, and tables before their sequences.
+fn objects_cte(default_schema: &str) -> String {
     format!(
         "o(name, owner, acl, acl_type, tab, relid, rank) AS MATERIALIZED (\
          SELECT '{THIS_DATABASE}', datdba, datacl, 'd', NULL, NULL::oid, 0 FROM pg_database \
@@ -135,7 +140,7 @@ fn objects_cte(default_schema: &str) -> String {
         not_in_extension("pg_namespace", "n.oid"),
         quote_literal(default_schema),
         not_in_extension("pg_class", "c.oid"),
-        others.join(" UNION ALL ")
+        other_objects_query()
     )
 }
 

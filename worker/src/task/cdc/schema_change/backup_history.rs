@@ -9,6 +9,7 @@ use common::cdc::{Checkpoint, Position, TableSuspension};
 use common::plan::TablePlan;
 use common::schema::TableSchema;
 use common::schema::table_index::TableIndex;
+use connector_archive::store::schema_file::source_definition;
 use connector_base::Result;
 use connector_base::api::change_stream_and_applier::{DdlEffect, DdlEvidence, SchemaChangeEvent};
 use connector_base::shared::clock::now_ms;
@@ -32,7 +33,12 @@ pub fn find_changed_tables(ctx: &TaskContext, tables: &[TableSchema]) -> Result<
         let why = match now {
             Some(now) => format!(
                 "the table has {}",
-                layout_change(&ctx.job.spec, plan.source.engine, &planned.source, now)?
+                layout_change(
+                    &ctx.job.spec,
+                    plan.source.engine,
+                    &source_definition(planned),
+                    now
+                )?
             ),
             None => "the table was dropped or renamed".to_owned(),
         };
