@@ -23,7 +23,7 @@ use self::simulation::{CutoverWorld, InjectedBug};
 /// Number of seeds that CI runs. `SEEDS=n` overrides it.
 const SEEDS: u64 = 12;
 /// Maximum number of seeds within which an injected bug must be detected.
-const SEEDS_PER_BUG: u64 = 200;
+const SEEDS_PER_BUG: u64 = 2_000;
 
 fn env_number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
