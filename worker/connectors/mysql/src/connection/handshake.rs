@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Mutex, PoisonError};
 
+use common::base::error_code::Code;
 use connector_base::shared::connection::buffered_socket::{BufferedSocket, KEEPALIVE};
 use connector_base::shared::connection::secrets::Password;
 use connector_base::shared::connection::socket_relay::{self, LocalSocket};
@@ -32,6 +33,8 @@ const INSECURE_TRANSPORT: u16 = 3159;
 /// The `caching_sha2_password` response that reports successful authentication from the cache.
 const FAST_AUTH_SUCCESS: &[u8] = &[1, 3];
 const PERFORM_FULL_AUTH: &[u8] = &[1, 4];
+/// The authentication plugins to which a client sends the password itself. Sterna does that only over TLS.
+const CLEARTEXT_PLUGINS: [&[u8]; 2] = [b"mysql_clear_password", b"sha256_password"];
 /// An SSLRequest consists of the first bytes of a HandshakeResponse.
 const SSL_REQUEST_BYTES: usize = 32;
 /// The client's packet size limit. It is the protocol maximum, because one packet holds all values
@@ -138,6 +141,8 @@ impl MysqlConnectOptions {
         match &first {
             error if lacks_tls(error) && is_optional => {}
             error if lacks_tls(error) => return Err(tls::not_offered_error().into()),
+            error if needs_cleartext(error) && is_optional && !encrypt => {}
+            error if needs_cleartext(error) => return Err(cleartext_refused_error()),
             Error::Server(error)
                 if is_optional
                     && !encrypt
@@ -152,6 +157,7 @@ impl MysqlConnectOptions {
             {
                 first
             }
+            _ if lacks_tls(&second) && needs_cleartext(&first) => cleartext_refused_error(),
             _ if lacks_tls(&second) => first,
             _ => second,
         })?;
@@ -184,7 +190,7 @@ impl MysqlConnectOptions {
         let socket = LocalSocket::bind(RELAY_SOCKET)?;
         let path = socket.directory().join(RELAY_SOCKET);
         let driver = Conn::new(options.socket(Some(path.to_string_lossy())));
-        let ((), conn) = tokio::try_join!(self.relay(socket, server, &greeting), driver)?;
+        let ((), conn) = tokio::try_join!(self.relay(socket, server, &greeting, password), driver)?;
         Ok(conn)
     }
 
@@ -194,27 +200,37 @@ impl MysqlConnectOptions {
         socket: LocalSocket,
         server: BufferedSocket,
         greeting: &[u8],
+        password: Option<&str>,
     ) -> Result<()> {
         let mut driver = socket.accept().await?;
         send_packet(&mut driver, 0, greeting).await?;
         let response = read_packet(&mut driver).await?;
         let mut server = self.send_response(server, response, true).await?;
-        // The SSLRequest puts the server's sequence numbers one ahead of the driver's until authentication ends.
-        let mut sequence: u8 = 2;
+        // The SSLRequest puts the server's sequence numbers ahead of the driver's until authentication ends.
+        let (mut to_driver, mut to_server): (u8, u8) = (1, 2);
         loop {
             let request = receive(&mut server).await?;
-            send_packet(&mut driver, sequence, &request).await?;
-            if request.first() == Some(&OK) {
-                // The driver's socket owns this task, which ends when that socket closes. It has to outlive the
-                // session, because a dropped `Conn` still sends COM_QUIT.
-                tokio::spawn(socket_relay::forward(driver, server));
-                return Ok(());
-            }
-            sequence = sequence.wrapping_add(1);
-            if request != FAST_AUTH_SUCCESS {
-                sequence = sequence.wrapping_add(1);
-                send_packet(&mut server, sequence, &read_packet(&mut driver).await?).await?;
-            }
+            to_server = to_server.wrapping_add(1);
+            let response = if asks_for_cleartext(&request) {
+                // The driver does not implement these plugins over a relay, and sees only their result.
+                cleartext(password)
+            } else {
+                to_driver = to_driver.wrapping_add(1);
+                send_packet(&mut driver, to_driver, &request).await?;
+                if request.first() == Some(&OK) {
+                    // The driver's socket owns this task, which ends when that socket closes. It has to outlive the
+                    // session, because a dropped `Conn` still sends COM_QUIT.
+                    tokio::spawn(socket_relay::forward(driver, server));
+                    return Ok(());
+                }
+                if request == FAST_AUTH_SUCCESS {
+                    continue;
+                }
+                to_driver = to_driver.wrapping_add(1);
+                read_packet(&mut driver).await?
+            };
+            to_server = to_server.wrapping_add(1);
+            send_packet(&mut server, to_server, &response).await?;
         }
     }
 
@@ -316,8 +332,10 @@ impl MysqlConnectOptions {
             let response = match request.as_slice() {
                 [OK, ..] => return Ok(()),
                 FAST_AUTH_SUCCESS => continue,
-                PERFORM_FULL_AUTH if encrypted || self.socket.is_some() => {
-                    [password.unwrap_or_default().as_bytes(), &[0]].concat()
+                PERFORM_FULL_AUTH if encrypted || self.socket.is_some() => cleartext(password),
+                _ if asks_for_cleartext(&request) && encrypted => cleartext(password),
+                _ if asks_for_cleartext(&request) => {
+                    return Err(DriverError::CleartextPluginDisabled.into());
                 }
                 [END, _, ..] => {
                     let switch = ParseBuf(&request).parse::<AuthSwitchRequest>(())?;
@@ -353,6 +371,33 @@ async fn receive(wire: &mut BufferedSocket) -> Result<Vec<u8>> {
         )),
         _ => Ok(payload),
     }
+}
+
+fn asks_for_cleartext(request: &[u8]) -> bool {
+    let plugin = request
+        .strip_prefix(&[END])
+        .and_then(|rest| rest.split(|byte| *byte == 0).next());
+    plugin.is_some_and(|plugin| CLEARTEXT_PLUGINS.contains(&plugin))
+}
+
+fn cleartext(password: Option<&str>) -> Vec<u8> {
+    [password.unwrap_or_default().as_bytes(), &[0]].concat()
+}
+
+/// Returns whether an unencrypted attempt failed because the server asked for the password itself.
+fn needs_cleartext(error: &Error) -> bool {
+    match error {
+        Error::Driver(DriverError::CleartextPluginDisabled) => true,
+        Error::Driver(DriverError::UnknownAuthPlugin { name }) => {
+            CLEARTEXT_PLUGINS.contains(&name.as_bytes())
+        }
+        _ => false,
+    }
+}
+
+fn cleartext_refused_error() -> Error {
+    let what = "the account's authentication plugin needs the password in clear text, which Sterna sends only over TLS";
+    io::Error::other(connector_base::Error::permanent(Code::TlsFailed, what)).into()
 }
 
 fn lacks_tls(error: &Error) -> bool {
