@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use common::base::error_code::Code;
+use common::base::error_code::{Code, ServerCode};
 use common::schema::TableRef;
 use common::throttle::MetricValue;
 
@@ -50,10 +50,53 @@ pub fn is_query(name: &str) -> bool {
     name.trim().contains(char::is_whitespace)
 }
 
-/// Parses a metric value returned by the server. `what` names the metric in errors.
+/// Returns a load query without its final semicolon. Fails unless it is one statement that only reads, because others
+/// could leave the read-only transaction in which it runs. The check does not parse quotes, which servers read
+/// differently depending on their settings.
+pub fn single_read(query: &str) -> Result<&str> {
+    let query = query.trim().trim_end_matches(';');
+    let words: Vec<String> = query
+        .split(|c: char| !c.is_ascii_alphabetic() && c != '_')
+        .map(str::to_ascii_lowercase)
+        .collect();
+    let start = query
+        .trim_start_matches(|c: char| c == '(' || c.is_whitespace())
+        .to_ascii_lowercase();
+    let reads = ["select", "with", "show"]
+        .iter()
+        .any(|keyword| start.starts_with(keyword));
+    let writes_file = words
+        .iter()
+        .any(|word| ["outfile", "dumpfile"].contains(&word.as_str()));
+    if reads && !writes_file && !query.contains(';') {
+        return Ok(query);
+    }
+    Err(Error::permanent(
+        Code::Usage,
+        "a load query must be one SELECT, WITH or SHOW statement, without a semicolon inside",
+    ))
+}
+
+/// Removes the server's message from the error of a load query, because it can quote table data.
+pub fn without_server_message(error: Error) -> Error {
+    let code = match error.failure.server_error().map(|server| &server.code) {
+        Some(ServerCode::Number(number)) => format!(" with error {number}"),
+        Some(ServerCode::SqlState(state)) => format!(" with SQLSTATE {state}"),
+        Some(ServerCode::Unknown) | None => String::new(),
+    };
+    let what = format!(
+        "the load query failed{code}; run it in a read-only transaction to see the server's message"
+    );
+    Error {
+        class: error.class,
+        ..Error::permanent(error.failure.code, what)
+    }
+}
+
+/// Parses a metric value returned by the server. `what` names the metric in errors, which never quote the value.
 pub fn parse_load_level(what: &str, cell: Option<String>) -> Result<MetricValue> {
-    let wrong = |what: String| Error::permanent(Code::Usage, what);
-    let cell = cell.ok_or_else(|| wrong(format!("{what} returned no value")))?;
-    cell.parse()
-        .map_err(|error| wrong(format!("{what}: {error}")))
+    let wrong = |problem: &str| Error::permanent(Code::Usage, format!("{what} returned {problem}"));
+    cell.ok_or_else(|| wrong("no value"))?
+        .parse()
+        .map_err(|_| wrong("a value that is not a number"))
 }

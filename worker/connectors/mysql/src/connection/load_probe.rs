@@ -5,7 +5,9 @@ use common::base::error_code::Code;
 use common::schema::TableRef;
 use common::throttle::MetricValue;
 use connector_base::api::database_identity::random_lock_id;
-use connector_base::api::load_probe::{LoadProbe, PROBE_LOCK_TIMEOUT, is_query, parse_load_level};
+use connector_base::api::load_probe::{
+    LoadProbe, PROBE_LOCK_TIMEOUT, is_query, parse_load_level, single_read, without_server_message,
+};
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::{Error, Result, Role};
 
@@ -59,7 +61,14 @@ pub async fn open_load_probe(host: &MysqlHost) -> Result<MysqlLoadProbe> {
 impl LoadProbe for MysqlLoadProbe {
     async fn level(&mut self, name: &str) -> Result<MetricValue> {
         if is_query(name) {
-            return parse_load_level("the query", self.session.query_value(name).await?);
+            let query = single_read(name)?;
+            self.session.run("START TRANSACTION READ ONLY").await?;
+            let value = self.session.query_value(query).await;
+            self.session.run("ROLLBACK").await?;
+            return parse_load_level(
+                "the query",
+                value.map_err(|failed| without_server_message(failed.error))?,
+            );
         }
         let variable = match name {
             "active_sessions" => "Threads_running",

@@ -7,7 +7,9 @@ use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::schema::TableRef;
 use common::throttle::MetricValue;
-use connector_base::api::load_probe::{LoadProbe, PROBE_LOCK_TIMEOUT, is_query, parse_load_level};
+use connector_base::api::load_probe::{
+    LoadProbe, PROBE_LOCK_TIMEOUT, is_query, parse_load_level, single_read, without_server_message,
+};
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::{Error, Probed, Result, Role};
 
@@ -188,7 +190,15 @@ pub async fn open_load_probe(host: &PgEndpoint) -> Result<PostgresLoadProbe> {
 impl LoadProbe for PostgresLoadProbe {
     async fn level(&mut self, name: &str) -> Result<MetricValue> {
         if is_query(name) {
-            return parse_load_level("the load query", self.session.scalar(name).await?);
+            let query = single_read(name)?;
+            self.session.run("BEGIN READ ONLY").await?;
+            let value = self.session.scalar(query).await;
+            // This also reverts any setting that the query changed.
+            self.session.run("ROLLBACK").await?;
+            return parse_load_level(
+                "the load query",
+                value.map_err(|failed| without_server_message(failed.error))?,
+            );
         }
         if name != "active_sessions" {
             let what = format!(
