@@ -6,11 +6,28 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "sterna/v1/admin.proto",
         "sterna/v1/raft.proto",
         "sterna/v1/transfer.proto",
+        "sterna/v1/operator.proto",
     ];
     for file in files {
         println!("cargo::rerun-if-changed={file}");
     }
     let descriptors = protox::compile(files, ["."])?;
+    let mut paths = Vec::new();
+    for file in &descriptors.file {
+        for service in &file.service {
+            let prefix = format!("/{}.{}", file.package(), service.name());
+            paths.extend(
+                service
+                    .method
+                    .iter()
+                    .map(|method| format!("{prefix}/{}", method.name())),
+            );
+        }
+    }
+    std::fs::write(
+        std::env::var("OUT_DIR")? + "/method_paths.rs",
+        format!("&{paths:?}"),
+    )?;
     tonic_prost_build::configure().compile_fds(descriptors)?;
     Ok(())
 }

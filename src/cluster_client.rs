@@ -9,31 +9,59 @@ use common::base::error_code::{Code, Failure};
 use common::base::limits::{CONNECT_DEADLINE_MS, MESSAGE_BYTES_MAX};
 use common::spec::job::JobSpec;
 use common::status::{JobStatus, JobsStatus, SpecStatus};
-use proto::v1;
+use proto::tls::ClusterTls;
 use proto::v1::admin_client::AdminClient;
+use proto::v1::operator_client::OperatorClient;
 use proto::v1::transfer_client::TransferClient;
+use proto::{transport, v1};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout_at};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
+use crate::cli::GlobalArgs;
+use crate::config::cluster_security;
+use crate::output;
 use crate::output::error::Result;
 
 /// gRPC client for one coordinator's admin service.
-pub type AdminStub = AdminClient<Channel>;
+pub type AdminStub = AdminClient<Link>;
+pub type OperatorStub = OperatorClient<Link>;
+/// A connection to one coordinator that adds the client's token to each request.
+type Link = InterceptedService<Channel, BearerToken>;
+
+/// The `authorization` header, if the client has a token.
+#[derive(Clone)]
+pub struct BearerToken(Option<AsciiMetadataValue>);
+
+impl Interceptor for BearerToken {
+    fn call(&mut self, mut request: Request<()>) -> std::result::Result<Request<()>, Status> {
+        if let Some(header) = &self.0 {
+            request
+                .metadata_mut()
+                .insert("authorization", header.clone());
+        }
+        Ok(request)
+    }
+}
 
 /// Maximum time to retry while coordinators respond but have no leader, as during a failover.
 const NO_LEADER_DEADLINE: Duration = Duration::from_secs(15);
 /// Maximum time to retry while no coordinator is reachable. It is short because the address is
 /// probably wrong.
 const UNREACHABLE_DEADLINE: Duration = Duration::from_secs(4);
+/// Maximum time to retry with rejected credentials. A new token takes a moment to reach the followers.
+const REJECTED_DEADLINE: Duration = Duration::from_millis(500);
 const REQUEST_DEADLINE: Duration = Duration::from_millis(CONNECT_DEADLINE_MS);
 const POLL_DELAY_PER_TABLE: Duration = Duration::from_micros(250);
 const RETRY_DELAY: Duration = Duration::from_millis(150);
 
 /// An admin API client that fails over between the coordinators of one cluster.
 pub struct ClusterClient {
-    peers: Vec<(String, Channel)>,
+    peers: Vec<(String, Link)>,
 }
 
 /// A failed request, classified by whether it can be retried.
@@ -44,13 +72,35 @@ enum RequestError {
 }
 
 impl ClusterClient {
-    /// Creates a client without connecting. An unreachable address is reported by the first
-    /// request.
+    /// Creates a client for the cluster that the global options name, without connecting. An unreachable
+    /// address is reported by the first request.
+    pub fn for_cluster(global: &GlobalArgs) -> Result<ClusterClient> {
+        let (tls, token) = cluster_security::for_client(global)?;
+        for warning in tls.iter().flat_map(ClusterTls::expiry_warnings) {
+            output::print_note(global.quiet, &format!("warning: {warning}"));
+        }
+        ClusterClient::with_credentials(&global.cluster(), tls.as_ref(), &BearerToken(token))
+    }
+
+    /// Creates a client for a local cluster that this process has started.
     pub fn new(addresses: &[String]) -> Result<ClusterClient> {
+        ClusterClient::with_credentials(addresses, None, &BearerToken(None))
+    }
+
+    fn with_credentials(
+        addresses: &[String],
+        tls: Option<&ClusterTls>,
+        token: &BearerToken,
+    ) -> Result<ClusterClient> {
         let mut peers = Vec::new();
         for address in addresses {
+            // The transport adds TLS itself.
+            let address = address
+                .strip_prefix("https://")
+                .filter(|_| tls.is_some())
+                .unwrap_or(address);
             let url = if address.contains("://") {
-                address.clone()
+                address.to_owned()
             } else {
                 format!("http://{address}")
             };
@@ -60,10 +110,12 @@ impl ClusterClient {
                 Failure::new(Code::Usage, what)
             };
             let endpoint = Endpoint::from_shared(url).map_err(wrong)?;
-            let channel = endpoint
-                .connect_timeout(Duration::from_secs(2))
-                .connect_lazy();
-            peers.push((address.clone(), channel));
+            let channel =
+                transport::connect_lazy(&endpoint.connect_timeout(Duration::from_secs(2)), tls);
+            peers.push((
+                address.to_owned(),
+                InterceptedService::new(channel, token.clone()),
+            ));
         }
         Ok(ClusterClient { peers })
     }
@@ -75,14 +127,27 @@ impl ClusterClient {
         request: impl AsyncFn(AdminStub) -> std::result::Result<Response<v1::JsonReply>, Status>,
     ) -> Result<T> {
         let reply = self
-            .try_each(&async |channel: Channel| request(admin_stub(channel)).await)
+            .try_each(&async |channel: Link| request(admin_stub(channel)).await)
             .await?;
         decode_reply(&reply.into_inner())
     }
 
+    /// Like [`ClusterClient::call`], for the operator service. Returns the undecoded response.
+    pub async fn call_operator<R>(
+        &self,
+        request: impl AsyncFn(OperatorStub) -> std::result::Result<Response<R>, Status>,
+    ) -> Result<R> {
+        let stub =
+            |channel| OperatorClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        Ok(self
+            .try_each(&async |channel: Link| request(stub(channel)).await)
+            .await?
+            .into_inner())
+    }
+
     async fn try_each<R>(
         &self,
-        request: &impl AsyncFn(Channel) -> std::result::Result<Response<R>, Status>,
+        request: &impl AsyncFn(Link) -> std::result::Result<Response<R>, Status>,
     ) -> Result<Response<R>> {
         let started = Instant::now();
         loop {
@@ -97,9 +162,10 @@ impl ClusterClient {
                 };
                 match classify_status(address, &status) {
                     RequestError::Permanent(failure) => return Err(failure),
-                    // A missing leader, reported by a live coordinator, is more informative than a
-                    // connection failure.
-                    RequestError::Retryable(failure) if last.code != Code::NoLeader => {
+                    // The response of a live coordinator is more informative than a connection failure.
+                    RequestError::Retryable(failure)
+                        if last.code == Code::NoCoordinator || failure.code == Code::NoLeader =>
+                    {
                         last = failure
                     }
                     RequestError::Retryable(_) => {}
@@ -107,6 +173,7 @@ impl ClusterClient {
             }
             let wait_max = match last.code {
                 Code::NoLeader => NO_LEADER_DEADLINE,
+                Code::NotAuthenticated => REJECTED_DEADLINE,
                 _ => UNREACHABLE_DEADLINE,
             };
             if started.elapsed() >= wait_max {
@@ -118,7 +185,7 @@ impl ClusterClient {
 
     pub async fn job_status(&self, name: &str) -> Result<JobStatus> {
         let reply = self
-            .try_each(&async |channel: Channel| Box::pin(fetch_status(channel, name)).await)
+            .try_each(&async |channel: Link| Box::pin(fetch_status(channel, name)).await)
             .await?;
         decode_reply(&reply.into_inner())
     }
@@ -221,24 +288,24 @@ impl ClusterClient {
     /// Opens a stream of events, with one JSON object in each message.
     pub async fn events(&self, request: v1::EventsRequest) -> Result<Streaming<v1::JsonReply>> {
         let response = self
-            .try_each(&async |channel: Channel| admin_stub(channel).events(request.clone()).await)
+            .try_each(&async |channel: Link| admin_stub(channel).events(request.clone()).await)
             .await?;
         Ok(response.into_inner())
     }
 }
 
-fn admin_stub(channel: Channel) -> AdminStub {
+fn admin_stub(channel: Link) -> AdminStub {
     AdminClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-fn decode_reply<T: DeserializeOwned>(reply: &v1::JsonReply) -> Result<T> {
+pub fn decode_reply<T: DeserializeOwned>(reply: &v1::JsonReply) -> Result<T> {
     proto::from_json("response", &reply.json)
         .map_err(|error| Failure::new(Code::Internal, error.to_string()))
 }
 
 /// Fetches a job's status in pages, or in one message from a coordinator of an older version.
 async fn fetch_status(
-    channel: Channel,
+    channel: Link,
     job: &str,
 ) -> std::result::Result<Response<v1::JsonReply>, Status> {
     let request = v1::GetJobRequest {
@@ -279,9 +346,13 @@ pub fn rpc_failure(address: &str, status: &Status) -> Failure {
 }
 
 fn classify_status(address: &str, status: &Status) -> RequestError {
-    if let Some(failure) = proto::failure_from_status(status) {
+    if let Some(failure) =
+        proto::failure_from_status(status).or_else(|| transport::connection_failure(status))
+    {
         return match failure.code {
-            Code::NoLeader | Code::NoCoordinator => RequestError::Retryable(failure),
+            Code::NoLeader | Code::NoCoordinator | Code::NotAuthenticated => {
+                RequestError::Retryable(failure)
+            }
             _ => RequestError::Permanent(failure),
         };
     }

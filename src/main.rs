@@ -9,6 +9,7 @@ mod embedded;
 mod logging;
 mod malloc_tuning;
 mod output;
+mod private_files;
 mod signals;
 
 use std::process::ExitCode;

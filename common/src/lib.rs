@@ -20,11 +20,13 @@
 //! | cutover | cutover and failback |
 //! | throttle | rate limits and load control |
 //! | archive | backup format and retention |
+//! | access | roles, permissions, tokens, audit records |
 //! | protocol | leases, tasks, messages between leader and workers |
 //! | state | the replicated state and its commands |
 //! | control | the leader's scheduling and commit decisions |
 //! | status | status reports for users and scripts |
 
+pub mod access;
 pub mod archive;
 pub mod base;
 pub mod cdc;

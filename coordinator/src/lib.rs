@@ -21,8 +21,10 @@ use common::base::id::JobUid;
 use common::base::limits::{Limits, MESSAGE_BYTES_MAX, REPORT_INBOX_MAX};
 use common::plan::Plan;
 use common::state::State;
-use futures::StreamExt;
+use proto::tls::ClusterTls;
+use proto::transport::{self, Listener};
 use proto::v1::admin_server::AdminServer;
+use proto::v1::operator_server::OperatorServer;
 use proto::v1::transfer_server::TransferServer;
 use proto::v1::worker_server::WorkerServer;
 use tokio::net::TcpListener;
@@ -31,12 +33,12 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tonic::service::InterceptorLayer;
+use tonic::service::Routes;
 use tonic::transport::Server;
-use tonic::transport::server::TcpIncoming;
 
 use self::api::{
-    admin_service, http_monitoring, local_user_auth, transfer_service, worker_service,
+    admin_service, http_monitoring, local_user_auth, operator_service, transfer_service,
+    worker_service,
 };
 use self::leader::worker_sessions;
 use self::raft::{Consensus, RaftConfig, RaftRole};
@@ -122,11 +124,26 @@ pub struct Coordinator {
 /// Starts a coordinator. It accepts requests immediately; [`Coordinator::role`] reports when a
 /// leader is elected.
 pub async fn start(config: CoordinatorConfig) -> Result<Coordinator, StartError> {
-    let (grpc, grpc_address) = bind_listener(&config.listen).await?;
+    start_with_tls(config, None).await
+}
+
+/// Like [`start`]. With `tls`, all connections are encrypted and authenticated.
+pub async fn start_with_tls(
+    config: CoordinatorConfig,
+    tls: Option<ClusterTls>,
+) -> Result<Coordinator, StartError> {
+    let grpc = bind_listener(&config.listen, |socket| {
+        Listener::for_grpc(socket, tls.clone())
+    })
+    .await?;
+    let grpc_address = grpc.address();
     let http = match &config.http {
-        Some(address) => Some(bind_listener(address).await?),
+        Some(address) => {
+            Some(bind_listener(address, |socket| Listener::for_http(socket, tls.clone())).await?)
+        }
         None => None,
     };
+    let peer_tls = tls.clone();
     let advertise = advertise_address(&config, grpc_address)?;
     let consensus = Consensus::start(RaftConfig {
         name: config.name,
@@ -135,18 +152,26 @@ pub async fn start(config: CoordinatorConfig) -> Result<Coordinator, StartError>
         join: config.join,
         bootstrap_expect: config.bootstrap_expect,
         snapshot_every: config.snapshot_every,
-        ground: raft::IoHooks::default(),
+        ground: raft::IoHooks {
+            connect: Some(Arc::new(move |endpoint| {
+                transport::connect_lazy(endpoint, peer_tls.as_ref())
+            })),
+            ..raft::IoHooks::default()
+        },
     })
     .await?;
     let shared = CoordinatorContext {
         consensus,
         limits: config.limits,
+        tls,
         view: Arc::default(),
         counters: Arc::default(),
         clock: LogClock::default(),
         stop: CancellationToken::new(),
         tasks: TaskTracker::new(),
     };
+    shared.publish_credentials();
+    shared.tasks.spawn(maintain_tls(shared.clone()));
     let close = CancellationToken::new();
     let (inbox, reports) = mpsc::channel(REPORT_INBOX_MAX);
     let leader = tokio::spawn(leader::LeaderLoop::new(shared.clone(), reports).run());
@@ -156,10 +181,10 @@ pub async fn start(config: CoordinatorConfig) -> Result<Coordinator, StartError>
         (inbox, config.owner_only),
         close.clone(),
     ))];
-    let mut http_address = None;
-    if let Some((listener, address)) = http {
-        http_address = Some(address);
-        let router = http_monitoring::router(shared.clone());
+    let http_address = http.as_ref().map(Listener::address);
+    if let Some(listener) = http {
+        let router =
+            transport::authorized(http_monitoring::router(shared.clone()), shared.tls.clone());
         servers.push(tokio::spawn(serve_http(router, listener, close.clone())));
     }
     Ok(Coordinator {
@@ -172,12 +197,28 @@ pub async fn start(config: CoordinatorConfig) -> Result<Coordinator, StartError>
     })
 }
 
-async fn bind_listener(address: &str) -> Result<(TcpListener, SocketAddr), StartError> {
-    let bind = async {
-        let listener = TcpListener::bind(address).await?;
-        let bound = listener.local_addr()?;
-        Ok((listener, bound))
+/// Keeps the enforced tokens and revocations current, and warns of expiring certificates.
+async fn maintain_tls(shared: CoordinatorContext) {
+    let Some(tls) = &shared.tls else { return };
+    let mut applied = shared.consensus.applied();
+    let publishing = async {
+        shared.publish_credentials();
+        while applied.changed().await.is_ok() {
+            shared.publish_credentials();
+        }
     };
+    tokio::select! {
+        () = shared.stop.cancelled() => {}
+        () = publishing => {}
+        () = tls.log_expiry_warnings() => {}
+    }
+}
+
+async fn bind_listener(
+    address: &str,
+    listen: impl FnOnce(TcpListener) -> std::io::Result<Listener>,
+) -> Result<Listener, StartError> {
+    let bind = async { listen(TcpListener::bind(address).await?) };
     bind.await.map_err(|source| StartError::Listen {
         address: address.to_owned(),
         source,
@@ -199,59 +240,48 @@ fn advertise_address(config: &CoordinatorConfig, bound: SocketAddr) -> Result<St
 
 async fn serve_grpc(
     shared: CoordinatorContext,
-    listener: TcpListener,
+    listener: Listener,
     (inbox, owner_only): (mpsc::Sender<worker_sessions::SessionEvent>, bool),
     close: CancellationToken,
 ) {
-    let owners = owner_only.then(local_user_auth::AuthorizedClients::default);
-    let authorized = owners.clone();
-    let guard = move |request: tonic::Request<()>| match &authorized {
-        Some(owners) => owners.check(request),
-        None => Ok(request),
-    };
-    let raft = shared.consensus.service();
-    let sessions = WorkerServer::new(worker_service::WorkerService::new(shared.clone(), inbox));
-    let transfer = TransferServer::new(transfer_service::TransferService::new(shared.clone()))
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let admin = AdminServer::new(admin_service::AdminService::new(shared));
+    macro_rules! limited {
+        ($server:expr) => {
+            $server
+                .max_decoding_message_size(MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(MESSAGE_BYTES_MAX)
+        };
+    }
+    let routes = Routes::new(shared.consensus.service())
+        .add_service(limited!(WorkerServer::new(
+            worker_service::WorkerService::new(shared.clone(), inbox)
+        )))
+        .add_service(limited!(TransferServer::new(
+            transfer_service::TransferService::new(shared.clone())
+        )))
+        .add_service(limited!(AdminServer::new(
+            admin_service::AdminService::new(shared.clone())
+        )))
+        .add_service(limited!(OperatorServer::new(
+            operator_service::OperatorService::new(shared.clone())
+        )));
+    let mut routes = transport::authorized(routes.into_axum_router(), shared.tls.clone());
+    if owner_only {
+        routes = routes.layer(axum::middleware::from_fn(local_user_auth::admit_owner_only));
+    }
     let router = Server::builder()
-        .layer(InterceptorLayer::new(guard))
         .http2_keepalive_interval(Some(KEEPALIVE))
         .http2_keepalive_timeout(Some(KEEPALIVE))
-        .add_service(raft)
-        .add_service(transfer)
-        .add_service(
-            sessions
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(MESSAGE_BYTES_MAX),
-        )
-        .add_service(
-            admin
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(MESSAGE_BYTES_MAX),
-        );
-    // The builder's TCP_NODELAY setting applies only to listeners that it creates. Without it, each
-    // small response can wait 40 ms for a delayed ACK.
-    let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
-    let incoming = incoming.then(move |connection| {
-        let owners = owners.clone();
-        async move {
-            if let (Some(owners), Ok(connection)) = (owners, &connection) {
-                owners.authorize(connection).await;
-            }
-            connection
-        }
-    });
-    let served = router.serve_with_incoming_shutdown(incoming, close.cancelled_owned());
-    if let Err(error) = served.await {
+        .add_routes(routes.into());
+    if let Err(error) = router
+        .serve_with_incoming_shutdown(listener, close.cancelled_owned())
+        .await
+    {
         tracing::error!(%error, "gRPC server failed");
     }
 }
 
-async fn serve_http(router: axum::Router, listener: TcpListener, close: CancellationToken) {
-    let served = axum::serve(listener, router).with_graceful_shutdown(close.cancelled_owned());
-    if let Err(error) = served.await {
+async fn serve_http(router: axum::Router, listener: Listener, close: CancellationToken) {
+    if let Err(error) = listener.serve_http(router, close.cancelled_owned()).await {
         tracing::error!(%error, "HTTP server failed");
     }
 }

@@ -96,6 +96,7 @@ metrics! {
     RaftFsyncSecondsMax = "sterna_raft_fsync_seconds_max", Gauge: "Longest durable write to the Raft log since this process started";
     WorkersDesired = "sterna_workers_desired", Gauge: "Workers that the active jobs can keep busy within their limits; exported by the \
          leader only";
+    TlsExpiry = "sterna_tls_expiry_timestamp_seconds", Gauge: "Unix time at which this process's certificate or the CA's expires; absent without TLS";
 }
 
 type Labels = Vec<(&'static str, String)>;
@@ -183,6 +184,17 @@ impl StateCollector {
             | Metric::CdcHeadroomBytes
             | Metric::CdcHeadroomSeconds => self.cdc_samples(metric),
             Metric::Throttled | Metric::ThrottledSeconds => self.throttle_samples(metric),
+            Metric::TlsExpiry => {
+                let certificates = self.0.tls.iter().flat_map(|tls| tls.certificates());
+                certificates
+                    .map(|(kind, info)| {
+                        (
+                            vec![("certificate", kind.to_owned())],
+                            (info.not_after.0 / 1_000) as f64,
+                        )
+                    })
+                    .collect()
+            }
             Metric::Workers => self.worker_samples(),
             Metric::WorkersDesired if !self.0.role().leading => Samples::new(),
             Metric::WorkersDesired => self.0.consensus.with_state(|state| {

@@ -3,20 +3,23 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use common::access::AuditedCall;
 use common::base::error_code::{Code, Failure};
 use common::base::id::Millis;
 use common::base::limits::Limits;
 use common::control::cluster_observations::ClusterView;
-use common::state::{Command, Rejected, State};
+use common::state::{Applied, Command, Rejected, State};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use proto::tls::ClusterTls;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Code as Grpc, Status};
 
 use crate::api::request_validation;
-use crate::raft::{Consensus, ProposeError, RaftRole};
+use crate::raft::{Consensus, Proposal, ProposeError, RaftRole};
 
 /// Maximum time that a client request waits for the quorum. It is half the proposal timeout, so a
 /// request that times out may still be applied.
@@ -27,6 +30,7 @@ const RESPONSE_DEADLINE: Duration = Duration::from_secs(5);
 pub(crate) struct CoordinatorContext {
     pub consensus: Consensus,
     pub limits: Limits,
+    pub tls: Option<ClusterTls>,
     /// The leader's view of the workers, written only by the leader loop. Always lock the
     /// replicated state before the view.
     pub view: Arc<RwLock<ClusterView>>,
@@ -74,31 +78,77 @@ impl CoordinatorContext {
     }
 
     /// Proposes one command for a client and waits until it is applied here.
-    pub async fn propose(&self, command: Command) -> Result<common::state::Applied, Status> {
+    pub async fn propose(&self, command: Command) -> Result<Applied, Status> {
         let draft = self.consensus.with_state(State::draft);
         if draft.is_some_and(|draft| !request_validation::applies_without_panic(draft, &command)) {
             return Err(internal_error(
                 "the request was refused because applying it would crash the coordinator",
             ));
         }
-        let proposal = self.consensus.propose(vec![command], self.clock.now());
-        let answers = match tokio::time::timeout(RESPONSE_DEADLINE, proposal).await {
-            Ok(Ok(answers)) => answers,
-            Ok(Err(error)) => return Err(propose_error_status(error)),
-            Err(_) => {
-                return Err(no_leader(
-                    "a quorum of coordinators did not respond in time",
-                ));
-            }
-        };
-        match answers.into_iter().next() {
-            Some(Ok(applied)) => Ok(applied),
-            Some(Err(rejected)) => Err(rejection_status(&rejected)),
-            None => Err(internal_error(
-                "a Raft proposal was applied but returned no result",
+        single_result(
+            self.append(Proposal {
+                commands: vec![command],
+                ..Proposal::default()
+            })
+            .await?,
+        )
+    }
+
+    /// Records a call in the audit log. A call that cannot be recorded must not run.
+    pub async fn audit(&self, call: &AuditedCall) -> Result<(), Status> {
+        self.append(Proposal {
+            audit: Some(Box::new(call.clone())),
+            ..Proposal::default()
+        })
+        .await?;
+        let AuditedCall {
+            caller,
+            method,
+            job,
+            arguments,
+        } = call;
+        tracing::info!(target: "audit", user = caller.name, credential = caller.credential, from = caller.address, job, arguments, "{method}");
+        Ok(())
+    }
+
+    /// Loads a snapshot file into the replicated state.
+    pub async fn restore(&self, file: Bytes) -> Result<Applied, Status> {
+        single_result(
+            self.append(Proposal {
+                snapshot: Some(file),
+                ..Proposal::default()
+            })
+            .await?,
+        )
+    }
+
+    async fn append(&self, proposal: Proposal) -> Result<Vec<Result<Applied, Rejected>>, Status> {
+        let appending = self.consensus.append(Proposal {
+            at: self.clock.now(),
+            ..proposal
+        });
+        match tokio::time::timeout(RESPONSE_DEADLINE, appending).await {
+            Ok(results) => results.map_err(propose_error_status),
+            Err(_) => Err(no_leader(
+                "a quorum of coordinators did not respond in time",
             )),
         }
     }
+
+    /// Makes this process enforce the tokens and revocations of the locally applied state.
+    pub fn publish_credentials(&self) {
+        if let Some(tls) = &self.tls {
+            self.consensus
+                .with_state(|state| tls.set_credentials(state.credentials()));
+        }
+    }
+}
+
+fn single_result(results: Vec<Result<Applied, Rejected>>) -> Result<Applied, Status> {
+    let result = results.into_iter().next();
+    let result = result
+        .ok_or_else(|| internal_error("a Raft proposal was applied but returned no result"))?;
+    result.map_err(|rejected| rejection_status(&rejected))
 }
 
 /// The monotonic clock that timestamps a leader's log entries.
@@ -112,7 +162,7 @@ pub(crate) struct LogClock(Arc<Mutex<Option<(Millis, Instant)>>>);
 impl LogClock {
     /// Starts the clock for a new term. `log` is the timestamp of the newest entry.
     pub fn start_term(&self, log: Millis) {
-        *self.base() = Some((wall_clock().max(log), Instant::now()));
+        *self.base() = Some((proto::tls::now().max(log), Instant::now()));
     }
 
     /// Returns the current time. Uses the wall clock until this coordinator first becomes the
@@ -120,18 +170,13 @@ impl LogClock {
     pub fn now(&self) -> Millis {
         match *self.base() {
             Some((base, since)) => base.plus(since.elapsed().as_millis() as u64),
-            None => wall_clock(),
+            None => proto::tls::now(),
         }
     }
 
     fn base(&self) -> MutexGuard<'_, Option<(Millis, Instant)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn wall_clock() -> Millis {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    Millis(since.map_or(0, |since| since.as_millis() as u64))
 }
 
 pub(crate) fn no_leader(what: &str) -> Status {

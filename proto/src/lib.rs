@@ -1,10 +1,12 @@
-//! The gRPC protocol between coordinators, workers and clients.
+//! The gRPC protocol between coordinators, workers and clients, and its authenticated transport.
 //!
 //! Message types are generated from `sterna/v1/*.proto` and converted to and from the types of
 //! `common`. No other crate depends on prost.
 
 mod compat;
 mod convert;
+pub mod tls;
+pub mod transport;
 
 #[doc(hidden)]
 pub use self::compat::*;
@@ -15,6 +17,9 @@ pub use self::convert::{ConvertError, from_json, to_json};
 pub mod v1 {
     tonic::include_proto!("sterna.v1");
 }
+
+/// The request path of every method in the service descriptors.
+pub const METHOD_PATHS: &[&str] = include!(concat!(env!("OUT_DIR"), "/method_paths.rs"));
 
 /// gRPC metadata key in which a follower returns the leader's address.
 pub const LEADER_KEY: &str = "sterna-leader";

@@ -27,11 +27,12 @@ const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
         "Manage jobs",
         &[
             "apply", "jobs", "status", "wait", "events", "set", "pause", "resume", "cancel",
+            "delete",
         ],
     ),
     (
         "Run a cluster",
-        &["coordinator", "worker", "node", "operator"],
+        &["coordinator", "worker", "node", "operator", "tls", "token"],
     ),
     ("Get help", &["explain", "completions", "man", "version"]),
 ];

@@ -6,11 +6,13 @@ mod check_verify_repair_args;
 mod clone_follow_plan_args;
 mod cutover_complete_reload_args;
 mod help_text;
+mod security_args;
 mod throttle_args;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
 use common::state::Phase;
 
@@ -28,6 +30,9 @@ pub use self::cutover_complete_reload_args::{
 };
 use self::help_text::EXAMPLES;
 pub use self::help_text::EXIT_CODES;
+pub use self::security_args::{
+    CertificateArgs, DeleteArgs, SnapshotCommand, TlsCommand, TokenCommand,
+};
 pub use self::throttle_args::{SetArgs, WorkerPolicyArgs};
 
 /// Migrate live MySQL, MariaDB, PostgreSQL and SQLite databases with fault-tolerant parallel copy,
@@ -67,6 +72,15 @@ pub struct GlobalArgs {
         help_heading = GLOBAL_HEADING
     )]
     cluster: Vec<String>,
+    /// Use mutual TLS with the certificates in this directory; STERNA_TOKEN replaces a client's
+    /// certificate
+    #[arg(long, global = true, value_name = "DIR", env = "STERNA_TLS_DIR")]
+    #[arg(hide_env_values = true, help_heading = GLOBAL_HEADING)]
+    pub tls_dir: Option<PathBuf>,
+    /// With --tls-dir, also connect to and admit peers without TLS, while a cluster moves to TLS
+    #[arg(long, global = true, env = "STERNA_ALLOW_PLAINTEXT", value_parser = BoolishValueParser::new())]
+    #[arg(hide_env_values = true, hide_short_help = true, help_heading = GLOBAL_HEADING)]
+    pub allow_plaintext: bool,
     /// Suppress progress and hints; errors are still printed
     #[arg(short, long, global = true, help_heading = GLOBAL_HEADING)]
     pub quiet: bool,
@@ -155,7 +169,15 @@ pub enum Command {
     Complete(CompleteArgs),
     /// Cancel a job: roll back undecided transactions and keep committed rows
     Cancel(JobArg),
-    /// Manage Raft members, prepared transactions and replication slots
+    /// Delete a finished job from the cluster, without changing any database
+    Delete(DeleteArgs),
+    /// Create, issue and revoke the certificates of a cluster
+    #[command(subcommand)]
+    Tls(TlsCommand),
+    /// Manage the access tokens of a cluster
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Manage Raft members, snapshots, prepared transactions and replication slots
     #[command(subcommand)]
     Operator(OperatorCommand),
     /// List and drain the cluster's workers
@@ -292,6 +314,10 @@ pub struct WorkerArgs {
     #[arg(long, value_name = "DURATION", default_value = "60s")]
     #[arg(value_parser = parse_duration)]
     pub drain_timeout: Duration,
+    /// Allow jobs only the secrets, databases, files and programs that this file lists [default with
+    /// TLS: worker.policy inside --tls-dir]
+    #[arg(long, value_name = "FILE", env = "STERNA_POLICY")]
+    pub policy: Option<PathBuf>,
     #[command(flatten)]
     pub asks: WorkerPolicyArgs,
     /// Exit when stdin is closed
@@ -395,6 +421,9 @@ pub struct EventsArgs {
     /// Show only events after this sequence number
     #[arg(long, value_name = "SEQ", default_value_t = 0)]
     pub after: u64,
+    /// Show the audit log instead: who changed what, from where and when
+    #[arg(long)]
+    pub audit: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -402,6 +431,9 @@ pub enum OperatorCommand {
     /// Manage the coordinators in the Raft cluster
     #[command(subcommand)]
     Raft(RaftCommand),
+    /// Save and restore the state of the cluster
+    #[command(subcommand)]
+    Snapshot(SnapshotCommand),
     /// Inspect unfinished prepared transactions on targets
     #[command(subcommand)]
     Txn(TxnCommand),

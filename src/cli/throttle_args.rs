@@ -45,8 +45,8 @@ pub struct SetArgs {
 /// Options that control which commands and load probes a worker runs for jobs.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct WorkerPolicyArgs {
-    /// Run the commands that jobs specify in `throttle.command` and cutover hooks; anyone who can
-    /// submit a job can then run commands on this worker
+    /// Without a policy, run any hook, throttle or password command that jobs specify; anyone who
+    /// can submit a job can then run commands on this worker
     #[arg(long, env = "STERNA_ALLOW_COMMANDS", value_parser = BoolishValueParser::new())]
     pub allow_commands: bool,
     /// Disable automatic throttling for all jobs, even if they slow other queries on their sources

@@ -17,14 +17,15 @@ mod verify;
 use common::cutover::Side;
 
 use self::cluster::{
-    event_history, list_and_drain_workers, raft_and_transaction_admin, run_coordinator, run_worker,
+    certificates, event_history, list_and_drain_workers, raft_and_transaction_admin,
+    run_coordinator, run_worker, snapshots, tokens,
 };
 use self::help::{completions_and_man_pages, explain_error_code, generate_docs};
 use self::job::{
-    apply_job_file, complete, cutover_and_reverse, list_jobs, pause_resume_cancel, reload_tables,
-    set_throttle, status, wait,
+    apply_job_file, complete, cutover_and_reverse, delete, list_jobs, pause_resume_cancel,
+    reload_tables, set_throttle, status, wait,
 };
-use crate::cli::{Cli, Command, EXIT_CODES, OperatorCommand};
+use crate::cli::{Cli, Command, EXIT_CODES, GlobalArgs, OperatorCommand, TxnCommand};
 use crate::cluster_client::ClusterClient;
 use crate::output;
 use crate::output::error::Result;
@@ -33,7 +34,7 @@ use crate::signals::Signals;
 /// Runs the parsed command and returns its exit status.
 pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
     let Cli { global, command } = cli;
-    let client = || ClusterClient::new(&global.cluster());
+    let client = || ClusterClient::for_cluster(&global);
     match command {
         Command::Clone(args) => Box::pin(clone_and_follow::run(args, None, &global, signals)).await,
         Command::Follow(args) => {
@@ -47,7 +48,7 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
         Command::Backup(command) => Box::pin(backup::run(command, &global, signals)).await,
         Command::Restore(args) => Box::pin(restore::run(*args, &global, signals)).await,
         Command::Demo(args) => Box::pin(demo::run(args, &global, signals)).await,
-        Command::Coordinator(args) => Box::pin(run_coordinator::run(args, signals)).await,
+        Command::Coordinator(args) => Box::pin(run_coordinator::run(args, &global, signals)).await,
         Command::Worker(args) => Box::pin(run_worker::run(args, &global, signals)).await,
         Command::Apply(args) => apply_job_file::run(args, &client()?, &global, signals).await,
         Command::Jobs => list_jobs::run(&client()?, &global).await,
@@ -81,15 +82,10 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
         Command::Cancel(arg) => {
             pause_resume_cancel::run(&arg.job, "cancel", &client()?, &global).await
         }
-        Command::Operator(OperatorCommand::Slot(command)) => {
-            replication_slots::run(command, &global).await
-        }
-        Command::Operator(OperatorCommand::Unblock(args)) => {
-            Box::pin(unblock_writes::run(*args, &global)).await
-        }
-        Command::Operator(command) => {
-            raft_and_transaction_admin::run(command, &client()?, &global).await
-        }
+        Command::Delete(args) => delete::run(args, &client()?, &global).await,
+        Command::Tls(command) => certificates::run(command, &global).await,
+        Command::Token(command) => tokens::run(command, &client()?, &global).await,
+        Command::Operator(command) => Box::pin(run_operator_command(command, &global)).await,
         Command::Node(command) => list_and_drain_workers::run(command, &client()?, &global).await,
         Command::Explain(args) => explain_error_code::run(args.code.as_deref(), &global),
         Command::Completions { shell } => completions_and_man_pages::print_completions(shell),
@@ -100,7 +96,25 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
     }
 }
 
-fn print_version(global: &crate::cli::GlobalArgs) -> Result<u8> {
+async fn run_operator_command(command: OperatorCommand, global: &GlobalArgs) -> Result<u8> {
+    let client = || ClusterClient::for_cluster(global);
+    match command {
+        OperatorCommand::Raft(command) => {
+            raft_and_transaction_admin::run_raft_command(command, &client()?, global).await?
+        }
+        OperatorCommand::Txn(TxnCommand::List) => {
+            raft_and_transaction_admin::print_transactions(&client()?, global).await?
+        }
+        OperatorCommand::Snapshot(command) => snapshots::run(command, global).await?,
+        OperatorCommand::Slot(command) => return replication_slots::run(command, global).await,
+        OperatorCommand::Unblock(args) => {
+            return Box::pin(unblock_writes::run(*args, global)).await;
+        }
+    }
+    Ok(0)
+}
+
+fn print_version(global: &GlobalArgs) -> Result<u8> {
     let version = env!("CARGO_PKG_VERSION");
     let api = common::status::API_VERSION;
     match global.output {

@@ -53,10 +53,10 @@ async fn require_orphaned(name: &str, global: &GlobalArgs) -> Result<()> {
         );
         return refused.map_err(|failure| failure.fix(lost));
     }
-    let Some(cluster) = global.specified_cluster() else {
+    if global.specified_cluster().is_none() {
         return Ok(());
-    };
-    let client = ClusterClient::new(cluster)?;
+    }
+    let client = ClusterClient::for_cluster(global)?;
     for line in client.jobs().await?.jobs {
         let is_over = matches!(line.phase, Phase::Completed | Phase::Cancelled);
         if !is_over && client.job_status(&line.job).await?.uid == uid {

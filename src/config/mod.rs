@@ -2,6 +2,7 @@
 //! client configuration.
 
 mod client_config;
+pub(crate) mod cluster_security;
 pub(crate) mod endpoint_url;
 pub(crate) mod job_builder;
 pub(crate) mod job_file_reader;

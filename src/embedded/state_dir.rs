@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::endpoint_url::quote;
 use crate::output::error::{Result, io_failure};
+use crate::private_files;
 
 const METADATA_FILE: &str = "clone.json";
 
@@ -70,7 +71,7 @@ impl StateDir {
             JobPurpose::Repair(_) => path.join("repair"),
         };
         let unusable = |error| io_failure(Code::StateDirDamaged, path.display(), &error);
-        std::fs::create_dir_all(&path).map_err(unusable)?;
+        private_files::create_dir(&path).map_err(unusable)?;
         let file = path.join(METADATA_FILE);
         let identity = match std::fs::read_to_string(&file) {
             Ok(text) => serde_json::from_str(&text).map_err(|error| {
@@ -134,17 +135,9 @@ impl StateDir {
         }
         let text = serde_json::to_vec_pretty(&self.metadata)
             .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
-        let (file, new) = (
-            self.path.join(METADATA_FILE),
-            self.path.join("clone.json.new"),
-        );
-        let write = || {
-            let mut handle = std::fs::File::create(&new)?;
-            std::io::Write::write_all(&mut handle, &text)?;
-            handle.sync_all()?;
-            std::fs::rename(&new, &file)
-        };
-        write().map_err(|error| io_failure(Code::StateDirDamaged, file.display(), &error))
+        let file = self.path.join(METADATA_FILE);
+        private_files::write(&file, &text)
+            .map_err(|error| io_failure(Code::StateDirDamaged, file.display(), &error))
     }
 }
 
@@ -156,7 +149,7 @@ impl StateDir {
             return;
         };
         let Some(base) = link.parent() else { return };
-        let _ = std::fs::create_dir_all(base);
+        let _ = private_files::create_dir(base);
         // Remove dangling links to directories that were deleted.
         for entry in std::fs::read_dir(base).into_iter().flatten().flatten() {
             let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());

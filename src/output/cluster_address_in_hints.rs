@@ -10,11 +10,12 @@ use std::sync::{PoisonError, RwLock};
 use crate::cli::{DEFAULT_CLUSTER, GlobalArgs};
 
 /// Subcommands that connect to a cluster.
-const CLUSTER_COMMANDS: [&str; 17] = [
+const CLUSTER_COMMANDS: [&str; 19] = [
     "apply",
     "cancel",
     "complete",
     "cutover",
+    "delete",
     "events",
     "jobs",
     "node",
@@ -25,6 +26,7 @@ const CLUSTER_COMMANDS: [&str; 17] = [
     "reverse",
     "set",
     "status",
+    "token",
     "wait",
     "repair -j",
     "verify -j",

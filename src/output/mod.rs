@@ -22,6 +22,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use self::error::Result;
+use crate::cli::{GlobalArgs, OutputFormat};
 
 /// Prints human-readable text on stdout, escaping control characters and adding the cluster address
 /// to suggested commands.
@@ -85,6 +86,14 @@ pub fn print_json(value: &impl Serialize) -> Result<()> {
     let text = serde_json::to_string_pretty(value)
         .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
     print_raw(&text)
+}
+
+/// Prints a command's result: `json` or `text`, according to the output format.
+pub fn print_result(global: &GlobalArgs, json: &impl Serialize, text: &str) -> Result<()> {
+    match global.output {
+        OutputFormat::Json => print_json(json),
+        OutputFormat::Table => print_line(text),
+    }
 }
 
 /// Renders a table without borders. A header that starts with `#` marks a right-aligned numeric

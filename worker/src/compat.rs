@@ -300,7 +300,20 @@ pub mod connector {
 }
 
 pub mod hook {
-    pub use crate::task::cutover::hooks::run;
+    use common::cutover::{Hook, HookCall};
+    use connector_base::{LeaseCheck, Result};
+
+    use crate::policy::WorkerPolicy;
+
+    pub async fn run(
+        hook: &Hook,
+        call: &HookCall,
+        may_exec: bool,
+        current: &LeaseCheck,
+    ) -> Result<()> {
+        crate::task::cutover::hooks::run(hook, call, &WorkerPolicy::new(None, may_exec), current)
+            .await
+    }
 }
 
 pub mod preview {

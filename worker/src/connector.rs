@@ -4,7 +4,7 @@
 use common::base::error_code::Code;
 use common::plan::Plan;
 use common::schema::Engine;
-use common::spec::job::{Endpoint, ReloadSpec};
+use common::spec::job::{Endpoint, ReloadSpec, SecretRef};
 use connector_base::ConnectorDescriptor;
 use connector_base::shared::connection::secrets::Secrets;
 pub use connector_base::{Connector, Error, Result};
@@ -22,6 +22,7 @@ fn entry_points(engine: Engine) -> &'static ConnectorDescriptor {
 
 /// Creates the connector for the database or archive that `endpoint` names.
 pub fn open(endpoint: &Endpoint, secrets: &Secrets) -> Result<Box<dyn Connector>> {
+    secrets.admit(endpoint)?;
     if endpoint.is_archive() {
         return Ok(Box::new(connector_archive::ArchiveConnector::new(
             endpoint, secrets,
@@ -37,6 +38,19 @@ pub fn open(endpoint: &Endpoint, secrets: &Secrets) -> Result<Box<dyn Connector>
         return Err(Error::permanent(Code::Usage, what));
     };
     (entry_points(engine).open)(endpoint, secrets)
+}
+
+/// Returns the secrets that opening `endpoint` reads: its password, and the key of an encrypted archive.
+pub(crate) fn secrets_of(endpoint: &Endpoint) -> Vec<SecretRef> {
+    let key = endpoint
+        .is_archive()
+        .then(|| connector_archive::store::client_config::encryption_key(&endpoint.url));
+    endpoint
+        .password
+        .iter()
+        .cloned()
+        .chain(key.flatten())
+        .collect()
 }
 
 /// Returns a copy of `plan` that loads staging tables, which later replace the reloaded tables in

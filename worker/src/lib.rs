@@ -6,6 +6,7 @@
 
 pub mod compat;
 pub mod connector;
+pub mod policy;
 pub mod preflight;
 pub mod replication_slot_admin;
 mod runtime;
@@ -22,11 +23,13 @@ use common::state::WorkerHello;
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::fault_injection;
 use connector_base::shared::lease_validity::LeaseValidity;
+use proto::tls::ClusterTls;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 
 #[doc(hidden)]
 pub use self::compat::*;
+use self::policy::{PolicyFile, WorkerPolicy};
 use self::runtime::connection_monitor::ConnectionMonitor;
 use self::runtime::job_cache::JobContextCache;
 use self::runtime::leader_session::{LeaderSession, SessionParts};
@@ -34,7 +37,7 @@ use self::runtime::metrics::{self, WorkerMetrics};
 use self::runtime::slot_in_use_session::SourcePresence;
 use self::runtime::work_unit_context::WorkerServices;
 use self::runtime::work_unit_runner::{RunUnit, UnitRunner};
-use self::runtime::{leader_discovery, snapshot_registry};
+use self::runtime::{credential_sync, leader_discovery, snapshot_registry};
 use self::throttle::load_monitor::LoadMonitor;
 use self::throttle::rate_limiter::JobThrottles;
 
@@ -65,6 +68,13 @@ pub struct WorkerConfig {
     /// Time in milliseconds that running work units get to finish when the worker is drained.
     pub drain_ms: u64,
     pub asks: WorkerPermissions,
+}
+
+/// The certificates and policy of a worker. The default has neither.
+#[derive(Default)]
+pub struct WorkerSecurity {
+    pub tls: Option<ClusterTls>,
+    pub policy: Option<PolicyFile>,
 }
 
 /// The optional actions that this worker may perform for jobs.
@@ -152,26 +162,46 @@ pub struct WorkerHandle {
 /// Starts a worker. Returns once its main loop is running, without waiting for a connection to the
 /// leader.
 pub async fn start(config: WorkerConfig) -> Result<WorkerHandle, StartError> {
-    start_with(config, task::run).await
+    start_secured(config, WorkerSecurity::default()).await
 }
 
-async fn start_with(config: WorkerConfig, run: RunUnit) -> Result<WorkerHandle, StartError> {
+/// Like [`start`], with TLS or a policy.
+pub async fn start_secured(
+    config: WorkerConfig,
+    security: WorkerSecurity,
+) -> Result<WorkerHandle, StartError> {
+    start_with(config, security, task::run).await
+}
+
+async fn start_with(
+    config: WorkerConfig,
+    security: WorkerSecurity,
+    run: RunUnit,
+) -> Result<WorkerHandle, StartError> {
     validate_config(&config)?;
     fault_injection::enable_from_environment().map_err(|reason| StartError::BadFault { reason })?;
     let (leader, leader_rx) = watch::channel(None);
     let (requested, requested_rx) = watch::channel(RequestedState::Run);
     let (stats, mut stats_rx) = watch::channel(WorkerStats::default());
+    if let Some(tls) = &security.tls {
+        tokio::spawn(credential_sync::run(tls.clone(), leader_rx.clone()));
+    }
+    let policy = Arc::new(WorkerPolicy::new(security.policy, config.asks.commands));
+    let guard = Arc::clone(&policy);
     let shared = Arc::new(WorkerServices {
         contexts: JobContextCache::new(leader_rx),
-        secrets: config.secrets,
+        secrets: config
+            .secrets
+            .with_guard(move |endpoint| guard.check_endpoint(endpoint)),
         metrics: WorkerMetrics::new(),
         lease_validity: LeaseValidity::new(),
         presence: SourcePresence::default(),
         snapshots: snapshot_registry::SnapshotRegistry::default(),
         throttles: JobThrottles::default(),
         connection_monitor: ConnectionMonitor::default(),
-        load_monitor: LoadMonitor::new(config.asks),
-        exec_hooks: config.asks.commands,
+        load_monitor: LoadMonitor::new(config.asks.reads, Arc::clone(&policy)),
+        policy,
+        tls: security.tls,
     });
     let session = LeaderSession::new(SessionParts {
         hello: WorkerHello {
@@ -258,7 +288,7 @@ impl WorkerHandle {
 
     /// Returns the worker's metrics in OpenMetrics text format.
     pub fn metrics_text(&self) -> String {
-        self.shared.metrics.text()
+        self.shared.metrics.text(self.shared.tls.as_ref())
     }
 
     /// Stops accepting work, waits for running work units, and shuts down. Units that still run

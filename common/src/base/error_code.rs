@@ -265,6 +265,21 @@ codes! {
     TimedOut = "ST8006", 124, "timed out while waiting for the job",
         "the job is still running",
         "wait again with `sterna wait`, or check progress with `sterna status`";
+    NotAuthenticated = "ST8007", 4, "the cluster did not accept the certificate or token",
+        "nothing was changed",
+        "use --tls-dir with a valid certificate of this cluster, or set STERNA_TOKEN to a valid token";
+    NotAuthorized = "ST8008", 4, "the role does not allow this operation",
+        "nothing was changed",
+        "use a certificate or token with the required role";
+    PolicyDenied = "ST8009", 4, "the worker's policy does not allow a resource that the job uses",
+        "the resource was not used; committed rows remain on the target",
+        "add the reported lines to the policy file of every worker, then resume the job";
+    ClusterTls = "ST8010", 2, "the cluster's TLS files are missing or unusable",
+        "nothing was changed",
+        "check --tls-dir or STERNA_TLS_DIR; `sterna tls init` creates a new directory";
+    StateOutdated = "ST8011", 7, "a job restored from a snapshot does not match its databases",
+        "nothing was changed in either database; write blocks stay as they are",
+        "cancel the job, then continue as docs/operations/recovery.md describes";
     NotBuilt = "ST9001", 1, "this feature is not implemented",
         "nothing was changed",
         "see CHANGELOG.md for the features of this version";

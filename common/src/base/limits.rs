@@ -52,6 +52,10 @@ pub const COMMANDS_PER_ENTRY_MAX: usize = 1_000;
 /// Number of events that a coordinator retains, at about 80 bytes each. The oldest are dropped
 /// first.
 pub const EVENTS_MAX: usize = 20_000;
+/// Number of audit records that the state keeps.
+pub const AUDIT_RECORDS_MAX: usize = 20_000;
+/// Default time for which the output of a password command is reused. A token of Amazon RDS lasts three times as long.
+pub const SECRET_TTL_MS: u64 = 300_000;
 /// Number of finished jobs retained for `sterna jobs`.
 pub const ENDED_JOBS_MAX: usize = 100;
 /// Maximum number of tables in a job, including table partitions. Every coordinator holds the plan

@@ -11,6 +11,8 @@ pub enum SecretRef {
     File(String),
     /// An environment variable of the worker.
     Env(String),
+    /// The output of a program on the worker's host, which runs again after `ttl_ms`.
+    Command { argv: Vec<String>, ttl_ms: u64 },
     /// A secret that `sterna clone` passes to its in-process worker, named "source" or "target".
     Session(String),
 }

@@ -53,6 +53,8 @@ pub enum TaskKind {
     Drain(Box<DrainTask>),
     /// Remove the replication slot or triggers that `Secure` created on the source.
     Release,
+    /// Read the job's fence, ledger and write blocks, after the job was restored from a cluster snapshot.
+    Reconcile,
     /// Open or hold the source snapshot, or check the copy against it.
     Snapshot(Box<SnapshotTask>),
     /// Check whether the source's write counters differ from `mark`.
@@ -269,6 +271,7 @@ impl TaskKind {
             TaskKind::Cutover(step) => step.act.name(),
             TaskKind::Drain(_) => "drain",
             TaskKind::Release => "release",
+            TaskKind::Reconcile => "reconcile",
             TaskKind::Snapshot(task) => task.name(),
             TaskKind::Settle { .. } => "settle",
             TaskKind::Key { .. } => "key",
@@ -352,6 +355,7 @@ impl TaskKind {
             TaskKind::Snapshot(task) => task.connections(),
             TaskKind::Join(_) => (2, 2),
             TaskKind::Inspect { .. }
+            | TaskKind::Reconcile
             | TaskKind::Cutover(_)
             | TaskKind::Follow { .. }
             | TaskKind::Drop { .. }
@@ -437,6 +441,7 @@ impl TaskKind {
 #[serde(rename_all = "snake_case")]
 pub enum TaskResult {
     Done,
+    Reconciled(Box<super::job_records::JobRecords>),
     /// The result of each member of a [`TaskKind::Batch`], in order.
     Batch(Vec<TaskResult>),
     /// The task succeeded, with notes about its table for the job's report.

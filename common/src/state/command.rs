@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::Token;
 use crate::base::error_code::{ErrorClass, Failure};
 use crate::base::id::{JobId, JobUid, Millis, PartitionNo, TaskNo, WorkerId};
 use crate::cutover::Side;
@@ -130,6 +131,7 @@ pub enum Command {
         job: JobId,
         tables: Vec<String>,
     },
+    Operator(OperatorRequest),
     RegisterWorker(WorkerHello),
     /// Remove a worker and release all its leases.
     LoseWorker {
@@ -232,6 +234,26 @@ pub enum Command {
     RefusePlan {
         job: JobId,
         failure: Failure,
+    },
+}
+
+/// An administrative change that involves no worker.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OperatorRequest {
+    CreateToken {
+        name: String,
+        token: Token,
+    },
+    RevokeToken {
+        name: String,
+    },
+    RevokeCertificate {
+        serial: String,
+    },
+    /// Forget every run of a job that is completed or cancelled or, with `force`, has failed.
+    DeleteJob {
+        name: String,
+        force: bool,
     },
 }
 

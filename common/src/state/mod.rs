@@ -4,6 +4,7 @@
 //! command changes nothing, and no command panics. Time comes from the entry. There are no side
 //! effects to lose, because all pending work is derived from the state.
 
+mod access;
 mod cdc;
 mod command;
 mod copy;
@@ -11,6 +12,7 @@ mod cutover;
 mod event;
 mod invariants;
 mod job;
+mod restore;
 mod staged_pages;
 mod verify;
 mod worker_membership;
@@ -20,7 +22,8 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 pub use self::command::{
-    Applied, Command, Decision, Entry, Intent, PlanAttempt, Rejected, SwitchRequest, WorkerHello,
+    Applied, Command, Decision, Entry, Intent, OperatorRequest, PlanAttempt, Rejected,
+    SwitchRequest, WorkerHello,
 };
 pub use self::copy::partition_state::{DecidedTransaction, Partition, PartitionStage};
 pub use self::cutover::attempt::{CutoverAttempt, CutoverStep};
@@ -33,6 +36,7 @@ pub use self::job::task_state::{Task, TaskStage};
 pub use self::job::{CopyConsistency, Job, TableTotals};
 use self::staged_pages::{StagedCatalog, StagedPlan};
 pub use self::worker_membership::Worker;
+use crate::access::{AuditRecord, Credentials};
 use crate::base::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
 use crate::base::limits::EVENTS_MAX;
 #[doc(hidden)]
@@ -64,6 +68,10 @@ pub struct State {
     now: Millis,
     events: VecDeque<Event>,
     next_event: u64,
+    #[serde(default, skip_serializing_if = "Credentials::is_empty")]
+    credentials: Credentials,
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    audit_log: VecDeque<AuditRecord>,
 }
 
 impl State {
@@ -88,10 +96,8 @@ impl State {
             Command::SubmitJob { uid, spec } => self.submit_job(uid, *spec),
             Command::AmendJob { job, spec, before } => self.amend(job, *spec, before.as_deref()),
             Command::NoteThrottled { job, reasons } => self.record_throttling(job, reasons),
-            Command::SetIntent { job, intent } => {
-                self.check_intent_allowed(job, intent)?;
-                self.set_intent(job, intent)
-            }
+            Command::SetIntent { job, intent } => self.request_intent(job, intent),
+            Command::Operator(request) => self.apply_operator_request(request),
             Command::Complete { job, lift } => self.request_completion(job, lift),
             Command::CutOver { job, to, dry_run } => self.start_cutover(job, to, dry_run, None),
             Command::Switch(request) => self.start_switch(request),
@@ -154,6 +160,23 @@ impl State {
         }
     }
 
+    fn request_intent(&mut self, id: JobId, intent: Intent) -> Result<Applied, Rejected> {
+        self.check_intent_allowed(id, intent)?;
+        self.set_intent(id, intent)
+    }
+
+    fn apply_operator_request(&mut self, request: OperatorRequest) -> Result<Applied, Rejected> {
+        match request {
+            OperatorRequest::CreateToken { name, token } => self.create_token(name, token)?,
+            OperatorRequest::RevokeToken { name } => self.revoke_token(&name)?,
+            OperatorRequest::RevokeCertificate { serial } => {
+                self.credentials.revoked_serials.insert(serial);
+            }
+            OperatorRequest::DeleteJob { name, force } => self.delete_job(&name, force)?,
+        }
+        Ok(Applied::Done)
+    }
+
     /// Returns a copy of the state, without events, for trying out commands. Returns `None` if
     /// cloning would take longer than committing a log entry.
     pub fn draft(&self) -> Option<State> {
@@ -169,7 +192,7 @@ impl State {
         let size: usize = self.jobs.values().map(size).sum();
         (size + self.workers.len() <= DRAFT_MAX).then(|| State {
             jobs: self.jobs.clone(),
-            // No command depends on retired jobs.
+            // No command that a draft must predict depends on retired jobs.
             retired: BTreeMap::new(),
             staged_catalogs: self.staged_catalogs.clone(),
             staged_plans: self.staged_plans.clone(),
@@ -180,6 +203,8 @@ impl State {
             now: self.now,
             events: VecDeque::new(),
             next_event: self.next_event,
+            credentials: self.credentials.clone(),
+            audit_log: VecDeque::new(),
         })
     }
 

@@ -357,7 +357,11 @@ fn partition_counts(job: &Job) -> PartitionCounts {
 fn task_counts(job: &Job) -> TaskCounts {
     let done = job.tasks().filter(|(_, t)| t.stage == TaskStage::Done);
     TaskCounts {
-        total: job.tasks().count() as u32,
+        // A restore fills unused task numbers with dropped reconcile tasks.
+        total: job
+            .tasks()
+            .filter(|(_, t)| t.kind != crate::protocol::task::TaskKind::Reconcile)
+            .count() as u32,
         done: done.count() as u32,
     }
 }

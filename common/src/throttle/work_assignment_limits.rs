@@ -79,6 +79,7 @@ pub fn throttle_class(kind: &TaskKind) -> ThrottleClass {
         | TaskKind::Create
         | TaskKind::Secure
         | TaskKind::Release
+        | TaskKind::Reconcile
         | TaskKind::Snapshot(_)
         | TaskKind::Settle { .. }
         | TaskKind::ProbeWrites { .. }

@@ -71,6 +71,7 @@ pub fn copy_task_result(task: &TaskKind) -> TaskResult {
     match task {
         TaskKind::Inspect { .. }
         | TaskKind::Secure
+        | TaskKind::Reconcile
         | TaskKind::Follow { .. }
         | TaskKind::Join(_)
         | TaskKind::Cutover(_)

@@ -19,8 +19,8 @@ use serde::Serialize;
 use tonic::transport::Channel;
 use tonic::{Code as Grpc, Request, Response, Status};
 
-use super::event_stream;
-use super::leader_forwarding::LeaderRouter;
+use super::event_stream::{EventReader, History};
+use super::leader_forwarding::{LeaderRouter, routed};
 use super::request_validation::{self, PEER_TEXT_BYTES_MAX, invalid_request};
 use crate::fault_injection;
 use crate::raft::Peer;
@@ -28,8 +28,8 @@ use crate::shared_context::{
     CoordinatorContext, internal_error, no_such_job, propose_error_status,
 };
 
-type Reply = Result<Response<v1::JsonReply>, Status>;
-type EventStream = Pin<Box<dyn Stream<Item = Result<v1::JsonReply, Status>> + Send>>;
+pub(super) type Reply = Result<Response<v1::JsonReply>, Status>;
+pub(super) type EventStream = Pin<Box<dyn Stream<Item = Result<v1::JsonReply, Status>> + Send>>;
 
 /// Implements `sterna.v1.Admin`.
 pub(crate) struct AdminService {
@@ -46,25 +46,10 @@ impl AdminService {
     }
 }
 
-fn admin_client(channel: Channel) -> AdminClient<Channel> {
+fn leader_client(channel: Channel) -> AdminClient<Channel> {
     AdminClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-/// Handles a request locally if this coordinator is the leader, and otherwise forwards it to the
-/// same RPC on the leader.
-macro_rules! routed {
-    ($self:ident, $request:ident, $here:ident, $method:ident) => {
-        $self
-            .router
-            .dispatch(
-                $request,
-                |message| $self.$here(message),
-                |channel, request| async move { admin_client(channel).$method(request).await },
-            )
-            .await
-    };
 }
 
 #[tonic::async_trait]
@@ -72,23 +57,23 @@ impl v1::admin_server::Admin for AdminService {
     type EventsStream = EventStream;
 
     async fn submit_job(&self, request: Request<v1::SubmitJobRequest>) -> Reply {
-        routed!(self, request, submit, submit_job)
+        routed!(audited self, request, submit, submit_job)
     }
 
     async fn set_intent(&self, request: Request<v1::SetIntentRequest>) -> Reply {
-        routed!(self, request, change_intent, set_intent)
+        routed!(audited self, request, change_intent, set_intent)
     }
 
     async fn reload_tables(&self, request: Request<v1::ReloadTablesRequest>) -> Reply {
-        routed!(self, request, reload, reload_tables)
+        routed!(audited self, request, reload, reload_tables)
     }
 
     async fn cut_over(&self, request: Request<v1::CutOverRequest>) -> Reply {
-        routed!(self, request, handle_cutover, cut_over)
+        routed!(audited self, request, handle_cutover, cut_over)
     }
 
     async fn amend_job(&self, request: Request<v1::AmendJobRequest>) -> Reply {
-        routed!(self, request, amend, amend_job)
+        routed!(audited self, request, amend, amend_job)
     }
 
     async fn get_job(&self, request: Request<v1::GetJobRequest>) -> Reply {
@@ -117,7 +102,7 @@ impl v1::admin_server::Admin for AdminService {
             self.stream_events(message)
         };
         let forward = |channel, request| async move {
-            let events = admin_client(channel).events(request).await?;
+            let events = leader_client(channel).events(request).await?;
             Ok(events.map(|events| Box::pin(events) as EventStream))
         };
         self.router.dispatch(request, local, forward).await
@@ -128,7 +113,7 @@ impl v1::admin_server::Admin for AdminService {
     }
 
     async fn drain_worker(&self, request: Request<v1::DrainWorkerRequest>) -> Reply {
-        routed!(self, request, drain, drain_worker)
+        routed!(audited self, request, drain, drain_worker)
     }
 
     async fn list_transactions(&self, request: Request<v1::Empty>) -> Reply {
@@ -148,15 +133,15 @@ impl v1::admin_server::Admin for AdminService {
     }
 
     async fn add_peer(&self, request: Request<v1::AddPeerRequest>) -> Reply {
-        routed!(self, request, add_member, add_peer)
+        routed!(audited self, request, add_member, add_peer)
     }
 
     async fn remove_peer(&self, request: Request<v1::PeerRequest>) -> Reply {
-        routed!(self, request, remove_member, remove_peer)
+        routed!(audited self, request, remove_member, remove_peer)
     }
 
     async fn transfer_leader(&self, request: Request<v1::PeerRequest>) -> Reply {
-        routed!(self, request, transfer_leadership, transfer_leader)
+        routed!(audited self, request, transfer_leadership, transfer_leader)
     }
 }
 
@@ -443,8 +428,12 @@ impl AdminService {
             "" => None,
             name => Some(self.find_job(name)?),
         };
-        let reader =
-            event_stream::EventReader::new(self.shared.clone(), request.after, job, request.follow);
+        let reader = EventReader::new(
+            self.shared.clone(),
+            request.after,
+            History::Events(job),
+            request.follow,
+        );
         Ok(Response::new(Box::pin(reader.into_stream())))
     }
 }
@@ -466,7 +455,7 @@ fn find_worker(state: &State, name: &str) -> Option<WorkerId> {
     named.map(|(id, _)| id).or(by_id)
 }
 
-fn json_reply(value: &impl Serialize) -> Response<v1::JsonReply> {
+pub(super) fn json_reply(value: &impl Serialize) -> Response<v1::JsonReply> {
     Response::new(v1::JsonReply {
         json: proto::to_json(value),
     })

@@ -1,4 +1,4 @@
-//! Streams cluster events as JSON lines, optionally waiting for new events.
+//! Streams cluster events or audit records as JSON lines, optionally waiting for new ones.
 //!
 //! Events are read in small batches, so that a long history is not copied at once and does not keep
 //! the state locked.
@@ -18,12 +18,18 @@ use crate::shared_context::CoordinatorContext;
 /// Maximum number of events read while holding the state lock.
 const BATCH_SIZE: usize = 256;
 
+/// The history to stream, optionally of one job only.
+pub(crate) enum History {
+    Events(Option<JobId>),
+    Audit(Option<String>),
+}
+
 /// One client's cursor into the event history.
 pub(crate) struct EventReader {
     shared: CoordinatorContext,
     applied: watch::Receiver<u64>,
     after: u64,
-    job: Option<JobId>,
+    history: History,
     follow: bool,
     lines: VecDeque<Vec<u8>>,
 }
@@ -32,14 +38,14 @@ impl EventReader {
     pub fn new(
         shared: CoordinatorContext,
         after: u64,
-        job: Option<JobId>,
+        history: History,
         follow: bool,
     ) -> EventReader {
         EventReader {
             applied: shared.consensus.applied(),
             shared,
             after,
-            job,
+            history,
             follow,
             lines: VecDeque::new(),
         }
@@ -73,21 +79,29 @@ impl EventReader {
 
     /// Reads the next batch of events. Returns false if there are no new events.
     fn read_batch(&mut self) -> bool {
-        let (after, job) = (self.after, self.job);
-        let (read, lines) = self.shared.consensus.with_state(|state: &State| {
-            let mut lines = VecDeque::new();
-            let mut read = after;
-            for event in state.events_after(after).take(BATCH_SIZE) {
-                read = event.seq;
-                if job.is_none() || event.job == job {
-                    lines.push_back(proto::to_json(&event_to_json(state, event)));
+        let (after, mut lines) = (self.after, VecDeque::new());
+        let mut read = after;
+        self.shared
+            .consensus
+            .with_state(|state: &State| match &self.history {
+                History::Events(job) => {
+                    for event in state.events_after(after).take(BATCH_SIZE) {
+                        read = event.seq;
+                        if job.is_none() || event.job == *job {
+                            lines.push_back(proto::to_json(&event_to_json(state, event)));
+                        }
+                    }
                 }
-            }
-            (read, lines)
-        });
-        let any = read > after;
-        self.after = read;
-        self.lines = lines;
-        any
+                History::Audit(job) => {
+                    for record in state.audit_records_after(after).take(BATCH_SIZE) {
+                        read = record.seq;
+                        if job.is_none() || record.call.job == *job {
+                            lines.push_back(proto::to_json(&record.to_json()));
+                        }
+                    }
+                }
+            });
+        (self.after, self.lines) = (read, lines);
+        read > after
     }
 }

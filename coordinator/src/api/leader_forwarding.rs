@@ -5,12 +5,15 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use common::access::{AuditedCall, Caller};
 use proto::FORWARDED_KEY;
+use proto::transport::{self, CALLER_KEY};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code as Grpc, Request, Status};
 
+use super::audited_requests::AuditedRequest;
 use crate::raft::RaftRole;
 use crate::shared_context::{CoordinatorContext, no_leader};
 
@@ -19,6 +22,33 @@ const LEADER_DEADLINE: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for a forwarded request. It is longer than the proposal timeout.
 const FORWARD_DEADLINE: Duration = Duration::from_secs(20);
+
+/// Handles a request with the method `$here` if this coordinator is the leader, and otherwise forwards it to the same
+/// RPC on the leader. With `audited`, the leader first records the call.
+macro_rules! routed {
+    ($self:ident, $request:ident, $here:ident, $method:ident) => {
+        $self
+            .router
+            .dispatch(
+                $request,
+                |message| $self.$here(message),
+                |channel, request| async move { leader_client(channel).$method(request).await },
+            )
+            .await
+    };
+    (audited $self:ident, $request:ident, $here:ident, $method:ident) => {
+        $self
+            .router
+            .dispatch_audited(
+                stringify!($method),
+                $request,
+                |message| $self.$here(message),
+                |channel, request| async move { leader_client(channel).$method(request).await },
+            )
+            .await
+    };
+}
+pub(super) use routed;
 
 /// Forwards requests to the current leader over one cached connection.
 #[derive(Clone)]
@@ -50,6 +80,7 @@ impl LeaderRouter {
         There: Future<Output = Result<A, Status>>,
     {
         let forwarded = request.metadata().contains_key(FORWARDED_KEY);
+        let caller = caller_of(&request);
         let message = request.into_inner();
         let deadline = Instant::now() + LEADER_DEADLINE;
         loop {
@@ -60,7 +91,9 @@ impl LeaderRouter {
                 return Err(no_leader("this coordinator is not the leader"));
             } else {
                 match self.channel(&role) {
-                    Ok(channel) => forward(channel, forwarded_request(message.clone())).await,
+                    Ok(channel) => {
+                        forward(channel, forwarded_request(message.clone(), &caller)).await
+                    }
                     Err(status) => Err(status),
                 }
             };
@@ -83,6 +116,34 @@ impl LeaderRouter {
         }
     }
 
+    /// Like [`LeaderRouter::dispatch`], but the leader first records the call in the audit log.
+    pub async fn dispatch_audited<Q, A, Here, There>(
+        &self,
+        method: &str,
+        request: Request<Q>,
+        local: impl Fn(Q) -> Here + Sync,
+        forward: impl Fn(Channel, Request<Q>) -> There,
+    ) -> Result<A, Status>
+    where
+        Q: AuditedRequest + Clone,
+        Here: Future<Output = Result<A, Status>>,
+        There: Future<Output = Result<A, Status>>,
+    {
+        let (job, arguments) = request.get_ref().summary();
+        let call = AuditedCall {
+            caller: caller_of(&request),
+            method: method.to_owned(),
+            job,
+            arguments,
+        };
+        let (call, local) = (&call, &local);
+        let audited = move |message| async move {
+            self.shared.audit(call).await?;
+            local(message).await
+        };
+        self.dispatch(request, audited, forward).await
+    }
+
     /// Returns a channel to the leader that connects on first use.
     fn channel(&self, role: &RaftRole) -> Result<Channel, Status> {
         let Some(leader) = &role.leader else {
@@ -98,7 +159,7 @@ impl LeaderRouter {
             .map_err(|error| no_leader(&format!("{}: {error}", leader.address)))?
             .connect_timeout(Duration::from_secs(1))
             .timeout(FORWARD_DEADLINE);
-        let channel = endpoint.connect_lazy();
+        let channel = transport::connect_lazy(&endpoint, self.shared.tls.as_ref());
         *cached = Some((leader.address.clone(), channel.clone()));
         Ok(channel)
     }
@@ -110,8 +171,20 @@ fn is_leader_unavailable(status: &Status) -> bool {
     status.code() == Grpc::Unavailable
 }
 
-fn forwarded_request<Q>(message: Q) -> Request<Q> {
+pub(crate) fn caller_of<Q>(request: &Request<Q>) -> Caller {
+    request
+        .extensions()
+        .get()
+        .cloned()
+        .unwrap_or_else(|| Caller::anonymous(String::new()))
+}
+
+fn forwarded_request<Q>(message: Q, caller: &Caller) -> Request<Q> {
     let mut request = Request::new(message);
+    request.metadata_mut().insert_bin(
+        CALLER_KEY,
+        MetadataValue::from_bytes(&proto::to_json(caller)),
+    );
     let yes = MetadataValue::from_static("1");
     request.metadata_mut().insert(FORWARDED_KEY, yes);
     request

@@ -4,70 +4,82 @@
 //! The coordinator embedded in `sterna clone` acts with its user's permissions, so other local
 //! users must not be able to control it.
 
-use std::collections::HashSet;
 use std::net::{SocketAddr, SocketAddrV4};
-use std::sync::{Arc, Mutex};
+use std::process::Stdio;
 
+use axum::extract::{ConnectInfo, Request};
+use axum::middleware::Next;
+use axum::response::Response;
 use common::base::error_code::{Code, Failure};
-use tokio::net::TcpStream;
-use tonic::transport::server::TcpConnectInfo;
-use tonic::{Code as Grpc, Request, Status};
+use proto::transport::{Peer, is_own_connection};
+use tonic::{Code as Grpc, Status};
 
 use super::socket_owner;
 
 /// The kernel's table of TCP sockets. A loopback connection has one row for each endpoint.
 const PROC_NET_TCP: &str = "/proc/self/net/tcp";
 
-/// The client addresses that may send requests. An address is checked whenever a connection from it
-/// is accepted, because ports are reused.
-#[derive(Clone, Default)]
-pub(crate) struct AuthorizedClients(Arc<Mutex<HashSet<SocketAddr>>>);
-
-impl AuthorizedClients {
-    pub async fn authorize(&self, connection: &TcpStream) {
-        let Ok(peer) = connection.peer_addr() else {
-            return;
-        };
-        let is_allowed = is_same_user_or_root(connection.local_addr().ok(), peer).await;
-        let mut known = self.0.lock().expect("the lock is not poisoned");
-        if is_allowed {
-            known.insert(peer)
-        } else {
-            known.remove(&peer)
-        };
-    }
-
-    /// Accepts a request from an authorized client, and rejects any other with `PermissionDenied`.
-    pub fn check(&self, request: Request<()>) -> Result<Request<()>, Status> {
-        let info = request.extensions().get::<TcpConnectInfo>();
-        let peer = info.and_then(TcpConnectInfo::remote_addr);
-        let known = self.0.lock().expect("the lock is not poisoned");
-        if peer.is_some_and(|peer| known.contains(&peer)) {
-            Ok(request)
-        } else {
-            Err(permission_denied())
-        }
+/// Rejects the requests of other users with `PermissionDenied`.
+pub(crate) async fn admit_owner_only(
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if peer.is_local_owner(is_same_user_or_root).await {
+        next.run(request).await
+    } else {
+        permission_denied().into_http()
     }
 }
 
-/// Returns true if the client socket belongs to this process's user or to root.
-async fn is_same_user_or_root(local: Option<SocketAddr>, peer: SocketAddr) -> bool {
-    let (Some(SocketAddr::V4(local)), SocketAddr::V4(peer)) = (local, peer) else {
+/// Returns true if the client socket is known to belong to this process's user or to root.
+async fn is_same_user_or_root(local: SocketAddr, peer: SocketAddr) -> bool {
+    if is_own_connection(peer, local) {
+        return true;
+    }
+    let (SocketAddr::V4(local), SocketAddr::V4(peer)) = (local, peer) else {
         return false;
     };
     let (local_uid, peer_uid) = match socket_owner::socket_uid(local, peer) {
         Some(local_uid) => (Some(local_uid), socket_owner::socket_uid(peer, local)),
-        // sock_diag is unavailable, so fall back to /proc.
         None => match tokio::fs::read_to_string(PROC_NET_TCP).await {
             Ok(table) => (
                 uid_from_proc(&table, local, peer),
                 uid_from_proc(&table, peer, local),
             ),
-            // A system without this file is assumed to be a single-user sandbox.
-            Err(_) => return true,
+            Err(_) => {
+                let listing = list_sockets(peer).await;
+                (
+                    uid_from_lsof(&listing, local, peer),
+                    uid_from_lsof(&listing, peer, local),
+                )
+            }
         },
     };
     local_uid.is_some() && (peer_uid == local_uid || peer_uid == Some(0))
+}
+
+/// Lists the sockets at `address` with lsof, which macOS includes. Returns nothing if lsof is missing.
+async fn list_sockets(address: SocketAddrV4) -> String {
+    let mut lsof = tokio::process::Command::new("lsof");
+    lsof.env("PATH", "/usr/sbin:/usr/bin:/usr/local/sbin")
+        .args(["-nPw", "-Fun", &format!("-iTCP@{address}")]);
+    let output = lsof.stdin(Stdio::null()).kill_on_drop(true).output().await;
+    output.map_or(String::new(), |output| {
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    })
+}
+
+/// Returns the uid of a process that holds the socket `own`. In lsof's output, a `u` line precedes the `n` lines of a
+/// process's sockets.
+fn uid_from_lsof(listing: &str, own: SocketAddrV4, other: SocketAddrV4) -> Option<u32> {
+    let (before, _) = listing.split_once(&format!("\nn{own}->{other}\n"))?;
+    before
+        .lines()
+        .rev()
+        .find_map(|line| line.strip_prefix('u'))?
+        .parse()
+        .ok()
 }
 
 fn permission_denied() -> Status {
@@ -109,8 +121,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn socket_owners_are_found_while_connected() {
+    #[tokio::test]
+    async fn socket_owners_are_found_while_connected() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let client = TcpStream::connect(listener.local_addr().expect("bound")).expect("connected");
         let (server, _) = listener.accept().expect("accepted");
@@ -120,6 +132,13 @@ mod tests {
         let uid = uid_from_proc(&read(), at, from);
         assert!(uid.is_some());
         assert_eq!(uid_from_proc(&read(), from, at), uid);
+        let listing = list_sockets(from).await;
+        if listing.is_empty() {
+            test_support::skip::report_skip("lsof is not installed");
+        } else {
+            assert_eq!(uid_from_lsof(&listing, from, at), uid);
+        }
+        assert_eq!(uid_from_lsof(&listing, at, at), None);
         // Some kernels do not support sock_diag.
         let netlink_uid = socket_owner::socket_uid(at, from);
         assert!(netlink_uid.is_none() || netlink_uid == uid);

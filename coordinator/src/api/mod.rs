@@ -2,10 +2,12 @@
 //! forwarding, and the HTTP monitoring endpoints.
 
 pub(crate) mod admin_service;
+mod audited_requests;
 mod event_stream;
 pub(crate) mod http_monitoring;
 mod leader_forwarding;
 pub(crate) mod local_user_auth;
+pub(crate) mod operator_service;
 pub(crate) mod request_validation;
 mod socket_owner;
 pub(crate) mod transfer_service;

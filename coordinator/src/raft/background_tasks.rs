@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use super::bootstrap::Bootstrap;
 use super::timeouts::{
-    LEADER_CONTACT_GRACE, LOG_BYTES_MAX, MEMBER_LOST_AFTER, WATCHDOG_AFTER, WATCHDOG_INTERVAL,
-    WATCHDOG_JITTER_MS, is_leading, random_below,
+    IDENTIFY_INTERVAL, LEADER_CONTACT_GRACE, LOG_BYTES_MAX, MEMBER_LOST_AFTER, MOVED_CLUSTER_WAIT,
+    WATCHDOG_AFTER, WATCHDOG_INTERVAL, WATCHDOG_JITTER_MS, is_leading, random_below,
 };
 use super::types_and_encoding::Metrics;
 use super::{Consensus, RaftConfig, RaftRole};
@@ -48,6 +48,30 @@ impl Consensus {
         tasks.spawn(async move {
             stop.run_until_cancelled(this.run_watchdog()).await;
         });
+        let (stop, this) = (self.inner.stop.clone(), self.clone());
+        tasks.spawn(async move {
+            stop.run_until_cancelled(this.accept_moved_cluster()).await;
+        });
+    }
+
+    /// Lets a member with a copied directory vote if all members respond for a while and still elect no leader. Then a
+    /// majority of the directories was moved or restored, and no member could catch up.
+    async fn accept_moved_cluster(&self) {
+        let mut leaderless_since = Instant::now();
+        while self.inner.eligibility.is_copy() {
+            tokio::time::sleep(IDENTIFY_INTERVAL).await;
+            let peers = self.peers().await;
+            if peers
+                .iter()
+                .any(|peer| peer.voter && peer.state != "follower")
+            {
+                leaderless_since = Instant::now();
+            } else if leaderless_since.elapsed() > MOVED_CLUSTER_WAIT
+                && self.inner.eligibility.mark_caught_up().await.is_err()
+            {
+                return;
+            }
+        }
     }
 
     /// Keeps the published role up to date. openraft updates its metrics on every tick, so a lost

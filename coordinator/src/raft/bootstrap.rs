@@ -11,10 +11,10 @@ use openraft::error::{InitializeError, RaftError};
 use proto::v1::IdentifyReply;
 
 use super::rpc_client::PeerNetwork;
-use super::rpc_server::VoteEligibility;
 use super::storage::redb_file::{DiskError, FatalDiskError};
 use super::timeouts::IDENTIFY_INTERVAL;
 use super::types_and_encoding::{Peer, Raft, node_id_from_name};
+use super::vote_eligibility::VoteEligibility;
 
 /// Number of discovery attempts between log messages, about five seconds.
 const ATTEMPTS_PER_LOG_LINE: u32 = 20;

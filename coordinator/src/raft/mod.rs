@@ -11,19 +11,22 @@ mod injectable_io;
 mod membership;
 mod rpc_client;
 mod rpc_server;
+pub mod snapshot_file;
 mod storage;
 #[cfg(test)]
 mod tests;
 mod timeouts;
 mod types_and_encoding;
+mod vote_eligibility;
 
-use std::path::PathBuf;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use common::base::id::Millis;
 use common::base::limits::MESSAGE_BYTES_MAX;
-use common::state::{Applied, Command, Entry, Rejected, State};
+use common::state::{Applied, Command, Rejected, State};
 use openraft::StorageHelper;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use proto::v1::raft_server::RaftServer;
@@ -37,17 +40,19 @@ pub use self::injectable_io::{ConnectHook, FaultHook, IoHooks, OpenFileHook};
 pub use self::membership::PeerStatus;
 use self::rpc_client::PeerNetwork;
 pub use self::rpc_server::RaftService;
-use self::rpc_server::VoteEligibility;
 use self::storage::log_store::{self, LogStore};
 use self::storage::redb_file::{self, DiskError, FatalDiskError};
 use self::storage::state_machine::StateMachine;
 pub use self::types_and_encoding::Peer;
+pub(crate) use self::types_and_encoding::Proposal;
 use self::types_and_encoding::{Metrics, Raft};
+use self::vote_eligibility::VoteEligibility;
 #[doc(hidden)]
 pub use crate::compat::raft::*;
 
 /// Metadata key for the name of the coordinator that owns the state directory.
 const NAME_KEY: &str = "name";
+const LOG_FILE: &str = "log.redb";
 /// Bytes reserved for the rest of a message that carries one entry of the maximum size.
 const ENVELOPE_BYTES: usize = 64 << 10;
 
@@ -128,25 +133,29 @@ struct RaftStores {
     fatal_error: FatalDiskError,
 }
 
+fn open_files(
+    dir: &Path,
+    io_hooks: &IoHooks,
+) -> Result<(LogStore, StateMachine, FatalDiskError), DiskError> {
+    let fatal_error = FatalDiskError::default();
+    let log = LogStore::open(&dir.join(LOG_FILE), fatal_error.clone(), io_hooks)?;
+    let machine = StateMachine::open(&dir.join("snapshot.redb"), fatal_error.clone(), io_hooks)?;
+    log_store::check_integrity(&log, machine.last_applied())?;
+    Ok((log, machine, fatal_error))
+}
+
 fn open_stores(config: &RaftConfig) -> Result<RaftStores, DiskError> {
-    let io = |error| DiskError::from(redb::Error::Io(error));
-    std::fs::create_dir_all(&config.data_dir).map_err(io)?;
-    let (fatal_error, io_hooks) = (FatalDiskError::default(), &config.ground);
-    let log = LogStore::open(
-        &config.data_dir.join("log.redb"),
-        fatal_error.clone(),
-        io_hooks,
-    )?;
-    let machine = StateMachine::open(
-        &config.data_dir.join("snapshot.redb"),
-        fatal_error.clone(),
-        io_hooks,
-    )?;
+    let created = std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&config.data_dir);
+    created.map_err(redb::Error::Io)?;
+    let io_hooks = &config.ground;
+    let (log, machine, fatal_error) = open_files(&config.data_dir, io_hooks)?;
     let me = Peer {
         name: config.name.clone(),
         address: config.advertise.clone(),
     };
-    log_store::check_integrity(&log, machine.last_applied())?;
     log.keep_until_covered(machine.snapshot_index());
     let network = PeerNetwork::new(me, log.clone(), io_hooks.clone())?;
     Ok(RaftStores {
@@ -210,6 +219,9 @@ impl Consensus {
             &config.join,
             &config.advertise,
         )?);
+        franchise
+            .detect_copy(membership.voter_ids().count())
+            .await?;
         let mut settings = timeouts::openraft_config(rank, config.snapshot_every);
         settings.enable_elect = franchise.may_vote();
         let raft = Raft::new(
@@ -258,6 +270,18 @@ impl Consensus {
         commands: Vec<Command>,
         at: Millis,
     ) -> Result<Vec<Result<Applied, Rejected>>, ProposeError> {
+        self.append(Proposal {
+            at,
+            commands,
+            ..Proposal::default()
+        })
+        .await
+    }
+
+    pub(crate) async fn append(
+        &self,
+        entry: Proposal,
+    ) -> Result<Vec<Result<Applied, Rejected>>, ProposeError> {
         self.check_running()?;
         if self.inner.transferring.load(Ordering::Acquire) {
             return Err(ProposeError::NotLeader(None));
@@ -271,8 +295,7 @@ impl Consensus {
                     | Command::RecordTask { .. }
             )
         };
-        let entry = Entry { at, commands };
-        if entry.commands.iter().any(large) {
+        if entry.snapshot.is_some() || entry.commands.iter().any(large) {
             let bytes = types_and_encoding::encoded_bytes(&entry);
             if bytes > MESSAGE_BYTES_MAX - ENVELOPE_BYTES {
                 return Err(ProposeError::Refused(format!(

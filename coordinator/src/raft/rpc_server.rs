@@ -1,148 +1,21 @@
 //! The server side of the Raft protocol: handles requests from other coordinators.
 //!
-//! Requests for another cluster or member are rejected. A member that joins an existing cluster
-//! with an empty directory may have lost earlier votes and acknowledged entries, so it does not
-//! vote until it has caught up.
+//! Requests for another cluster or member are rejected.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use futures::future::join_all;
 use openraft::LogIdOptionExt;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use proto::v1::raft_server::Raft as RaftRpc;
 use proto::v1::{IdentifyReply, IdentifyRequest, RaftMessage, SnapshotChunk};
 use serde::de::DeserializeOwned;
-use tokio::sync::Mutex;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::membership::{state_text, wait_for_leadership};
 use super::rpc_client::PeerNetwork;
-use super::storage::log_store::{LogStore, REJOINING_KEY};
-use super::storage::redb_file::DiskError;
 use super::timeouts::{TAKE_LEAD_ATTEMPTS, TAKE_LEAD_WAIT};
 use super::types_and_encoding::{
     LogId, Raft, Snapshot, SnapshotMeta, TypeConfig, Vote, decode, encode,
 };
-
-/// Tracks whether this member may vote in Raft elections.
-pub(crate) struct VoteEligibility {
-    log: LogStore,
-    /// True while it is unknown whether the empty state directory means a new cluster or lost data.
-    undetermined: AtomicBool,
-    rejoining: AtomicBool,
-    /// Addresses of the other members, and the number of them that must respond before this member
-    /// rejoins.
-    peers: Vec<String>,
-    quorum: usize,
-    /// The lowest leader term that this member accepts while rejoining. `None` until a quorum has
-    /// responded.
-    min_term: Mutex<Option<u64>>,
-}
-
-impl VoteEligibility {
-    /// Loads the rejoining flag. Blocks the thread, so it is used only during startup.
-    ///
-    /// `empty` is true if no vote or entry was ever written. `join` lists the addresses of all
-    /// members, and `own` is this member's address.
-    pub(crate) fn new(
-        log: LogStore,
-        empty: bool,
-        join: &[String],
-        own: &str,
-    ) -> Result<VoteEligibility, DiskError> {
-        let rejoining: Option<bool> = log.meta(REJOINING_KEY)?;
-        let all: BTreeSet<&String> = join.iter().collect();
-        let others = all.iter().filter(|address| **address != own);
-        let others: Vec<String> = others.map(|address| (**address).clone()).collect();
-        Ok(VoteEligibility {
-            quorum: others.len().min(all.len() / 2 + 1),
-            peers: others,
-            min_term: Mutex::default(),
-            undetermined: AtomicBool::new(empty),
-            rejoining: AtomicBool::new(rejoining == Some(true)),
-            log,
-        })
-    }
-
-    pub(crate) fn may_vote(&self) -> bool {
-        !self.undetermined.load(Ordering::Acquire) && !self.rejoining.load(Ordering::Acquire)
-    }
-
-    /// Returns true if this member started with an empty directory and does not know yet whether
-    /// the cluster already exists.
-    pub(crate) fn is_undetermined(&self) -> bool {
-        self.undetermined.load(Ordering::Acquire)
-    }
-
-    /// Clears the undetermined state. Called when all initial members are empty, so that this
-    /// member cannot have lost any data.
-    pub(crate) fn mark_determined(&self) {
-        self.undetermined.store(false, Ordering::Release);
-    }
-
-    /// Durably records that this member joins an existing cluster with an empty directory and must
-    /// not vote yet.
-    pub(crate) async fn mark_rejoining(&self) -> Result<(), DiskError> {
-        if !self.rejoining.swap(true, Ordering::AcqRel) {
-            self.log.set_meta(REJOINING_KEY, &true).await?;
-        }
-        self.mark_determined();
-        Ok(())
-    }
-
-    /// Checks whether this member may accept a leader of `term`.
-    ///
-    /// Anything decided with this member's lost votes or acknowledgements is also known to a
-    /// majority that excludes this member. While rejoining, the member therefore rejects leaders
-    /// older than the highest term in such a majority. Otherwise a partitioned, deposed leader
-    /// could form a quorum with it (test scenario WipeUnderOldLeader). This requires `--join` to
-    /// list all members.
-    async fn check_leader_term(&self, term: u64, network: &PeerNetwork) -> Result<(), Status> {
-        if self.may_vote() {
-            return Ok(());
-        }
-        self.mark_rejoining().await.map_err(stopped_status)?;
-        let mut floor = self.min_term.lock().await;
-        if floor.is_none() {
-            let requests = self.peers.iter().map(|address| network.identify(address));
-            let cluster = network.cluster_id();
-            let is_member = |reply: &IdentifyReply| reply.cluster == cluster && reply.term > 0;
-            let replies = join_all(requests).await.into_iter().flatten();
-            let terms: Vec<u64> = replies.filter(is_member).map(|reply| reply.term).collect();
-            let (count, quorum) = (terms.len(), self.quorum);
-            if count < quorum {
-                tracing::warn!(
-                    count,
-                    quorum,
-                    "cannot rejoin the cluster yet: too few other coordinators respond"
-                );
-                return Err(Status::unavailable(
-                    "this coordinator lost its state directory and is waiting for a majority \
-                     of the other coordinators to respond",
-                ));
-            }
-            *floor = terms.into_iter().max().or(Some(0));
-        }
-        match *floor {
-            Some(floor) if term < floor => Err(Status::unavailable(format!(
-                "this coordinator lost its state directory and rejects leaders older than \
-                 term {floor}"
-            ))),
-            _ => Ok(()),
-        }
-    }
-
-    /// Allows voting again, once this member has every entry that the leader reported as committed.
-    async fn mark_caught_up(&self) -> Result<(), DiskError> {
-        if self.rejoining.load(Ordering::Acquire) {
-            self.log.set_meta(REJOINING_KEY, &false).await?;
-            self.rejoining.store(false, Ordering::Release);
-        }
-        self.mark_determined();
-        Ok(())
-    }
-}
+use super::vote_eligibility::VoteEligibility;
 
 /// The gRPC service that handles Raft requests from other coordinators.
 pub struct RaftService {
@@ -156,7 +29,7 @@ fn decode_request<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Status> {
         .map_err(|error| Status::invalid_argument(format!("cannot decode Raft request: {error}")))
 }
 
-fn stopped_status(error: impl std::fmt::Display) -> Status {
+pub(super) fn stopped_status(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("this coordinator has stopped: {error}"))
 }
 

@@ -50,6 +50,8 @@ pub(crate) const TAKE_LEAD_ATTEMPTS: u32 = 9;
 pub(crate) const TAKE_LEAD_WAIT: Duration = Duration::from_millis(250);
 /// Interval between attempts to contact the `--join` addresses.
 pub(crate) const IDENTIFY_INTERVAL: Duration = Duration::from_millis(REPORT_INTERVAL_MS);
+/// Time in which the members whose directories are not copies elect a leader, if they are a majority.
+pub(crate) const MOVED_CLUSTER_WAIT: Duration = Duration::from_secs(10);
 /// Elections are suppressed for this long after any contact from the leader, even if its last entry
 /// is still being written.
 pub(crate) const LEADER_CONTACT_GRACE: Duration = Duration::from_millis(600);

@@ -3,14 +3,30 @@
 use std::fmt;
 use std::io::{self, BufWriter};
 
+use bytes::Bytes;
+use common::access::AuditedCall;
+use common::base::id::Millis;
 use common::base::limits::MESSAGE_BYTES_MAX;
-use common::state::{Applied, Entry, Rejected};
+use common::state::{Applied, Command, Rejected};
 use openraft::storage::RaftStateMachine;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Results of applying one log entry: one for each command, in order.
 pub(crate) type CommandResults = Vec<Result<Applied, Rejected>>;
+
+/// The content of one Raft log entry: a `common::state::Entry`, and optional fields that older versions ignore.
+/// During a rolling upgrade, old followers can therefore accept the entries of a new leader.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Proposal {
+    pub at: Millis,
+    pub commands: Vec<Command>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audit: Option<Box<AuditedCall>>,
+    /// A snapshot file to be restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<Bytes>,
+}
 
 /// The name and address of a coordinator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +45,7 @@ impl fmt::Display for Peer {
 openraft::declare_raft_types!(
     /// The entry, response, node and snapshot types that openraft uses.
     pub(crate) TypeConfig:
-        D = Entry,
+        D = Proposal,
         R = CommandResults,
         NodeId = u64,
         Node = Peer,
@@ -73,6 +89,10 @@ pub(crate) fn encode_snapshot<T: Serialize>(state: &T) -> Vec<u8> {
     if encoded_bytes(state) <= MESSAGE_BYTES_MAX {
         return encode(state);
     }
+    encode_compressed(state)
+}
+
+pub(crate) fn encode_compressed<T: Serialize>(state: &T) -> Vec<u8> {
     let compress = || -> io::Result<Vec<u8>> {
         let mut writer = BufWriter::new(zstd::Encoder::new(Vec::new(), 1)?);
         rmp_serde::encode::write_named(&mut writer, state).map_err(io::Error::other)?;

@@ -161,10 +161,10 @@ async fn find_resumable_jobs(
             owners.insert((*name).to_owned(), remedy);
         }
     }
-    let Some(cluster) = global.specified_cluster() else {
+    if global.specified_cluster().is_none() {
         return Ok(owners);
-    };
-    let client = ClusterClient::new(cluster)?;
+    }
+    let client = ClusterClient::for_cluster(global)?;
     for line in client.jobs().await?.jobs {
         if matches!(line.phase, Phase::Completed | Phase::Cancelled) {
             continue;

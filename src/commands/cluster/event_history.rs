@@ -8,7 +8,7 @@ use proto::v1::EventsRequest;
 use serde_json::Value;
 
 use crate::cli::{EventsArgs, GlobalArgs, OutputFormat};
-use crate::cluster_client::{ClusterClient, rpc_failure};
+use crate::cluster_client::{ClusterClient, OperatorStub, rpc_failure};
 use crate::output::error::Result;
 use crate::output::{self, json_cell};
 use crate::signals::Signals;
@@ -32,7 +32,7 @@ async fn print_events(args: EventsArgs, client: &ClusterClient, global: &GlobalA
         follow: args.follow,
     };
     loop {
-        let end = print_stream(&mut request, client, global).await;
+        let end = print_stream(&mut request, args.audit, client, global).await;
         match end {
             Ok(()) if !args.follow => return Ok(()),
             Ok(()) => {}
@@ -47,10 +47,19 @@ async fn print_events(args: EventsArgs, client: &ClusterClient, global: &GlobalA
 
 async fn print_stream(
     request: &mut EventsRequest,
+    is_audit: bool,
     client: &ClusterClient,
     global: &GlobalArgs,
 ) -> Result<()> {
-    let mut events = client.events(request.clone()).await?;
+    let mut events = if is_audit {
+        client
+            .call_operator(async |mut stub: OperatorStub| {
+                stub.list_audit_records(request.clone()).await
+            })
+            .await?
+    } else {
+        client.events(request.clone()).await?
+    };
     loop {
         let message = events.message().await;
         let Some(reply) = message.map_err(|status| rpc_failure("events", &status))? else {

@@ -4,26 +4,12 @@
 use proto::v1;
 use serde_json::Value;
 
-use crate::cli::{GlobalArgs, OperatorCommand, OutputFormat, RaftCommand, TxnCommand};
+use crate::cli::{GlobalArgs, OutputFormat, RaftCommand};
 use crate::cluster_client::{AdminStub, ClusterClient};
 use crate::output::error::Result;
 use crate::output::{self, json_cell};
 
-pub async fn run(
-    command: OperatorCommand,
-    client: &ClusterClient,
-    global: &GlobalArgs,
-) -> Result<u8> {
-    match command {
-        OperatorCommand::Raft(command) => run_raft_command(command, client, global).await?,
-        OperatorCommand::Txn(TxnCommand::List) => print_transactions(client, global).await?,
-        // Replication slot commands need no cluster and are dispatched separately.
-        OperatorCommand::Slot(_) | OperatorCommand::Unblock(_) => {}
-    }
-    Ok(0)
-}
-
-async fn run_raft_command(
+pub async fn run_raft_command(
     command: RaftCommand,
     client: &ClusterClient,
     global: &GlobalArgs,
@@ -115,7 +101,7 @@ fn describe_failure_tolerance(peers: &[Value]) -> String {
     }
 }
 
-async fn print_transactions(client: &ClusterClient, global: &GlobalArgs) -> Result<()> {
+pub async fn print_transactions(client: &ClusterClient, global: &GlobalArgs) -> Result<()> {
     let answer: Value = client
         .call(async |mut admin: AdminStub| admin.list_transactions(v1::Empty {}).await)
         .await?;

@@ -1,18 +1,22 @@
 //! `sterna coordinator`: runs one coordinator until it receives a signal or its storage fails.
 
+use common::access::Role;
 use common::base::error_code::{Code, Failure};
 use common::base::limits::Limits;
 use coordinator::CoordinatorConfig;
 
-use crate::cli::CoordinatorArgs;
+use crate::cli::{CoordinatorArgs, GlobalArgs};
+use crate::config::cluster_security;
 use crate::embedded::cluster;
 use crate::output;
 use crate::output::error::Result;
 use crate::signals::Signals;
 
-pub async fn run(args: CoordinatorArgs, mut signals: Signals) -> Result<u8> {
+pub async fn run(args: CoordinatorArgs, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
     let exit_with_stdin = args.exit_with_stdin;
-    let coordinator = { coordinator::start(config(args)?).await }.map_err(|e| e.failure())?;
+    let tls = cluster_security::load_tls(global, &[Role::Coordinator])?;
+    let coordinator =
+        { coordinator::start_with_tls(config(args)?, tls).await }.map_err(|e| e.failure())?;
     let http = coordinator.http_address().map(|http| http.to_string());
     let grpc = coordinator.grpc_address().to_string();
     output::print_line(&listening_line(Some(grpc), http))?;

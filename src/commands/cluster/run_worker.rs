@@ -8,12 +8,15 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
 use common::base::error_code::{Code, Failure};
+use proto::tls::ClusterTls;
+use proto::transport::{self, Listener};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use worker::{WorkerConfig, WorkerHandle, WorkerPermissions};
 
 use super::run_coordinator::listening_line;
 use crate::cli::{GlobalArgs, WorkerArgs};
+use crate::config::cluster_security;
 use crate::output;
 use crate::output::error::Result;
 use crate::signals::Signals;
@@ -22,8 +25,10 @@ use crate::signals::Signals;
 const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 pub async fn run(args: WorkerArgs, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
+    let security = cluster_security::for_worker(&args, global)?;
+    let tls = security.tls.clone();
     let listener = match &args.http {
-        Some(address) => Some(listen(address).await?),
+        Some(address) => Some(listen(address, tls.clone()).await?),
         None => None,
     };
     let name = args.name.clone().unwrap_or_else(default_name);
@@ -36,17 +41,17 @@ pub async fn run(args: WorkerArgs, global: &GlobalArgs, mut signals: Signals) ->
         },
         ..WorkerConfig::new(name.as_str(), args.coordinators(global), args.slots)
     };
-    let worker = { worker::start(config).await }
+    let worker = { worker::start_secured(config, security).await }
         .map_err(|error| Failure::new(Code::Usage, error.to_string()))?;
     let worker = Arc::new(worker);
-    let address = listener.as_ref().and_then(|l| l.local_addr().ok());
+    let address = listener.as_ref().map(Listener::address);
     let mut line = listening_line(None, address.map(|address| address.to_string()));
     line.push_str(&format!(" worker={name}"));
     output::print_line(&line)?;
     let mut servers = JoinSet::new();
     if let Some(listener) = listener {
-        let router = router(Arc::clone(&worker));
-        servers.spawn(async move { axum::serve(listener, router).await });
+        let router = transport::authorized(router(Arc::clone(&worker)), tls);
+        servers.spawn(listener.serve_http(router, std::future::pending()));
     }
     let status = tokio::select! {
         status = signals.stop_or_stdin(args.exit_with_stdin) => status,
@@ -57,11 +62,14 @@ pub async fn run(args: WorkerArgs, global: &GlobalArgs, mut signals: Signals) ->
     Ok(status)
 }
 
-async fn listen(address: &str) -> Result<TcpListener> {
-    TcpListener::bind(address).await.map_err(|error| {
-        let what = format!("cannot listen on {address}: {error}");
-        Failure::new(Code::Usage, what)
-    })
+async fn listen(address: &str, tls: Option<ClusterTls>) -> Result<Listener> {
+    let socket = TcpListener::bind(address).await;
+    socket
+        .and_then(|socket| Listener::for_http(socket, tls))
+        .map_err(|error| {
+            let what = format!("cannot listen on {address}: {error}");
+            Failure::new(Code::Usage, what)
+        })
 }
 
 /// Builds a worker name from the host name and process ID. A name that is stable across restarts

@@ -110,6 +110,8 @@ fn spawn(name: &str, args: &[&str], dir: &Path) -> Result<DemoProcess> {
         .arg("--exit-with-stdin")
         .env_remove("STERNA_NAME")
         .env_remove("STERNA_HTTP")
+        .env_remove("STERNA_TLS_DIR")
+        .env_remove("STERNA_POLICY")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(log)

@@ -25,7 +25,7 @@ const NAME_ATTEMPTS: usize = 8;
 const NAME_MAX: usize = 64;
 
 pub async fn run(args: &VerifyArgs, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
-    let client = ClusterClient::new(&global.cluster())?;
+    let client = ClusterClient::for_cluster(global)?;
     let mut progress = ProgressDisplay::new(args.progress, global);
     let name = args.of.as_deref().unwrap_or_default();
     let mut submitted = None;

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use common::base::limits;
 use common::plan::partitioner::hash_bucket;
-use proto::v1;
+use proto::tls::ClusterTls;
 use proto::v1::worker_client::WorkerClient;
+use proto::{transport, v1};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -141,11 +142,15 @@ pub struct DialFailure {
 }
 
 /// Runs one round of connection attempts and returns the first connection that is accepted.
-pub async fn dial(round: DialRound, report: v1::Report) -> Result<LeaderConnection, DialFailure> {
+pub async fn dial(
+    round: DialRound,
+    report: v1::Report,
+    tls: Option<ClusterTls>,
+) -> Result<LeaderConnection, DialFailure> {
     sleep(round.wait).await;
     let mut attempts = JoinSet::new();
     for address in &round.candidates {
-        attempts.spawn(connect_to(address.clone(), report.clone()));
+        attempts.spawn(connect_to(address.clone(), report.clone(), tls.clone()));
     }
     let mut failure = DialFailure::default();
     while let Some(answer) = attempts.join_next().await {
@@ -168,6 +173,7 @@ pub async fn dial(round: DialRound, report: v1::Report) -> Result<LeaderConnecti
 async fn connect_to(
     address: String,
     report: v1::Report,
+    tls: Option<ClusterTls>,
 ) -> Result<Box<LeaderConnection>, DialFailure> {
     let deadline = Duration::from_millis(limits::DIAL_DEADLINE_MS);
     let missed = |leader: Option<String>, why: &str| DialFailure {
@@ -176,7 +182,7 @@ async fn connect_to(
     };
     let endpoint = endpoint(&address).map_err(|error| missed(None, &root_cause(&error)))?;
     let opening = async {
-        let channel = endpoint.connect().await;
+        let channel = transport::connect(&endpoint, tls.as_ref()).await;
         let channel = channel.map_err(|error| missed(None, &root_cause(&error)))?;
         let (reports, newest) = watch::channel(report);
         let answer = client(channel.clone())

@@ -119,7 +119,9 @@ impl LeaderSession {
     /// Retries until a leader accepts the connection, while work units keep running. Returns `None`
     /// if the worker shuts down first.
     async fn find_leader(&mut self, round: DialRound) -> Option<LeaderConnection> {
-        let mut dialing = Box::pin(leader_discovery::dial(round, self.build_report()));
+        let tls = self.parts.shared.tls.clone();
+        let dial = |round, report| leader_discovery::dial(round, report, tls.clone());
+        let mut dialing = Box::pin(dial(round, self.build_report()));
         let since = Instant::now();
         let mut warned = false;
         loop {
@@ -138,7 +140,7 @@ impl LeaderSession {
                             warned = true;
                         }
                         let round = self.dialer.next_round(missed.leader);
-                        dialing.set(leader_discovery::dial(round, self.build_report()));
+                        dialing.set(dial(round, self.build_report()));
                     }
                 },
                 () = self.handle_local_event() => {}
@@ -454,9 +456,8 @@ mod tests {
     async fn worker(leaders: &[&FakeCoordinator]) -> WorkerHandle {
         let addresses = leaders.iter().map(|leader| leader.address()).collect();
         let config = WorkerConfig::new("ann", addresses, 4);
-        start_with(config, stub)
-            .await
-            .expect("the configuration is valid")
+        let started = start_with(config, Default::default(), stub).await;
+        started.expect("the configuration is valid")
     }
 
     fn lease(unit: WorkUnit) -> Lease {

@@ -9,6 +9,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use proto::tls::ClusterTls;
 
 type Labels = Vec<(&'static str, &'static str)>;
 
@@ -32,6 +33,7 @@ pub struct WorkerMetrics {
     stale: Counter,
     self_stops: Counter,
     memory: Gauge<u64, AtomicU64>,
+    tls_expiry: Family<Labels, Gauge<u64, AtomicU64>>,
 }
 
 impl WorkerMetrics {
@@ -66,7 +68,15 @@ impl WorkerMetrics {
         registry.register("self_stops", help, Counter::clone(&self_stops));
         let help = "Resident memory of the process in bytes";
         registry.register("resident_memory_bytes", help, memory.clone());
+        let tls_expiry = Family::default();
+        let help = "Unix time at which this process's certificate or the CA's expires";
+        registry.register(
+            "tls_expiry_timestamp_seconds",
+            help,
+            Family::clone(&tls_expiry),
+        );
         WorkerMetrics {
+            tls_expiry,
             registry,
             rows,
             bytes,
@@ -128,7 +138,12 @@ impl WorkerMetrics {
     }
 
     /// Returns all metrics in OpenMetrics text format.
-    pub fn text(&self) -> String {
+    pub fn text(&self, tls: Option<&ClusterTls>) -> String {
+        for (kind, certificate) in tls.iter().flat_map(|tls| tls.certificates()) {
+            self.tls_expiry
+                .get_or_create(&vec![("certificate", kind)])
+                .set(certificate.not_after.0 / 1_000);
+        }
         self.memory.set(resident_bytes());
         let mut text = String::new();
         match encode(&mut text, &self.registry) {
@@ -164,7 +179,7 @@ mod tests {
         metrics.add_rows(RowStage::Written, 3, 30);
         metrics.unit_started();
         metrics.unit_ended("partition", Some(&WorkUnitOutcome::Released));
-        let text = metrics.text();
+        let text = metrics.text(None);
         assert!(
             text.contains(r#"sterna_worker_rows_total{side="written"} 3"#),
             "{text}"
@@ -188,7 +203,7 @@ mod tests {
         let metrics = WorkerMetrics::new();
         metrics.add_rows(RowStage::Read, 1, 1);
         metrics.unit_ended("partition", None);
-        let text = metrics.text();
+        let text = metrics.text(None);
         for line in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
             let (name, kind) = line.split_once(' ').expect("a type follows the name");
             let suffix = if kind == "counter" { "_total" } else { "" };

@@ -2,6 +2,7 @@
 //! state, progress and metrics.
 
 pub(crate) mod connection_monitor;
+pub(crate) mod credential_sync;
 pub(crate) mod job_cache;
 pub(crate) mod leader_discovery;
 pub(crate) mod leader_session;

@@ -34,6 +34,7 @@ impl ServerPins {
         match task {
             TaskKind::Inspect { .. } => ServerPins::new(JobServers::default()),
             TaskKind::Release
+            | TaskKind::Reconcile
             | TaskKind::Resolve {
                 drop_bookkeeping: true,
                 completes: false,

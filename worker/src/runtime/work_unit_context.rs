@@ -16,6 +16,7 @@ use connector_base::shared::commit_and_stop_signals::UnitSignal;
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::lease_validity::LeaseValidity;
 use connector_base::{Connector, DdlRequest, Error, LeaseCheck, Result, Role};
+use proto::tls::ClusterTls;
 use tokio::sync::{mpsc, watch};
 
 use super::connection_monitor::ConnectionMonitor;
@@ -26,6 +27,7 @@ use super::progress_meter::{ProgressMeter, WaitOn};
 use super::server_instance_pins::ServerPins;
 use super::slot_in_use_session::SourcePresence;
 use super::snapshot_registry::SnapshotRegistry;
+use crate::policy::WorkerPolicy;
 use crate::throttle::load_monitor::LoadMonitor;
 use crate::throttle::rate_limiter::{JobThrottles, UnitThrottle};
 
@@ -42,8 +44,8 @@ pub struct WorkerServices {
     pub throttles: JobThrottles,
     pub connection_monitor: ConnectionMonitor,
     pub load_monitor: LoadMonitor,
-    /// Whether this worker may run hook programs specified by jobs.
-    pub exec_hooks: bool,
+    pub(crate) policy: Arc<WorkerPolicy>,
+    pub tls: Option<ClusterTls>,
 }
 
 /// The way in which a work unit ended.

@@ -13,21 +13,24 @@ mod verify;
 use std::sync::Arc;
 use std::time::Duration;
 
+use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::cdc::FollowMode;
 use common::cutover::CutoverOperation;
 use common::plan::Plan;
 use common::protocol::messages::{Directive, WorkOrder, WorkUnitOutcome};
 use common::protocol::task::{TaskKind, TaskResult};
+use common::spec::job::SecretRef;
 use common::throttle::{self, ThrottleClass};
 use connector_base::shared::commit_and_stop_signals::wait_for_stop;
+use connector_base::shared::connection::secret_command;
 use connector_base::shared::fault_injection;
 use connector_base::{Result, Role};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use self::cdc::{incremental_backup, start_position, table_swap};
-use self::cleanup::{release_cdc_resources, resolve_transactions};
+use self::cleanup::{reconcile, release_cdc_resources, resolve_transactions};
 use self::copy::snapshot::hold_and_recheck;
 use self::copy::{large_objects, partition, source_write_check};
 use self::cutover::{drain_changes, execute_step};
@@ -133,11 +136,26 @@ fn run_unit(input: UnitInput) -> BoxFuture<'static, UnitExit> {
         };
         tokio::select! {
             biased;
-            ended = work => ended,
+            ended = work => retry_with_new_password(&ctx, ended),
             never = lock_wait_monitor::monitor_blockers(&ctx, task.as_ref()) => match never {},
         }
     }
     .boxed()
+}
+
+/// If a server rejected a password that a command printed, runs the command again in the next attempt.
+fn retry_with_new_password(ctx: &TaskContext, mut exit: UnitExit) -> UnitExit {
+    if let UnitExit::Report(WorkUnitOutcome::Failed { class, failure }) = &mut exit
+        && failure.code == Code::AccessDenied
+    {
+        for endpoint in [&ctx.job.spec.source, &ctx.job.spec.target] {
+            if let Some(SecretRef::Command { argv, .. }) = &endpoint.password {
+                secret_command::expire(argv);
+                *class = ErrorClass::Transient;
+            }
+        }
+    }
+    exit
 }
 
 /// Returns the job context for a work unit, and the servers to which the unit may connect.
@@ -151,6 +169,7 @@ async fn fetch_job(
         .get(id, &directive.uid, directive.revision, &scope)
         .await?;
     fault_injection::point(Fault::WorkerAfterContext).await?;
+    shared.policy.register_secrets(&job.spec);
     let pins = shared.contexts.pins(id, &job).for_order(&directive.order);
     let job = match &directive.order {
         WorkOrder::Run { task } => context_for_task(task, job, shared, &pins).await?,
@@ -224,6 +243,7 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
         TaskKind::Drain(drain) => drain_changes::run(ctx, *drain).boxed().await,
         TaskKind::Join(join) => table_swap::run(ctx, *join).boxed().await,
         TaskKind::Release => release_cdc_resources::run(ctx).await,
+        TaskKind::Reconcile => reconcile::run(ctx).boxed().await,
         TaskKind::Settle { mark } => source_write_check::run(ctx, mark).await,
         TaskKind::Snapshot(task) => hold_and_recheck::run(ctx, *task).boxed().await,
         TaskKind::Create => create_tables::run(ctx).await,

@@ -20,7 +20,11 @@ pub fn for_order(order: &WorkOrder) -> PlanScope {
         // This order starts a work unit only during recovery, and names no table.
         WorkOrder::Commit => PlanScope::Whole,
         WorkOrder::Run {
-            task: TaskKind::Inspect { .. } | TaskKind::Resolve { .. } | TaskKind::Release,
+            task:
+                TaskKind::Inspect { .. }
+                | TaskKind::Resolve { .. }
+                | TaskKind::Release
+                | TaskKind::Reconcile,
         } => PlanScope::Unplanned,
         WorkOrder::Run { task } => match task.snapshot() {
             Some(SnapshotTask::Hold(_)) => PlanScope::Tables(BTreeSet::new()),

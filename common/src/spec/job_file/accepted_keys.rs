@@ -251,9 +251,12 @@ sections! {
         "timeout": "duration" = Text("10s"), [], "Time limit for one call.";
     }
     SECRET = "Secrets",
-        "Set exactly one key. The job stores only the reference, which each worker resolves." {
+        "Set one of `file`, `env` and `command`. The job stores only the reference, which each worker\n\
+         resolves." {
         "file": "string" = Unset, [], "Path of a file that contains the secret.";
         "env": "string" = Unset, [], "Name of an environment variable that contains the secret.";
+        "command": "list of strings" = Unset, [], "A program that prints the secret, and its arguments.";
+        "ttl": "duration" = Unset, [], "Time after which `command` runs again; 5 minutes if not set.";
     }
 }
 

@@ -49,7 +49,7 @@ impl JobFileParser {
         Some(LoginProbe { user, password })
     }
 
-    fn read_duration(&mut self, fields: &Fields<'_>, path: &str) -> Option<u64> {
+    pub(super) fn read_duration(&mut self, fields: &Fields<'_>, path: &str) -> Option<u64> {
         let text = self.read_string(fields, path, false)?;
         parse_duration_ms(&text)
             .map_err(|message| self.report_at(path, message))
@@ -111,7 +111,7 @@ impl JobFileParser {
         })
     }
 
-    fn read_command_line(&mut self, node: &ConfigNode, path: &str) -> Vec<String> {
+    pub(super) fn read_command_line(&mut self, node: &ConfigNode, path: &str) -> Vec<String> {
         let ConfigValue::List(items) = &node.value else {
             self.wrong_type(node, path, "a list of strings");
             return Vec::new();

@@ -447,12 +447,20 @@ impl JobFileParser {
         let fields = self.read_fields(node, path, &accepted_keys::SECRET);
         let file = self.read_string(&fields, &join_path(path, "file"), false);
         let env = self.read_string(&fields, &join_path(path, "env"), false);
-        match (file, env) {
-            (Some(file), None) => Some(SecretRef::File(file)),
-            (None, Some(env)) => Some(SecretRef::Env(env)),
+        let command = { fields.get("command") }
+            .map(|node| self.read_command_line(node, &join_path(path, "command")));
+        let ttl_ms = self.read_duration(&fields, &join_path(path, "ttl"));
+        match (file, env, command) {
+            (Some(file), None, None) if ttl_ms.is_none() => Some(SecretRef::File(file)),
+            (None, Some(env), None) if ttl_ms.is_none() => Some(SecretRef::Env(env)),
+            (None, None, Some(argv)) if !argv.is_empty() => {
+                let ttl_ms = ttl_ms.unwrap_or(crate::base::limits::SECRET_TTL_MS);
+                Some(SecretRef::Command { argv, ttl_ms })
+            }
             _ => {
                 if !self.has_problem_within(path) {
-                    self.report(node.line, path, "needs exactly one of `file` and `env`");
+                    let message = "needs exactly one of `file`, `env` and `command`; `ttl` applies only to `command`";
+                    self.report(node.line, path, message);
                 }
                 None
             }

@@ -112,18 +112,23 @@ fn replica_value(replica: &Replica) -> ConfigValue {
     else {
         return text(replica);
     };
-    let (kind, name) = match password {
-        SecretRef::Env(name) => ("env", name),
-        SecretRef::File(name) => ("file", name),
+    let entry = |key: &str, value: ConfigValue| (key.to_owned(), value);
+    let reference = match password {
+        SecretRef::Env(name) => vec![entry("env", text(name))],
+        SecretRef::File(name) => vec![entry("file", text(name))],
+        SecretRef::Command { argv, ttl_ms } => {
+            let words = argv.iter().map(|word| node(text(word))).collect();
+            vec![
+                entry("command", ConfigValue::List(words)),
+                entry("ttl", text(format!("{ttl_ms}ms"))),
+            ]
+        }
         // This kind of reference never appears in a job file.
-        SecretRef::Session(name) => ("session", name),
+        SecretRef::Session(name) => vec![entry("session", text(name))],
     };
     map(vec![
-        ("url".to_owned(), text(url)),
-        (
-            "password".to_owned(),
-            map(vec![(kind.to_owned(), text(name))]),
-        ),
+        entry("url", text(url)),
+        entry("password", map(reference)),
     ])
 }
 

@@ -24,6 +24,7 @@ impl State {
         id: JobId,
         lift: bool,
     ) -> Result<Applied, Rejected> {
+        self.job_mut(id)?.check_reconciled()?;
         if self.job_mut(id)?.phase == Phase::CutOver {
             return self.complete_after_cutover(id, lift);
         }

@@ -37,6 +37,7 @@ impl State {
         let id = mirror.map_or(id, |(stream, _)| stream);
         let is_cutting_over = self.cutover_owner(id).is_some();
         let job = self.job_mut(id)?;
+        job.check_reconciled()?;
         let refused = |what: String| Err(Rejected::WrongState(what));
         if !job.is_followed() || job.spec.reload.is_some() || job.spec.has_fixed_tables() {
             let what = "tables can be reloaded only in a CDC job, and after a cutover only if both \

@@ -94,7 +94,7 @@ impl State {
 
     /// Returns the latest full verification in either direction. A cutover keeps both sides equal,
     /// so an immediate failback needs no new one.
-    fn last_full_verification(&self, id: JobId) -> Option<&Job> {
+    pub(crate) fn last_full_verification(&self, id: JobId) -> Option<&Job> {
         let feeds =
             |no: JobId, job: &Job| job.spec.reverse.as_ref().map_or(no, |reverse| reverse.of) == id;
         let streams: Vec<&Job> = { self.jobs() }

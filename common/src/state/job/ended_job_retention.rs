@@ -5,11 +5,12 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, JobUid, Millis, TableNo};
 use crate::base::limits::ENDED_JOBS_MAX;
 use crate::cutover::Side;
 use crate::spec::job::JobSpec;
-use crate::state::{CopyConsistency, Job, Phase, State};
+use crate::state::{CopyConsistency, Job, Phase, Rejected, State};
 
 /// Number of most recently ended jobs that are never evicted, because a client may be waiting for
 /// their result.
@@ -62,6 +63,48 @@ impl State {
         self.retired
             .get(name)
             .filter(|_| self.job_named(name).is_none())
+    }
+
+    /// Forgets every run of a finished job, with its reload and reverse replication jobs.
+    pub(crate) fn delete_job(&mut self, name: &str, force: bool) -> Result<(), Rejected> {
+        let refuse = |code: Code, what: String| Err(Rejected::Refused(Failure::new(code, what)));
+        let parent = |job: &Job| job.parent().and_then(|parent| self.job(parent));
+        let is_named = |job: &Job| job.spec.name == name;
+        let mut deleted = Vec::new();
+        for (id, job) in self
+            .jobs()
+            .filter(|(_, job)| is_named(job) || parent(job).is_some_and(is_named))
+        {
+            let own = &job.spec.name;
+            if let Some(parent) = parent(job).filter(|parent| !is_named(parent)) {
+                return refuse(
+                    Code::WrongState,
+                    format!(
+                        "job {own} is part of job {}; delete that job",
+                        parent.spec.name
+                    ),
+                );
+            }
+            if !job.phase.is_ended() {
+                return refuse(
+                    Code::WrongState,
+                    format!("job {own} is {}; complete or cancel it first", job.phase),
+                );
+            }
+            if job.phase == Phase::Failed && !force {
+                let what = format!(
+                    "job {own} has failed and may still hold a replication slot or metadata tables; cancel it first, or \
+                     add --force to leave them behind"
+                );
+                return refuse(Code::WrongState, what);
+            }
+            deleted.push(id);
+        }
+        if self.retired.remove(name).is_none() && deleted.is_empty() {
+            return refuse(Code::NoSuchJob, format!("no job named {name:?}"));
+        }
+        self.jobs.retain(|id, _| !deleted.contains(id));
+        Ok(())
     }
 
     /// Evicts the oldest completed and cancelled jobs, the last run of each migration last. Failed jobs stay,

@@ -40,6 +40,7 @@ impl State {
 
     pub(crate) fn set_intent(&mut self, id: JobId, intent: Intent) -> Result<Applied, Rejected> {
         let job = self.job_mut(id)?;
+        job.check_restored_intent(intent)?;
         match (intent, job.phase) {
             (_, Phase::Completed | Phase::Cancelled) => {
                 return Err(Rejected::WrongState(format!("the job is {}", job.phase)));
@@ -56,7 +57,7 @@ impl State {
                     "the job is being cancelled".to_owned(),
                 ));
             }
-            (Intent::Run, _) if job.ending.is_some() => {
+            (Intent::Run, _) if job.ending.is_some() && job.restored.is_none() => {
                 return Err(Rejected::WrongState("the job is still stopping".to_owned()));
             }
             _ => {}
@@ -78,6 +79,9 @@ impl State {
             }
         }
         match intent {
+            Intent::Run if failed && self.jobs[&id].restored.is_some() => {
+                self.job_mut(id)?.begin_reconciliation()
+            }
             Intent::Run if failed => self.resume(id),
             Intent::Cancel => self.end_job(id, Ending::Cancelled),
             Intent::Pause => self.revoke_cdc_leases(id, None),
@@ -99,7 +103,10 @@ impl State {
             .task(no)
             .ok_or_else(|| Rejected::UnknownUnit(no.to_string()))?;
         // Cleanup tasks run even if the job is paused or cancelled.
-        let is_cleanup = matches!(task.kind, TaskKind::Resolve { .. } | TaskKind::Release);
+        let is_cleanup = matches!(
+            task.kind,
+            TaskKind::Resolve { .. } | TaskKind::Release | TaskKind::Reconcile
+        );
         if job.ending.is_none() || !is_cleanup {
             check_job_running(job, job.phase)?;
         }
@@ -171,17 +178,22 @@ impl State {
             return self.record_opened(lease.job, no, opened);
         }
         let kind = job.tasks[no.0 as usize].kind.clone();
+        let done = EventKind::TaskDone {
+            task: no,
+            kind: kind.name().to_owned(),
+            epoch: lease.epoch,
+        };
+        if let (TaskKind::Reconcile, TaskResult::Reconciled(found)) = (&kind, &result) {
+            self.log(Some(lease.job), done);
+            self.reconcile(lease.job, found);
+            return Ok(Applied::Done);
+        }
         let main = job.spec.reverse.as_ref().map(|reverse| reverse.of);
         // The result of a cutover task belongs to the attempt, which the original job holds.
         let owner = main.filter(|_| matches!(kind, TaskKind::Cutover(_)));
         let owner = self.job_mut(owner.unwrap_or(lease.job))?;
         let outcome = owner.batched(|job| job.apply_task_result(&kind, result))?;
         self.job_mut(lease.job)?.set_task_stage(no, TaskStage::Done);
-        let done = EventKind::TaskDone {
-            task: no,
-            kind: kind.name().to_owned(),
-            epoch: lease.epoch,
-        };
         self.log(Some(lease.job), done);
         self.log_position(lease.job, &kind);
         match outcome {

@@ -197,6 +197,9 @@ pub struct Job {
     /// The partition splits, in the order in which they were made.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) cuts: Vec<PartitionSplit>,
+    /// Set from the restore of a cluster snapshot until the job is known to match its databases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) restored: Option<RestoreStage>,
     pub(crate) partitions: Vec<Partition>,
     pub(crate) tasks: Vec<Task>,
     #[serde(skip)]
@@ -275,6 +278,16 @@ impl JobIndex {
     }
 }
 
+/// The progress of a restored job's reconciliation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RestoreStage {
+    /// The records have not been read. `obstacle` is a reason, known in advance, why the job cannot continue.
+    Unchecked { obstacle: Option<String> },
+    /// The job cannot continue.
+    Outdated,
+}
+
 impl Job {
     pub(crate) fn new(uid: JobUid, spec: JobSpec, at: Millis) -> Job {
         Job {
@@ -323,10 +336,17 @@ impl Job {
             throttled: None,
             redone: 0,
             cuts: Vec::new(),
+            restored: None,
             partitions: Vec::new(),
             tasks: Vec::new(),
             index: JobIndex::default(),
         }
+    }
+
+    /// Returns the job for which this one reloads tables or replicates in reverse.
+    pub(crate) fn parent(&self) -> Option<JobId> {
+        let reloads = self.spec.reload.as_ref().map(|reload| reload.of);
+        reloads.or(self.spec.reverse.as_ref().map(|reverse| reverse.of))
     }
 
     pub fn partition(&self, no: PartitionNo) -> Option<&Partition> {

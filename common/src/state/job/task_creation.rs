@@ -245,7 +245,7 @@ impl Job {
     }
 
     /// Drops all tasks except finished range tasks, whose results stay valid.
-    pub(super) fn drop_tasks(&mut self) {
+    pub(crate) fn drop_tasks(&mut self) {
         for task in &mut self.tasks {
             if task.stage != TaskStage::Done || task.kind.first_member().range().is_none() {
                 task.stage = TaskStage::Dropped;

@@ -31,7 +31,7 @@ use crate::raft::types_and_encoding::{
 
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
-const VOTE_KEY: &str = "vote";
+pub(crate) const VOTE_KEY: &str = "vote";
 const COMMITTED_KEY: &str = "committed";
 const PURGED_KEY: &str = "purged";
 /// Metadata key for the ID of the cluster to which this directory belongs.
@@ -39,6 +39,8 @@ pub(crate) const CLUSTER_KEY: &str = "cluster";
 /// Metadata key that is set while a member that started with an empty directory catches up. The
 /// member must not vote during that time.
 pub(crate) const REJOINING_KEY: &str = "rejoining";
+/// Metadata key for the identity of the log file, which a copy of the file does not share.
+pub(crate) const FILE_IDENTITY_KEY: &str = "file_identity";
 /// Interval between checks for a disk failure while waiting for a snapshot to be written.
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CACHE_BYTES: usize = 16 << 20;
@@ -241,7 +243,7 @@ impl LogStore {
     }
 
     /// Returns the entries in `range` in order, stopping once their size reaches `bytes_max`.
-    fn entries_in(
+    pub(crate) fn entries_in(
         &self,
         range: (Bound<u64>, Bound<u64>),
         bytes_max: usize,

@@ -4,6 +4,7 @@
 //! disk, and a later fsync can report success for lost pages.
 
 use std::io::{Read, Seek, Write};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
@@ -229,6 +230,8 @@ impl RedbFile {
             None => create_atomically(&builder, path),
         });
         let database = opened.map_err(|error| error.in_file(path))?;
+        // This fails only for a file of another owner, or on a file system without permissions.
+        let _ = std::fs::set_permissions(path, PermissionsExt::from_mode(0o600));
         Ok(RedbFile {
             path: path.to_owned(),
             database: RwLock::new(Some(database)),
@@ -315,6 +318,20 @@ impl RedbFile {
     /// Returns the file path for error messages.
     pub(crate) fn display_path(&self) -> std::path::Display<'_> {
         self.path.display()
+    }
+
+    /// Returns the file's inode number and creation time, which change when it is copied or unpacked.
+    pub(crate) fn identity(&self) -> Option<String> {
+        let metadata = std::fs::metadata(&self.path).ok()?;
+        let created = metadata
+            .created()
+            .ok()
+            .and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+        Some(format!(
+            "{}:{}",
+            metadata.ino(),
+            created.unwrap_or_default().as_nanos()
+        ))
     }
 
     /// Returns the file size in bytes.

@@ -10,7 +10,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use common::base::fault_injection::Fault;
 use common::base::limits::SNAPSHOT_CHUNK_BYTES;
-use common::state::State;
+use common::state::{Entry, Rejected, State};
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use redb::{ReadableTable, TableDefinition};
@@ -21,9 +21,10 @@ use super::redb_file::{
     DiskError, FatalDiskError, RedbFile, add_checksum, run_blocking, verify_checksum,
 };
 use crate::raft::injectable_io::IoHooks;
+use crate::raft::snapshot_file;
 use crate::raft::types_and_encoding::{
-    CommandResults, LogEntry, LogId, Result, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
-    decode, decode_snapshot, encode, encode_snapshot,
+    CommandResults, LogEntry, LogId, Proposal, Result, Snapshot, SnapshotMeta, StoredMembership,
+    TypeConfig, decode, decode_snapshot, encode, encode_snapshot,
 };
 
 /// The snapshot table. Row 0 is the header, and the other rows are chunks of the serialized state.
@@ -172,7 +173,7 @@ impl StateMachine {
         }
     }
 
-    fn apply_all(&self, entries: Vec<LogEntry>) -> Vec<CommandResults> {
+    pub(crate) fn apply_all(&self, entries: Vec<LogEntry>) -> Vec<CommandResults> {
         let mut image = self
             .shared
             .current
@@ -183,7 +184,7 @@ impl StateMachine {
             image.last_applied = Some(entry.log_id);
             answers.push(match entry.payload {
                 EntryPayload::Blank => Vec::new(),
-                EntryPayload::Normal(entry) => image.state.apply_entry(entry),
+                EntryPayload::Normal(entry) => apply_proposal(&mut image.state, entry),
                 EntryPayload::Membership(membership) => {
                     image.membership = StoredMembership::new(Some(entry.log_id), membership);
                     Vec::new()
@@ -266,6 +267,24 @@ impl StateMachine {
             Ok(Some((header.meta, data)))
         })
     }
+}
+
+fn apply_proposal(state: &mut State, proposal: Proposal) -> CommandResults {
+    let Proposal {
+        at,
+        commands,
+        audit,
+        snapshot,
+    } = proposal;
+    if let Some(call) = audit {
+        state.record_call(at, *call);
+        return Vec::new();
+    }
+    if let Some(file) = snapshot {
+        let saved = snapshot_file::decode(&file).map_err(Rejected::Refused);
+        return vec![saved.and_then(|saved| state.restore(saved, at))];
+    }
+    state.apply_entry(Entry { at, commands })
 }
 
 fn read_header(record: &[u8]) -> Result<SnapshotHeader, DiskError> {

@@ -20,6 +20,7 @@ use common::base::id::{JobUid, PartitionNo};
 use common::cdc::{CdcAvailability, Checkpoint, LogState, Position, StartPosition};
 use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
+use common::protocol::job_records::JobRecords;
 use common::protocol::lease::TxnId;
 use common::protocol::snapshot_task::OutdatedPartitions;
 use common::row::batch::RowBatch;
@@ -35,6 +36,7 @@ use connector_base::api::native_value_conversion::ArchiveSupport;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::privileged_query_result::NotVisible;
+use connector_base::shared::recovery::job_records;
 use connector_base::shared::recovery::{resolve_and_fence_job, table_creation_lock};
 use connector_base::{
     ApplierRequest, CaptureSetupRequest, CdcSource, ChangeStream, CheckRequest, Connector,
@@ -356,6 +358,12 @@ impl TargetConnector for MysqlConnector {
             Some(metadata) => metadata.ledger_rows(&mut session, job).await,
             None => Ok(None),
         }
+    }
+
+    async fn job_records(&self, job: &JobUid) -> Result<JobRecords> {
+        let mut session = self.host.open(Role::Target, SessionUse::Read).await?;
+        let metadata = metadata_tables::find_metadata(&mut session, &self.host.database).await?;
+        job_records::read(&mut session, metadata, job).await
     }
 
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Checkpoint>> {

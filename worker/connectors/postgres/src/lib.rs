@@ -21,6 +21,7 @@ use common::cdc::{CdcAvailability, Checkpoint, LogOrder, LogState, Position, Sta
 use common::plan::page_ranges::HeapLayout;
 use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
+use common::protocol::job_records::JobRecords;
 use common::protocol::lease::TxnId;
 use common::protocol::snapshot_task::OutdatedPartitions;
 use common::row::digest::Digest;
@@ -36,6 +37,7 @@ use connector_base::api::native_value_conversion::ArchiveSupport;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::privileged_query_result::NotVisible;
+use connector_base::shared::recovery::job_records;
 use connector_base::shared::recovery::{resolve_and_fence_job, table_creation_lock};
 use connector_base::{
     ApplierRequest, CaptureSetupRequest, CdcResource, CdcSource, ChangeStream, CheckRequest,
@@ -368,6 +370,12 @@ impl TargetConnector for Postgres {
             Some(metadata) => metadata.ledger_rows(&mut session, job).await,
             None => Ok(None),
         }
+    }
+
+    async fn job_records(&self, job: &JobUid) -> Result<JobRecords> {
+        let mut session = self.host.open(Role::Target, PgPurpose::Read).await?;
+        let metadata = metadata_tables::find(&mut session, &self.host).await?;
+        job_records::read(&mut session, metadata, job).await
     }
 
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Checkpoint>> {

@@ -25,6 +25,7 @@ use common::base::id::{JobUid, TableNo};
 use common::cdc::{CdcAvailability, Checkpoint, LogState, Position, StartPosition};
 use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
+use common::protocol::job_records::JobRecords;
 use common::protocol::lease::TxnId;
 use common::protocol::snapshot_task::OutdatedPartitions;
 use common::protocol::task::TaskKind;
@@ -469,6 +470,16 @@ impl TargetConnector for SqliteConnector {
 
     async fn applier(&self, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
         change_applier::open_applier(&self.path, work).await
+    }
+
+    async fn job_records(&self, job: &JobUid) -> Result<JobRecords> {
+        if !self.exists().await? {
+            return Ok(JobRecords::default());
+        }
+        let mut session = self.open(Role::Target, OpenMode::Read).await?;
+        let records = metadata_tables::read_job_records(&mut session, job).await;
+        session.close().await;
+        records
     }
 
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Checkpoint>> {

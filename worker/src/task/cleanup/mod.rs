@@ -1,5 +1,6 @@
-//! Tasks that run when a job ends: resolving its transactions on the target and removing its CDC
-//! resources from the source.
+//! Tasks that run when a job ends or was restored: resolving its transactions on the target, removing
+//! its CDC resources from the source, and reading what the databases record about it.
 
+pub(super) mod reconcile;
 pub(super) mod release_cdc_resources;
 pub(super) mod resolve_transactions;

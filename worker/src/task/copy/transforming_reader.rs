@@ -12,17 +12,16 @@ use common::plan::page_ranges::PageGuard;
 use common::row::batch::RowBatch;
 use common::spec::transform_rules::{Mask, TableRule};
 use common::transform::{NotNullRemedy, Transform};
-use connector_base::shared::connection::secrets::Secrets;
 use connector_base::{Connector, Error, ReadRequest, Result, SourceReader};
 use secrecy::ExposeSecret;
 
-use crate::runtime::work_unit_context::TaskContext;
+use crate::runtime::work_unit_context::{TaskContext, WorkerServices};
 
 /// Compiles the table's transformation rules and value checks. Returns `None` if its rows are
 /// copied unchanged.
 pub fn compile_transform(ctx: &TaskContext, table: &TablePlan) -> Result<Option<Transform>> {
     let salts = match &table.rule {
-        Some(rule) => resolve_salts(rule, &ctx.shared.secrets)?,
+        Some(rule) => resolve_salts(rule, &ctx.shared)?,
         None => BTreeMap::new(),
     };
     let freed = match ctx.plan()?.follow {
@@ -35,14 +34,18 @@ pub fn compile_transform(ctx: &TaskContext, table: &TablePlan) -> Result<Option<
 }
 
 /// Resolves the salts of a rule's hash-masked columns, keyed by column name.
-pub fn resolve_salts(rule: &TableRule, secrets: &Secrets) -> Result<BTreeMap<String, Vec<u8>>> {
+pub fn resolve_salts(
+    rule: &TableRule,
+    shared: &WorkerServices,
+) -> Result<BTreeMap<String, Vec<u8>>> {
     let mut salts = BTreeMap::new();
     for change in &rule.columns {
         let Some(Mask::Hash { salt }) = &change.mask else {
             continue;
         };
         let (table, column) = (&rule.table, &change.column);
-        let found = secrets.find(salt).map_err(|error| {
+        shared.policy.check_salt(salt)?;
+        let found = shared.secrets.find(salt).map_err(|error| {
             let what = format!(
                 "cannot read the masking salt of column {table}.{column}: {}",
                 error.failure.what

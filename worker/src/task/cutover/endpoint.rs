@@ -26,7 +26,7 @@ pub(super) async fn call_hook(
         return Ok(());
     };
     let call = hook_call(ctx, step, kind, authority);
-    hooks::run(hook, &call, ctx.shared.exec_hooks, &ctx.lease_check()).await
+    hooks::run(hook, &call, &ctx.shared.policy, &ctx.lease_check()).await
 }
 
 pub(super) fn hook_call(

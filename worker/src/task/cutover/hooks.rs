@@ -20,9 +20,10 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::net::TcpStream;
-use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout_at};
 use url::Url;
+
+use crate::policy::WorkerPolicy;
 
 /// The exit status by which a hook requests a retry (EX_TEMPFAIL in sysexits.h).
 const EX_TEMPFAIL: i32 = 75;
@@ -33,14 +34,20 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Calls a hook until it succeeds, fails permanently or times out, or until this worker loses its
 /// lease.
-pub async fn run(hook: &Hook, call: &HookCall, may_exec: bool, current: &LeaseCheck) -> Result<()> {
+pub(crate) async fn run(
+    hook: &Hook,
+    call: &HookCall,
+    policy: &WorkerPolicy,
+    current: &LeaseCheck,
+) -> Result<()> {
     // A stale worker must not pause clients, because no later step would resume them.
     current.still_ours().await?;
+    policy.check_action(&hook.run)?;
     let deadline = Instant::now() + Duration::from_millis(hook.timeout_ms);
     loop {
         let attempt = async {
             match &hook.run {
-                HookRun::Exec(argv) if may_exec => exec(argv, call).await,
+                HookRun::Exec(argv) if policy.may_run_programs() => exec(argv, call, policy).await,
                 HookRun::Exec(argv) => Err(commands_disabled_error(argv, call)),
                 HookRun::Http(url) => post(url, call).await,
             }
@@ -63,9 +70,16 @@ pub async fn run(hook: &Hook, call: &HookCall, may_exec: bool, current: &LeaseCh
 
 /// Checks that this worker could call a hook, without calling it: a program must be allowed and
 /// executable, and the host of a URL must accept connections.
-pub async fn ensure_callable(hook: &Hook, call: &HookCall, may_exec: bool) -> Result<()> {
+pub(crate) async fn ensure_callable(
+    hook: &Hook,
+    call: &HookCall,
+    policy: &WorkerPolicy,
+) -> Result<()> {
+    policy.check_action(&hook.run)?;
     let problem = match &hook.run {
-        HookRun::Exec(argv) if !may_exec => return Err(commands_disabled_error(argv, call)),
+        HookRun::Exec(argv) if !policy.may_run_programs() => {
+            return Err(commands_disabled_error(argv, call));
+        }
         HookRun::Exec(argv) => {
             let program = argv.first().map_or("", String::as_str);
             (!is_executable(program)).then(|| format!("{program} is not an executable file"))
@@ -203,7 +217,7 @@ impl Drop for ProcessGroupGuard {
     }
 }
 
-async fn exec(argv: &[String], call: &HookCall) -> Result<()> {
+async fn exec(argv: &[String], call: &HookCall, policy: &WorkerPolicy) -> Result<()> {
     let title = describe_hook(&HookRun::Exec(argv.to_vec()), call);
     let cannot = |error: std::io::Error| {
         let class = match error.kind() {
@@ -218,7 +232,8 @@ async fn exec(argv: &[String], call: &HookCall) -> Result<()> {
     })?;
     // Use a file instead of a pipe, which the program's background processes could keep open.
     let output = tempfile::tempfile().map_err(cannot)?;
-    let mut child = Command::new(program)
+    let mut child = policy
+        .command(program)
         .args(arguments)
         .envs(hook_environment(call))
         .stdin(Stdio::null())
@@ -336,6 +351,7 @@ mod tests {
     use common::cutover::HookKind;
 
     use super::*;
+    use crate::compat::hook::run;
 
     fn call() -> HookCall {
         HookCall {

@@ -77,7 +77,7 @@ async fn check_hooks(ctx: &TaskContext, step: &CutoverTask) -> Vec<Check> {
             hook_call(ctx, step, kind, step.to),
         );
         checks.push(
-            match hooks::ensure_callable(hook, &call, ctx.shared.exec_hooks).await {
+            match hooks::ensure_callable(hook, &call, &ctx.shared.policy).await {
                 Ok(()) => Check::passed(&name, CheckScope::Both, "the hook can be called"),
                 Err(Error { failure, .. }) => {
                     let check = Check::failed(&name, CheckScope::Both, failure.code, failure.what);

@@ -30,11 +30,12 @@ use crate::task::copy::transforming_reader;
 use connector_archive::incremental::parent_validation;
 
 pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
+    ctx.shared.policy.check_job(&ctx.job.spec)?;
     let (source, target) = (ctx.source()?, ctx.target()?);
     let spec = &ctx.job.spec;
     for rule in &spec.rules {
         // Detect a missing salt before any table is created.
-        transforming_reader::resolve_salts(rule, &ctx.shared.secrets)?;
+        transforming_reader::resolve_salts(rule, &ctx.shared)?;
     }
     let mut seen = inspect_both(&*source, &*target, spec).await?;
     if let Some(failure) = seen.target_conflict.take() {

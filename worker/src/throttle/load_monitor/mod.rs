@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::WorkerPermissions;
+use crate::policy::WorkerPolicy;
 use crate::runtime::progress_meter::lock_unpoisoned;
 
 /// Age after which a measurement is treated as unavailable.
@@ -26,7 +26,9 @@ const MEASUREMENT_MAX_AGE: Duration = Duration::from_secs(4);
 
 /// Measures throttling inputs for the jobs that the leader assigned to this worker.
 pub struct LoadMonitor {
-    permissions: WorkerPermissions,
+    /// Whether to measure read latency.
+    probes_reads: bool,
+    policy: Arc<WorkerPolicy>,
     jobs: Mutex<BTreeMap<JobId, MonitoredJob>>,
     first_probe: Arc<Notify>,
 }
@@ -72,9 +74,10 @@ impl LatestMeasurements {
 }
 
 impl LoadMonitor {
-    pub fn new(permissions: WorkerPermissions) -> LoadMonitor {
+    pub(crate) fn new(probes_reads: bool, policy: Arc<WorkerPolicy>) -> LoadMonitor {
         LoadMonitor {
-            permissions,
+            probes_reads,
+            policy,
             jobs: Mutex::default(),
             first_probe: Arc::default(),
         }
@@ -101,8 +104,13 @@ impl LoadMonitor {
                     first_probe: Arc::clone(&self.first_probe),
                     ..LatestMeasurements::default()
                 });
-                let tasks =
-                    pollers::spawn_pollers(&watch, self.permissions, secrets, &measurements);
+                let tasks = pollers::spawn_pollers(
+                    &watch,
+                    self.probes_reads,
+                    &self.policy,
+                    secrets,
+                    &measurements,
+                );
                 MonitoredJob {
                     watch,
                     measurements,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use common::base::error_code::ErrorClass;
+use common::cutover::HookRun;
 use common::schema::TableRef;
 use common::spec::job::Endpoint;
 use common::throttle::{
@@ -15,12 +16,12 @@ use connector_base::shared::clock::now_ms;
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::{LoadProbe, PROBE_LOCK_TIMEOUT, Result};
-use tokio::process::Command;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::LatestMeasurements;
-use crate::{WorkerPermissions, connector};
+use crate::connector;
+use crate::policy::{WorkerPolicy, shell_command};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -41,13 +42,14 @@ const READS_PER_SECOND_MIN: u64 = 8;
 const READS_PER_SECOND_MAX: u64 = 50;
 
 /// Starts the polling tasks for one job. Dropping the returned set stops them.
-pub fn spawn_pollers(
+pub(super) fn spawn_pollers(
     watch: &MonitorAssignment,
-    permissions: WorkerPermissions,
+    probes_reads: bool,
+    policy: &Arc<WorkerPolicy>,
     secrets: &Secrets,
     measurements: &Arc<LatestMeasurements>,
 ) -> JoinSet<()> {
-    let mut tasks = JoinSet::new();
+    let (mut tasks, sink) = (JoinSet::new(), || Arc::clone(measurements));
     let server = |endpoint: &Endpoint| PolledServer {
         endpoint: endpoint.clone(),
         secrets: secrets.clone(),
@@ -60,12 +62,7 @@ pub fn spawn_pollers(
         let is_on_side = |subject: &&ThrottleCheck| matches!(subject, ThrottleCheck::Load { end: at, .. } if *at == end);
         let loads: Vec<ThrottleCheck> = watch.subjects.iter().filter(is_on_side).cloned().collect();
         if !loads.is_empty() {
-            tasks.spawn(poll_server(
-                server(endpoint_of(end)),
-                loads,
-                None,
-                Arc::clone(measurements),
-            ));
+            tasks.spawn(poll_server(server(endpoint_of(end)), loads, None, sink()));
         }
     }
     for replica in &watch.replicas {
@@ -76,38 +73,21 @@ pub fn spawn_pollers(
         let subject = ThrottleCheck::Lag {
             replica: replica.to_string(),
         };
-        tasks.spawn(poll_server(
-            server(endpoint),
-            vec![subject],
-            listed,
-            Arc::clone(measurements),
-        ));
+        tasks.spawn(poll_server(server(endpoint), vec![subject], listed, sink()));
     }
     if let Some(address) = watch.http.clone() {
-        tasks.spawn(poll_http(address, Arc::clone(measurements)));
+        tasks.spawn(poll_http(address, Arc::clone(policy), sink()));
     }
     if let Some(command) = watch.command.clone() {
-        tasks.spawn(poll_command(
-            command,
-            permissions.commands,
-            Arc::clone(measurements),
-        ));
+        tasks.spawn(poll_command(command, Arc::clone(policy), sink()));
     }
-    if watch.probe && permissions.reads {
+    if watch.probe && probes_reads {
         if watch.source.engine() == watch.target.engine() {
             let (source, target) = (server(&watch.source), server(&watch.target));
-            tasks.spawn(detect_shared_server(
-                source,
-                target,
-                Arc::clone(measurements),
-            ));
+            tasks.spawn(detect_shared_server(source, target, sink()));
         }
         let table = watch.table.clone();
-        tasks.spawn(poll_read_latency(
-            server(&watch.source),
-            table,
-            Arc::clone(measurements),
-        ));
+        tasks.spawn(poll_read_latency(server(&watch.source), table, sink()));
     }
     tasks
 }
@@ -165,7 +145,11 @@ async fn poll_server(
     }
 }
 
-async fn poll_http(address: String, measurements: Arc<LatestMeasurements>) {
+async fn poll_http(
+    address: String,
+    policy: Arc<WorkerPolicy>,
+    measurements: Arc<LatestMeasurements>,
+) {
     // Use the same TLS provider as for databases. It may be installed already.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
     let client = { reqwest::Client::builder() }
@@ -173,10 +157,13 @@ async fn poll_http(address: String, measurements: Arc<LatestMeasurements>) {
         .redirect(reqwest::redirect::Policy::none())
         .build();
     loop {
-        let sent = match &client {
+        let allowed = policy
+            .check_action(&HookRun::Http(address.clone()))
+            .map_err(|error| error.failure.to_string());
+        let sent = match allowed.and(client.as_ref().map_err(ToString::to_string)) {
             Ok(client) => client.get(&address).send().await,
-            Err(error) => {
-                measurements.record(&ThrottleCheck::Http, PollResult::None(error.to_string()));
+            Err(why) => {
+                measurements.record(&ThrottleCheck::Http, PollResult::None(why));
                 sleep(RECONNECT_DELAY).await;
                 continue;
             }
@@ -191,10 +178,17 @@ async fn poll_http(address: String, measurements: Arc<LatestMeasurements>) {
     }
 }
 
-async fn poll_command(command: String, allowed: bool, measurements: Arc<LatestMeasurements>) {
+async fn poll_command(
+    command: String,
+    policy: Arc<WorkerPolicy>,
+    measurements: Arc<LatestMeasurements>,
+) {
+    let argv = shell_command(&command);
     loop {
-        let result = if allowed {
-            run_command(&command).await
+        let result = if let Err(error) = policy.check_action(&HookRun::Exec(argv.clone())) {
+            PollResult::None(error.failure.to_string())
+        } else if policy.may_run_programs() {
+            run_command(&argv, &policy).await
         } else {
             let why = "this worker is not allowed to run throttle commands: start it with \
                  --allow-commands";
@@ -205,9 +199,10 @@ async fn poll_command(command: String, allowed: bool, measurements: Arc<LatestMe
     }
 }
 
-async fn run_command(command: &str) -> PollResult {
-    let running = Command::new("sh")
-        .args(["-c", command])
+async fn run_command(argv: &[String], policy: &WorkerPolicy) -> PollResult {
+    let running = policy
+        .command(&argv[0])
+        .args(&argv[1..])
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())

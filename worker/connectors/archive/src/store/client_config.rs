@@ -67,6 +67,13 @@ impl ArchiveUrlOptions {
     }
 }
 
+/// Returns the reference to the encryption key that an archive URL names.
+pub fn encryption_key(url: &str) -> Option<SecretRef> {
+    ArchiveUrlOptions::from_url(&Url::parse(url).ok()?)
+        .ok()?
+        .age
+}
+
 /// Parses `env:NAME` as an environment variable, and anything else as a file path.
 fn parse_secret_ref(text: String) -> SecretRef {
     match text.strip_prefix("env:") {

@@ -2,7 +2,7 @@
 //! encryption and the schema file.
 
 mod aws_profile;
-mod client_config;
+pub mod client_config;
 mod client_from_url;
 mod encryption;
 pub mod object_operations;

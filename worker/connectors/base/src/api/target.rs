@@ -6,6 +6,7 @@ use common::base::error_code::Code;
 use common::base::id::{JobUid, PartitionNo, TableNo, TaskNo};
 use common::cdc::Checkpoint;
 use common::plan::{LoadSummary, Plan, TablePlan};
+use common::protocol::job_records::JobRecords;
 use common::protocol::lease::{Epoch, TxnId};
 use common::protocol::snapshot_task::OutdatedPartitions;
 use common::protocol::task::{ResolveUnit, TaskKind};
@@ -132,6 +133,11 @@ pub trait TargetConnector: Send + Sync {
     /// or an archive, or if the ledger table is missing, which every write reports.
     async fn ledger_rows(&self, _: &JobUid) -> Result<Option<u64>> {
         Ok(None)
+    }
+
+    /// Returns the job's fence and ledger rows. An archive has neither.
+    async fn job_records(&self, _: &JobUid) -> Result<JobRecords> {
+        Ok(JobRecords::default())
     }
 
     /// Returns the job's CDC checkpoint stored on this target, or `None` if there is none.

@@ -47,17 +47,14 @@ impl BootInstant {
     }
 }
 
-/// Returns the time since boot from CLOCK_BOOTTIME. Avoids /proc, which a service manager may hide.
-#[cfg(target_os = "linux")]
+/// Returns the time since boot, including suspension. Avoids /proc, which a service manager may hide.
 fn uptime() -> Option<Duration> {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    Duration::try_from(time).ok()
-}
-
-/// Returns `None`: platforms other than Linux use only the monotonic clock.
-#[cfg(not(target_os = "linux"))]
-fn uptime() -> Option<Duration> {
-    None
+    #[cfg(target_os = "linux")]
+    let clock = rustix::time::ClockId::Boottime;
+    // On macOS this clock counts suspension, unlike the one that `Instant` uses.
+    #[cfg(not(target_os = "linux"))]
+    let clock = rustix::time::ClockId::Monotonic;
+    Duration::try_from(rustix::time::clock_gettime(clock)).ok()
 }
 
 /// The period for which the latest directives guarantee this worker's leases.

@@ -13,9 +13,12 @@ use common::base::error_code::Code;
 use common::base::id::{JobUid, PartitionNo};
 use common::cdc::Checkpoint;
 use common::plan::LoadSummary;
+use common::protocol::job_records::JobRecords;
 use common::protocol::lease::{Epoch, TxnId};
 use connector_base::api::change_stream_and_applier::{StoredCheckpoints, parse_checkpoint};
+use connector_base::shared::recovery::job_records;
 use connector_base::{DdlRequest, Error, Result};
+use rusqlite::types::Value;
 
 use crate::connection::session::{SqliteSession, args, bind, cell};
 
@@ -59,6 +62,26 @@ pub async fn tables_exist(session: &mut SqliteSession) -> Result<bool> {
         .query_i64(sql, args([FENCE_TABLE, LEDGER_TABLE]))
         .await?;
     Ok(found == Some(2))
+}
+
+pub async fn read_job_records(session: &mut SqliteSession, job: &JobUid) -> Result<JobRecords> {
+    if !tables_exist(session).await? {
+        return Ok(JobRecords::default());
+    }
+    let mut results = Vec::new();
+    for sql in job_records::queries(FENCE_TABLE, LEDGER_TABLE, job) {
+        let text = |row: &_, at: usize| match cell(row, at).ok()? {
+            Value::Integer(number) => Some(number.to_string()),
+            Value::Text(text) => Some(text),
+            _ => None,
+        };
+        let rows = session.query(&sql, args([])).await?;
+        results.push(Vec::from_iter(
+            rows.iter()
+                .map(|row| (0..row.len()).map(|at| text(row, at)).collect()),
+        ));
+    }
+    job_records::parse(&results[0], &results[1])
 }
 
 /// Returns whether the job has started on this target and has not been cleaned up. A worker that

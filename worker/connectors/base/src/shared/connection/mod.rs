@@ -8,6 +8,7 @@ pub mod own_statement_counts;
 pub mod percent_decoding;
 pub mod pool;
 pub mod query_batch;
+pub mod secret_command;
 pub mod secrets;
 pub mod server_instance_pin;
 pub mod socket_relay;

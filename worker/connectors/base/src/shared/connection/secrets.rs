@@ -1,5 +1,5 @@
-//! Resolves references to secrets (in-process values, environment variables and files) into a type
-//! that cannot be printed.
+//! Resolves references to secrets (in-process values, environment variables, files and commands)
+//! into a type that cannot be printed.
 
 use std::collections::BTreeMap;
 use std::panic::RefUnwindSafe;
@@ -9,18 +9,37 @@ use common::base::error_code::{Code, ErrorClass};
 use common::spec::job::{Endpoint, SecretRef};
 use secrecy::SecretString;
 
+use super::secret_command;
 use crate::{Error, Result};
 
 type SecretLookup = Arc<dyn Fn() -> SecretString + Send + Sync + RefUnwindSafe>;
+type EndpointGuard = Arc<dyn Fn(&Endpoint) -> Result<()> + Send + Sync + RefUnwindSafe>;
 
 /// Resolves secret references, and holds the passwords that `sterna clone` passes to its embedded
 /// worker.
 #[derive(Clone, Default)]
 pub struct Secrets {
     session: BTreeMap<String, SecretLookup>,
+    guard: Option<EndpointGuard>,
 }
 
 impl Secrets {
+    /// Restricts the endpoints that may be opened with these secrets to those that `guard` accepts.
+    pub fn with_guard(
+        self,
+        guard: impl Fn(&Endpoint) -> Result<()> + Send + Sync + RefUnwindSafe + 'static,
+    ) -> Secrets {
+        Secrets {
+            guard: Some(Arc::new(guard)),
+            ..self
+        }
+    }
+
+    /// Fails if `endpoint` must not be opened.
+    pub fn admit(&self, endpoint: &Endpoint) -> Result<()> {
+        self.guard.as_ref().map_or(Ok(()), |guard| guard(endpoint))
+    }
+
     /// Stores a password in this process under `name`, which is "source" or "target".
     pub fn insert(&mut self, name: &str, password: SecretString) {
         self.insert_with(name, move || password.clone());
@@ -68,6 +87,7 @@ impl Secrets {
                     "environment variable {name} is not set on the worker"
                 ))),
             },
+            SecretRef::Command { argv, ttl_ms } => secret_command::output(argv, *ttl_ms),
             SecretRef::File(path) => match std::fs::read_to_string(path) {
                 Ok(text) => Ok(text.trim_end_matches(['\r', '\n']).into()),
                 Err(error) => Err(missing(format!(

@@ -16,6 +16,7 @@
 pub mod change_pipeline;
 pub mod discard_partitions;
 pub mod fenced_applier;
+pub mod job_records;
 pub mod metadata_tables;
 pub mod resolve_and_fence_job;
 pub mod table_creation_lock;

@@ -1,0 +1,244 @@
+//! The gRPC service for tokens, revocation, the audit log, snapshots and the deletion of jobs.
+
+use std::panic::catch_unwind;
+
+use common::access::{Role, Token, canonical_serial};
+use common::base::error_code::{Code, Failure};
+use common::base::limits::MESSAGE_BYTES_MAX;
+use common::state::{Command, OperatorRequest, State};
+use common::status::{self, API_VERSION};
+use proto::v1;
+use proto::v1::operator_client::OperatorClient;
+use serde_json::json;
+use tonic::transport::Channel;
+use tonic::{Code as Grpc, Request, Response, Status};
+
+use super::admin_service::{EventStream, Reply, json_reply};
+use super::event_stream::{EventReader, History};
+use super::leader_forwarding::{LeaderRouter, caller_of, routed};
+use super::request_validation::invalid_request;
+use crate::raft::snapshot_file;
+use crate::shared_context::{CoordinatorContext, internal_error};
+
+const TOKEN_NAME_BYTES_MAX: usize = 64;
+const TOKEN_HASH_DIGITS: usize = 64;
+
+/// Implements `sterna.v1.Operator`.
+pub(crate) struct OperatorService {
+    shared: CoordinatorContext,
+    router: LeaderRouter,
+}
+
+fn leader_client(channel: Channel) -> OperatorClient<Channel> {
+    OperatorClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+/// Refuses an anonymous caller, whose change would stay in effect once the cluster requires TLS.
+fn require_credentials<Q>(request: &Request<Q>) -> Result<(), Status> {
+    let failure = Failure::new(
+        Code::NotAuthenticated,
+        "tokens and revocations can be changed only over TLS",
+    );
+    caller_of(request)
+        .role
+        .map(drop)
+        .ok_or_else(|| proto::failure_to_status(Grpc::Unauthenticated, &failure))
+}
+
+fn usage(what: impl Into<String>) -> Status {
+    invalid_request(Code::Usage, what.into())
+}
+
+#[tonic::async_trait]
+impl v1::operator_server::Operator for OperatorService {
+    type ListAuditRecordsStream = EventStream;
+
+    async fn create_token(&self, request: Request<v1::CreateTokenRequest>) -> Reply {
+        require_credentials(&request)?;
+        routed!(audited self, request, add_token, create_token)
+    }
+
+    async fn list_tokens(&self, request: Request<v1::Empty>) -> Reply {
+        routed!(self, request, show_tokens, list_tokens)
+    }
+
+    async fn revoke_token(&self, request: Request<v1::RevokeTokenRequest>) -> Reply {
+        require_credentials(&request)?;
+        routed!(audited self, request, remove_token, revoke_token)
+    }
+
+    async fn revoke_certificate(&self, request: Request<v1::RevokeCertificateRequest>) -> Reply {
+        require_credentials(&request)?;
+        routed!(audited self, request, add_revocation, revoke_certificate)
+    }
+
+    async fn fetch_credentials(&self, _: Request<v1::Empty>) -> Reply {
+        Ok(self
+            .shared
+            .consensus
+            .with_state(|state| json_reply(state.credentials())))
+    }
+
+    async fn list_audit_records(
+        &self,
+        request: Request<v1::EventsRequest>,
+    ) -> Result<Response<EventStream>, Status> {
+        let stream = |request: v1::EventsRequest| {
+            let history = History::Audit(Some(request.job).filter(|job| !job.is_empty()));
+            let reader =
+                EventReader::new(self.shared.clone(), request.after, history, request.follow);
+            Response::new(Box::pin(reader.into_stream()) as EventStream)
+        };
+        if request.get_ref().follow {
+            return Ok(stream(request.into_inner()));
+        }
+        let local = |message| async {
+            self.shared
+                .confirm_leadership()
+                .await
+                .map(|()| stream(message))
+        };
+        let forward = |channel, request| async move {
+            let records = leader_client(channel).list_audit_records(request).await?;
+            Ok(records.map(|records| Box::pin(records) as EventStream))
+        };
+        self.router.dispatch(request, local, forward).await
+    }
+
+    async fn save_snapshot(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::ClusterSnapshot>, Status> {
+        routed!(audited self, request, export_state, save_snapshot)
+    }
+
+    async fn restore_snapshot(&self, request: Request<v1::ClusterSnapshot>) -> Reply {
+        routed!(audited self, request, import_state, restore_snapshot)
+    }
+
+    async fn delete_job(&self, request: Request<v1::DeleteJobRequest>) -> Reply {
+        routed!(audited self, request, forget_job, delete_job)
+    }
+}
+
+/// Request handlers that run on the leader.
+impl OperatorService {
+    pub fn new(shared: CoordinatorContext) -> OperatorService {
+        OperatorService {
+            router: LeaderRouter::new(shared.clone()),
+            shared,
+        }
+    }
+
+    async fn add_token(&self, request: v1::CreateTokenRequest) -> Reply {
+        let v1::CreateTokenRequest {
+            name,
+            role,
+            hash,
+            lifetime_ms,
+        } = request;
+        let role = role.parse().ok().filter(|role| Role::USERS.contains(role));
+        let role = role.ok_or_else(|| usage("a token's role must be read, operate or admin"))?;
+        let is_name_char = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
+        if !(1..=TOKEN_NAME_BYTES_MAX).contains(&name.len()) || !name.chars().all(is_name_char) {
+            return Err(usage(format!(
+                "a token's name must have 1 to {TOKEN_NAME_BYTES_MAX} letters, digits and - _ . @"
+            )));
+        }
+        let is_hash = hash.len() == TOKEN_HASH_DIGITS
+            && hash
+                .bytes()
+                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        if !is_hash || lifetime_ms == 0 {
+            return Err(usage(
+                "a token needs a lifetime and the SHA-256 hash of its secret",
+            ));
+        }
+        let token = Token {
+            hash,
+            role,
+            expires_at: proto::tls::now().plus(lifetime_ms),
+        };
+        self.change_credentials(OperatorRequest::CreateToken { name, token })
+            .await
+    }
+
+    async fn remove_token(&self, request: v1::RevokeTokenRequest) -> Reply {
+        self.change_credentials(OperatorRequest::RevokeToken { name: request.name })
+            .await
+    }
+
+    async fn add_revocation(&self, request: v1::RevokeCertificateRequest) -> Reply {
+        let serial = canonical_serial(&request.serial)
+            .ok_or_else(|| usage("the serial number must be hexadecimal"))?;
+        let mut own = self.shared.tls.iter().flat_map(|tls| tls.certificates());
+        if own.any(|(_, certificate)| certificate.serial == serial) {
+            return Err(usage(
+                "the leader itself uses this certificate or CA, so revoking it would stop the cluster; first replace its \
+                 files, or transfer leadership",
+            ));
+        }
+        self.change_credentials(OperatorRequest::RevokeCertificate { serial })
+            .await
+    }
+
+    async fn change_credentials(&self, request: OperatorRequest) -> Reply {
+        self.shared.propose(Command::Operator(request)).await?;
+        self.shared.publish_credentials();
+        self.show_tokens(v1::Empty {}).await
+    }
+
+    async fn show_tokens(&self, _: v1::Empty) -> Reply {
+        self.shared.confirm_leadership().await?;
+        let credentials = self
+            .shared
+            .consensus
+            .with_state(|state| state.credentials().clone());
+        let tokens = credentials.tokens.iter();
+        let tokens = tokens.map(|(name, token)| json!({ "name": name, "role": token.role, "expires_at_ms": token.expires_at }));
+        Ok(json_reply(&json!({
+            "api_version": API_VERSION, "tokens": Vec::from_iter(tokens), "revoked_serials": credentials.revoked_serials,
+        })))
+    }
+
+    async fn export_state(&self, _: v1::Empty) -> Result<Response<v1::ClusterSnapshot>, Status> {
+        self.shared.confirm_leadership().await?;
+        let state = self.shared.consensus.with_state(State::clone);
+        let data = tokio::task::spawn_blocking(move || snapshot_file::encode(&state)).await;
+        let data = data.map_err(|error| internal_error(&error.to_string()))?;
+        Ok(Response::new(v1::ClusterSnapshot { data }))
+    }
+
+    async fn import_state(&self, request: v1::ClusterSnapshot) -> Reply {
+        // Every coordinator must be able to apply the entry, now and at each start.
+        let trial = tokio::task::spawn_blocking(move || {
+            let restore = || {
+                snapshot_file::decode(&request.data)
+                    .map(|saved| State::default().restore(saved, proto::tls::now()))
+            };
+            match catch_unwind(restore) {
+                Ok(Ok(_)) => Ok(request.data),
+                Ok(Err(failure)) => Err(proto::failure_to_status(Grpc::InvalidArgument, &failure)),
+                Err(_) => Err(usage("the snapshot contains an inconsistent state")),
+            }
+        });
+        let file = trial
+            .await
+            .map_err(|error| internal_error(&error.to_string()))??;
+        self.shared.restore(file.into()).await?;
+        Ok(self.jobs_reply())
+    }
+
+    async fn forget_job(&self, request: v1::DeleteJobRequest) -> Reply {
+        let delete = OperatorRequest::DeleteJob {
+            name: request.job,
+            force: request.force,
+        };
+        self.shared.propose(Command::Operator(delete)).await?;
+        Ok(self.jobs_reply())
+    }
+
+    fn jobs_reply(&self) -> Response<v1::JsonReply> {
+        json_reply(&self.shared.consensus.with_state(status::jobs_status))
+    }
+}
