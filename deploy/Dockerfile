@@ -1,5 +1,6 @@
 # A small image with the sterna binary. Build it from the repository root:
 #   docker build -f deploy/Dockerfile -t sterna .
+# Mount a TLS directory that user 10001 can read and name it in STERNA_TLS_DIR, as compose.yaml does.
 FROM rust:1.95-slim-bookworm AS build
 # SQLite and the TLS library need a C compiler. protoc is not required.
 RUN apt-get update \

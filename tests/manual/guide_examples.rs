@@ -188,6 +188,13 @@ async fn documented_backup_commands_work() {
     }
 }
 
+async fn run_security_commands(hosts: &ExampleHosts, verbs: &[&str], address: &str) {
+    let page = ManualPage::read("docs/operations/security.md");
+    for args in verbs.iter().flat_map(|verb| page.commands(verb)) {
+        hosts.sterna(&args).env("STERNA_ADDR", address).ok().await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn documented_cluster_commands_work() {
     let hosts = ExampleHosts::new().await;
@@ -215,6 +222,9 @@ async fn documented_cluster_commands_work() {
     );
     let target_url = target.url.replace("postgres@", "job_target@");
     page.replace("postgres://app@db2:5432/shop", &target_url);
+    run_security_commands(&hosts, &["tls init", "tls issue"], "").await;
+    let policy = page.blocks("text").concat();
+    std::fs::write(dir.file("pki/workers/worker.policy"), policy).expect("writable");
     std::fs::write(dir.file("job.toml"), page.blocks("toml").concat()).expect("writable");
 
     let mut running = Vec::new();
@@ -227,12 +237,12 @@ async fn documented_cluster_commands_work() {
             set_flag(&mut args, "--data-dir", &data);
             set_flag(&mut args, "--listen", rpc);
             set_flag(&mut args, "--http", http);
-            running.push(hosts.sterna(&args).spawn());
+            running.push(hosts.sterna(&args).env("STERNA_TLS_DIR", "pki/c1").spawn());
         }
     }
     for args in page.commands("worker") {
         let worker = hosts.sterna(&args).env("SHOP_TARGET_PASSWORD", PASSWORD);
-        running.push(worker.spawn());
+        running.push(worker.env("STERNA_TLS_DIR", "pki/workers").spawn());
     }
     let all: Vec<&str> = machines.iter().map(|(rpc, _)| rpc.as_str()).collect();
     for address in &all {
@@ -240,13 +250,11 @@ async fn documented_cluster_commands_work() {
     }
     for verb in ["apply", "status", "operator raft", "node"] {
         for args in page.commands(verb) {
-            hosts
-                .sterna(&args)
-                .env("STERNA_ADDR", &all.join(","))
-                .ok()
-                .await;
+            let command = hosts.sterna(&args).env("STERNA_ADDR", &all.join(","));
+            command.env("STERNA_TLS_DIR", "pki/alice").ok().await;
         }
     }
+    run_security_commands(&hosts, &["token", "tls revoke"], all[0]).await;
     let postgres = hosts.env.postgres.expect("asked for");
     let rows = postgres.sql(&target.name, "SELECT count(*) FROM shop.orders");
     assert_eq!(rows.trim(), "3");
