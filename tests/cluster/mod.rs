@@ -1,7 +1,12 @@
 //! End-to-end tests of cluster operation. This file covers job control, events, membership,
 //! draining, health endpoints and secrets.
 
+mod access_control;
+mod disaster_recovery;
+mod live_job;
 mod operator_safeguards;
+mod rolling_restart;
+mod worker_policy;
 
 use std::time::{Duration, Instant};
 

@@ -101,6 +101,96 @@ async fn caching_sha2_password_works_over_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn sha256_password_works_only_over_tls() {
+    let Some(lab) = TestEnv::new(&[Kind::Mysql9]).await else {
+        return;
+    };
+    let source = lab.database(Kind::Mysql9, "sha256").await;
+    let user = "DROP USER IF EXISTS sha256; CREATE USER sha256 IDENTIFIED WITH sha256_password BY 'secret'";
+    mysql_exec(&source.url, &[TABLE, user, "GRANT ALL ON *.* TO sha256"]).await;
+    let (client, url) = (
+        Client(lab),
+        source.url.replace("//root@", "//sha256:secret@"),
+    );
+    client
+        .expect(&format!("{url}?ssl-mode=DISABLED"), &[], TLS_FAILED)
+        .await;
+    client
+        .expect(
+            &url.replace("secret", "wrong"),
+            &[],
+            Some(Code::AccessDenied),
+        )
+        .await;
+    let (mut job, target) = client.follow(&url).await;
+    source.exec(&["INSERT INTO item VALUES (2)"]).await;
+    wait_for_second_row(&mut job, &target).await;
+}
+
+/// The PAM plugin stands in for IAM authentication, which also asks for the password in clear text.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_lived_password_is_sent_in_clear_text_only_over_tls() {
+    let client = Client::new().await;
+    // With pam_wrapper, the server reads this service, which accepts the password in the file `valid`.
+    std::fs::create_dir(client.path("pam")).expect("writable");
+    let rules = format!(
+        "auth required pam_exec.so expose_authtok /bin/grep -qxFf {}\naccount required pam_permit.so\n",
+        client.path("valid")
+    );
+    std::fs::write(client.path("pam/tokens"), rules).expect("writable");
+    let (certificate, key) = (
+        format!("--ssl-cert={}", client.path("version-1.crt")),
+        format!("--ssl-key={}", client.path("server.key")),
+    );
+    let mut server = MariadbServer::start(&[
+        &certificate,
+        &key,
+        "--plugin-load-add=auth_pam_v1",
+        "--pam-use-cleartext-plugin",
+    ])
+    .await;
+    server.create("shop").await;
+    let user = "CREATE USER app IDENTIFIED VIA pam USING 'tokens'; GRANT ALL ON *.* TO app";
+    server.exec("shop", &[TABLE, user]).await;
+    server.stop().await;
+    server
+        .launch_with_env(&[
+            ("LD_PRELOAD", "libpam_wrapper.so"),
+            ("PAM_WRAPPER", "1"),
+            ("PAM_WRAPPER_SERVICE_DIR", &client.path("pam")),
+        ])
+        .await;
+    let url = format!("mysql://app@127.0.0.1:{}/shop", server.port);
+    client
+        .expect(
+            &format!("{url}?ssl-mode=DISABLED"),
+            &[("STERNA_SOURCE_PASSWORD", "unused")],
+            TLS_FAILED,
+        )
+        .await;
+
+    let target = client.0.database(Kind::Sqlite, "copy").await;
+    let issue =
+        |token: &str| std::fs::write(client.path("valid"), format!("{token}\n")).expect("writable");
+    issue("first");
+    let job_file = format!(
+        "version = 1\nname = 'shop'\n[source]\nurl = '{url}'\npassword = {{ command = ['cat', 'valid'], ttl = '1s' }}\n\
+         [target]\nurl = '{}'\n[follow]\nmode = 'live'\n",
+        target.url
+    );
+    client.write("job.toml", job_file);
+    let mut job = client
+        .sterna(&["clone", "-f", "job.toml", "--progress", "plain"])
+        .spawn();
+    job.wait_output("in sync", short_wait()).await;
+    issue(&"second".repeat(50));
+    server
+        .exec("shop", &["KILL USER app", "INSERT INTO item VALUES (2)"])
+        .await;
+    wait_for_second_row(&mut job, &target).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_server_without_tls_is_rejected_only_if_tls_is_required() {
     let client = Client::new().await;
     let server = MariadbServer::start(&["--skip-ssl"]).await;

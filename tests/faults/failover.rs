@@ -59,9 +59,10 @@ impl FailoverBench {
         let source = dataset::narrow_table(&server, "big", ROWS).await;
         let mut bench = FailoverBench {
             server,
-            cluster: Cluster::start(3, 0).await,
+            cluster: Cluster::unstarted_with_tls(3),
             source,
         };
+        bench.cluster.start_coordinators().await;
         for name in ["w1", "w2", "w3"] {
             bench.start_worker(name);
         }

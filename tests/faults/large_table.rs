@@ -50,7 +50,7 @@ impl LargeCopy {
         let server = mariadb::acquire().await;
         let source = dataset::narrow_table(&server, "big", rows).await;
         let target = server.create("copy").await;
-        let mut cluster = Cluster::unstarted(3);
+        let mut cluster = Cluster::unstarted_with_tls(3);
         cluster.slots = slots;
         let lease = LEASE.as_millis().to_string();
         cluster.coordinator_args = vec!["--lease-ms".to_owned(), lease];

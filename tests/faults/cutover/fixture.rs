@@ -140,7 +140,7 @@ impl CutoverFaultFixture {
         let acquire = || Box::pin(endpoints::acquire_server(engine));
         let (one, two) = tokio::join!(acquire(), acquire());
         let (one, two) = (one?, two?);
-        let mut cluster = Cluster::unstarted(3);
+        let mut cluster = Cluster::unstarted_with_tls(3);
         let source =
             endpoints::create_database(engine, one.as_ref(), &cluster.dir, "source", None).await;
         let target =

@@ -21,7 +21,7 @@ use crate::servers::postgres::ACCOUNT_PASSWORD;
 
 /// The environment variable from which a cluster's job file reads its password. It is set for every
 /// process.
-const PASSWORD_VARIABLE: &str = "TEST_DATABASE_PASSWORD";
+pub const PASSWORD_VARIABLE: &str = "TEST_DATABASE_PASSWORD";
 
 /// Profiles chosen by tests, by working directory.
 static PROFILES: Mutex<BTreeMap<PathBuf, Profile>> = Mutex::new(BTreeMap::new());

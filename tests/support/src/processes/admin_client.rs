@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use common::base::limits::CONNECT_DEADLINE_MS;
+use proto::tls::ClusterTls;
 use proto::v1;
 use proto::v1::admin_client::AdminClient;
 use serde_json::Value;
@@ -26,10 +27,14 @@ pub enum AdminQuery<'a> {
 }
 
 /// Returns the response of the first coordinator that answers successfully.
-pub async fn query_admin(addresses: &[&str], question: AdminQuery<'_>) -> Option<Value> {
+pub async fn query_admin(
+    addresses: &[&str],
+    tls: Option<&ClusterTls>,
+    question: AdminQuery<'_>,
+) -> Option<Value> {
     for address in addresses {
         let answer =
-            tokio::time::timeout(RESPONSE_TIMEOUT, query_coordinator(address, question)).await;
+            tokio::time::timeout(RESPONSE_TIMEOUT, query_coordinator(address, tls, question)).await;
         if let Ok(Some(Ok(answer))) = answer {
             return serde_json::from_slice(answer.into_inner().json.as_ref()).ok();
         }
@@ -40,14 +45,12 @@ pub async fn query_admin(addresses: &[&str], question: AdminQuery<'_>) -> Option
 /// Queries one coordinator. Returns `None` if the connection fails.
 async fn query_coordinator(
     address: &str,
+    tls: Option<&ClusterTls>,
     question: AdminQuery<'_>,
 ) -> Option<Result<Response<v1::JsonReply>, Status>> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
-    let channel = endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
-        .connect()
-        .await
-        .ok()?;
+    let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
+    let channel = proto::transport::connect(&endpoint, tls).await.ok()?;
     let mut admin = AdminClient::new(channel).max_decoding_message_size(usize::MAX);
     Some(match question {
         AdminQuery::Job(name) => {

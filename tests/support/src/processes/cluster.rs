@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::admin_client::{AdminQuery, query_admin};
+use super::certificates::TestAuthority;
 use super::sterna_command::{CommandOutput, Sterna, SternaProcess, TestDir};
 use crate::network::ports::free_port;
 use crate::wait::{MIN_TIMEOUT, secs, until};
@@ -17,6 +18,10 @@ pub struct Cluster {
     pub slots: u32,
     /// Additional arguments for every coordinator.
     pub coordinator_args: Vec<String>,
+    /// The program of processes that start from now on, instead of the one under test.
+    pub binary: Option<String>,
+    /// Set if processes and commands that start from now on use TLS.
+    authority: Option<TestAuthority>,
     env: Vec<(String, String)>,
     coordinator_env: Vec<(String, String)>,
 }
@@ -40,7 +45,7 @@ impl Cluster {
     /// Starts a cluster with additional environment variables for every process.
     pub async fn with_env(coordinators: usize, workers: usize, env: &[(&str, &str)]) -> Cluster {
         let mut cluster = Cluster::unstarted(coordinators);
-        cluster.env = to_owned_pairs(env);
+        cluster.set_env(env);
         cluster.start_coordinators().await;
         for i in 1..=workers {
             cluster.start_worker(&format!("w{i}"), &[]);
@@ -56,9 +61,31 @@ impl Cluster {
             workers: Vec::new(),
             slots: 4,
             coordinator_args: Vec::new(),
+            binary: None,
+            authority: None,
             env: Vec::new(),
             coordinator_env: Vec::new(),
         }
+    }
+
+    /// Like [`Cluster::unstarted`], with mutual TLS. The workers' policy allows the endpoints of every job file.
+    pub fn unstarted_with_tls(coordinators: usize) -> Cluster {
+        let mut cluster = Cluster::unstarted(coordinators);
+        cluster.use_tls();
+        cluster
+    }
+
+    pub fn use_tls(&mut self) {
+        self.authority = Some(TestAuthority::create(self.dir.file("tls")));
+    }
+
+    pub fn authority(&self) -> &TestAuthority {
+        self.authority.as_ref().expect("the cluster uses TLS")
+    }
+
+    /// Sets the environment variables of all processes that are started later.
+    pub fn set_env(&mut self, env: &[(&str, &str)]) {
+        self.env = to_owned_pairs(env);
     }
 
     /// Sets the environment variables of coordinators that are started later.
@@ -84,6 +111,13 @@ impl Cluster {
         addresses.join(",")
     }
 
+    fn process(&self, args: &[&str]) -> Sterna {
+        match &self.binary {
+            Some(binary) => Sterna::other_binary(binary, self.dir.path(), args),
+            None => Sterna::new(self.dir.path(), args),
+        }
+    }
+
     /// Adds the arguments and environment variables that all coordinators share.
     fn with_coordinator_settings(&self, mut sterna: Sterna) -> Sterna {
         for arg in &self.coordinator_args {
@@ -99,7 +133,14 @@ impl Cluster {
         for (key, value) in &self.env {
             sterna = sterna.env(key, value);
         }
-        sterna
+        self.with_tls(sterna)
+    }
+
+    fn with_tls(&self, sterna: Sterna) -> Sterna {
+        match &self.authority {
+            Some(authority) => sterna.env("STERNA_TLS_DIR", &authority.dir),
+            None => sterna,
+        }
     }
 
     /// Starts the coordinator at `index`, reusing its data directory if it exists.
@@ -110,7 +151,7 @@ impl Cluster {
         let data = self.dir.file(&coordinator.name);
         let sterna = match &coordinator.netns {
             Some(netns) => Sterna::in_netns(netns, self.dir.path(), &["coordinator"]),
-            None => Sterna::new(self.dir.path(), &["coordinator"]),
+            None => self.process(&["coordinator"]),
         };
         let sterna = sterna
             .args(&["--name", &coordinator.name, "--data-dir", &data])
@@ -131,7 +172,8 @@ impl Cluster {
         let index = self.coordinators.len();
         let new = ClusterCoordinator::new(index + 1);
         let (data, all) = (self.dir.file(&new.name), self.addresses());
-        let sterna = Sterna::new(self.dir.path(), &["coordinator"])
+        let sterna = self
+            .process(&["coordinator"])
             .args(&["--name", &new.name, "--data-dir", &data])
             .args(&["--listen", &new.address, "--http", &new.http])
             .args(&["--join", &all, "--bootstrap-expect", "0"])
@@ -152,7 +194,7 @@ impl Cluster {
         let slots = self.slots.to_string();
         let all = self.addresses();
         let args = ["worker", "--name", name, "--join", &all, "--slots", &slots];
-        let mut sterna = self.with_cluster_env(Sterna::new(self.dir.path(), &args).named(name));
+        let mut sterna = self.with_cluster_env(self.process(&args).named(name));
         for (key, value) in env {
             sterna = sterna.env(key, value);
         }
@@ -167,14 +209,24 @@ impl Cluster {
 
     /// Builds a `sterna` command with `-C` set to all coordinators.
     pub fn sterna(&self, args: &[&str]) -> Sterna {
-        Sterna::new(self.dir.path(), args).args(&["-C", &self.addresses()])
+        self.sterna_at(&self.addresses(), args)
+    }
+
+    /// Builds a `sterna` command with `-C` set to `address`.
+    pub fn sterna_at(&self, address: &str, args: &[&str]) -> Sterna {
+        self.with_tls(self.process(args)).args(&["-C", address])
     }
 
     /// Queries the admin API directly. Returns `None` if no coordinator responds.
     pub async fn query(&self, question: AdminQuery<'_>) -> Option<Value> {
         let coordinators = self.coordinators.iter();
         let addresses: Vec<&str> = coordinators.map(|c| c.address.as_str()).collect();
-        query_admin(&addresses, question).await
+        self.query_at(&addresses, question).await
+    }
+
+    async fn query_at(&self, addresses: &[&str], question: AdminQuery<'_>) -> Option<Value> {
+        let tls = self.authority.as_ref().map(TestAuthority::admin);
+        query_admin(addresses, tls.as_ref(), question).await
     }
 
     /// Runs a command with `-o json` and returns its parsed output.
@@ -185,7 +237,7 @@ impl Cluster {
 
     /// Returns the leader's name according to the coordinator at `address`.
     pub async fn leader_known_to(&self, address: &str) -> Option<String> {
-        let peers = query_admin(&[address], AdminQuery::Peers).await?;
+        let peers = self.query_at(&[address], AdminQuery::Peers).await?;
         let peers = peers["peers"].as_array()?;
         let leader = peers.iter().find(|peer| peer["state"] == "leader")?;
         leader["name"].as_str().map(str::to_owned)
@@ -270,6 +322,14 @@ impl Cluster {
             "version = 1\nname = \"{name}\"\n[source]\nurl = \"{source}\"\n[target]\nurl = \"{target}\"\n{more}\n"
         );
         std::fs::write(&path, text).expect("writable");
+        if let Some(authority) = &self.authority {
+            for url in [source, target]
+                .iter()
+                .filter_map(|text| text.split('"').next())
+            {
+                authority.allow_endpoint(url, &self.dir.file("password"));
+            }
+        }
         path
     }
 

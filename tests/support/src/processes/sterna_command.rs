@@ -47,8 +47,12 @@ impl Sterna {
     /// Builds a `sterna` command that runs in `dir` and writes its output there. Environment
     /// variables that could affect its behavior are removed.
     pub fn new(dir: &Path, args: &[&str]) -> Sterna {
-        let command = Command::new(binary());
-        Sterna::from_command(command, dir, args)
+        Sterna::other_binary(&binary(), dir, args)
+    }
+
+    /// Like [`Sterna::new`], for another build of the program.
+    pub fn other_binary(path: &str, dir: &Path, args: &[&str]) -> Sterna {
+        Sterna::from_command(Command::new(path), dir, args)
     }
 
     /// Builds a `sterna` command that runs in a network namespace.

@@ -103,6 +103,10 @@ impl MariadbServer {
 
     /// Starts mariadbd on the existing data directory and waits until it accepts connections.
     pub async fn launch(&mut self) {
+        self.launch_with_env(&[]).await;
+    }
+
+    pub async fn launch_with_env(&mut self, env: &[(&str, &str)]) {
         let log = std::fs::File::create(self.dir.join("error.log")).expect("writable");
         let mut command = Command::new(find_program("mariadbd", "mysqld"));
         command.args([
@@ -127,7 +131,10 @@ impl MariadbServer {
         command.arg(format!("--socket={}", self.dir.join("s.sock").display()));
         command.arg(format!("--pid-file={}", self.dir.join("pid").display()));
         command.arg(format!("--port={}", self.port));
-        command.args(user_args()).args(&self.extra_args);
+        command
+            .args(user_args())
+            .args(&self.extra_args)
+            .envs(env.iter().copied());
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let child = command.stderr(log).spawn().expect("mariadbd starts");
         self.start_watchdog(child.id());
