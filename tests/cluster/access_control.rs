@@ -301,6 +301,29 @@ async fn a_follower_passes_the_caller_to_the_leader() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn names_cannot_leave_a_directory_or_forge_an_audit_record() {
+    let cluster = start(1).await;
+    for name in ["../outside", "..", "two\nlines", &"x".repeat(65)] {
+        for command in [
+            &["tls", "issue", "read"][..],
+            &["token", "create", "--role", "read"],
+        ] {
+            let refused = cluster.sterna(command).args(&[name]).run().await;
+            assert!(
+                refused.code == 2 && refused.stderr.contains("the name must have"),
+                "{refused}"
+            );
+        }
+    }
+    let printed = cluster.sterna(&["events", "--audit"]).ok().await.stdout;
+    assert_eq!(
+        printed.lines().count(),
+        audit_log(&cluster).await.len(),
+        "{printed}"
+    );
+}
+
 /// Returns once the server has closed the connection.
 async fn until_closed(stream: &mut TcpStream) {
     let closed = tokio::time::timeout(secs(120), stream.read_to_end(&mut Vec::new()))

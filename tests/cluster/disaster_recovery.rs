@@ -271,3 +271,21 @@ async fn a_copied_state_directory_does_not_vote_until_it_has_caught_up() {
     cluster.leader().await;
     assert_eq!(cluster.json(&["jobs"]).await["jobs"][0]["job"], "shop");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_whose_directories_all_moved_elects_a_leader() {
+    let mut cluster = Box::pin(Cluster::start(3, 0)).await;
+    let source = dataset::ids_sqlite(&cluster.dir.file("a.db"), 10).await;
+    let target = format!("sqlite:{}", cluster.dir.file("b.db"));
+    cluster
+        .apply("shop", &source, &target, "")
+        .await
+        .expect_ok();
+    for coordinator in &mut cluster.coordinators {
+        coordinator.process.take().expect("it runs").kill().await;
+    }
+    let copy = "mkdir old; mv c1 c2 c3 old; cp -a old/* .";
+    Sterna::shell(cluster.dir.path(), copy).ok().await;
+    cluster.start_coordinators().await;
+    assert_eq!(cluster.json(&["jobs"]).await["jobs"][0]["job"], "shop");
+}

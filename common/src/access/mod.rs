@@ -65,6 +65,22 @@ impl FromStr for Role {
     }
 }
 
+/// Checks the name of a certificate or token, which appears in the audit log and may name a directory.
+pub fn check_user_name(name: &str) -> Result<(), String> {
+    /// The limit of a common name in X.509.
+    const BYTES_MAX: usize = 64;
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
+    if (1..=BYTES_MAX).contains(&name.len())
+        && name.chars().all(is_allowed)
+        && !name.starts_with('.')
+    {
+        return Ok(());
+    }
+    Err(format!(
+        "the name must have 1 to {BYTES_MAX} letters, digits and - _ . @, and not start with a dot"
+    ))
+}
+
 /// The origin of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller {

@@ -51,6 +51,14 @@ impl AuditedRequest for v1::SubmitJobRequest {
     }
 }
 
+/// Also replaces control characters, with which a caller could forge a line of the printed log.
 fn truncated(text: &str) -> String {
-    text.chars().take(TEXT_CHARS_MAX).collect()
+    let printable = |c: char| {
+        if c.is_control() {
+            char::REPLACEMENT_CHARACTER
+        } else {
+            c
+        }
+    };
+    text.chars().take(TEXT_CHARS_MAX).map(printable).collect()
 }

@@ -2,7 +2,7 @@
 
 use std::panic::catch_unwind;
 
-use common::access::{Role, Token, canonical_serial};
+use common::access::{Role, Token, canonical_serial, check_user_name};
 use common::base::error_code::{Code, Failure};
 use common::base::limits::MESSAGE_BYTES_MAX;
 use common::state::{Command, OperatorRequest, State};
@@ -20,7 +20,6 @@ use super::request_validation::invalid_request;
 use crate::raft::snapshot_file;
 use crate::shared_context::{CoordinatorContext, internal_error};
 
-const TOKEN_NAME_BYTES_MAX: usize = 64;
 const TOKEN_HASH_DIGITS: usize = 64;
 
 /// Implements `sterna.v1.Operator`.
@@ -139,12 +138,7 @@ impl OperatorService {
         } = request;
         let role = role.parse().ok().filter(|role| Role::USERS.contains(role));
         let role = role.ok_or_else(|| usage("a token's role must be read, operate or admin"))?;
-        let is_name_char = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
-        if !(1..=TOKEN_NAME_BYTES_MAX).contains(&name.len()) || !name.chars().all(is_name_char) {
-            return Err(usage(format!(
-                "a token's name must have 1 to {TOKEN_NAME_BYTES_MAX} letters, digits and - _ . @"
-            )));
-        }
+        check_user_name(&name).map_err(usage)?;
         let is_hash = hash.len() == TOKEN_HASH_DIGITS
             && hash
                 .bytes()

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use common::access::{Role, canonical_serial};
+use common::access::{Role, canonical_serial, check_user_name};
 use common::base::error_code::{Code, Failure};
 use common::status::API_VERSION;
 use proto::tls::authority::{self, CertificateRequest, PemPair};
@@ -20,8 +20,6 @@ use crate::{output, private_files};
 const AUTHORITY_KEY_FILE: &str = "ca.key";
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(3_653 * 86_400);
 const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-/// The limit of a common name in X.509.
-const NAME_BYTES_MAX: usize = 64;
 
 pub async fn run(command: TlsCommand, global: &GlobalArgs) -> Result<u8> {
     let dir = || {
@@ -102,16 +100,7 @@ fn issue(
     out: Option<PathBuf>,
     args: &CertificateArgs,
 ) -> Result<Value> {
-    let is_name_char = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
-    if !(1..=NAME_BYTES_MAX).contains(&name.len())
-        || !name.chars().all(is_name_char)
-        || name.starts_with('.')
-    {
-        let what = format!(
-            "the name must have 1 to {NAME_BYTES_MAX} letters, digits and - _ . @, and not start with a dot"
-        );
-        return Err(Failure::new(Code::Usage, what));
-    }
+    check_user_name(name).map_err(|what| Failure::new(Code::Usage, what))?;
     let read = |name: &str| {
         let path = dir.join(name);
         std::fs::read_to_string(&path)
