@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 
 use common::base::error_code::{Code, Failure};
-use common::status::API_VERSION;
+use common::status::failure_to_json;
 
 use super::cluster_address_in_hints;
 use crate::cli::OutputFormat;
@@ -28,7 +28,7 @@ pub fn report_failure(failure: &Failure, exit: u8, output: OutputFormat, color: 
     print_to_stderr(failure, color);
     if output == OutputFormat::Json {
         let mut stdout = std::io::stdout().lock();
-        let _ = writeln!(stdout, "{}", render_json(failure, exit));
+        let _ = writeln!(stdout, "{}", failure_to_json(failure, exit));
     }
 }
 
@@ -76,27 +76,6 @@ fn append_section<'a>(text: &mut String, label: &str, lines: impl Iterator<Item 
     }
 }
 
-/// Renders a failure as one JSON object.
-pub fn render_json(failure: &Failure, exit: u8) -> serde_json::Value {
-    let code = failure.code;
-    let fixes = if failure.fixes.is_empty() {
-        vec![code.fix().to_owned()]
-    } else {
-        failure.fixes.clone()
-    };
-    serde_json::json!({
-        "api_version": API_VERSION,
-        "error": {
-            "code": code.as_str(),
-            "title": code.title(),
-            "what": failure.what,
-            "effect": code.effect(),
-            "do": fixes,
-        },
-        "exit_code": exit,
-    })
-}
-
 /// Renders the Markdown page of an error code, for `sterna explain` and the manual.
 pub fn render_code_page(code: Code) -> String {
     format!(
@@ -131,7 +110,7 @@ mod tests {
              \x20 do      use another database\n\
              \x20 more    sterna explain ST3001\n"
         );
-        let json = render_json(&failure, 8);
+        let json = failure_to_json(&failure, 8);
         assert_eq!(json["error"]["code"], "ST3001");
         assert_eq!(json["exit_code"], 8);
     }

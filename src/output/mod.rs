@@ -15,7 +15,9 @@ use std::io::{IsTerminal, Write as _};
 use std::time::Duration;
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
-pub use common::base::count_formatting::{format_count, plural};
+pub use common::base::count_formatting::{
+    format_bytes, format_compact, format_count, format_duration, plural,
+};
 use common::base::error_code::{Code, Failure};
 use common::base::shell_quoting::is_terminal_control;
 use serde::Serialize;
@@ -140,38 +142,6 @@ pub fn json_cell(row: &Value, key: &str) -> String {
             None => number.to_string(),
         },
         other => other.to_string(),
-    }
-}
-
-/// Formats a number with a unit prefix, such as `318 k` or `1.2 M`.
-pub fn format_compact(number: f64) -> String {
-    match number {
-        n if n >= 9_999_500.0 => format!("{:.0} M", n / 1e6),
-        n if n >= 999_500.0 => format!("{:.1} M", n / 1e6),
-        n if n >= 9_999.5 => format!("{:.0} k", n / 1e3),
-        n if n >= 999.5 => format!("{:.1} k", n / 1e3),
-        n => format!("{n:.0}"),
-    }
-}
-
-/// Formats a size in decimal units, such as `12.3 MB`.
-pub fn format_bytes(number: u64) -> String {
-    let n = number as f64;
-    match number {
-        0..1_000 => format!("{number} B"),
-        1_000..1_000_000 => format!("{:.1} kB", n / 1e3),
-        1_000_000..1_000_000_000 => format!("{:.1} MB", n / 1e6),
-        _ => format!("{:.2} GB", n / 1e9),
-    }
-}
-
-/// Formats a duration, such as `3.2 s`, `4m12s` or `2h03m`.
-pub fn format_duration(time: Duration) -> String {
-    let seconds = time.as_secs();
-    match seconds {
-        0..60 => format!("{:.1} s", time.as_secs_f64()),
-        60..3_600 => format!("{}m{:02}s", seconds / 60, seconds % 60),
-        _ => format!("{}h{:02}m", seconds / 3_600, seconds / 60 % 60),
     }
 }
 

@@ -37,6 +37,22 @@ pub enum Side {
 }
 
 impl Side {
+    /// Returns the warning that a user confirms before this side becomes the active side.
+    pub fn switch_warning(self) -> String {
+        format!(
+            "This blocks writes on the {} and switches applications to the {self}.",
+            self.other()
+        )
+    }
+
+    /// Returns the `sterna` command that makes this side the active side.
+    pub fn switch_command(self) -> &'static str {
+        match self {
+            Side::Source => "reverse",
+            Side::Target => "cutover",
+        }
+    }
+
     pub fn other(self) -> Side {
         match self {
             Side::Source => Side::Target,

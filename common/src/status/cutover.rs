@@ -130,10 +130,7 @@ fn retried_failure(job: &Job, cutover: &CutoverAttempt) -> Option<Failure> {
     let mut tasks = job.waiting_tasks().chain(steps);
     let mut failure = tasks.find_map(|(_, task)| task.last_failure.clone())?;
     let (to, back) = (cutover.to, cutover.to.other());
-    let verb = match back {
-        Side::Source => "reverse",
-        Side::Target => "cutover",
-    };
+    let verb = back.switch_command();
     if job.has_failing_hook() {
         failure = failure.fix(format!(
             "sterna {verb} -j {}: if the hook cannot be fixed, this switches back to the {back}",

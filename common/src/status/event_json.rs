@@ -1,4 +1,4 @@
-//! Converts cluster events to the JSON objects that `sterna events` prints.
+//! Converts cluster events to the JSON objects that `sterna events` prints, and those to text.
 
 use serde_json::Value;
 
@@ -47,4 +47,64 @@ fn worker_name(state: &State, seq: u64, id: WorkerId) -> Option<String> {
         EventKind::WorkerLost { worker, name, .. } if *worker == id => Some(name.clone()),
         _ => None,
     })
+}
+
+fn unit_key(event: &Value) -> Option<&'static str> {
+    let keys = ["partition", "task", "unit", "worker"];
+    keys.into_iter().find(|key| !event[*key].is_null())
+}
+
+/// Returns the work unit or worker that an event in JSON form is about.
+pub fn event_unit(event: &Value) -> Option<String> {
+    unit_key(event).map(|key| format_field(event, key))
+}
+
+/// Returns the fields of an event in JSON form as `key=value`, except its time, job, name and unit.
+pub fn event_details(event: &Value) -> String {
+    const SHOWN_ELSEWHERE: [&str; 8] = [
+        "seq",
+        "at",
+        "at_ms",
+        "job",
+        "job_id",
+        "event",
+        "api_version",
+        "worker_name",
+    ];
+    let first = ["epoch", "by", "worker", "rows", "digest"];
+    let rest = { event.as_object().into_iter().flatten() }.map(|(key, _)| key.as_str());
+    let rest = rest.filter(|key| !first.contains(key) && !SHOWN_ELSEWHERE.contains(key));
+    let keys = first.into_iter().chain(rest);
+    let keys = keys.filter(|key| unit_key(event) != Some(key) && !event[*key].is_null());
+    Vec::from_iter(keys.map(|key| format!("{key}={}", format_field(event, key)))).join(" ")
+}
+
+/// Formats one field of an event. Numeric IDs get a prefix (`p`, `t` or `w`), and workers are shown
+/// by name if it is known.
+fn format_field(event: &Value, key: &str) -> String {
+    let value = &event[key];
+    let letter = match (key, value.is_number()) {
+        ("worker", true) if event["worker_name"].is_string() => {
+            return format_value(&event["worker_name"]);
+        }
+        ("partition", true) => "p",
+        ("task", true) => "t",
+        ("worker", true) => "w",
+        _ => "",
+    };
+    format!("{letter}{}", format_value(value))
+}
+
+fn format_value(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Object(failure) if failure.contains_key("what") => {
+            format!(
+                "[{}] {}",
+                format_value(&failure["code"]),
+                format_value(&failure["what"])
+            )
+        }
+        other => other.to_string(),
+    }
 }

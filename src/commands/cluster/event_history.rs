@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
+use common::status::{event_details, event_unit};
 use proto::v1::EventsRequest;
 use serde_json::Value;
 
@@ -83,65 +84,15 @@ async fn print_stream(
 /// `key=value`.
 fn format_event(event: &Value) -> String {
     let at = event["at_ms"].as_u64().or_else(|| event["at"].as_u64());
-    let unit = ["partition", "task", "unit", "worker"];
-    let unit = unit.iter().find(|key| !event[**key].is_null()).copied();
-    let mut text = format!(
-        "{}  {:<12} {:<6} {:<16}",
+    let text = format!(
+        "{}  {:<12} {:<6} {:<16} {}",
         output::format_timestamp(at.unwrap_or_default()),
         json_cell(event, "job"),
-        unit.map_or("-".to_owned(), |key| format_field(event, key)),
+        event_unit(event).unwrap_or("-".to_owned()),
         json_cell(event, "event"),
+        event_details(event),
     );
-    let known = [
-        "seq",
-        "at",
-        "at_ms",
-        "job",
-        "job_id",
-        "event",
-        "api_version",
-        "worker_name",
-    ];
-    let first = ["epoch", "by", "worker", "rows", "digest"];
-    let rest = { event.as_object().into_iter().flatten() }.map(|(key, _)| key.as_str());
-    let rest = rest.filter(|key| !first.contains(key) && !known.contains(key));
-    for key in first.into_iter().chain(rest) {
-        let value = &event[key];
-        if unit != Some(key) && !value.is_null() {
-            text.push_str(&format!(" {key}={}", format_field(event, key)));
-        }
-    }
     text.trim_end().to_owned()
-}
-
-/// Formats one field of an event. Numeric IDs get a prefix (`p`, `t` or `w`), and workers are shown
-/// by name if it is known.
-fn format_field(event: &Value, key: &str) -> String {
-    let value = &event[key];
-    let letter = match (key, value.is_number()) {
-        ("worker", true) if event["worker_name"].is_string() => {
-            return format_value(&event["worker_name"]);
-        }
-        ("partition", true) => "p",
-        ("task", true) => "t",
-        ("worker", true) => "w",
-        _ => "",
-    };
-    format!("{letter}{}", format_value(value))
-}
-
-fn format_value(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        Value::Object(failure) if failure.contains_key("what") => {
-            format!(
-                "[{}] {}",
-                format_value(&failure["code"]),
-                format_value(&failure["what"])
-            )
-        }
-        other => other.to_string(),
-    }
 }
 
 #[cfg(test)]

@@ -83,11 +83,7 @@ pub async fn switch_to(
         return report_dry_run(request("look"), client, global).await;
     }
     if !args.yes {
-        let question = format!(
-            "This blocks writes on the {} and switches applications to the {to}. Continue? \
-             Type yes:",
-            to.other()
-        );
+        let question = format!("{} Continue? Type yes:", to.switch_warning());
         confirmation::ask_confirmation(&question).await?;
     }
     if let Err(failure) = client.cut_over(request("begin")).await {
@@ -265,10 +261,7 @@ fn render_dry_run(status: &JobStatus, cutover: &CutoverStatus) -> String {
         ),
         None => "cannot estimate the write downtime: replication is not running".to_owned(),
     });
-    let command = match cutover.to {
-        Side::Target => "cutover",
-        Side::Source => "reverse",
-    };
+    let command = cutover.to.switch_command();
     lines.push(if has_blockers(cutover) {
         format!(
             "the {} remains the active side: fix the checks marked FAIL before switching",

@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 
 use super::estimate::JobEstimate;
 use super::plan_and_blockers::{PlanReport, source_column_names};
-use crate::output::error;
 
 pub fn render_json(outcome: &PlanReport, spec: &JobSpec) -> Value {
     let plan = outcome.plan.as_ref();
@@ -44,7 +43,7 @@ pub fn render_json(outcome: &PlanReport, spec: &JobSpec) -> Value {
     });
     if let Some(failure) = outcome.combined_failure() {
         let exit = failure.code.exit();
-        value["error"] = error::render_json(&failure, exit)["error"].take();
+        value["error"] = common::status::failure_to_json(&failure, exit)["error"].take();
         value["exit_code"] = exit.into();
     }
     value

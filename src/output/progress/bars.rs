@@ -8,9 +8,9 @@ use common::state::Phase;
 use common::status::{JobStatus, TableStatus};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
-use super::rate_and_eta::{RateMeter, format_eta, is_copied, table_progress, total_progress};
 use crate::cli::GlobalArgs;
 use crate::output::{self, cluster_address_in_hints};
+use common::status::progress::{RateMeter, format_eta, is_copied, table_progress, total_progress};
 
 /// Maximum number of table bars, so that all bars fit on one screen.
 const TABLE_BARS_MAX: usize = 12;
@@ -129,7 +129,7 @@ impl ProgressBars {
         if let Some(rate) = meter.rate() {
             message.push_str(&format!("  {}/s", output::format_compact(rate)));
         }
-        if let Some(band) = meter.eta(share.remaining()) {
+        if let Some(band) = meter.unlimited_eta(share.remaining()) {
             message.push_str(&format!("  {}", format_eta(band)));
         }
         bar.set_position(share.percent());

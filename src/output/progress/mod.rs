@@ -2,18 +2,17 @@
 //! supplies each [`JobStatus`].
 
 mod bars;
-mod rate_and_eta;
 
 use std::io::{IsTerminal, Write as _};
 use std::time::Duration;
 
 use common::state::Phase;
 use common::status::JobStatus;
-use common::throttle::{Kind, estimate_remaining_ms};
+use common::status::progress::{RateMeter, format_eta, is_copied, mean_row_bytes, total_progress};
+use common::throttle::Kind;
 use tokio::time::Instant;
 
 use self::bars::ProgressBars;
-use self::rate_and_eta::{RateMeter, format_eta, is_copied, mean_row_bytes, total_progress};
 use super::{cdc_status, verify_report};
 use crate::cli::{GlobalArgs, ProgressMode};
 use crate::output;
@@ -164,6 +163,9 @@ fn plain_line(status: &JobStatus, meter: &RateMeter) -> String {
 
 /// Describes what blocks the job, prefixed with the separator `before`. Empty if nothing does.
 fn blocker_suffix(status: &JobStatus, before: &str) -> String {
+    if let Some(stall) = &status.stalled {
+        return format!("{before}stalled: {}", stall.reason);
+    }
     let blocker = status.waits_for.as_ref();
     blocker.map_or_else(String::new, |blocker| {
         format!("{before}waiting for {blocker}")
@@ -243,28 +245,12 @@ fn copy_fields(status: &JobStatus, meter: &RateMeter, number: fn(u64) -> String)
     parts
 }
 
-/// Estimates the shortest and longest time for `rows` more rows, allowing for scheduled rate limits
-/// and pauses.
 fn estimate_remaining(
     status: &JobStatus,
     meter: &RateMeter,
     rows: u64,
 ) -> Option<(Duration, Duration)> {
-    let (fast, slow) = meter.eta(rows)?;
-    let ahead = status
-        .throttle
-        .as_ref()
-        .map_or(&[][..], |throttle| throttle.ahead.as_slice());
-    if ahead.is_empty() {
-        return Some((fast, slow));
-    }
-    let left = (rows, mean_row_bytes(&status.tables));
-    let by_clock = |alone: Duration| {
-        let rate = rows as f64 / alone.as_secs_f64().max(0.001);
-        let ms = estimate_remaining_ms(ahead, status.now_ms, left, rate)?;
-        Some(Duration::from_millis(ms))
-    };
-    Some((by_clock(fast)?, by_clock(slow)?))
+    meter.eta(status, rows, mean_row_bytes(&status.tables))
 }
 
 /// Returns the "limited by" field while the job is copying or throttled. Before copying, workers
@@ -299,5 +285,6 @@ fn json_line(status: &JobStatus, meter: &RateMeter) -> serde_json::Value {
         "limited_by": status.limited_by,
         "throttle": status.throttle,
         "waits_for": status.waits_for,
+        "stalled": status.stalled,
     })
 }

@@ -6,15 +6,15 @@ use common::verify::RowDifference;
 use serde_json::{Value, json as object};
 
 use super::{VerifyOutcome, VerifyReport};
-use crate::output::error;
 
 /// Renders the verification report as one JSON object.
 pub fn render_json(report: &VerifyReport<'_>) -> Value {
     let (status, verify) = (report.status, report.verify);
     let (at_source, at_target) = report.row_counts();
     let failure = report.failure();
-    let error =
-        failure.map(|failure| error::render_json(&failure, report.exit_code())["error"].clone());
+    let error = failure.map(|failure| {
+        common::status::failure_to_json(&failure, report.exit_code())["error"].clone()
+    });
     let listed = report
         .differences()
         .map(|(table, diff)| difference_json(table, diff));

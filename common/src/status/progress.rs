@@ -6,8 +6,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use common::state::Phase;
-use common::status::{JobStatus, TableStatus};
+use super::{JobStatus, TableStatus};
+use crate::state::Phase;
+use crate::throttle::estimate_remaining_ms;
 
 /// The period over which the current rate is measured.
 const RATE_WINDOW: Duration = Duration::from_secs(15);
@@ -53,7 +54,7 @@ impl RateMeter {
 
     /// Estimates the shortest and longest time for `rows` more rows, from the recent rate and the
     /// overall rate.
-    pub fn eta(&self, rows: u64) -> Option<(Duration, Duration)> {
+    pub fn unlimited_eta(&self, rows: u64) -> Option<(Duration, Duration)> {
         let (a, b) = (self.rate()?, self.overall_rate()?);
         let (slow, fast) = (a.min(b), a.max(b));
         if slow <= 0.0 {
@@ -61,6 +62,27 @@ impl RateMeter {
         }
         let time = |rate: f64| Duration::try_from_secs_f64(rows as f64 / rate).ok();
         Some((time(fast)?, time(slow)?))
+    }
+
+    /// Estimates the shortest and longest time for `rows` more rows of `row_bytes` each, allowing
+    /// for the job's scheduled rate limits and pauses.
+    pub fn eta(
+        &self,
+        status: &JobStatus,
+        rows: u64,
+        row_bytes: f64,
+    ) -> Option<(Duration, Duration)> {
+        let (fast, slow) = self.unlimited_eta(rows)?;
+        let limits = status.throttle.as_ref().map(|throttle| &throttle.ahead);
+        let Some(ahead) = limits.filter(|ahead| !ahead.is_empty()) else {
+            return Some((fast, slow));
+        };
+        let by_clock = |alone: Duration| {
+            let rate = rows as f64 / alone.as_secs_f64().max(0.001);
+            let ms = estimate_remaining_ms(ahead, status.now_ms, (rows, row_bytes), rate)?;
+            Some(Duration::from_millis(ms))
+        };
+        Some((by_clock(fast)?, by_clock(slow)?))
     }
 }
 
@@ -97,7 +119,7 @@ pub struct RowProgress {
 }
 
 impl RowProgress {
-    fn new(done: u64, estimate: u64, finished: bool) -> RowProgress {
+    pub fn new(done: u64, estimate: u64, finished: bool) -> RowProgress {
         let rebased = !finished && done >= estimate;
         let total = match (finished, rebased) {
             (true, _) => done,

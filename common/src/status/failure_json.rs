@@ -1,0 +1,25 @@
+//! The JSON form of an error, which `-o json` and the HTTP API share.
+
+use super::API_VERSION;
+use crate::base::error_code::Failure;
+
+/// Renders a failure as one JSON object.
+pub fn failure_to_json(failure: &Failure, exit: u8) -> serde_json::Value {
+    let code = failure.code;
+    let fixes = if failure.fixes.is_empty() {
+        vec![code.fix().to_owned()]
+    } else {
+        failure.fixes.clone()
+    };
+    serde_json::json!({
+        "api_version": API_VERSION,
+        "error": {
+            "code": code.as_str(),
+            "title": code.title(),
+            "what": failure.what,
+            "effect": code.effect(),
+            "do": fixes,
+        },
+        "exit_code": exit,
+    })
+}
