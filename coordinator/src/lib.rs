@@ -5,17 +5,20 @@
 
 mod api;
 mod compat;
+mod dashboard;
 mod fault_injection;
 mod leader;
 pub mod metrics;
 pub mod raft;
 mod shared_context;
+mod webhooks;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
 use common::base::limits::{Limits, MESSAGE_BYTES_MAX, REPORT_INBOX_MAX};
@@ -40,6 +43,7 @@ use self::api::{
     admin_service, http_monitoring, local_user_auth, operator_service, transfer_service,
     worker_service,
 };
+use self::dashboard::Dashboard;
 use self::leader::worker_sessions;
 use self::raft::{Consensus, RaftConfig, RaftRole};
 use self::shared_context::{CoordinatorContext, LogClock};
@@ -59,7 +63,7 @@ pub struct CoordinatorConfig {
     /// Address at which other nodes reach this coordinator. Required if `listen` is a wildcard
     /// address.
     pub advertise: Option<String>,
-    /// `HOST:PORT` for the metrics and health endpoints. `None` disables HTTP.
+    /// `HOST:PORT` for the dashboard, metrics and health endpoints. `None` disables HTTP.
     pub http: Option<String>,
     /// Addresses of all coordinators, including this one.
     pub join: Vec<String>,
@@ -70,6 +74,19 @@ pub struct CoordinatorConfig {
     pub owner_only: bool,
     /// Number of Raft log entries between snapshots.
     pub snapshot_every: u64,
+}
+
+/// Who may use a coordinator, and which addresses it may call.
+#[derive(Clone, Default)]
+pub struct AccessConfig {
+    /// Encrypts and authenticates all connections.
+    pub tls: Option<ClusterTls>,
+    /// The token that grants the role `operate` on the dashboard of a coordinator without TLS.
+    pub dashboard_token: Option<String>,
+    /// Host names, besides its own, under which the dashboard is served without TLS.
+    pub http_hosts: Vec<String>,
+    /// URL prefixes of the webhooks that jobs may notify. `None` allows every URL.
+    pub allowed_webhooks: Option<Vec<String>>,
 }
 
 /// An error that prevents a coordinator from starting.
@@ -124,14 +141,15 @@ pub struct Coordinator {
 /// Starts a coordinator. It accepts requests immediately; [`Coordinator::role`] reports when a
 /// leader is elected.
 pub async fn start(config: CoordinatorConfig) -> Result<Coordinator, StartError> {
-    start_with_tls(config, None).await
+    start_with_access(config, AccessConfig::default()).await
 }
 
-/// Like [`start`]. With `tls`, all connections are encrypted and authenticated.
-pub async fn start_with_tls(
+/// Like [`start`], with access control.
+pub async fn start_with_access(
     config: CoordinatorConfig,
-    tls: Option<ClusterTls>,
+    access: AccessConfig,
 ) -> Result<Coordinator, StartError> {
+    let tls = access.tls.clone();
     let grpc = bind_listener(&config.listen, |socket| {
         Listener::for_grpc(socket, tls.clone())
     })
@@ -148,7 +166,7 @@ pub async fn start_with_tls(
     let consensus = Consensus::start(RaftConfig {
         name: config.name,
         data_dir: config.data_dir,
-        advertise,
+        advertise: advertise.clone(),
         join: config.join,
         bootstrap_expect: config.bootstrap_expect,
         snapshot_every: config.snapshot_every,
@@ -164,6 +182,7 @@ pub async fn start_with_tls(
         consensus,
         limits: config.limits,
         tls,
+        allowed_webhooks: access.allowed_webhooks.clone().map(Arc::from),
         view: Arc::default(),
         counters: Arc::default(),
         clock: LogClock::default(),
@@ -172,6 +191,7 @@ pub async fn start_with_tls(
     };
     shared.publish_credentials();
     shared.tasks.spawn(maintain_tls(shared.clone()));
+    shared.tasks.spawn(webhooks::run(shared.clone()));
     let close = CancellationToken::new();
     let (inbox, reports) = mpsc::channel(REPORT_INBOX_MAX);
     let leader = tokio::spawn(leader::LeaderLoop::new(shared.clone(), reports).run());
@@ -182,9 +202,9 @@ pub async fn start_with_tls(
         close.clone(),
     ))];
     let http_address = http.as_ref().map(Listener::address);
-    if let Some(listener) = http {
-        let router =
-            transport::authorized(http_monitoring::router(shared.clone()), shared.tls.clone());
+    if let Some((listener, address)) = http.zip(config.http) {
+        let dashboard = Dashboard::start(&shared, &access, [&advertise, &address]);
+        let router = http_router(&shared, dashboard, config.owner_only);
         servers.push(tokio::spawn(serve_http(router, listener, close.clone())));
     }
     Ok(Coordinator {
@@ -280,7 +300,18 @@ async fn serve_grpc(
     }
 }
 
-async fn serve_http(router: axum::Router, listener: Listener, close: CancellationToken) {
+/// With `owner_only`, the metrics need the dashboard's token too.
+fn http_router(shared: &CoordinatorContext, dashboard: Arc<Dashboard>, owner_only: bool) -> Router {
+    let metrics = http_monitoring::metrics(shared.clone());
+    let routes = match owner_only {
+        true => dashboard.router(metrics),
+        false => dashboard.router(Router::new()).merge(metrics),
+    };
+    let routes = routes.merge(http_monitoring::probes(shared.clone()));
+    transport::authorized(routes, shared.tls.clone())
+}
+
+async fn serve_http(router: Router, listener: Listener, close: CancellationToken) {
     if let Err(error) = listener.serve_http(router, close.cancelled_owned()).await {
         tracing::error!(%error, "HTTP server failed");
     }

@@ -31,6 +31,8 @@ pub(crate) struct CoordinatorContext {
     pub consensus: Consensus,
     pub limits: Limits,
     pub tls: Option<ClusterTls>,
+    /// See [`crate::AccessConfig::allowed_webhooks`].
+    pub allowed_webhooks: Option<Arc<[String]>>,
     /// The leader's view of the workers, written only by the leader loop. Always lock the
     /// replicated state before the view.
     pub view: Arc<RwLock<ClusterView>>,

@@ -182,6 +182,14 @@ pub struct CloneArgs {
     #[arg(long, value_enum, default_value_t = ProgressMode::Auto)]
     #[arg(help_heading = heading::CONTROL)]
     pub progress: ProgressMode,
+    /// Serve the dashboard on this port of 127.0.0.1; 0 selects a free port
+    #[arg(long, value_name = "PORT", default_value_t = 0)]
+    #[arg(help_heading = heading::CONTROL)]
+    pub dashboard_port: u16,
+    /// Do not serve the dashboard
+    #[arg(long, conflicts_with = "dashboard_port")]
+    #[arg(help_heading = heading::CONTROL)]
+    pub no_dashboard: bool,
 }
 
 /// Arguments of `sterna follow`, which replicates changes without an initial copy.

@@ -69,6 +69,7 @@ pub fn run_options<'a>(
         complete: args.complete,
         yes: args.yes,
         reload: &args.reload,
+        dashboard_port: (!args.no_dashboard).then_some(args.dashboard_port),
     }
 }
 

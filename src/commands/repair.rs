@@ -37,6 +37,7 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, signals: Signals) -> Res
         complete: false,
         yes: true,
         reload: &[],
+        dashboard_port: None,
     };
     match embedded::run_job(options, global, signals).await? {
         RunOutcome::Stopped(stop, held) => {

@@ -12,8 +12,9 @@ use clap::builder::{BoolishValueParser, TypedValueParser};
 use common::base::error_code::{Code, Failure};
 use common::base::limits::Limits;
 use connector_base::shared::connection::secrets::Secrets;
-use coordinator::{Coordinator, CoordinatorConfig};
+use coordinator::{AccessConfig, Coordinator, CoordinatorConfig};
 use futures::future::join_all;
+use proto::tls::authority::new_token_secret;
 use tokio::time::timeout;
 use worker::{WorkerConfig, WorkerHandle, WorkerPermissions};
 
@@ -29,16 +30,18 @@ const ELECTION_DEADLINE: Duration = Duration::from_secs(5);
 pub struct EmbeddedCluster {
     coordinator: Coordinator,
     workers: Vec<WorkerHandle>,
+    dashboard_token: Option<String>,
 }
 
 impl EmbeddedCluster {
     /// Starts the coordinator and the workers. This process locks the directory `data` until they
-    /// stop.
+    /// stop. With `dashboard_port`, the dashboard is served on that port of the loopback interface.
     pub async fn start(
         data: &Path,
         workers: u32,
         slots: u32,
         secrets: Secrets,
+        dashboard_port: Option<u16>,
     ) -> Result<EmbeddedCluster> {
         let value = std::env::var_os(NO_GOVERNOR);
         let no_governor = value.map_or(Ok(false), |value| parse_no_governor(&value))?;
@@ -47,14 +50,20 @@ impl EmbeddedCluster {
             data_dir: data.to_owned(),
             listen: "127.0.0.1:0".to_owned(),
             advertise: None,
-            http: None,
+            http: dashboard_port.map(|port| format!("127.0.0.1:{port}")),
             join: Vec::new(),
             bootstrap_expect: 1,
             limits: Limits::default(),
             owner_only: true,
             snapshot_every: 5_000,
         };
-        let coordinator = { coordinator::start(config).await }.map_err(|e| e.failure())?;
+        let dashboard_token = dashboard_port.map(|_| new_token_secret());
+        let access = AccessConfig {
+            dashboard_token: dashboard_token.clone(),
+            ..AccessConfig::default()
+        };
+        let coordinator =
+            { coordinator::start_with_access(config, access).await }.map_err(|e| e.failure())?;
         // Wait for the election first: a worker that connects earlier is rejected and retries only
         // after a delay.
         let mut role = coordinator.role();
@@ -67,6 +76,7 @@ impl EmbeddedCluster {
         let mut embedded = EmbeddedCluster {
             coordinator,
             workers: Vec::new(),
+            dashboard_token,
         };
         for number in 1..=workers {
             let config = WorkerConfig {
@@ -94,6 +104,15 @@ impl EmbeddedCluster {
 
     pub fn addresses(&self) -> Vec<String> {
         vec![self.coordinator.grpc_address().to_string()]
+    }
+
+    /// Returns the URL of a job's page. The token is in the fragment, which browsers do not send.
+    pub fn dashboard_url(&self, job: &str) -> Option<String> {
+        let (address, token) = (
+            self.coordinator.http_address()?,
+            self.dashboard_token.as_ref()?,
+        );
+        Some(format!("http://{address}/jobs/{job}#token={token}"))
     }
 
     /// Waits until the named job has ended.

@@ -59,6 +59,8 @@ pub struct RunOptions<'a> {
     pub yes: bool,
     /// Patterns of the tables that the resumed CDC job must copy again (`--reload`).
     pub reload: &'a [String],
+    /// The loopback port of the dashboard. 0 selects a free port, and `None` serves no dashboard.
+    pub dashboard_port: Option<u16>,
 }
 
 /// The result of running a job in this process.
@@ -101,6 +103,7 @@ pub async fn run_job(
         options.workers,
         options.slots,
         options.secrets.clone(),
+        options.dashboard_port,
     )
     .await?;
     // Make suggested commands usable from another terminal while the job runs.
@@ -193,6 +196,9 @@ async fn start_and_watch(
         begun = resume::start_or_resume(&client, dir, options, progress) => begun?,
         stop = stop.wait_for_stop() => return Ok(WatchOutcome::Stopped(stop, None)),
     };
+    if let Some(url) = embedded.dashboard_url(&spec.name) {
+        progress.print_message(&format!("dashboard: {url}"));
+    }
     if options.complete {
         if !options.yes {
             confirmation::confirm_completion(&client.job_status(&spec.name).await?).await?;
@@ -269,6 +275,7 @@ pub async fn cancel_job(
         options.workers,
         options.slots,
         options.secrets,
+        None,
     )
     .await?;
     let ending = async {

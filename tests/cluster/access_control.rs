@@ -149,6 +149,7 @@ fn expected_access(path: &str) -> (&'static [Role], bool) {
         ("Raft", _) => (&[Role::Coordinator], false),
         ("Worker", _) | (_, "FetchCredentials") => (&[Role::Worker], false),
         ("Transfer", _) if !only_reads => (&[Role::Worker], false),
+        (_, "ReadDashboard") => (&Role::USERS, false),
         ("Operator", _) | (_, "AddPeer" | "RemovePeer" | "TransferLeader") => {
             (&[Role::Admin], !only_reads)
         }
@@ -218,7 +219,7 @@ async fn every_grpc_call_checks_the_role_and_every_change_is_audited() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_health_checks_are_open_over_http() {
+async fn http_reveals_data_only_to_users() {
     let cluster = start(1).await;
     for (role, credentials) in all_clients(&cluster).await {
         let guarded = match role {
@@ -228,7 +229,9 @@ async fn only_health_checks_are_open_over_http() {
         };
         for (path, expected) in [
             ("/metrics", guarded),
-            ("/", guarded),
+            ("/api/v1/jobs", guarded),
+            ("/api/v1/cluster", guarded),
+            ("/", "200"),
             ("/healthz", "200"),
             ("/readyz", "200"),
             ("/unlisted", "404"),
@@ -237,7 +240,7 @@ async fn only_health_checks_are_open_over_http() {
             assert_eq!(status, expected, "{path} with {credentials:?}");
         }
     }
-    for (path, expected) in [("/metrics", 401), ("/healthz", 200)] {
+    for (path, expected) in [("/metrics", 401), ("/api/v1/jobs", 401), ("/healthz", 200)] {
         let plain = http_get(&cluster.coordinators[0].http, path).await;
         assert_eq!(plain.expect("a response").0, expected);
     }

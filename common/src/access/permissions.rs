@@ -2,10 +2,17 @@
 
 use super::Role;
 
-/// Each request path with the role that it requires, or `None` if it needs no credentials.
+/// Each request path or HTTP route with the role that it requires, or `None` if it needs no credentials.
 pub const PERMISSIONS: &[(&str, Option<Role>)] = &[
     ("/healthz", None),
     ("/readyz", None),
+    // The dashboard's pages and assets contain no data.
+    ("/", None),
+    ("/assets/{file}", None),
+    ("/jobs/{job}", None),
+    ("/jobs/{job}/cutover", None),
+    ("/cluster", None),
+    ("/events", None),
     ("/sterna.v1.Raft/Append", Some(Role::Coordinator)),
     ("/sterna.v1.Raft/Vote", Some(Role::Coordinator)),
     ("/sterna.v1.Raft/InstallSnapshot", Some(Role::Coordinator)),
@@ -17,8 +24,16 @@ pub const PERMISSIONS: &[(&str, Option<Role>)] = &[
     ("/sterna.v1.Transfer/FetchJobHeader", Some(Role::Worker)),
     ("/sterna.v1.Transfer/FetchPlan", Some(Role::Worker)),
     ("/sterna.v1.Operator/FetchCredentials", Some(Role::Worker)),
-    ("/", Some(Role::Read)),
     ("/metrics", Some(Role::Read)),
+    ("/api/v1/jobs", Some(Role::Read)),
+    ("/api/v1/jobs/{job}", Some(Role::Read)),
+    ("/api/v1/jobs/{job}/tables", Some(Role::Read)),
+    ("/api/v1/jobs/{job}/partitions", Some(Role::Read)),
+    ("/api/v1/jobs/{job}/history", Some(Role::Read)),
+    ("/api/v1/jobs/{job}/cutover", Some(Role::Read)),
+    ("/api/v1/cluster", Some(Role::Read)),
+    ("/api/v1/events", Some(Role::Read)),
+    ("/sterna.v1.Operator/ReadDashboard", Some(Role::Read)),
     ("/sterna.v1.Admin/GetJob", Some(Role::Read)),
     ("/sterna.v1.Admin/GetSpec", Some(Role::Read)),
     ("/sterna.v1.Admin/ListJobs", Some(Role::Read)),
@@ -27,6 +42,8 @@ pub const PERMISSIONS: &[(&str, Option<Role>)] = &[
     ("/sterna.v1.Admin/ListTransactions", Some(Role::Read)),
     ("/sterna.v1.Admin/ListPeers", Some(Role::Read)),
     ("/sterna.v1.Transfer/GetJobStatus", Some(Role::Read)),
+    ("/api/v1/jobs/{job}/actions", Some(Role::Operate)),
+    ("/api/v1/workers/{worker}/actions", Some(Role::Operate)),
     ("/sterna.v1.Admin/SubmitJob", Some(Role::Operate)),
     ("/sterna.v1.Admin/AmendJob", Some(Role::Operate)),
     ("/sterna.v1.Admin/SetIntent", Some(Role::Operate)),

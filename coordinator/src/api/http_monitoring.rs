@@ -11,25 +11,17 @@ use axum::routing::get;
 use crate::metrics::CoordinatorMetrics;
 use crate::shared_context::CoordinatorContext;
 
-#[derive(Clone)]
-struct HttpState {
-    shared: CoordinatorContext,
-    metrics: Arc<CoordinatorMetrics>,
-}
-
-/// Builds the router for all HTTP endpoints.
-pub(crate) fn router(shared: CoordinatorContext) -> Router {
-    let metrics = Arc::new(CoordinatorMetrics::new(shared.clone()));
+/// Returns the routes of the liveness and readiness probes.
+pub(crate) fn probes(shared: CoordinatorContext) -> Router {
     Router::new()
-        .route("/", get(root))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
-        .route("/metrics", get(metrics_text))
-        .with_state(HttpState { shared, metrics })
+        .with_state(shared)
 }
 
-async fn root() -> &'static str {
-    "sterna coordinator\n/metrics  /healthz  /readyz\ncommands: sterna jobs, sterna status -j NAME\n"
+pub(crate) fn metrics(shared: CoordinatorContext) -> Router {
+    let metrics = Arc::new(CoordinatorMetrics::new(shared));
+    { Router::new().route("/metrics", get(metrics_text)) }.with_state(metrics)
 }
 
 async fn healthz() -> &'static str {
@@ -38,13 +30,13 @@ async fn healthz() -> &'static str {
 
 /// Reports ready if a leader is known, the state directory is not full, and this coordinator is not
 /// stopping.
-async fn readyz(Extract(door): Extract<HttpState>) -> Response {
-    let role = door.shared.role();
-    let trouble = if door.shared.stop.is_cancelled() {
+async fn readyz(Extract(shared): Extract<CoordinatorContext>) -> Response {
+    let role = shared.role();
+    let trouble = if shared.stop.is_cancelled() {
         Some("stopping")
     } else if !role.leading && role.leader.is_none() {
         Some("no leader is known")
-    } else if door.shared.counters.is_storage_full() {
+    } else if shared.counters.is_storage_full() {
         Some("the state directory is full")
     } else {
         None
@@ -55,9 +47,9 @@ async fn readyz(Extract(door): Extract<HttpState>) -> Response {
     }
 }
 
-async fn metrics_text(Extract(door): Extract<HttpState>) -> Response {
+async fn metrics_text(Extract(metrics): Extract<Arc<CoordinatorMetrics>>) -> Response {
     const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    match door.metrics.render() {
+    match metrics.render() {
         Ok(text) => ([(header::CONTENT_TYPE, OPEN_METRICS)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }

@@ -17,6 +17,7 @@ use super::admin_service::{EventStream, Reply, json_reply};
 use super::event_stream::{EventReader, History};
 use super::leader_forwarding::{LeaderRouter, caller_of, routed};
 use super::request_validation::invalid_request;
+use crate::dashboard::queries;
 use crate::raft::snapshot_file;
 use crate::shared_context::{CoordinatorContext, internal_error};
 
@@ -117,6 +118,10 @@ impl v1::operator_server::Operator for OperatorService {
 
     async fn delete_job(&self, request: Request<v1::DeleteJobRequest>) -> Reply {
         routed!(audited self, request, forget_job, delete_job)
+    }
+
+    async fn read_dashboard(&self, request: Request<v1::DashboardQuery>) -> Reply {
+        routed!(self, request, answer_query, read_dashboard)
     }
 }
 
@@ -230,6 +235,13 @@ impl OperatorService {
         };
         self.shared.propose(Command::Operator(delete)).await?;
         Ok(self.jobs_reply())
+    }
+
+    async fn answer_query(&self, request: v1::DashboardQuery) -> Reply {
+        let query = proto::from_json("query", &request.json)?;
+        self.shared.confirm_leadership().await?;
+        let json = queries::answer(&self.shared, &query)?;
+        Ok(Response::new(v1::JsonReply { json }))
     }
 
     fn jobs_reply(&self) -> Response<v1::JsonReply> {

@@ -1,7 +1,7 @@
 //! Identifies the caller of every gRPC and HTTP request, and applies the permission table before a handler runs.
 
 use axum::Router;
-use axum::extract::{ConnectInfo, Request, State};
+use axum::extract::{ConnectInfo, MatchedPath, Request, State};
 use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use common::access::permissions::required_role;
 use common::access::{Caller, Role, hash_token};
 use common::base::error_code::{Code, Failure};
+use common::status::failure_to_json;
 use tonic::metadata::MetadataMap;
 
 use super::listener::Peer;
@@ -29,7 +30,8 @@ async fn check_request(
     next: Next,
 ) -> Response {
     let (path, headers) = (request.uri().path(), request.headers());
-    let required = match required_role(path) {
+    let route = request.extensions().get::<MatchedPath>();
+    let required = match required_role(path).or_else(|| required_role(route?.as_str())) {
         Some(Some(required)) => required,
         Some(None) => return next.run(request).await,
         None if is_grpc(headers) => {
@@ -86,11 +88,8 @@ fn identify_sender(
     let (Some(tls), Some(certificate)) = (tls, peer.certificate()) else {
         return Ok(Caller::anonymous(address));
     };
-    let token = headers
-        .get(AUTHORIZATION)
-        .and_then(|value| value.to_str().ok()?.split_once(' '));
-    if let Some((_, secret)) = token.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) {
-        let hash = hash_token(secret.trim());
+    if let Some(secret) = bearer_token(headers) {
+        let hash = hash_token(secret);
         let (name, role) = tls
             .find_token(&hash)
             .ok_or("the token is unknown, expired or revoked")?;
@@ -111,6 +110,12 @@ fn identify_sender(
         credential: format!("certificate:{}", certificate.serial),
         address,
     })
+}
+
+/// Returns the secret of an `Authorization: Bearer` header.
+pub fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, secret) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| secret.trim())
 }
 
 fn forwarded_caller(headers: &HeaderMap) -> Option<Caller> {
@@ -136,5 +141,6 @@ fn refusal(failure: &Failure, headers: &HeaderMap) -> Response {
     if is_grpc(headers) {
         return crate::failure_to_status(grpc, failure).into_http();
     }
-    (http, [(WWW_AUTHENTICATE, "Bearer")], format!("{failure}\n")).into_response()
+    let body = axum::Json(failure_to_json(failure, failure.code.exit()));
+    (http, [(WWW_AUTHENTICATE, "Bearer")], body).into_response()
 }

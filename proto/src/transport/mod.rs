@@ -5,7 +5,7 @@ mod client;
 mod guarded_stream;
 mod listener;
 
-pub use self::authorization::{CALLER_KEY, authorized};
+pub use self::authorization::{CALLER_KEY, authorized, bearer_token};
 pub use self::client::{connect, connect_lazy, connection_failure, is_own_connection};
 pub use self::listener::{
     Connection, Listener, Peer, UNAUTHENTICATED_BYTES_MAX, UNAUTHENTICATED_CONNECTIONS_MAX,

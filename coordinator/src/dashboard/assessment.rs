@@ -1,0 +1,247 @@
+//! Decides whether a job is healthy, and what its operator should do next.
+
+use common::base::count_formatting::{format_seconds, plural};
+use common::base::error_code::Failure;
+use common::base::shell_quoting::shell_word;
+use common::cutover::Side;
+use common::state::{Intent, Phase};
+use common::status::{CutoverStatus, FollowStage, NO_WORKER};
+use serde::Serialize;
+
+use super::queries::JobSummary;
+
+/// A replication lag above this is a warning, unless the lag is shrinking.
+const LAG_WARNING_MS: u64 = 60_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Health {
+    Healthy,
+    Warning,
+    Stalled,
+    Paused,
+    Failed,
+    Completed,
+    Cancelled,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct Assessment {
+    pub health: Health,
+    /// The situation in one sentence.
+    pub summary: String,
+    pub next_step: String,
+    /// The command that takes the next step.
+    pub next_command: Option<String>,
+}
+
+/// Writes the `sterna` commands for one job.
+#[derive(Clone, Copy)]
+pub struct Commands<'a> {
+    /// The gRPC address of a coordinator.
+    pub address: &'a str,
+    pub job: &'a str,
+}
+
+impl Commands<'_> {
+    pub fn of(&self, verb: &str) -> String {
+        let (address, job) = (shell_word(self.address), shell_word(self.job));
+        format!("sterna -C {address} {verb} -j {job}")
+    }
+}
+
+impl Assessment {
+    fn new(health: Health, summary: impl Into<String>, next_step: impl Into<String>) -> Assessment {
+        Assessment {
+            health,
+            summary: summary.into(),
+            next_step: next_step.into(),
+            next_command: None,
+        }
+    }
+
+    fn run(self, command: String) -> Assessment {
+        Assessment {
+            next_command: Some(command),
+            ..self
+        }
+    }
+}
+
+/// Assesses a job. `has_eta` tells whether its current stage is measurably nearing its end.
+pub fn assess(job: &JobSummary, has_eta: bool, commands: Commands) -> Assessment {
+    let cutover = job.status.cutover.as_deref();
+    let cutover = cutover.filter(|it| !it.step.is_over() && !it.dry_run);
+    ended(job, commands)
+        .or_else(|| cutover.map(|cutover| switching(cutover, commands)))
+        .or_else(|| stopped(job, commands))
+        .or_else(|| at_risk(job, has_eta, commands))
+        .unwrap_or_else(|| running(job, commands))
+}
+
+fn first_remedy(failure: &Failure) -> &str {
+    { failure.fixes.first() }.map_or(failure.code.fix(), String::as_str)
+}
+
+fn ended(job: &JobSummary, commands: Commands) -> Option<Assessment> {
+    let status = &job.status;
+    Some(match (status.phase, job.rows_differing) {
+        (Phase::Failed, _) => {
+            let title = status.failure.as_ref().map(|failure| failure.code.title());
+            let summary = format!("The job has failed: {}.", title.unwrap_or("unknown error"));
+            let next = "Fix the cause as the error describes, then resume the job.";
+            Assessment::new(Health::Failed, summary, next).run(commands.of("resume"))
+        }
+        (Phase::Cancelled, _) => {
+            let summary = "The job was cancelled. Committed rows remain on the target.";
+            Assessment::new(Health::Cancelled, summary, "Nothing to do.")
+        }
+        (Phase::Completed, Some(rows)) if status.exit_code != 0 => {
+            let summary = match rows {
+                0 => "The comparison did not show that source and target are equal.".to_owned(),
+                rows => format!("Source and target differ in {}.", plural(rows, "row")),
+            };
+            let next = "Read the report, which can also write a repair plan.";
+            Assessment::new(Health::Warning, summary, next).run(commands.of("verify"))
+        }
+        (Phase::Completed, None) if status.exit_code != 0 => {
+            let summary = "The job has completed, but its rows could not be verified.";
+            Assessment::new(Health::Warning, summary, "Read the notes below.")
+        }
+        (Phase::Completed, _) if status.verified => {
+            let summary = "The job has completed, and the target was verified.";
+            Assessment::new(Health::Completed, summary, "Nothing to do.")
+        }
+        (Phase::Completed, _) => Assessment::new(
+            Health::Completed,
+            "The job has completed.",
+            "Nothing to do.",
+        ),
+        _ => return None,
+    })
+}
+
+fn switching(cutover: &CutoverStatus, commands: Commands) -> Assessment {
+    let summary = format!("Applications are being switched to the {}", cutover.to);
+    match (&cutover.by_hand, &cutover.tried_again) {
+        (Some(step), _) => {
+            let summary = format!("{summary}, which needs a manual step.");
+            Assessment::new(Health::Warning, summary, step).run(commands.of("cutover stopped"))
+        }
+        (None, Some(failure)) => {
+            let summary = format!("{summary}, but a step is being retried: {}", failure.what);
+            Assessment::new(Health::Warning, summary, first_remedy(failure))
+        }
+        (None, None) => {
+            let next = "Watch the steps on the Cutover page.";
+            Assessment::new(Health::Healthy, format!("{summary}."), next)
+        }
+    }
+}
+
+fn stopped(job: &JobSummary, commands: Commands) -> Option<Assessment> {
+    let status = &job.status;
+    if status.intent == Intent::Pause {
+        let mut summary = "The job is paused.".to_owned();
+        if job.replication.is_some() {
+            summary.push_str(" The change log that it needs keeps growing.");
+        }
+        let paused = Assessment::new(Health::Paused, summary, "Resume the job.");
+        return Some(paused.run(commands.of("resume")));
+    }
+    if status.limited_by.as_deref() == Some(NO_WORKER) {
+        let summary = "The job cannot run, because the cluster has no worker.";
+        let start = format!("sterna worker --join {}", shell_word(commands.address));
+        return Some(Assessment::new(Health::Stalled, summary, "Start a worker.").run(start));
+    }
+    let stall = status.stalled.as_ref()?;
+    let summary = format!(
+        "No progress for {}: {}",
+        format_seconds(status.now_ms.since(stall.since_ms)),
+        stall.reason
+    );
+    let next = "Remove the cause. The job then continues by itself.";
+    Some(Assessment::new(Health::Stalled, summary, next))
+}
+
+fn at_risk(job: &JobSummary, has_eta: bool, commands: Commands) -> Option<Assessment> {
+    let warn = |summary: String, next: &str| Some(Assessment::new(Health::Warning, summary, next));
+    let cutover = job.status.cutover.as_ref();
+    if let Some(reverse) = cutover.and_then(|cutover| cutover.reverse.as_ref()) {
+        if reverse.closed_since_ms.is_some() {
+            let summary = "Failback is unavailable, because reverse replication has stopped.";
+            let next = "Fix the error on the Cutover page and resume, or complete the job.";
+            return Some(warn(summary.to_owned(), next)?.run(commands.of("resume")));
+        }
+        if let Some(warning) = reverse.warnings.first() {
+            return warn("Reverse replication needs attention.".to_owned(), warning);
+        }
+    }
+    if let Some(blocker) = &job.status.waits_for {
+        let next = "If the wait does not end by itself, remove its cause.";
+        return warn(format!("The job is waiting for {blocker}"), next);
+    }
+    let replication = job.replication.as_ref()?;
+    if replication.is_headroom_low() {
+        let summary = "The source may soon discard changes that the job still needs.";
+        let next = "Increase the binlog or WAL retention on the source.";
+        return warn(summary.to_owned(), next);
+    }
+    if let Some(warning) = &replication.warning {
+        return warn("Replication needs attention.".to_owned(), warning);
+    }
+    let lag = replication
+        .lag_ms
+        .filter(|ms| *ms > LAG_WARNING_MS && !has_eta)?;
+    let summary = format!(
+        "Replication is {} behind and not gaining.",
+        format_seconds(lag)
+    );
+    warn(summary, "Remove what limits the job, or reduce the writes.")
+}
+
+fn running(job: &JobSummary, commands: Commands) -> Assessment {
+    let status = &job.status;
+    let healthy = |summary: &str, next: &str| Assessment::new(Health::Healthy, summary, next);
+    let replication = job.replication.as_ref();
+    let summary = match (status.phase, replication.map(|it| (it.stage, it.in_sync))) {
+        _ if status.intent == Intent::Cancel => "The job is being cancelled.",
+        _ if status.follow.as_ref().is_some_and(|it| it.completing) => {
+            "The job is being completed."
+        }
+        (Phase::Following, Some((_, true))) if job.parent.is_some() => {
+            "The inactive side is in sync, so a failback is possible."
+        }
+        (Phase::Following, Some((_, true))) => {
+            let next = "When you are ready, run the checks on the Cutover page and cut over.";
+            let in_sync = healthy("The target is in sync with the source.", next);
+            return in_sync.run(commands.of("cutover --dry-run"));
+        }
+        (Phase::CutOver, _) => {
+            let side = status.authority.unwrap_or(Side::Target);
+            let next = "Complete the job once you no longer need to switch back.";
+            let switched = healthy(&format!("Applications write to the {side}."), next);
+            return switched.run(commands.of("complete"));
+        }
+        (_, Some((FollowStage::Replaying, _))) => {
+            "Changes made during the copy are being replayed."
+        }
+        (Phase::Following, _) => "Replication is catching up with the source.",
+        (Phase::Checking, _) => "Both databases are being checked.",
+        (Phase::Planning, _) => "The migration is being planned.",
+        (Phase::Creating, _) => "The target tables are being created.",
+        (Phase::Indexing, _) => "Indexes and foreign keys are being built.",
+        (Phase::Verifying, _) => "The rows are being verified.",
+        (Phase::Repairing, _) => "Differing rows are being repaired.",
+        _ => "Rows are being copied.",
+    };
+    let is_throttled = { status.throttle.as_ref() }.is_some_and(|it| !it.reasons.is_empty());
+    if is_throttled {
+        healthy(
+            summary,
+            "Nothing is required. To finish sooner, relax the throttle.",
+        )
+    } else {
+        healthy(summary, "Nothing to do. The job continues by itself.")
+    }
+}

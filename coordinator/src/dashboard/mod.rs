@@ -1,0 +1,138 @@
+//! The web dashboard and its JSON API.
+//!
+//! A page is a frame without data, whose script polls the resources of [`api`] as HTML. Every
+//! coordinator serves it, and forwards queries and changes to the leader.
+
+mod actions;
+mod api;
+mod assessment;
+mod guard;
+mod history;
+mod pages;
+mod partition_map;
+pub(crate) mod queries;
+mod resources;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use axum::Router;
+use axum::middleware::{from_fn_with_state, map_response};
+use common::access::{Caller, Role, hash_token};
+use proto::v1;
+use proto::v1::operator_server::Operator;
+use serde::de::DeserializeOwned;
+use tonic::{Request, Response, Status};
+
+use self::assessment::{Commands, assess};
+use self::guard::PlaintextAccess;
+use self::history::{History, Point, Range, SAMPLE_INTERVAL};
+use self::queries::{JobSummary, Query, Samples};
+use self::resources::JobResource;
+use crate::AccessConfig;
+use crate::api::admin_service::AdminService;
+use crate::api::operator_service::OperatorService;
+use crate::shared_context::{CoordinatorContext, no_such_job};
+
+pub(crate) struct Dashboard {
+    shared: CoordinatorContext,
+    admin: AdminService,
+    operator: OperatorService,
+    /// This coordinator's gRPC address, for the commands that the pages show.
+    address: String,
+    history: Mutex<History>,
+    plaintext: Arc<PlaintextAccess>,
+}
+
+impl Dashboard {
+    /// Starts sampling the leader. `addresses` are the advertised gRPC address and the HTTP address.
+    pub fn start(
+        shared: &CoordinatorContext,
+        access: &AccessConfig,
+        addresses: [&str; 2],
+    ) -> Arc<Dashboard> {
+        let own = addresses.iter().filter_map(|it| it.rsplit_once(':'));
+        let own = own.map(|(host, _)| host.to_owned());
+        let dashboard = Arc::new(Dashboard {
+            admin: AdminService::new(shared.clone()),
+            operator: OperatorService::new(shared.clone()),
+            address: addresses[0].to_owned(),
+            history: Mutex::default(),
+            plaintext: Arc::new(PlaintextAccess {
+                token_hash: access.dashboard_token.as_deref().map(hash_token),
+                hosts: own.chain(access.http_hosts.clone()).collect(),
+            }),
+            shared: shared.clone(),
+        });
+        let sampling = Arc::clone(&dashboard).sample_leader();
+        let sampling = shared.stop.clone().run_until_cancelled_owned(sampling);
+        shared.tasks.spawn(sampling);
+        dashboard
+    }
+
+    /// Returns the pages and the API. The routes of `private` get the same protection as the API.
+    pub fn router(self: Arc<Self>, private: Router) -> Router {
+        let guard = from_fn_with_state(Arc::clone(&self.plaintext), guard::admit);
+        let data = api::router().with_state(self).merge(private);
+        let routes = data.route_layer(guard).merge(pages::router());
+        routes.layer(map_response(guard::add_headers))
+    }
+
+    async fn sample_leader(self: Arc<Self>) {
+        let caller = Caller {
+            role: Some(Role::Read),
+            ..Caller::anonymous(self.address.clone())
+        };
+        loop {
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            match self.read::<Samples>(&caller, Query::Samples).await {
+                Ok(samples) => self.history().record(&samples),
+                Err(_) => self.history().record_gap(),
+            }
+        }
+    }
+
+    async fn read<T: DeserializeOwned>(&self, caller: &Caller, query: Query) -> Result<T, Status> {
+        let json = proto::to_json(&query);
+        let request = request_as(caller, v1::DashboardQuery { json });
+        decode(self.operator.read_dashboard(request).await)
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn history_points(&self, job: &str, range: Range) -> Result<Vec<Point>, Status> {
+        let id = self.shared.consensus.with_state(|state| {
+            let retired = || state.retired_job(job).map(|retired| retired.id);
+            state.job_named(job).map(|(id, _)| id).or_else(retired)
+        });
+        let id = id.ok_or_else(|| no_such_job(job))?;
+        Ok(self.history().points(id, range))
+    }
+
+    fn job_resource(&self, summary: JobSummary) -> JobResource {
+        let forecast = self.history().forecast(&summary);
+        let commands = Commands {
+            address: &self.address,
+            job: &summary.status.job,
+        };
+        JobResource {
+            assessment: assess(&summary, forecast.eta_ms.is_some(), commands),
+            forecast,
+            summary,
+        }
+    }
+}
+
+/// Wraps a message for a gRPC service of this coordinator, which acts on behalf of `caller`.
+fn request_as<Q>(caller: &Caller, message: Q) -> Request<Q> {
+    let mut request = Request::new(message);
+    request.extensions_mut().insert(caller.clone());
+    request
+}
+
+fn decode<T: DeserializeOwned>(
+    reply: Result<Response<v1::JsonReply>, Status>,
+) -> Result<T, Status> {
+    Ok(proto::from_json("reply", &reply?.get_ref().json)?)
+}

@@ -1,0 +1,194 @@
+//! The cutover page: the active side, the checklist and the steps of the latest attempt.
+
+use common::base::count_formatting::format_seconds;
+use common::cutover::Side;
+use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
+use common::state::{CutoverStep, Phase};
+use common::status::{CutoverStatus, JobStatus};
+use maud::{Markup, html};
+
+use super::job::{assessment_card, lag_tile};
+use super::widgets::{
+    ActionButton, Tone, Viewer, badge, button_row, failure_card, table, tile, time,
+};
+use crate::dashboard::actions::JobAction;
+use crate::dashboard::assessment::Commands;
+use crate::dashboard::resources::CutoverResource;
+
+pub fn render(page: &CutoverResource, viewer: Viewer) -> Markup {
+    let status = &page.job.summary.status;
+    let Some(active) = status
+        .authority
+        .filter(|_| page.job.summary.parent.is_none())
+    else {
+        return html! { p.card {
+            "A cutover needs a planned job that replicates changes (" code { "--follow" } ")."
+        } };
+    };
+    let commands = Commands {
+        address: viewer.address,
+        job: &status.job,
+    };
+    let latest = status.cutover.as_deref();
+    let attempt = latest.and_then(|it| {
+        if it.dry_run {
+            it.last.as_deref()
+        } else {
+            Some(it)
+        }
+    });
+    let reverse_failure = latest.and_then(|it| it.reverse.as_ref()?.failure.as_ref());
+    html! {
+        (assessment_card(&page.job, button_row(&buttons(status, active, commands), viewer)))
+        .sides {
+            (side_card(Side::Source, &status.source, active))
+            (side_card(Side::Target, &status.target, active))
+        }
+        @if let Some(failure) = latest.and_then(|it| it.failure.as_ref().or(it.tried_again.as_ref())) {
+            (failure_card("Cutover error", failure))
+        }
+        @if let Some(failure) = reverse_failure { (failure_card("Reverse replication error", failure)) }
+        dl.tiles {
+            (lag_tile(&page.job))
+            (downtime_tiles(status, attempt))
+        }
+        @if !page.checklist.is_empty() { (checklist(page, latest.filter(|it| it.to != active))) }
+        @if let Some(attempt) = attempt { (steps(status, attempt)) }
+    }
+}
+
+fn buttons(status: &JobStatus, active: Side, commands: Commands) -> Vec<ActionButton> {
+    let button =
+        |action, label: &str, effect: &str| ActionButton::for_job(&action, label, effect, commands);
+    let running = status.cutover.as_ref().filter(|it| !it.step.is_over());
+    let mut buttons = Vec::new();
+    if let Some(cutover) = running.filter(|it| !it.dry_run) {
+        if cutover.by_hand.is_some() && cutover.step.is_before_commit() {
+            let effect = "You confirm that no application writes to the active side any more.";
+            buttons.push(button(JobAction::Stopped {}, "Writers are stopped", effect).primary());
+        }
+        if cutover.step.is_before_commit() {
+            let effect = format!("The {active} remains the active side and accepts writes.");
+            buttons.push(button(JobAction::Abort {}, "Abort", &effect));
+            return buttons;
+        }
+    }
+    if matches!(status.phase, Phase::Following | Phase::CutOver) {
+        let (to, confirm) = (active.other(), String::new());
+        let effect = "The checks run on both databases. Applications are not affected.";
+        buttons.push(button(JobAction::Check { to }, "Run checks", effect));
+        let (action, label) = match to {
+            Side::Target => (JobAction::Cutover { confirm }, "Cut over"),
+            Side::Source => (JobAction::Reverse { confirm }, "Reverse"),
+        };
+        let switch = button(action, label, &to.switch_warning());
+        buttons.push(if to == Side::Target {
+            switch.primary()
+        } else {
+            switch
+        });
+    }
+    buttons
+}
+
+fn side_card(side: Side, url: &str, active: Side) -> Markup {
+    html! {
+        section.card.busy[side == active] {
+            h2 {
+                @match side { Side::Source => "Source ", Side::Target => "Target ", }
+                @if side == active { (badge(Tone::Busy, "active side")) }
+            }
+            p.route.muted { bdi { (url) } }
+            p { @if side == active { "Applications write here." } @else { "Applications must not write here." } }
+        }
+    }
+}
+
+fn downtime_tiles(status: &JobStatus, attempt: Option<&CutoverStatus>) -> Markup {
+    const ESTIMATE: &str = "Estimated write downtime";
+    let estimate = status.cutover.as_ref().and_then(|it| it.estimated_stop_ms);
+    html! {
+        @match estimate {
+            Some(ms) => { (tile(ESTIMATE, &format_seconds(ms), html! { "For the next switch." })) }
+            None if status.phase.is_ended() => {}
+            None => { (tile(ESTIMATE, "unknown", html! { "Run the checks to estimate it." })) }
+        }
+        @if let Some((round, ms)) = attempt.and_then(|it| Some((it.round, it.stopped_ms?))) {
+            (tile("Measured write downtime", &format_seconds(ms), html! { "In attempt " (round) "." }))
+        }
+    }
+}
+
+/// `latest` is the last attempt or dry run, if it was towards the side that is still inactive.
+fn checklist(page: &CutoverResource, latest: Option<&CutoverStatus>) -> Markup {
+    let is_live = |check: &&Check| page.checklist.iter().any(|live| live.name == check.name);
+    let checked = latest.into_iter().flat_map(|it| &it.checks);
+    let mut checked = Vec::from_iter(checked.filter(|check| !is_live(check)));
+    checked.sort_by_key(|check| std::cmp::Reverse(check.grade));
+    html! {
+        section.card {
+            h2 { "Checklist" }
+            ul.checks { @for check in &page.checklist { (check_item(check)) } }
+            h3 { "Checks on the databases" }
+            p.muted {
+                @match latest {
+                    None => { "Not run yet for the next switch. They also run when it starts." }
+                    Some(it) if it.step == CutoverStep::Checking => { "Running now." }
+                    Some(it) => { "As of " (time(it.step_since_ms)) "." }
+                }
+            }
+            ul.checks { @for check in checked { (check_item(check)) } }
+        }
+    }
+}
+
+fn check_item(check: &Check) -> Markup {
+    let (tone, verdict) = match check.grade {
+        CheckOutcome::Passed => (Tone::Good, "passed"),
+        CheckOutcome::Warning => (Tone::Warn, "warning"),
+        CheckOutcome::Failed => (Tone::Bad, "failed"),
+    };
+    html! {
+        li {
+            div { (badge(tone, verdict)) }
+            div {
+                strong { (check.name) }
+                @if check.end != CheckScope::Both { span.muted { " on the " (check.end.word()) } }
+                br;
+                (check.found)
+                @if !check.means.is_empty() { ": " (check.means) }
+                @for fix in &check.fixes { code.command { (fix) } }
+            }
+        }
+    }
+}
+
+fn steps(status: &JobStatus, attempt: &CutoverStatus) -> Markup {
+    let longest = attempt.took.iter().map(|step| step.ms).max().unwrap_or(0);
+    let row = |step: CutoverStep, ms: u64, is_running: bool| {
+        let blocks_writes = (CutoverStep::Holding..=CutoverStep::Releasing).contains(&step);
+        html! {
+            tr {
+                th scope="row" { @if is_running { (badge(Tone::Busy, "next")) " " } (step.title()) }
+                td.number { (ms) " ms" }
+                td.bar { progress max=(longest.max(ms) + 1) value=(ms) aria-label="Relative time" {} }
+                td { @if blocks_writes { (badge(Tone::Warn, "blocked")) } }
+            }
+        }
+    };
+    let rows = html! {
+        @for step in &attempt.took { (row(step.step, step.ms, false)) }
+        @if !attempt.step.is_over() {
+            (row(attempt.step, status.now_ms.since(attempt.step_since_ms), true))
+        }
+    };
+    html! {
+        section.card {
+            h2 {
+                "Attempt " (attempt.round) ", to the " (attempt.to)
+                @if attempt.step.is_over() { ": " (attempt.step.title()) " at " (time(attempt.step_since_ms)) }
+            }
+            (table("Cutover steps", &["Step", "#Time", "Relative time", "Writes"], rows))
+        }
+    }
+}

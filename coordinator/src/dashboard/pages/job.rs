@@ -1,0 +1,271 @@
+//! The overview of one job: its health, its end, what limits it, and what to do next.
+
+use std::time::Duration;
+
+use common::base::count_formatting::{
+    format_bytes, format_compact, format_count, format_seconds, plural,
+};
+use common::cdc::FollowMode;
+use common::state::{Intent, Phase};
+use common::status::JobStatus;
+use common::status::progress::format_eta;
+use maud::{Markup, html};
+
+use super::widgets::{
+    ActionButton, Tone, Viewer, button_row, duration_or_unknown, failure_card, health_badge,
+    job_path, progress_bar, tile, time,
+};
+use crate::dashboard::actions::JobAction;
+use crate::dashboard::assessment::Commands;
+use crate::dashboard::resources::JobResource;
+
+pub fn render(job: &JobResource, viewer: Viewer) -> Markup {
+    let status = &job.summary.status;
+    let commands = Commands {
+        address: viewer.address,
+        job: &status.job,
+    };
+    let buttons = match job.summary.parent {
+        Some(_) => Vec::new(),
+        None => buttons(status, commands),
+    };
+    html! {
+        (route(status))
+        @if let Some(parent) = &job.summary.parent {
+            p { "The job " a href=(job_path(parent)) { (parent) } " started and controls this job." }
+        }
+        (assessment_card(job, button_row(&buttons, viewer)))
+        @if let Some(failure) = &status.failure { (failure_card("Error", failure)) }
+        (phases(job))
+        dl.tiles {
+            (progress_tile(job))
+            (eta_tile(job))
+            (bottleneck_tile(status))
+            (lag_tile(job))
+            (headroom_tile(job))
+        }
+        @if !status.notes.is_empty() {
+            details.card {
+                summary { (plural(status.notes.len() as u64, "note")) }
+                ul { @for note in &status.notes { li { (note) } } }
+            }
+        }
+    }
+}
+
+pub fn route(status: &JobStatus) -> Markup {
+    html! { p.route.muted { bdi { (status.source) } " → " bdi { (status.target) } } }
+}
+
+pub fn assessment_card(job: &JobResource, buttons: Markup) -> Markup {
+    let assessment = &job.assessment;
+    html! {
+        section class={ "card verdict " (Tone::of_health(assessment.health).class()) } {
+            div {
+                h2 { (health_badge(assessment.health)) " " (assessment.summary) }
+                p { strong { "Next: " } (assessment.next_step) }
+                @if let Some(command) = &assessment.next_command { code.command { (command) } }
+            }
+            (buttons)
+        }
+    }
+}
+
+fn buttons(status: &JobStatus, commands: Commands) -> Vec<ActionButton> {
+    let button = |action, label, effect| ActionButton::for_job(&action, label, effect, commands);
+    let mut buttons = Vec::new();
+    if status.intent == Intent::Cancel || matches!(status.phase, Phase::Completed) {
+        return buttons;
+    }
+    if status.phase == Phase::Failed || status.intent == Intent::Pause {
+        let effect = "The job continues where it stopped.";
+        buttons.push(button(JobAction::Resume {}, "Resume", effect).primary());
+    } else {
+        let effect = "Running work finishes, and no new work starts. Nothing is lost.";
+        buttons.push(button(JobAction::Pause {}, "Pause", effect));
+    }
+    if !status.phase.is_ended() {
+        let limit = |unit: &str| {
+            let settings = status.throttle.as_ref().map(|throttle| &throttle.settings);
+            let value = settings.and_then(|all| all.get(&format!("throttle.max_rate.{unit}")));
+            Some(value.cloned().unwrap_or_default())
+        };
+        let (rows, bytes) = (limit("rows"), limit("bytes"));
+        let effect = "The limits apply to the whole job at once. An empty field means no limit.";
+        buttons.push(button(
+            JobAction::Throttle { rows, bytes },
+            "Throttle",
+            effect,
+        ));
+    }
+    buttons
+}
+
+/// Shows the phases that a job of this kind passes through.
+fn phases(job: &JobResource) -> Markup {
+    let status = &job.summary.status;
+    let mut phases = vec![
+        Phase::Checking,
+        Phase::Planning,
+        status.phase,
+        Phase::Completed,
+    ];
+    if job.summary.rows_differing.is_none() {
+        phases.extend([Phase::Creating, Phase::Copying, Phase::Indexing]);
+    }
+    match status.follow.as_ref().map(|follow| follow.mode) {
+        Some(FollowMode::Live) => phases.extend([Phase::Following, Phase::CutOver]),
+        _ => phases.push(Phase::Verifying),
+    }
+    phases.sort();
+    phases.dedup();
+    html! {
+        @if !status.phase.is_ended() {
+            ol.phases aria-label="Phases" {
+                @for phase in phases {
+                    li.done[phase < status.phase] aria-current=[(phase == status.phase).then_some("step")] {
+                        (phase)
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub fn progress_tile(job: &JobResource) -> Markup {
+    let (status, progress) = (&job.summary.status, &job.summary.progress);
+    let name = match job.summary.rows_differing {
+        Some(_) => "Compared",
+        None => "Copied",
+    };
+    if progress.tables == 0 && status.phase != Phase::Completed {
+        return tile(name, "unknown", html! { "The job has no plan yet." });
+    }
+    let detail = html! {
+        (progress_bar(name, progress.percent))
+        @if progress.percent < 100 {
+            span.whole { (format_count(progress.rows)) } " of about "
+            span.whole { (plural(progress.rows_estimated, "row")) }
+        } @else {
+            (plural(progress.rows, "row"))
+        }
+        @if progress.tables > 0 { " in " span.whole { (plural(progress.tables as u64, "table")) } }
+        @if let Some(rate) = job.forecast.rows_per_second { ", " span.whole { (format_compact(rate)) " rows/s" } }
+    };
+    tile(name, &format!("{} %", progress.percent), detail)
+}
+
+pub fn eta_tile(job: &JobResource) -> Markup {
+    const NAME: &str = "Time left";
+    let (status, progress) = (&job.summary.status, &job.summary.progress);
+    if let Some(ended) = status.ended_at_ms {
+        let took = format_seconds(ended.since(status.submitted_at_ms));
+        return tile("Ran for", &took, html! { "Ended at " (time(ended)) });
+    }
+    if let Some((low, high)) = job.forecast.eta_ms {
+        let eta = format_eta((Duration::from_millis(low), Duration::from_millis(high)));
+        let what = match job.summary.rows_differing {
+            _ if progress.percent == 100 => "The target catches up",
+            Some(_) => "The comparison ends",
+            None => "The copy ends",
+        };
+        return tile(
+            NAME,
+            &eta,
+            html! { (what) " by about " (time(status.now_ms.plus(high))) },
+        );
+    }
+    let in_sync = job
+        .summary
+        .replication
+        .as_ref()
+        .is_some_and(|it| it.in_sync);
+    let (tasks, is_stopped) = (
+        status.tasks,
+        status.stalled.is_some() || status.intent != Intent::Run,
+    );
+    let (value, detail) = match status.phase {
+        _ if is_stopped => ("unknown", "The job is not progressing.".to_owned()),
+        Phase::Following if in_sync => (
+            "open-ended",
+            "It runs until the next switch, or until you complete it.".to_owned(),
+        ),
+        Phase::CutOver => ("open-ended", "It runs until you complete it.".to_owned()),
+        Phase::Indexing | Phase::Verifying | Phase::Creating | Phase::Repairing => {
+            let steps = plural(tasks.total.into(), "step");
+            (
+                "unknown",
+                format!("{} of {steps} done.", format_count(tasks.done.into())),
+            )
+        }
+        _ => (
+            "unknown",
+            "There is no steady rate to estimate from yet.".to_owned(),
+        ),
+    };
+    tile(NAME, value, html! { (detail) })
+}
+
+pub fn bottleneck_tile(status: &JobStatus) -> Markup {
+    html! {
+        @if !status.phase.is_ended() {
+            .tile {
+                dt { "Limited by" }
+                @match &status.limited_by {
+                    Some(limit) => { dd.sentence { (limit) } }
+                    None => {
+                        dd.value { "nothing" }
+                        dd.muted { "No bottleneck or throttle is known." }
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub fn lag_tile(job: &JobResource) -> Markup {
+    const NAME: &str = "Replication lag";
+    let Some(replication) = &job.summary.replication else {
+        return html! {};
+    };
+    if replication.lag_ms.is_none() && job.summary.status.phase < Phase::Following {
+        return tile(
+            NAME,
+            "not started",
+            html! { "Changes are applied after the copy." },
+        );
+    }
+    let detail = html! {
+        @if let Some(bytes) = replication.lag_bytes {
+            (format_compact(replication.applied_per_second.rows())) " changes/s, "
+            (format_bytes(bytes)) " of log to apply"
+        } @else {
+            "No worker is applying changes."
+        }
+    };
+    tile(NAME, &duration_or_unknown(replication.lag_ms), detail)
+}
+
+fn headroom_tile(job: &JobResource) -> Markup {
+    const NAME: &str = "WAL or binlog headroom";
+    let Some(replication) = &job.summary.replication else {
+        return html! {};
+    };
+    let limits = [
+        replication.headroom_ms.map(format_seconds),
+        replication.headroom_bytes.map(format_bytes),
+    ];
+    let limits = Vec::from_iter(limits.into_iter().flatten());
+    let (value, detail) = match (limits.is_empty(), replication.lag_bytes) {
+        (false, _) => (limits.join(", "), "Until needed changes are discarded."),
+        (true, Some(_)) => (
+            "no known limit".to_owned(),
+            "Watch the source's free disk space.",
+        ),
+        (true, None) => (
+            "unknown".to_owned(),
+            "It is measured while changes are applied.",
+        ),
+    };
+    tile(NAME, &value, html! { (detail) })
+}

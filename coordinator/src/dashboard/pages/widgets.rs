@@ -1,0 +1,188 @@
+//! The parts that several pages share. Every state has a word and a symbol besides its color.
+
+use std::fmt::Debug;
+
+use common::base::count_formatting::format_seconds;
+use common::base::error_code::Failure;
+use common::base::id::Millis;
+use maud::{Markup, html};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::dashboard::actions::JobAction;
+use crate::dashboard::assessment::{Commands, Health};
+
+/// The user for whom a page is rendered.
+#[derive(Clone, Copy)]
+pub struct Viewer<'a> {
+    pub can_operate: bool,
+    /// The gRPC address for the commands that a page shows.
+    pub address: &'a str,
+}
+
+/// The class that gives a badge or card its color and symbol.
+#[derive(Clone, Copy, Debug)]
+pub enum Tone {
+    Good,
+    Busy,
+    Warn,
+    Bad,
+    Idle,
+}
+
+impl Tone {
+    pub fn class(self) -> String {
+        word(self)
+    }
+
+    pub fn of_health(health: Health) -> Tone {
+        match health {
+            Health::Healthy | Health::Completed => Tone::Good,
+            Health::Warning | Health::Paused => Tone::Warn,
+            Health::Stalled | Health::Failed => Tone::Bad,
+            Health::Cancelled => Tone::Idle,
+        }
+    }
+}
+
+/// Returns the name of an enum variant in lower case.
+pub fn word(variant: impl Debug) -> String {
+    format!("{variant:?}").to_lowercase()
+}
+
+pub fn path_segment(text: &str) -> String {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+    utf8_percent_encode(text, RESERVED).to_string()
+}
+
+pub fn job_path(job: &str) -> String {
+    format!("/jobs/{}", path_segment(job))
+}
+
+pub fn badge(tone: Tone, text: &str) -> Markup {
+    html! { span class={ "badge " (tone.class()) } { (text) } }
+}
+
+pub fn health_badge(health: Health) -> Markup {
+    badge(Tone::of_health(health), &word(health))
+}
+
+/// A time, which the script writes in the browser's time zone.
+pub fn time(at: Millis) -> Markup {
+    html! { time data-ms=(at.0) {} }
+}
+
+pub fn duration_or_unknown(ms: Option<u64>) -> String {
+    ms.map_or_else(|| "unknown".to_owned(), format_seconds)
+}
+
+pub fn progress_bar(label: &str, percent: u64) -> Markup {
+    html! { progress max="100" value=(percent) aria-label=(label) {} }
+}
+
+/// One figure with its name and an explanation.
+pub fn tile(name: &str, value: &str, detail: Markup) -> Markup {
+    html! {
+        .tile {
+            dt { (name) }
+            dd.value { (value) }
+            dd.muted { (detail) }
+        }
+    }
+}
+
+/// A table that scrolls sideways on a narrow screen. A header that starts with `#` is numeric.
+pub fn table(label: &str, headers: &[&str], rows: Markup) -> Markup {
+    html! {
+        .scroll tabindex="0" role="group" aria-label=(label) {
+            table {
+                thead { tr {
+                    @for header in headers {
+                        th.number[header.starts_with('#')] scope="col" { (header.trim_start_matches('#')) }
+                    }
+                } }
+                tbody { (rows) }
+            }
+        }
+    }
+}
+
+/// A button that shows another page of a list by setting a field of its filter.
+pub fn page_button(label: &str, field: &str, value: Option<u64>) -> Markup {
+    html! {
+        button type="button" data-field=(field) data-value=[value]
+            aria-disabled=[value.is_none().then_some("true")] { (label) }
+    }
+}
+
+/// An error with its effect on the data and its remedies.
+pub fn failure_card(heading: &str, failure: &Failure) -> Markup {
+    let code = failure.code;
+    html! {
+        section.card.bad {
+            h2 { (heading) " " (code.as_str()) ": " (code.title()) }
+            dl.facts {
+                dt { "What happened" } dd.lines { (failure.what) }
+                dt { "Effect on data" } dd { (code.effect()) }
+                dt { "What to do" }
+                @if failure.fixes.is_empty() { dd { (code.fix()) } }
+                @for fix in &failure.fixes { dd.lines { (fix) } }
+                dt { "More" } dd { code { "sterna explain " (code.as_str()) } }
+            }
+        }
+    }
+}
+
+/// A button that opens the confirmation dialog of a change.
+pub struct ActionButton {
+    pub label: String,
+    pub effect: String,
+    pub url: String,
+    /// The request as JSON. The dialog has an input for each of `rows`, `bytes` and `confirm` in it.
+    pub body: String,
+    pub command: String,
+    pub is_primary: bool,
+}
+
+impl ActionButton {
+    pub fn for_job(action: &JobAction, label: &str, effect: &str, commands: Commands) -> Self {
+        // The dialog appends the limits as the user types them.
+        let command = match action {
+            JobAction::Throttle { .. } => commands.of("set"),
+            action => action.command(commands),
+        };
+        ActionButton {
+            label: label.to_owned(),
+            effect: effect.to_owned(),
+            url: format!("/api/v1{}/actions", job_path(commands.job)),
+            body: serde_json::to_string(action).unwrap_or_default(),
+            command,
+            is_primary: false,
+        }
+    }
+
+    pub fn primary(self) -> Self {
+        ActionButton {
+            is_primary: true,
+            ..self
+        }
+    }
+
+    pub fn render(&self, viewer: Viewer) -> Markup {
+        html! {
+            button.primary[self.is_primary] type="button" disabled[!viewer.can_operate]
+                data-url=(self.url) data-body=(self.body) data-effect=(self.effect)
+                data-command=(self.command) { (self.label) }
+        }
+    }
+}
+
+pub fn button_row(buttons: &[ActionButton], viewer: Viewer) -> Markup {
+    html! {
+        @if !buttons.is_empty() {
+            .buttons {
+                @for button in buttons { (button.render(viewer)) }
+                @if !viewer.can_operate { span.muted { "Changes need the role operate." } }
+            }
+        }
+    }
+}
