@@ -1,5 +1,5 @@
-//! Generates deterministic sample data for `sterna demo` and checksums it. The checksum shares no
-//! code with the copy path: it uses a separate reader, row order and hash algorithm.
+//! Generates deterministic sample data for `sterna demo` and `sterna drill`, and checksums it. The
+//! checksum shares no code with the copy path: it uses a separate reader, row order and hash algorithm.
 
 use std::path::Path;
 
@@ -47,7 +47,12 @@ CREATE INDEX order_items_by_sku ON order_items (sku);";
 /// Creates the sample database with about `rows` rows in four related tables. `path` must not
 /// exist.
 pub async fn create_demo_database(path: &Path, rows: u32) -> Result<()> {
-    run_blocking(path, move |path| create_blocking(path, rows)).await
+    create_sample_database(path, rows, 0).await
+}
+
+/// Like [`create_demo_database`], with values that depend on `seed`.
+pub async fn create_sample_database(path: &Path, rows: u32, seed: u32) -> Result<()> {
+    run_blocking(path, move |path| create_blocking(path, rows, seed)).await
 }
 
 /// Runs `work` on a blocking thread and classifies its error.
@@ -64,32 +69,33 @@ async fn run_blocking<T: Send + 'static>(
         })
 }
 
-fn create_blocking(path: &Path, rows: u32) -> rusqlite::Result<()> {
+fn create_blocking(path: &Path, rows: u32, seed: u32) -> rusqlite::Result<()> {
     let conn = Connection::open(path)?;
     conn.execute_batch("PRAGMA synchronous = OFF")?;
     let rows = rows.max(1_000);
     let (customers, products, orders) = (rows / 10, rows / 100, rows * 3 / 10);
+    let insert_series = |table, n, values: &str| insert_series(table, n, seed, values);
     let mut script = String::from("BEGIN;");
     script.push_str(SCHEMA_SQL);
     script.push_str(&insert_series(
         "customers",
         customers,
-        "i, 'Customer ' || i || char(0x1F426 + i % 40), 'c' || i || '@example.org', \
-         CASE i % 7 WHEN 0 THEN NULL ELSE 'Città ' || (i * 7919 % 500) END, \
-         datetime(1500000000 + i * 977 % 200000000, 'unixepoch')",
+        "i, 'Customer ' || i || char(0x1F426 + r % 40), 'c' || i || '@example.org', \
+         CASE r % 7 WHEN 0 THEN NULL ELSE 'Città ' || (r * 7919 % 500) END, \
+         datetime(1500000000 + r * 977 % 200000000, 'unixepoch')",
     ));
     script.push_str(&insert_series(
         "products",
         products,
-        "printf('SKU-%06d', i * 7 % 999983), 'Product ' || i, i * 37 % 100000, \
-         i * 1.1 / 3.0, CAST(printf('%.*c', i % 200, char(65 + i % 26)) AS BLOB)",
+        "printf('SKU-%06d', i * 7 % 999983), 'Product ' || i, r * 37 % 100000, \
+         r * 1.1 / 3.0, CAST(printf('%.*c', r % 200, char(65 + r % 26)) AS BLOB)",
     ));
     script.push_str(&insert_series(
         "orders",
         orders,
         &format!(
-            "i, 1 + i * 48271 % {customers}, datetime(1600000000 + i * 13, 'unixepoch'), \
-             CASE i % 3 WHEN 0 THEN NULL ELSE printf('%.*c', i % 60, 'x') || ' it''s ' || i END"
+            "i, 1 + r * 48271 % {customers}, datetime(1600000000 + i * 13, 'unixepoch'), \
+             CASE r % 3 WHEN 0 THEN NULL ELSE printf('%.*c', r % 60, 'x') || ' it''s ' || i END"
         ),
     ));
     script.push_str(&insert_series(
@@ -97,18 +103,19 @@ fn create_blocking(path: &Path, rows: u32) -> rusqlite::Result<()> {
         rows - customers - products - orders,
         &format!(
             "1 + (i - 1) / 2, 1 + (i - 1) % 2, \
-             printf('SKU-%06d', (1 + i * 31 % {products}) * 7 % 999983), 1 + i % 9, i * 37 % 100000"
+             printf('SKU-%06d', (1 + r * 31 % {products}) * 7 % 999983), 1 + r % 9, r * 37 % 100000"
         ),
     ));
     script.push_str("COMMIT;");
     conn.execute_batch(&script)
 }
 
-/// Builds an `INSERT` that generates one row for each `i` from 1 to `n`.
-fn insert_series(table: &str, n: u32, values: &str) -> String {
+/// Builds an `INSERT` that generates one row for each `i` from 1 to `n`, with `r` = `i` + `seed`.
+fn insert_series(table: &str, n: u32, seed: u32, values: &str) -> String {
     format!(
         "INSERT INTO {table} WITH RECURSIVE n(i) AS \
-         (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {n}) SELECT {values} FROM n;"
+         (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {n}) \
+         SELECT {values} FROM (SELECT i, i + {seed} AS r FROM n);"
     )
 }
 
