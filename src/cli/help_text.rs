@@ -18,7 +18,7 @@ pub(super) mod heading {
 
 /// The visible commands, grouped by task.
 const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
-    ("Prepare a migration", &["demo", "check", "plan"]),
+    ("Prepare a migration", &["demo", "check", "plan", "drill"]),
     ("Copy and replicate", &["clone", "follow", "reload"]),
     ("Verify and repair", &["verify", "repair"]),
     ("Cut over and finish", &["cutover", "reverse", "complete"]),
@@ -85,7 +85,7 @@ pub const EXIT_CODES: &str =
    13  a cutover was refused or rolled back; the active side is unchanged
    14  the outcome of a transaction or cutover is unknown; the error explains how to check
    20  the cluster has no leader because it lost its quorum
-   22  the demo's verification failed
+   22  a fault drill or the demo's verification failed
    75  temporary failure; the same command may succeed later
   124  timed out waiting; the job continues
   130  stopped cleanly by Ctrl-C
@@ -93,6 +93,7 @@ pub const EXIT_CODES: &str =
 
 pub const EXAMPLES: &str = "Examples:
   sterna demo                                               # see a copy survive kill -9
+  sterna drill run standard                                 # inject faults, count lost rows
   sterna check mysql://me@db1/a postgres://me@db2/a         # find blocking problems
   sterna plan sqlite:app.db postgres://me@db1/app           # preview a migration
   sterna clone sqlite:app.db postgres://me@db1/app          # copy and verify

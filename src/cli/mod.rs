@@ -5,6 +5,7 @@ mod backup_and_restore_args;
 mod check_verify_repair_args;
 mod clone_follow_plan_args;
 mod cutover_complete_reload_args;
+mod drill_args;
 mod help_text;
 mod security_args;
 mod throttle_args;
@@ -28,6 +29,7 @@ pub use self::clone_follow_plan_args::{
 pub use self::cutover_complete_reload_args::{
     CompleteArgs, CutoverAction, CutoverArgs, ReloadArgs, ReverseArgs, SwitchArgs, UnblockArgs,
 };
+pub use self::drill_args::{DemoArgs, DrillCommand, DrillRunArgs};
 use self::help_text::EXAMPLES;
 pub use self::help_text::EXIT_CODES;
 pub use self::security_args::{
@@ -138,6 +140,9 @@ pub enum Command {
     Restore(Box<RestoreArgs>),
     /// Copy sample data on a local cluster, kill two of its processes, and verify the result
     Demo(DemoArgs),
+    /// Inject faults into copies on a local cluster, and count lost and duplicated rows
+    #[command(subcommand)]
+    Drill(DrillCommand),
     /// Run a coordinator, which stores the cluster state and assigns work
     Coordinator(CoordinatorArgs),
     /// Run a worker, which connects to the databases and moves the data
@@ -209,16 +214,6 @@ pub enum Command {
 }
 
 #[derive(Clone, Debug, Args)]
-pub struct DemoArgs {
-    /// Set the number of rows in the sample database
-    #[arg(long, default_value_t = 300_000)]
-    pub rows: u32,
-    /// Keep the databases and logs of the demo
-    #[arg(long)]
-    pub keep: bool,
-}
-
-#[derive(Clone, Debug, Args)]
 #[command(
     after_help = "Example (run on each of three machines, with that machine's name and addresses):
   sterna coordinator --name c1 --data-dir /var/lib/sterna --listen 10.0.0.11:7400 \\
@@ -242,9 +237,18 @@ pub struct CoordinatorArgs {
     /// Advertise this address to other nodes [default: the listen address]
     #[arg(long, value_name = "HOST:PORT", env = "STERNA_ADVERTISE")]
     pub advertise: Option<String>,
-    /// Serve /metrics, /healthz and /readyz on this address [default: disabled]
+    /// Serve the dashboard, /metrics, /healthz and /readyz on this address [default: disabled]
     #[arg(long, value_name = "HOST:PORT", env = "STERNA_HTTP")]
     pub http: Option<String>,
+    /// Without TLS, also serve the dashboard under this host name (may be repeated)
+    #[arg(long, value_name = "HOST", value_delimiter = ',')]
+    #[arg(env = "STERNA_HTTP_HOST")]
+    pub http_host: Vec<String>,
+    /// Let jobs notify webhooks whose URL starts with this prefix (may be repeated) [default: none
+    /// with TLS, otherwise all]
+    #[arg(long, value_name = "URL", value_delimiter = ',')]
+    #[arg(env = "STERNA_ALLOW_WEBHOOK")]
+    pub allow_webhook: Vec<String>,
     /// Join the coordinators at these addresses; the list may include this coordinator
     #[arg(
         long,

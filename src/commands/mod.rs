@@ -4,6 +4,7 @@ mod backup;
 mod clone_and_follow;
 mod cluster;
 mod demo;
+mod drill;
 mod help;
 mod job;
 mod plan;
@@ -48,6 +49,7 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
         Command::Backup(command) => Box::pin(backup::run(command, &global, signals)).await,
         Command::Restore(args) => Box::pin(restore::run(*args, &global, signals)).await,
         Command::Demo(args) => Box::pin(demo::run(args, &global, signals)).await,
+        Command::Drill(command) => Box::pin(drill::run(command, &global, signals)).await,
         Command::Coordinator(args) => Box::pin(run_coordinator::run(args, &global, signals)).await,
         Command::Worker(args) => Box::pin(run_worker::run(args, &global, signals)).await,
         Command::Apply(args) => apply_job_file::run(args, &client()?, &global, signals).await,
