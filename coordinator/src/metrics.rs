@@ -1,16 +1,18 @@
 //! The coordinator's Prometheus metrics.
 //!
-//! Values are computed from the state at scrape time, without iterating over partitions. Label
-//! cardinality is bounded: no label contains a partition, key or transaction ID.
+//! Values are computed from the state at scrape time. Label cardinality is bounded: no label
+//! contains a partition, key or transaction ID.
 
+use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
 
 use common::control::failure_detector::WorkerHealth;
 use common::control::parallelism::workers_desired;
 use common::cutover::Side;
-use common::state::{Job, Phase, State};
+use common::state::{Intent, Job, Phase, State};
 use common::status::{self, FollowStatus};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, text};
@@ -21,6 +23,7 @@ use prometheus_client::registry::Registry;
 
 use crate::raft::RaftStats;
 use crate::shared_context::CoordinatorContext;
+use crate::webhooks::delivery;
 
 /// Maximum number of tables per job that get their own series. The remaining tables are summed
 /// under `other`.
@@ -59,6 +62,10 @@ macro_rules! metrics {
 metrics! {
     BuildInfo = "sterna_build_info", Gauge: "Always 1; the labels give the version and role of this process";
     JobState = "sterna_job_state", Gauge: "1 for the job's current phase, 0 for all other phases";
+    JobPaused = "sterna_job_paused", Gauge: "1 while the user has paused the job";
+    JobStalled = "sterna_job_stalled", Gauge: "1 while the job has work but has made no progress for its stall_after time; exported by the \
+         leader only";
+    JobDifferences = "sterna_job_differences_found", Gauge: "1 if the job or its last cutover attempt ended because verification found differences";
     JobAuthority = "sterna_job_authority", Gauge: "1 for the active side of a CDC job, to which applications write";
     ReverseReplicationStopped = "sterna_reverse_replication_stopped", Gauge: "1 if reverse replication has failed, is paused or omits a table, which prevents failback; \
          absent without reverse replication";
@@ -67,6 +74,8 @@ metrics! {
     PartitionsRedone = "sterna_partitions_redone_total", Counter: "Partitions copied again after a worker loss or failure";
     RowsCopied = "sterna_table_rows_copied_total", Counter: "Rows committed on the target";
     BytesCopied = "sterna_table_bytes_copied_total", Counter: "Bytes of column data committed on the target";
+    TransactionsInDoubt = "sterna_transactions_in_doubt", Gauge: "Prepared transactions whose commit or rollback is not recorded yet";
+    InDoubtSeconds = "sterna_transactions_in_doubt_age_seconds", Gauge: "Time since the first scrape that saw the oldest transaction that is still in doubt";
     CdcLagSeconds = "sterna_cdc_lag_seconds", Gauge: "Replication lag: age of the oldest unapplied source change; exported by the leader \
          only";
     CdcLagBytes = "sterna_cdc_lag_bytes", Gauge: "Bytes of the source's change log (binlog, WAL) that are not applied yet";
@@ -75,6 +84,7 @@ metrics! {
          changes; absent if unlimited";
     CdcHeadroomSeconds = "sterna_cdc_headroom_seconds", Gauge: "Time until the source purges unapplied changes from its change log; absent if \
          unlimited";
+    CdcHeadroomLow = "sterna_cdc_headroom_low", Gauge: "1 while the source is about to purge unapplied changes from its change log";
     Throttled = "sterna_throttled", Gauge: "1 for each reason that currently throttles the job; exported by the leader only";
     ThrottledSeconds = "sterna_throttled_seconds_total", Counter: "Time for which the job was throttled under the current leader, by reason";
     Workers = "sterna_workers", Gauge: "Registered workers by health; the health is unknown if this coordinator is not the \
@@ -82,6 +92,7 @@ metrics! {
     LeaseExpirations = "sterna_lease_expirations_total", Counter: "Workers whose leases expired while this coordinator was the leader";
     CommandsApplied = "sterna_leader_commands_total", Counter: "Commands that this coordinator proposed as leader and that were applied";
     CommandsRejected = "sterna_leader_commands_rejected_total", Counter: "Commands that this coordinator proposed as leader and that were rejected as outdated";
+    Notifications = "sterna_notifications_total", Counter: "Webhook notifications that this coordinator delivered or abandoned";
     StorageFull = "sterna_state_dir_full", Gauge: "1 while the state directory has no space left";
     RaftIsLeader = "sterna_raft_is_leader", Gauge: "1 if this coordinator is the Raft leader";
     RaftTerm = "sterna_raft_term", Gauge: "Current Raft term";
@@ -112,7 +123,7 @@ impl CoordinatorMetrics {
         let mut registry = Registry::default();
         let ticks = shared.counters.ticks.clone();
         registry.register(TICK_HISTOGRAM.0, TICK_HISTOGRAM.1, ticks);
-        registry.register_collector(Box::new(StateCollector(Arc::new(shared))));
+        registry.register_collector(Box::new(StateCollector(shared, InDoubtTracker::default())));
         CoordinatorMetrics { registry }
     }
 
@@ -124,7 +135,32 @@ impl CoordinatorMetrics {
     }
 }
 
-struct StateCollector(Arc<CoordinatorContext>);
+struct StateCollector(CoordinatorContext, InDoubtTracker);
+
+/// The time of the first scrape that saw each in-doubt transaction, by transaction ID. The
+/// replicated state does not record when a transaction was prepared.
+#[derive(Default)]
+struct InDoubtTracker(Mutex<BTreeMap<String, Instant>>);
+
+/// The number of each active job's in-doubt transactions, and the age of the oldest in seconds.
+type InDoubtByJob = BTreeMap<String, (u32, f64)>;
+
+impl InDoubtTracker {
+    fn observe(&self, state: &State) -> InDoubtByJob {
+        let no_transactions = |(_, job): (_, &Job)| (job.spec.name.clone(), (0, 0.0));
+        let mut by_job: InDoubtByJob = state.active_jobs().map(no_transactions).collect();
+        let mut first_seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = std::mem::take(&mut *first_seen);
+        for transaction in status::transactions_status(state).transactions {
+            let since = { known.get(&transaction.t).copied() }.unwrap_or_else(Instant::now);
+            first_seen.insert(transaction.t, since);
+            let (count, age) = by_job.entry(transaction.job).or_default();
+            *count += 1;
+            *age = age.max(since.elapsed().as_secs_f64());
+        }
+        by_job
+    }
+}
 
 impl fmt::Debug for StateCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -135,8 +171,9 @@ impl fmt::Debug for StateCollector {
 impl Collector for StateCollector {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
         let stats = self.0.consensus.figures();
+        let in_doubt = self.0.consensus.with_state(|state| self.1.observe(state));
         for metric in Metric::ALL {
-            let samples = self.samples(*metric, &stats);
+            let samples = self.samples(*metric, &stats, &in_doubt);
             if samples.is_empty() {
                 continue;
             }
@@ -144,7 +181,10 @@ impl Collector for StateCollector {
             let name = metric.as_str();
             let name = name.strip_suffix("_total").unwrap_or(name);
             let mut family = encoder.encode_descriptor(name, metric.help(), None, metric.kind())?;
-            for (labels, value) in samples {
+            for (mut labels, value) in samples {
+                // Prometheus has its own label `job`, and renames Sterna's to `exported_job`.
+                let job = labels.iter().find(|(label, _)| *label == "job");
+                labels.extend(job.map(|(_, name)| ("migration", name.clone())));
                 let series = family.encode_family(&labels)?;
                 match metric.kind() {
                     MetricType::Counter => ConstCounter::new(value).encode(series)?,
@@ -157,7 +197,7 @@ impl Collector for StateCollector {
 }
 
 impl StateCollector {
-    fn samples(&self, metric: Metric, raft: &RaftStats) -> Samples {
+    fn samples(&self, metric: Metric, raft: &RaftStats, in_doubt: &InDoubtByJob) -> Samples {
         let counters = &self.0.counters;
         let single = |value: f64| vec![(Labels::new(), value)];
         let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed) as f64;
@@ -168,6 +208,8 @@ impl StateCollector {
                 vec![(vec![("version", version), ("role", role)], 1.0)]
             }
             Metric::JobState
+            | Metric::JobPaused
+            | Metric::JobDifferences
             | Metric::JobAuthority
             | Metric::ReverseReplicationStopped
             | Metric::JobProgress
@@ -181,20 +223,15 @@ impl StateCollector {
             Metric::CdcLagSeconds
             | Metric::CdcLagBytes
             | Metric::CdcRows
+            | Metric::CdcHeadroomLow
             | Metric::CdcHeadroomBytes
             | Metric::CdcHeadroomSeconds => self.cdc_samples(metric),
             Metric::Throttled | Metric::ThrottledSeconds => self.throttle_samples(metric),
-            Metric::TlsExpiry => {
-                let certificates = self.0.tls.iter().flat_map(|tls| tls.certificates());
-                certificates
-                    .map(|(kind, info)| {
-                        (
-                            vec![("certificate", kind.to_owned())],
-                            (info.not_after.0 / 1_000) as f64,
-                        )
-                    })
-                    .collect()
-            }
+            Metric::JobStalled => self.stall_samples(),
+            Metric::TransactionsInDoubt => in_doubt_samples(in_doubt, |(count, _)| count.into()),
+            Metric::InDoubtSeconds => in_doubt_samples(in_doubt, |(_, age)| age),
+            Metric::Notifications => notification_samples(),
+            Metric::TlsExpiry => self.certificate_samples(),
             Metric::Workers => self.worker_samples(),
             Metric::WorkersDesired if !self.0.role().leading => Samples::new(),
             Metric::WorkersDesired => self.0.consensus.with_state(|state| {
@@ -203,8 +240,8 @@ impl StateCollector {
             Metric::LeaseExpirations => single(count(&counters.lease_expirations)),
             Metric::CommandsApplied => single(count(&counters.commands_applied)),
             Metric::CommandsRejected => single(count(&counters.commands_rejected)),
-            Metric::StorageFull => single(f64::from(u8::from(counters.is_storage_full()))),
-            Metric::RaftIsLeader => single(f64::from(u8::from(raft.is_leader))),
+            Metric::StorageFull => single(flag(counters.is_storage_full())),
+            Metric::RaftIsLeader => single(flag(raft.is_leader)),
             Metric::RaftTerm => single(raft.term as f64),
             Metric::RaftCommitIndex => single(raft.commit_index as f64),
             Metric::RaftAppliedIndex => single(raft.applied_index as f64),
@@ -216,6 +253,31 @@ impl StateCollector {
             Metric::RaftFsyncSeconds => single(raft.fsync_seconds_sum),
             Metric::RaftFsyncSecondsMax => single(raft.fsync_seconds_max),
         }
+    }
+
+    fn certificate_samples(&self) -> Samples {
+        let certificates = self.0.tls.iter().flat_map(|tls| tls.certificates());
+        certificates
+            .map(|(kind, info)| {
+                let labels = vec![("certificate", kind.to_owned())];
+                (labels, (info.not_after.0 / 1_000) as f64)
+            })
+            .collect()
+    }
+
+    fn stall_samples(&self) -> Samples {
+        if !self.0.role().leading {
+            return Samples::new();
+        }
+        self.0.consensus.with_state(|state| {
+            self.0.with_view(|view| {
+                let sample = |(id, job): (_, &Job)| {
+                    let is_stalled = status::stall(state, id, job, view).is_some();
+                    (vec![("job", job.spec.name.clone())], flag(is_stalled))
+                };
+                newest_of_each_name(state).into_iter().map(sample).collect()
+            })
+        })
     }
 
     fn throttle_samples(&self, metric: Metric) -> Samples {
@@ -231,7 +293,7 @@ impl StateCollector {
                         let now = reasons.iter().any(|reason| reason.reason == kind);
                         let value = match metric {
                             Metric::ThrottledSeconds => ms as f64 / 1_000.0,
-                            _ => f64::from(u8::from(now)),
+                            _ => flag(now),
                         };
                         let reason = ("reason", kind.to_string());
                         samples.push((vec![("job", job.spec.name.clone()), reason], value));
@@ -252,7 +314,10 @@ impl StateCollector {
             self.0.with_view(|view| {
                 let jobs = newest_of_each_name(state).into_iter();
                 let followed = jobs.filter_map(|(id, job)| {
-                    let follow = status::follow_status(id, job, Some(view))?;
+                    let mut follow = status::follow_status(id, job, Some(view))?;
+                    if metric == Metric::CdcLagSeconds && follow.lag_ms.is_none() {
+                        follow.lag_ms = status::estimated_lag_ms(id, job, view);
+                    }
                     Some((job.spec.name.clone(), follow))
                 });
                 followed
@@ -288,6 +353,28 @@ impl StateCollector {
     }
 }
 
+fn flag(is_set: bool) -> f64 {
+    f64::from(u8::from(is_set))
+}
+
+fn in_doubt_samples(in_doubt: &InDoubtByJob, value: fn((u32, f64)) -> f64) -> Samples {
+    let jobs = in_doubt.iter();
+    jobs.map(|(job, found)| (vec![("job", job.clone())], value(*found)))
+        .collect()
+}
+
+fn notification_samples() -> Samples {
+    let counters = [
+        ("delivered", &delivery::DELIVERED),
+        ("abandoned", &delivery::ABANDONED),
+    ];
+    let samples = counters.map(|(outcome, counter)| {
+        let count = counter.load(Ordering::Relaxed) as f64;
+        (vec![("outcome", outcome.to_owned())], count)
+    });
+    samples.to_vec()
+}
+
 fn job_samples(metric: Metric, state: &State) -> Samples {
     let mut samples = Samples::new();
     for (id, job) in newest_of_each_name(state) {
@@ -296,17 +383,24 @@ fn job_samples(metric: Metric, state: &State) -> Samples {
         match metric {
             Metric::JobState => samples.extend(Phase::ALL.iter().map(|phase| {
                 let labels = vec![("job", name.clone()), ("state", phase.to_string())];
-                (labels, f64::from(u8::from(job.phase == *phase)))
+                (labels, flag(job.phase == *phase))
             })),
+            Metric::JobPaused => {
+                let is_paused = job.intent == Intent::Pause && !job.phase.is_ended();
+                samples.push((vec![("job", name)], flag(is_paused)));
+            }
+            Metric::JobDifferences => {
+                samples.push((vec![("job", name)], flag(status::has_differences(job))));
+            }
             Metric::JobAuthority if job.is_followed() => {
                 samples.extend([Side::Source, Side::Target].map(|side| {
                     let labels = vec![("job", name.clone()), ("side", side.to_string())];
-                    (labels, f64::from(u8::from(job.authority == side)))
+                    (labels, flag(job.authority == side))
                 }));
             }
             Metric::ReverseReplicationStopped => {
                 let is_stopped = status::is_reverse_replication_stopped(state, id, job);
-                samples.extend(is_stopped.map(|is| (vec![("job", name)], f64::from(u8::from(is)))));
+                samples.extend(is_stopped.map(|is| (vec![("job", name)], flag(is))));
             }
             Metric::JobProgress => {
                 let ratio = f64::from(committed) / f64::from(total.max(1));
@@ -345,6 +439,7 @@ fn job_cdc_samples(metric: Metric, name: &str, follow: &FollowStatus) -> Samples
         Metric::CdcLagBytes => single(follow.lag_bytes.map(|bytes| bytes as f64)),
         Metric::CdcHeadroomBytes => single(follow.headroom_bytes.map(|bytes| bytes as f64)),
         Metric::CdcHeadroomSeconds => single(seconds(follow.headroom_ms)),
+        Metric::CdcHeadroomLow => single(follow.lag_bytes.map(|_| flag(follow.is_headroom_low()))),
         // Row counts are unknown until the CDC task has reported.
         _ if follow.lag_ms.is_none() => None,
         _ => {
@@ -382,19 +477,19 @@ fn add_table_samples(
     figure: impl Fn(&common::state::TableTotals) -> u64,
 ) {
     let Some(plan) = &job.plan else { return };
-    let labels = |table: &str| {
-        let (job, table) = (job.spec.name.clone(), table.to_owned());
-        vec![("job", job), ("table", table)]
-    };
-    let named = plan.tables.iter().zip(&job.totals).take(TABLE_LABELS_MAX);
-    for (table, totals) in named {
-        samples.push((labels(&table.source.full_name()), figure(totals) as f64));
+    // Summing by label avoids a duplicate series if a table is itself named `other`.
+    let mut by_label: BTreeMap<String, u64> = BTreeMap::new();
+    for (table, totals) in plan.tables.iter().zip(&job.totals).take(TABLE_LABELS_MAX) {
+        *by_label.entry(table.source.full_name()).or_default() += figure(totals);
     }
     if job.totals.len() > TABLE_LABELS_MAX {
         let rest = job.totals[TABLE_LABELS_MAX..].iter();
-        let sum: u64 = rest.map(&figure).sum();
-        samples.push((labels("other"), sum as f64));
+        *by_label.entry("other".to_owned()).or_default() += rest.map(&figure).sum::<u64>();
     }
+    samples.extend(by_label.into_iter().map(|(table, sum)| {
+        let labels = vec![("job", job.spec.name.clone()), ("table", table)];
+        (labels, sum as f64)
+    }));
 }
 
 #[cfg(test)]

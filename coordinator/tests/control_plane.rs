@@ -77,9 +77,9 @@ async fn job_completes_and_exposes_events_and_metrics() {
     assert!(http_get(http_address, "/healthz").await.contains("200 OK"));
     let metrics = http_get(http_address, "/metrics").await;
     for line in [
-        "sterna_job_state{job=\"shop\",state=\"Completed\"} 1",
+        "sterna_job_state{job=\"shop\",state=\"Completed\",migration=\"shop\"} 1",
         "sterna_workers{state=\"live\"} 1",
-        "sterna_table_rows_copied_total{job=\"shop\",table=\"users\"} 10",
+        "sterna_table_rows_copied_total{job=\"shop\",table=\"users\",migration=\"shop\"} 10",
         "sterna_raft_is_leader 1",
         "sterna_build_info{",
         "# EOF",

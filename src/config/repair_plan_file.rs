@@ -45,7 +45,11 @@ pub fn write(path: &Path, spec: &JobSpec, verify: &VerifyStatus) -> Result<()> {
     let plan = RepairPlan {
         api_version: API_VERSION.to_owned(),
         kind: KIND.to_owned(),
-        spec: spec.clone(),
+        // A plan is passed around for review, so it must not contain the webhook's URL.
+        spec: JobSpec {
+            notify: None,
+            ..spec.clone()
+        },
         ranges: verify.differing.iter().map(range).collect(),
     };
     let text = serde_json::to_string_pretty(&plan)

@@ -324,6 +324,7 @@ mod tests {
             limited_by: None,
             throttle: None,
             waits_for: None,
+            stalled: None,
             notes: Vec::new(),
             failure: None,
             exit_code: 0,

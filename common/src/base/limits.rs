@@ -147,6 +147,9 @@ pub const FOLLOW_ATTEMPTS_MAX: u16 = 35;
 /// Run time after which a CDC task's failure count is reset. It exceeds every single timeout (see
 /// [`TRANSFER_DEADLINE_MS`]), so the task must have made progress.
 pub const FOLLOW_STEADY_MS: u64 = 200_000;
+/// Default time without progress after which a job is stalled. It exceeds a failover of the leader
+/// or a worker, and is shorter than the retries after which CDC fails.
+pub const STALL_AFTER_MS: u64 = 120_000;
 
 /// A reloaded table is swapped in once a catch-up pass takes at most this long, which is roughly
 /// how long the other tables then pause. On a busier source, the swap happens after

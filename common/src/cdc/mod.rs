@@ -214,14 +214,19 @@ pub struct LogState {
 const HEADROOM_MS_MIN: u64 = 3_600_000;
 
 impl LogState {
-    /// Returns a warning if the source is about to purge log data that the job needs.
-    pub fn warning(&self) -> Option<String> {
+    /// Returns whether the source is about to purge log data that the job needs.
+    pub fn is_headroom_low(&self) -> bool {
         let least = self.behind_bytes / 3;
         let bytes = self.headroom_bytes.filter(|headroom| *headroom < least);
         let time = self
             .headroom_ms
             .filter(|headroom| *headroom < HEADROOM_MS_MIN);
-        if bytes.is_none() && time.is_none() {
+        bytes.is_some() || time.is_some()
+    }
+
+    /// Returns a warning if [`LogState::is_headroom_low`].
+    pub fn warning(&self) -> Option<String> {
+        if !self.is_headroom_low() {
             return None;
         }
         Some(

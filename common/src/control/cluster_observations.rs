@@ -10,6 +10,7 @@ use crate::base::id::{JobId, Millis, WorkerId};
 use crate::cdc::{ChangeCounts, FollowProgress};
 use crate::protocol::lease::{Lease, WorkUnit};
 use crate::protocol::messages::{UnitProgress, WorkerReport};
+use crate::state::Phase;
 use crate::throttle::ClusterThrottle;
 
 /// The leader's current observations, which the scheduler uses in addition to the replicated state.
@@ -28,6 +29,22 @@ pub struct ClusterView {
     pub paces: BTreeMap<JobId, u64>,
     /// The throttling state of all jobs.
     pub throttles: ClusterThrottle,
+    /// The progress of each active job, which [`ClusterView::track_progress`] updates.
+    pub progress: BTreeMap<JobId, JobProgress>,
+    pub progress_observed_at: Millis,
+}
+
+/// The progress of one job during this leader's term.
+#[derive(Clone, Debug)]
+pub struct JobProgress {
+    /// The time at which this leader first observed the job.
+    pub watched_since: Millis,
+    /// The last time at which the job made progress or had nothing to do.
+    pub progressed_at: Millis,
+    /// The phase and the numbers of committed partitions and finished tasks.
+    pub(super) finished: (Phase, u32, usize),
+    /// The time at which each running work unit was first seen, and its latest report.
+    pub(super) units: BTreeMap<Lease, (Millis, UnitProgress)>,
 }
 
 impl ClusterView {

@@ -5,5 +5,6 @@ pub mod failure_detector;
 pub mod leader_command_batch;
 pub mod parallelism;
 pub mod planning;
+pub mod progress_tracker;
 pub mod scheduler;
 pub mod two_phase_commit;

@@ -40,6 +40,21 @@ pub fn schedule(state: &State, view: &ClusterView, limits: &Limits) -> Vec<Comma
     commands
 }
 
+/// Returns whether the job runs nothing, or does not run CDC, because no live worker has a free
+/// slot.
+pub(crate) fn is_waiting_for_slot(state: &State, view: &ClusterView, job: &Job) -> bool {
+    if state.slots() == 0 || (job.intent == Intent::Pause && job.ending.is_none()) {
+        return false;
+    }
+    let is_running =
+        job.in_flight() > 0 || job.leased_tasks().any(|(_, task)| task.kind.takes_slot());
+    let waits_for_cdc = job.phase == Phase::Following
+        && job.waiting_tasks().any(|(_, task)| task.kind.is_endless());
+    let has_waiting_work = job.has_waiting_partitions() || job.waiting_tasks().next().is_some();
+    (waits_for_cdc || (has_waiting_work && !is_running))
+        && FreeSlots::count(state, view).take(waits_for_cdc).is_none()
+}
+
 fn worker_health_commands(state: &State, view: &ClusterView) -> Vec<Command> {
     let mut commands = Vec::new();
     for (worker, record) in state.workers() {

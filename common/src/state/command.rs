@@ -12,7 +12,7 @@ use crate::plan::{LoadSummary, Plan};
 use crate::protocol::lease::{Epoch, Lease};
 use crate::protocol::task::TaskResult;
 use crate::schema::Catalog;
-use crate::spec::job::JobSpec;
+use crate::spec::job::{JobSpec, NotifyEvent};
 use crate::throttle::ThrottleReason;
 
 /// One entry of the Raft log. Its timestamp is the state's only source of time.
@@ -86,6 +86,13 @@ pub enum Command {
     NoteThrottled {
         job: JobId,
         reasons: Vec<ThrottleReason>,
+    },
+    /// Record that the job's webhook has received `event`, as observed at time `at`. Without `at`,
+    /// record that the condition has ended, so that the next occurrence is sent.
+    RecordNotified {
+        job: JobId,
+        event: NotifyEvent,
+        at: Option<Millis>,
     },
     /// Complete a CDC job: apply the remaining changes, verify the target, and release resources on
     /// the source.

@@ -96,6 +96,7 @@ impl State {
             Command::SubmitJob { uid, spec } => self.submit_job(uid, *spec),
             Command::AmendJob { job, spec, before } => self.amend(job, *spec, before.as_deref()),
             Command::NoteThrottled { job, reasons } => self.record_throttling(job, reasons),
+            Command::RecordNotified { job, event, at } => self.record_notified(job, event, at),
             Command::SetIntent { job, intent } => self.request_intent(job, intent),
             Command::Operator(request) => self.apply_operator_request(request),
             Command::Complete { job, lift } => self.request_completion(job, lift),
@@ -270,7 +271,7 @@ impl State {
     }
 
     /// Returns the events after `seq`, oldest first.
-    pub fn events_after(&self, seq: u64) -> impl Iterator<Item = &Event> {
+    pub fn events_after(&self, seq: u64) -> impl DoubleEndedIterator<Item = &Event> {
         let first = self.events.partition_point(|event| event.seq <= seq);
         self.events.range(first..)
     }

@@ -6,6 +6,7 @@ use super::FollowStatus;
 use crate::base::id::JobId;
 use crate::control::cluster_observations::ClusterView;
 use crate::control::parallelism::{Parallelism, ParallelismLimit};
+use crate::control::scheduler::is_waiting_for_slot;
 use crate::protocol::messages::WaitTimes;
 use crate::protocol::task::TaskKind;
 use crate::state::{Intent, Job, Phase, State, TaskStage};
@@ -13,20 +14,29 @@ use crate::state::{Intent, Job, Phase, State, TaskStage};
 /// The bottleneck reported while no worker has joined the cluster.
 pub const NO_WORKER: &str = "no worker is available: start one with `sterna worker`";
 
-/// Describes the blockers that workers report for the job's work units or, if there are none, a
-/// pending retry.
-pub fn describe_blockers(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option<String> {
-    if job.phase.is_ended() {
-        return None;
-    }
+/// The bottleneck reported while other jobs occupy all slots.
+pub const NO_FREE_SLOT: &str =
+    "no worker has a free slot: start another worker, or restart one with more `--slots`";
+
+/// Describes the sessions that block the job's work units.
+pub fn describe_lock_waits(id: JobId, view: Option<&ClusterView>) -> Option<String> {
     let workers = view.into_iter().flat_map(|view| view.workers.values());
     let units = workers.flat_map(|worker| &worker.progress);
     let named: BTreeSet<&str> = units
         .filter(|(lease, _)| lease.job == id)
         .filter_map(|(_, progress)| progress.waits_for.as_deref())
         .collect();
-    if !named.is_empty() {
-        return Some(Vec::from_iter(named).join("; "));
+    (!named.is_empty()).then(|| Vec::from_iter(named).join("; "))
+}
+
+/// Describes the blockers that workers report for the job's work units or, if there are none, a
+/// pending retry.
+pub fn describe_blockers(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option<String> {
+    if job.phase.is_ended() {
+        return None;
+    }
+    if let Some(blockers) = describe_lock_waits(id, view) {
+        return Some(blockers);
     }
     // Retries of the CDC task are reported as the job's bottleneck instead.
     let again = job.tasks().find_map(|(_, task)| match &task.stage {
@@ -57,6 +67,9 @@ pub fn describe_bottleneck(
         return Some("paused".to_owned());
     }
     let view = view?;
+    if is_waiting_for_slot(state, view, job) {
+        return Some(NO_FREE_SLOT.to_owned());
+    }
     if let Some(side) = view.throttles.connections.refusing_side(id, view.now) {
         return Some(format!(
             "{side} connection budget (the server is refusing connections or prepared transactions)"

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::{JobId, Millis, TableNo};
 use crate::base::remedy::RunMode;
-use crate::cdc::{ChangeCounts, FollowProgress, detach_dropped_partitions};
+use crate::cdc::{ChangeCounts, FollowProgress, LogState, detach_dropped_partitions};
 use crate::control::cluster_observations::{CdcProgressHistory, ChangeRates, ClusterView};
 use crate::plan::Plan;
 use crate::protocol::lease::Lease;
@@ -66,6 +66,34 @@ pub struct FollowStatus {
     /// True once `sterna complete` has been requested.
     pub completing: bool,
     pub warning: Option<String>,
+}
+
+impl FollowStatus {
+    /// Returns whether the source is about to purge log data that the job needs. False while no CDC
+    /// task measures the headroom.
+    pub fn is_headroom_low(&self) -> bool {
+        let log = LogState {
+            behind_bytes: self.lag_bytes.unwrap_or(0),
+            headroom_bytes: self.headroom_bytes,
+            headroom_ms: self.headroom_ms,
+            ..LogState::default()
+        };
+        log.is_headroom_low()
+    }
+}
+
+/// Estimates the lag of a job in the phase Following that reports none, as the time since its target
+/// was last known to be current. A leader that never saw a report counts from when CDC stopped.
+pub fn estimated_lag_ms(id: JobId, job: &Job, view: &ClusterView) -> Option<u64> {
+    if job.phase != Phase::Following {
+        return None;
+    }
+    let stopped_at = match unfinished_cdc_task(job).map(|(_, task)| &task.stage) {
+        Some(TaskStage::Waiting { not_before }) => *not_before,
+        _ => { view.progress.get(&id) }.map_or(view.now, |progress| progress.watched_since),
+    };
+    let since_stop = view.now.since(stopped_at.max(job.phase_since));
+    Some(view.lag_since(id).unwrap_or(since_stop))
 }
 
 /// Returns the job's CDC status, or `None` if the job does not use CDC.

@@ -7,21 +7,26 @@ mod bottleneck;
 pub(crate) mod cdc;
 mod cutover;
 mod event_json;
+mod failure_json;
+pub mod progress;
+mod stall;
 mod throttle;
 mod verification_method_and_notes;
 mod verify_results_and_exit_code;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::bottleneck::NO_WORKER;
-pub use self::cdc::{FollowStage, FollowStatus, follow_status};
+pub use self::bottleneck::{NO_FREE_SLOT, NO_WORKER};
+pub use self::cdc::{FollowStage, FollowStatus, estimated_lag_ms, follow_status};
 pub use self::cutover::{
     CutoverStatus, ReverseStatus, StepDuration, cutover_status, is_reverse_replication_stopped,
 };
-pub use self::event_json::event_to_json;
+pub use self::event_json::{event_details, event_to_json, event_unit};
+pub use self::failure_json::failure_to_json;
+pub use self::stall::{Stall, stall};
 pub use self::throttle::ThrottleStatus;
 pub use self::verification_method_and_notes::VerificationBasis;
-pub use self::verify_results_and_exit_code::{DifferingRangeStatus, VerifyStatus};
+pub use self::verify_results_and_exit_code::{DifferingRangeStatus, VerifyStatus, has_differences};
 use crate::base::error_code::Failure;
 use crate::base::id::{JobId, Millis, PartitionNo, TableNo, WorkerId};
 #[doc(hidden)]
@@ -90,6 +95,9 @@ pub struct JobStatus {
     /// or an open transaction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
+    /// Set while the job has work but has made no progress for its `stall_after` time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stalled: Option<Stall>,
     pub notes: Vec<String>,
     pub failure: Option<Failure>,
     /// Exit status of `sterna clone` and `sterna wait` for this job.
@@ -425,6 +433,7 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
             }),
         throttle,
         waits_for: bottleneck::describe_blockers(id, job, view),
+        stalled: view.and_then(|view| stall(state, id, job, view)),
         notes: verification_method_and_notes::job_notes(job),
         authority: follow.as_ref().map(|_| job.authority),
         cutover: cutover_status(state, id, job, view).map(Box::new),

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::error_code::Code;
 use crate::spec::job::{JobPurpose, VerifyMode};
-use crate::state::Job;
+use crate::state::{Job, Phase};
 use crate::verify::{DifferenceCounts, RowDifference, SchemaDifference, TableRange, TableVerdict};
 
 /// Differences that a `verify` or `repair` job has found so far. Final once the job has completed.
@@ -64,6 +64,19 @@ pub(super) fn verify_status(job: &Job) -> Option<VerifyStatus> {
             _ => Vec::new(),
         },
     })
+}
+
+/// Returns whether verification has found differences, and so ended the job or its last cutover
+/// attempt.
+pub fn has_differences(job: &Job) -> bool {
+    let failure = match job.phase {
+        Phase::Completed if job.spec.purpose.is_migration() => None,
+        Phase::Completed => return completed_exit_code(job) == Code::Differences.exit(),
+        Phase::Failed => job.failure.as_ref(),
+        Phase::Cancelled => None,
+        _ => { job.cutover.as_ref() }.and_then(|cutover| cutover.failure.as_ref()),
+    };
+    failure.is_some_and(|failure| failure.code == Code::Differences)
 }
 
 fn total_counts(job: &Job) -> DifferenceCounts {

@@ -10,6 +10,7 @@ use common::base::error_code::{Code, Failure};
 use common::base::fault_injection::Fault;
 use common::base::id::{JobId, JobUid, WorkerId};
 use common::base::limits::MESSAGE_BYTES_MAX;
+use common::spec::job::JobSpec;
 use common::state::{Applied, Command, Intent, State, SwitchRequest};
 use common::status::{self, API_VERSION, PeerListEntry, PeersStatus};
 use futures::Stream;
@@ -27,6 +28,7 @@ use crate::raft::Peer;
 use crate::shared_context::{
     CoordinatorContext, internal_error, no_such_job, propose_error_status,
 };
+use crate::webhooks::admission;
 
 pub(super) type Reply = Result<Response<v1::JsonReply>, Status>;
 pub(super) type EventStream = Pin<Box<dyn Stream<Item = Result<v1::JsonReply, Status>> + Send>>;
@@ -148,7 +150,7 @@ impl v1::admin_server::Admin for AdminService {
 /// Request handlers that run on the leader.
 impl AdminService {
     async fn submit(&self, request: v1::SubmitJobRequest) -> Reply {
-        let spec = request_validation::admit_spec(&request.spec)?;
+        let spec = self.admit_spec(&request.spec)?;
         let uid = JobUid::parse(&request.uid).ok_or_else(|| {
             invalid_request(
                 Code::Usage,
@@ -172,7 +174,7 @@ impl AdminService {
     }
 
     async fn amend(&self, request: v1::AmendJobRequest) -> Reply {
-        let spec = request_validation::admit_spec(&request.spec)?;
+        let spec = self.admit_spec(&request.spec)?;
         let before = if request.before.is_empty() || *request.before == *b"null" {
             None
         } else {
@@ -271,11 +273,11 @@ impl AdminService {
         self.shared.confirm_leadership().await?;
         let read = |state: &State| {
             if let Some(retired) = state.retired_job(&request.job) {
-                return Some(json_reply(&retired.spec));
+                return Some(json_reply(&retired.spec.redacted()));
             }
             let job = state.job(find_job_id(state, &request.job)?)?;
             Some(json_reply(&status::SpecStatus {
-                spec: job.spec.clone(),
+                spec: job.spec.redacted(),
                 declared_throttle: job.declared_throttle.clone(),
             }))
         };
@@ -380,6 +382,17 @@ impl AdminService {
         let what = format!("coordinator {name:?} is not a member of this cluster");
         let failure = Failure::new(Code::WrongState, what).fix("sterna operator raft list-peers");
         Err(proto::failure_to_status(Grpc::NotFound, &failure))
+    }
+
+    /// Validates a job that is submitted or amended, including its webhook.
+    fn admit_spec(&self, json: &[u8]) -> Result<Box<JobSpec>, Status> {
+        let mut spec = request_validation::admit_spec(json)?;
+        let allowed = self.shared.allowed_webhooks.as_deref();
+        let admit = |state: &State| admission::admit(&mut spec, state, allowed);
+        match self.shared.consensus.with_state(admit) {
+            Ok(()) => Ok(spec),
+            Err(failure) => Err(proto::failure_to_status(Grpc::InvalidArgument, &failure)),
+        }
     }
 
     fn workers_reply(&self) -> Reply {

@@ -137,7 +137,7 @@ pub(super) fn job_header(job: &Job) -> JobContext {
     JobContext {
         uid: job.uid.clone(),
         revision: job.revision,
-        spec: job.spec.clone(),
+        spec: job.spec.redacted(),
         plan: job.plan.as_deref().map(Plan::header),
         partitions: (0..job.totals.len() as u32)
             .map(|table| {

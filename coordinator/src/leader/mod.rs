@@ -14,11 +14,11 @@ use std::time::Duration;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::fault_injection::Fault;
 use common::base::limits::{COMMANDS_PER_ENTRY_MAX, TICK_MS};
+use common::control::cluster_observations::ClusterView;
 use common::control::failure_detector::WorkerHealth;
 use common::control::leader_command_batch::build_proposal;
 use common::protocol::task::TaskResult;
 use common::state::{Command, State};
-use common::throttle::ClusterThrottle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use uuid::Uuid;
@@ -79,10 +79,8 @@ impl LeaderLoop {
                     () = self.run_term(role.term) => {}
                     () = planning => {}
                 }
-                self.shared.with_view_mut(|view| {
-                    view.workers.clear();
-                    view.throttles = ClusterThrottle::default();
-                });
+                self.shared
+                    .with_view_mut(|view| *view = ClusterView::default());
                 tracing::info!(term = role.term, "no longer the leader");
                 // During a leadership transfer, proposals fail before the role changes.
                 tokio::select! {

@@ -190,6 +190,7 @@ impl LeaderState {
         }
         self.refresh_health(state, view, now, limits);
         view.throttles.begin(state, self.term, now);
+        view.track_progress(state);
         commands
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use common::base::count_formatting::format_seconds;
 use common::plan::split_and_loss_summary::SplitSummary;
 use common::state::{Intent, Phase};
 use common::status::JobStatus;
@@ -49,8 +50,10 @@ fn render_text(status: &JobStatus) -> String {
         None => lines.extend(copy_progress_lines(status)),
     }
     lines.extend(cdc_status::status_lines(status));
+    lines.extend(stall_line(status));
     lines.extend(super::cutover_and_reverse::status_lines(status));
-    if let Some(reason) = &status.limited_by {
+    let stall_reason = status.stalled.as_ref().map(|stall| &stall.reason);
+    if let Some(reason) = { status.limited_by.as_ref() }.filter(|why| Some(*why) != stall_reason) {
         lines.push(format!("limited by  {reason}"));
     }
     lines.extend(throttle_settings_line(status));
@@ -78,6 +81,15 @@ fn render_text(status: &JobStatus) -> String {
         lines.push(format!("\nnext: {next}"));
     }
     lines.join("\n")
+}
+
+fn stall_line(status: &JobStatus) -> Option<String> {
+    let stall = status.stalled.as_ref()?;
+    let time = format_seconds(status.now_ms.since(stall.since_ms));
+    Some(format!(
+        "stalled     no progress for {time}: {}",
+        stall.reason
+    ))
 }
 
 /// Returns the status line that lists the job's throttling settings, if any are set.

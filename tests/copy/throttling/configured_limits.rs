@@ -45,7 +45,7 @@ async fn assert_throttle_metric_and_event(cluster: &Cluster) {
     let (_, metrics) = http_get(&cluster.coordinators[0].http, "/metrics")
         .await
         .expect("metrics");
-    let metric = "sterna_throttled{job=\"shop\",reason=\"critical_load\"} 1";
+    let metric = "sterna_throttled{job=\"shop\",reason=\"critical_load\",migration=\"shop\"} 1";
     assert!(metrics.contains(metric), "{metrics}");
 
     until("the throttled event", short_wait(), || async {

@@ -3,6 +3,7 @@
 
 pub mod backup_options;
 mod failure_remedies;
+mod notifications;
 mod option_diff;
 mod table_selection;
 mod validation;
@@ -12,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use self::backup_options::{BackupChainRole, IncrementalBase};
+pub use self::notifications::{NotifyEvent, NotifyOptions, WebhookUrl};
 pub use self::option_diff::{OptionChange, THROTTLE_KEY, diff_specs, is_same_migration};
 pub use super::endpoint::Endpoint;
 pub use super::transform_rules::SecretRef;
@@ -315,6 +317,14 @@ pub struct JobSpec {
     /// Cutover and failback settings.
     #[serde(default, skip_serializing_if = "CutoverOptions::is_default")]
     pub cutover: CutoverOptions,
+    /// Time without progress after which the job is reported as stalled.
+    #[serde(
+        default = "stall_after_ms",
+        skip_serializing_if = "is_default_stall_after"
+    )]
+    pub stall_after_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notify: Option<Box<NotifyOptions>>,
     /// Set on the internal jobs that reload tables. Users cannot submit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reload: Option<ReloadSpec>,
@@ -326,6 +336,12 @@ pub struct JobSpec {
 
 fn is_default(throttle: &ThrottleSettings) -> bool {
     throttle.is_default()
+}
+fn is_default_stall_after(ms: &u64) -> bool {
+    *ms == stall_after_ms()
+}
+fn stall_after_ms() -> u64 {
+    limits::STALL_AFTER_MS
 }
 fn partition_bytes() -> u64 {
     limits::PARTITION_BYTES
@@ -370,6 +386,8 @@ impl JobSpec {
             from: None,
             chain: None,
             cutover: CutoverOptions::default(),
+            stall_after_ms: stall_after_ms(),
+            notify: None,
             reload: None,
             reverse: None,
         }
@@ -471,6 +489,9 @@ impl JobSpec {
         }
         for (path, message) in self.conflicting_options() {
             add(path, message.to_owned());
+        }
+        for (path, message) in self.monitoring_problems() {
+            add(path, message);
         }
         if self.bucket_bytes == 0 || self.partition_bytes < self.bucket_bytes {
             add(

@@ -21,6 +21,13 @@ pub struct OptionChange {
     pub at_any_time: bool,
 }
 
+impl OptionChange {
+    /// Returns whether only the leader uses the option, so that a change need not interrupt work.
+    pub(crate) fn is_leader_only(&self) -> bool {
+        [THROTTLE_KEY, "stall_after", "notify"].contains(&self.key)
+    }
+}
+
 impl fmt::Display for OptionChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.flag {
@@ -118,7 +125,7 @@ fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 
     ]
 }
 
-fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 15] {
+fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 17] {
     let tls = |left: &Endpoint, right: &Endpoint| {
         left.url != right.url && equal_ignoring_tls(&left.url, &right.url)
     };
@@ -158,6 +165,12 @@ fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison
             "--max-source-connections, --max-target-connections",
             left.parallel != right.parallel,
         ),
+        (
+            "stall_after",
+            "",
+            left.stall_after_ms != right.stall_after_ms,
+        ),
+        ("notify", "", left.notify != right.notify),
         (THROTTLE_KEY, "--set", left.throttle != right.throttle),
     ]
 }
@@ -211,7 +224,8 @@ mod tests {
             "accept": [{"loss": "zero-date", "column": "*"}], "casts": [{"from": "a", "to": "b"}],
             "schema_map": [["a", "b"]], "large_objects": true, "follow": "live", "drift": "apply",
             "dropped": "drop", "overwrite_active_target": true,
-            "snapshot": {"lock": true},
+            "snapshot": {"lock": true}, "stall_after_ms": 1,
+            "notify": {"url": "http://chat.example", "events": []},
             "from": "1", "chain": "begins", "throttle": {"governor": false}
         });
         let all = text.as_object().expect("a map");

@@ -76,6 +76,10 @@ sections! {
         "parallel": "[section](#parallel)" = Unset, [], "Connection limits.";
         "throttle": "[section](#throttle)" = Unset, [], "Rate and load limits.";
         "windows": "[list of sections](#windows)" = Unset, [], "Throttling by time of day.";
+        "stall_after": "duration" = Text("2m"), [],
+            "Time without progress after which the job is \
+             [stalled](../operations/monitoring.md#stalled-jobs).";
+        "notify": "[section](#notify)" = Unset, [], "Webhook notifications.";
         "accept": "list of strings" = Unset, ["--accept"],
             "Accepted [data losses](types.md#loss-codes), each as `CODE:TABLE.COLUMN`.";
         "casts": "[list of sections](#casts)" = Unset, ["--cast"], "Type mapping overrides.";
@@ -205,6 +209,11 @@ sections! {
         "tz": "string" = Required, [], "IANA time zone, such as `Europe/Paris` or `UTC`.";
         "max_rate": "[rate limit](#rate-limits)" = Unset, [], "Limit during the window.";
         "pause": "boolean" = Bool(false), [], "Pause the job during the window, including CDC.";
+    }
+    NOTIFY = "`[notify]`", "See [webhooks](../operations/monitoring.md#webhooks)." {
+        "url": "string" = Required, [], "URL that receives a JSON POST request for each event.";
+        "events": "list of strings" = Unset, [],
+            "Any of `failed`, `stalled`, `caught-up`, `low-headroom` and `differences`; all if not set.";
     }
     CAST = "`[[casts]]`", "Overrides the [default mapping](types.md) of a type in all tables." {
         "from": "pattern" = Required, [], "Source type, such as `tinyint(1)*`.";

@@ -4,6 +4,7 @@
 
 mod accepted_keys;
 mod cutover_section;
+mod notify_section;
 mod reference_page;
 mod throttle_export_and_edit;
 mod throttle_section;
@@ -305,6 +306,7 @@ impl JobFileParser {
             };
         }
         *spec.throttle = self.read_throttle_sections(&fields);
+        self.read_monitoring(&fields, &mut spec);
         self.read_transformations(&fields, &mut spec);
         spec
     }

@@ -128,8 +128,13 @@ impl State {
                 reverse: stream.spec.reverse.clone(),
                 ..spec
             };
-            // Only the leader uses throttling settings, so replication is not interrupted.
+            // Only the leader uses these settings, so replication is not interrupted.
             stream.spec.throttle.clone_from(&spec.throttle);
+            stream.spec.stall_after_ms = spec.stall_after_ms;
+            if stream.spec.notify != spec.notify {
+                stream.spec.notify.clone_from(&spec.notify);
+                stream.notified.clear();
+            }
             if stream.spec != spec {
                 stream.apply_options(spec);
                 self.revoke_cdc_leases(no, None);

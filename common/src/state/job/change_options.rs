@@ -55,11 +55,14 @@ impl State {
         if changed.is_empty() {
             return Ok(Applied::Done);
         }
+        if spec.notify != job.spec.notify {
+            job.notified.clear();
+        }
         let keys = changed.iter().map(|change| change.key.to_owned());
         let mut options: Vec<String> = keys.collect();
-        if changed.iter().all(|change| change.key == THROTTLE_KEY) {
-            // Only the leader uses throttling settings, so running work is not interrupted.
-            options = diff_throttle(&job.spec.throttle, &spec.throttle);
+        if changed.iter().all(OptionChange::is_leader_only) {
+            options.retain(|key| key != THROTTLE_KEY);
+            options.extend(diff_throttle(&job.spec.throttle, &spec.throttle));
             job.spec = spec;
         } else {
             let leaves = spec.exclude != job.spec.exclude;

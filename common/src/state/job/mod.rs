@@ -7,6 +7,7 @@ mod end_and_resume;
 pub(super) mod ended_job_retention;
 mod lifecycle;
 pub(super) mod phase;
+mod sent_notifications;
 mod task_batches;
 mod task_creation;
 mod task_results;
@@ -34,7 +35,7 @@ use crate::protocol::task::TaskKind;
 use crate::row::digest::Digest;
 use crate::schema::server_identity::JobServers;
 use crate::schema::{Catalog, WriteCounters};
-use crate::spec::job::JobSpec;
+use crate::spec::job::{JobSpec, NotifyEvent};
 use crate::throttle::{ThrottleRecord, ThrottleSettings};
 use crate::verify::{DifferingRange, SchemaDifference, TableVerdict};
 
@@ -192,6 +193,9 @@ pub struct Job {
     /// The most recently recorded reasons for throttling the job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub throttled: Option<ThrottleRecord>,
+    /// The conditions that the webhook has received, each with the time at which it was observed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub notified: BTreeMap<NotifyEvent, Millis>,
     /// Number of partitions that were copied again after a failure or a lost worker.
     pub redone: u64,
     /// The partition splits, in the order in which they were made.
@@ -334,6 +338,7 @@ impl Job {
             dropped: BTreeSet::new(),
             unmoved: BTreeSet::new(),
             throttled: None,
+            notified: BTreeMap::new(),
             redone: 0,
             cuts: Vec::new(),
             restored: None,
@@ -371,6 +376,11 @@ impl Job {
 
     pub fn in_flight(&self) -> u32 {
         self.index.in_flight
+    }
+
+    /// Returns whether the job is copying and has partitions that no worker holds.
+    pub(crate) fn has_waiting_partitions(&self) -> bool {
+        self.phase == Phase::Copying && self.ending.is_none() && !self.index.waiting.is_empty()
     }
 
     /// Returns the table that a partition belongs to.
