@@ -61,8 +61,9 @@ services:
   worker:
     <<: *image
     command: [worker]
-    # On SIGTERM the worker drains, for at most --drain-timeout (60 s by default).
-    stop_grace_period: 70s
+    # On SIGTERM the worker drains, for at most --drain-timeout (60 s by default). It may need
+    # another 15 s to release unfinished work.
+    stop_grace_period: 90s
     deploy: { replicas: 3 }
     environment:
       STERNA_JOIN: c1:7400,c2:7400,c3:7400
