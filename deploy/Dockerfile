@@ -21,9 +21,10 @@ RUN groupadd --gid 10001 sterna \
     && useradd --uid 10001 --gid 10001 --no-create-home --shell /usr/sbin/nologin sterna
 COPY --from=build /out/sterna /usr/local/bin/sterna
 COPY --from=build --chown=10001:10001 /out/var /var/lib/sterna
+# Numeric, so that Kubernetes can verify runAsNonRoot. The Helm chart uses the same IDs.
 USER 10001:10001
 WORKDIR /var/lib/sterna
-# 7400: coordinators, workers and clients. 7461: /metrics, /healthz, /readyz.
+# 7400: coordinators, workers and clients. 7461: the dashboard, /metrics, /healthz, /readyz.
 EXPOSE 7400 7461
 VOLUME /var/lib/sterna
 # On SIGTERM, a leader transfers leadership and a worker drains.

@@ -1,0 +1,125 @@
+{{/* The prefix of all names. With "-coordinator", it fits the 52 characters of a StatefulSet. */}}
+{{- define "sterna.name" -}}
+{{- $name := ternary .Release.Name (printf "%s-sterna" .Release.Name) (contains "sterna" .Release.Name) -}}
+{{- $name | trunc 40 | trimSuffix "-" -}}
+{{- end }}
+
+{{/* The DNS suffix of the Services in this namespace. */}}
+{{- define "sterna.domain" -}}
+{{ .Release.Namespace }}.svc.{{ .Values.network.clusterDomain }}
+{{- end }}
+
+{{/* What follows a coordinator's pod name in its address. */}}
+{{- define "sterna.addressSuffix" -}}
+{{ include "sterna.name" . }}-coordinator.{{ include "sterna.domain" . }}:{{ .Values.network.grpcPort }}
+{{- end }}
+
+{{/* The addresses of all coordinators, separated by commas. */}}
+{{- define "sterna.join" -}}
+{{- range $ordinal := until (int .Values.coordinator.replicas) -}}
+{{ if $ordinal }},{{ end }}{{ include "sterna.name" $ }}-coordinator-{{ $ordinal }}.{{ include "sterna.addressSuffix" $ }}
+{{- end -}}
+{{- end }}
+
+{{/* The host names of the Service for clients, separated by commas. */}}
+{{- define "sterna.serviceHosts" -}}
+{{- $name := include "sterna.name" . -}}
+{{ $name }},{{ $name }}.{{ .Release.Namespace }},{{ $name }}.{{ .Release.Namespace }}.svc,{{ $name }}.{{ include "sterna.domain" . }}
+{{- end }}
+
+{{/* Refuses an upgrade that the installed coordinators could not follow. */}}
+{{- define "sterna.checkUpgrade" -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-coordinator" (include "sterna.name" .)) -}}
+{{- $old := int .spec.replicas -}}
+{{- $new := int $.Values.coordinator.replicas -}}
+{{- /* A new member joins only if most of its --join list are members; a removal needs a quorum. */ -}}
+{{- if and $old (gt (max $old $new) 2) (le (mul 2 (min $old $new)) (max $old $new)) -}}
+{{- fail (printf "change coordinator.replicas from %d to %d in smaller steps: see docs/operations/kubernetes.md" $old $new) -}}
+{{- end -}}
+{{- if not (has (printf "--advertise=$(POD_NAME).%s" (include "sterna.addressSuffix" $)) (first .spec.template.spec.containers).args) -}}
+{{- fail "network.clusterDomain and network.grpcPort cannot change, because Raft stores the coordinators' addresses" -}}
+{{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/*
+The remaining templates take the root context with a role, coordinator or worker:
+  include "sterna.labels" (merge (dict "role" "worker") .)
+*/}}
+
+{{- define "sterna.selector" -}}
+app.kubernetes.io/name: sterna
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/component: {{ .role }}
+{{- end }}
+
+{{- define "sterna.labels" -}}
+{{ include "sterna.selector" . }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+{{- end }}
+
+{{- define "sterna.tlsSecret" -}}
+{{ get .Values.tls (printf "%sSecret" .role) | default (printf "%s-%s-tls" (include "sterna.name" .) .role) }}
+{{- end }}
+
+{{/* The pod settings that both roles share. */}}
+{{- define "sterna.pod" -}}
+{{- $own := get .Values .role -}}
+automountServiceAccountToken: false
+# A Service named sterna would define STERNA_PORT, which cutover hooks read as a database port.
+enableServiceLinks: false
+securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- with $own.nodeSelector }}
+nodeSelector: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with $own.tolerations }}
+tolerations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* The container settings that both roles share. */}}
+{{- define "sterna.container" -}}
+{{- $own := get .Values .role -}}
+{{- $repository := required "set image.repository to an image built from deploy/Dockerfile" .Values.image.repository -}}
+image: "{{ $repository }}:{{ $own.imageTag | default .Values.image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+env:
+  - name: POD_NAME
+    valueFrom:
+      fieldRef: { fieldPath: metadata.name }
+  {{- if .Values.tls.enabled }}
+  - { name: STERNA_TLS_DIR, value: /etc/sterna/tls }
+  {{- end }}
+  {{- with $own.env }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+resources: {{- toYaml $own.resources | nindent 2 }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+terminationMessagePolicy: FallbackToLogsOnError
+# Both paths answer plain HTTP under TLS too. Only /readyz depends on a quorum, because a restart
+# cannot restore one. A coordinator verifies its whole Raft log before it answers.
+startupProbe:
+  httpGet: { path: /healthz, port: http }
+  periodSeconds: 2
+  timeoutSeconds: 2
+  failureThreshold: 300
+livenessProbe:
+  httpGet: { path: /healthz, port: http }
+  periodSeconds: 10
+  timeoutSeconds: 5
+  failureThreshold: 6
+readinessProbe:
+  httpGet: { path: /readyz, port: http }
+  periodSeconds: 5
+  timeoutSeconds: 5
+{{- end }}

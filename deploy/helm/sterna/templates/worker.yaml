@@ -1,0 +1,79 @@
+{{- $name := include "sterna.name" . }}
+{{- $worker := merge (dict "role" "worker") . }}
+# Workers read the policy for every check, so a change needs no restart.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-worker-policy
+  labels: {{- include "sterna.labels" $worker | nindent 4 }}
+data:
+  worker.policy: {{ quote .Values.worker.policy }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}-worker
+  labels: {{- include "sterna.labels" $worker | nindent 4 }}
+spec:
+  {{- if eq .Values.autoscaling.mode "none" }}
+  replicas: {{ .Values.worker.replicas }}
+  {{- end }}
+  selector:
+    matchLabels: {{- include "sterna.selector" $worker | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "sterna.selector" $worker | nindent 8 }}
+      annotations: {{- toYaml .Values.worker.podAnnotations | nindent 8 }}
+    spec:
+      {{- include "sterna.pod" $worker | nindent 6 }}
+      {{- with .Values.worker.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      # After the drain timeout, a worker may need another 15 seconds to release its work.
+      terminationGracePeriodSeconds: {{ add .Values.worker.drainTimeoutSeconds 30 }}
+      containers:
+        - name: worker
+          args:
+            - worker
+            - --name=$(POD_NAME)
+            - --join={{ include "sterna.join" . }}
+            - --http={{ .Values.network.listenHost }}:{{ .Values.network.httpPort }}
+            - --slots={{ .Values.worker.slots }}
+            - --drain-timeout={{ int .Values.worker.drainTimeoutSeconds }}s
+            - --policy=/etc/sterna/policy/worker.policy
+          {{- include "sterna.container" $worker | nindent 10 }}
+          ports:
+            - { name: http, containerPort: {{ .Values.network.httpPort }} }
+          volumeMounts:
+            - { name: tmp, mountPath: /tmp }
+            - { name: policy, mountPath: /etc/sterna/policy, readOnly: true }
+            {{- if .Values.tls.enabled }}
+            - { name: tls, mountPath: /etc/sterna/tls, readOnly: true }
+            {{- end }}
+            {{- range $index, $secret := .Values.worker.secrets }}
+            - { name: secret-{{ $index }}, mountPath: /etc/sterna/secrets/{{ $secret }}, readOnly: true }
+            {{- end }}
+            {{- with .Values.worker.volumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+      volumes:
+        - name: tmp
+          {{- .Values.worker.tmpVolume | default (dict "emptyDir" dict) | toYaml | nindent 10 }}
+        - name: policy
+          configMap:
+            name: {{ $name }}-worker-policy
+        {{- if .Values.tls.enabled }}
+        - name: tls
+          secret:
+            secretName: {{ include "sterna.tlsSecret" $worker | quote }}
+            defaultMode: 0440
+        {{- end }}
+        {{- range $index, $secret := .Values.worker.secrets }}
+        - name: secret-{{ $index }}
+          secret:
+            secretName: {{ quote $secret }}
+            defaultMode: 0440
+        {{- end }}
+        {{- with .Values.worker.volumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}

@@ -1,0 +1,104 @@
+# See docs/operations/kubernetes.md.
+
+image:
+  # Required. No image is published: build deploy/Dockerfile and push it to your registry.
+  repository: ""
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets with registry credentials.
+  pullSecrets: []
+
+tls:
+  # Without TLS, every pod that reaches a coordinator controls the cluster.
+  enabled: true
+  # Secrets with ca.crt and either ROLE.crt and ROLE.key, or tls.crt and tls.key.
+  # Default: NAME-coordinator-tls and NAME-worker-tls.
+  coordinatorSecret: ""
+  workerSecret: ""
+  certManager:
+    # Set a name to let cert-manager write both Secrets. The issuer must provide ca.crt.
+    issuerName: ""
+    issuerKind: Issuer
+
+coordinator:
+  # After installation, a change also needs `sterna operator raft add-peer` or `remove-peer`.
+  replicas: 3
+  # Overrides image.tag, so that an upgrade can replace the workers first.
+  imageTag: ""
+  # `required` needs one node per coordinator. `preferred` lets coordinators share a node.
+  antiAffinity: required
+  # Kubernetes does not allow changing these after installation.
+  storage:
+    size: 2Gi
+    # Default: the cluster's default storage class.
+    className: ""
+  # URL prefixes that the [notify] section of a job may call. With TLS, all others are refused.
+  allowWebhooks: []
+  # Without TLS: host names of the dashboard, in addition to those of the Service.
+  httpHosts: []
+  resources:
+    requests: { cpu: 250m, memory: 256Mi }
+  env: []
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+
+worker:
+  # Ignored with autoscaling.
+  replicas: 2
+  slots: 4
+  # After SIGTERM, work that runs longer than this is rolled back and reassigned.
+  drainTimeoutSeconds: 60
+  # What jobs may use: see docs/operations/security.md. An empty policy allows nothing.
+  policy: ""
+  # Names of Secrets. Each key becomes the file /etc/sterna/secrets/SECRET/KEY.
+  secrets: []
+  # The volume at /tmp, where verification and incremental backups write temporary files.
+  # Default: an emptyDir.
+  tmpVolume: {}
+  resources:
+    requests: { cpu: "1", memory: 256Mi }
+    limits: { memory: 1Gi }
+  # An existing ServiceAccount, for example one with access to a bucket.
+  serviceAccountName: ""
+  env: []
+  volumes: []
+  volumeMounts: []
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+
+# Scales the workers to sterna_workers_desired, which Prometheus must scrape from the coordinators.
+autoscaling:
+  # none; keda, which queries Prometheus; or hpa, which needs an external metrics adapter.
+  mode: none
+  minReplicas: 1
+  maxReplicas: 8
+  # For keda: the URL of Prometheus.
+  prometheusUrl: ""
+
+# A PodMonitor for the Prometheus Operator.
+podMonitor:
+  enabled: false
+  # Labels by which Prometheus selects the PodMonitor.
+  labels: {}
+  # With TLS: a Secret whose key `token` holds a token with the role `read`.
+  tokenSecret: ""
+
+network:
+  # Use "[::]" if pods have IPv6 addresses.
+  listenHost: 0.0.0.0
+  # Raft stores each coordinator's address, so keep these two after installation.
+  clusterDomain: cluster.local
+  grpcPort: 7400
+  httpPort: 7461
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  # The default would make the Raft files group-writable at every start.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
