@@ -8,6 +8,10 @@ default:
 build:
     cargo build --release
 
+# Build a Debian package and a tarball in target/packages; STERNA_DIST_BINARY=FILE skips the build
+dist *FOLDER:
+    scripts/dist {{FOLDER}}
+
 # Format the code
 fmt:
     cargo fmt --all
