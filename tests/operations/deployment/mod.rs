@@ -1,0 +1,20 @@
+//! Tests of the Helm chart and the release packages.
+
+mod chart;
+mod control_plane;
+mod local_node;
+mod packages;
+mod running_pods;
+
+use test_support::processes::sterna_command::{Sterna, TestDir};
+
+/// Returns the absolute path of a file in the repository.
+fn project_file(path: &str) -> String {
+    format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))
+}
+
+/// Builds a command for a program other than `sterna`.
+fn program(dir: &TestDir, name: &str, args: &[&str]) -> Sterna {
+    // The first argument would otherwise name the output files, and may contain a slash.
+    Sterna::other_binary(name, dir.path(), &[]).args(args)
+}

@@ -1,0 +1,2 @@
+# Only the required value.
+image: { repository: sterna }
