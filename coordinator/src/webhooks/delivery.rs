@@ -60,6 +60,8 @@ pub(super) async fn deliver(
         };
         tracing::warn!(job, ?event, webhook, "notification not delivered: {what}");
         if timeout(delay, shared.stop.cancelled()).await.is_ok() {
+            // `sterna clone` shows only errors by default.
+            tracing::error!(job, ?event, webhook, "stopping before a retry: {what}");
             break;
         }
     }

@@ -42,7 +42,7 @@ pub(crate) async fn run(shared: CoordinatorContext) {
     }
     // `sterna clone` stops its coordinator as soon as the job ends.
     if timeout(FLUSH_DEADLINE, notifier.flush()).await.is_err() {
-        tracing::warn!("stopping before a webhook responded");
+        tracing::error!("stopping before a webhook responded");
     }
 }
 
