@@ -39,6 +39,7 @@ use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
+pub use self::api::local_user_auth::is_same_user_or_root;
 use self::api::{
     admin_service, http_monitoring, local_user_auth, operator_service, transfer_service,
     worker_service,
@@ -161,7 +162,6 @@ pub async fn start_with_access(
         }
         None => None,
     };
-    let peer_tls = tls.clone();
     let advertise = advertise_address(&config, grpc_address)?;
     let consensus = Consensus::start(RaftConfig {
         name: config.name,
@@ -170,12 +170,7 @@ pub async fn start_with_access(
         join: config.join,
         bootstrap_expect: config.bootstrap_expect,
         snapshot_every: config.snapshot_every,
-        ground: raft::IoHooks {
-            connect: Some(Arc::new(move |endpoint| {
-                transport::connect_lazy(endpoint, peer_tls.as_ref())
-            })),
-            ..raft::IoHooks::default()
-        },
+        ground: peer_connections(tls.clone()),
     })
     .await?;
     let shared = CoordinatorContext {
@@ -215,6 +210,15 @@ pub async fn start_with_access(
         servers,
         stop_servers: close,
     })
+}
+
+fn peer_connections(tls: Option<ClusterTls>) -> raft::IoHooks {
+    raft::IoHooks {
+        connect: Some(Arc::new(move |endpoint| {
+            transport::connect_lazy(endpoint, tls.as_ref())
+        })),
+        ..raft::IoHooks::default()
+    }
 }
 
 /// Keeps the enforced tokens and revocations current, and warns of expiring certificates.

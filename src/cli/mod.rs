@@ -283,6 +283,9 @@ pub struct CoordinatorArgs {
     /// Fail a job after N consecutive failed attempts of one work unit
     #[arg(long, value_name = "N", hide = true)]
     pub attempts_max: Option<u16>,
+    /// Accept only loopback connections of the same operating system user
+    #[arg(long, hide = true)]
+    pub owner_only: bool,
     /// Exit when stdin is closed
     #[arg(long, hide = true)]
     pub exit_with_stdin: bool,

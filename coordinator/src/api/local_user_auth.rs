@@ -33,7 +33,7 @@ pub(crate) async fn admit_owner_only(
 }
 
 /// Returns true if the client socket is known to belong to this process's user or to root.
-async fn is_same_user_or_root(local: SocketAddr, peer: SocketAddr) -> bool {
+pub async fn is_same_user_or_root(local: SocketAddr, peer: SocketAddr) -> bool {
     if is_own_connection(peer, local) {
         return true;
     }

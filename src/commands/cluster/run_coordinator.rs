@@ -97,7 +97,7 @@ fn config(args: CoordinatorArgs) -> Result<CoordinatorConfig> {
             attempts_max: args.attempts_max.unwrap_or(usual.attempts_max),
             ..usual
         },
-        owner_only: false,
+        owner_only: args.owner_only,
         snapshot_every: args.snapshot_every,
     })
 }

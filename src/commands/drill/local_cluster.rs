@@ -91,6 +91,7 @@ impl LocalCluster {
             let mut command = ChildProcess::command("coordinator", name)?;
             command.arg("--data-dir").arg(self.dir.join(name));
             command.args(["--listen", "127.0.0.1:0", "--bootstrap-expect", "3"]);
+            command.arg("--owner-only");
             command.args(["--advertise", &relay.address.to_string(), "--join", &join]);
             if *name == DASHBOARD_HOST {
                 command.args(["--http", &self.dashboard_address]);

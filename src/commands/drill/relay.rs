@@ -96,6 +96,10 @@ async fn accept_connections(socket: TcpListener, link: Arc<Link>) {
 }
 
 async fn serve(mut client: TcpStream, link: Arc<Link>) -> io::Result<()> {
+    // The server sees only the relay's user, so the relay must check the client's.
+    if !coordinator::is_same_user_or_root(client.local_addr()?, client.peer_addr()?).await {
+        return Ok(());
+    }
     let mut state = link.state.subscribe();
     let server = link.server.borrow().clone();
     let Some(server) = server.filter(|_| *state.borrow() != LinkState::Cut) else {

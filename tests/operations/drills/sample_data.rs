@@ -2,6 +2,8 @@
 
 use serde_json::Value;
 use test_support::processes::sterna_command::{TestDir, short_wait};
+use test_support::servers::mariadb::is_root;
+use test_support::skip::report_skip;
 use test_support::wait::{secs, until};
 
 use super::{assert_no_local_leftovers, assert_passed, children, drill, read, sterna};
@@ -138,4 +140,42 @@ async fn invalid_arguments_start_nothing() {
         assert_eq!(finished.code, 2, "{args:?}: {finished}");
     }
     assert_no_local_leftovers(&dir);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn other_local_users_cannot_reach_the_cluster() {
+    if !is_root() {
+        return report_skip("running as another user requires root");
+    }
+    let dir = TestDir::new();
+    let mut demo = sterna(&dir, &["demo", "--rows", "1000", "--keep-running"]).spawn();
+    demo.wait_output("until Ctrl-C", short_wait()).await;
+    let notes = demo.err();
+    let (_, rest) = notes.split_once("sterna -C ").expect("printed");
+    let relays = rest.split_whitespace().next().expect("addresses");
+    let mut addresses = Vec::from_iter(relays.split(',').map(str::to_owned));
+    let sockets = tokio::process::Command::new("ss").arg("-Hltnp").output();
+    let sockets = String::from_utf8(sockets.await.expect("ss runs").stdout).expect("text");
+    for (pid, _) in children(&dir) {
+        let own = { sockets.lines() }.filter(|line| line.contains(&format!("pid={pid},")));
+        addresses.extend(own.filter_map(|line| Some(line.split_whitespace().nth(3)?.to_owned())));
+    }
+    let answers = async |address: &str, user: u32| {
+        let mut curl = tokio::process::Command::new("sh");
+        let script = r#"printf '\0\0\0\0\0' | curl -s --noproxy '*' --http2-prior-knowledge \
+            -H 'content-type: application/grpc' --data-binary @- "$0/sterna.v1.Admin/ListPeers""#;
+        curl.args(["-c", script, address])
+            .current_dir("/")
+            .uid(user);
+        String::from_utf8_lossy(&curl.output().await.expect("runs").stdout).contains("peers")
+    };
+    let mut reachable = 0;
+    for address in &addresses {
+        assert!(!answers(address, 65_534).await, "{address}");
+        reachable += u32::from(answers(address, 0).await);
+    }
+    // Three coordinators, each with its relay.
+    assert_eq!(reachable, 6, "{addresses:?}");
+    demo.signal("INT");
+    demo.finish(short_wait()).await;
 }
