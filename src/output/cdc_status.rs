@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+pub use common::base::count_formatting::format_seconds;
 use common::control::cluster_observations::ChangeRates;
 use common::schema::Engine;
 use common::spec::job::JobSpec;
@@ -97,13 +98,6 @@ fn format_lag(follow: &FollowStatus) -> Option<String> {
         text.push_str(&format!(" ({} of change log)", output::format_bytes(bytes)));
     }
     Some(text)
-}
-
-pub fn format_seconds(ms: u64) -> String {
-    match ms {
-        ..60_000 => format!("{}.{} s", ms / 1_000, ms % 1_000 / 100),
-        _ => output::format_duration(Duration::from_millis(ms)),
-    }
 }
 
 /// Returns the CDC lines of `sterna status`: stage, position, lag, retention headroom and

@@ -31,7 +31,8 @@ async fn check_active_side_reported() {
     let metric = async |side: &str| {
         let metrics = http_get(&cluster.coordinators[0].http, "/metrics").await;
         let (_, metrics) = metrics.expect("metrics");
-        let name = format!("sterna_job_authority{{job=\"shop\",side=\"{side}\",migration=\"shop\"}} ");
+        let name =
+            format!("sterna_job_authority{{job=\"shop\",side=\"{side}\",migration=\"shop\"}} ");
         let mut values = metrics.lines().filter_map(|line| line.strip_prefix(&name));
         let value = values.next()?;
         Some(value.trim_end_matches(".0").to_owned())

@@ -188,6 +188,7 @@ async fn responses_stay_small_with_many_tables() {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_leader_data_is_unknown_rather_than_old() {
     let mut cluster = Cluster::start(3, 1).await;
+    cluster.wait_workers(1).await;
     let leader = cluster.index_of(&cluster.leader().await).expect("a member");
     let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let http = Http::as_owner(&cluster, follower).await;

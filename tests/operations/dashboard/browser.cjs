@@ -87,11 +87,11 @@ async function audit(name) {
   }
 }
 
-async function signIn() {
+async function logIn() {
   await withFailedRequests(async () => {
     await page.goto(settings.url);
-    await see("#sign-in:visible", "Sign in");
-    await audit("sign-in");
+    await see("#login:visible", "Log in");
+    await audit("login");
     await page.keyboard.type(settings.readToken);
     await page.keyboard.press("Enter");
     await see("#freshness", "live");
@@ -194,7 +194,7 @@ async function main() {
     if (message.type() === "error" && !isExpected) problems.push(message.text());
   });
   try {
-    for (const step of [signIn, watchTheCopy, loseTheConnectionAndTheLeader, cutOverAndReverse]) {
+    for (const step of [logIn, watchTheCopy, loseTheConnectionAndTheLeader, cutOverAndReverse]) {
       await step();
       assert.deepEqual(problems, [], step.name);
     }

@@ -11,7 +11,7 @@ const REFRESH_MS = 2_000;
 const STALE_MS = 6_000;
 const TYPING_MS = 150;
 
-const signIn = element("#sign-in", HTMLFormElement);
+const loginForm = element("#login", HTMLFormElement);
 
 class Region {
   /** @type {number | undefined} */
@@ -71,7 +71,7 @@ class Region {
   }
 
   async #refresh() {
-    if (document.hidden || !signIn.hidden) return;
+    if (document.hidden || !loginForm.hidden) return;
     const [number, started] = [++this.#request, Date.now()];
     const isChart = "charts" in this.root.dataset;
     const query = new URLSearchParams();
@@ -97,7 +97,7 @@ function showFreshness() {
   const stale = regions.filter((region) => region.isStale());
   for (const region of regions) region.root.classList.toggle("stale", stale.includes(region));
   const needsToken = failure?.status === 401;
-  if (needsToken && signIn.hidden) showSignIn(true);
+  if (needsToken && loginForm.hidden) showLogin(true);
 
   const since = Math.min(...stale.map((region) => region.loadedAt ?? Infinity));
   const age = stale.length > 0 ? `The data below is stale. It is from ${formatTime(since)}.\n` : "";
@@ -109,7 +109,7 @@ function showFreshness() {
   const isLoaded = regions.every((region) => region.loadedAt !== undefined);
   const freshness = element("#freshness", HTMLElement);
   const [tone, text] =
-    needsToken ? ["idle", "signed out"]
+    needsToken ? ["idle", "logged out"]
     : stale.length > 0 ? ["bad", `stale for ${Math.round((Date.now() - since) / 1000)} s`]
     : failure ? ["bad", "no data"]
     : isLoaded ? ["good", "live"]
@@ -119,10 +119,10 @@ function showFreshness() {
 }
 
 /** @param {boolean} isShown */
-function showSignIn(isShown) {
-  signIn.hidden = !isShown;
+function showLogin(isShown) {
+  loginForm.hidden = !isShown;
   element("#content", HTMLElement).hidden = isShown;
-  if (isShown) element("#sign-in input", HTMLInputElement).focus();
+  if (isShown) element("#login input", HTMLInputElement).focus();
 }
 
 function refreshAll() {
@@ -131,7 +131,7 @@ function refreshAll() {
 
 function restart() {
   for (const region of regions) region.failure = undefined;
-  showSignIn(false);
+  showLogin(false);
   refreshAll();
 }
 
@@ -139,10 +139,10 @@ adoptTokenFromUrl();
 const regions = [...document.querySelectorAll("div[data-source]")]
   .filter((root) => root instanceof HTMLElement)
   .map((root) => new Region(root));
-signIn.addEventListener("submit", (event) => {
+loginForm.addEventListener("submit", (event) => {
   event.preventDefault();
-  setToken(element("#sign-in input", HTMLInputElement).value);
-  signIn.reset();
+  setToken(element("#login input", HTMLInputElement).value);
+  loginForm.reset();
   restart();
 });
 addEventListener("hashchange", () => {

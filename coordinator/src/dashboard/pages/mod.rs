@@ -208,7 +208,7 @@ fn frame(title: &str, section: &str, content: Markup) -> Html<String> {
                 main {
                     noscript { "The dashboard needs JavaScript. The same data is at /api/v1/jobs." }
                     p #problem role="alert" hidden {}
-                    (sign_in_form())
+                    (login_form())
                     #content { (content) }
                     p #outcome role="status" {}
                 }
@@ -219,17 +219,17 @@ fn frame(title: &str, section: &str, content: Markup) -> Html<String> {
     Html(page.into_string())
 }
 
-fn sign_in_form() -> Markup {
+fn login_form() -> Markup {
     html! {
-        form #sign-in .card hidden {
-            h1 { "Sign in" }
+        form #login .card hidden {
+            h1 { "Log in" }
             p {
                 "With TLS, use a token from " code { "sterna token create" } ". Without TLS, use the "
                 "file " code { "dashboard-token" } " in this coordinator's data directory, or the "
                 "URL that " code { "sterna clone" } " printed."
             }
             label { "Token " input type="password" name="token" autocomplete="off" required; }
-            button.primary { "Sign in" }
+            button.primary { "Log in" }
         }
     }
 }
