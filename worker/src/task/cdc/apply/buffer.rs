@@ -116,7 +116,9 @@ impl<'a> ApplyBuffer<'a> {
             ctx, committed, from, suspended, baseline,
         ))
         .await?;
-        if checkpoints.pending != *checkpoints.committed() {
+        // Verification waits for a stored checkpoint, and an idle SQLite source never advances.
+        let is_missing = strict && !stored.lanes.contains_key(&0) && !checkpoints.is_for_archive();
+        if is_missing || checkpoints.pending != *checkpoints.committed() {
             // The stored checkpoint must be current even if no change ever arrives.
             checkpoints.commit(&mut session).await?;
         }
