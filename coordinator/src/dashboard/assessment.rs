@@ -4,6 +4,7 @@ use common::base::count_formatting::{format_seconds, plural};
 use common::base::error_code::Failure;
 use common::base::shell_quoting::shell_word;
 use common::cutover::Side;
+use common::plan::preflight_result::{Check, CheckOutcome};
 use common::state::{Intent, Phase};
 use common::status::{CutoverStatus, FollowStage, NO_WORKER};
 use serde::Serialize;
@@ -75,7 +76,8 @@ pub fn assess(job: &JobSummary, has_eta: bool, commands: Commands) -> Assessment
     ended(job, commands)
         .or_else(|| cutover.map(|cutover| switching(cutover, commands)))
         .or_else(|| stopped(job, commands))
-        .or_else(|| at_risk(job, has_eta, commands))
+        .or_else(|| delayed(job, has_eta))
+        .or_else(|| unready_to_switch(job, commands))
         .unwrap_or_else(|| running(job, commands))
 }
 
@@ -164,40 +166,77 @@ fn stopped(job: &JobSummary, commands: Commands) -> Option<Assessment> {
     Some(Assessment::new(Health::Stalled, summary, next))
 }
 
-fn at_risk(job: &JobSummary, has_eta: bool, commands: Commands) -> Option<Assessment> {
-    let warn = |summary: String, next: &str| Some(Assessment::new(Health::Warning, summary, next));
-    let cutover = job.status.cutover.as_ref();
-    if let Some(reverse) = cutover.and_then(|cutover| cutover.reverse.as_ref()) {
-        if reverse.closed_since_ms.is_some() {
-            let summary = "Failback is unavailable, because reverse replication has stopped.";
-            let next = "Fix the error on the Cutover page and resume, or complete the job.";
-            return Some(warn(summary.to_owned(), next)?.run(commands.of("resume")));
-        }
-        if let Some(warning) = reverse.warnings.first() {
-            return warn("Reverse replication needs attention.".to_owned(), warning);
-        }
-    }
+fn warning(summary: impl Into<String>, next_step: impl Into<String>) -> Option<Assessment> {
+    Some(Assessment::new(Health::Warning, summary, next_step))
+}
+
+fn delayed(job: &JobSummary, has_eta: bool) -> Option<Assessment> {
+    const WAIT: &str = "The job retries by itself. If the wait continues, end that session or \
+        bring that server back.";
     if let Some(blocker) = &job.status.waits_for {
-        let next = "If the wait does not end by itself, remove its cause.";
-        return warn(format!("The job is waiting for {blocker}"), next);
+        return warning(format!("The job is waiting for {blocker}"), WAIT);
     }
     let replication = job.replication.as_ref()?;
     if replication.is_headroom_low() {
         let summary = "The source may soon discard changes that the job still needs.";
-        let next = "Increase the binlog or WAL retention on the source.";
-        return warn(summary.to_owned(), next);
+        return warning(
+            summary,
+            "Increase the binlog or WAL retention on the source.",
+        );
     }
-    if let Some(warning) = &replication.warning {
-        return warn("Replication needs attention.".to_owned(), warning);
+    let is_retrying = replication.lag_ms.is_some() && replication.lag_bytes.is_none();
+    let retry = job.status.limited_by.as_ref().filter(|_| is_retrying);
+    if let Some(problem) = replication.warning.as_ref().or(retry) {
+        let next =
+            "The job retries by itself. Check that both databases are running and reachable.";
+        return warning(format!("Replication has a problem: {problem}"), next);
     }
-    let lag = replication
-        .lag_ms
-        .filter(|ms| *ms > LAG_WARNING_MS && !has_eta)?;
+    let lag = { replication.lag_ms }.filter(|ms| *ms > LAG_WARNING_MS && !has_eta)?;
     let summary = format!(
         "Replication is {} behind and not gaining.",
         format_seconds(lag)
     );
-    warn(summary, "Remove what limits the job, or reduce the writes.")
+    match replication.applied_per_second.rows() > 0.0 {
+        true => warning(summary, "Remove what limits the job, or reduce the writes."),
+        false => warning(
+            summary,
+            "No change is being applied. Look for a lock on the target.",
+        ),
+    }
+}
+
+fn unready_to_switch(job: &JobSummary, commands: Commands) -> Option<Assessment> {
+    if let Some(comparison) = &job.differences_found_by {
+        let summary = format!("The job {comparison} found differences between source and target.");
+        let next =
+            "Repair them before you switch applications. Its report can write a repair plan.";
+        let report = Commands {
+            job: comparison,
+            ..commands
+        }
+        .of("verify");
+        return Some(warning(summary, next)?.run(report));
+    }
+    let cutover = job.status.cutover.as_ref()?;
+    if let Some(reverse) = &cutover.reverse {
+        if reverse.closed_since_ms.is_some() {
+            let summary = "Failback is unavailable, because reverse replication has stopped.";
+            let next = "Fix the error on the Cutover page and resume, or complete the job.";
+            return Some(warning(summary, next)?.run(commands.of("resume")));
+        }
+        if let Some(problem) = reverse.warnings.first() {
+            return warning("Reverse replication needs attention.", problem);
+        }
+    }
+    let is_failed = |check: &Check| check.grade == CheckOutcome::Failed;
+    let is_blocked = cutover.failure.is_some() || cutover.checks.iter().any(is_failed);
+    if !is_blocked || cutover.to == cutover.authority || job.lag_check.is_none() {
+        return None;
+    }
+    let summary = format!("The last checks or switch to the {} failed.", cutover.to);
+    let next = "Fix what the Cutover page lists, then run the checks again.";
+    let again = commands.of(cutover.to.switch_command()) + " --dry-run";
+    Some(warning(summary, next)?.run(again))
 }
 
 fn running(job: &JobSummary, commands: Commands) -> Assessment {
@@ -215,7 +254,7 @@ fn running(job: &JobSummary, commands: Commands) -> Assessment {
         (Phase::Following, Some((_, true))) => {
             let next = "When you are ready, run the checks on the Cutover page and cut over.";
             let in_sync = healthy("The target is in sync with the source.", next);
-            return in_sync.run(commands.of("cutover --dry-run"));
+            return in_sync.run(commands.of("cutover") + " --dry-run");
         }
         (Phase::CutOver, _) => {
             let side = status.authority.unwrap_or(Side::Target);

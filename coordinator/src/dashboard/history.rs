@@ -141,11 +141,12 @@ impl JobHistory {
         if std::mem::replace(&mut self.measured, measured) != measured {
             self.meter = RateMeter::default();
         }
-        self.meter.record(Duration::from_millis(at.0), sample.rows);
-        let moves_rows = matches!(sample.phase, Phase::Copying | Phase::Verifying);
+        if let Some(rows) = sample.rows {
+            self.meter.record(Duration::from_millis(at.0), rows);
+        }
         self.push(Point {
             at_ms: at,
-            rows_per_second: self.meter.rate().filter(|_| moves_rows),
+            rows_per_second: self.meter.rate(),
             changes_per_second: sample.changes_per_second,
             lag_ms: sample.lag_ms,
         });
@@ -181,8 +182,10 @@ impl JobHistory {
     fn catch_up_ms(&self) -> Option<u64> {
         let points = self.recent.iter().rev().take(TREND_POINTS);
         let mut lags = points.map_while(|point| Some((point.at_ms, point.lag_ms?)));
-        let ((now, lag), (then, earlier_lag)) = (lags.next()?, lags.last()?);
-        let gained = earlier_lag.checked_sub(lag)?;
+        let (now, lag) = lags.next()?;
+        // A lag that shrank earlier says nothing once it grows again.
+        let (then, earlier_lag) = lags.take_while(|(_, earlier)| *earlier >= lag).last()?;
+        let gained = earlier_lag - lag;
         lag.saturating_mul(now.since(then)).checked_div(gained)
     }
 }
@@ -207,7 +210,7 @@ mod tests {
                 id,
                 phase: Phase::Copying,
                 intent: Intent::Run,
-                rows: second * 100,
+                rows: Some(second * 100),
                 changes_per_second: None,
                 lag_ms: Some(lag_ms),
             }],
@@ -250,7 +253,7 @@ mod tests {
         record(&mut history, JOB, 10, 60_000);
         record(&mut history, JOB, 20, 40_000);
         assert_eq!(history.jobs[&JOB].catch_up_ms(), Some(20_000));
-        record(&mut history, JOB, 30, 70_000);
+        record(&mut history, JOB, 30, 45_000);
         assert_eq!(history.jobs[&JOB].catch_up_ms(), None);
     }
 }

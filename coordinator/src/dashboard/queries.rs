@@ -23,7 +23,7 @@ use crate::shared_context::{CoordinatorContext, no_such_job};
 /// Number of tables or events per page, unless the request asks for another.
 const PAGE_ROWS: usize = 50;
 const PAGE_ROWS_MAX: usize = 1_000;
-/// The job list has every active job and this many of the newest ended ones.
+/// The job list has every active or failed job and this many of the newest ended ones.
 const ENDED_JOBS_MAX: usize = 20;
 const NOTES_MAX: usize = 20;
 
@@ -75,8 +75,8 @@ pub struct Sample {
     pub id: JobId,
     pub phase: Phase,
     pub intent: Intent,
-    /// Rows copied or compared so far, including uncommitted ones.
-    pub rows: u64,
+    /// Rows copied or compared so far, including uncommitted ones, in a phase that counts them.
+    pub rows: Option<u64>,
     pub changes_per_second: Option<f64>,
     pub lag_ms: Option<u64>,
 }
@@ -98,7 +98,8 @@ fn samples(state: &State, view: &ClusterView) -> Samples {
             id,
             phase: job.phase,
             intent: job.intent,
-            rows: rows.chain(job.verdicts.iter().map(rows_compared)).sum(),
+            rows: (job.phase == Phase::Copying || !job.verdicts.is_empty())
+                .then(|| rows.chain(job.verdicts.iter().map(rows_compared)).sum()),
             changes_per_second: replication.as_ref().map(|it| it.applied_per_second.rows()),
             lag_ms: replication.and_then(|it| it.lag_ms),
         }
@@ -131,6 +132,8 @@ pub struct JobSummary {
     pub lag_check: Option<Check>,
     /// Set for `verify` and `repair` jobs.
     pub rows_differing: Option<u64>,
+    /// The newest completed `verify` or `repair` of the same databases, if it left differences.
+    pub differences_found_by: Option<String>,
     /// For reverse replication and table reloads, the name of the job that started this one.
     pub parent: Option<String>,
 }
@@ -179,6 +182,7 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
         state.job(reloads.or(job.spec.reverse.as_ref().map(|reverse| reverse.of))?)
     });
     JobSummary {
+        differences_found_by: switchable.and_then(|job| failed_comparison(state, job)),
         parent: parent.map(|job| job.spec.name.clone()),
         progress,
         replication: replication(state, view, status.id),
@@ -190,14 +194,29 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
     }
 }
 
-/// Returns the newest job of each name: the active jobs, then the ended ones, newest first.
+fn failed_comparison(state: &State, job: &Job) -> Option<String> {
+    let is_comparison = |other: &&Job| {
+        !other.spec.purpose.is_migration()
+            && other.phase == Phase::Completed
+            && other.submitted_at >= job.submitted_at
+            && other.spec.source.url == job.spec.source.url
+            && other.spec.target.url == job.spec.target.url
+    };
+    let newest = { state.jobs().map(|(_, other)| other) }
+        .filter(is_comparison)
+        .last()?;
+    status::has_differences(newest).then(|| newest.spec.name.clone())
+}
+
+/// Returns the newest job of each name: the active and failed jobs, then the others, newest first.
 fn job_list(state: &State, view: &ClusterView) -> Vec<JobSummary> {
     let is_newest = |(id, job): &(JobId, &Job)| {
         { state.job_named(&job.spec.name) }.is_some_and(|(newest, _)| newest == *id)
     };
     let mut jobs: Vec<_> = state.jobs().filter(is_newest).collect();
-    jobs.sort_by_key(|(id, job)| (job.phase.is_ended(), Reverse(*id)));
-    let active = jobs.partition_point(|(_, job)| !job.phase.is_ended());
+    let is_over = |job: &Job| matches!(job.phase, Phase::Completed | Phase::Cancelled);
+    jobs.sort_by_key(|(id, job)| (is_over(job), Reverse(*id)));
+    let active = jobs.partition_point(|(_, job)| !is_over(job));
     let shown = jobs.into_iter().take(active + ENDED_JOBS_MAX);
     shown
         .map(|(id, job)| summarize(state, view, status::job_status(state, id, job, Some(view))))

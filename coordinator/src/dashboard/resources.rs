@@ -88,6 +88,14 @@ fn checklist(job: &JobSummary) -> Vec<Check> {
         stopped,
     ));
     checks.extend(job.lag_check.clone());
+    if let Some(comparison) = &job.differences_found_by {
+        let found = format!("the job {comparison} found differences");
+        checks.push(check(
+            "verification",
+            "",
+            Some((CheckOutcome::Warning, found)),
+        ));
+    }
     if let Some(replication) = &job.replication {
         let low = "needed changes may soon be discarded".to_owned();
         let low = { replication.is_headroom_low() }.then_some((CheckOutcome::Warning, low));

@@ -285,3 +285,41 @@ async fn the_commands_that_the_api_shows_work() {
         .await
         .expect_ok();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_in_sync_is_not_healthy_while_differences_or_failed_checks_are_known() {
+    let schema = "pragma journal_mode = wal; create table item (id integer primary key);
+        insert into item values (1), (2);";
+    let (_lab, source, target) = sqlite_pair(schema).await;
+    let cluster = Cluster::start(1, 1).await;
+    let http = Http::as_owner(&cluster, 0).await;
+    let live = "[follow]\nmode = 'live'\n[cutover]\nswitch = { exec = ['/missing/hook'] }";
+    cluster
+        .apply("shop", &source.url, &target.url, live)
+        .await
+        .expect_ok();
+    let is_ready =
+        |job: &Value| job["replication"]["in_sync"] == true && job["health"] == "healthy";
+    http.until(JOB, "the job to be in sync", is_ready).await;
+
+    target.script("delete from item where id = 2;").await;
+    let verified = cluster.sterna(&["verify", "-j", "shop"]).run().await;
+    assert_eq!(verified.code, 10, "{verified}");
+    let job = http.until(JOB, "the warning", has_health("warning")).await;
+    assert_eq!(job["differences_found_by"], "shop-verify-1");
+    target.script("insert into item values (2);").await;
+    cluster.sterna(&["verify", "-j", "shop"]).ok().await;
+    http.until(JOB, "the warning to end", is_ready).await;
+
+    let check = json!({"action": "check", "to": "target"});
+    assert_eq!(http.post(ACTIONS, check).await.0, 200);
+    let job = http
+        .until(JOB, "the failed check", has_health("warning"))
+        .await;
+    assert!(
+        job["next_command"]
+            .as_str()
+            .is_some_and(|it| it.ends_with("--dry-run")),
+        "{job}"
+    );
+}

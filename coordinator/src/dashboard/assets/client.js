@@ -51,8 +51,10 @@ export async function request(url, accept, body) {
     response = await fetch(url, { method, headers, signal, body: body && JSON.stringify(body) });
     text = await response.text();
   } catch {
-    const outcome = body ? " The change may or may not have been made." : "";
-    throw new RequestError(0, `This coordinator does not answer.${outcome}`);
+    const outcome = body
+      ? "The change may or may not have been made."
+      : "The dashboard of sterna clone ends with that command, whose terminal shows the result.";
+    throw new RequestError(0, `Sterna does not answer at this address. ${outcome}`);
   }
   if (!response.ok) throw new RequestError(response.status, describeError(text));
   return text;

@@ -25,7 +25,7 @@ pub fn render(cluster: &ClusterResource, viewer: Viewer) -> Markup {
             @match workers {
                 None => { p.muted { "Unknown without a leader." } }
                 Some([]) => {
-                    p { "No worker has joined. To start one:" }
+                    p { "The cluster has no worker. Events shows any that were lost. To start one:" }
                     code.command { "sterna worker --join " (viewer.address) }
                 }
                 Some(workers) => { (worker_table(workers, viewer)) }

@@ -12,8 +12,8 @@ use super::widgets::{
     ActionButton, Tone, Viewer, badge, button_row, failure_card, table, tile, time,
 };
 use crate::dashboard::actions::JobAction;
-use crate::dashboard::assessment::Commands;
-use crate::dashboard::resources::CutoverResource;
+use crate::dashboard::assessment::{Commands, Health};
+use crate::dashboard::resources::{CutoverResource, JobResource};
 
 pub fn render(page: &CutoverResource, viewer: Viewer) -> Markup {
     let status = &page.job.summary.status;
@@ -39,7 +39,7 @@ pub fn render(page: &CutoverResource, viewer: Viewer) -> Markup {
     });
     let reverse_failure = latest.and_then(|it| it.reverse.as_ref()?.failure.as_ref());
     html! {
-        (assessment_card(&page.job, button_row(&buttons(status, active, commands), viewer)))
+        (assessment_card(&page.job, button_row(&buttons(&page.job, active, commands), viewer)))
         .sides {
             (side_card(Side::Source, &status.source, active))
             (side_card(Side::Target, &status.target, active))
@@ -57,7 +57,8 @@ pub fn render(page: &CutoverResource, viewer: Viewer) -> Markup {
     }
 }
 
-fn buttons(status: &JobStatus, active: Side, commands: Commands) -> Vec<ActionButton> {
+fn buttons(job: &JobResource, active: Side, commands: Commands) -> Vec<ActionButton> {
+    let status = &job.summary.status;
     let button =
         |action, label: &str, effect: &str| ActionButton::for_job(&action, label, effect, commands);
     let running = status.cutover.as_ref().filter(|it| !it.step.is_over());
@@ -82,11 +83,13 @@ fn buttons(status: &JobStatus, active: Side, commands: Commands) -> Vec<ActionBu
             Side::Source => (JobAction::Reverse { confirm }, "Reverse"),
         };
         let switch = button(action, label, &to.switch_warning());
-        buttons.push(if to == Side::Target {
-            switch.primary()
-        } else {
-            switch
-        });
+        buttons.push(
+            if to == Side::Target && job.assessment.health == Health::Healthy {
+                switch.primary()
+            } else {
+                switch
+            },
+        );
     }
     buttons
 }

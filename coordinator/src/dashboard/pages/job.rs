@@ -113,10 +113,12 @@ fn phases(job: &JobResource) -> Markup {
     if job.summary.rows_differing.is_none() {
         phases.extend([Phase::Creating, Phase::Copying, Phase::Indexing]);
     }
-    match status.follow.as_ref().map(|follow| follow.mode) {
-        Some(FollowMode::Live) => phases.extend([Phase::Following, Phase::CutOver]),
-        _ => phases.push(Phase::Verifying),
-    }
+    let live = { status.follow.as_ref() }.filter(|follow| follow.mode == FollowMode::Live);
+    phases.extend(live.map(|_| Phase::Following));
+    phases.push(match live {
+        Some(follow) if !follow.completing || status.phase == Phase::CutOver => Phase::CutOver,
+        _ => Phase::Verifying,
+    });
     phases.sort();
     phases.dedup();
     html! {
@@ -188,9 +190,20 @@ pub fn eta_tile(job: &JobResource) -> Markup {
         _ if is_stopped => ("unknown", "The job is not progressing.".to_owned()),
         Phase::Following if in_sync => (
             "open-ended",
-            "It runs until the next switch, or until you complete it.".to_owned(),
+            "It runs until you cut over or complete it.".to_owned(),
         ),
         Phase::CutOver => ("open-ended", "It runs until you complete it.".to_owned()),
+        Phase::Verifying if job.summary.rows_differing.is_none() => {
+            let (done, all) = (progress.tables_verified as u64, progress.tables as u64);
+            (
+                "unknown",
+                format!(
+                    "{} of {} verified.",
+                    format_count(done),
+                    plural(all, "table")
+                ),
+            )
+        }
         Phase::Indexing | Phase::Verifying | Phase::Creating | Phase::Repairing => {
             let steps = plural(tasks.total.into(), "step");
             (
@@ -211,11 +224,11 @@ pub fn bottleneck_tile(status: &JobStatus) -> Markup {
         @if !status.phase.is_ended() {
             .tile {
                 dt { "Limited by" }
-                @match &status.limited_by {
+                @match status.waits_for.as_ref().or(status.limited_by.as_ref()) {
                     Some(limit) => { dd.sentence { (limit) } }
                     None => {
                         dd.value { "nothing" }
-                        dd.muted { "No bottleneck or throttle is known." }
+                        dd.muted { "Nothing slows the job at present." }
                     }
                 }
             }

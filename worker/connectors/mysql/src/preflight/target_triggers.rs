@@ -175,7 +175,7 @@ async fn hidden_triggers(
     for (_, table) in hidden {
         if !lookups.next_rows(session).await?.is_empty() {
             triggers.push(format!(
-                "any triggers on {table}, which the user lacks the privilege to see,"
+                "any triggers on {table} (the user lacks the privilege to see them)"
             ));
             break;
         }
