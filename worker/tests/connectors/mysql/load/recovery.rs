@@ -139,7 +139,8 @@ async fn kill_loads(rival: &mut mysql_async::Conn) {
     let find = "SELECT CONCAT('KILL QUERY ', id) FROM information_schema.processlist WHERE info LIKE \
                 'LOAD DATA%rc_killed_t%' OR info LIKE 'INSERT INTO %rc_killed_t%'";
     loop {
-        let kill: Option<String> = rival.query_first(find).await.expect("asked");
+        // MySQL fails this query while another test runs a statement with four-byte characters.
+        let kill: Option<String> = rival.query_first(find).await.unwrap_or_default();
         if let Some(kill) = kill {
             rival.query_drop(&kill).await.expect("killed");
         }
