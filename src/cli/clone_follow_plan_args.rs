@@ -91,6 +91,10 @@ pub struct JobArgs {
     /// their changes, and restore the previous setting afterwards
     #[arg(long, help_heading = heading::CDC)]
     pub set_replica_identity: bool,
+    /// Read this existing PostgreSQL publication instead of creating one, so that the account need
+    /// not own the tables; required for CDC from a standby
+    #[arg(long, value_name = "NAME", help_heading = heading::CDC)]
+    pub publication: Option<String>,
     /// Set the size of a partition, the unit in which rows are committed and retried [default:
     /// 64MiB]
     #[arg(long, value_name = "SIZE")]

@@ -141,6 +141,9 @@ pub fn apply_options(args: &JobArgs, spec: &mut JobSpec) {
     spec.large_objects |= args.large_objects;
     spec.throttle.governor &= !args.no_governor;
     spec.set_replica_identity |= args.set_replica_identity;
+    if args.publication.is_some() {
+        spec.publication.clone_from(&args.publication);
+    }
     spec.grants |= args.grants;
     spec.allow_changing_source |= args.allow_changing_source;
     spec.snapshot.always |= args.snapshot;

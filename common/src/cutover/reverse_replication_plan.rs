@@ -153,6 +153,9 @@ pub fn replication_job_spec(
         drift: DriftMode::Stop,
         dropped: DroppedTablePolicy::Keep,
         from: None,
+        // The publication exists only on the source, and lacks tables that are reloaded there.
+        publication: None,
+        has_added_tables: false,
         cutover: CutoverOptions::default(),
         reverse: Some(reverse),
         ..spec.clone()

@@ -307,6 +307,10 @@ pub struct JobSpec {
     /// replica identity.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub set_replica_identity: bool,
+    /// An existing PostgreSQL publication that the job reads instead of creating its own. The job
+    /// never alters or drops it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub publication: Option<String>,
     /// Skip the copy and start CDC at this position, as of which the target must already hold the
     /// source's rows. The format is that of `Position::text`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -323,8 +327,20 @@ pub struct JobSpec {
         skip_serializing_if = "is_default_stall_after"
     )]
     pub stall_after_ms: u64,
+    /// Time for which an unreachable database is waited for. With 0, work units are retried a few times.
+    #[serde(
+        default = "max_outage_ms",
+        skip_serializing_if = "is_default_max_outage"
+    )]
+    pub max_outage_ms: u64,
+    /// Whether changes may be stored on the target until the copy or the index builds have ended.
+    #[serde(default = "spools", skip_serializing_if = "Clone::clone")]
+    pub spool: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notify: Option<Box<NotifyOptions>>,
+    /// Whether the include patterns changed after planning. The coordinator sets it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_added_tables: bool,
     /// Set on the internal jobs that reload tables. Users cannot submit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reload: Option<ReloadSpec>,
@@ -342,6 +358,15 @@ fn is_default_stall_after(ms: &u64) -> bool {
 }
 fn stall_after_ms() -> u64 {
     limits::STALL_AFTER_MS
+}
+fn is_default_max_outage(ms: &u64) -> bool {
+    *ms == max_outage_ms()
+}
+fn max_outage_ms() -> u64 {
+    limits::MAX_OUTAGE_MS
+}
+fn spools() -> bool {
+    true
 }
 fn partition_bytes() -> u64 {
     limits::PARTITION_BYTES
@@ -383,11 +408,15 @@ impl JobSpec {
             drift: DriftMode::default(),
             dropped: DroppedTablePolicy::default(),
             set_replica_identity: false,
+            publication: None,
             from: None,
             chain: None,
             cutover: CutoverOptions::default(),
             stall_after_ms: stall_after_ms(),
+            max_outage_ms: max_outage_ms(),
+            spool: spools(),
             notify: None,
+            has_added_tables: false,
             reload: None,
             reverse: None,
         }
@@ -487,7 +516,7 @@ impl JobSpec {
         for problem in self.bound_problems() {
             add(&problem.path, problem.message);
         }
-        for (path, message) in self.conflicting_options() {
+        for (path, message) in self.conflicting_options().chain(self.publication_problem()) {
             add(path, message.to_owned());
         }
         for (path, message) in self.monitoring_problems() {

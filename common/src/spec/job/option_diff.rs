@@ -24,7 +24,7 @@ pub struct OptionChange {
 impl OptionChange {
     /// Returns whether only the leader uses the option, so that a change need not interrupt work.
     pub(crate) fn is_leader_only(&self) -> bool {
-        [THROTTLE_KEY, "stall_after", "notify"].contains(&self.key)
+        [THROTTLE_KEY, "stall_after", "max_outage", "notify"].contains(&self.key)
     }
 }
 
@@ -62,14 +62,8 @@ pub fn diff_specs(before: &JobSpec, after: &JobSpec) -> Vec<OptionChange> {
         .collect()
 }
 
-fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 18] {
-    let sizes = |spec: &JobSpec| {
-        (
-            spec.partition_bytes,
-            spec.bucket_bytes,
-            spec.split_bytes_min,
-        )
-    };
+fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 19] {
+    let sizes = |it: &JobSpec| (it.partition_bytes, it.bucket_bytes, it.split_bytes_min);
     let follow = if [left.follow, right.follow].contains(&FollowMode::Off) {
         "--no-replay"
     } else {
@@ -120,12 +114,17 @@ fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 
             "--set-replica-identity",
             left.set_replica_identity != right.set_replica_identity,
         ),
+        (
+            "follow.publication",
+            "--publication",
+            left.publication != right.publication,
+        ),
         ("table", "", left.rules != right.rules),
         ("reload", "", left.reload != right.reload),
     ]
 }
 
-fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 17] {
+fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 19] {
     let tls = |left: &Endpoint, right: &Endpoint| {
         left.url != right.url && equal_ignoring_tls(&left.url, &right.url)
     };
@@ -170,6 +169,8 @@ fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison
             "",
             left.stall_after_ms != right.stall_after_ms,
         ),
+        ("max_outage", "", left.max_outage_ms != right.max_outage_ms),
+        ("follow.spool", "", left.spool != right.spool),
         ("notify", "", left.notify != right.notify),
         (THROTTLE_KEY, "--set", left.throttle != right.throttle),
     ]
@@ -224,9 +225,9 @@ mod tests {
             "accept": [{"loss": "zero-date", "column": "*"}], "casts": [{"from": "a", "to": "b"}],
             "schema_map": [["a", "b"]], "large_objects": true, "follow": "live", "drift": "apply",
             "dropped": "drop", "overwrite_active_target": true,
-            "snapshot": {"lock": true}, "stall_after_ms": 1,
+            "snapshot": {"lock": true}, "stall_after_ms": 1, "max_outage_ms": 1, "spool": false,
             "notify": {"url": "http://chat.example", "events": []},
-            "from": "1", "chain": "begins", "throttle": {"governor": false}
+            "publication": "p", "from": "1", "chain": "begins", "throttle": {"governor": false}
         });
         let all = text.as_object().expect("a map");
         for (key, value) in all {

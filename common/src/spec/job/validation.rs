@@ -65,6 +65,29 @@ impl JobSpec {
 }
 
 impl JobSpec {
+    /// Returns the job file key and an error message if the job cannot use its publication.
+    pub(super) fn publication_problem(&self) -> Option<(&'static str, &'static str)> {
+        let name = self.publication.as_deref()?;
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+        let job_uid = name.strip_prefix("sterna_").and_then(|rest| rest.get(..32));
+        let message = if !(1..=63).contains(&name.len()) || !name.bytes().all(is_plain) {
+            "must be a name of 1 to 63 characters from A-Z a-z 0-9 _ -"
+        } else if job_uid.is_some_and(|uid| uid.bytes().all(|byte| byte.is_ascii_hexdigit())) {
+            "names the publication of another job, which drops it when it ends"
+        } else if self.set_replica_identity {
+            "cannot be combined with --set-replica-identity; have the table owner set the replica \
+             identities"
+        } else if self.from.is_some() {
+            "cannot be combined with --from, which reads the publication that has the name of the \
+             replication slot"
+        } else if self.chain.is_some() {
+            "is not supported for incremental backups"
+        } else {
+            return None;
+        };
+        Some(("follow.publication", message))
+    }
+
     /// Returns each conflicting option's job file key with an error message.
     pub(super) fn conflicting_options(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         let from = self.from.is_some();

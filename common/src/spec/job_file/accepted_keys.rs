@@ -79,6 +79,9 @@ sections! {
         "stall_after": "duration" = Text("2m"), [],
             "Time without progress after which the job is \
              [stalled](../operations/monitoring.md#stalled-jobs).";
+        "max_outage": "duration" = Text("2h"), [],
+            "Time for which the job [waits](../operations/troubleshooting.md#a-database-is-down) \
+             for an unreachable database before it fails.";
         "notify": "[section](#notify)" = Unset, [], "Webhook notifications.";
         "accept": "list of strings" = Unset, ["--accept"],
             "Accepted [data losses](types.md#loss-codes), each as `CODE:TABLE.COLUMN`.";
@@ -133,6 +136,12 @@ sections! {
             "If a source table is dropped, `keep` the target table or `drop` it at completion.";
         "set_replica_identity": "boolean" = Bool(false), ["--set-replica-identity"],
             "Temporarily make PostgreSQL log complete rows for tables without a primary key.";
+        "publication": "string" = Unset, ["--publication"],
+            "Read this [existing publication](../setup/postgresql.md#use-an-existing-publication) \
+             of a PostgreSQL source instead of creating one.";
+        "spool": "boolean" = Bool(true), [],
+            "[Store changes on the target](../guides/cdc.md#log-retention-during-the-copy) during \
+             the copy, so that the source need not retain them.";
         "from": "string" = Unset, ["--from"],
             "Skip the copy and replicate from this [position](cli/follow.md). `target.mode` then \
              defaults to `append`.";

@@ -323,6 +323,8 @@ impl JobFileParser {
             spec.dropped = dropped;
         }
         spec.set_replica_identity = self.read_bool(follow, "follow.set_replica_identity");
+        spec.spool = follow.get("spool").is_none() || self.read_bool(follow, "follow.spool");
+        spec.publication = self.read_string(follow, "follow.publication", false);
         spec.from = self.read_string(follow, "follow.from", false);
         if spec.from.is_some() && !has_target_mode {
             spec.target_mode = TargetMode::Append;

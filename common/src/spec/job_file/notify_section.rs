@@ -1,4 +1,4 @@
-//! Parses the monitoring options of a job file: `stall_after` and the `[notify]` section.
+//! Parses the monitoring options of a job file: `stall_after`, `max_outage` and `[notify]`.
 
 use std::collections::BTreeSet;
 
@@ -9,6 +9,9 @@ impl JobFileParser {
     pub(super) fn read_monitoring(&mut self, root: &Fields<'_>, spec: &mut JobSpec) {
         if let Some(ms) = self.read_duration(root, "stall_after") {
             spec.stall_after_ms = ms;
+        }
+        if let Some(ms) = self.read_duration(root, "max_outage") {
+            spec.max_outage_ms = ms;
         }
         spec.notify = root.get("notify").and_then(|node| self.read_notify(node));
     }

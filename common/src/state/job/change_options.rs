@@ -2,12 +2,13 @@
 //! option, the whole request is rejected with that option's name.
 
 use std::collections::BTreeSet;
+use std::slice::from_ref;
 use std::sync::Arc;
 
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::Pattern;
 use crate::base::id::JobId;
-use crate::spec::job::{FollowMode, JobSpec, OptionChange, THROTTLE_KEY, diff_specs};
+use crate::spec::job::{DriftMode, FollowMode, JobSpec, OptionChange, THROTTLE_KEY, diff_specs};
 use crate::spec::job_file::diff_throttle;
 use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State};
 
@@ -17,7 +18,7 @@ impl State {
     pub(crate) fn amend(
         &mut self,
         id: JobId,
-        spec: JobSpec,
+        mut spec: JobSpec,
         before: Option<&JobSpec>,
     ) -> Result<Applied, Rejected> {
         let is_reloading = self.reload_of(id).is_some();
@@ -26,12 +27,7 @@ impl State {
             let what = "the job's options were changed concurrently; try again";
             return Err(Rejected::WrongState(what.to_owned()));
         }
-        if matches!(job.phase, Phase::Completed | Phase::Cancelled) {
-            return Err(Rejected::WrongState(format!("the job is {}", job.phase)));
-        }
-        if job.intent == Intent::Cancel || job.ending.is_some() {
-            return Err(Rejected::WrongState("the job is ending".to_owned()));
-        }
+        job.check_not_ended()?;
         let changed = diff_specs(&job.spec, &spec);
         let late: Vec<&OptionChange> = { changed.iter() }
             .filter(|change| !change.at_any_time && !job.allows_late_change(change, &spec))
@@ -41,16 +37,16 @@ impl State {
             let what = format!("{}; the job is {}", names.join(", "), job.phase);
             return Err(Rejected::Refused(Failure::new(Code::OptionFixed, what)));
         }
-        if spec.exclude != job.spec.exclude && is_reloading {
-            let what = "tables cannot be excluded while a reload is running; wait for the reload to \
-                 finish, or cancel it";
-            return Err(Rejected::WrongState(what.to_owned()));
+        if is_reloading {
+            job.check_same_selection(&spec)?;
         }
         if spec.cutover.stop != job.spec.cutover.stop && job.is_source_stopped() {
             let what = "`cutover.stop` cannot be changed while writes to the source are blocked or \
                  about to be; change it once the source accepts writes again";
             return Err(Rejected::Refused(Failure::new(Code::OptionFixed, what)));
         }
+        spec.has_added_tables =
+            job.spec.has_added_tables || (job.plan.is_some() && spec.include != job.spec.include);
         job.track_declared_throttle(&spec, before.is_some());
         if changed.is_empty() {
             return Ok(Applied::Done);
@@ -66,8 +62,9 @@ impl State {
             job.spec = spec;
         } else {
             let leaves = spec.exclude != job.spec.exclude;
+            let adds = job.queue_added_tables(&spec);
             job.apply_options(spec);
-            if leaves && job.plan.is_some() {
+            if (leaves || adds) && job.plan.is_some() {
                 job.release_excluded_tables();
                 // A CDC task reads the excluded tables only at startup, so replace it.
                 self.stop_continuous_cdc(id);
@@ -85,6 +82,95 @@ impl State {
 }
 
 impl Job {
+    fn check_not_ended(&self) -> Result<(), Rejected> {
+        if matches!(self.phase, Phase::Completed | Phase::Cancelled) {
+            return Err(Rejected::WrongState(format!("the job is {}", self.phase)));
+        }
+        if self.intent == Intent::Cancel || self.ending.is_some() {
+            return Err(Rejected::WrongState("the job is ending".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Rejects a change of the table selection, as is necessary while a reload is running.
+    fn check_same_selection(&self, spec: &JobSpec) -> Result<(), Rejected> {
+        let verb = if spec.exclude != self.spec.exclude {
+            "excluded"
+        } else if spec.include != self.spec.include {
+            "added"
+        } else {
+            return Ok(());
+        };
+        Err(Rejected::WrongState(format!(
+            "tables cannot be {verb} while a reload is running; wait for the reload to finish, or \
+             cancel it"
+        )))
+    }
+
+    /// Returns the planned tables that the include patterns `include` select.
+    fn planned_tables_matching(&self, include: &[String]) -> BTreeSet<String> {
+        let spec = JobSpec {
+            include: include.to_vec(),
+            ..self.spec.clone()
+        };
+        let chosen = self.plan.as_ref().map(|plan| {
+            let tables = plan.tables.iter().map(|table| &table.source);
+            spec.choose(plan.source.engine, tables)
+        });
+        chosen.unwrap_or_default()
+    }
+
+    /// Returns the include patterns of `spec` that the job does not have yet.
+    fn added_patterns(&self, spec: &JobSpec) -> Vec<String> {
+        let known: BTreeSet<&String> = self.spec.include.iter().collect();
+        let added = spec.include.iter().filter(|it| !known.contains(it));
+        added.cloned().collect()
+    }
+
+    /// Returns whether the include patterns of `spec` can replace those of a replicating job. Every
+    /// planned table must stay selected. A pattern that also matches planned tables needs
+    /// `--drift apply`, which finds the new ones; reloading that pattern would copy all of them.
+    fn allows_new_includes(&self, spec: &JobSpec) -> bool {
+        let (old, added) = (&self.spec, self.added_patterns(spec));
+        let is_own = old.reload.is_none() && old.reverse.is_none() && old.makes_tables();
+        let is_live = self.is_followed() && old.follow == FollowMode::Live;
+        if !is_own || !is_live || old.include.is_empty() || self.is_cutting_over() {
+            return false;
+        }
+        let adds_nothing = added.is_empty() && !spec.include.is_empty();
+        let is_in_time = match self.effective_phase() {
+            Phase::Following => true,
+            // A pattern that matches no table can still be removed.
+            Phase::Verifying => adds_nothing,
+            _ => false,
+        };
+        let matching = |include: &[String]| self.planned_tables_matching(include);
+        is_in_time
+            && matching(&spec.include) == matching(&old.include)
+            && (adds_nothing || spec.drift == DriftMode::Apply || matching(&added).is_empty())
+    }
+
+    /// Queues a reload for the include patterns that `spec` adds to a planned job, and forgets the
+    /// uncopied tables that it no longer selects. Returns whether the patterns differ.
+    fn queue_added_tables(&mut self, spec: &JobSpec) -> bool {
+        if self.plan.is_none() || spec.include == self.spec.include {
+            return false;
+        }
+        let removed = self.spec.include.iter();
+        for pattern in removed.filter(|pattern| !spec.include.contains(pattern)) {
+            if self.planned_tables_matching(from_ref(pattern)).is_empty() {
+                self.to_reload.remove(pattern);
+                self.not_reloaded.remove(pattern);
+            }
+        }
+        self.apart.newcomers.retain(|name| spec.chooses(name));
+        let added = self.added_patterns(spec);
+        if self.planned_tables_matching(&added).is_empty() {
+            self.to_reload.extend(added);
+        }
+        true
+    }
+
     /// Remembers the job file's throttling settings while `sterna set` overrides them. A
     /// conditional amendment is an override; an unconditional one replaces the declared settings.
     fn track_declared_throttle(&mut self, amended: &JobSpec, is_conditional: bool) {
@@ -131,6 +217,9 @@ impl Job {
                     && !self.spec.target.is_archive();
                 grows && is_copied && is_own && self.is_followed() && !self.is_cutting_over()
             }
+            ("tables.include", _) => self.allows_new_includes(spec),
+            // A spool that exists is still replayed.
+            ("follow.spool", _) => true,
             // This applies to tables that are copied or reloaded later.
             ("follow.set_replica_identity", _) => spec.set_replica_identity && self.is_followed(),
             _ => false,

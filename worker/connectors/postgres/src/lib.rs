@@ -395,7 +395,7 @@ impl TargetConnector for Postgres {
 #[async_trait]
 impl CdcSource for Postgres {
     async fn log_facts(&self, tables: &[TableSchema], spec: &JobSpec) -> Result<CdcAvailability> {
-        source_operations::cdc_availability(&self.host, tables, spec.set_replica_identity).await
+        source_operations::cdc_availability(&self.host, tables, spec).await
     }
 
     async fn secure(&self, work: CaptureSetupRequest) -> Result<StartPosition> {
@@ -416,6 +416,10 @@ impl CdcSource for Postgres {
 
     async fn log_state(&self, job: &JobUid, position: &Position) -> Result<LogState> {
         source_operations::read_wal_state(&self.host, job, position).await
+    }
+
+    async fn check_retained(&self, start: &StartPosition) -> Result<()> {
+        source_operations::check_retained(&self.host, start).await
     }
 
     async fn log_position(&self, text: &str) -> Result<StartPosition> {

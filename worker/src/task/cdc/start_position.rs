@@ -57,6 +57,7 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
             .map(TablePlan::source_side)
             .collect(),
         sets_identity: ctx.job.spec.set_replica_identity,
+        publication: ctx.job.spec.publication.clone(),
         current: ctx.shared.lease_validity.check_for(ctx.signal.clone()),
     };
     let establishing = source.followable()?.secure(work);

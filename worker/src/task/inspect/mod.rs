@@ -1,5 +1,6 @@
 //! Inspects source and target: table selection, key sampling and schema drift detection.
 
+mod added_tables;
 pub(super) mod backup_base;
 mod key_sampling;
 mod match_target_tables;

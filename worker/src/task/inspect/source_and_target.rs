@@ -20,10 +20,10 @@ use connector_base::shared::fault_injection;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, Error, Inspection, Result, Role, TargetTableState};
 
-use super::backup_base;
 use super::key_sampling::{sample_tables, try_join_prioritized};
 use super::match_target_tables::{map_to_existing_names, missing_tables_failure};
 use super::table_selection::{self, remove_dangling_keys};
+use super::{added_tables, backup_base};
 use crate::preflight::{self, ddl_dry_run, same_database, table_limit};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::transforming_reader;
@@ -41,6 +41,12 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     if let Some(failure) = seen.target_conflict.take() {
         return Err(Error::refused(failure));
     }
+    Box::pin(added_tables::ensure_absent_from_target(
+        ctx,
+        &*target,
+        &seen.tables,
+    ))
+    .await?;
     if spec.reverse.is_some() {
         source.followable()?.identify(&seen.tables).await?;
     }

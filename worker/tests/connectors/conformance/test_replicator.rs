@@ -117,6 +117,7 @@ pub async fn establish_start(case: &ConformanceFixture<'_>) -> Result<StartPosit
         job: case.job.clone(),
         tables: case.plan.tables.clone(),
         sets_identity: false,
+        publication: None,
         current: LeaseCheck::always(),
     };
     cdc_source(case).secure(work).await

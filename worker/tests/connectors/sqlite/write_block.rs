@@ -69,6 +69,7 @@ async fn prepare_target(to: &Path, new: &WriteBlockRequest, back: &JobUid, plans
         job: back.clone(),
         tables: plans.to_vec(),
         sets_identity: false,
+        publication: None,
         current: LeaseCheck::always(),
     };
     run_script(to, "PRAGMA journal_mode = WAL").await;

@@ -1,7 +1,7 @@
 //! Catalog lookups for the change stream: type names, generated columns and partition hierarchies.
 //! They use a separate SQL session, which reconnects after a failure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use connector_base::{Result, Role};
 use serde::Deserialize;
@@ -135,6 +135,26 @@ impl StreamCatalog {
         );
         let leaves: Vec<LeafPartitionRow> = query_as(self.session().await?, &sql).await?;
         Ok(leaves.into_iter().map(|leaf| leaf.oid).collect())
+    }
+
+    /// Returns the OIDs of those tables, given by quoted name, that exist.
+    pub async fn table_oids(&mut self, names: &[String]) -> Result<BTreeSet<u32>> {
+        let names = names
+            .iter()
+            .map(|name| crate::connection::quote::quote_literal(name));
+        let sql = format!(
+            "SELECT to_regclass(name)::oid::text FROM unnest(ARRAY[{}]::text[]) name",
+            names.collect::<Vec<_>>().join(", ")
+        );
+        let oids = self
+            .session()
+            .await?
+            .rows(&sql)
+            .await?
+            .into_iter()
+            .flatten()
+            .flatten();
+        Ok(oids.filter_map(|oid| oid.parse().ok()).collect())
     }
 
     /// Returns the number of fractional digits of `money` in the source database.

@@ -6,6 +6,7 @@
 
 pub(crate) mod catalog_lookup;
 mod decode;
+mod external_publication;
 pub(crate) mod position;
 pub(crate) mod prerequisites;
 pub(crate) mod replica_identity;
@@ -13,6 +14,7 @@ mod schema_poll;
 pub(crate) mod slot_and_publication;
 mod slot_receiver;
 pub(crate) mod source_operations;
+pub(crate) mod standby;
 pub(crate) mod toast_fetch;
 pub(crate) mod wal_end;
 
@@ -40,9 +42,9 @@ use self::decode::pgoutput::{self, PgOutputMessage, RelationMessage};
 use self::decode::tuple_decoder::{RelationMismatch, TupleDecoder};
 use self::position::SlotIdentity;
 pub use self::replica_identity::add_to_publication;
-use self::schema_poll::SchemaPoller;
+use self::schema_poll::{PolledPublication, SchemaPoller, includes_partitions};
 use self::slot_receiver::{ReplicationStart, SlotReceiver};
-use crate::connection::session::PgEndpoint;
+use crate::connection::session::{PgEndpoint, PgSession};
 
 /// PostgreSQL's timestamp epoch, 2000-01-01, in Unix milliseconds.
 const PG_EPOCH_MS: i64 = 946_684_800_000;
@@ -65,6 +67,8 @@ pub struct PgChangeStream {
     table_indexes: BTreeMap<RelationName, usize>,
     since: BTreeMap<TableNo, LogOrder>,
     ignored_tables: BTreeSet<String>,
+    /// The OIDs of the job's tables if the publication is a DBA's, whose other tables are skipped.
+    job_table_oids: Option<BTreeSet<u32>>,
     slot: String,
     /// True for an incremental backup, which must be able to restore every point in time.
     keeps_history: bool,
@@ -97,8 +101,8 @@ enum RelationMapping {
         statement: String,
     },
     Unsupported(Error),
-    /// The relation has since been dropped, and its rows are skipped.
-    Dropped,
+    /// The relation has since been dropped, or is published only for other subscribers.
+    Skipped,
 }
 
 /// The source transaction whose messages are being received.
@@ -119,29 +123,21 @@ pub async fn open_stream(
 ) -> Result<Box<dyn ChangeStream>> {
     let expected = SlotIdentity::parse(&request.identity)?;
     let mut session = catalog_lookup::open_catalog_session(host).await?;
-    let found = slot_and_publication::read_identity(&mut session, host, &expected.slot).await?;
+    let external = expected.publication.as_deref();
+    let found =
+        slot_and_publication::read_identity(&mut session, host, &expected.slot, external).await?;
     expected.ensure_same_server(&found, &host.name)?;
     let LogOrder(_, after) = request.after.order;
     slot_and_publication::check_slot(&mut session, &expected.slot, after).await?;
-    let numbered = (0u32..).map(TableNo).zip(&request.tables);
-    let followed = numbered.filter(|(no, _)| request.since.get(no) != Some(&SKIP_ALL_CHANGES));
-    let names = followed.map(|(_, plan)| {
-        let schema = host.schema_of(plan.source.schema.as_deref());
-        crate::connection::quote::qualified(schema, &plan.source.name)
-    });
-    let names: Vec<String> = names.collect();
-    // The job's own publication tracks tables by OID, and schema polling checks its membership.
-    let is_own = expected.slot == slot_and_publication::slot_name(&request.job);
-    let names: &[String] = if is_own { &[] } else { &names };
-    slot_and_publication::check_publication(&mut session, &expected.slot, names).await?;
-    let publication = is_own.then(|| expected.slot.clone());
+    let names = followed_table_names(host, &request);
+    let publication = verify_publication(&mut session, &expected, &request, &names).await?;
     let mut poller =
         SchemaPoller::new(host, publication, &request.after).skip_suspended(&request.since);
     let native = |plan: &TablePlan| plan.form == CellForm::Native;
     let start = ReplicationStart {
         host,
         identity: &expected,
-        publication: &expected.slot,
+        publication: expected.publication_name(),
         from: after,
         retain_from: request.kept_from.map(|LogOrder(_, lsn)| lsn),
     };
@@ -151,6 +147,10 @@ pub async fn open_stream(
         2
     } else {
         catalog.money_digits().await?
+    };
+    let job_table_oids = match external {
+        Some(_) => Some(catalog.table_oids(&names).await?),
+        None => None,
     };
     poller.poll(&mut catalog, &request.tables).await?;
     Ok(Box::new(PgChangeStream {
@@ -162,6 +162,7 @@ pub async fn open_stream(
         tables: request.tables,
         since: request.since,
         ignored_tables: request.strangers,
+        job_table_oids,
         slot: expected.slot,
         keeps_history: request.kept_from.is_some(),
         money_digits,
@@ -177,6 +178,35 @@ pub async fn open_stream(
         last_received: Instant::now(),
         last_emitted: Instant::now(),
     }))
+}
+
+/// Returns the quoted names of the tables that are not suspended.
+fn followed_table_names(host: &PgEndpoint, request: &StreamRequest) -> Vec<String> {
+    let numbered = (0u32..).map(TableNo).zip(&request.tables);
+    let followed = numbered.filter(|(no, _)| request.since.get(no) != Some(&SKIP_ALL_CHANGES));
+    let names = followed.map(|(_, plan)| {
+        let schema = host.schema_of(plan.source.schema.as_deref());
+        crate::connection::quote::qualified(schema, &plan.source.name)
+    });
+    names.collect()
+}
+
+/// Checks the publication's options, and that it includes the tables `names` unless schema polling
+/// checks that.
+async fn verify_publication(
+    session: &mut PgSession,
+    identity: &SlotIdentity,
+    request: &StreamRequest,
+    names: &[String],
+) -> Result<PolledPublication> {
+    let is_own = identity.slot == slot_and_publication::slot_name(&request.job);
+    let (publication, names) = match identity.publication.clone() {
+        Some(name) => (PolledPublication::External(name), &[][..]),
+        None if is_own => (PolledPublication::Own(identity.slot.clone()), &[][..]),
+        None => (PolledPublication::Unpolled, names),
+    };
+    slot_and_publication::check_publication(session, identity.publication_name(), names).await?;
+    Ok(publication)
 }
 
 fn unix_time(pg_micros: i64) -> Millis {
@@ -359,7 +389,7 @@ impl PgChangeStream {
     /// dropped, outside the job, suspended or already reloaded past this point.
     fn is_skipped(&self, oid: u32) -> bool {
         let table = match self.relations.get(&oid) {
-            Some(RelationMapping::Dropped) => return true,
+            Some(RelationMapping::Skipped) => return true,
             Some(RelationMapping::Table(table)) => Some(table.no),
             Some(RelationMapping::Drifted { table, name, .. }) => {
                 if table.is_none() && self.is_outside_job(name) {
@@ -384,7 +414,7 @@ impl PgChangeStream {
             return Err(Error::permanent(Code::SourceFailed, what));
         };
         match self.relations.get(&oid) {
-            Some(RelationMapping::Table(_) | RelationMapping::Dropped) => {}
+            Some(RelationMapping::Table(_) | RelationMapping::Skipped) => {}
             Some(RelationMapping::Unsupported(error)) => return Err(error.clone()),
             // This can be reported within a transaction, because the consumer rolls back to its
             // start.
@@ -569,6 +599,10 @@ impl PgChangeStream {
     /// The WAL records a relation's name but not its parent. If it held rows of the job before it
     /// was dropped, renamed or detached, a catalog poll finds that a job table has changed.
     async fn resolve_unplanned(&mut self, relation: &RelationMessage) -> Result<RelationMapping> {
+        let job_tables = self.job_table_oids.as_ref();
+        if job_tables.is_some_and(|oids| !oids.contains(&relation.oid)) {
+            return self.resolve_other_published_table().await;
+        }
         let name = format!("{}.{}", relation.schema, relation.name);
         let dropped = self.is_dropped(relation.oid).await?;
         if dropped || !self.is_outside_job(&name) {
@@ -588,7 +622,7 @@ impl PgChangeStream {
         // The relation was created and dropped since the last poll, or its table is already
         // suspended, so its rows can be skipped.
         if dropped {
-            return Ok(RelationMapping::Dropped);
+            return Ok(RelationMapping::Skipped);
         }
         Ok(RelationMapping::Drifted {
             table: None,
@@ -597,6 +631,25 @@ impl PgChangeStream {
                 "the table is not part of the job; it was created, renamed or attached after \
                  planning"
                     .to_owned(),
+        })
+    }
+
+    /// Skips a table that is only in a DBA's publication, unless it may be a former table partition
+    /// of a job table. New tables that match the job's patterns are found in the catalog.
+    async fn resolve_other_published_table(&mut self) -> Result<RelationMapping> {
+        if !self.tables.iter().any(includes_partitions) {
+            return Ok(RelationMapping::Skipped);
+        }
+        let changed = self
+            .poller
+            .first_changed_table(&mut self.catalog, &self.tables, true);
+        Ok(match changed.await? {
+            Some((no, name, statement)) => RelationMapping::Drifted {
+                table: Some(no),
+                name,
+                statement,
+            },
+            None => RelationMapping::Skipped,
         })
     }
 

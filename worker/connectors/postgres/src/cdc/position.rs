@@ -95,20 +95,30 @@ pub struct SlotIdentity {
     pub system: String,
     pub timeline: String,
     pub slot: String,
+    /// The publication that a DBA created, or `None` for the one that has the slot's name.
+    pub publication: Option<String>,
     pub database: String,
 }
 
 impl SlotIdentity {
     /// Formats the identity as `system/timeline/slot/database`. The database is last, because its
-    /// name can contain any character.
+    /// name can contain any character. A DBA's publication follows the slot after a colon.
     pub fn encode(&self) -> String {
         let SlotIdentity {
             system,
             timeline,
             slot,
+            publication,
             database,
         } = self;
-        format!("{system}/{timeline}/{slot}/{database}")
+        match publication {
+            Some(name) => format!("{system}/{timeline}/{slot}:{name}/{database}"),
+            None => format!("{system}/{timeline}/{slot}/{database}"),
+        }
+    }
+
+    pub fn publication_name(&self) -> &str {
+        self.publication.as_deref().unwrap_or(&self.slot)
     }
 
     pub fn parse(text: &str) -> Result<SlotIdentity> {
@@ -118,7 +128,8 @@ impl SlotIdentity {
             (Some(system), Some(timeline), Some(slot), Some(database)) => Ok(SlotIdentity {
                 system,
                 timeline,
-                slot,
+                publication: slot.split_once(':').map(|(_, name)| name.to_owned()),
+                slot: slot.split(':').next().unwrap_or_default().to_owned(),
                 database,
             }),
             _ => {
@@ -276,6 +287,7 @@ mod tests {
             system: "7".to_owned(),
             timeline: "1".to_owned(),
             slot: "s".to_owned(),
+            publication: Some("p".to_owned()),
             database: "a/b".to_owned(),
         };
         let read = SlotIdentity::parse(&identity.encode()).expect("as written");

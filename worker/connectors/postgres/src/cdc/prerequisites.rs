@@ -4,10 +4,13 @@
 use common::base::error_code::Failure;
 use common::plan::TablePlan;
 use common::schema::{CellForm, PartitionRole, TableSchema};
+use common::spec::job::JobSpec;
 use connector_base::Result;
 use connector_base::shared::preflight::cdc_problem_collector::CdcBlockers;
 use serde::Deserialize;
 
+use super::external_publication::{ExternalPublication, RequiredTables};
+use super::standby;
 use crate::catalog::table_queries::{partition_tree_sql, query_as};
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession};
@@ -15,6 +18,34 @@ use crate::connection::{managed_services, replication};
 
 /// Number of tables per catalog query.
 const TABLES_PER_QUERY: usize = 500;
+
+/// The alternative to granting the privileges that a publication of Sterna's own requires.
+pub const PUBLICATION_HINT: &str = "with --publication NAME, Sterna reads a publication that a DBA created and need not own the tables";
+
+/// The job options on which the prerequisites depend.
+#[derive(Clone, Copy)]
+pub struct CaptureOptions<'a> {
+    /// Whether the job may set REPLICA IDENTITY FULL.
+    pub sets_identity: bool,
+    /// The publication that a DBA created, or `None` if the job creates its own.
+    pub publication: Option<&'a str>,
+    /// Whether the user could still choose a publication for this job.
+    pub suggests_publication: bool,
+}
+
+impl CaptureOptions<'_> {
+    pub fn from_spec(spec: &JobSpec) -> CaptureOptions<'_> {
+        CaptureOptions {
+            sets_identity: spec.set_replica_identity,
+            publication: spec.publication.as_deref(),
+            suggests_publication: spec.publication.is_none()
+                && spec.reload.is_none()
+                && spec.chain.is_none()
+                && !spec.has_rows()
+                && !spec.target.is_archive(),
+        }
+    }
+}
 
 #[derive(Debug, Deserialize)]
 struct ReplicationSettingsRow {
@@ -58,48 +89,58 @@ impl LeafRelation {
     }
 }
 
-/// Returns all unmet CDC prerequisites as one failure, or `None` if there are none. `sets` is true
-/// if the job may set REPLICA IDENTITY FULL.
+/// Returns all unmet CDC prerequisites as one failure, or `None` if there are none.
 pub async fn unmet_prerequisites(
     session: &mut PgSession,
     host: &PgEndpoint,
     tables: &[TableSchema],
-    sets: bool,
+    options: CaptureOptions<'_>,
 ) -> Result<Option<Failure>> {
     let (mut found, mut may_set) = (CdcBlockers::default(), false);
+    let mut lacks_ownership = false;
     if session.server.version_num < 140_000 {
         let version = &session.server.version;
         found.add(
             format!("PostgreSQL {version} is not supported; version 14 or newer is required"),
             None,
         );
-    } else if session.server.in_recovery {
+    } else if let Some(why) = standby_refusal(session, options) {
         let fix = "use the primary server in the source URL".to_owned();
-        found.add(
-            "the server is a standby, and CDC requires a primary".to_owned(),
-            Some(fix),
-        );
+        found.add(format!("the server is a standby, and {why}"), Some(fix));
     } else {
-        check_server(session, host, &mut found).await?;
+        check_server(session, host, options, &mut found).await?;
         if found.is_empty()
             && let Some(what) = replication::detect_pooler_rejection(host).await
         {
             found.add(what, Some(replication::POOLER_REMEDY.to_owned()));
         }
-        for relation in leaf_relations(session, host, tables).await? {
+        if session.server.in_recovery {
+            check_standby(session, tables, &mut found).await?;
+        }
+        let relations = leaf_relations(session, host, tables).await?;
+        for relation in &relations {
             if let Some(table) = tables.get(relation.at) {
-                may_set |= check_relation(table, &relation, sets, &mut found);
+                may_set |= check_relation(table, relation, options, &mut found);
+                lacks_ownership |= !relation.is_owner;
             }
+        }
+        // These remedies come last, because a published table without a replica identity rejects
+        // updates.
+        if let Some(name) = options.publication {
+            check_publication(session, host, name, (tables, &relations), &mut found).await?;
         }
     }
     let Some(mut failure) = found.into_failure() else {
         return Ok(None);
     };
     failure.what = format!("{}: {}", host.name, failure.what);
+    if lacks_ownership && options.suggests_publication {
+        failure.what.push_str(&format!(" ({PUBLICATION_HINT})"));
+    }
     if let Some(role) = managed_services::detect_service_role(session).await {
         managed_services::adapt_remedies(&mut failure.fixes, &role);
     }
-    if may_set {
+    if may_set && options.publication.is_none() {
         let fix = "or use --set-replica-identity, which sets REPLICA IDENTITY FULL while the job \
              runs and restores the previous setting afterwards";
         failure.fixes.push(fix.to_owned());
@@ -107,9 +148,62 @@ pub async fn unmet_prerequisites(
     Ok(Some(failure))
 }
 
+/// Returns the reason why the server is a standby from which the job cannot read changes at all.
+pub fn standby_refusal(session: &PgSession, options: CaptureOptions<'_>) -> Option<&'static str> {
+    match (standby::can_decode(session), options.publication) {
+        _ if !session.server.in_recovery => None,
+        (true, Some(_)) => None,
+        (true, None) if options.suggests_publication => {
+            Some("CDC requires a primary, or --publication with a publication created there")
+        }
+        (false, Some(_)) => Some("CDC requires a primary before PostgreSQL 16"),
+        (_, None) => Some("CDC requires a primary"),
+    }
+}
+
+/// Adds the prerequisites that only a standby has, if they are unmet, to `found`.
+pub async fn check_standby(
+    session: &mut PgSession,
+    tables: &[TableSchema],
+    found: &mut CdcBlockers,
+) -> Result<()> {
+    standby::check_settings(session, found).await?;
+    for table in tables {
+        if default_change_key(table).is_empty() {
+            let name = table.full_name();
+            found.add_for_table(&name, standby::keyless_table_problem(&name), None);
+        }
+    }
+    Ok(())
+}
+
+/// Adds the reasons why a DBA's publication would omit changes of the tables to `found`.
+pub async fn check_publication(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    name: &str,
+    (tables, relations): (&[TableSchema], &[LeafRelation]),
+    found: &mut CdcBlockers,
+) -> Result<()> {
+    let logs_generated = |relation: &LeafRelation| {
+        tables.get(relation.at).is_some_and(|table| {
+            table.columns.iter().any(|it| it.generated.is_some())
+                && (relation.replica_identity == "f" || identity_problem(table, relation).is_some())
+        })
+    };
+    let required = RequiredTables {
+        tables,
+        leaves: relations.iter().map(|it| it.name.as_str()).collect(),
+        logs_generated_columns: relations.iter().any(logs_generated),
+    };
+    let publication = ExternalPublication::new(name, session);
+    publication.check(session, host, &required, found).await
+}
+
 async fn check_server(
     session: &mut PgSession,
     host: &PgEndpoint,
+    options: CaptureOptions<'_>,
     found: &mut CdcBlockers,
 ) -> Result<()> {
     let sql = "SELECT current_setting('wal_level') AS wal_level, r.rolsuper OR r.rolreplication OR \
@@ -137,7 +231,7 @@ async fn check_server(
         let what = format!("role {} lacks the REPLICATION attribute", server.user);
         found.add(what, Some(format!("ALTER ROLE {user} REPLICATION")));
     }
-    if !server.may_create {
+    if !server.may_create && options.publication.is_none() {
         let database = ident(&host.database);
         let what = format!(
             "role {} lacks the CREATE privilege on database {database}, which is needed to \
@@ -242,10 +336,10 @@ async fn query_leaf_relations(
 fn check_relation(
     table: &TableSchema,
     relation: &LeafRelation,
-    sets: bool,
+    options: CaptureOptions<'_>,
     found: &mut CdcBlockers,
 ) -> bool {
-    let name = &relation.name;
+    let (name, sets) = (&relation.name, options.sets_identity);
     if relation.persistence != "p" {
         let fix = format!("ALTER TABLE {name} SET LOGGED; -- or exclude the table with -x");
         found.add(
@@ -254,7 +348,7 @@ fn check_relation(
         );
         return false;
     }
-    if !relation.is_owner {
+    if !relation.is_owner && options.publication.is_none() {
         let what = format!(
             "table {name} is owned by {}, and only its owner can add it to a publication",
             relation.owner

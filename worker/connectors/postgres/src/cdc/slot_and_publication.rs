@@ -1,6 +1,6 @@
 //! Creates, validates and drops a job's publication and logical replication slot on the source.
 //! Both are named after the job. The publication is created first, because logical decoding looks
-//! it up as of each change.
+//! it up as of each change. A job that reads a DBA's publication has only a slot.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,8 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::catalog_lookup::{self, StreamCatalog};
 pub use super::position::slot_name;
 use super::position::{self, SlotIdentity, XidSnapshot};
-use super::schema_poll::SchemaPoller;
-use super::{prerequisites, replica_identity};
+use super::schema_poll::{PolledPublication, SchemaPoller};
+use super::{prerequisites, replica_identity, standby};
 use crate::catalog::table_queries::partition_tree_sql;
 use crate::connection::lock_holders;
 use crate::connection::quote::{ident, qualified, quote_literal};
@@ -55,8 +55,13 @@ pub async fn set_up_replication(
     let (name, current) = (slot_name(&work.job), &work.current);
     // Drop the leftovers of an earlier attempt, which is safe because nothing has been copied yet.
     drop_slot_and_publication(&mut session, &name, current).await?;
+    let options = prerequisites::CaptureOptions {
+        sets_identity: work.sets_identity,
+        publication: work.publication.as_deref(),
+        suggests_publication: false,
+    };
     if let Some(failure) =
-        prerequisites::unmet_prerequisites(&mut session, host, &schemas, work.sets_identity).await?
+        prerequisites::unmet_prerequisites(&mut session, host, &schemas, options).await?
     {
         return Err(Error {
             class: common::base::error_code::ErrorClass::Permanent,
@@ -65,6 +70,12 @@ pub async fn set_up_replication(
     }
     for (plan, source) in work.tables.iter_mut().zip(schemas) {
         plan.source = source;
+    }
+    // A transformation rule can remove the key that the source table has.
+    let is_keyless = |plan: &&TablePlan| session.server.in_recovery && plan.change_key().is_empty();
+    if let Some(plan) = work.tables.iter().find(is_keyless) {
+        let what = standby::keyless_table_problem(&plan.source.full_name());
+        return Err(Error::permanent(Code::LogUnusable, what));
     }
     let result = create_publication_and_slot(host, &mut session, &name, &work).await;
     match result {
@@ -85,22 +96,31 @@ async fn create_publication_and_slot(
     work: &CaptureSetupRequest,
 ) -> Result<StartPosition> {
     let deadline = Instant::now() + Duration::from_millis(limits::OPEN_TRANSACTIONS_WAIT_MS);
-    replica_identity::set_identity_lock(session, true).await?;
-    let published = create_publication(host, session, name, work).await;
-    // Release the lock even after a failure, because cleanup needs it.
-    let unlocked = replica_identity::set_identity_lock(session, false).await;
-    published.and(unlocked)?;
+    let external = work.publication.as_deref();
+    let publication = if let Some(external) = external {
+        PolledPublication::External(external.to_owned())
+    } else {
+        replica_identity::set_identity_lock(session, true).await?;
+        let published = create_publication(host, session, name, work).await;
+        // Release the lock even after a failure, because cleanup needs it.
+        let unlocked = replica_identity::set_identity_lock(session, false).await;
+        published.and(unlocked)?;
+        PolledPublication::Own(name.to_owned())
+    };
     // Poll the catalog before the start position, so that every later schema change is detected.
-    let mut poller = SchemaPoller::new(host, Some(name.to_owned()), &Position::default());
+    let mut poller = SchemaPoller::new(host, publication, &Position::default());
     let mut catalog = StreamCatalog::new(host, catalog_lookup::open_catalog_session(host).await?);
     poller.poll(&mut catalog, &work.tables).await?;
     drop(catalog);
     work.current.still_ours().await?;
     let lsn = create_slot(host, session, name, deadline).await?;
-    wait_for_open_transactions(session, deadline).await?;
+    // A standby has replayed, and so made visible, every commit before the slot's position.
+    if !session.server.in_recovery {
+        wait_for_open_transactions(session, deadline).await?;
+    }
     Ok(StartPosition {
         position: poller.position(lsn),
-        identity: read_identity(session, host, name).await?.encode(),
+        identity: read_identity(session, host, name, external).await?.encode(),
     })
 }
 
@@ -230,7 +250,11 @@ async fn create_slot(
         }
         None => {
             let mut other = host.open(Role::Source, PgPurpose::Ddl).await?;
-            let error = open_transactions_error(&mut other, None).await?;
+            let error = if other.server.in_recovery {
+                standby::slot_timeout_error()
+            } else {
+                open_transactions_error(&mut other, None).await?
+            };
             let end = format!("SELECT pg_catalog.pg_terminate_backend({pid}::int4)::text");
             other.scalar(&end).await?;
             wait_for_backend_exit(&mut other, pid).await?;
@@ -347,13 +371,14 @@ pub fn has_running_job_sql(slot: &str) -> String {
 pub async fn list_slots(host: &PgEndpoint) -> Result<Vec<CdcResource>> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let sql = format!(
-        "SELECT name, (active OR {})::text, greatest(coalesce(pg_wal_lsn_diff(pg_current_wal_lsn(), \
+        "SELECT name, (active OR {})::text, greatest(coalesce(pg_wal_lsn_diff({}, \
          restart_lsn), 0), 0)::int8::text FROM (SELECT coalesce(slot_name::text, pubname::text) AS \
          name, coalesce(active, false) AS active, restart_lsn FROM (SELECT * FROM \
          pg_catalog.pg_replication_slots WHERE database = current_database()) s FULL JOIN \
          pg_catalog.pg_publication ON pubname::text = slot_name::text) kept WHERE name ~ \
          '^sterna_[0-9a-f]{{32}}$' ORDER BY 1",
-        has_running_job_sql("name")
+        has_running_job_sql("name"),
+        standby::wal_lsn_sql("pg_current_wal_lsn")
     );
     let rows = session.rows(&sql).await?;
     let to_resource = |row: Vec<Option<String>>| {
@@ -474,19 +499,20 @@ pub async fn terminate_slot_user(session: &mut PgSession, name: &str) -> Result<
     Ok(())
 }
 
-/// Reads the server's system identifier and timeline, and combines them with the database and slot
-/// name.
+/// Reads the server's system identifier and timeline, and combines them with the database, the slot
+/// and the `external` publication, without which a standby is refused.
 pub async fn read_identity(
     session: &mut PgSession,
     host: &PgEndpoint,
     slot: &str,
+    external: Option<&str>,
 ) -> Result<SlotIdentity> {
     // Take the timeline from the current WAL file name, because the last checkpoint may be on an
     // older timeline.
-    let sql = "SELECT system_identifier::text, ('x' || substr(pg_catalog.pg_walfile_name(\
-         pg_catalog.pg_current_wal_lsn()), 1, 8))::bit(32)::int8::text FROM \
-         pg_catalog.pg_control_system()";
-    if session.server.in_recovery {
+    let sql = "SELECT system_identifier::text, CASE WHEN NOT pg_catalog.pg_is_in_recovery() THEN ('x' \
+         || substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 1, \
+         8))::bit(32)::int8::text END FROM pg_catalog.pg_control_system()";
+    if session.server.in_recovery && (external.is_none() || !standby::can_decode(session)) {
         let what = format!(
             "{} has become a standby, and CDC requires a primary",
             host.name
@@ -494,11 +520,15 @@ pub async fn read_identity(
         return Err(Error::permanent(Code::SourceOther, what));
     }
     let row = session.row(sql).await?.unwrap_or_default();
-    let mut cells = row.into_iter().map(Option::unwrap_or_default);
+    let mut cells = row.into_iter();
     Ok(SlotIdentity {
-        system: cells.next().unwrap_or_default(),
-        timeline: cells.next().unwrap_or_default(),
+        system: cells.next().flatten().unwrap_or_default(),
+        timeline: match cells.next().flatten() {
+            Some(timeline) => timeline,
+            None => standby::replay_timeline(host).await?,
+        },
         slot: slot.to_owned(),
+        publication: external.map(str::to_owned),
         database: host.database.clone(),
     })
 }
@@ -587,6 +617,8 @@ pub async fn check_slot(session: &mut PgSession, slot: &str, from: u64) -> Resul
     if !reason.is_empty() {
         let step = match reason.as_str() {
             "idle_timeout" => "increase idle_replication_slot_timeout on the source",
+            "rows_removed" => "set hot_standby_feedback and primary_slot_name on the standby",
+            "wal_level_insufficient" => "set wal_level = logical on the primary",
             _ => retain_wal,
         };
         return Err(lost(&format!("was invalidated: {reason}"), step));

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::position::SlotIdentity;
 use super::slot_and_publication;
 use crate::connection::copy_format::column_codec::VALUE_FORMAT_SETTINGS;
+use crate::connection::quote::ident;
 use crate::connection::replication;
 use crate::connection::session::instance_identity::RUNTIME_ID_QUERY;
 use crate::connection::session::{PgEndpoint, PgSession};
@@ -158,8 +159,8 @@ async fn try_open(
     let found = SlotIdentity {
         system: system.system_id,
         timeline: system.timeline.to_string(),
-        slot: start.identity.slot.clone(),
         database: system.dbname.unwrap_or_default(),
+        ..start.identity.clone()
     };
     start.identity.ensure_same_server(&found, &name)?;
     confirm_instance(start.host, &mut client).await?;
@@ -185,7 +186,9 @@ async fn try_open(
 }
 
 fn streaming_config(start: &ReplicationStart<'_>) -> ReplicationConfig {
-    replication::replication_config(start.host, &start.identity.slot, start.publication)
+    // The server folds an unquoted publication name to lower case.
+    let publication = ident(start.publication);
+    replication::replication_config(start.host, &start.identity.slot, &publication)
         .with_start_lsn(Lsn::from_u64(start.from))
         .with_ack_lsn(Lsn::from_u64(start.retain_from.unwrap_or(start.from)))
         .with_status_interval(STATUS_INTERVAL)

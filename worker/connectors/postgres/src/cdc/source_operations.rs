@@ -15,7 +15,7 @@ use connector_base::{
     StreamRequest,
 };
 
-use super::{catalog_lookup, position, prerequisites, slot_and_publication};
+use super::{catalog_lookup, position, prerequisites, slot_and_publication, standby};
 use crate::catalog::{objects, sequence_privileges, tables};
 use crate::connection::quote::{qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose};
@@ -27,11 +27,12 @@ const PARTIAL_RECORD_BYTES: u64 = 16 << 10;
 pub async fn cdc_availability(
     host: &PgEndpoint,
     tables: &[TableSchema],
-    sets: bool,
+    spec: &JobSpec,
 ) -> Result<CdcAvailability> {
+    let options = prerequisites::CaptureOptions::from_spec(spec);
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     Ok(
-        match prerequisites::unmet_prerequisites(&mut session, host, tables, sets).await? {
+        match prerequisites::unmet_prerequisites(&mut session, host, tables, options).await? {
             Some(failure) => CdcAvailability::Unusable(failure),
             None => CdcAvailability::Usable,
         },
@@ -71,10 +72,12 @@ pub async fn read_wal_state(
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let slot = slot_and_publication::slot_name(job);
     let sql = format!(
-        "SELECT pg_catalog.pg_current_wal_insert_lsn()::text, (SELECT CASE WHEN \
+        "SELECT {}::text, (SELECT CASE WHEN \
          safe_wal_size < 0 THEN 0 ELSE safe_wal_size END::text FROM pg_catalog.pg_replication_slots \
-         WHERE slot_name = {}), pg_catalog.pg_current_wal_flush_lsn()::text",
-        quote_literal(&slot)
+         WHERE slot_name = {}), {}::text",
+        standby::wal_lsn_sql("pg_current_wal_insert_lsn"),
+        quote_literal(&slot),
+        standby::wal_lsn_sql("pg_current_wal_flush_lsn")
     );
     let row = session.row(&sql).await?.unwrap_or_default();
     let mut cells = row.into_iter();
@@ -130,10 +133,17 @@ pub async fn resolve_start_position(host: &PgEndpoint, requested: &str) -> Resul
     }
     Ok(StartPosition {
         position: position::lsn_position(lsn),
-        identity: slot_and_publication::read_identity(&mut session, host, slot)
+        identity: slot_and_publication::read_identity(&mut session, host, slot, None)
             .await?
             .encode(),
     })
+}
+
+pub async fn check_retained(host: &PgEndpoint, start: &StartPosition) -> Result<()> {
+    let slot = position::SlotIdentity::parse(&start.identity)?.slot;
+    let mut session = host.open(Role::Source, PgPurpose::Read).await?;
+    // A reader of the slot may have confirmed any later position.
+    slot_and_publication::check_slot(&mut session, &slot, u64::MAX).await
 }
 
 pub async fn open_change_stream(

@@ -28,13 +28,19 @@ const KEYS_MAX: usize = 500;
 pub async fn hold_snapshot(host: &PgEndpoint) -> Result<LookupSnapshot> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let begin = "BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY";
-    session.run(begin).await?;
     // Read the LSN immediately after the snapshot is taken.
-    let sql = "SELECT pg_catalog.pg_current_snapshot()::text, \
-               pg_catalog.pg_current_wal_insert_lsn()::text";
-    let mut cells = session.row(sql).await?.unwrap_or_default().into_iter();
-    let snapshot = cells.next().flatten().unwrap_or_default();
-    let end = LogOrder(0, position::require_lsn(cells.next().flatten())?);
+    let (snapshot, lsn) = if session.server.in_recovery {
+        let snapshot = super::standby::begin_with_snapshot(&mut session, begin).await?;
+        (snapshot, super::standby::replayed_lsn(&mut session).await?)
+    } else {
+        session.run(begin).await?;
+        let sql = "SELECT pg_catalog.pg_current_snapshot()::text, \
+                   pg_catalog.pg_current_wal_insert_lsn()::text";
+        let mut cells = session.row(sql).await?.unwrap_or_default().into_iter();
+        let snapshot = cells.next().flatten().unwrap_or_default();
+        (snapshot, position::require_lsn(cells.next().flatten())?)
+    };
+    let end = LogOrder(0, lsn);
     let host = host.clone();
     Ok(LookupSnapshot {
         snapshot,

@@ -38,6 +38,9 @@ pub async fn run_cutover_checks(
         Ok(opened) => opened,
         Err(error) => return vec![check_not_run("write-stop", work.end, error)],
     };
+    if session.server.in_recovery {
+        return vec![standby_refusal(work)];
+    }
     let mut checker = PgCutoverChecker {
         host,
         work,
@@ -83,6 +86,13 @@ pub async fn run_cutover_checks(
         }
     }
     checks
+}
+
+fn standby_refusal(work: &WriteBlockRequest) -> Check {
+    let found = "the server is a standby";
+    Check::failed("write-stop", work.end, Code::CheckFound, found)
+        .means("a cutover must block writes on the primary and replicate back to it")
+        .fix("-- stop writes on the primary, wait until the standby has replayed them, and run `sterna complete`")
 }
 
 /// Returns the tables' OIDs as an SQL array literal.

@@ -7,13 +7,13 @@ use connector_base::Result;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 
 use super::check_context::PostgresChecker;
-use crate::cdc::replica_identity;
 use crate::cdc::slot_and_publication::has_running_job_sql;
+use crate::cdc::{replica_identity, standby};
 use crate::connection::quote::{ident, quote_literal};
 
 pub async fn check_leftovers(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "left-behind";
-    if checker.session.server.in_recovery {
+    if checker.session.server.in_recovery && checker.request.spec.publication.is_none() {
         return Ok(checker.passed(name, "not applicable: CDC is not used on a standby"));
     }
     if checker.request.spec.chain.is_some() {
@@ -24,9 +24,10 @@ pub async fn check_leftovers(checker: &mut PostgresChecker<'_>) -> Result<Check>
         ));
     }
     let slots = format!(
-        "SELECT slot_name::text, pg_size_pretty(pg_wal_lsn_diff(pg_current_wal_lsn(), restart_lsn)) FROM \
+        "SELECT slot_name::text, pg_size_pretty(pg_wal_lsn_diff({}, restart_lsn)) FROM \
          pg_catalog.pg_replication_slots WHERE NOT active AND slot_name ~ '^sterna_[0-9a-f]{{32}}' AND \
          database = current_database() AND NOT {} ORDER BY 1",
+        standby::wal_lsn_sql("pg_current_wal_lsn"),
         has_running_job_sql("slot_name::text")
     );
     let publications = format!(

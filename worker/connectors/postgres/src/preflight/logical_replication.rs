@@ -5,11 +5,13 @@
 use common::base::error_code::Code;
 use common::plan::preflight_result::Check;
 use connector_base::Result;
+use connector_base::shared::preflight::cdc_problem_collector::CdcBlockers;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 
 use super::check_context::{PostgresChecker, WalRequirement};
-use crate::cdc::prerequisites;
+use crate::cdc::prerequisites::{self, CaptureOptions};
 use crate::cdc::slot_and_publication::has_running_job_sql;
+use crate::cdc::standby;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::replication;
 
@@ -20,9 +22,10 @@ const SLOTS_MIN: i64 = 1;
 
 pub async fn run_cdc_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
     let mut checks = Vec::new();
-    // CDC does not run on a standby, which the `read-only` check reports. Most of these queries
-    // would fail there.
-    if checker.wal_requirement() == WalRequirement::Unused || checker.session.server.in_recovery {
+    // The `read-only` check reports a standby on which CDC does not run.
+    let options = CaptureOptions::from_spec(&checker.request.spec);
+    let is_refused = prerequisites::standby_refusal(&checker.session, options).is_some();
+    if checker.wal_requirement() == WalRequirement::Unused || is_refused {
         let found = if checker.session.server.in_recovery {
             "not applicable: CDC is not used on a standby"
         } else {
@@ -117,9 +120,10 @@ async fn inactive_slots(checker: &mut PostgresChecker<'_>) -> Result<Vec<Vec<Str
         None => "",
     };
     let sql = format!(
-        "SELECT slot_name::text, pg_size_pretty(pg_wal_lsn_diff(pg_current_wal_lsn(), restart_lsn)) FROM \
+        "SELECT slot_name::text, pg_size_pretty(pg_wal_lsn_diff({}, restart_lsn)) FROM \
          pg_catalog.pg_replication_slots WHERE NOT active AND NOT temporary AND restart_lsn IS NOT NULL \
          AND NOT {}{others} ORDER BY 1",
+        standby::wal_lsn_sql("pg_current_wal_lsn"),
         has_running_job_sql("slot_name::text")
     );
     checker.query_rows(&sql).await
@@ -225,6 +229,10 @@ async fn check_privileges(checker: &mut PostgresChecker<'_>) -> Result<Check> {
         found.push(format!("role {user} lacks the REPLICATION attribute"));
         fixes.push(format!("ALTER ROLE {user} REPLICATION"));
     }
+    let options = CaptureOptions::from_spec(&checker.request.spec);
+    if let Some(publication) = options.publication {
+        return check_external_publication(checker, publication, found, fixes).await;
+    }
     if !line.is_true(1) {
         let database = ident(&checker.host.database);
         found.push(format!(
@@ -250,8 +258,57 @@ async fn check_privileges(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     }
     let why = "creating a replication slot requires REPLICATION, and creating a publication \
          requires CREATE on the database and ownership of the tables";
-    let check = checker.cdc_unavailable(name, format_name_list(&found), why);
+    let why = if options.suggests_publication {
+        format!("{why} ({})", prerequisites::PUBLICATION_HINT)
+    } else {
+        why.to_owned()
+    };
+    let check = checker.cdc_unavailable(name, format_name_list(&found), &why);
     Ok(with_fixes(check, fixes))
+}
+
+/// Completes the privilege check, which has `found` these problems so far, for a job that reads a
+/// DBA's publication.
+async fn check_external_publication(
+    checker: &mut PostgresChecker<'_>,
+    publication: &str,
+    mut found: Vec<String>,
+    mut fixes: Vec<String>,
+) -> Result<Check> {
+    let name = "log-privileges";
+    let relations = checker.leaf_relations().await?;
+    let (tables, mut blockers) = (&checker.request.tables[..], CdcBlockers::default());
+    let (session, host) = (&mut checker.session, checker.host);
+    prerequisites::check_publication(
+        session,
+        host,
+        publication,
+        (tables, &relations),
+        &mut blockers,
+    )
+    .await?;
+    if let Some(failure) = blockers.into_failure() {
+        // Replica identities come first, because a published table without one rejects updates.
+        let lacking = relations.iter().filter(|relation| {
+            let table = tables.get(relation.at);
+            table.is_some_and(|table| prerequisites::identity_problem(table, relation).is_some())
+        });
+        fixes.extend(lacking.map(prerequisites::identity_remedy));
+        fixes.extend(failure.fixes);
+        found.push(failure.what);
+    }
+    if found.is_empty() {
+        let found = format!(
+            "the user can create a replication slot, and publication {publication} includes all changes"
+        );
+        return Ok(checker.passed(name, found));
+    }
+    let why = "CDC needs REPLICATION and a publication with every change of the job's tables (if \
+         other subscribers use this publication, create another one instead of altering it)";
+    Ok(with_fixes(
+        checker.cdc_unavailable(name, found.join("; "), why),
+        fixes,
+    ))
 }
 
 async fn check_unlogged_tables(checker: &mut PostgresChecker<'_>) -> Result<Check> {

@@ -5,13 +5,17 @@ use common::base::error_code::{Code, Failure};
 use common::plan::preflight_result::Check;
 use connector_base::Result;
 use connector_base::shared::connection::query_batch::QueryBatch;
+use connector_base::shared::preflight::cdc_problem_collector::CdcBlockers;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 
 use super::check_context::{PostgresChecker, WalRequirement};
+use crate::cdc::prerequisites::{self, CaptureOptions};
+use crate::cdc::standby;
 use crate::connection::quote::{ident, idents, quote_literal};
 
 pub async fn run_source_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
-    let mut checks = vec![check_standby(checker)];
+    let result = check_standby(checker).await;
+    let mut checks = vec![checker.finish_check("read-only", result).await];
     let access = test_read_access(checker).await;
     let (privileges, rows) = match access {
         Ok(access) => (
@@ -27,23 +31,34 @@ pub async fn run_source_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> 
     checks
 }
 
-/// Reports a source that is a standby, which can be copied but cannot be used for CDC.
-fn check_standby(checker: &PostgresChecker<'_>) -> Check {
+/// Reports a source that is a standby, and whether it can be used for CDC.
+async fn check_standby(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "read-only";
     if !checker.session.server.in_recovery {
-        return checker.passed(name, "the server is a primary");
+        return Ok(checker.passed(name, "the server is a primary"));
     }
     let found = "the server is a standby";
     let fix = "-- use the primary server in the source URL";
-    match checker.wal_requirement() {
-        WalRequirement::Unused => checker
-            .warning(name, Code::CheckFound, found)
-            .means("a recovery conflict on the standby can cancel long-running reads")
-            .fix(fix),
-        _ => checker
-            .cdc_unavailable(name, found, "CDC can read changes only from a primary")
-            .fix(fix),
+    if checker.wal_requirement() == WalRequirement::Unused {
+        let check = checker.warning(name, Code::CheckFound, found);
+        let impact = "a recovery conflict on the standby can cancel long-running reads";
+        return Ok(check.means(impact).fix(fix));
     }
+    let options = CaptureOptions::from_spec(&checker.request.spec);
+    if let Some(why) = prerequisites::standby_refusal(&checker.session, options) {
+        return Ok(checker.cdc_unavailable(name, found, why).fix(fix));
+    }
+    let (tables, mut blockers) = (&checker.request.tables, CdcBlockers::default());
+    prerequisites::check_standby(&mut checker.session, tables, &mut blockers).await?;
+    if let Some(failure) = blockers.into_failure() {
+        let why = "CDC from a standby needs hot_standby_feedback and a key in every table";
+        let check = checker.cdc_unavailable(name, failure.what, why);
+        return Ok(with_fixes(check, failure.fixes));
+    }
+    let impact = "CDC starts only after the primary logs its running transactions, which an idle \
+         primary does not do; the job cannot cut over";
+    let check = checker.warning(name, Code::CheckFound, found);
+    Ok(check.means(impact).fix(standby::IDLE_PRIMARY_REMEDY))
 }
 
 /// The result of testing read access to the job's tables.

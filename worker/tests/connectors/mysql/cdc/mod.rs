@@ -75,6 +75,7 @@ impl BinlogFixture {
             job: self.job.clone(),
             tables: self.tables.clone(),
             sets_identity: false,
+            publication: None,
             current: LeaseCheck::always(),
         };
         let start = timeout(DEADLINE, self.source.secure(work)).await;

@@ -80,6 +80,7 @@ pub fn start_request(job: &JobUid, plans: &[TablePlan]) -> CaptureSetupRequest {
         job: job.clone(),
         tables: plans.to_vec(),
         sets_identity: false,
+        publication: None,
         current: LeaseCheck::always(),
     }
 }

@@ -218,6 +218,7 @@ async fn log_positions_increase_across_jobs() {
             job: job.clone(),
             tables: pair.case.plan.tables.clone(),
             sets_identity: false,
+            publication: None,
             current: LeaseCheck::always(),
         };
         let start = log

@@ -25,7 +25,9 @@ use tokio::time::Instant;
 
 use super::catalog_lookup::StreamCatalog;
 use super::decode::tuple_decoder::describe_columns;
+use super::external_publication::ExternalPublication;
 use super::position::{self, PolledCatalogState};
+use super::standby;
 use super::wal_end::current_wal_end;
 use crate::catalog::table_queries::query_as;
 use crate::connection::session::PgEndpoint;
@@ -35,12 +37,21 @@ use crate::connection::session::PgEndpoint;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const POLL_DURATION_FACTOR: u32 = 30;
 
+/// The publication whose coverage of the job's tables is polled.
+pub enum PolledPublication {
+    /// The publication of a replication slot that the user manages is checked only when the stream
+    /// opens.
+    Unpolled,
+    /// The job's own publication. Membership is by OID, so it identifies a table across renames.
+    Own(String),
+    /// A publication that a DBA created, and may alter at any time.
+    External(String),
+}
+
 /// The state of schema change polling for one change stream.
 pub struct SchemaPoller {
     host: PgEndpoint,
-    /// The job's own publication, if it has one. Membership is by OID, so it identifies a table
-    /// across renames.
-    publication: Option<String>,
+    publication: PolledPublication,
     /// Suspended tables, which are not polled because they will be reloaded.
     suspended: BTreeSet<TableNo>,
     state: PolledCatalogState,
@@ -118,7 +129,11 @@ struct AttachedPartition {
 }
 
 impl SchemaPoller {
-    pub fn new(host: &PgEndpoint, publication: Option<String>, after: &Position) -> SchemaPoller {
+    pub fn new(
+        host: &PgEndpoint,
+        publication: PolledPublication,
+        after: &Position,
+    ) -> SchemaPoller {
         SchemaPoller {
             host: host.clone(),
             publication,
@@ -144,13 +159,50 @@ impl SchemaPoller {
         self.pending.is_none() && Instant::now() >= self.next_poll
     }
 
-    pub async fn poll(&mut self, catalog: &mut StreamCatalog, plans: &[TablePlan]) -> Result<()> {
-        let started = Instant::now();
+    async fn query(
+        &self,
+        catalog: &mut StreamCatalog,
+        plans: &[TablePlan],
+    ) -> Result<Vec<SchemaPollRow>> {
         let followed = (0u32..).zip(plans);
         let followed = followed.filter(|(no, _)| !self.suspended.contains(&TableNo(*no)));
-        let publication = self.publication.as_deref();
-        let sql = query::poll_query(&self.host, followed, &self.state, publication);
-        let answers: Vec<SchemaPollRow> = query_as(catalog.session().await?, &sql).await?;
+        let session = catalog.session().await?;
+        let published = match &self.publication {
+            PolledPublication::Unpolled => "true".to_owned(),
+            PolledPublication::Own(name) => query::in_own_publication(name),
+            PolledPublication::External(name) => {
+                query::in_external_publication(ExternalPublication::new(name, session))
+            }
+        };
+        let sql = query::poll_query(&self.host, followed, &self.state, &published);
+        if !session.server.in_recovery {
+            return query_as(session, &sql).await;
+        }
+        // With this slightly older snapshot, a change may be reported twice but is never missed.
+        let seen = standby::lower_bound_snapshot(session, &self.state.snapshot).await?;
+        let mut answers: Vec<SchemaPollRow> = query_as(session, &sql).await?;
+        for answer in &mut answers {
+            answer.seen.clone_from(&seen);
+        }
+        Ok(answers)
+    }
+
+    /// Returns a change if a DBA's publication may have omitted changes of the table.
+    fn detect_publication_gap(&self, seen: &PolledTable) -> ChangeVerdict {
+        let PolledPublication::External(name) = &self.publication else {
+            return None;
+        };
+        (seen.found && !seen.is_made && !seen.is_published).then(|| {
+            let statement =
+                format!("publication {name} was altered or stopped including the table");
+            let reason = "changes of the table may be missing from the replication stream";
+            (DdlEffect::Rows, statement, reason)
+        })
+    }
+
+    pub async fn poll(&mut self, catalog: &mut StreamCatalog, plans: &[TablePlan]) -> Result<()> {
+        let started = Instant::now();
+        let answers = self.query(catalog, plans).await?;
         let mut known = PolledCatalogState::default();
         let mut detected = Vec::new();
         for answer in answers {
@@ -162,7 +214,10 @@ impl SchemaPoller {
                     continue;
                 };
                 let before = self.state.partitions.get(&seen.no);
-                let mut found = detect_table_change(plan, &seen, tables_changed, before);
+                let mut found = self.detect_publication_gap(&seen);
+                if found.is_none() {
+                    found = detect_table_change(plan, &seen, tables_changed, before);
+                }
                 if found.is_none() {
                     found = detect_type_change(plans, &seen);
                 }
@@ -342,9 +397,10 @@ async fn detect_attached_rows(
 ) -> Result<ChangeVerdict> {
     for partition in seen.came.iter().flatten() {
         let AttachedPartition { name, xid, command } = partition;
+        // Command IDs are not replicated to a standby.
         let sql = format!(
             "SELECT 1::text FROM ONLY {name} WHERE age(xmin) > age('{xid}'::xid) OR (xmin = \
-             '{xid}'::xid AND cmin::text::int8 < {command}) LIMIT 1"
+             '{xid}'::xid AND (cmin::text::int8 < {command} OR pg_is_in_recovery())) LIMIT 1"
         );
         if catalog.session().await?.scalar(&sql).await?.is_some() {
             let statement =
@@ -357,6 +413,6 @@ async fn detect_attached_rows(
 
 /// Returns whether a partitioned table is copied as one table, so that its partitions are not
 /// separate job tables.
-fn includes_partitions(plan: &TablePlan) -> bool {
+pub fn includes_partitions(plan: &TablePlan) -> bool {
     plan.form == CellForm::Canonical && plan.source.member == Some(PartitionRole::Root)
 }

@@ -5,6 +5,7 @@ use common::plan::TablePlan;
 
 use super::includes_partitions;
 use crate::cdc::decode::tuple_decoder::source_key;
+use crate::cdc::external_publication::ExternalPublication;
 use crate::cdc::position::PolledCatalogState;
 use crate::connection::quote::quote_literal;
 use crate::connection::session::PgEndpoint;
@@ -19,13 +20,37 @@ fn new(xid: &str) -> String {
     )
 }
 
+/// Returns an SQL condition that holds if table `t` is in the job's own publication.
+pub fn in_own_publication(name: &str) -> String {
+    // A partitioned table need not be published if its partitions are separate job tables.
+    format!(
+        "coalesce(t.relkind = 'p' AND NOT t.whole, false) OR EXISTS (SELECT FROM pg_publication_rel r JOIN \
+         pg_publication p ON p.oid = r.prpubid WHERE r.prrelid = t.oid AND p.pubname = {})",
+        quote_literal(name)
+    )
+}
+
+/// Returns an SQL condition that holds if a DBA's publication has delivered all changes of table `t`
+/// since the previous poll. A table that is not published by name can also be made unlogged.
+pub fn in_external_publication(publication: ExternalPublication<'_>) -> String {
+    let is_old = |xid: &str| format!("NOT (SELECT {} FROM w)", new(xid));
+    format!(
+        "coalesce(t.relkind = 'p' AND NOT t.whole, false) OR ({} AND t.no NOT IN (SELECT h.no FROM h \
+         JOIN pg_class c ON c.oid = h.oid WHERE c.relkind = 'r' AND (c.relpersistence <> 'p' OR c.oid \
+         IN ({}))))",
+        publication.stayed_published_sql("t.oid", is_old),
+        publication.filtered_tables_sql()
+    )
+}
+
 /// Returns the poll query. Even without tables it takes a snapshot, so that a table created now and
-/// added to the job later does not appear new to the next poll.
+/// added to the job later does not appear new to the next poll. `published` is the condition that
+/// table `t` is published.
 pub fn poll_query<'a>(
     host: &PgEndpoint,
     plans: impl Iterator<Item = (u32, &'a TablePlan)>,
     known: &PolledCatalogState,
-    publication: Option<&str>,
+    published: &str,
 ) -> String {
     let list: Vec<String> = plans
         .map(|(no, plan)| planned_row(host, no, plan))
@@ -42,14 +67,6 @@ pub fn poll_query<'a>(
         Err(_) => ("-1".to_owned(), "3:3:", true),
     };
     let seen = quote_literal(seen);
-    let published = publication.map_or("true".to_owned(), |name| {
-        // A partitioned table need not be published if its partitions are separate job tables.
-        format!(
-            "coalesce(t.relkind = 'p' AND NOT t.whole, false) OR EXISTS (SELECT FROM pg_publication_rel r JOIN \
-             pg_publication p ON p.oid = r.prpubid WHERE r.prrelid = t.oid AND p.pubname = {})",
-            quote_literal(name)
-        )
-    });
     let (tables, columns, types, partitions) = (
         tables_cte(),
         changed_columns_cte(),

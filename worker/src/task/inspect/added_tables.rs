@@ -1,0 +1,62 @@
+//! Protects existing target tables from tables that are added to a running job. A reload replaces
+//! any target table of the same name, which is right only for a table that the job created.
+
+use std::collections::BTreeSet;
+
+use common::base::error_code::Code;
+use common::plan::naming;
+use common::schema::{TableRef, TableSchema};
+use connector_base::shared::preflight::check_result_builders::format_name_list;
+use connector_base::{Connector, Error, Result, TargetTableState};
+
+use crate::runtime::loaded_job::PlanScope;
+use crate::runtime::work_unit_context::TaskContext;
+
+/// Fails if the job is a reload, and one of its `tables` is new to the parent job but exists on the
+/// target.
+pub async fn ensure_absent_from_target(
+    ctx: &TaskContext,
+    target: &dyn Connector,
+    tables: &[TableSchema],
+) -> Result<()> {
+    let spec = &ctx.job.spec;
+    let Some(reload) = spec.reload.as_ref().filter(|_| spec.has_added_tables) else {
+        return Ok(());
+    };
+    let contexts = &ctx.shared.contexts;
+    let parent = contexts
+        .get(reload.of, &reload.uid, 0, &PlanScope::Whole)
+        .await?;
+    // The cached plan may lack the tables of earlier reloads.
+    let checkpoint = target.writable()?.follow_mark(&reload.uid).await?;
+    let Some(plan) = parent
+        .with_altered(&checkpoint.unwrap_or_default().altered)
+        .plan
+    else {
+        return Err(Error::transient(
+            Code::Internal,
+            "the parent job has no plan",
+        ));
+    };
+    let known: BTreeSet<String> = plan.tables.iter().map(|it| it.source.full_name()).collect();
+    let added = tables.iter().filter(|it| !known.contains(&it.full_name()));
+    let (from, to) = (plan.source.engine, plan.target.engine);
+    let names: Vec<TableRef> = added
+        .map(|table| naming::target_table_ref(spec, table, from, to))
+        .collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let states = target.writable()?.occupied(&names).await?;
+    let existing: Vec<String> = { names.iter().zip(states) }
+        .filter(|(_, state)| *state != TargetTableState::Absent)
+        .map(|(name, _)| name.to_string())
+        .collect();
+    if existing.is_empty() {
+        return Ok(());
+    }
+    let mut error = Error::permanent(Code::TargetNotEmpty, format_name_list(&existing));
+    let fix = "drop or rename these tables on the target, and then reload them";
+    error.failure.fixes.push(fix.to_owned());
+    Err(error)
+}
