@@ -78,7 +78,7 @@ metrics! {
     InDoubtSeconds = "sterna_transactions_in_doubt_age_seconds", Gauge: "Time since the first scrape that saw the oldest transaction that is still in doubt";
     CdcLagSeconds = "sterna_cdc_lag_seconds", Gauge: "Replication lag: age of the oldest unapplied source change; exported by the leader \
          only";
-    CdcLagBytes = "sterna_cdc_lag_bytes", Gauge: "Bytes of the source's change log (binlog, WAL) that are not applied yet";
+    CdcLagBytes = "sterna_cdc_lag_bytes", Gauge: "Bytes of the source's change log (binlog, WAL) that are neither applied nor spooled yet";
     CdcRows = "sterna_cdc_rows_total", Counter: "Row changes applied since the current CDC task started, by operation";
     CdcHeadroomBytes = "sterna_cdc_headroom_bytes", Gauge: "Bytes of change log that the source can still write before it purges unapplied \
          changes; absent if unlimited";

@@ -146,6 +146,11 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
         let applied = format_rates(&follow.applied_per_second, follow.applied.rows());
         lines.push(format!("applied     {applied}"));
     }
+    if let (None, Some(bytes)) = (follow.lag_ms, follow.lag_bytes) {
+        let bytes = output::format_bytes(bytes);
+        lines.push(format!("retained    {bytes} of change log on the source"));
+        lines.push(format!("headroom    {}", format_headroom(follow)));
+    }
     if let Some(warning) = &follow.warning {
         lines.push(format!("warning     {warning}"));
     }

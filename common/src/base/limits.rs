@@ -150,6 +150,8 @@ pub const FOLLOW_STEADY_MS: u64 = 200_000;
 /// Default time without progress after which a job is stalled. It exceeds a failover of the leader
 /// or a worker, and is shorter than the retries after which CDC fails.
 pub const STALL_AFTER_MS: u64 = 120_000;
+/// Default time for which a job waits for an unreachable database.
+pub const MAX_OUTAGE_MS: u64 = 7_200_000;
 
 /// A reloaded table is swapped in once a catch-up pass takes at most this long, which is roughly
 /// how long the other tables then pause. On a busier source, the swap happens after

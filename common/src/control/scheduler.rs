@@ -32,6 +32,11 @@ pub fn schedule(state: &State, view: &ClusterView, limits: &Limits) -> Vec<Comma
         if full || commands.len() >= COMMANDS_PER_ENTRY_MAX {
             break;
         }
+        let is_backing_off =
+            { job.current_outage(view.now) }.is_some_and(|it| it.retry_at > view.now);
+        if is_backing_off && at >= waited_for {
+            continue;
+        }
         let admission = view.throttles.gate(state, id);
         let mut capacity = JobCapacity::remaining(job, admission, connection_budget(view, id, job));
         assign_tasks(id, job, view, &mut capacity, &mut free, &mut commands);
@@ -107,6 +112,8 @@ fn assign_tasks(
         let is_pinned = task.kind.reads_snapshot() && capacity.holders.is_some();
         let worker = if is_pinned {
             capacity.take_reader(free)
+        } else if task.kind.is_background() {
+            free.order.last().map(|(_, worker)| worker.0)
         } else {
             free.take(endless)
         };

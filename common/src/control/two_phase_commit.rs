@@ -6,7 +6,7 @@ use crate::base::id::WorkerId;
 use crate::base::limits::COMMANDS_PER_ENTRY_MAX;
 use crate::protocol::lease::WorkUnit;
 use crate::protocol::messages::{Ack, WorkUnitOutcome, WorkerReport};
-use crate::state::{Command, Decision, Intent, PartitionStage, Phase, State, TaskStage};
+use crate::state::{Command, Decision, Intent, Job, PartitionStage, Phase, State, TaskStage};
 
 /// Returns a Commit decision for each prepared partition and a plan for each small inspected job.
 /// `seed` is fresh entropy, used only for planning.
@@ -73,7 +73,7 @@ fn command_from_ack(state: &State, worker: WorkerId, ack: &Ack) -> Option<Comman
                     lease,
                     committed: *committed,
                 }),
-                (outcome, _) => failure_or_release(lease, outcome),
+                (outcome, _) => failure_or_release(job, lease, outcome),
             }
         }
         WorkUnit::Task(no) => {
@@ -86,17 +86,22 @@ fn command_from_ack(state: &State, worker: WorkerId, ack: &Ack) -> Option<Comman
                     lease,
                     result: result.clone(),
                 }),
-                outcome => failure_or_release(lease, outcome),
+                outcome => failure_or_release(job, lease, outcome),
             }
         }
     }
 }
 
 fn failure_or_release(
+    job: &Job,
     lease: crate::protocol::lease::Lease,
     outcome: &WorkUnitOutcome,
 ) -> Option<Command> {
     match outcome {
+        WorkUnitOutcome::Failed { class, failure } if job.waits_out(lease, *class, failure) => {
+            let failure = failure.clone();
+            Some(Command::RecordOutage { lease, failure })
+        }
         WorkUnitOutcome::Failed { class, failure } => Some(Command::RecordFailed {
             lease,
             class: *class,

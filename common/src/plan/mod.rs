@@ -354,7 +354,7 @@ pub fn build_plan_among(
     notes.extend(shaping.notes);
     notes.extend(mapped.notes);
     let objects = objects_to_migrate(&mut catalog, spec, &mut notes);
-    let strategy = PlanStrategy::for_source(&catalog.source, slots);
+    let strategy = PlanStrategy::for_catalog(&catalog, slots);
     let writers = slots.min(catalog.target.writers_max).max(1);
     let shapes = shaping.tables.into_iter().zip(mapped.tables);
     let mut tables: Vec<TablePlan> = { catalog.tables.into_iter() }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::TableNo;
 use crate::base::limits::COMPARISON_SLICES_MAX;
-use crate::schema::EndpointFacts;
+use crate::schema::Catalog;
 
 /// How a plan's work is divided into partitions and tasks.
 ///
@@ -28,6 +28,9 @@ pub struct PlanStrategy {
     /// The number of source connections that the holders of a snapshot may keep open.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot_sessions_max: Option<u32>,
+    /// Whether a task watches the source's change log during the copy and the index builds.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub retains_log: bool,
 }
 
 impl PlanStrategy {
@@ -37,13 +40,17 @@ impl PlanStrategy {
             comparison_slices: Some(slots.clamp(2, COMPARISON_SLICES_MAX)),
             overlaps_phases: true,
             snapshot_sessions_max: None,
+            retains_log: false,
             table_groups: Vec::new(),
         }
     }
 
     /// Returns the strategy of a new plan whose snapshot uses at most half of a server's connections.
-    pub(super) fn for_source(source: &EndpointFacts, slots: u32) -> PlanStrategy {
+    pub(super) fn for_catalog(catalog: &Catalog, slots: u32) -> PlanStrategy {
+        let source = &catalog.source;
         PlanStrategy {
+            // Only a server discards its change log.
+            retains_log: catalog.servers.is_some() && !source.engine.facts().is_file,
             snapshot_sessions_max: Some(source.writers_max / 2).filter(|sessions| *sessions > 0),
             ..PlanStrategy::current(slots)
         }

@@ -44,6 +44,8 @@ pub enum TaskKind {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         closely: bool,
     },
+    /// Watch the source's change log, and spool it on the target, until a CDC task takes over.
+    RetainLog(Box<RetainLogTask>),
     /// Bring a reload job and this job to the same position, then swap the reloaded tables with the
     /// old ones. Replication pauses meanwhile.
     Join(Box<TableSwapTask>),
@@ -163,6 +165,16 @@ pub struct CountRows {
     pub spec: Option<PartitionSpec>,
 }
 
+/// The parameters of the task that watches and spools the change log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetainLogTask {
+    /// The position from which changes are needed, unless the target has a later one.
+    pub from: StartPosition,
+    pub apart: UnreplicatedTables,
+    /// Whether the job fails if the change log is lost.
+    pub is_required: bool,
+}
+
 /// The parameters of a task that swaps reloaded tables with the old ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableSwapTask {
@@ -267,6 +279,7 @@ impl TaskKind {
             TaskKind::Create => "create",
             TaskKind::Secure => "secure",
             TaskKind::Follow { .. } => "follow",
+            TaskKind::RetainLog(_) => "retain_log",
             TaskKind::Join(_) => "join",
             TaskKind::Cutover(step) => step.act.name(),
             TaskKind::Drain(_) => "drain",
@@ -321,13 +334,19 @@ impl TaskKind {
             || self.snapshot().is_some_and(SnapshotTask::reads_rows)
     }
 
-    /// Returns whether the task occupies a worker slot. Tasks that only keep a snapshot open do
-    /// not.
+    /// Returns whether the task occupies a worker slot. Background tasks and tasks that only keep a
+    /// snapshot open do not.
     pub(crate) fn takes_slot(&self) -> bool {
-        !matches!(
+        let holds_snapshot = matches!(
             self.snapshot(),
             Some(SnapshotTask::Import(_) | SnapshotTask::Hold(_))
-        )
+        );
+        !holds_snapshot && !self.is_background()
+    }
+
+    /// Returns whether the task runs beside the work of a phase, which ends without waiting for it.
+    pub fn is_background(&self) -> bool {
+        matches!(self, TaskKind::RetainLog(_))
     }
 
     /// Returns the number of source and target connections that the task needs.
@@ -353,6 +372,7 @@ impl TaskKind {
             | TaskKind::Drain(_)
             | TaskKind::Resolve { .. } => (0, 1),
             TaskKind::Snapshot(task) => task.connections(),
+            TaskKind::RetainLog(_) => (2, 1),
             TaskKind::Join(_) => (2, 2),
             TaskKind::Inspect { .. }
             | TaskKind::Reconcile
@@ -382,7 +402,7 @@ impl TaskKind {
                 | TaskKind::Cutover(_)
                 | TaskKind::Drain(_)
         );
-        reads || self.is_at_source()
+        reads || self.is_at_source() || self.is_background()
     }
 
     /// Returns whether the task creates non-table objects after the load.

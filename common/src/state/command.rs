@@ -205,6 +205,12 @@ pub enum Command {
         class: ErrorClass,
         failure: Failure,
     },
+    /// Return a work unit that could not reach a database, and make its job wait. This does not count
+    /// as a failed attempt.
+    RecordOutage {
+        lease: Lease,
+        failure: Failure,
+    },
     /// Return a work unit because its worker is draining or stopping. This does not count as a
     /// failed attempt.
     Release {

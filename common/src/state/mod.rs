@@ -31,6 +31,7 @@ pub use self::cutover::{cutover_refusal, downtime_exceeded};
 pub use self::event::{Event, EventKind};
 pub use self::invariants::Violation;
 pub use self::job::ended_job_retention::RetiredJob;
+pub use self::job::outage::Outage;
 pub use self::job::phase::{Ending, Phase};
 pub use self::job::task_state::{Task, TaskStage};
 pub use self::job::{CopyConsistency, Job, TableTotals};
@@ -141,6 +142,7 @@ impl State {
                 class,
                 failure,
             } => self.record_failed(lease, class, failure),
+            Command::RecordOutage { lease, failure } => self.record_outage(lease, failure),
             Command::Release { lease } => self.release(lease),
             Command::RecordTask { lease, result } => self.record_task(lease, result),
             Command::AdoptPlan { job, plan } => self.adopt_plan(job, plan),

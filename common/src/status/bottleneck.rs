@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::FollowStatus;
+use crate::base::count_formatting::format_seconds;
 use crate::base::id::JobId;
 use crate::control::cluster_observations::ClusterView;
 use crate::control::parallelism::{Parallelism, ParallelismLimit};
@@ -29,6 +30,19 @@ pub fn describe_lock_waits(id: JobId, view: Option<&ClusterView>) -> Option<Stri
     (!named.is_empty()).then(|| Vec::from_iter(named).join("; "))
 }
 
+/// Describes the job's outage, unless work has visibly resumed.
+fn describe_outage(id: JobId, job: &Job, view: &ClusterView) -> Option<String> {
+    let outage = job.current_outage(view.now)?;
+    let progressed_at = view
+        .progress
+        .get(&id)
+        .map(|progress| progress.progressed_at);
+    let left_ms = { job.spec.max_outage_ms }.saturating_sub(view.now.since(outage.since));
+    let (left, what) = (format_seconds(left_ms), &outage.failure.what);
+    { progressed_at <= Some(outage.retry_at) }
+        .then(|| format!("an unreachable database, for up to {left} more: {what}"))
+}
+
 /// Describes the blockers that workers report for the job's work units or, if there are none, a
 /// pending retry.
 pub fn describe_blockers(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option<String> {
@@ -37,6 +51,9 @@ pub fn describe_blockers(id: JobId, job: &Job, view: Option<&ClusterView>) -> Op
     }
     if let Some(blockers) = describe_lock_waits(id, view) {
         return Some(blockers);
+    }
+    if let Some(outage) = view.and_then(|view| describe_outage(id, job, view)) {
+        return Some(outage);
     }
     // Retries of the CDC task are reported as the job's bottleneck instead.
     let again = job.tasks().find_map(|(_, task)| match &task.stage {

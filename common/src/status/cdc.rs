@@ -69,8 +69,8 @@ pub struct FollowStatus {
 }
 
 impl FollowStatus {
-    /// Returns whether the source is about to purge log data that the job needs. False while no CDC
-    /// task measures the headroom.
+    /// Returns whether the source is about to purge log data that the job needs. False while no task
+    /// measures the headroom.
     pub fn is_headroom_low(&self) -> bool {
         let log = LogState {
             behind_bytes: self.lag_bytes.unwrap_or(0),
@@ -102,7 +102,7 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
     if mode == FollowMode::Off {
         return None;
     }
-    let running = running_cdc_lease(id, job);
+    let running = running_lease(id, job);
     let (progress, seen) = match (running, view) {
         (Some(lease), Some(view)) => (
             reported_cdc_progress(view, lease),
@@ -159,8 +159,10 @@ fn unfinished_cdc_task(job: &Job) -> Option<(crate::base::id::TaskNo, &Task)> {
     })
 }
 
-fn running_cdc_lease(id: JobId, job: &Job) -> Option<Lease> {
-    let (no, task) = unfinished_cdc_task(job)?;
+/// Returns the lease of the task that reads or watches the change log.
+fn running_lease(id: JobId, job: &Job) -> Option<Lease> {
+    let no = { unfinished_cdc_task(job).map(|(no, _)| no) }.or_else(|| job.log_retention_task())?;
+    let task = job.task(no)?;
     let held = matches!(task.stage, TaskStage::Leased { .. });
     held.then_some(Lease {
         job: id,

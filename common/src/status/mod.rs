@@ -369,6 +369,7 @@ fn task_counts(job: &Job) -> TaskCounts {
         total: job
             .tasks()
             .filter(|(_, t)| t.kind != crate::protocol::task::TaskKind::Reconcile)
+            .filter(|(_, t)| !t.kind.is_background())
             .count() as u32,
         done: done.count() as u32,
     }

@@ -78,6 +78,7 @@ pub fn throttle_class(kind: &TaskKind) -> ThrottleClass {
         | TaskKind::Drain(_)
         | TaskKind::Create
         | TaskKind::Secure
+        | TaskKind::RetainLog(_)
         | TaskKind::Release
         | TaskKind::Reconcile
         | TaskKind::Snapshot(_)

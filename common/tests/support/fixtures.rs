@@ -73,6 +73,7 @@ pub fn copy_task_result(task: &TaskKind) -> TaskResult {
         | TaskKind::Secure
         | TaskKind::Reconcile
         | TaskKind::Follow { .. }
+        | TaskKind::RetainLog(_)
         | TaskKind::Join(_)
         | TaskKind::Cutover(_)
         | TaskKind::Drain(_)

@@ -185,7 +185,7 @@ fn caught_up(job: &Job, follow: &FollowStatus) -> Condition {
 }
 
 fn low_headroom(follow: &FollowStatus) -> Option<Condition> {
-    // Only a running CDC task measures the change log.
+    // Only a running task measures the change log.
     follow.lag_bytes?;
     if !follow.is_headroom_low() {
         return Some(Condition::Absent);

@@ -29,6 +29,7 @@ use connector_base::{Result, Role};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use self::cdc::spool::retain_log;
 use self::cdc::{incremental_backup, start_position, table_swap};
 use self::cleanup::{reconcile, release_cdc_resources, resolve_transactions};
 use self::copy::snapshot::hold_and_recheck;
@@ -239,6 +240,7 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
             let followed = cdc::run(ctx, from, to, apart, closely).boxed().await;
             incremental_backup::check_incremental_result(ctx, followed)
         }
+        TaskKind::RetainLog(task) => retain_log::run(ctx, *task).boxed().await,
         TaskKind::Cutover(step) => execute_step::run(ctx, *step).boxed().await,
         TaskKind::Drain(drain) => drain_changes::run(ctx, *drain).boxed().await,
         TaskKind::Join(join) => table_swap::run(ctx, *join).boxed().await,

@@ -2,6 +2,7 @@
 //! reloads.
 
 mod dropped_tables;
+mod log_retention;
 mod replication_lifecycle;
 mod suspended_tables;
 pub(super) mod table_reload;

@@ -85,7 +85,7 @@ impl State {
                 TaskStage::Leased { worker } => owner.is_none_or(|owner| owner == worker),
                 _ => false,
             };
-            if held && matches!(task.kind, TaskKind::Follow { .. }) {
+            if held && matches!(task.kind, TaskKind::Follow { .. } | TaskKind::RetainLog(_)) {
                 released.push((no.to_string(), task.epoch));
                 job.set_task_stage(no, TaskStage::Waiting { not_before: now });
             }
@@ -338,6 +338,7 @@ impl Job {
             .secured
             .clone()
             .expect("the CDC start position is established before the copy");
+        self.stop_log_retention();
         let unreplicated = self.apart.clone();
         let closely = self.closely;
         self.add_task(TaskKind::Follow {

@@ -196,6 +196,7 @@ impl State {
             };
             self.log(Some(lease.job), kind);
         }
+        self.job_mut(lease.job)?.outage = None;
         self.advance(lease.job);
         Ok(Applied::Done)
     }
@@ -267,7 +268,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    pub(crate) fn release(&mut self, lease: Lease) -> Result<Applied, Rejected> {
+    /// Makes a leased work unit available again, and returns its name.
+    pub(crate) fn return_unit(&mut self, lease: Lease) -> Result<String, Rejected> {
         let now = self.now;
         match lease.unit {
             WorkUnit::Partition(_) => {
@@ -279,7 +281,11 @@ impl State {
                 job.set_task_stage(no, TaskStage::Waiting { not_before: now });
             }
         }
-        let unit = lease.unit.to_string();
+        Ok(lease.unit.to_string())
+    }
+
+    pub(crate) fn release(&mut self, lease: Lease) -> Result<Applied, Rejected> {
+        let unit = self.return_unit(lease)?;
         self.log(
             Some(lease.job),
             EventKind::Released {

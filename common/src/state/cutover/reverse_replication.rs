@@ -131,6 +131,7 @@ impl State {
             // Only the leader uses these settings, so replication is not interrupted.
             stream.spec.throttle.clone_from(&spec.throttle);
             stream.spec.stall_after_ms = spec.stall_after_ms;
+            stream.spec.max_outage_ms = spec.max_outage_ms;
             if stream.spec.notify != spec.notify {
                 stream.spec.notify.clone_from(&spec.notify);
                 stream.notified.clear();

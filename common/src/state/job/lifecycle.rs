@@ -65,6 +65,7 @@ impl State {
         let failed = job.phase == Phase::Failed;
         if job.intent != intent {
             job.intent = intent;
+            job.outage = None;
             job.early.forget_read_backs();
             self.log(Some(id), EventKind::IntentChanged { intent });
         }
@@ -193,7 +194,9 @@ impl State {
         let owner = main.filter(|_| matches!(kind, TaskKind::Cutover(_)));
         let owner = self.job_mut(owner.unwrap_or(lease.job))?;
         let outcome = owner.batched(|job| job.apply_task_result(&kind, result))?;
-        self.job_mut(lease.job)?.set_task_stage(no, TaskStage::Done);
+        let job = self.job_mut(lease.job)?;
+        job.set_task_stage(no, TaskStage::Done);
+        job.outage = None;
         self.log(Some(lease.job), done);
         self.log_position(lease.job, &kind);
         match outcome {
@@ -250,7 +253,9 @@ impl State {
             .expect("the caller checked that the job exists");
         let from = std::mem::replace(&mut job.phase, to);
         job.phase_since = now;
+        job.stop_log_retention();
         job.batched(Job::begin_phase);
+        job.start_log_retention();
         if to.is_ended() {
             job.ended_at = Some(now);
         }

@@ -6,6 +6,7 @@ mod early_work;
 mod end_and_resume;
 pub(super) mod ended_job_retention;
 mod lifecycle;
+pub(super) mod outage;
 pub(super) mod phase;
 mod sent_notifications;
 mod task_batches;
@@ -196,6 +197,9 @@ pub struct Job {
     /// The conditions that the webhook has received, each with the time at which it was observed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub notified: BTreeMap<NotifyEvent, Millis>,
+    /// See [`Job::current_outage`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) outage: Option<Box<outage::Outage>>,
     /// Number of partitions that were copied again after a failure or a lost worker.
     pub redone: u64,
     /// The partition splits, in the order in which they were made.
@@ -339,6 +343,7 @@ impl Job {
             unmoved: BTreeSet::new(),
             throttled: None,
             notified: BTreeMap::new(),
+            outage: None,
             redone: 0,
             cuts: Vec::new(),
             restored: None,

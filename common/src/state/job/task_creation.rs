@@ -267,6 +267,7 @@ impl Job {
     pub(crate) fn step_is_done(&self) -> bool {
         let copying = self.phase == Phase::Copying && self.ending.is_none();
         let committed = self.index.committed as usize == self.partitions.len();
-        self.index.tasks.iter().next().is_none() && (!copying || committed)
+        let is_background = |no: TaskNo| self.tasks[no.0 as usize].kind.is_background();
+        (!copying || committed) && self.index.tasks.iter().all(is_background)
     }
 }

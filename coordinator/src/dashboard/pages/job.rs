@@ -242,11 +242,11 @@ pub fn lag_tile(job: &JobResource) -> Markup {
         return html! {};
     };
     if replication.lag_ms.is_none() && job.summary.status.phase < Phase::Following {
-        return tile(
-            NAME,
-            "not started",
-            html! { "Changes are applied after the copy." },
-        );
+        let detail = html! {
+            "Changes are applied after the copy."
+            @if let Some(bytes) = replication.lag_bytes { " The source retains " (format_bytes(bytes)) "." }
+        };
+        return tile(NAME, "not started", detail);
     }
     let detail = html! {
         @if let Some(bytes) = replication.lag_bytes {
@@ -275,10 +275,7 @@ fn headroom_tile(job: &JobResource) -> Markup {
             "no known limit".to_owned(),
             "Watch the source's free disk space.",
         ),
-        (true, None) => (
-            "unknown".to_owned(),
-            "It is measured while changes are applied.",
-        ),
+        (true, None) => ("unknown".to_owned(), "No worker is measuring it."),
     };
     tile(NAME, &value, html! { (detail) })
 }

@@ -417,6 +417,10 @@ impl CdcSource for MysqlConnector {
         cdc::position_state(&self.host, job, position).await
     }
 
+    async fn check_retained(&self, start: &StartPosition) -> Result<()> {
+        cdc::check_retained(&self.host, start).await
+    }
+
     async fn log_position(&self, text: &str) -> Result<StartPosition> {
         cdc::resolve_position(&self.host, text).await
     }

@@ -13,6 +13,7 @@ pub(super) mod incremental_backup;
 mod progress;
 pub(super) mod row_transform;
 mod schema_change;
+pub(super) mod spool;
 pub(super) mod start_position;
 mod stream_reader;
 pub(super) mod table_swap;
@@ -32,7 +33,7 @@ use common::protocol::task::{CdcStopPoint, TaskResult};
 use common::schema::SchemaObject;
 use common::throttle::MonitoredSide;
 use connector_base::api::change_stream_and_applier::{ChangeEvent, SchemaChangeEvent};
-use connector_base::{Connector, Error, LookupSnapshot, Result, Role};
+use connector_base::{ChangeStream, Connector, Error, LookupSnapshot, Result, Role};
 use tokio::time::{Instant, sleep, timeout};
 
 pub use self::apply::buffer::{ApplyBuffer, take_fence, unlogged_cascades};
@@ -84,6 +85,8 @@ struct CdcTask<'a> {
     revised_objects: Option<Vec<SchemaObject>>,
     /// For an incremental backup, the tables that differed from the plan at the last poll.
     changed_tables: ChangedTables,
+    /// Set while the changes come from the spool, whose idle events say nothing about the source.
+    spool_end: Option<spool::SpoolEnd>,
 }
 
 /// The reason why the task stopped reading a change stream.
@@ -92,8 +95,8 @@ enum StreamExit {
     Finished,
     /// A schema change was found, and all changes before it are applied.
     SchemaChange(Box<SchemaChangeEvent>),
-    /// The stream must be reopened, because DDL was found inside a transaction or table definitions
-    /// changed.
+    /// The stream must be reopened, because DDL was found inside a transaction, table definitions
+    /// changed, or the spool has been replayed.
     Reopen,
 }
 
@@ -171,6 +174,7 @@ impl<'a> CdcTask<'a> {
             types: enum_values::planned_types(ctx),
             revised_objects: None,
             changed_tables: ChangedTables::new(),
+            spool_end: None,
         }
     }
 
@@ -239,13 +243,9 @@ impl<'a> CdcTask<'a> {
             return Ok(Some(buffer.checkpoint().clone()));
         }
         buffer.prepare(self.open_lookup_snapshot().await?, self.in_order.clone());
-        let checkpoints = &buffer.checkpoints;
-        let mut request = checkpoints.stream_request(self.ctx, &self.from.identity, buffer.plans());
-        request
-            .strangers
-            .extend(self.ignored_tables.iter().cloned());
-        let opening = self.source.followable()?.changes(request);
-        let mut stream = self.ctx.meter.timed(WaitOn::Source, opening).await?;
+        let opening = Box::pin(self.open_changes(&mut buffer));
+        let (mut stream, spool_end) = self.ctx.meter.timed(WaitOn::Source, opening).await?;
+        self.spool_end = spool_end;
         // Check this only after the stream has verified the server's identity. Another server's log
         // may end earlier.
         if self.has_reached_stop(&buffer.checkpoint().position) {
@@ -277,6 +277,22 @@ impl<'a> CdcTask<'a> {
             return Box::pin(self.handle_reread_failure(no, refused.clone())).await;
         }
         self.leave_stream(&mut buffer, followed?).await
+    }
+
+    /// Opens the changes after the committed checkpoint, from the spool if it has any.
+    async fn open_changes(
+        &self,
+        buffer: &mut ApplyBuffer<'_>,
+    ) -> Result<(Box<dyn ChangeStream>, Option<spool::SpoolEnd>)> {
+        let checkpoints = &buffer.checkpoints;
+        let mut request = checkpoints.stream_request(self.ctx, &self.from.identity, buffer.plans());
+        request
+            .strangers
+            .extend(self.ignored_tables.iter().cloned());
+        match spool::replay(self.ctx, buffer.spool_head.as_ref(), &request).await? {
+            Some((stream, end)) => Ok((stream, Some(end))),
+            None => Ok((self.source.followable()?.changes(request).await?, None)),
+        }
     }
 
     /// Returns the final checkpoint, or `None` if the stream must be reopened.
@@ -431,6 +447,11 @@ impl<'a> CdcTask<'a> {
             && (self.stop_exactly || buffer.covers_rereads())
     }
 
+    fn has_replayed_spool(&self, buffer: &ApplyBuffer<'_>) -> bool {
+        let end = self.spool_end.as_ref().and_then(|end| end.get());
+        end.is_some_and(|end| buffer.pending().position.order >= *end)
+    }
+
     async fn apply_events(
         &mut self,
         buffer: &mut ApplyBuffer<'_>,
@@ -451,6 +472,8 @@ impl<'a> CdcTask<'a> {
             let due = flushed_at.elapsed() >= Duration::from_millis(limits::IDLE_CHECKPOINT_MS)
                 || (idle && self.checkpoint_when_idle);
             let finished = beyond || self.is_done(buffer);
+            let is_spool_replayed = !finished && self.has_replayed_spool(buffer);
+            let pause = pause.or(is_spool_replayed.then_some(StreamExit::Reopen));
             let wants_checkpoint = due || finished || pause.is_some();
             if buffer.should_commit() || (wants_checkpoint && buffer.checkpoints.has_advanced()) {
                 let starting = buffer.start_commit();
@@ -499,7 +522,7 @@ impl<'a> CdcTask<'a> {
                 end.beyond = true;
                 break;
             }
-            end.idle = matches!(event, ChangeEvent::Idle { .. });
+            end.idle = matches!(event, ChangeEvent::Idle { .. }) && self.spool_end.is_none();
             end.exit = self.check_schema_change(&event, within);
             if end.exit.is_some() {
                 break;

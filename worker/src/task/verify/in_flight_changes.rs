@@ -21,14 +21,14 @@ use common::verify::row_diff::RowMismatch;
 use connector_base::api::change_stream_and_applier::{
     ChangeEvent, DdlEffect, SKIP_ALL_CHANGES, SchemaChangeEvent,
 };
-use connector_base::{Connector, Error, Result, StreamRequest};
+use connector_base::{Error, Result, StreamRequest};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::range_hashing::RangeReader;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::ReplicatedTable;
-use crate::task::cdc::unlogged_cascades;
+use crate::task::cdc::{spool, unlogged_cascades};
 
 /// The process-wide cache of scanned changes. Its lock also serializes scans, because a source may
 /// allow only one reader of a job's change log.
@@ -115,7 +115,7 @@ pub async fn mark_in_flight(
     };
     let read = loop {
         let before = scan.scanned_to.order;
-        let reading = scan.scan_to(ctx, applied_state, &*source, end, &mut lookup);
+        let reading = scan.scan_to(ctx, applied_state, end, &mut lookup);
         match reading.await {
             // Another worker may have taken over the stream. Retry as long as the scan makes
             // progress.
@@ -206,7 +206,6 @@ impl InFlightScan {
         &mut self,
         ctx: &TaskContext,
         applied_state: &AppliedState<'_>,
-        source: &dyn Connector,
         end: LogOrder,
         question: &mut KeyLookup,
     ) -> Result<()> {
@@ -223,10 +222,8 @@ impl InFlightScan {
         let mut after = self.scanned_to.clone();
         while after.order < end && !question.remaining.is_empty() {
             tracing::info!(lease = %ctx.lease, from = %after, "final verification is scanning the source's change log for in-flight changes");
-            let mut stream = source
-                .followable()?
-                .changes(self.request(applied_state, after.clone()))
-                .await?;
+            let mut stream =
+                spool::read_ahead(ctx, self.request(applied_state, after.clone())).await?;
             stream.tell_at(end);
             let drift = loop {
                 let event = timeout(wait_limit, stream.next()).await;

@@ -83,6 +83,12 @@ pub trait CdcSource: Send + Sync {
     /// log.
     async fn log_state(&self, job: &JobUid, position: &Position) -> Result<LogState>;
 
+    /// Fails if the source is another server, or no longer has its change log from `start` on.
+    async fn check_retained(&self, start: &StartPosition) -> Result<()> {
+        let _ = start;
+        Ok(())
+    }
+
     /// Parses a position given with `--from` and combines it with this server's identity.
     async fn log_position(&self, text: &str) -> Result<StartPosition>;
 

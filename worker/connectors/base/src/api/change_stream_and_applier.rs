@@ -28,6 +28,8 @@ pub struct CaptureSetupRequest {
     /// Whether to set `REPLICA IDENTITY FULL`, for as long as changes are captured, on tables that
     /// log too little of their old rows.
     pub sets_identity: bool,
+    /// An existing publication to read instead of creating one. It is never altered or dropped.
+    pub publication: Option<String>,
     /// Lease check to run before every statement that creates or drops an object on the source.
     pub current: LeaseCheck,
 }
@@ -226,6 +228,11 @@ impl ApplierRequest {
 /// external writes to the target. See `WriteBlocker::watch`.
 pub const WRITE_BASELINE_LANE: u32 = u32::MAX;
 
+/// The reserved lane number whose row stores the state of the job's spool.
+pub const SPOOL_HEAD_LANE: u32 = 0xffff;
+/// The reserved lane numbers whose rows store spooled changes. [`StoredCheckpoints`] omits them.
+pub const SPOOL_ROWS: std::ops::Range<u32> = SPOOL_HEAD_LANE + 1..WRITE_BASELINE_LANE;
+
 /// A job's CDC state as stored on the target.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredCheckpoints {
@@ -366,6 +373,25 @@ pub trait TargetApplier: Send {
     async fn commit(&mut self, checkpoints: &[(u32, String)]) -> Result<()>;
 
     async fn rollback(&mut self) -> Result<()>;
+
+    /// Adds the spool row `no`, starting a transaction if none is open. `text` needs no quoting.
+    async fn append_spool(&mut self, no: u32, text: &str) -> Result<()> {
+        let _ = (no, text);
+        Err(Error::permanent(Code::NotBuilt, "this target has no spool"))
+    }
+
+    /// Returns the committed spool row with the lowest number from `from` on. Needs no `begin`.
+    async fn read_spool(&mut self, from: u32) -> Result<Option<(u32, String)>> {
+        let _ = from;
+        Ok(None)
+    }
+
+    /// Deletes the spool rows numbered less than `below`. Needs no `begin`, and runs outside a
+    /// transaction.
+    async fn trim_spool(&mut self, below: u32) -> Result<()> {
+        let _ = below;
+        Ok(())
+    }
 
     /// Alters a target table from `before` to `table`: adds a column (or creates the table),
     /// updates changed defaults, and drops changed indexes and foreign keys without creating new

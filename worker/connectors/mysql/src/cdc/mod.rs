@@ -86,6 +86,16 @@ pub async fn position_state(
     start_position_and_lag::binlog_state(host, position).await
 }
 
+pub async fn check_retained(host: &MysqlHost, start: &StartPosition) -> Result<()> {
+    // Comparing MariaDB's GTIDs would read the whole binlog file up to the position.
+    let position = BinlogPosition {
+        executed: None,
+        ..BinlogPosition::parse(&start.position.text)?
+    };
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    status_queries::validate_position(&mut session, &position, &start.identity).await
+}
+
 pub async fn resolve_position(host: &MysqlHost, text: &str) -> Result<StartPosition> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let start = status_queries::resolve_user_position(&mut session, text).await?;

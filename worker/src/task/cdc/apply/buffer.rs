@@ -16,7 +16,9 @@ use common::cdc::{ChangeBatch, ChangeOp, Checkpoint, Position, StartPosition, Un
 use common::plan::TablePlan;
 use common::schema::TableSchema;
 use common::spec::job::JobSpec;
-use connector_base::api::change_stream_and_applier::{BatchResult, SourceTransaction};
+use connector_base::api::change_stream_and_applier::{
+    BatchResult, SPOOL_HEAD_LANE, SourceTransaction,
+};
 use connector_base::shared::fault_injection;
 use connector_base::shared::row_spool::RowSpool;
 use connector_base::{CdcSource, Connector, Error, LookupSnapshot, Result};
@@ -27,9 +29,10 @@ pub use super::cascade_tracker::unlogged_cascades;
 use super::cascade_tracker::{self, CascadeTracker};
 use super::cascade_writer::CascadeWriter;
 use super::checkpoint::Checkpointer;
+pub use super::checkpoint::open_for_spooling;
 use super::keyless_snapshot_filter::KeylessSnapshots;
-pub use super::target_session::take_fence;
 use super::target_session::{self, ApplySession, RowKey};
+pub use super::target_session::{spool_session, take_fence};
 use super::toast_reread::Rereader;
 use super::{cascade_recopy, deferrable_keys, orphan_row_cleanup, table_errors};
 use crate::runtime::progress_meter::WaitOn;
@@ -71,6 +74,8 @@ pub struct ApplyBuffer<'a> {
     pub(crate) checkpoints: Checkpointer,
     pub(crate) rereader: Rereader,
     pub(crate) cascades: CascadeTracker,
+    /// The stored state of the job's spool, if it ever had one.
+    pub(crate) spool_head: Option<String>,
     keyless: KeylessSnapshots,
     committing: Option<Box<(BackgroundCommit, BatchSummary, CommitCost)>>,
     /// The cost of the last commit, until [`ApplyBuffer::finish_commit`] returns it.
@@ -127,6 +132,7 @@ impl<'a> ApplyBuffer<'a> {
             checkpoints,
             rereader: Rereader::new(strict),
             cascades: CascadeTracker::new(foreign_keys),
+            spool_head: stored.lanes.get(&SPOOL_HEAD_LANE).cloned(),
             keyless,
             committing: None,
             committed: None,

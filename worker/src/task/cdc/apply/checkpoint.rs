@@ -9,11 +9,11 @@ use connector_base::api::change_stream_and_applier::{
     SKIP_ALL_CHANGES, WRITE_BASELINE_LANE, format_checkpoint,
 };
 use connector_base::shared::clock::now_ms;
-use connector_base::{Result, StreamRequest};
+use connector_base::{Result, StreamRequest, TargetApplier};
 
 use super::background_commit;
 use super::source_clock::SourceClock;
-use super::target_session::ApplySession;
+use super::target_session::{ApplySession, connect_at_checkpoint};
 use crate::runtime::work_unit_context::TaskContext;
 
 /// Tracks the committed checkpoint and builds the next one.
@@ -172,4 +172,19 @@ impl Checkpointer {
         self.committed.clone_from(&self.pending);
         Ok(())
     }
+}
+
+/// Takes the CDC fence without applying anything. Returns the session that holds the fence, and the
+/// request for the changes after the target's checkpoint.
+pub async fn open_for_spooling(
+    ctx: &TaskContext,
+    from: &StartPosition,
+    suspended: &UnreplicatedTables,
+) -> Result<(Box<dyn TargetApplier>, StreamRequest)> {
+    let (applier, _, committed, plan) = connect_at_checkpoint(ctx, from).await?;
+    let checkpoints = Checkpointer::resume(ctx, committed, from, suspended, None).await?;
+    Ok((
+        applier,
+        checkpoints.stream_request(ctx, &from.identity, &plan.tables),
+    ))
 }

@@ -121,6 +121,16 @@ pub async fn take_fence(ctx: &TaskContext) -> Result<Option<Checkpoint>> {
         .transpose()
 }
 
+/// Returns a session for the spool, which has its own fence. It does not take that fence yet.
+pub async fn spool_session(ctx: &TaskContext) -> Result<Box<dyn TargetApplier>> {
+    let work = ApplierRequest {
+        lane: 1,
+        ..apply_work(ctx)?
+    };
+    let (target, tables) = (ctx.target()?, ApplierTables::Owned(Vec::new()));
+    target.writable()?.applier_for(work, tables).await
+}
+
 fn apply_work(ctx: &TaskContext) -> Result<ApplierRequest> {
     let WorkUnit::Task(task) = ctx.lease.unit else {
         let message = "CDC requires a task lease";

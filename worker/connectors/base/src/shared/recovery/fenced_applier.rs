@@ -25,7 +25,8 @@ use super::{
     recovery_deadline, wait_before_retry,
 };
 use crate::api::change_stream_and_applier::{
-    ApplierRequest, BatchResult, MissingRows, StoredCheckpoints, TableSwap, TargetApplier,
+    ApplierRequest, BatchResult, MissingRows, SPOOL_ROWS, StoredCheckpoints, TableSwap,
+    TargetApplier,
 };
 use crate::api::foreign_key_row_search::RowSearch;
 use crate::shared::fault_injection;
@@ -228,6 +229,31 @@ impl<E: ApplyBackend> FencedApplier<E> {
         fault_injection::point(Fault::TargetAfterBooks).await
     }
 
+    /// Runs a statement on the job's spool rows from `from` to before `below`, without the fence.
+    /// `statement` receives the table and its `WHERE` clause.
+    async fn query_spool(
+        &mut self,
+        (from, below): (u32, u32),
+        statement: impl FnOnce(String) -> String,
+    ) -> Result<Vec<Vec<Option<String>>>> {
+        let state = self.begin_step(&[ApplierState::Fresh, ApplierState::Ready])?;
+        let (session, metadata, _) = match &mut self.connection {
+            Some(connection) => connection,
+            unopened => {
+                let (session, metadata) = self.engine.connect().await?;
+                let metadata = metadata.ok_or_else(metadata_missing_error)?;
+                unopened.insert((session, metadata, FenceClaim::default()))
+            }
+        };
+        let rows = format!(
+            "{} WHERE job = '{}' AND lane >= {from} AND lane < {below}",
+            metadata.checkpoints, self.work.job
+        );
+        let found = session.query(&statement(rows)).await?;
+        self.state = state;
+        Ok(found)
+    }
+
     /// Ends the open transaction, if any, with `statement`.
     async fn end_transaction(&mut self, statement: &str) -> Result<()> {
         self.changed_tables.clear();
@@ -313,8 +339,9 @@ async fn read_checkpoints<S: RecoverySession>(
 ) -> StatementResult<StoredCheckpoints> {
     let (job, mut stored) = (&work.job, StoredCheckpoints::default());
     let lanes = format!(
-        "SELECT lane, mark FROM {} WHERE job = '{job}'",
-        metadata.checkpoints
+        "SELECT lane, mark FROM {0} WHERE job = '{job}' AND lane < {1} UNION ALL \
+         SELECT lane, mark FROM {0} WHERE job = '{job}' AND lane >= {2}",
+        metadata.checkpoints, SPOOL_ROWS.start, SPOOL_ROWS.end
     );
     for row in server.query(&lanes).await? {
         if let [Some(lane), Some(checkpoint)] = row.as_slice() {
@@ -414,6 +441,37 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
         fault_injection::point(Fault::TargetInDoubt).await?;
         self.state = ApplierState::Ready;
         Ok(())
+    }
+
+    async fn append_spool(&mut self, no: u32, text: &str) -> Result<()> {
+        self.begin_step(&[ApplierState::Ready, ApplierState::Open])?;
+        let (session, metadata, _) =
+            { self.connection.as_mut() }.ok_or_else(metadata_missing_error)?;
+        let insert = format!(
+            "INSERT INTO {} (job, lane, mark) VALUES ('{}', {no}, '{text}')",
+            metadata.checkpoints, self.work.job
+        );
+        change_pipeline::apply::<E::Table>(session, &mut self.transaction, Vec::new(), &[insert])
+            .await?;
+        self.state = ApplierState::Open;
+        Ok(())
+    }
+
+    async fn read_spool(&mut self, from: u32) -> Result<Option<(u32, String)>> {
+        let select = |rows| format!("SELECT lane, mark FROM {rows} ORDER BY lane LIMIT 1");
+        let rows = self.query_spool((from, SPOOL_ROWS.end), select).await?;
+        let mut cells = rows.into_iter().flatten().flatten();
+        Ok(cells
+            .next()
+            .and_then(|no| no.parse().ok())
+            .zip(cells.next()))
+    }
+
+    async fn trim_spool(&mut self, below: u32) -> Result<()> {
+        let delete = |rows| format!("DELETE FROM {rows}");
+        self.query_spool((SPOOL_ROWS.start, below), delete)
+            .await
+            .map(drop)
     }
 
     async fn rollback(&mut self) -> Result<()> {

@@ -1,0 +1,167 @@
+//! The spool: source changes that are stored on the target until they can be applied, so that the
+//! source may discard its change log.
+//!
+//! Invariants:
+//!
+//! - The spool continues the target's checkpoint without a gap, and ends between two transactions.
+//! - A position is confirmed to the source only after the spool or the checkpoint covers it.
+//! - Only the holder of the spool's fence appends. A spool is opened under the CDC fence, so a CDC
+//!   task that finds it closed knows that nothing reads the source on the job's behalf.
+
+mod frame;
+mod reader;
+pub mod retain_log;
+mod writer;
+
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use common::cdc::{LogOrder, Position};
+use connector_base::api::change_stream_and_applier::ChangeEvent;
+use connector_base::{ChangeStream, Connector, Result, StreamRequest};
+use tokio::task::JoinSet;
+
+use self::reader::SpoolReader;
+use self::writer::{SpoolHead, SpoolWriter};
+use crate::runtime::work_unit_context::TaskContext;
+
+/// The spool's last position, which is known once its replay has nearly reached it.
+pub type SpoolEnd = Arc<OnceLock<LogOrder>>;
+
+/// Returns whether a job may have a spool. Rules may hide data that the spool would reveal, and a
+/// file target has only one writer.
+fn is_supported(ctx: &TaskContext) -> bool {
+    let is_possible = ctx.plan().is_ok_and(|plan| {
+        plan.strategy.retains_log
+            && !plan.target.engine.facts().is_file
+            && plan.target.archive.is_none()
+    });
+    is_possible && ctx.job.spec.rules.is_empty()
+}
+
+/// Takes over the spool, if `head` shows that it is open. Returns its changes after `request.after`,
+/// or closes it if it has none. The caller must hold the CDC fence.
+///
+/// The spool keeps growing during its replay. The stream ends with an `Idle` event at the spool's
+/// end, after which the caller must commit and open another.
+pub async fn replay(
+    ctx: &TaskContext,
+    head: Option<&String>,
+    request: &StreamRequest,
+) -> Result<Option<(Box<dyn ChangeStream>, SpoolEnd)>> {
+    if !SpoolHead::parse(head)?.is_some_and(|head| head.is_open) {
+        return Ok(None);
+    }
+    let mut writer = SpoolWriter::claim(ctx, &request.after).await?;
+    if writer.end().order <= request.after.order {
+        return writer.close().await.map(|()| None);
+    }
+    let changes = writer.open_source(&*ctx.source()?, request).await?;
+    let (mut appending, lease) = (JoinSet::new(), ctx.lease);
+    appending.spawn(async move {
+        // The CDC task meets the same schema change or error when it reaches the spool's end.
+        if let Err(error) = writer.append(changes, |_| {}).await {
+            tracing::warn!(%lease, %error, "stopped spooling during the replay");
+        }
+    });
+    let end = SpoolEnd::default();
+    let stream = Replay {
+        reader: SpoolReader::open(ctx, request).await?,
+        appending: Some(appending),
+        end: Arc::clone(&end),
+    };
+    Ok(Some((Box::new(stream), end)))
+}
+
+struct Replay {
+    reader: SpoolReader,
+    appending: Option<JoinSet<()>>,
+    end: SpoolEnd,
+}
+
+#[async_trait]
+impl ChangeStream for Replay {
+    async fn next(&mut self) -> Result<ChangeEvent> {
+        while self.end.get().is_none() {
+            if let Some(event) = self.reader.next().await? {
+                return Ok(event);
+            }
+            let Some(mut appending) = self.appending.take() else {
+                let position = self.reader.position().clone();
+                self.end.get_or_init(|| position.order);
+                return Ok(ChangeEvent::Idle { position });
+            };
+            // The writer may have a commit in progress, which must end before the last read.
+            appending.shutdown().await;
+            self.reader.take_fence().await?;
+        }
+        std::future::pending().await
+    }
+
+    async fn confirm(&mut self, position: &Position) -> Result<()> {
+        self.reader.trim(position.order).await
+    }
+}
+
+/// Returns the changes after `request.after` from the spool and then from the source, for a reader
+/// that applies none.
+pub async fn read_ahead(
+    ctx: &TaskContext,
+    request: StreamRequest,
+) -> Result<Box<dyn ChangeStream>> {
+    let source = ctx.source()?;
+    if !is_supported(ctx) {
+        return source.followable()?.changes(request).await;
+    }
+    Ok(Box::new(ReadAhead {
+        spool: Some(SpoolReader::open(ctx, &request).await?),
+        source,
+        request,
+        changes: None,
+        stop: None,
+    }))
+}
+
+struct ReadAhead {
+    spool: Option<SpoolReader>,
+    source: Box<dyn Connector>,
+    request: StreamRequest,
+    changes: Option<Box<dyn ChangeStream>>,
+    stop: Option<LogOrder>,
+}
+
+#[async_trait]
+impl ChangeStream for ReadAhead {
+    async fn next(&mut self) -> Result<ChangeEvent> {
+        if let Some(spool) = &mut self.spool {
+            if let Some(event) = spool.next().await? {
+                return Ok(event);
+            }
+            self.request.after = spool.position().clone();
+            self.spool = None;
+        }
+        let changes = match &mut self.changes {
+            Some(changes) => changes,
+            unopened => {
+                let mut changes = self
+                    .source
+                    .followable()?
+                    .changes(self.request.clone())
+                    .await?;
+                if let Some(stop) = self.stop {
+                    changes.tell_at(stop);
+                }
+                unopened.insert(changes)
+            }
+        };
+        changes.next().await
+    }
+
+    fn tell_at(&mut self, position: LogOrder) {
+        self.stop = Some(position);
+    }
+
+    async fn confirm(&mut self, _: &Position) -> Result<()> {
+        Ok(())
+    }
+}
