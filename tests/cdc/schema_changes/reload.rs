@@ -93,6 +93,26 @@ async fn reload_keeps_the_foreign_key_of_a_namesake_in_another_schema() {
     fixture.complete().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn new_source_table_keeps_the_rows_of_a_namesake_on_the_target() {
+    let setup = CdcSetup::new(Engine::Mariadb, Engine::Mariadb).drift("apply");
+    let Some(fixture) = setup.start_idle().await else {
+        return;
+    };
+    let create = "CREATE TABLE memo (id int PRIMARY KEY, body varchar(20))";
+    let insert = "INSERT INTO memo VALUES (7, 'only on the target')";
+    fixture.target.exec(&[create, insert]).await;
+    fixture.source.exec(&[create]).await;
+    let outcome = wait::until("the reload to end", WAIT_TIMEOUT, || async {
+        let mut events = fixture.cluster.events(JOB).await.into_iter();
+        events.find(|event| event["event"] == "reloaded" || event["event"] == "not_reloaded")
+    })
+    .await;
+    let rows = query_strings(&fixture.target, "SELECT body FROM memo").await;
+    assert_eq!(rows, ["only on the target"]);
+    assert_eq!(outcome["event"], "not_reloaded");
+}
+
 /// Checks automatic reloads after a type change, a dropped column and a new table.
 async fn check_automatic_reload(from: Engine, to: Engine) {
     let setup = CdcSetup::new(from, to).drift("apply").setup_sql(|_| {

@@ -1,5 +1,6 @@
-//! Protects existing target tables from tables that are added to a running job. A reload replaces
-//! any target table of the same name, which is right only for a table that the job created.
+//! Protects existing target tables from tables that are new to a running job, because the source
+//! created them or the user added them. A reload replaces any target table of the same name, which
+//! is right only for a table that the job already replicates.
 
 use std::collections::BTreeSet;
 
@@ -12,21 +13,23 @@ use connector_base::{Connector, Error, Result, TargetTableState};
 use crate::runtime::loaded_job::PlanScope;
 use crate::runtime::work_unit_context::TaskContext;
 
-/// Fails if the job is a reload, and one of its `tables` is new to the parent job but exists on the
-/// target.
+/// Fails if the job is a reload, and one of its `tables` is new to the parent job but has rows on
+/// the target, unless the target mode permits deleting them. If the user added tables, any existing
+/// table is refused.
 pub async fn ensure_absent_from_target(
     ctx: &TaskContext,
     target: &dyn Connector,
     tables: &[TableSchema],
 ) -> Result<()> {
     let spec = &ctx.job.spec;
-    let Some(reload) = spec.reload.as_ref().filter(|_| spec.has_added_tables) else {
+    let Some(reload) = &spec.reload else {
         return Ok(());
     };
     let contexts = &ctx.shared.contexts;
     let parent = contexts
         .get(reload.of, &reload.uid, 0, &PlanScope::Whole)
         .await?;
+    let keeps_rows = !parent.spec.is_destructive();
     // The cached plan may lack the tables of earlier reloads.
     let checkpoint = target.writable()?.follow_mark(&reload.uid).await?;
     let Some(plan) = parent
@@ -49,7 +52,11 @@ pub async fn ensure_absent_from_target(
     }
     let states = target.writable()?.occupied(&names).await?;
     let existing: Vec<String> = { names.iter().zip(states) }
-        .filter(|(_, state)| *state != TargetTableState::Absent)
+        .filter(|(_, state)| match state {
+            TargetTableState::Absent => false,
+            TargetTableState::Empty => spec.has_added_tables,
+            TargetTableState::HoldsRows => spec.has_added_tables || keeps_rows,
+        })
         .map(|(name, _)| name.to_string())
         .collect();
     if existing.is_empty() {
