@@ -285,6 +285,14 @@ impl ClusterClient {
             .await
     }
 
+    pub async fn resync(&self, job: &str) -> Result<JobStatus> {
+        let request = v1::ResyncJobRequest {
+            job: job.to_owned(),
+        };
+        self.call(async |mut admin: AdminStub| admin.resync_job(request.clone()).await)
+            .await
+    }
+
     /// Opens a stream of events, with one JSON object in each message.
     pub async fn events(&self, request: v1::EventsRequest) -> Result<Streaming<v1::JsonReply>> {
         let response = self

@@ -49,7 +49,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The source will soon remove binlog or WAL data that job {{ $labels.migration }} needs"
-          description: "Increase binlog or WAL retention now; otherwise the job must copy everything again."
+          description: "Increase binlog or WAL retention now; otherwise the job will need a resync."
       - alert: SternaReverseReplicationStopped
         expr: max by (migration) (sterna_reverse_replication_stopped) == 1
         for: 5m

@@ -99,7 +99,7 @@ tests:
           - exp_labels: {severity: critical, migration: shop}
             exp_annotations:
               summary: "The source will soon remove binlog or WAL data that job shop needs"
-              description: "Increase binlog or WAL retention now; otherwise the job must copy everything again."
+              description: "Increase binlog or WAL retention now; otherwise the job will need a resync."
   - name: SternaReverseReplicationStopped
     interval: 1m
     input_series:

@@ -293,17 +293,27 @@ impl From<AckParts<'_>> for v1::Ack {
         use crate::v1::ack::Outcome as Wire;
         let Ack { lease, outcome } = ack;
         let v = resource.to_owned();
+        let prepared = |loads: Vec<LoadSummary>, source_position| {
+            let (t, v) = (Some(encode_txn_id(lease, job, lease.epoch)), v.clone());
+            match loads[..] {
+                [loaded] => Wire::Prepared(v1::PrepareAck {
+                    t,
+                    v,
+                    x: Some(loaded.into()),
+                    source_position,
+                }),
+                _ => Wire::PreparedGroup(v1::PrepareGroupAck {
+                    t,
+                    v,
+                    x: loads.into_iter().map(Into::into).collect(),
+                    source_position,
+                }),
+            }
+        };
         let outcome = match outcome {
-            WorkUnitOutcome::Prepared(loaded) => Wire::Prepared(v1::PrepareAck {
-                t: Some(encode_txn_id(lease, job, lease.epoch)),
-                v,
-                x: Some(loaded.into()),
-            }),
-            WorkUnitOutcome::PreparedGroup(loads) => Wire::PreparedGroup(v1::PrepareGroupAck {
-                t: Some(encode_txn_id(lease, job, lease.epoch)),
-                v,
-                x: loads.into_iter().map(Into::into).collect(),
-            }),
+            WorkUnitOutcome::Prepared(loaded) => prepared(vec![loaded], Vec::new()),
+            WorkUnitOutcome::PreparedGroup(loads) => prepared(loads, Vec::new()),
+            WorkUnitOutcome::PreparedAt(loads, position) => prepared(loads, to_json(&position)),
             WorkUnitOutcome::Committed(epoch) => {
                 let t = encode_txn_id(lease, job, epoch);
                 let x = t.partition;
@@ -323,16 +333,24 @@ impl From<AckParts<'_>> for v1::Ack {
     }
 }
 
+fn decode_prepared(loads: Vec<v1::Loaded>, position: &[u8]) -> Result<WorkUnitOutcome> {
+    let loads = loads.into_iter().map(LoadSummary::try_from);
+    let position = (!position.is_empty()).then(|| from_json("source_position", position));
+    Ok(WorkUnitOutcome::prepared(
+        loads.collect::<Result<_>>()?,
+        position.transpose()?,
+    ))
+}
+
 impl TryFrom<v1::Ack> for Ack {
     type Error = ConvertError;
     fn try_from(ack: v1::Ack) -> Result<Ack> {
         use crate::v1::ack::Outcome as Wire;
         let outcome = match required("outcome", ack.outcome)? {
-            Wire::Prepared(ack) => WorkUnitOutcome::Prepared(required("x", ack.x)?.try_into()?),
-            Wire::PreparedGroup(ack) => {
-                let loads = ack.x.into_iter().map(LoadSummary::try_from);
-                WorkUnitOutcome::PreparedGroup(loads.collect::<Result<_>>()?)
+            Wire::Prepared(ack) => {
+                decode_prepared(vec![required("x", ack.x)?], &ack.source_position)?
             }
+            Wire::PreparedGroup(ack) => decode_prepared(ack.x, &ack.source_position)?,
             Wire::Committed(ack) => WorkUnitOutcome::Committed(Epoch(required("t", ack.t)?.epoch)),
             Wire::Task(result) => WorkUnitOutcome::Task(from_json("task result", &result)?),
             Wire::Failed(failed) => WorkUnitOutcome::Failed {

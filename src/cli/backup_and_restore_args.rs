@@ -98,7 +98,8 @@ pub struct RestoreArgs {
 /// Hides the CDC options from the help of backup commands, which reject them.
 fn hide_cdc_options(arg: clap::Arg) -> clap::Arg {
     match arg.get_id().as_str() {
-        "follow" | "no_replay" | "drift" | "dropped" | "complete" | "reload" => arg.hide(true),
+        "follow" | "no_replay" | "drift" | "dropped" | "complete" | "reload" | "resync"
+        | "auto_resync" => arg.hide(true),
         _ => arg,
     }
 }

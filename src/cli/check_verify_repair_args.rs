@@ -38,7 +38,7 @@ pub struct CheckArgs {
 #[command(mut_arg("target", |arg| arg.required_unless_present("of")))]
 // Hide the copy options, which `sterna verify` rejects.
 #[command(mut_args(|arg| match arg.get_id().as_str() {
-    "snapshot" | "snapshot_lock" => arg.hide(true),
+    "snapshot" | "snapshot_lock" | "auto_resync" => arg.hide(true),
     "follow" | "no_replay" | "drift" | "dropped" | "target_mode" | "verify" | "allow_changing_source" => {
         arg.hide(true)
     }

@@ -54,8 +54,8 @@ pub struct JobArgs {
     /// Choose how to handle tables that already exist on the target [default: require-empty]
     #[arg(long, value_enum, help_heading = heading::TARGET)]
     pub target_mode: Option<TargetModeArg>,
-    /// Allow recreate and truncate on a target that a cutover made the active side; rows written
-    /// there since the cutover are lost
+    /// Allow recreate, truncate and --resync on a target that a cutover made the active side; rows
+    /// written there since the cutover are lost
     #[arg(long, help_heading = heading::TARGET)]
     pub overwrite_active_target: bool,
     /// Choose how the copy is verified [default: full]
@@ -87,6 +87,10 @@ pub struct JobArgs {
     /// keep]
     #[arg(long, value_enum, help_heading = heading::CDC)]
     pub dropped: Option<DroppedArg>,
+    /// Start a resync instead of failing when the change log is lost, or when a new source server
+    /// does not continue it
+    #[arg(long, help_heading = heading::CDC)]
+    pub auto_resync: bool,
     /// Set REPLICA IDENTITY FULL on PostgreSQL tables without a primary key while the job needs
     /// their changes, and restore the previous setting afterwards
     #[arg(long, help_heading = heading::CDC)]
@@ -172,6 +176,11 @@ pub struct CloneArgs {
     )]
     #[arg(help_heading = heading::CDC)]
     pub reload: Vec<String>,
+    /// Compare all tables, rewrite or delete the target rows that differ, and continue CDC from a
+    /// new position; without an earlier job, adopt a target that was loaded from a dump
+    #[arg(long, conflicts_with_all = ["cancel", "reload", "no_replay", "snapshot"])]
+    #[arg(help_heading = heading::CDC)]
+    pub resync: bool,
     /// Cancel the stopped or failed job for this source and target: resolve its open transactions
     /// and remove its replication slot or triggers, keeping committed rows
     #[arg(long, conflicts_with = "complete")]
@@ -204,22 +213,26 @@ the given position. They can be copied with another tool or with
 `sterna clone`, which prints the position when it finishes. This command
 creates no tables and copies no existing rows. The source must have retained
 its change log since that position; on PostgreSQL, this requires a
-replication slot.
+replication slot. If the position is unknown or no longer retained, use
+--resync instead of --from.
 
 Positions:
   MySQL, MariaDB   FILE:OFFSET, such as bin.000003:4711
+  MySQL            a GTID set, such as 3e11fa47-71ca-11e1-9e33-c80aa9429562:1-42
+  MariaDB          a GTID position, such as 0-1-42
   PostgreSQL       SLOT@LSN, such as orders@0/16B3748
   SQLite           the sequence number of a change
 
-Example:
-  sterna follow mysql://me@db1/shop mysql://me@db2/shop --from bin.000003:4711"
+Examples:
+  sterna follow mysql://me@db1/shop mysql://me@db2/shop --from bin.000003:4711
+  sterna follow postgres://me@db1/shop postgres://me@db2/shop --resync"
 )]
 pub struct FollowArgs {
     #[command(flatten)]
     pub clone: CloneArgs,
     /// Start replicating from this position; the target must contain all changes up to it
-    #[arg(long, value_name = "POSITION")]
-    pub from: String,
+    #[arg(long, value_name = "POSITION", required_unless_present = "resync")]
+    pub from: Option<String>,
 }
 
 #[derive(Clone, Debug, Args)]

@@ -1,5 +1,5 @@
-//! Command-line options of `sterna cutover`, `reverse`, `complete`, `reload` and `operator
-//! unblock`, which act on a CDC job.
+//! Command-line options of `sterna cutover`, `reverse`, `complete`, `reload`, `resync` and
+//! `operator unblock`, which act on a CDC job.
 
 use clap::{Args, ValueEnum};
 
@@ -135,4 +135,21 @@ pub struct ReloadArgs {
         required = true
     )]
     pub tables: Vec<String>,
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "Establishes a new position in the source's change log, compares every table
+while the source stays writable, rewrites the target rows that differ, and
+continues CDC. Target rows that the source lacks are deleted. A failed job is
+resumed. Cutover is refused until the resync has finished. For a stopped
+`sterna clone`, run the same command with --resync instead.
+
+Examples:
+  sterna resync -j shop
+  sterna -C 127.0.0.1:7400 resync -j shop"
+)]
+pub struct ResyncArgs {
+    #[command(flatten)]
+    pub job: JobArg,
 }

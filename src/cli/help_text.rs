@@ -19,7 +19,10 @@ pub(super) mod heading {
 /// The visible commands, grouped by task.
 const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
     ("Prepare a migration", &["demo", "check", "plan", "drill"]),
-    ("Copy and replicate", &["clone", "follow", "reload"]),
+    (
+        "Copy and replicate",
+        &["clone", "follow", "reload", "resync"],
+    ),
     ("Verify and repair", &["verify", "repair"]),
     ("Cut over and finish", &["cutover", "reverse", "complete"]),
     ("Back up and restore", &["backup", "restore"]),

@@ -27,7 +27,8 @@ pub use self::clone_follow_plan_args::{
     VerifyModeArg,
 };
 pub use self::cutover_complete_reload_args::{
-    CompleteArgs, CutoverAction, CutoverArgs, ReloadArgs, ReverseArgs, SwitchArgs, UnblockArgs,
+    CompleteArgs, CutoverAction, CutoverArgs, ReloadArgs, ResyncArgs, ReverseArgs, SwitchArgs,
+    UnblockArgs,
 };
 pub use self::drill_args::{DemoArgs, DrillCommand, DrillRunArgs};
 use self::help_text::EXAMPLES;
@@ -165,6 +166,9 @@ pub enum Command {
     Set(SetArgs),
     /// Copy selected tables of a CDC job again while the other tables keep replicating
     Reload(ReloadArgs),
+    /// Recover a CDC job that lost its position: compare all tables, rewrite the rows that differ,
+    /// and continue
+    Resync(ResyncArgs),
     /// Switch applications to the target with seconds of write downtime, keeping failback possible
     Cutover(CutoverArgs),
     /// Fail back to the source after a cutover, keeping all rows written on either side

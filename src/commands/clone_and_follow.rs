@@ -65,10 +65,12 @@ pub fn run_options<'a>(
         workers: args.job.workers,
         slots: args.job.slots,
         state_dir: args.state_dir.as_deref(),
+        is_named: args.job.file.is_some(),
         progress: args.progress,
         complete: args.complete,
         yes: args.yes,
         reload: &args.reload,
+        resync: args.resync,
         dashboard_port: (!args.no_dashboard).then_some(args.dashboard_port),
     }
 }

@@ -24,7 +24,7 @@ use self::cluster::{
 use self::help::{completions_and_man_pages, explain_error_code, generate_docs};
 use self::job::{
     apply_job_file, complete, cutover_and_reverse, delete, list_jobs, pause_resume_cancel,
-    reload_tables, set_throttle, status, wait,
+    reload_tables, resync, set_throttle, status, wait,
 };
 use crate::cli::{Cli, Command, EXIT_CODES, GlobalArgs, OperatorCommand, TxnCommand};
 use crate::cluster_client::ClusterClient;
@@ -38,8 +38,9 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
     let client = || ClusterClient::for_cluster(&global);
     match command {
         Command::Clone(args) => Box::pin(clone_and_follow::run(args, None, &global, signals)).await,
-        Command::Follow(args) => {
-            let from = Some(args.from.as_str());
+        Command::Follow(mut args) => {
+            args.clone.job.follow = !args.clone.job.no_replay;
+            let from = args.from.as_deref();
             Box::pin(clone_and_follow::run(args.clone, from, &global, signals)).await
         }
         Command::Plan(args) => Box::pin(plan::run(args, &global, signals)).await,
@@ -65,6 +66,7 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
         }
         Command::Set(args) => set_throttle::run(&args, &client()?, &global).await,
         Command::Reload(args) => reload_tables::run(&args, &client()?, &global).await,
+        Command::Resync(args) => resync::run(&args, &client()?, &global).await,
         Command::Complete(args) => complete::run(args, &client()?, &global).await,
         Command::Cutover(args) => {
             cutover_and_reverse::run(args, &client()?, &global, signals).await

@@ -33,10 +33,12 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, signals: Signals) -> Res
         workers: args.workers,
         slots: args.slots,
         state_dir: args.state_dir.as_deref(),
+        is_named: false,
         progress: args.progress,
         complete: false,
         yes: true,
         reload: &[],
+        resync: false,
         dashboard_port: None,
     };
     match embedded::run_job(options, global, signals).await? {

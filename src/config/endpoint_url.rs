@@ -2,12 +2,14 @@
 //! makes file paths absolute and unifies scheme aliases. Also redacts passwords from command lines
 //! shown in messages.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use clap::Parser;
 use common::archive::is_archive;
 use common::base::error_code::{Code, Failure};
 use common::engine::driver_url_conversion;
+use common::engine::server_url::{ServerUrl, split_hosts};
 pub use common::plan::naming::shell_word as quote;
 use common::schema::Engine;
 use common::spec::job::{Endpoint, SecretRef};
@@ -44,8 +46,14 @@ pub fn find_password(role: &str, url: &str) -> Option<SecretString> {
 }
 
 /// Makes each new connection repeat [`find_password`], which returned `initial`, so that the
-/// password can be rotated.
+/// password can be rotated. Each host of a list gets only its own password.
 pub fn track_password(secrets: &mut Secrets, role: &str, url: &str, initial: SecretString) {
+    let with_password = |url: String| Some((url.clone(), find_password(role, &url)?));
+    let by_host = BTreeMap::from_iter(split_hosts(url).into_iter().filter_map(with_password));
+    let name = role.to_owned();
+    secrets.insert_by_host(role, move |url| {
+        find_password(&name, url).or_else(|| by_host.get(url).cloned())
+    });
     let (name, url) = (role.to_owned(), url.to_owned());
     secrets.insert_with(role, move || {
         find_password(&name, &url).unwrap_or_else(|| initial.clone())
@@ -209,17 +217,19 @@ fn parse_archive_url(text: &str) -> std::result::Result<(String, Option<String>)
 /// Splits a server URL into the URL without its password and the decoded password. Errors never
 /// include the URL.
 fn parse_server_url(text: &str) -> std::result::Result<(String, Option<String>), String> {
+    let (mut hosts, mut last) = (Vec::new(), (String::new(), None));
+    for url in split_hosts(text) {
+        last = parse_single_host_url(&url)?;
+        hosts.extend(ServerUrl::parse(&last.0).map(|parts| parts.hosts.to_owned()));
+    }
+    let (url, password) = last;
+    let joined = ServerUrl::parse(&url).map(|parts| parts.with_hosts(&hosts.join(",")));
+    Ok((joined.unwrap_or(url), password))
+}
+
+fn parse_single_host_url(text: &str) -> std::result::Result<(String, Option<String>), String> {
     let hint = "percent-encode special characters in the user name and password (%40 for @, %3A for \
          :, %2F for /), or pass the password in the environment";
-    let authority = text.split_once("://").map_or("", |(_, rest)| rest);
-    let authority = authority.split(['/', '?']).next().unwrap_or_default();
-    let (info, host) = authority.rsplit_once('@').unwrap_or(("", authority));
-    // If the @ comes later in the URL, the comma may be part of an unescaped password.
-    if host.contains(',') && (!info.is_empty() || !text.contains('@')) {
-        let what = "lists several servers: specify only one, which must be the primary for CDC or \
-             for writing";
-        return Err(what.to_owned());
-    }
     let mut url = Url::parse(text).map_err(|error| format!("is invalid: {error}; {hint}"))?;
     if url.host_str().is_none_or(str::is_empty) {
         return Err(format!("has no host; {hint}"));
@@ -351,6 +361,9 @@ mod tests {
             ("mariadb://me@db1/shop", Some("from-env"))
         );
         assert_eq!(url_and_password("mysql://me@h/d", None).1, None);
+        let (url, password) = url_and_password("postgresql://me:a,b@h:1,[::1]/d", None);
+        assert_eq!(url, "postgres://me@h:1,[::1]/d");
+        assert_eq!(password.as_deref(), Some("a,b"));
         let (url, password) =
             url_and_password("postgresql://me:s%3Fc@db1:5433/shop?schema=Ü", None);
         assert_eq!(url, "postgres://me@db1:5433/shop?schema=%C3%9C");
@@ -376,6 +389,9 @@ mod tests {
             "postgres://u@h/d?passfile=/home/hunter2",
             "postgres://u:hun/ter2@h/d?schema=s",
             "postgres://u:hunter2@h",
+            "postgres://u:hunter2@a,/d",
+            "postgres://u:hunter2@a:1,b:x/d",
+            "postgres://u:1,hun/ter2@h/d",
         ] {
             let defaults = ClientDefaults::default();
             let failure = parse_endpoint_with("source", text, None, &defaults);
@@ -402,11 +418,6 @@ mod tests {
             .expect("a URL without a scheme is rejected")
             .to_string();
         assert!(message.contains("use sqlite:Cargo.toml"), "{message}");
-        let many = parse_endpoint_with("source", "postgres://u@a:1,b:2/d", None, &defaults).err();
-        let message = many
-            .expect("a URL with several hosts is rejected")
-            .to_string();
-        assert!(message.contains("several servers"), "{message}");
     }
 
     #[test]
@@ -446,6 +457,7 @@ mod tests {
     #[test]
     fn the_command_to_resume_has_no_password() {
         assert_eq!(redact("mysql://me:a@b@h/d x"), "mysql://me@h/d x");
+        assert_eq!(redact("mysql://u:p@a:1,b:2/d"), "mysql://u@a:1,b:2/d");
         assert_eq!(redact("sqlite:a"), "sqlite:a");
         assert_eq!(
             redact("jdbc:mysql://h/d?password=p&user=u"),

@@ -144,6 +144,7 @@ pub fn apply_options(args: &JobArgs, spec: &mut JobSpec) {
     if args.publication.is_some() {
         spec.publication.clone_from(&args.publication);
     }
+    spec.auto_resync |= args.auto_resync;
     spec.grants |= args.grants;
     spec.allow_changing_source |= args.allow_changing_source;
     spec.snapshot.always |= args.snapshot;

@@ -52,6 +52,8 @@ pub struct RunOptions<'a> {
     /// The state directory. `None` selects the default for this source and target under
     /// `$XDG_STATE_HOME/sterna`.
     pub state_dir: Option<&'a Path>,
+    /// Whether the job's name comes from a job file, and can therefore select the state directory.
+    pub is_named: bool,
     pub progress: ProgressMode,
     /// Finish the CDC job (`--complete`).
     pub complete: bool,
@@ -59,6 +61,8 @@ pub struct RunOptions<'a> {
     pub yes: bool,
     /// Patterns of the tables that the resumed CDC job must copy again (`--reload`).
     pub reload: &'a [String],
+    /// Resync the previous run's job, or adopt the target if there is no such job (`--resync`).
+    pub resync: bool,
     /// The loopback port of the dashboard. 0 selects a free port, and `None` serves no dashboard.
     pub dashboard_port: Option<u16>,
 }
@@ -96,7 +100,7 @@ pub async fn run_job(
     global: &GlobalArgs,
     mut signals: Signals,
 ) -> Result<RunOutcome> {
-    let mut dir = StateDir::open(options.state_dir, options.spec)?;
+    let mut dir = StateDir::open(options.state_dir, options.spec, options.is_named)?;
     let mut progress = ProgressDisplay::new(options.progress, global);
     let embedded = EmbeddedCluster::start(
         &dir.coordinator_dir(),
@@ -269,7 +273,7 @@ pub async fn cancel_job(
     global: &GlobalArgs,
     mut signals: Signals,
 ) -> Result<bool> {
-    let dir = StateDir::open(options.state_dir, options.spec)?;
+    let dir = StateDir::open(options.state_dir, options.spec, options.is_named)?;
     let embedded = EmbeddedCluster::start(
         &dir.coordinator_dir(),
         options.workers,
@@ -334,6 +338,8 @@ async fn watch_job(
         if let Some(hint) = hint.take_if(|_| long) {
             progress.print_message(&hint);
         }
+        // Report the end of a resync like the end of the copy.
+        in_sync &= !status.follow.iter().any(|it| it.running_resync().is_some());
         let synced = status.follow.as_ref().filter(|follow| follow.in_sync);
         let live = synced.filter(|_| status.phase == Phase::Following);
         if let (Some(follow), false) = (live, in_sync) {

@@ -1,5 +1,5 @@
 //! Decides what to do with the job that a previous run left in the state directory: resume it,
-//! change its options, or cancel it and start a new job.
+//! resync it, change its options, or cancel it and start a new job.
 
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::state_dir::{StateDir, SubmittedJob};
 use super::{RunOptions, STOP_DEADLINE};
 use crate::cluster_client::{ClusterClient, new_uid};
+use crate::config::job_builder;
 use crate::output::confirmation;
 use crate::output::error::Result;
 use crate::output::progress::ProgressDisplay;
@@ -20,6 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// Maximum wait for cancelling the previous job, which includes resolving its transactions on the
 /// target.
 const CANCEL_DEADLINE: Duration = Duration::from_secs(120);
+const START_OVER: &str =
+    "to start over, add --target-mode recreate, which drops the job's tables on the target";
 
 #[derive(Debug, PartialEq)]
 enum StartAction {
@@ -34,13 +37,27 @@ enum StartAction {
 }
 
 /// Returns the options with which to resume a job. If `--target-mode` is omitted, the original
-/// value is kept.
+/// value is kept. A job that adopted its target continues without `--resync`.
 fn effective_spec(known: &JobSpec, spec: &JobSpec) -> JobSpec {
     let mut effective = spec.clone();
     if spec.target_mode == TargetMode::default() {
         effective.target_mode = known.target_mode;
     }
+    if known.adopt && !spec.is_destructive() {
+        effective.adopt_target();
+    }
     effective
+}
+
+/// Returns the options with which to resume a job that resyncs. A resync replaces the start
+/// position and never recreates tables, so `--from` and `--target-mode` are ignored.
+fn resynced_spec(known: &JobSpec, spec: &JobSpec) -> JobSpec {
+    let kept = JobSpec {
+        from: known.from.clone(),
+        target_mode: known.target_mode,
+        ..spec.clone()
+    };
+    effective_spec(known, &kept)
 }
 
 /// Chooses how to start, given the status of the previous job and the options (`known`) with which
@@ -62,7 +79,10 @@ fn choose_start_action(
     // target.
     let untouched = before.tables.is_empty();
     let failure = { before.failure.as_ref() }.filter(|_| before.phase == Phase::Failed);
-    let spoiled = failure.is_some_and(|failure| spec.is_spoiled_by(failure));
+    // A resumed CDC job tries again to continue on the new source server.
+    let can_fail_over =
+        |failure: &Failure| failure.code == Code::SourceOther && before.follow.is_some();
+    let spoiled = failure.is_some_and(|it| spec.is_spoiled_by(it) && !can_fail_over(it));
     // No committed work is lost by starting over, and the user may have changed the source to fix
     // the error.
     let unfilled = before.partitions.committed == 0
@@ -101,9 +121,7 @@ fn unknown_options(before: &JobStatus) -> Failure {
          this state directory",
         before.source, before.target, before.phase
     );
-    Failure::new(Code::WrongState, what).fix(
-        "to start over, add --target-mode recreate, which drops the job's tables on the target",
-    )
+    Failure::new(Code::WrongState, what).fix(START_OVER)
 }
 
 /// Returns whether the job is from an earlier run and had already finished reading the source.
@@ -123,22 +141,28 @@ pub async fn start_or_resume(
     let submitted = submitted.filter(|s| before.as_ref().is_some_and(|job| job.uid == s.uid));
     // The previous run was killed after the job completed but before it printed the report, so only
     // report.
-    let unreported = { submitted.as_ref() }.is_some_and(|s| !s.reported && s.spec == *spec);
+    let is_same =
+        |known: &JobSpec| known == spec || (options.resync && *known == resynced_spec(known, spec));
+    let unreported = { submitted.as_ref() }.is_some_and(|s| !s.reported && is_same(&s.spec));
     if unreported && { before.as_ref() }.is_some_and(|job| job.phase == Phase::Completed) {
         return Ok(true);
     }
-    let has_read_source = before.as_ref().is_some_and(|job| match job.phase {
-        Phase::Indexing | Phase::Verifying => true,
-        Phase::Failed => {
-            job.partitions.committed > 0 && job.partitions.committed == job.partitions.total
-        }
-        _ => false,
-    });
+    if options.resync {
+        let previous = (before.as_ref(), submitted.as_ref());
+        let starting = resync_or_adopt(client, dir, spec, previous, progress);
+        return starting.await.map(|()| false);
+    }
+    let has_read_source = before.as_ref().is_some_and(has_read_source);
     let known = submitted.as_ref().map(|submitted| &submitted.spec);
     let mut next = choose_start_action(before.as_ref(), known, spec);
     tracing::info!(?next, state_dir = %dir.path().display(), "starting the job");
     if let (StartAction::Amend, Some(submitted)) = (&next, &submitted) {
-        next = amend(client, dir, submitted, spec).await?;
+        match amend(client, dir, submitted, spec).await {
+            Ok(()) => {}
+            Err(failure) if failure.code != Code::OptionFixed => return Err(failure),
+            Err(_) if spec.is_destructive() => next = StartAction::Replace,
+            Err(failure) => return Err(advise_original_options(failure).fix(START_OVER)),
+        }
     }
     match &next {
         StartAction::Refuse(failure) => return Err(failure.clone()),
@@ -164,9 +188,64 @@ pub async fn start_or_resume(
         }
         StartAction::Replace | StartAction::Submit => {}
     }
-    if next == StartAction::Replace {
+    let replaced = before.as_ref().filter(|_| next == StartAction::Replace);
+    let submitting = submit(client, dir, spec, replaced, progress);
+    submitting.await.map(|()| false)
+}
+
+fn has_read_source(job: &JobStatus) -> bool {
+    match job.phase {
+        Phase::Indexing | Phase::Verifying => true,
+        Phase::Failed => {
+            job.partitions.committed > 0 && job.partitions.committed == job.partitions.total
+        }
+        _ => false,
+    }
+}
+
+/// Resyncs the previous job. If there is no job with a plan, submits one that adopts the target.
+async fn resync_or_adopt(
+    client: &ClusterClient,
+    dir: &mut StateDir,
+    spec: &JobSpec,
+    (before, submitted): (Option<&JobStatus>, Option<&SubmittedJob>),
+    progress: &ProgressDisplay,
+) -> Result<()> {
+    let before = before.filter(|job| !matches!(job.phase, Phase::Completed | Phase::Cancelled));
+    let is_usable = |job: &&JobStatus| job.intent != Intent::Cancel && !job.tables.is_empty();
+    let Some(job) = before.filter(is_usable) else {
+        let mut adopting = spec.clone();
+        adopting.adopt_target();
+        // The position belongs to the job that is replaced.
+        adopting.from.take_if(|_| before.is_some());
+        job_builder::validate_job(&adopting)?;
+        return submit(client, dir, &adopting, before, progress).await;
+    };
+    let submitted = submitted.ok_or_else(|| unknown_options(job))?;
+    let spec = resynced_spec(&submitted.spec, spec);
+    if let Some(obstacle) = spec.resync_obstacle() {
+        return Err(Failure::new(Code::Usage, obstacle));
+    }
+    if !diff_specs(&submitted.spec, &spec).is_empty() {
+        let amending = amend(client, dir, submitted, &spec).await;
+        amending.map_err(advise_original_options)?;
+    }
+    progress.print_message("resyncing the job from the previous run");
+    retry_while_stopping(async || client.resync(&job.job).await).await?;
+    resume(client, &job.job).await
+}
+
+/// Cancels the `replaced` job, if any, and submits a new job.
+async fn submit(
+    client: &ClusterClient,
+    dir: &mut StateDir,
+    spec: &JobSpec,
+    replaced: Option<&JobStatus>,
+    progress: &ProgressDisplay,
+) -> Result<()> {
+    if let Some(job) = replaced {
         progress.print_message("cancelling the previous run's job and starting a new one");
-        cancel(client, before.as_ref().map_or(&spec.name, |job| &job.job)).await?;
+        cancel(client, &job.job).await?;
     }
     let uid = new_uid();
     let submitted = SubmittedJob {
@@ -175,41 +254,29 @@ pub async fn start_or_resume(
         reported: false,
     };
     dir.save(Some(submitted))?;
-    client.submit(spec, &uid).await.map(|_| false)
+    client.submit(spec, &uid).await.map(drop)
 }
 
-/// Applies changed options to the previous job. If they can no longer be changed, chooses to start
-/// over when the target mode is destructive, and to refuse otherwise.
+/// Applies changed options to the previous job.
 async fn amend(
     client: &ClusterClient,
     dir: &mut StateDir,
     submitted: &SubmittedJob,
     spec: &JobSpec,
-) -> Result<StartAction> {
+) -> Result<()> {
     let amended = effective_spec(&submitted.spec, spec);
-    let name = &submitted.spec.name;
-    let amending = async || client.amend(name, &amended).await;
-    match retry_while_stopping(amending).await {
-        Ok(_) => {
-            dir.save(Some(SubmittedJob {
-                spec: amended,
-                ..submitted.clone()
-            }))?;
-            Ok(StartAction::Amend)
-        }
-        Err(failure) if failure.code == Code::OptionFixed && spec.is_destructive() => {
-            Ok(StartAction::Replace)
-        }
-        Err(failure) if failure.code == Code::OptionFixed => Ok(StartAction::Refuse(
-            failure
-                .fix("to resume, specify these options with the same values as in the first run")
-                .fix(
-                    "to start over, add --target-mode recreate, which drops the job's tables \
-                     on the target",
-                ),
-        )),
-        Err(failure) => Err(failure),
+    retry_while_stopping(async || client.amend(&submitted.spec.name, &amended).await).await?;
+    dir.save(Some(SubmittedJob {
+        spec: amended,
+        ..submitted.clone()
+    }))
+}
+
+fn advise_original_options(failure: Failure) -> Failure {
+    if failure.code != Code::OptionFixed {
+        return failure;
     }
+    failure.fix("to resume, specify these options with the same values as in the first run")
 }
 
 /// Requests a reload of the `--reload` tables, if any. This also resumes a job that failed because

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use common::base::error_code::{Code, Failure};
-use common::engine::url_encoding::equal_ignoring_tls;
+use common::engine::server_url::{names_same_database, shares_host};
 use common::row::digest::RowHasher;
 use common::spec::job::{JobPurpose, JobSpec};
 use serde::{Deserialize, Serialize};
@@ -29,9 +29,23 @@ pub struct StateDirMetadata {
 }
 
 impl StateDirMetadata {
-    fn matches_endpoints(&self, spec: &JobSpec) -> bool {
-        equal_ignoring_tls(&self.source, &spec.source.url)
-            && equal_ignoring_tls(&self.target, &spec.target.url)
+    fn matches_databases(&self, spec: &JobSpec) -> bool {
+        names_same_database(&self.source, &spec.source.url)
+            && names_same_database(&self.target, &spec.target.url)
+    }
+
+    /// Returns whether `spec` continues the directory's unfinished job although it does not name
+    /// the directory. Separate jobs often have the same database names, and therefore the same
+    /// default name. Only a job that the user has named may move one side to other hosts.
+    fn is_continued_by(&self, spec: &JobSpec, is_named: bool) -> bool {
+        let Some(job) = self.submitted.as_ref().filter(|job| !job.reported) else {
+            return false;
+        };
+        let source_stays = shares_host(&self.source, &spec.source.url);
+        let target_stays = shares_host(&self.target, &spec.target.url);
+        let may_move = is_named && job.spec.name == spec.name;
+        self.matches_databases(spec)
+            && ((source_stays && target_stays) || (may_move && (source_stays || target_stays)))
     }
 }
 
@@ -54,8 +68,9 @@ pub struct StateDir {
 }
 
 impl StateDir {
-    /// Opens or creates the state directory. Fails if it belongs to a different source or target.
-    pub fn open(path: Option<&Path>, spec: &JobSpec) -> Result<StateDir> {
+    /// Opens or creates the state directory. Fails if it belongs to other databases. `is_named` is
+    /// whether the job's name comes from a job file.
+    pub fn open(path: Option<&Path>, spec: &JobSpec, is_named: bool) -> Result<StateDir> {
         let (source, target) = (spec.source.url.clone(), spec.target.url.clone());
         let link = match (path, &spec.purpose) {
             (Some(path), JobPurpose::Migrate) => link_path(path),
@@ -63,7 +78,7 @@ impl StateDir {
         };
         let path = match path {
             Some(path) => path.to_owned(),
-            None => resolve_default_dir(spec)?,
+            None => resolve_default_dir(spec, is_named)?,
         };
         let path = match spec.purpose {
             JobPurpose::Migrate => path,
@@ -85,7 +100,7 @@ impl StateDir {
             },
             Err(error) => return Err(unusable(error)),
         };
-        if !identity.matches_endpoints(spec) {
+        if !identity.matches_databases(spec) {
             let what = format!(
                 "state directory {} belongs to {} -> {}",
                 path.display(),
@@ -129,8 +144,10 @@ impl StateDir {
     /// Durably writes the directory's metadata, including the job that is about to be submitted, if
     /// given.
     pub fn save(&mut self, submitted: Option<SubmittedJob>) -> Result<()> {
-        if submitted.is_some() {
-            self.metadata.submitted = submitted;
+        if let Some(job) = submitted {
+            self.metadata.source.clone_from(&job.spec.source.url);
+            self.metadata.target.clone_from(&job.spec.target.url);
+            self.metadata.submitted = Some(job);
             self.create_link();
         }
         let text = serde_json::to_vec_pretty(&self.metadata)
@@ -217,19 +234,24 @@ fn find_matching(
 }
 
 /// Returns the state directory to use without `--state-dir`. Also finds an unfinished job whose
-/// URLs differ only in TLS options, since those can come from the environment.
-fn resolve_default_dir(spec: &JobSpec) -> Result<PathBuf> {
+/// accounts, connection options or hosts have changed, if there is exactly one.
+fn resolve_default_dir(spec: &JobSpec, is_named: bool) -> Result<PathBuf> {
     let own = default_path(&spec.source.url, &spec.target.url)?;
-    if own.join(METADATA_FILE).exists() {
+    let is_continued =
+        |dir: &Path| read_metadata(dir).is_some_and(|it| it.is_continued_by(spec, is_named));
+    if is_continued(&own) {
         return Ok(own);
     }
-    let existing = find_matching(|identity, job| !job.reported && identity.matches_endpoints(spec));
-    // Ignore jobs that were started with a custom state directory.
-    let existing =
-        existing.and_then(|(_, existing)| default_path(&existing.source, &existing.target).ok());
-    Ok(existing
-        .filter(|path| path.join(METADATA_FILE).exists())
-        .unwrap_or(own))
+    // Links lead to jobs that were started with a custom state directory.
+    let entries = std::fs::read_dir(base_dir()?)
+        .into_iter()
+        .flatten()
+        .flatten();
+    let dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    let continued = dirs
+        .map(|entry| entry.path())
+        .filter(|dir| is_continued(dir));
+    Ok(<[PathBuf; 1]>::try_from(Vec::from_iter(continued)).map_or(own, |[only]| only))
 }
 
 /// Returns `$XDG_STATE_HOME/sterna/<hash of the URLs>`. `XDG_STATE_HOME` defaults to
@@ -273,16 +295,16 @@ mod tests {
     fn a_directory_belongs_to_one_migration() {
         let dir = tempfile::tempdir().expect("a folder");
         let (spec_a, spec_b) = (spec("sqlite:/a"), spec("sqlite:/b"));
-        let mut state = StateDir::open(Some(dir.path()), &spec_a).expect("new");
+        let mut state = StateDir::open(Some(dir.path()), &spec_a, false).expect("new");
         let submitted = SubmittedJob {
             uid: "1".repeat(32),
             spec: spec_a.clone(),
             reported: false,
         };
         state.save(Some(submitted.clone())).expect("written");
-        let again = StateDir::open(Some(dir.path()), &spec_a).expect("same");
+        let again = StateDir::open(Some(dir.path()), &spec_a, false).expect("same");
         assert_eq!(again.submitted(), Some(&submitted));
-        let other = StateDir::open(Some(dir.path()), &spec_b).err();
+        let other = StateDir::open(Some(dir.path()), &spec_b, false).err();
         assert_eq!(other.map(|f| f.code), Some(Code::StateDirOther));
     }
 
@@ -292,14 +314,14 @@ mod tests {
         let migration = spec("sqlite:/a");
         let mut verify = migration.clone();
         verify.purpose = JobPurpose::Verify(common::verify::VerifyOptions::default());
-        let mut state = StateDir::open(Some(dir.path()), &migration).expect("new");
+        let mut state = StateDir::open(Some(dir.path()), &migration, false).expect("new");
         let submitted = SubmittedJob {
             uid: "1".repeat(32),
             spec: migration.clone(),
             reported: false,
         };
         state.save(Some(submitted)).expect("written");
-        let separate = StateDir::open(Some(dir.path()), &verify).expect("new");
+        let separate = StateDir::open(Some(dir.path()), &verify, false).expect("new");
         assert_eq!(separate.submitted(), None);
         assert_ne!(separate.coordinator_dir(), state.coordinator_dir());
     }
@@ -309,7 +331,7 @@ mod tests {
         let (usual, other) = (tempfile::tempdir(), tempfile::tempdir());
         let (usual, other) = (usual.expect("a folder"), other.expect("a folder"));
         let link = usual.path().join("sterna/link");
-        let mut state = StateDir::open(Some(other.path()), &spec("sqlite:/a")).expect("new");
+        let mut state = StateDir::open(Some(other.path()), &spec("sqlite:/a"), false).expect("new");
         state.link = Some(link.clone());
         let submitted = SubmittedJob {
             uid: "1".repeat(32),

@@ -6,7 +6,7 @@ pub use common::base::count_formatting::format_seconds;
 use common::control::cluster_observations::ChangeRates;
 use common::schema::Engine;
 use common::spec::job::JobSpec;
-use common::state::{Intent, Phase};
+use common::state::{Intent, Phase, ResyncStep};
 use common::status::{FollowStage, FollowStatus, JobStatus};
 
 use crate::output;
@@ -63,11 +63,22 @@ pub fn failback_problems(status: &JobStatus) -> Vec<String> {
     stopped.into_iter().chain(warnings).collect()
 }
 
-/// Returns the CDC fields of a progress line. Empty unless changes are being applied.
+/// Returns the CDC fields of a progress line. Empty unless the job applies changes or resyncs.
 pub fn progress_fields(status: &JobStatus) -> Vec<String> {
     let Some(follow) = &status.follow else {
         return Vec::new();
     };
+    // The copy of the remaining partitions shows its own progress.
+    if let Some(resync) = follow
+        .running_resync()
+        .filter(|it| it.step != ResyncStep::Copying)
+    {
+        let paused = (status.intent == Intent::Pause).then(|| "paused".to_owned());
+        let parts = paused
+            .into_iter()
+            .chain([format!("resync: {}", resync.describe())]);
+        return parts.chain(status.limited_by.clone()).collect();
+    }
     let doing = match follow.stage {
         FollowStage::Replaying => "replaying changes made during the copy",
         FollowStage::Finishing => "applying the last changes",
@@ -112,6 +123,7 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
     let reverse_runs = reverse.is_some_and(|reverse| reverse.closed_since_ms.is_none())
         && !status.phase.is_ended();
     let stage = match follow.stage {
+        _ if follow.running_resync().is_some() => "not in sync until the resync has finished",
         FollowStage::Following if paused => "paused",
         FollowStage::Securing => "establishing the start position in the source's change log",
         FollowStage::Secured => "waiting for the initial copy; the source retains its change log",
@@ -131,6 +143,8 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
         line.push_str("  (completion requested)");
     }
     lines.push(line);
+    let recoveries = recovery_fields(status).into_iter();
+    lines.extend(recoveries.map(|(label, text)| format!("{label:<12}{text}")));
     if let Some(position) = &follow.position {
         lines.push(format!("position    {position}"));
     } else if let Some(position) = &follow.secured_position {
@@ -155,6 +169,19 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
         lines.push(format!("warning     {warning}"));
     }
     lines
+}
+
+/// Returns a label and a description for the job's last resync and for its source failovers.
+pub fn recovery_fields(status: &JobStatus) -> Vec<(&'static str, String)> {
+    let Some(follow) = &status.follow else {
+        return Vec::new();
+    };
+    let resync = follow.resync.map(|resync| ("resync", resync.describe()));
+    let failovers = (follow.source_failovers > 0).then(|| {
+        let times = output::plural(follow.source_failovers.into(), "time");
+        ("failover", format!("the source server changed {times}"))
+    });
+    resync.into_iter().chain(failovers).collect()
 }
 
 fn format_headroom(follow: &FollowStatus) -> String {

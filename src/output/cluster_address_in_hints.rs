@@ -10,7 +10,7 @@ use std::sync::{PoisonError, RwLock};
 use crate::cli::{DEFAULT_CLUSTER, GlobalArgs};
 
 /// Subcommands that connect to a cluster.
-const CLUSTER_COMMANDS: [&str; 19] = [
+const CLUSTER_COMMANDS: [&str; 20] = [
     "apply",
     "cancel",
     "complete",
@@ -23,6 +23,7 @@ const CLUSTER_COMMANDS: [&str; 19] = [
     "pause",
     "reload",
     "resume",
+    "resync",
     "reverse",
     "set",
     "status",

@@ -16,6 +16,50 @@ use crate::output;
 
 /// Renders the final report as text.
 pub fn render_text(status: &JobStatus, verify: VerifyMode) -> String {
+    let mut lines = vec![render_tables(status), String::new()];
+    let time = job_duration(status);
+    let mut sum = format!(
+        "{}, {}, {} in {}",
+        output::plural(status.tables.len() as u64, "table"),
+        output::plural(status.rows_copied, "row"),
+        output::format_bytes(status.bytes_copied),
+        output::format_duration(time),
+    );
+    if time.as_secs_f64() > 0.5 {
+        let rate = status.rows_copied as f64 / time.as_secs_f64();
+        sum.push_str(&format!(" ({} rows/s)", output::format_compact(rate)));
+    }
+    lines.push(sum);
+    if let Some(position) = cdc_status::final_position(status) {
+        lines.push(format!("position  target = source as of {position}"));
+    }
+    lines.push(format!(
+        "target    {}",
+        verification_summary(status, verify)
+    ));
+    lines.extend(verification_legend(status).map(|legend| format!("legend    {legend}")));
+    lines.push(format!(
+        "source    {}",
+        describe_source_consistency(status.source_proof)
+    ));
+    let recoveries = cdc_status::recovery_fields(status).into_iter();
+    lines.extend(recoveries.map(|(label, text)| format!("{label:<10}{text}")));
+    if status.partitions.redone > 0 {
+        let redone = output::plural(status.partitions.redone, "partition");
+        lines.push(format!(
+            "retried   {redone} copied again after a worker loss or failure"
+        ));
+    }
+    lines.extend(
+        { accepted_loss_lines(status).into_iter() }.map(|loss| format!("accepted  {loss}")),
+    );
+    for note in note_merging::merge_similar(status.notes.iter().map(String::as_str)) {
+        lines.push(format!("note      {note}"));
+    }
+    lines.join("\n")
+}
+
+fn render_tables(status: &JobStatus) -> String {
     let rows = status.tables.iter().map(|table| {
         vec![
             table.name.clone(),
@@ -45,45 +89,7 @@ pub fn render_text(status: &JobStatus, verify: VerifyMode) -> String {
         rows.iter_mut().for_each(|row| row.truncate(5));
         tables = output::render_table(&headers[..5], rows);
     }
-    let mut lines = vec![tables, String::new()];
-    let time = job_duration(status);
-    let mut sum = format!(
-        "{}, {}, {} in {}",
-        output::plural(status.tables.len() as u64, "table"),
-        output::plural(status.rows_copied, "row"),
-        output::format_bytes(status.bytes_copied),
-        output::format_duration(time),
-    );
-    if time.as_secs_f64() > 0.5 {
-        let rate = status.rows_copied as f64 / time.as_secs_f64();
-        sum.push_str(&format!(" ({} rows/s)", output::format_compact(rate)));
-    }
-    lines.push(sum);
-    if let Some(position) = cdc_status::final_position(status) {
-        lines.push(format!("position  target = source as of {position}"));
-    }
-    lines.push(format!(
-        "target    {}",
-        verification_summary(status, verify)
-    ));
-    lines.extend(verification_legend(status).map(|legend| format!("legend    {legend}")));
-    lines.push(format!(
-        "source    {}",
-        describe_source_consistency(status.source_proof)
-    ));
-    if status.partitions.redone > 0 {
-        let redone = output::plural(status.partitions.redone, "partition");
-        lines.push(format!(
-            "retried   {redone} copied again after a worker loss or failure"
-        ));
-    }
-    lines.extend(
-        { accepted_loss_lines(status).into_iter() }.map(|loss| format!("accepted  {loss}")),
-    );
-    for note in note_merging::merge_similar(status.notes.iter().map(String::as_str)) {
-        lines.push(format!("note      {note}"));
-    }
-    lines.join("\n")
+    tables
 }
 
 /// Returns one line for each lossy conversion that the user accepted. The affected values are not

@@ -6,11 +6,11 @@ use test_support::processes::fault_hold::FaultHold;
 use test_support::test_env::{Database, Kind};
 use test_support::wait::until;
 
+use super::fixture::change_log::{SLOT, binlog_files, lose_log, purge_binlogs};
 use super::fixture::{CdcFixture, CdcSetup, JOB, WAIT_TIMEOUT};
 use crate::faults::fixture::server_control::query_strings;
 use crate::faults::fixture::server_pool::Engine;
 
-const SLOT: &str = "FROM pg_replication_slots WHERE database = current_database()";
 const WAL_SEGMENT_MB: usize = 16;
 const WAL_LIMIT_MB: usize = 64;
 
@@ -84,27 +84,6 @@ async fn rotate_log(fixture: &CdcFixture) {
     purge_binlogs(source, &newest).await;
 }
 
-async fn binlog_files(source: &Database) -> Vec<String> {
-    use mysql_async::prelude::Queryable;
-    let mut session = test_support::test_env::connect_mysql(&source.url).await;
-    let rows: Vec<mysql_async::Row> = session.query("SHOW BINARY LOGS").await.expect("a list");
-    Vec::from_iter(rows.iter().filter_map(|row| row.get(0)))
-}
-
-async fn purge_binlogs(source: &Database, newest: &str) {
-    until(
-        "the old binlog files to be purged",
-        WAIT_TIMEOUT,
-        || async {
-            source
-                .exec(&[format!("PURGE BINARY LOGS TO '{newest}'")])
-                .await;
-            (binlog_files(source).await == [newest]).then_some(())
-        },
-    )
-    .await;
-}
-
 /// The source keeps at most four WAL segments or one binlog file, and writes five times as many.
 async fn outlasts_the_retention_limit(from: Engine, to: Engine) {
     let (copy, keys) = (FaultHold::new(), FaultHold::new());
@@ -157,29 +136,13 @@ async fn notices_a_lost_log(from: Engine, to: Engine) {
     let Some(fixture) = held_job(setup, &copy.at("worker-mid-load")).await else {
         return;
     };
-    if from.kind() == Kind::Postgres {
-        let drop = format!("SELECT pg_drop_replication_slot(slot_name) {SLOT}");
-        fixture.source.exec(&[drop]).await;
-    } else {
-        fixture.source.exec(&["FLUSH BINARY LOGS"]).await;
-        let newest = binlog_files(&fixture.source).await.pop();
-        purge_binlogs(&fixture.source, &newest.expect("a binlog file")).await;
-    }
+    lose_log(&fixture.source).await;
     let status = fixture.until_stopped("ST2013").await;
     let partitions = &status["partitions"];
     assert!(partitions["committed"].as_u64() < partitions["total"].as_u64());
 }
 
-macro_rules! engines {
-    ($($name:ident: $what:ident, $from:ident, $to:ident;)*) => {
-        $(#[tokio::test(flavor = "multi_thread")]
-        async fn $name() {
-            Box::pin($what(Engine::$from, Engine::$to)).await;
-        })*
-    };
-}
-
-engines! {
+pairs! {
     copy_outlasts_retention_postgres: outlasts_the_retention_limit, PostgresPrepared, PostgresPrepared;
     copy_outlasts_retention_mariadb: outlasts_the_retention_limit, Mariadb, Mariadb;
     copy_outlasts_retention_mysql9: outlasts_the_retention_limit, Mysql9, Mysql9;

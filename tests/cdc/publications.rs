@@ -1,10 +1,6 @@
 //! CDC that spares the primary: reading a DBA's publication without owning the tables, following a
 //! standby, and adding tables to a running job.
 
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
-use std::process::Command;
-
 use serde_json::Value;
 use test_support::oracle::row_diff;
 use test_support::processes::cluster::Cluster;
@@ -270,32 +266,6 @@ async fn reverse_replication_creates_its_own_publication() {
     assert_eq!(shop.sql("SELECT pubname FROM pg_publication"), "feed");
 }
 
-/// Starts a standby of `primary` with the binaries in `bin`.
-fn start_standby(primary: &PgServer, bin: &Path) -> PgServer {
-    let standby = PgServer::start_with_binaries(bin);
-    standby.stop();
-    let data = standby.log_path().with_file_name("data");
-    let owner = data.metadata().expect("the data directory").uid();
-    std::fs::remove_dir_all(&data).expect("writable");
-    let mut backup = Command::new(bin.join("pg_basebackup"));
-    backup.args([
-        "-d",
-        &primary.url("postgres"),
-        "-R",
-        "-c",
-        "fast",
-        "-N",
-        "-D",
-    ]);
-    let mut chown = Command::new("chown");
-    chown.args(["-R", &owner.to_string()]);
-    for mut command in [backup, chown] {
-        assert!(command.arg(&data).status().expect("runs").success());
-    }
-    standby.restart();
-    standby
-}
-
 async fn wait_for_replay(primary: &PgServer, standby: &PgServer) {
     let end = primary.sql("shop", "SELECT pg_current_wal_flush_lsn()");
     let is_replayed = format!("SELECT pg_last_wal_replay_lsn() >= '{end}'");
@@ -323,7 +293,7 @@ async fn a_standby_is_followed_but_not_cut_over() {
     shop.sql(TWO_TABLES);
     shop.sql("CREATE PUBLICATION feed FOR ALL TABLES");
     let workload = shop.start_workload().await;
-    let standby = start_standby(&shop.server, bin.as_ref());
+    let standby = shop.server.standby();
     let keyless = shop.check(&standby, &["--publication", "feed"]).run().await;
     assert!(remedies(&keyless).concat().contains("-x"), "{keyless}");
     let check = || shop.check(&standby, &["--publication", "feed", "-x", "wl_dup"]);

@@ -3,6 +3,7 @@
 
 mod bad_input;
 mod rerun;
+mod resync;
 
 use common::base::error_code::Code;
 use test_support::processes::sterna_command::{Sterna, TestDir};

@@ -1,9 +1,12 @@
-//! TLS, authentication and client configuration, on SQL sessions, bulk reads and CDC streams. The tests administer
+//! URLs, TLS, authentication and client configuration, on SQL sessions, bulk reads and CDC streams. The tests administer
 //! private servers and use administrator accounts, because privileges play no part in opening a connection.
 
 mod bulk_reader;
+mod changed_urls;
 mod client_certificates;
 mod client_compat;
+mod following_job;
+mod host_lists;
 mod mysql;
 mod postgres;
 mod test_accounts;

@@ -10,7 +10,7 @@ use test_support::wait::until;
 use super::{Client, TABLE, TLS_FAILED, wait_for_second_row};
 
 /// Starts a server with the database `shop`. Returns it with the URL of its user `app`.
-fn start() -> (PgServer, String) {
+pub(super) fn start() -> (PgServer, String) {
     let server = PgServer::start(&[]);
     server.create("shop");
     server.sql(
@@ -23,7 +23,7 @@ fn start() -> (PgServer, String) {
 }
 
 /// Installs a server certificate and the `pg_hba.conf` rule for `app`, and waits until they apply.
-async fn configure(
+pub(super) async fn configure(
     server: &PgServer,
     client: &Client,
     certificate: &str,

@@ -62,6 +62,8 @@ async fn active_side_is_protected(kind: Kind) {
     fixture.complete_with(&[]).await;
     target.exec(&["INSERT INTO item VALUES (3)"]).await;
     assert_refused(&lab, &source, &target, "recreate").await;
+    let adopted = lab.clone(&source, &target, &["--resync"]).run().await;
+    assert!(adopted.stderr.contains("ST3009"), "{adopted}");
     lab.clone(
         &source,
         &target,

@@ -48,6 +48,7 @@ pub const PERMISSIONS: &[(&str, Option<Role>)] = &[
     ("/sterna.v1.Admin/AmendJob", Some(Role::Operate)),
     ("/sterna.v1.Admin/SetIntent", Some(Role::Operate)),
     ("/sterna.v1.Admin/ReloadTables", Some(Role::Operate)),
+    ("/sterna.v1.Admin/ResyncJob", Some(Role::Operate)),
     ("/sterna.v1.Admin/CutOver", Some(Role::Operate)),
     ("/sterna.v1.Admin/DrainWorker", Some(Role::Operate)),
     ("/sterna.v1.Admin/AddPeer", Some(Role::Admin)),

@@ -123,10 +123,10 @@ codes! {
         "change the reported settings or grant the missing replication privileges on the source; use --no-replay only if nothing writes to the source";
     LogLost = "ST2013", 1, "the source's change log no longer contains the required position",
         "the target keeps all changes up to the last checkpoint; later changes cannot be replayed",
-        "increase binlog or WAL retention on the source if the log was purged" then Recreate;
+        "increase binlog or WAL retention on the source if the log was purged" then Resync;
     SourceOther = "ST2014", 1, "the source is not the server that was copied",
         "the target keeps all changes up to the last checkpoint; nothing from the other server was applied",
-        "point the URL at the original server and resume; or, after a failover, point it at the new primary" then Recreate;
+        "point the URL at the original server and resume; or, after a failover, point it at the new primary" then Resync;
     SchemaDrift = "ST2015", 1, "the schema of a source table changed during replication",
         "the target keeps all changes before the schema change; the checkpoint is preserved",
         "reload the table with `sterna reload -j JOB -t TABLE`, or add `--reload TABLE` to the same `sterna clone` command; `--drift apply` handles schema changes automatically";
@@ -177,7 +177,7 @@ codes! {
         "cancel the job, delete the rows that it added to the target, and start it again";
     TargetOther = "ST3011", 1, "the target is not the server that the job wrote to, or has lost committed transactions",
         "the target may be missing rows that were copied; the source is unchanged",
-        "point the URL at the original server and resume; or confirm that the target tables can be dropped" then Recreate;
+        "point the URL at the original server and resume; or confirm that the target's rows can be overwritten" then Resync;
     ValueChanged = "ST4001", 1, "the target would have altered a value",
         "the current partition was rolled back; committed rows remain on the target",
         "correct the reported value on the source, or exclude the table with -x";
@@ -385,6 +385,11 @@ impl Failure {
     /// so retrying CDC cannot succeed.
     pub fn names_a_value(&self) -> bool {
         matches!(self.code, Code::NotRepresentable | Code::ValueChanged)
+    }
+
+    /// Returns whether resuming the job cannot help, but a resync can.
+    pub fn needs_resync(&self) -> bool {
+        self.code == Code::LogLost && self.remedies().iter().any(Remedy::resyncs)
     }
 
     /// Adds a statement or command that fixes the error in every kind of job.

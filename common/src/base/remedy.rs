@@ -10,6 +10,9 @@ macro_rules! action_text {
     (Resume) => {
         "resume the job (`sterna resume`)"
     };
+    (Resync) => {
+        "sterna resync -j JOB"
+    };
     (Recreate) => {
         "run again with --target-mode recreate"
     };
@@ -24,6 +27,9 @@ pub struct Remedy {
     pub(crate) step: String,
     pub(crate) action: Option<Action>,
     pub(crate) effect: String,
+    /// The job that [`Action::Resync`] names. Empty until the remedy is adapted to a job.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) job: String,
 }
 
 /// The kind of change that the manual step of a [`Remedy`] makes.
@@ -55,6 +61,8 @@ pub enum Action {
         job: String,
         tables: String,
     },
+    /// Starts CDC from a new position and rewrites the rows that differ.
+    Resync,
     /// Enables automatic handling of schema changes.
     ApplyDrift,
 }
@@ -80,6 +88,8 @@ impl Action {
             (Action::Reload { tables, .. }, RunMode::Embedded) => {
                 format!("run the same command with --reload {tables}")
             }
+            (Action::Resync, RunMode::Cluster) => action_text!(Resync).to_owned(),
+            (Action::Resync, RunMode::Embedded) => "run the same command with --resync".to_owned(),
             (Action::ApplyDrift, _) => {
                 "use --drift apply (`drift = \"apply\"` in the job file)".to_owned()
             }
@@ -143,6 +153,10 @@ impl Remedy {
         matches!(self.action, Some(Action::Reload { .. }))
     }
 
+    pub(crate) fn resyncs(&self) -> bool {
+        self.action == Some(Action::Resync)
+    }
+
     pub(crate) fn applies_drift(&self) -> bool {
         self.action == Some(Action::ApplyDrift)
     }
@@ -154,7 +168,12 @@ impl Remedy {
             if !text.is_empty() {
                 text.push_str(", then ");
             }
-            text.push_str(&action.render(mode));
+            text.push_str(&match (action, mode) {
+                (Action::Resync, RunMode::Cluster) if !self.job.is_empty() => {
+                    format!("sterna resync -j {}", self.job)
+                }
+                _ => action.render(mode),
+            });
         }
         if !self.effect.is_empty() {
             text.push_str(": ");

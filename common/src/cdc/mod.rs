@@ -102,6 +102,9 @@ pub struct Checkpoint {
     /// apply to them, whatever those snapshots contained.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub truncated: BTreeSet<TableNo>,
+    /// Set once a resync has repaired the tables.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resynced: Option<Box<Resynced>>,
     /// The table swap in progress, which replaces tables with their reloaded copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joining: Option<Box<PendingSwap>>,
@@ -116,6 +119,18 @@ pub struct Checkpoint {
     /// Incremental backups only: the schema changes found so far, in log order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schema_changes: Vec<SchemaChange>,
+}
+
+/// For each table without a key, the source snapshot that a resync made the target equal to.
+pub type ResyncSnapshots = BTreeMap<TableNo, String>;
+
+/// What the replay after a resync must know about the repaired tables.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resynced {
+    /// These replace the snapshots in the ledger. Each becomes empty once the replay has ended.
+    pub snapshots: ResyncSnapshots,
+    /// Whether the target enforces secondary unique indexes during the replay, unlike after a copy.
+    pub has_unique_indexes: bool,
 }
 
 /// Tables that match the job's patterns but are not being replicated.

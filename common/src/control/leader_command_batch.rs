@@ -73,6 +73,7 @@ fn allows_lookahead(command: &Command) -> bool {
         | Command::CutPartition { .. }
         | Command::RecordPrepared { .. }
         | Command::RecordGroupPrepared { .. }
+        | Command::RecordPreparedAt { .. }
         | Command::Decide { .. }
         | Command::RecordCommitted { .. } => true,
         Command::RecordTask { result, .. } => !matches!(result, TaskResult::Inspected(_)),

@@ -261,7 +261,7 @@ fn assign_partitions(
     if job.phase != Phase::Copying || job.ending.is_some() || job.intent != Intent::Run {
         return;
     }
-    let Some(plan) = job.plan.as_ref().filter(|_| job.snapshot_allows_copying()) else {
+    let Some(plan) = job.plan.as_ref().filter(|_| job.allows_copying()) else {
         return;
     };
     let budget = limits.partitions_in_flight_max.min(plan.target.writers_max);

@@ -69,11 +69,18 @@ fn command_from_ack(state: &State, worker: WorkerId, ack: &Ack) -> Option<Comman
                     let loads = loads.clone();
                     Some(Command::RecordGroupPrepared { lease, loads })
                 }
+                (WorkUnitOutcome::PreparedAt(loads, position), PartitionStage::Leased { .. }) => {
+                    Some(Command::RecordPreparedAt {
+                        lease,
+                        loads: loads.clone(),
+                        position: position.clone(),
+                    })
+                }
                 (WorkUnitOutcome::Committed(committed), _) => Some(Command::RecordCommitted {
                     lease,
                     committed: *committed,
                 }),
-                (outcome, _) => failure_or_release(job, lease, outcome),
+                (outcome, _) => failure_or_release(state, job, lease, outcome),
             }
         }
         WorkUnit::Task(no) => {
@@ -86,13 +93,14 @@ fn command_from_ack(state: &State, worker: WorkerId, ack: &Ack) -> Option<Comman
                     lease,
                     result: result.clone(),
                 }),
-                outcome => failure_or_release(job, lease, outcome),
+                outcome => failure_or_release(state, job, lease, outcome),
             }
         }
     }
 }
 
 fn failure_or_release(
+    state: &State,
     job: &Job,
     lease: crate::protocol::lease::Lease,
     outcome: &WorkUnitOutcome,
@@ -102,6 +110,10 @@ fn failure_or_release(
             let failure = failure.clone();
             Some(Command::RecordOutage { lease, failure })
         }
+        WorkUnitOutcome::Failed { failure, .. } if state.starts_failover(lease, failure) => {
+            let failure = failure.clone();
+            Some(Command::RecordSourceChanged { lease, failure })
+        }
         WorkUnitOutcome::Failed { class, failure } => Some(Command::RecordFailed {
             lease,
             class: *class,
@@ -110,6 +122,7 @@ fn failure_or_release(
         WorkUnitOutcome::Released => Some(Command::Release { lease }),
         WorkUnitOutcome::Prepared(_)
         | WorkUnitOutcome::PreparedGroup(_)
+        | WorkUnitOutcome::PreparedAt(..)
         | WorkUnitOutcome::Committed(_)
         | WorkUnitOutcome::Task(_) => None,
     }

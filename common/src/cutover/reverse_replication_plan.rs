@@ -153,6 +153,9 @@ pub fn replication_job_spec(
         drift: DriftMode::Stop,
         dropped: DroppedTablePolicy::Keep,
         from: None,
+        adopt: false,
+        auto_resync: false,
+        source_failovers: if to_source { 0 } else { spec.source_failovers },
         // The publication exists only on the source, and lacks tables that are reloaded there.
         publication: None,
         has_added_tables: false,

@@ -10,6 +10,7 @@ use super::split_syntax::SplitSyntax;
 use super::type_name_parser::{ParsedTypeName, is_text_type_name};
 use crate::base::error_code::Failure;
 use crate::plan::data_loss::Loss;
+use crate::schema::server_identity::ServerInstance;
 use crate::schema::{
     CanonicalType, Column, EndpointFacts, Engine, Index, SchemaObject, TableSchema,
 };
@@ -53,6 +54,14 @@ pub trait Dialect: Sync {
 
     /// Returns the default schema of a connection, if the URL determines it.
     fn default_schema(&self, url: &str) -> Option<String>;
+
+    /// Returns the identity by which a job recognizes its server at another address, or `None` if
+    /// it cannot. A persistent id that unrelated servers may share is removed, so that such a server
+    /// does not pass for a restart.
+    fn pin_for_new_host(&self, pinned: &ServerInstance) -> Option<ServerInstance> {
+        let _ = pinned;
+        None
+    }
 
     /// Adds notes for the features in a table's native DDL that are not migrated to other engines.
     fn left_out(&self, table: &TableSchema, mapping: &mut MappingDiagnostics) {

@@ -3,6 +3,7 @@
 //! options are left in place for the connector to reject. URLs may contain passwords and are never
 //! echoed.
 
+use super::server_url::{SESSION_ATTRS_OPTION, join_ports};
 use super::url_encoding::{decode_component, encode_component};
 use crate::schema::Engine;
 
@@ -47,7 +48,6 @@ const IGNORED_OPTIONS: &[&str] = &[
     "sslcompression",
     "sslsni",
     "statementcachesize",
-    "targetsessionattrs",
     "tcpkeepalive",
     "tcpusertimeout",
     "timeout",
@@ -124,6 +124,11 @@ pub fn normalize_url(text: &str) -> String {
             OptionTranslation::Nothing => {}
         }
     }
+    // A single host is used in any state. A missing host may still become a list.
+    if !url.host.contains(',') && !url.host.is_empty() {
+        url.options
+            .retain(|option| !option.starts_with(SESSION_ATTRS_OPTION));
+    }
     for modes in TLS_MODES {
         let is_set = |mode: &&str| url.options.iter().any(|option| option == *mode);
         if let Some(strictest) = modes.iter().position(is_set) {
@@ -192,6 +197,16 @@ fn classify_option(engine: Engine, option: &RawUrlOption<'_>) -> OptionTranslati
         "host" if !directory => return OptionTranslation::Part(UrlComponent::Host),
         "port" => return OptionTranslation::Part(UrlComponent::Port),
         "dbname" | "database" => return OptionTranslation::Part(UrlComponent::Database),
+        "targetsessionattrs" | "targetservertype" => {
+            // The second name and these values are those of the PostgreSQL JDBC driver.
+            let kind = match value {
+                "master" | "preferPrimary" => "primary",
+                "secondary" | "slave" => "standby",
+                "preferSecondary" | "preferSlave" => "prefer-standby",
+                kind => kind,
+            };
+            return OptionTranslation::As(format!("{SESSION_ATTRS_OPTION}={kind}"));
+        }
         _ if IGNORED_OPTIONS.contains(&key) => return OptionTranslation::Nothing,
         _ => {}
     }
@@ -222,7 +237,7 @@ fn sqlite_path(rest: &str, jdbc: bool, driver: bool) -> &str {
 struct UrlParts {
     /// The credentials, as `user[:password]`.
     user_info: String,
-    /// The server address, as `host[:port]`.
+    /// The server addresses, as `host[:port],…`.
     host: String,
     path: Option<String>,
     options: Vec<String>,
@@ -246,6 +261,20 @@ impl UrlParts {
     /// Moves an option into a URL component, unless the URL already has that component.
     fn set_from_option(&mut self, part: UrlComponent, value: &str, pair: &str) {
         let value = encode_component(&decode_component(value));
+        let list = value.replace("%2C", ",");
+        let with_ports = match part {
+            UrlComponent::Host => self
+                .host
+                .strip_prefix(':')
+                .and_then(|ports| join_ports(&list, ports)),
+            UrlComponent::Port if self.host.is_empty() => Some(format!(":{list}")),
+            UrlComponent::Port if !self.host.contains(':') => join_ports(&self.host, &list),
+            _ => None,
+        };
+        if let Some(addresses) = with_ports {
+            self.host = addresses;
+            return;
+        }
         match part {
             UrlComponent::User if self.user_info.is_empty() => self.user_info = value,
             UrlComponent::User if self.user_info.starts_with(':') => {
@@ -254,11 +283,7 @@ impl UrlParts {
             UrlComponent::Password if !self.user_info.contains(':') => {
                 self.user_info.push_str(&format!(":{value}"))
             }
-            UrlComponent::Host if self.host.is_empty() => self.host = value,
-            UrlComponent::Host if self.host.starts_with(':') => self.host.insert_str(0, &value),
-            UrlComponent::Port if !self.host.contains(':') => {
-                self.host.push_str(&format!(":{value}"))
-            }
+            UrlComponent::Host if self.host.is_empty() => self.host = list,
             UrlComponent::Database if self.path.as_deref().unwrap_or_default().is_empty() => {
                 self.path = Some(value);
             }
@@ -310,6 +335,18 @@ mod tests {
             (
                 "postgres://u@h/d?schema=a&connection_limit=1",
                 "postgres://u@h/d?schema=a",
+            ),
+            (
+                "postgres://u@/d?port=1,2&host=a,b&target_session_attrs=any",
+                "postgres://u@a:1,b:2/d?target_session_attrs=any",
+            ),
+            (
+                "jdbc:postgresql://a:1,b:2/d?user=u&targetServerType=secondary",
+                "postgresql://u@a:1,b:2/d?target_session_attrs=standby",
+            ),
+            (
+                "postgres://u@h/d?target_session_attrs=any",
+                "postgres://u@h/d",
             ),
             (
                 "postgres://u@h/d?options=-csearch_path%3Da,b",

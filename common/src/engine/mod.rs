@@ -12,6 +12,7 @@ pub mod identifiers;
 pub mod mapping;
 mod mysql;
 mod postgres;
+pub mod server_url;
 pub mod split_syntax;
 mod sqlite;
 pub mod type_name_parser;

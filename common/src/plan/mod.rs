@@ -139,6 +139,14 @@ impl TablePlan {
             .collect()
     }
 
+    /// Returns whether a comparison can miss a changed value, because the target converts a column
+    /// by rules that Sterna does not know.
+    pub fn has_incomparable_column(&self) -> bool {
+        self.held()
+            .iter()
+            .any(|(_, stored)| *stored == StoredAs::Otherwise)
+    }
+
     /// Returns a copy without key bounds; see [`Plan::without_bounds`].
     pub fn without_bounds(&self) -> TablePlan {
         TablePlan {
@@ -224,6 +232,14 @@ impl Plan {
             schema_differences: self.schema_differences.clone(),
             ..self.header()
         }
+    }
+
+    /// Returns whether CDC may continue on another source server. A backup cannot, because the next
+    /// one in its chain compares positions with it.
+    pub fn can_fail_over(&self) -> bool {
+        self.follow != FollowMode::Off
+            && !self.source.engine.facts().is_file
+            && self.target.archive.is_none()
     }
 
     /// Describes the impact of snapshot mode on the source, or returns `None` if the job does not

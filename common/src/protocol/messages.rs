@@ -11,7 +11,7 @@ use super::lease::{Epoch, Lease};
 use super::task::{TaskKind, TaskResult};
 use crate::base::error_code::{ErrorClass, Failure};
 use crate::base::id::{JobUid, PartitionNo, TableNo, WorkerId};
-use crate::cdc::FollowProgress;
+use crate::cdc::{FollowProgress, Position};
 use crate::engine::archive;
 use crate::plan::{LoadSummary, PartitionSpec};
 use crate::state::{Job, PartitionStage, State, WorkerHello};
@@ -113,6 +113,9 @@ pub enum WorkUnitOutcome {
     Prepared(LoadSummary),
     /// The tables of a `PrepareGroup` order are loaded and their transaction is prepared.
     PreparedGroup(Vec<LoadSummary>),
+    /// Like the two above, in a job that can continue after a source failover. The position is the
+    /// end of the source's change log after the rows were read.
+    PreparedAt(Vec<LoadSummary>, Position),
     /// The partition is committed; its ledger row has this epoch.
     Committed(Epoch),
     Task(TaskResult),
@@ -122,6 +125,24 @@ pub enum WorkUnitOutcome {
     },
     /// The worker returned the unit without an error, because it is draining or stopping.
     Released,
+}
+
+impl WorkUnitOutcome {
+    /// Returns the outcome of a prepared transaction, with one summary per table.
+    pub fn prepared(loads: Vec<LoadSummary>, source_position: Option<Position>) -> WorkUnitOutcome {
+        match (source_position, &loads[..]) {
+            (Some(position), _) => WorkUnitOutcome::PreparedAt(loads, position),
+            (None, [loaded]) => WorkUnitOutcome::Prepared(*loaded),
+            (None, _) => WorkUnitOutcome::PreparedGroup(loads),
+        }
+    }
+
+    pub fn is_prepared(&self) -> bool {
+        matches!(
+            self,
+            Self::Prepared(_) | Self::PreparedGroup(_) | Self::PreparedAt(..)
+        )
+    }
 }
 
 /// The progress of a running work unit. It is shown in the status but never stored in the

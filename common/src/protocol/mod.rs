@@ -4,5 +4,6 @@
 pub mod job_records;
 pub mod lease;
 pub mod messages;
+pub mod recovery_task;
 pub mod snapshot_task;
 pub mod task;

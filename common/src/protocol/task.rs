@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::lease::Epoch;
+use super::recovery_task::{FailoverTask, RecoveryResult, ResyncPart, ResyncTask};
 use super::snapshot_task::{SnapshotResult, SnapshotTask};
 use crate::base::id::{JobId, JobUid, PartitionNo, TableNo};
 use crate::cdc::foreign_key_cascade::MissedCascades;
@@ -46,6 +47,10 @@ pub enum TaskKind {
     },
     /// Watch the source's change log, and spool it on the target, until a CDC task takes over.
     RetainLog(Box<RetainLogTask>),
+    /// Prove that CDC can continue on the server that has replaced the source.
+    FailOver(Box<FailoverTask>),
+    /// Perform one step of a resync.
+    Resync(Box<ResyncTask>),
     /// Bring a reload job and this job to the same position, then swap the reloaded tables with the
     /// old ones. Replication pauses meanwhile.
     Join(Box<TableSwapTask>),
@@ -280,6 +285,8 @@ impl TaskKind {
             TaskKind::Secure => "secure",
             TaskKind::Follow { .. } => "follow",
             TaskKind::RetainLog(_) => "retain_log",
+            TaskKind::FailOver(_) => "fail_over",
+            TaskKind::Resync(_) => "resync",
             TaskKind::Join(_) => "join",
             TaskKind::Cutover(step) => step.act.name(),
             TaskKind::Drain(_) => "drain",
@@ -325,6 +332,22 @@ impl TaskKind {
         match self {
             TaskKind::Snapshot(task) => Some(task),
             _ => None,
+        }
+    }
+
+    /// Returns the part that the task repairs for a resync, if it is such a task.
+    pub fn resync_part(&self) -> Option<&ResyncPart> {
+        match self {
+            TaskKind::Resync(task) => task.part(),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the task accepts a new source server, which the job is pinned to afterwards.
+    pub fn pins_source(&self) -> bool {
+        match self {
+            TaskKind::Resync(task) => matches!(**task, ResyncTask::Start { .. }),
+            kind => matches!(kind, TaskKind::FailOver(_)),
         }
     }
 
@@ -376,6 +399,8 @@ impl TaskKind {
             TaskKind::Join(_) => (2, 2),
             TaskKind::Inspect { .. }
             | TaskKind::Reconcile
+            | TaskKind::FailOver(_)
+            | TaskKind::Resync(_)
             | TaskKind::Cutover(_)
             | TaskKind::Follow { .. }
             | TaskKind::Drop { .. }
@@ -451,7 +476,7 @@ impl TaskKind {
             | TaskKind::Verify { table, .. }
             | TaskKind::Compare { table, .. } => Some(*table),
             TaskKind::CountRows(count) => Some(count.table),
-            _ => None,
+            kind => kind.resync_part().map(|part| part.table),
         }
     }
 }
@@ -469,6 +494,7 @@ pub enum TaskResult {
     Inspected(Box<Catalog>),
     Settled(WriteDetectionResult),
     Snapshot(SnapshotResult),
+    Recovered(Box<RecoveryResult>),
     Secured(StartPosition),
     /// The CDC start position, with the source's write counters read just after it.
     SecuredAt(StartPosition, Option<WriteCounters>),

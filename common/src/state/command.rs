@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::Token;
 use crate::base::error_code::{ErrorClass, Failure};
 use crate::base::id::{JobId, JobUid, Millis, PartitionNo, TaskNo, WorkerId};
+use crate::cdc::Position;
 use crate::cutover::Side;
 use crate::plan::pagination::{CatalogPage, PlanPage};
 use crate::plan::{LoadSummary, Plan};
@@ -138,6 +139,10 @@ pub enum Command {
         job: JobId,
         tables: Vec<String>,
     },
+    /// Start CDC again from a new position, and rewrite the target's rows that differ.
+    Resync {
+        job: JobId,
+    },
     Operator(OperatorRequest),
     RegisterWorker(WorkerHello),
     /// Remove a worker and release all its leases.
@@ -184,6 +189,12 @@ pub enum Command {
         lease: Lease,
         loads: Vec<LoadSummary>,
     },
+    /// Like `RecordGroupPrepared`, with the latest source position that the rows may reflect.
+    RecordPreparedAt {
+        lease: Lease,
+        loads: Vec<LoadSummary>,
+        position: Position,
+    },
     /// Record the decision for a prepared transaction. This is **the commit point**, and is logged
     /// before any worker is told to commit.
     Decide {
@@ -208,6 +219,11 @@ pub enum Command {
     /// Return a work unit that could not reach a database, and make its job wait. This does not count
     /// as a failed attempt.
     RecordOutage {
+        lease: Lease,
+        failure: Failure,
+    },
+    /// Record that a work unit found another source server, and start a failover to it.
+    RecordSourceChanged {
         lease: Lease,
         failure: Failure,
     },

@@ -8,6 +8,7 @@ use crate::base::error_code::Failure;
 use crate::base::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
 use crate::cutover::Side;
 use crate::protocol::lease::Epoch;
+use crate::protocol::recovery_task::RewrittenRows;
 use crate::row::digest::Digest;
 use crate::throttle::Kind;
 
@@ -60,6 +61,16 @@ pub enum EventKind {
         transactions: u64,
         rows: u64,
     },
+    /// CDC continues on another source server, which has every change that the job had read.
+    SourceFailedOver {
+        cause: String,
+    },
+    /// A resync has started. An automatic one names the error that caused it.
+    ResyncStarted {
+        failure: Option<Failure>,
+    },
+    /// A resync has repaired these numbers of rows and replayed the changes made meanwhile.
+    ResyncFinished(RewrittenRows),
     CutoverAsked {
         round: u32,
         to: Side,

@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::cdc::recovery_state::{ResyncStatus, ResyncStep};
 pub use self::command::{
     Applied, Command, Decision, Entry, Intent, OperatorRequest, PlanAttempt, Rejected,
     SwitchRequest, WorkerHello,
@@ -92,6 +93,7 @@ impl State {
     }
 
     /// Applies one command at the time of the current entry.
+    #[rustfmt::skip]
     fn apply(&mut self, command: Command) -> Result<Applied, Rejected> {
         match command {
             Command::SubmitJob { uid, spec } => self.submit_job(uid, *spec),
@@ -106,59 +108,53 @@ impl State {
             Command::StoppedByHand { job } => self.confirm_manual_stop(job),
             Command::StopWrites { job, round } => self.stop_writes(job, round),
             Command::SwitchAuthority { job, round } => self.switch_active_side(job, round),
-            Command::AbortCutover {
-                job,
-                round,
-                failure,
-            } => self.abort_cutover(job, round, failure),
+            Command::AbortCutover { job, round, failure } => {
+                self.abort_cutover(job, round, failure)
+            }
             Command::Reload { job, tables } => self.request_reload(job, tables),
+            Command::Resync { job } => self.request_resync(job),
             Command::RegisterWorker(hello) => self.register_worker(hello),
             Command::LoseWorker { worker, reason } => self.lose_worker(worker, reason),
             Command::DrainWorker { worker, drain } => self.drain_worker(worker, drain),
-            Command::AssignPartition {
-                job,
-                partition,
-                worker,
-            } => self.assign_partition(job, partition, worker),
-            Command::CutPartition {
-                job,
-                partition,
-                kept,
-            } => self.split_partition(job, partition, kept),
+            Command::AssignPartition { job, partition, worker } => {
+                self.assign_partition(job, partition, worker)
+            }
+            Command::CutPartition { job, partition, kept } => {
+                self.split_partition(job, partition, kept)
+            }
             Command::AssignTask { job, task, worker } => self.assign_task(job, task, worker),
-            Command::RecordPrepared { lease, loaded } => self.record_prepared(lease, &[loaded]),
-            Command::RecordGroupPrepared { lease, loads } => self.record_prepared(lease, &loads),
-            Command::Decide {
-                job,
-                partition,
-                epoch,
-                decision,
-            } => self.decide(job, partition, epoch, decision),
+            Command::RecordPrepared { lease, loaded } => {
+                self.record_prepared(lease, &[loaded], None)
+            }
+            Command::RecordGroupPrepared { lease, loads } => {
+                self.record_prepared(lease, &loads, None)
+            }
+            Command::RecordPreparedAt { lease, loads, position } => {
+                self.record_prepared(lease, &loads, Some(position))
+            }
+            Command::Decide { job, partition, epoch, decision } => {
+                self.decide(job, partition, epoch, decision)
+            }
             Command::RecordCommitted { lease, committed } => {
                 self.record_committed(lease, committed)
             }
-            Command::RecordFailed {
-                lease,
-                class,
-                failure,
-            } => self.record_failed(lease, class, failure),
+            Command::RecordFailed { lease, class, failure } => {
+                self.record_failed(lease, class, failure)
+            }
             Command::RecordOutage { lease, failure } => self.record_outage(lease, failure),
+            Command::RecordSourceChanged { lease, failure } => self.start_failover(lease, failure),
             Command::Release { lease } => self.release(lease),
             Command::RecordTask { lease, result } => self.record_task(lease, result),
             Command::AdoptPlan { job, plan } => self.adopt_plan(job, plan),
             Command::StageCatalogPage { lease, index, page } => {
                 self.stage_catalog_page(lease, index, page)
             }
-            Command::StagePlanPage {
-                attempt,
-                index,
-                page,
-            } => self.stage_plan_page(attempt, index, page),
-            Command::AdoptStagedPlan {
-                attempt,
-                pages,
-                header,
-            } => self.adopt_staged_plan(attempt, pages, header),
+            Command::StagePlanPage { attempt, index, page } => {
+                self.stage_plan_page(attempt, index, page)
+            }
+            Command::AdoptStagedPlan { attempt, pages, header } => {
+                self.adopt_staged_plan(attempt, pages, header)
+            }
             Command::RefusePlan { job, failure } => self.refuse_plan(job, failure),
         }
     }
@@ -280,6 +276,11 @@ impl State {
 
     pub(crate) fn job_mut(&mut self, id: JobId) -> Result<&mut Job, Rejected> {
         self.jobs.get_mut(&id).ok_or(Rejected::UnknownJob(id))
+    }
+
+    pub(crate) fn existing_job(&mut self, id: JobId) -> &mut Job {
+        let job = self.jobs.get_mut(&id);
+        job.expect("the caller checked that the job exists")
     }
 
     pub(crate) fn log(&mut self, job: Option<JobId>, kind: EventKind) {

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::ResyncProgress;
 use crate::base::id::{JobId, Millis, TableNo};
 use crate::base::remedy::RunMode;
 use crate::cdc::{ChangeCounts, FollowProgress, LogState, detach_dropped_partitions};
@@ -66,9 +67,20 @@ pub struct FollowStatus {
     /// True once `sterna complete` has been requested.
     pub completing: bool,
     pub warning: Option<String>,
+    /// The running or the most recent resync.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resync: Option<ResyncProgress>,
+    /// The number of times that the job has changed to another source server.
+    #[serde(default)]
+    pub source_failovers: u32,
 }
 
 impl FollowStatus {
+    /// Returns the resync that has not finished, if any.
+    pub fn running_resync(&self) -> Option<&ResyncProgress> {
+        self.resync.as_ref().filter(|resync| !resync.finished)
+    }
+
     /// Returns whether the source is about to purge log data that the job needs. False while no task
     /// measures the headroom.
     pub fn is_headroom_low(&self) -> bool {
@@ -85,7 +97,7 @@ impl FollowStatus {
 /// Estimates the lag of a job in the phase Following that reports none, as the time since its target
 /// was last known to be current. A leader that never saw a report counts from when CDC stopped.
 pub fn estimated_lag_ms(id: JobId, job: &Job, view: &ClusterView) -> Option<u64> {
-    if job.phase != Phase::Following {
+    if job.phase != Phase::Following || job.is_resyncing() {
         return None;
     }
     let stopped_at = match unfinished_cdc_task(job).map(|(_, task)| &task.stage) {
@@ -122,6 +134,8 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
     let waits = job.intent == Intent::Run && unfinished_cdc_task(job).is_some();
     let estimated_lag = || view.filter(|_| waits)?.lag_since(id);
     let stage = cdc_stage(job);
+    // During a resync the target is not behind the source by some time, but differs from it.
+    let is_comparable = !job.is_resyncing();
     // The replay after the initial copy may have no changes left to read while the target still
     // lacks its keys.
     let in_sync =
@@ -135,7 +149,8 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
             .or(recorded),
         lag_ms: progress
             .and_then(FollowProgress::lag)
-            .or_else(estimated_lag),
+            .or_else(estimated_lag)
+            .filter(|_| is_comparable),
         lag_bytes: progress.map(|p| p.log.behind_bytes),
         headroom_bytes: progress.and_then(|p| p.log.headroom_bytes),
         headroom_ms: progress.and_then(|p| p.log.headroom_ms),
@@ -143,11 +158,15 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
         applied: progress.map(|p| p.applied).unwrap_or_default(),
         read_per_second,
         applied_per_second,
-        caught_up: progress.is_some_and(|p| p.caught_up),
-        in_sync,
-        caught_up_since_ms: seen.and_then(|seen| seen.caught_up_since),
+        caught_up: is_comparable && progress.is_some_and(|p| p.caught_up),
+        in_sync: is_comparable && in_sync,
+        caught_up_since_ms: seen
+            .and_then(|seen| seen.caught_up_since)
+            .filter(|_| is_comparable),
         completing: job.complete,
         warning: progress.and_then(|p| p.warning.clone()),
+        resync: job.resync_status().map(ResyncProgress::from),
+        source_failovers: job.spec.source_failovers,
     })
 }
 

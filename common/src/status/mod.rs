@@ -9,6 +9,7 @@ mod cutover;
 mod event_json;
 mod failure_json;
 pub mod progress;
+mod resync;
 mod stall;
 mod throttle;
 mod verification_method_and_notes;
@@ -23,6 +24,7 @@ pub use self::cutover::{
 };
 pub use self::event_json::{event_details, event_to_json, event_unit};
 pub use self::failure_json::failure_to_json;
+pub use self::resync::ResyncProgress;
 pub use self::stall::{Stall, stall};
 pub use self::throttle::ThrottleStatus;
 pub use self::verification_method_and_notes::VerificationBasis;

@@ -72,6 +72,7 @@ pub fn throttle_class(kind: &TaskKind) -> ThrottleClass {
         TaskKind::Snapshot(task) if task.reads_rows() || !kind.is_at_source() => {
             ThrottleClass::AsWork
         }
+        TaskKind::Resync(task) if task.part().is_some() => ThrottleClass::AsWork,
         TaskKind::Follow { .. } | TaskKind::Join(_) => ThrottleClass::AsFollowing,
         TaskKind::Inspect { .. }
         | TaskKind::Cutover(_)
@@ -79,6 +80,8 @@ pub fn throttle_class(kind: &TaskKind) -> ThrottleClass {
         | TaskKind::Create
         | TaskKind::Secure
         | TaskKind::RetainLog(_)
+        | TaskKind::FailOver(_)
+        | TaskKind::Resync(_)
         | TaskKind::Release
         | TaskKind::Reconcile
         | TaskKind::Snapshot(_)

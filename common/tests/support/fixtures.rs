@@ -74,6 +74,8 @@ pub fn copy_task_result(task: &TaskKind) -> TaskResult {
         | TaskKind::Reconcile
         | TaskKind::Follow { .. }
         | TaskKind::RetainLog(_)
+        | TaskKind::FailOver(_)
+        | TaskKind::Resync(_)
         | TaskKind::Join(_)
         | TaskKind::Cutover(_)
         | TaskKind::Drain(_)

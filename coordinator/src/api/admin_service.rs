@@ -70,6 +70,10 @@ impl v1::admin_server::Admin for AdminService {
         routed!(audited self, request, reload, reload_tables)
     }
 
+    async fn resync_job(&self, request: Request<v1::ResyncJobRequest>) -> Reply {
+        routed!(audited self, request, resync, resync_job)
+    }
+
     async fn cut_over(&self, request: Request<v1::CutOverRequest>) -> Reply {
         routed!(audited self, request, handle_cutover, cut_over)
     }
@@ -151,6 +155,7 @@ impl v1::admin_server::Admin for AdminService {
 impl AdminService {
     async fn submit(&self, request: v1::SubmitJobRequest) -> Reply {
         let spec = self.admit_spec(&request.spec)?;
+        request_validation::admit_submission(&spec)?;
         let uid = JobUid::parse(&request.uid).ok_or_else(|| {
             invalid_request(
                 Code::Usage,
@@ -254,6 +259,13 @@ impl AdminService {
         let tables = request.tables;
         request_validation::admit_reload(spec, &tables)?;
         self.shared.propose(Command::Reload { job, tables }).await?;
+        self.job_status_reply(job)
+    }
+
+    async fn resync(&self, request: v1::ResyncJobRequest) -> Reply {
+        self.shared.confirm_leadership().await?;
+        let job = self.find_job(&request.job)?;
+        self.shared.propose(Command::Resync { job }).await?;
         self.job_status_reply(job)
     }
 

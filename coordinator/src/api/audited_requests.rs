@@ -28,6 +28,7 @@ summaries! {
     AmendJobRequest(it) => Some(&it.job), "";
     SetIntentRequest(it) => Some(&it.job), it.intent;
     ReloadTablesRequest(it) => Some(&it.job), it.tables.join(",");
+    ResyncJobRequest(it) => Some(&it.job), "";
     CutOverRequest(it) => Some(&it.job), format!("{} {}", it.action, it.to).trim_end();
     DeleteJobRequest(it) => Some(&it.job), if it.force { "force" } else { "" };
     DrainWorkerRequest(it) => None, format!("{} drain={}", it.worker, it.drain);

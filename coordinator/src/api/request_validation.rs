@@ -61,6 +61,16 @@ pub fn admit_spec(json: &[u8]) -> Result<Box<JobSpec>, Status> {
     Ok(spec)
 }
 
+/// Rejects a new migration that claims earlier source failovers. A verification or repair inherits
+/// the count from the job whose positions it reads.
+pub fn admit_submission(spec: &JobSpec) -> Result<(), Status> {
+    if spec.source_failovers == 0 || !spec.purpose.is_migration() {
+        return Ok(());
+    }
+    let what = "source_failovers: is set by the coordinator and cannot be submitted";
+    Err(invalid_request(Code::JobFile, what.to_owned()))
+}
+
 /// Validates the patterns of a reload of the job `spec`.
 pub fn admit_reload(spec: JobSpec, tables: &[String]) -> Result<(), Status> {
     if tables.is_empty() {
@@ -114,4 +124,21 @@ pub fn invalid_request(code: Code, mut what: String) -> Status {
         what.push('…');
     }
     proto::failure_to_status(Grpc::InvalidArgument, &Failure::new(code, what))
+}
+
+#[cfg(test)]
+mod tests {
+    use common::spec::job::Endpoint;
+
+    use super::*;
+
+    #[test]
+    fn only_a_derived_job_may_state_source_failovers() {
+        let mut spec = JobSpec::new("j", Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
+        assert!(admit_submission(&spec).is_ok());
+        spec.source_failovers = 1;
+        assert!(admit_submission(&spec).is_err());
+        spec.purpose = JobPurpose::Verify(Default::default());
+        assert!(admit_submission(&spec).is_ok());
+    }
 }

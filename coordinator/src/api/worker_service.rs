@@ -147,7 +147,7 @@ pub(super) fn job_header(job: &Job) -> JobContext {
             .collect(),
         servers: job.expected_servers(),
         committed_partitions: (job.committed() as usize == job.partitions().len())
-            .then(|| job.committed()),
+            .then(|| job.ledger_rows()),
     }
 }
 

@@ -91,8 +91,10 @@ fn ended(job: &JobSummary, commands: Commands) -> Option<Assessment> {
         (Phase::Failed, _) => {
             let title = status.failure.as_ref().map(|failure| failure.code.title());
             let summary = format!("The job has failed: {}.", title.unwrap_or("unknown error"));
-            let next = "Fix the cause as the error describes, then resume the job.";
-            Assessment::new(Health::Failed, summary, next).run(commands.of("resume"))
+            let needs_resync = status.failure.as_ref().is_some_and(Failure::needs_resync);
+            let verb = if needs_resync { "resync" } else { "resume" };
+            let next = format!("Fix the cause as the error describes, then {verb} the job.");
+            Assessment::new(Health::Failed, summary, next).run(commands.of(verb))
         }
         (Phase::Cancelled, _) => {
             let summary = "The job was cancelled. Committed rows remain on the target.";
@@ -245,6 +247,9 @@ fn running(job: &JobSummary, commands: Commands) -> Assessment {
     let replication = job.replication.as_ref();
     let summary = match (status.phase, replication.map(|it| (it.stage, it.in_sync))) {
         _ if status.intent == Intent::Cancel => "The job is being cancelled.",
+        _ if replication.is_some_and(|it| it.running_resync().is_some()) => {
+            "A resync is rewriting the rows that differ from the source."
+        }
         _ if status.follow.as_ref().is_some_and(|it| it.completing) => {
             "The job is being completed."
         }

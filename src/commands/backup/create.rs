@@ -81,9 +81,13 @@ pub async fn run(args: BackupCreateArgs, global: &GlobalArgs, mut signals: Signa
         }
         job_builder::validate_job(&with_role(&spec, BackupChainRole::Begins))?;
     }
-    let dir = StateDir::open(args.clone.state_dir.as_deref(), &spec)?
-        .path()
-        .to_owned();
+    let dir = StateDir::open(
+        args.clone.state_dir.as_deref(),
+        &spec,
+        args.clone.job.file.is_some(),
+    )?
+    .path()
+    .to_owned();
     let run = BackupRun {
         args: &args.clone,
         spec,

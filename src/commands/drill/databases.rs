@@ -4,6 +4,7 @@ use std::path::Path;
 
 use common::base::error_code::{Code, Failure};
 use common::base::limits::PARTITION_BYTES;
+use common::engine::server_url::is_host_list;
 use common::plan::{Plan, build_plan};
 use common::spec::job::{Endpoint, FollowMode, JobSpec, SecretRef};
 use connector_base::shared::connection::secrets::Secrets;
@@ -172,7 +173,7 @@ fn tcp_address(endpoint: &Endpoint) -> Option<String> {
     let (host, port) = (url.host_str()?, url.port().unwrap_or(*default_port));
     let mut options = url.query_pairs();
     let is_overridden = options.any(|(name, _)| ADDRESS_OPTIONS.contains(&&*name));
-    (!is_overridden).then(|| format!("{host}:{port}"))
+    (!is_overridden && !is_host_list(&endpoint.url)).then(|| format!("{host}:{port}"))
 }
 
 fn through_relay(endpoint: &Endpoint, relay: &Relay) -> Endpoint {

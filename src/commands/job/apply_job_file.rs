@@ -1,9 +1,12 @@
 //! `sterna apply`: submits a job file, or updates the existing job to match it.
 //!
 //! Applying an unchanged file has no effect, so the command can run on a schedule. An existing job
-//! with the same name but different databases is an error, because it may belong to another user.
+//! with the same name but other database names is an error, because it may belong to another user.
+//! Its hosts and accounts can change.
 
 use common::base::error_code::{Code, Failure};
+use common::engine::server_url::names_same_database;
+use common::engine::url_encoding::equal_ignoring_tls;
 use common::spec::job::{JobSpec, OptionChange, diff_specs, is_same_migration};
 use common::state::{Intent, Phase};
 use common::status::{JobStatus, SpecStatus};
@@ -69,24 +72,27 @@ async fn find_existing_job(
     if is_active && !is_same && known.spec.purpose.is_migration() {
         return Err(url_conflict(&known.spec, spec));
     }
-    Ok(is_same.then_some((job, known)))
+    // A completed job cannot verify a new URL, which may therefore lead to other data.
+    let has_same_urls = equal_ignoring_tls(&known.spec.source.url, &spec.source.url)
+        && equal_ignoring_tls(&known.spec.target.url, &spec.target.url);
+    Ok((is_same && (is_active || has_same_urls)).then_some((job, known)))
 }
 
-/// The error for a job file whose URLs differ from those of the active job with the same name.
+/// The error for a job file whose databases differ from those of the active job with the same name.
 fn url_conflict(existing: &JobSpec, requested: &JobSpec) -> Failure {
     let mut what = format!("job {:?} exists with different URLs", requested.name);
     for (key, old, new) in [
         ("source.url", &existing.source.url, &requested.source.url),
         ("target.url", &existing.target.url, &requested.target.url),
     ] {
-        if old != new {
+        if !names_same_database(old, new) {
             what.push_str(&format!(
                 "\n{key} is {old} in the job and {new} in the file"
             ));
         }
     }
     Failure::new(Code::JobExists, what)
-        .fix("to update the job, restore its URLs: their user, host and database cannot be changed")
+        .fix("to update the job, restore the engine, database and schema in its URLs")
         .fix("to start a separate job, choose a different name")
 }
 

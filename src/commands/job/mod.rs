@@ -7,6 +7,7 @@ pub(super) mod delete;
 pub(super) mod list_jobs;
 pub(super) mod pause_resume_cancel;
 pub(super) mod reload_tables;
+pub(super) mod resync;
 pub(super) mod set_throttle;
 pub(super) mod status;
 pub(super) mod wait;

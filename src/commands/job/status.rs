@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use common::base::count_formatting::format_seconds;
+use common::base::error_code::Failure;
 use common::plan::split_and_loss_summary::SplitSummary;
 use common::state::{Intent, Phase};
 use common::status::JobStatus;
@@ -178,9 +179,15 @@ fn next_step_hint(status: &JobStatus) -> Option<String> {
         // This prints the full report and can write a repair plan.
         Phase::Completed if status.verify.is_some() => Some(format!("sterna verify -j {job}")),
         Phase::Completed => None,
+        Phase::Failed if status.failure.as_ref().is_some_and(Failure::needs_resync) => {
+            Some(format!("sterna resync -j {job}"))
+        }
         Phase::Failed => Some(format!("fix the cause, then: sterna resume -j {job}")),
         Phase::Cancelled => Some("to start a new job: sterna apply -f FILE".to_owned()),
         _ if status.intent == Intent::Pause => Some(format!("sterna resume -j {job}")),
+        _ if status.follow.iter().any(|it| it.running_resync().is_some()) => {
+            Some(format!("sterna events -j {job} -f"))
+        }
         Phase::Following => Some(format!(
             "sterna cutover -j {job} --dry-run   or   sterna complete -j {job}"
         )),

@@ -35,10 +35,12 @@ pub async fn run(args: VerifyArgs, global: &GlobalArgs, signals: Signals) -> Res
         workers: args.job.workers,
         slots: args.job.slots,
         state_dir: args.state_dir.as_deref(),
+        is_named: false,
         progress: args.progress,
         complete: false,
         yes: true,
         reload: &[],
+        resync: false,
         dashboard_port: None,
     };
     match embedded::run_job(options, global, signals).await? {
@@ -80,6 +82,8 @@ fn to_verify_spec(spec: JobSpec, options: VerifyOptions) -> JobSpec {
         drift: DriftMode::default(),
         dropped: DroppedTablePolicy::default(),
         from: None,
+        adopt: false,
+        auto_resync: false,
         ..spec
     }
 }
@@ -114,6 +118,7 @@ fn reject_copy_options(args: &VerifyArgs) -> Result<()> {
         (job.snapshot_lock, "--snapshot-lock"),
         (job.drift.is_some(), "--drift"),
         (job.dropped.is_some(), "--dropped"),
+        (job.auto_resync, "--auto-resync"),
         (job.target_mode.is_some(), "--target-mode"),
         (job.verify.is_some(), "--verify"),
         (job.allow_changing_source, "--allow-changing-source"),

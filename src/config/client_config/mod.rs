@@ -12,6 +12,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use common::engine::server_url::{SESSION_ATTRS_OPTION, join_ports, split_hosts};
 use common::engine::url_encoding::encode_component;
 use connector_base::ClientCertificate;
 use url::Url;
@@ -35,6 +36,7 @@ const VARIABLES: &[&str] = &[
     "PGSERVICE",
     "PGSERVICEFILE",
     "PGSYSCONFDIR",
+    "PGTARGETSESSIONATTRS",
     "PGSSLMODE",
     "PGSSLROOTCERT",
     "PGSSLCERT",
@@ -134,7 +136,7 @@ impl ClientDefaults {
         let system = self.variable("USER").or_else(|| self.variable("LOGNAME"));
         known.user = known.user.or(system);
         let password = known.password.take();
-        let url = format!("{scheme}://{}", typed.with_defaults(known));
+        let url = format!("{scheme}://{}", typed.with_defaults(known)?);
         Ok(ResolvedUrl { url, password })
     }
 
@@ -179,16 +181,16 @@ impl ClientDefaults {
             warn_once("PGHOSTADDR is ignored for a URL that names a host".to_owned());
         }
         if known.host.is_none() && lacks_host {
-            let port = known.port.as_deref().unwrap_or("5432");
-            let port = if typed.port.is_empty() {
-                port
-            } else {
-                &typed.port
-            };
-            let listens =
-                |folder: &&str| Path::new(folder).join(format!(".s.PGSQL.{port}")).exists();
-            let mut folders = POSTGRES_SOCKETS.into_iter();
-            known.host = folders.find(listens).map(str::to_owned);
+            known.host = find_postgres_socket(&typed.port, known.port.as_deref());
+        }
+        let hosts = known.host.as_ref().unwrap_or(&typed.host);
+        if !hosts.contains(',') {
+            typed.take_option(SESSION_ATTRS_OPTION);
+        } else if lacks_host && !typed.has_option(SESSION_ATTRS_OPTION) {
+            let kind = find(SESSION_ATTRS_OPTION, "PGTARGETSESSIONATTRS");
+            known
+                .options
+                .extend(kind.map(|kind| (SESSION_ATTRS_OPTION, kind)));
         }
         // TLS settings apply to every server, except over a Unix socket.
         if !typed.has_option("host")
@@ -230,12 +232,12 @@ impl ClientDefaults {
             known.options.extend(socket.map(|path| ("socket", path)));
         }
         // Like the password, the option file's TLS settings apply only to the host that the file
-        // names, if it names one.
-        let named = typed
-            .host
-            .rsplit_once(':')
-            .map_or(&*typed.host, |(name, _)| name);
-        if named.is_empty() || client.get("host").is_none_or(|host| host == named) {
+        // names, if it names one. All hosts of a list share their TLS settings.
+        let is_named = |address: &str| {
+            let name = address.rsplit_once(':').map_or(address, |(name, _)| name);
+            name.is_empty() || client.get("host").is_none_or(|host| host == name)
+        };
+        if typed.host.split(',').any(is_named) {
             let is_socket = typed.has_option("socket") || !known.options.is_empty();
             if !is_socket && !typed.has_option("ssl-mode") && !file_parsers::is_tls_off(&client) {
                 unsupported_security::check_mysql(&client)?;
@@ -294,8 +296,15 @@ impl ClientDefaults {
         file_parsers::parse_my_cnf(&texts.concat())
     }
 
-    /// Returns the password that `psql` or `mysql` would use for a URL that has none.
+    /// Returns the password that `psql` or `mysql` would use for a URL that has none. For a list of
+    /// hosts, returns the first that is found.
     pub fn password(&self, url: &str) -> Option<String> {
+        split_hosts(url)
+            .iter()
+            .find_map(|url| self.host_password(url))
+    }
+
+    fn host_password(&self, url: &str) -> Option<String> {
         let url = Url::parse(url).ok()?;
         let option = |name: &str| {
             let mut pairs = url.query_pairs();
@@ -385,6 +394,20 @@ fn warn_once(message: String) {
     if printed.insert(message.clone()) {
         output::print_note(false, &message);
     }
+}
+
+/// Returns the default socket directory in which a server listens on the URL's port, or else on the
+/// configured one.
+fn find_postgres_socket(typed_port: &str, configured_port: Option<&str>) -> Option<String> {
+    let port = match typed_port {
+        "" => configured_port.unwrap_or("5432"),
+        port => port,
+    };
+    let listens = |folder: &&str| Path::new(folder).join(format!(".s.PGSQL.{port}")).exists();
+    POSTGRES_SOCKETS
+        .into_iter()
+        .find(listens)
+        .map(str::to_owned)
 }
 
 /// Returns the keepalive options of a connection service that the URL lacks.
@@ -529,7 +552,7 @@ impl RawUrlParts {
         self.host.is_empty() && !self.has_option("host") && !self.has_option("socket")
     }
 
-    fn with_defaults(mut self, known: DefaultParams) -> String {
+    fn with_defaults(mut self, known: DefaultParams) -> Result<String, String> {
         if self.userinfo.is_empty() {
             self.userinfo = known
                 .user
@@ -543,18 +566,20 @@ impl RawUrlParts {
                 "" => known.port.unwrap_or_default(),
                 typed => typed.to_owned(),
             };
-            self.host = match known.host {
+            let bracketed = |host: &str| match host {
+                address if address.contains(':') => format!("[{address}]"),
+                name => name.to_owned(),
+            };
+            let hosts = match known.host {
                 Some(folder) if folder.starts_with('/') => {
                     options.push(("host", folder));
                     "localhost".to_owned()
                 }
-                Some(address) if address.contains(':') => format!("[{address}]"),
-                Some(name) => name,
+                Some(hosts) => Vec::from_iter(hosts.split(',').map(bracketed)).join(","),
                 None => "localhost".to_owned(),
             };
-            if !port.is_empty() {
-                self.host.push_str(&format!(":{port}"));
-            }
+            self.host =
+                join_ports(&hosts, &port).ok_or("has different numbers of hosts and ports")?;
         }
         if self.database.is_empty() {
             self.database = known
@@ -574,10 +599,10 @@ impl RawUrlParts {
         } else {
             format!("?{}", self.options.join("&"))
         };
-        format!(
+        Ok(format!(
             "{}{at}{}/{}{query}",
             self.userinfo, self.host, self.database
-        )
+        ))
     }
 }
 

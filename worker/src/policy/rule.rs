@@ -4,12 +4,13 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use common::archive::is_archive;
+use common::engine::server_url::{SESSION_ATTRS_OPTION, is_host_list, split_hosts};
 use common::schema::Engine;
 use common::spec::job::{Endpoint, SecretRef};
 use url::Url;
 
-/// URL options that neither redirect a connection nor weaken it. An archive's key is checked as a secret.
-const IGNORED_OPTIONS: [&str; 2] = ["schema", "age"];
+/// URL options that neither lead to another host nor weaken a connection. An archive's key is checked as a secret.
+const IGNORED_OPTIONS: [&str; 3] = ["schema", "age", SESSION_ATTRS_OPTION];
 const WILDCARD: &str = "*";
 const MASKS: &str = "masks";
 
@@ -83,6 +84,9 @@ impl Destination {
             _ if text.starts_with("http://") || text.starts_with("https://") => {
                 Ok(Destination::Http(parse_url(text)?))
             }
+            _ if is_host_list(text) => {
+                Err("a rule names one host: write a line for each host of a list".to_owned())
+            }
             _ if text.contains("://") && (is_archive(text) || Engine::of_url(text).is_some()) => {
                 Destination::of_endpoint(text)
             }
@@ -138,19 +142,20 @@ impl Destination {
 }
 
 impl Rule {
-    /// Returns the rules that opening `endpoint` needs.
+    /// Returns the rules that opening `endpoint` needs, for every host that it lists.
     pub fn for_endpoint(endpoint: &Endpoint) -> Result<Vec<Rule>, String> {
-        let destination = Destination::of_endpoint(&endpoint.url)?;
         let secrets = crate::connector::secrets_of(endpoint);
-        let rules: Vec<Rule> = secrets
-            .iter()
-            .filter_map(|secret| Rule::for_secret(secret, destination.clone()))
-            .collect();
-        Ok(if rules.is_empty() {
-            vec![Rule::Access(destination)]
-        } else {
-            rules
-        })
+        let mut rules = Vec::new();
+        for url in split_hosts(&endpoint.url) {
+            let destination = Destination::of_endpoint(&url)?;
+            let to_host = |secret| Rule::for_secret(secret, destination.clone());
+            let mut needed = Vec::from_iter(secrets.iter().filter_map(to_host));
+            if needed.is_empty() {
+                needed.push(Rule::Access(destination));
+            }
+            rules.extend(needed);
+        }
+        Ok(rules)
     }
 
     /// Returns `None` for a secret that only the process which started the job has.
@@ -317,6 +322,16 @@ mod tests {
                 false,
             ),
             ("postgres://app@db:5432/shop", Some("/run/pw"), false),
+            (
+                "postgres://app@db:5432,db:5433/shop?sslmode=verify-full",
+                Some("/run/pw"),
+                false,
+            ),
+            (
+                "postgres://app@db:5433,db:5432/shop?sslmode=verify-full",
+                None,
+                false,
+            ),
             (
                 "postgres://app@db:5432/shop?sslmode=verify-full&sslmode=disable",
                 Some("/run/pw"),

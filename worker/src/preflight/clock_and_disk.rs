@@ -7,6 +7,7 @@ use common::base::error_code::Code;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::TableSchema;
 use common::spec::job::Endpoint;
+use connector_base::shared::connection::host_list;
 use connector_base::{Connector, HostInfo, Result};
 
 /// Largest clock difference that causes no warning. Replication lag is reported in seconds and
@@ -106,7 +107,10 @@ pub fn check_disk_space(
 
 /// Returns whether the endpoint's URL refers to the local host.
 fn is_local(endpoint: &Endpoint) -> bool {
-    let url = url::Url::parse(&endpoint.url).ok();
+    let Some(url) = host_list::chosen_url(&endpoint.url) else {
+        return false;
+    };
+    let url = url::Url::parse(&url).ok();
     let host = url.as_ref().and_then(|url| url.host_str());
     host.is_none_or(|host| ["localhost", "127.0.0.1", "[::1]"].contains(&host))
 }

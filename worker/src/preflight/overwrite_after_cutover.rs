@@ -1,4 +1,4 @@
-//! Refuses the target modes `recreate` and `truncate` if a cutover made the target the active side.
+//! Refuses to recreate, truncate or adopt a target that a cutover made the active side.
 //!
 //! The check reads the databases, so it works even if the job's state was lost: the active side has
 //! a disabled write block until `complete`, and the retired side has an enabled one until
@@ -59,7 +59,7 @@ pub async fn check(
     spec: &JobSpec,
     tables: &[TableSchema],
 ) -> Option<Check> {
-    if !spec.is_destructive() {
+    if !spec.overwrites_target() {
         return None;
     }
     let names = |table: &TableSchema| {

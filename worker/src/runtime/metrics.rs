@@ -110,7 +110,11 @@ impl WorkerMetrics {
         self.running.dec();
         let outcome = match outcome {
             None => "left",
-            Some(WorkUnitOutcome::Prepared(_) | WorkUnitOutcome::PreparedGroup(_)) => "prepared",
+            Some(
+                WorkUnitOutcome::Prepared(_)
+                | WorkUnitOutcome::PreparedGroup(_)
+                | WorkUnitOutcome::PreparedAt(..),
+            ) => "prepared",
             Some(WorkUnitOutcome::Committed(_)) => "committed",
             Some(WorkUnitOutcome::Task(_)) => "done",
             Some(WorkUnitOutcome::Failed { .. }) => "failed",

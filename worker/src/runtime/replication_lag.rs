@@ -33,6 +33,9 @@ pub struct LagTracker {
     end_samples: VecDeque<(u64, LogOrder)>,
     /// The time before which all source commits are known to be applied.
     synced_until: Option<u64>,
+    /// Whether the last applied transaction was old and the stream has not run empty since, as
+    /// between two batches from a spool.
+    has_backlog: bool,
     /// The time at which the source last reported its log position.
     last_contact: u64,
     /// Milliseconds by which the source's clock is ahead of the local clock.
@@ -59,6 +62,8 @@ impl LagTracker {
         // source.
         if known {
             self.set_synced_until(self.to_local_time(checkpoint.committed_at.0).min(now));
+            let age_ms = now.saturating_sub(self.synced_until.unwrap_or(now));
+            self.has_backlog = age_ms > FOLLOW_UNREAD_MS;
         }
     }
 
@@ -76,6 +81,7 @@ impl LagTracker {
     /// implies zero lag only if no unapplied position is known.
     pub fn record_idle(&mut self, now: u64) {
         self.last_contact = now;
+        self.has_backlog = false;
         if self.oldest_unapplied.is_none() && self.end_samples.is_empty() {
             self.set_synced_until(now);
         }
@@ -106,6 +112,7 @@ impl LagTracker {
         self.last_contact = sampled_at;
         if end <= self.applied_to && self.end_samples.is_empty() {
             self.set_synced_until(sampled_at);
+            self.has_backlog = false;
         } else if self.end_samples.len() < END_SAMPLES_MAX {
             self.end_samples.push_back((sampled_at, end));
         }
@@ -132,7 +139,7 @@ impl LagTracker {
             unread.is_some_and(|sampled_at| now.saturating_sub(sampled_at) > FOLLOW_UNREAD_MS);
         let is_stale =
             now.saturating_sub(self.last_contact.max(synced_until)) > FOLLOW_LAG_UNKNOWN_MS;
-        Some(if late || is_stale {
+        Some(if self.has_backlog || late || is_stale {
             now.saturating_sub(synced_until)
         } else {
             0
@@ -183,7 +190,21 @@ mod tests {
         lag.record_read(LogOrder(0, 60), 1_200, 9_300);
         assert_eq!(lag.lag_ms(10_200), Some(9_000));
         lag.record_applied(&mark(70, 1_900), 10_300);
+        lag.record_idle(10_300);
         assert_eq!(lag.lag_ms(10_300), Some(0));
+    }
+
+    #[test]
+    fn backlog_counts_as_lag_between_batches() {
+        let mut lag = LagTracker::default();
+        lag.record_applied(&mark(50, 7), 600_000);
+        lag.record_log_end(LogOrder(0, 9_000), 600_000);
+        lag.record_read(LogOrder(0, 60), 1_000, 600_100);
+        lag.record_applied(&mark(60, 1_000), 600_200);
+        assert_eq!(lag.lag_ms(601_000), Some(600_000));
+        lag.record_read(LogOrder(0, 9_000), 599_900, 601_100);
+        lag.record_applied(&mark(9_000, 599_900), 601_200);
+        assert_eq!(lag.lag_ms(601_300), Some(0));
     }
 
     #[test]

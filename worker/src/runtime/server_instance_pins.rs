@@ -25,8 +25,9 @@ impl ServerPins {
         }
     }
 
-    /// Returns the pins that apply to `order`. Inspection pins the servers again. Cancelling a job
-    /// and unblocking writes accept any server, because they must also work after a failover.
+    /// Returns the pins that apply to `order`. Inspection pins the servers again, and a failover or
+    /// resync the source. Cancelling a job and unblocking writes accept any server, because they must
+    /// also work after a failover.
     pub fn for_order(self, order: &WorkOrder) -> ServerPins {
         let WorkOrder::Run { task } = order else {
             return self;
@@ -40,6 +41,10 @@ impl ServerPins {
                 completes: false,
                 ..
             } => ServerPins::default(),
+            task if task.pins_source() => ServerPins {
+                source: Some(InstancePin::new(Role::Source, None)),
+                ..self
+            },
             TaskKind::Cutover(step) if step.act.lets_go() => ServerPins::default(),
             _ => self,
         }
@@ -58,17 +63,26 @@ impl ServerPins {
         };
         let mut connector = connector::open(endpoint, secrets)?;
         if let Some(pin) = pin {
-            connector.pin_instance(pin.clone());
+            let generation = match role {
+                Role::Source => spec.source_failovers,
+                Role::Target => 0,
+            };
+            connector.pin_instance(pin.clone().with_generation(generation));
         }
         Ok(connector)
     }
 
-    /// Adds the servers that inspection reached to its result.
-    pub fn record(&self, catalog: &mut Catalog) {
-        catalog.servers = Some(JobServers {
+    /// Returns the pinned servers as they were last seen.
+    pub fn servers(&self) -> JobServers {
+        JobServers {
             source: self.source.as_ref().and_then(InstancePin::instance),
             target: self.target.as_ref().and_then(InstancePin::instance),
-        });
+        }
+    }
+
+    /// Adds the servers that inspection reached to its result.
+    pub fn record(&self, catalog: &mut Catalog) {
+        catalog.servers = Some(self.servers());
         for (end, pin) in [("source", &self.source), ("target", &self.target)] {
             if pin.as_ref().is_some_and(InstancePin::is_unidentified) {
                 catalog.notes.push(format!(

@@ -27,6 +27,8 @@ type SessionsByJob = BTreeMap<(JobId, JobUid), PresenceSession>;
 /// A session on a job's source, and the time at which this worker last had a work unit of the job.
 struct PresenceSession {
     _session: JoinSet<()>,
+    /// The job's revision. A later one may have another source server.
+    revision: u32,
     last_used: Instant,
 }
 
@@ -49,14 +51,20 @@ impl SourcePresence {
         }
         let Ok(source) = open() else { return };
         let mut jobs = self.jobs();
-        jobs.entry((no, job.uid.clone())).or_insert_with(|| {
+        let key = (no, job.uid.clone());
+        if jobs
+            .get(&key)
+            .is_none_or(|known| known.revision < job.revision)
+        {
             let mut attending = JoinSet::new();
             attending.spawn(maintain_session(source, job.keeper().clone()));
-            PresenceSession {
+            let session = PresenceSession {
                 _session: attending,
+                revision: job.revision,
                 last_used: Instant::now(),
-            }
-        });
+            };
+            jobs.insert(key, session);
+        }
     }
 
     /// Closes the sessions of jobs that have been absent from `jobs` for longer than the idle

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::TableNo;
+use common::cdc::Position;
 use common::plan::{LoadSummary, Plan, TablePlan};
 use common::protocol::lease::{Epoch, Lease, TxnId, WorkUnit};
 use common::protocol::messages::{Directive, WorkUnitOutcome};
@@ -147,6 +148,17 @@ impl TaskContext {
             .transpose()
     }
 
+    /// Returns the latest source position that the rows read so far may reflect, which a new source
+    /// server must have reached. Returns `None` if the job never continues on another server.
+    pub async fn read_until(&self) -> Result<Option<Position>> {
+        if !self.plan()?.can_fail_over() || self.job.spec.reload.is_some() {
+            return Ok(None);
+        }
+        let source = self.source()?;
+        let end = source.followable()?.written_end();
+        self.meter.timed(WaitOn::Source, end).await.map(Some)
+    }
+
     /// Returns the plan of one table.
     pub fn table(&self, no: TableNo) -> Result<TablePlan> {
         let missing = || {
@@ -245,11 +257,8 @@ impl TaskContext {
     }
 
     /// Reports the prepared transaction (`PrepareAck`) while the work unit keeps running.
-    pub async fn report_prepared(&self, loads: Vec<LoadSummary>) {
-        let outcome = match loads[..] {
-            [loaded] => WorkUnitOutcome::Prepared(loaded),
-            _ => WorkUnitOutcome::PreparedGroup(loads),
-        };
+    pub async fn report_prepared(&self, loads: Vec<LoadSummary>, read_until: Option<Position>) {
+        let outcome = WorkUnitOutcome::prepared(loads, read_until);
         // Sending fails only if the whole worker has stopped.
         let _ = self.prepared.send((self.lease, outcome)).await;
     }

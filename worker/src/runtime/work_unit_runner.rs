@@ -124,10 +124,7 @@ impl UnitRunner {
         // To commit a unit that was left prepared or never started, treat it as unknown, which
         // starts it.
         let known = self.units.iter().filter(|(lease, unit)| {
-            let left = matches!(
-                unit.outcome,
-                Some(WorkUnitOutcome::Prepared(_) | WorkUnitOutcome::PreparedGroup(_))
-            ) || unit.refused;
+            let left = unit.outcome.iter().any(WorkUnitOutcome::is_prepared) || unit.refused;
             !(left && !unit.running && commits.contains(lease))
         });
         let known: BTreeMap<Lease, ()> = known.map(|(lease, _)| (*lease, ())).collect();

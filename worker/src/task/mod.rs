@@ -30,7 +30,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use self::cdc::spool::retain_log;
-use self::cdc::{incremental_backup, start_position, table_swap};
+use self::cdc::{resync, source_failover, start_position, table_swap};
 use self::cleanup::{reconcile, release_cdc_resources, resolve_transactions};
 use self::copy::snapshot::hold_and_recheck;
 use self::copy::{large_objects, partition, source_write_check};
@@ -236,11 +236,10 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
             to,
             apart,
             closely,
-        } => {
-            let followed = cdc::run(ctx, from, to, apart, closely).boxed().await;
-            incremental_backup::check_incremental_result(ctx, followed)
-        }
+        } => cdc::run(ctx, from, to, apart, closely).boxed().await,
         TaskKind::RetainLog(task) => retain_log::run(ctx, *task).boxed().await,
+        TaskKind::FailOver(task) => source_failover::run(ctx, *task).boxed().await,
+        TaskKind::Resync(task) => resync::run(ctx, *task).boxed().await,
         TaskKind::Cutover(step) => execute_step::run(ctx, *step).boxed().await,
         TaskKind::Drain(drain) => drain_changes::run(ctx, *drain).boxed().await,
         TaskKind::Join(join) => table_swap::run(ctx, *join).boxed().await,
@@ -370,5 +369,6 @@ fn runs_after_cdc(kind: &TaskKind) -> bool {
             | TaskKind::Objects
             | TaskKind::Verify { .. }
             | TaskKind::Catalogue { .. }
+            | TaskKind::Resync(_)
     )
 }

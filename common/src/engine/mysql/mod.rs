@@ -20,6 +20,7 @@ use super::{
 };
 use crate::plan::data_loss::Loss;
 use crate::row::cell_encoding::CellEncoding;
+use crate::schema::server_identity::ServerInstance;
 use crate::schema::{CanonicalType, Column, EndpointFacts, TableSchema};
 
 pub struct MysqlDialect;
@@ -205,6 +206,19 @@ impl Dialect for MysqlDialect {
         let (_, rest) = path.split_once("://")?;
         let (_, database) = rest.split_once('/')?;
         Some(decode_component(database)).filter(|name| !name.is_empty())
+    }
+
+    fn pin_for_new_host(&self, pinned: &ServerInstance) -> Option<ServerInstance> {
+        // A Galera cluster is known only by its name, which is often the default.
+        if pinned.runtime_id.contains(" wsrep_on ") {
+            return None;
+        }
+        // MySQL has a UUID. MariaDB has only `server_id`, which defaults to 1.
+        let mut pinned = pinned.clone();
+        if pinned.persistent_id.parse::<u32>().is_ok() {
+            pinned.persistent_id.clear();
+        }
+        Some(pinned)
     }
 
     fn flavour(&self, version: &str) -> &'static str {

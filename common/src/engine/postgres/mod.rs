@@ -26,6 +26,7 @@ use super::{
 use crate::base::error_code::Failure;
 use crate::plan::data_loss::Loss;
 use crate::row::cell_encoding::CellEncoding;
+use crate::schema::server_identity::ServerInstance;
 use crate::schema::{CanonicalType, Column, Index, SchemaObject, TableSchema};
 
 pub struct PostgresDialect;
@@ -239,6 +240,15 @@ impl Dialect for PostgresDialect {
             .split('&')
             .find_map(|pair| pair.strip_prefix("schema="));
         Some(named.map_or_else(|| "public".to_owned(), decode_component))
+    }
+
+    fn pin_for_new_host(&self, pinned: &ServerInstance) -> Option<ServerInstance> {
+        // Only the port remains of the id if the account cannot read the system identifier.
+        let mut pinned = pinned.clone();
+        if pinned.persistent_id.starts_with(':') {
+            pinned.persistent_id.clear();
+        }
+        Some(pinned)
     }
 
     fn text_column(&self, chars: u32, _: bool) -> (String, Option<(String, String)>) {

@@ -171,7 +171,7 @@ pub fn archive_problems(spec: &JobSpec) -> Vec<(&'static str, &'static str)> {
     let mut problems = Vec::new();
     let (source, target) = (spec.source.is_archive(), spec.target.is_archive());
     let filled = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
-    if target && filled && spec.from.is_none() {
+    if target && filled && !spec.has_rows() {
         let why = "cannot be append or truncate for an archive, because each job creates a new \
              backup: omit the mode";
         problems.push(("target.mode", why));

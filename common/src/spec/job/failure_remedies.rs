@@ -45,8 +45,8 @@ impl JobSpec {
         self.reload_remedy(tables).render(RunMode::Cluster)
     }
 
-    /// Returns whether the job must start over after this failure, because the target's rows may be
-    /// wrong or the backup being restored is gone.
+    /// Returns whether the job must resync or start over after this failure, because the target's
+    /// rows may be wrong or the backup being restored is gone.
     pub fn is_spoiled_by(&self, failure: &Failure) -> bool {
         use Code::{Differences, LogLost, SourceChanged, SourceOther};
         matches!(
@@ -86,13 +86,28 @@ impl JobSpec {
     /// Adapts the failure's remedies to this job. The default remedies assume that the job created
     /// the target tables. However, a backup cannot be repaired, existing tables must not be dropped
     /// without a warning, and tables with rows from other sources cannot be reloaded.
-    pub fn advised(&self, mut failure: Failure) -> Failure {
+    pub fn advised(&self, failure: Failure) -> Failure {
+        self.advised_for_plan(failure, self.resync_obstacle().is_none())
+    }
+
+    /// Like [`JobSpec::advised`], for a caller that knows from the plan whether the job can resync.
+    pub(crate) fn advised_for_plan(&self, mut failure: Failure, can_resync: bool) -> Failure {
         if self.is_source_backup_missing(&failure) {
             let restart =
                 Remedy::from(Action::Recreate).effect("restarts from a backup that still exists");
             failure = failure.remedy(restart);
         }
         let mut remedies = self.remedies_or_default(&failure);
+        if remedies.iter().any(Remedy::resyncs) && !self.is_lost_backup(&failure) {
+            for remedy in remedies.iter_mut().filter(|remedy| remedy.resyncs()) {
+                if can_resync {
+                    remedy.job.clone_from(&self.name);
+                } else {
+                    *remedy = restart_instead(remedy);
+                }
+            }
+            failure.set_remedies(remedies.clone(), RunMode::Cluster);
+        }
         let recreates = remedies.iter().any(Remedy::recreates_tables);
         let reloads = remedies.iter().any(Remedy::reloads_tables);
         let last = if self.is_lost_backup(&failure) {
@@ -141,6 +156,15 @@ impl JobSpec {
     }
 }
 
+/// Converts advice to resync into advice to start over, for a job that cannot resync.
+fn restart_instead(remedy: &Remedy) -> Remedy {
+    let step = match remedy.step.as_str() {
+        "" => "cancel the job".to_owned(),
+        step => format!("{step}, cancel the job"),
+    };
+    Remedy::new(remedy.kind, step).then(Action::Recreate)
+}
+
 /// The part of `remedy` that still applies when a backup must start over: a manual step that does
 /// not involve the target.
 fn before_new_backup(remedy: Remedy) -> Option<Remedy> {
@@ -156,7 +180,7 @@ mod tests {
     #[test]
     fn remedies_warn_before_dropping_existing_data() {
         let mut spec = JobSpec::new("j", Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
-        let lost = Failure::new(Code::LogLost, "gone");
+        let lost = Failure::new(Code::SourceChanged, "written");
         let altered = Failure::new(Code::SchemaDrift, "altered").remedy(spec.reload_remedy("t"));
         let away = Failure::new(Code::Unreachable, "away");
         assert_eq!(spec.advised(lost.clone()), lost);
@@ -170,6 +194,28 @@ mod tests {
         assert!(drift.remedies()[0].applies_drift());
         assert_eq!(drift.fixes[1], RESTART_APPEND);
         assert_eq!(spec.advised(away.clone()), away);
+    }
+
+    #[test]
+    fn only_jobs_that_can_resync_are_advised_to() {
+        let mut spec = JobSpec::new("j", Endpoint::new("sqlite:a"), Endpoint::new("sqlite:b"));
+        for code in [Code::LogLost, Code::SourceOther, Code::TargetOther] {
+            let failure = || Failure::new(code, "");
+            spec.target_mode = TargetMode::Truncate;
+            let advised = spec.advised(failure());
+            assert!(matches!(&advised.fixes[..], [fix] if fix.ends_with("sterna resync -j j")));
+            assert_eq!(spec.advised(advised.clone()), advised);
+            let embedded = advised.remedies()[0].render(RunMode::Embedded);
+            assert!(embedded.ends_with("--resync"), "{embedded}");
+
+            let in_snapshot_mode = spec.advised_for_plan(failure(), false);
+            spec.target_mode = TargetMode::Append;
+            for advised in [in_snapshot_mode, spec.advised(failure())] {
+                let remedies = advised.remedies();
+                assert!(remedies[0].recreates_tables() && !remedies.iter().any(Remedy::resyncs));
+                assert!(advised.fixes[1].starts_with("warning"), "{advised:?}");
+            }
+        }
     }
 
     #[test]

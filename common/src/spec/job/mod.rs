@@ -315,6 +315,17 @@ pub struct JobSpec {
     /// source's rows. The format is that of `Position::text`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
+    /// Skip the copy, because the target already holds approximately the source's rows, and start
+    /// with a resync.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub adopt: bool,
+    /// Start a resync instead of failing when CDC cannot continue from its position.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub auto_resync: bool,
+    /// The number of times that CDC has continued on another source server. The coordinator sets
+    /// it, and connectors use it to keep log positions rising across servers.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub source_failovers: u32,
     /// The job's role in a chain of incremental backups, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chain: Option<BackupChainRole>,
@@ -352,6 +363,9 @@ pub struct JobSpec {
 
 fn is_default(throttle: &ThrottleSettings) -> bool {
     throttle.is_default()
+}
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 fn is_default_stall_after(ms: &u64) -> bool {
     *ms == stall_after_ms()
@@ -410,6 +424,9 @@ impl JobSpec {
             set_replica_identity: false,
             publication: None,
             from: None,
+            adopt: false,
+            auto_resync: false,
+            source_failovers: 0,
             chain: None,
             cutover: CutoverOptions::default(),
             stall_after_ms: stall_after_ms(),
@@ -425,7 +442,17 @@ impl JobSpec {
     /// Returns whether the target already holds the rows, so that the job creates and copies no
     /// tables.
     pub fn has_rows(&self) -> bool {
-        self.from.is_some() || self.reverse.is_some()
+        self.from.is_some() || self.adopt || self.reverse.is_some()
+    }
+
+    /// Sets [`JobSpec::adopt`] and the options that it implies. An adopted target keeps its tables,
+    /// and snapshot mode cannot replace CDC.
+    pub fn adopt_target(&mut self) {
+        self.adopt = true;
+        self.target_mode = TargetMode::Append;
+        if self.follow == FollowMode::Auto {
+            self.follow = FollowMode::PointInTime;
+        }
     }
 
     /// Returns whether the job creates the target tables itself.
@@ -441,6 +468,11 @@ impl JobSpec {
                 self.target_mode,
                 TargetMode::Recreate | TargetMode::Truncate
             )
+    }
+
+    /// Returns whether the job discards rows that the target had before it started.
+    pub fn overwrites_target(&self) -> bool {
+        self.is_destructive() || self.adopt
     }
 
     /// Returns whether the target tables may also contain rows that this job did not write.
@@ -516,7 +548,8 @@ impl JobSpec {
         for problem in self.bound_problems() {
             add(&problem.path, problem.message);
         }
-        for (path, message) in self.conflicting_options().chain(self.publication_problem()) {
+        let conflicts = self.conflicting_options().chain(self.publication_problem());
+        for (path, message) in conflicts.chain(self.resync_problems()) {
             add(path, message.to_owned());
         }
         for (path, message) in self.monitoring_problems() {

@@ -1,10 +1,10 @@
 //! Compares two specifications of a job and determines which options may change after planning. The
-//! plan fixes the source, target, table selection and partitioning.
+//! plan fixes the databases, table selection and partitioning, but not the way to connect.
 
 use std::fmt;
 
 use super::{Endpoint, FollowMode, JobPurpose, JobSpec};
-use crate::engine::url_encoding::equal_ignoring_tls;
+use crate::engine::server_url::names_same_database;
 
 /// The key under which changes to throttling settings and windows are reported. Only the leader
 /// uses these settings.
@@ -24,7 +24,14 @@ pub struct OptionChange {
 impl OptionChange {
     /// Returns whether only the leader uses the option, so that a change need not interrupt work.
     pub(crate) fn is_leader_only(&self) -> bool {
-        [THROTTLE_KEY, "stall_after", "max_outage", "notify"].contains(&self.key)
+        [
+            THROTTLE_KEY,
+            "stall_after",
+            "max_outage",
+            "notify",
+            "follow.auto_resync",
+        ]
+        .contains(&self.key)
     }
 }
 
@@ -40,7 +47,8 @@ impl fmt::Display for OptionChange {
 /// An option's key, its flag, and whether its value differs.
 type OptionComparison = (&'static str, &'static str, bool);
 
-/// Returns all options that differ between two specifications.
+/// Returns all options that differ between two specifications. Fields that the coordinator sets,
+/// such as `source_failovers`, are not options.
 pub fn diff_specs(before: &JobSpec, after: &JobSpec) -> Vec<OptionChange> {
     let change = |at_any_time: bool| {
         move |(key, flag, _): OptionComparison| OptionChange {
@@ -62,7 +70,7 @@ pub fn diff_specs(before: &JobSpec, after: &JobSpec) -> Vec<OptionChange> {
         .collect()
 }
 
-fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 19] {
+fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 20] {
     let sizes = |it: &JobSpec| (it.partition_bytes, it.bucket_bytes, it.split_bytes_min);
     let follow = if [left.follow, right.follow].contains(&FollowMode::Off) {
         "--no-replay"
@@ -75,12 +83,12 @@ fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 
         (
             "source.url",
             "",
-            !equal_ignoring_tls(&left.source.url, &right.source.url),
+            !names_same_database(&left.source.url, &right.source.url),
         ),
         (
             "target.url",
             "",
-            !equal_ignoring_tls(&left.target.url, &right.target.url),
+            !names_same_database(&left.target.url, &right.target.url),
         ),
         (
             "target.mode",
@@ -96,6 +104,7 @@ fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 
             left.snapshot.always != right.snapshot.always,
         ),
         ("follow.from", "--from", left.from != right.from),
+        ("follow.adopt", "--resync", left.adopt != right.adopt),
         ("chain", "--since, --keep-log", left.chain != right.chain),
         ("chunk", "--partition-size", sizes(left) != sizes(right)),
         ("casts", "--cast", left.casts != right.casts),
@@ -124,14 +133,14 @@ fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 
     ]
 }
 
-fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 19] {
-    let tls = |left: &Endpoint, right: &Endpoint| {
-        left.url != right.url && equal_ignoring_tls(&left.url, &right.url)
+fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 20] {
+    let connection = |left: &Endpoint, right: &Endpoint| {
+        left.url != right.url && names_same_database(&left.url, &right.url)
     };
     let changing = left.allow_changing_source != right.allow_changing_source;
     [
-        ("source.url", "", tls(&left.source, &right.source)),
-        ("target.url", "", tls(&left.target, &right.target)),
+        ("source.url", "", connection(&left.source, &right.source)),
+        ("target.url", "", connection(&left.target, &right.target)),
         ("grants", "--grants", left.grants != right.grants),
         (
             "source.password",
@@ -171,17 +180,22 @@ fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison
         ),
         ("max_outage", "", left.max_outage_ms != right.max_outage_ms),
         ("follow.spool", "", left.spool != right.spool),
+        (
+            "follow.auto_resync",
+            "--auto-resync",
+            left.auto_resync != right.auto_resync,
+        ),
         ("notify", "", left.notify != right.notify),
         (THROTTLE_KEY, "--set", left.throttle != right.throttle),
     ]
 }
 
-/// Returns whether both jobs are migrations from the same source to the same target.
+/// Returns whether both jobs are migrations between the same databases, at any addresses.
 pub fn is_same_migration(before: &JobSpec, after: &JobSpec) -> bool {
     before.purpose == JobPurpose::Migrate
         && after.purpose == JobPurpose::Migrate
-        && equal_ignoring_tls(&before.source.url, &after.source.url)
-        && equal_ignoring_tls(&before.target.url, &after.target.url)
+        && names_same_database(&before.source.url, &after.source.url)
+        && names_same_database(&before.target.url, &after.target.url)
 }
 
 #[cfg(test)]
@@ -227,6 +241,7 @@ mod tests {
             "dropped": "drop", "overwrite_active_target": true,
             "snapshot": {"lock": true}, "stall_after_ms": 1, "max_outage_ms": 1, "spool": false,
             "notify": {"url": "http://chat.example", "events": []},
+            "adopt": true, "auto_resync": true,
             "publication": "p", "from": "1", "chain": "begins", "throttle": {"governor": false}
         });
         let all = text.as_object().expect("a map");

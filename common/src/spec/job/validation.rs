@@ -88,6 +88,32 @@ impl JobSpec {
         Some(("follow.publication", message))
     }
 
+    /// Returns why a job with these options can never resync, if that is the case.
+    pub fn resync_obstacle(&self) -> Option<&'static str> {
+        Some(if !self.purpose.is_migration() {
+            "a verification or repair job cannot resync"
+        } else if self.source.is_archive() || self.target.is_archive() {
+            "a backup or restore cannot resync"
+        } else if self.follow == FollowMode::Off || self.snapshot.always {
+            "a resync needs the source's change log: omit --no-replay and --snapshot"
+        } else if self.shares_tables() {
+            "a job with target mode append cannot resync, because a resync would delete rows from \
+             other sources"
+        } else {
+            return None;
+        })
+    }
+
+    /// Returns the job file key and an error message for each resync option that cannot take effect.
+    pub(super) fn resync_problems(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
+        let options = [
+            (self.adopt, "follow.adopt"),
+            (self.auto_resync, "follow.auto_resync"),
+        ];
+        let set = options.into_iter().filter(|(is_set, _)| *is_set);
+        set.filter_map(|(_, path)| Some((path, self.resync_obstacle()?)))
+    }
+
     /// Returns each conflicting option's job file key with an error message.
     pub(super) fn conflicting_options(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         let from = self.from.is_some();
@@ -119,9 +145,23 @@ impl JobSpec {
                  the rows as of that position",
             ),
             (
-                self.dropped == DroppedTablePolicy::Drop
-                    && self.target_mode == TargetMode::Append
-                    && !from,
+                from && self.adopt,
+                "follow.adopt",
+                "a new job takes either --from or --resync, because a resync establishes its own \
+                 position",
+            ),
+            (
+                self.adopt && self.follow == FollowMode::Auto,
+                "follow.adopt",
+                "requires mode = \"live\" or \"point-in-time\"",
+            ),
+            (
+                self.adopt && self.target_mode != TargetMode::Append,
+                "target.mode",
+                "must be append when follow.adopt is set, because the target's tables are kept",
+            ),
+            (
+                self.dropped == DroppedTablePolicy::Drop && self.shares_tables(),
                 "follow.dropped",
                 "cannot be drop with target mode append, because the target tables may \
                  contain rows from other sources",

@@ -145,6 +145,11 @@ sections! {
         "from": "string" = Unset, ["--from"],
             "Skip the copy and replicate from this [position](cli/follow.md). `target.mode` then \
              defaults to `append`.";
+        "adopt": "boolean" = Bool(false), ["--resync"],
+            "Skip the copy and start with a [resync](../guides/cdc.md#resync) of a target that was \
+             loaded from a dump. `target.mode` then defaults to `append`.";
+        "auto_resync": "boolean" = Bool(false), ["--auto-resync"],
+            "Start a resync instead of failing when CDC cannot continue from its position.";
     }
     CUTOVER = "`[cutover]`", "See [cutover and failback](../guides/cutover-failback.md)." {
         "max_lag": "duration" = Text("2s"), [],

@@ -329,6 +329,12 @@ impl JobFileParser {
         if spec.from.is_some() && !has_target_mode {
             spec.target_mode = TargetMode::Append;
         }
+        spec.auto_resync = self.read_bool(follow, "follow.auto_resync");
+        if self.read_bool(follow, "follow.adopt") {
+            let stated_mode = has_target_mode.then_some(spec.target_mode);
+            spec.adopt_target();
+            spec.target_mode = stated_mode.unwrap_or(spec.target_mode);
+        }
     }
 
     fn read_snapshot(&mut self, node: &ConfigNode, spec: &mut JobSpec) {

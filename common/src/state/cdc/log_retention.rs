@@ -1,5 +1,6 @@
 //! Runs the task that watches and spools the source's change log while no CDC task reads it: during
-//! the copy and the index builds. It runs beside the work of a phase, and never delays the next one.
+//! the copy, the index builds and the repairs of a resync. It runs beside the work of a phase, and
+//! never delays the next one.
 
 use crate::base::id::TaskNo;
 use crate::cdc::{FollowMode, StartPosition};
@@ -17,7 +18,13 @@ impl Job {
             return;
         };
         // After the replay, a job that ends by itself needs the log only to explain mismatches.
-        let is_required = self.phase == Phase::Copying || plan.follow == FollowMode::Live;
+        let is_required =
+            self.phase == Phase::Copying || plan.follow == FollowMode::Live || self.is_resyncing();
+        let has_bulk_work = match self.phase {
+            Phase::Copying | Phase::Indexing => !self.spec.has_rows() || self.is_resyncing(),
+            Phase::Following => self.is_resyncing(),
+            _ => false,
+        };
         let is_used = is_required || self.spec.verify == VerifyMode::Full;
         let parallel = self.spec.parallel;
         let limits = [
@@ -25,8 +32,8 @@ impl Job {
             parallel.max_target_connections,
         ];
         let applies = plan.strategy.retains_log
-            && matches!(self.phase, Phase::Copying | Phase::Indexing)
-            && !self.spec.has_rows()
+            && has_bulk_work
+            && !self.awaits_source()
             && self.spec.since().is_none()
             && limits
                 .into_iter()

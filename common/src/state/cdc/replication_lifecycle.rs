@@ -168,7 +168,7 @@ impl Job {
         let live = self.plan.as_ref().is_some_and(|plan| plan.follow == live);
         let more = !self.complete || self.spec.has_rows();
         // Suspended tables must be reloaded first.
-        live && more || !self.apart.aside.is_empty()
+        live && more || self.spec.adopt || !self.apart.aside.is_empty()
     }
 
     /// Returns whether replication should stop as soon as the target has caught up.
@@ -227,7 +227,7 @@ impl Job {
 
     /// Adds the task that establishes the CDC start position, unless there already is one.
     pub(crate) fn add_cdc_setup(&mut self) {
-        if self.is_followed() && self.secured.is_none() {
+        if self.is_followed() && self.secured.is_none() && !self.is_resyncing() {
             self.add_task(TaskKind::Secure);
         }
     }
@@ -385,12 +385,17 @@ impl Job {
             );
             return Err(Failure::new(Code::Internal, what));
         }
+        self.adopt_checkpoint(checkpoint);
+        Ok(())
+    }
+
+    /// Takes over the position and the table states of a checkpoint.
+    pub(super) fn adopt_checkpoint(&mut self, checkpoint: Checkpoint) {
         let known = std::mem::replace(&mut self.apart, checkpoint.apart.clone());
         self.apart.recall_gone(&known);
         self.followed = Some(checkpoint);
         self.revise_plan_tables();
         // The task may have started before the tables were excluded.
         self.release_excluded_tables();
-        Ok(())
     }
 }

@@ -102,6 +102,8 @@ impl State {
             || job.spec.has_fixed_tables()
             || job.phase != Phase::Following
             || job.intent == Intent::Cancel
+            || job.awaits_source()
+            || job.is_resyncing()
         {
             return;
         }
@@ -122,6 +124,7 @@ impl State {
             follow: FollowMode::Live,
             drift: DriftMode::Stop,
             from: None,
+            adopt: false,
             reverse: None,
             ..job.spec.clone()
         };
@@ -342,8 +345,9 @@ impl State {
         let table = match lease.unit {
             WorkUnit::Partition(no) => job.failed_table(no, failure),
             WorkUnit::Task(no) => match job.tasks[no.0 as usize].kind {
-                TaskKind::Key { table } if failure.code == Code::SchemaDrift => Some(table),
-                _ => None,
+                _ if failure.code != Code::SchemaDrift => None,
+                TaskKind::Key { table } => Some(table),
+                ref kind => kind.resync_part().map(|part| part.table),
             },
         };
         let Some(table) = table else {

@@ -4,6 +4,7 @@
 use crate::base::error_code::{ErrorClass, Failure};
 use crate::base::id::{JobId, Millis, PartitionNo, WorkerId};
 use crate::base::retry;
+use crate::cdc::Position;
 use crate::plan::LoadSummary;
 use crate::protocol::lease::{Epoch, Lease, WorkUnit};
 use crate::protocol::task::TaskKind;
@@ -23,8 +24,8 @@ impl State {
         let job = self.job_mut(id)?;
         check_job_running(job, Phase::Copying)?;
         job.check_holds_snapshot(worker)?;
-        if !job.snapshot_allows_copying() {
-            return Err(Rejected::WrongState("the snapshot is not ready".to_owned()));
+        if !job.allows_copying() {
+            return Err(Rejected::WrongState("the source is not ready".to_owned()));
         }
         let partition = job
             .partition(no)
@@ -75,6 +76,7 @@ impl State {
         &mut self,
         lease: Lease,
         loads: &[LoadSummary],
+        read_until: Option<Position>,
     ) -> Result<Applied, Rejected> {
         let (job, no) = self.check_partition_lease(lease)?;
         let PartitionStage::Leased { worker, .. } = job.partitions[no.0 as usize].stage else {
@@ -83,6 +85,7 @@ impl State {
             )));
         };
         let loaded = job.record_group_loads(no, loads)?;
+        job.record_source_read(read_until);
         // If an older epoch was decided as Commit, the owner has found that transaction lost (it
         // was only held open) and has fenced it. The new transaction replaces it.
         job.set_partition_stage(

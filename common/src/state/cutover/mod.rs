@@ -117,15 +117,20 @@ impl State {
             ));
         }
         let job = &self.jobs[&self.running_replication_job(id)?];
+        if job.is_resyncing() {
+            return Err(wrong_state(
+                "a resync is in progress; wait for it to finish",
+            ));
+        }
+        if job.awaits_source() {
+            return Err(wrong_state(
+                "a source failover is in progress; wait for it to finish",
+            ));
+        }
         if job.spec.mirrors_schema() && !job.apart.is_all_followed() {
             return Err(wrong_state(UNREPLICATED_TABLES));
         }
         Ok(stream)
-    }
-
-    fn existing_job(&mut self, id: JobId) -> &mut Job {
-        let job = self.jobs.get_mut(&id);
-        job.expect("the jobs of a cutover exist while it runs")
     }
 
     /// Starts the write downtime by pausing clients and blocking writes, once the new side has

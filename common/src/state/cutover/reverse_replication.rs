@@ -9,6 +9,7 @@ use crate::cdc::Position;
 use crate::cutover::{ReverseReplication, reverse_replication_plan};
 use crate::protocol::task::TaskKind;
 use crate::spec::job::{JobSpec, exact_pattern};
+use crate::state::cdc::resync::is_lost_position;
 use crate::state::cdc::table_reload::child_job_uid;
 use crate::state::{Ending, Job, Phase, Rejected, State};
 
@@ -38,10 +39,12 @@ impl State {
             Some((_, job)) => {
                 let failure = job.failure.as_ref();
                 let why = failure.map_or(String::new(), |why| format!(" ({why})"));
-                let next = if failure.is_some_and(Failure::names_a_value) {
-                    "copy the data again with a new job".to_owned()
-                } else {
+                let next = if !job.failed_on_value() && !failure.is_some_and(is_lost_position) {
                     format!("run `sterna resume -j {name}`")
+                } else if job.can_resync() {
+                    format!("correct the cause and run `sterna resync -j {name}`")
+                } else {
+                    "copy the data again with a new job".to_owned()
                 };
                 let what = format!(
                     "replication to the inactive side has stopped, because job {} is {}{why}: \
@@ -126,6 +129,7 @@ impl State {
                 schema_map: stream.spec.schema_map.clone(),
                 rules: stream.spec.rules.clone(),
                 reverse: stream.spec.reverse.clone(),
+                source_failovers: stream.spec.source_failovers,
                 ..spec
             };
             // Only the leader uses these settings, so replication is not interrupted.

@@ -37,6 +37,8 @@ impl State {
             let what = format!("{}; the job is {}", names.join(", "), job.phase);
             return Err(Rejected::Refused(Failure::new(Code::OptionFixed, what)));
         }
+        self.check_new_hosts(id, &spec)?;
+        let job = self.job_mut(id)?;
         if is_reloading {
             job.check_same_selection(&spec)?;
         }
@@ -47,6 +49,7 @@ impl State {
         }
         spec.has_added_tables =
             job.spec.has_added_tables || (job.plan.is_some() && spec.include != job.spec.include);
+        spec.source_failovers = job.spec.source_failovers;
         job.track_declared_throttle(&spec, before.is_some());
         if changed.is_empty() {
             return Ok(Applied::Done);
@@ -73,6 +76,7 @@ impl State {
             // A running CDC task would keep the old options indefinitely, so restart it.
             self.revoke_cdc_leases(id, None);
         }
+        self.amend_reload(id);
         self.amend_reverse(id);
         self.log(Some(id), EventKind::OptionsChanged { options });
         // Abort a cutover immediately if the new options make it impossible.
@@ -183,7 +187,7 @@ impl Job {
     }
 
     /// Returns the current phase, or for a failed job the phase in which it would resume.
-    fn effective_phase(&self) -> Phase {
+    pub(crate) fn effective_phase(&self) -> Phase {
         match self.phase {
             Phase::Failed => self.failed_in.unwrap_or(Phase::Checking),
             phase => phase,
@@ -226,7 +230,9 @@ impl Job {
         }
     }
 
-    pub(crate) fn apply_options(&mut self, spec: JobSpec) {
+    pub(crate) fn apply_options(&mut self, mut spec: JobSpec) {
+        spec.source_failovers = self.spec.source_failovers;
+        self.adapt_to_new_hosts(&spec);
         let follows = spec.follow;
         self.spec = spec;
         self.revision += 1;

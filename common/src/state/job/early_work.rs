@@ -76,7 +76,7 @@ impl State {
         }
         match job.tasks[no.0 as usize].kind.clone() {
             TaskKind::Batch(members) => members.into_iter().for_each(|kind| job.add_task(kind)),
-            kind if job.is_optional(&kind) => {}
+            kind if job.is_optional(&kind) || job.defers_to_next_round(&kind, failure) => {}
             _ => return false,
         }
         job.set_task_stage(no, TaskStage::Dropped);

@@ -1,6 +1,6 @@
 //! Ends a job by completion, failure or cancellation, and resumes a failed job.
 
-use crate::base::error_code::Failure;
+use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, Millis};
 use crate::protocol::lease::Epoch;
 use crate::protocol::task::{ResolveUnit, TaskKind};
@@ -11,7 +11,7 @@ impl State {
     /// Stops a job with an error. If the job may have changed the target, a resolve task first ends
     /// its open transactions.
     pub(crate) fn fail(&mut self, id: JobId, failure: Failure) {
-        if self.cutover_handles_failure(id, &failure) {
+        if self.cutover_handles_failure(id, &failure) || self.resync_automatically(id, &failure) {
             return;
         }
         let job = self
@@ -19,7 +19,12 @@ impl State {
             .get_mut(&id)
             .expect("the caller checked that the job exists");
         let failure = match job.plan {
-            Some(_) => job.spec.advised(failure),
+            Some(_) => {
+                // Until the copy starts, there is nothing to resync.
+                let has_rows = job.phase > Phase::Creating || job.spec.has_rows();
+                job.spec
+                    .advised_for_plan(failure, has_rows && job.can_resync())
+            }
             None => failure,
         };
         if let Some(ending) = job.ending {
@@ -77,10 +82,11 @@ impl State {
             job.phase = job.failed_in.unwrap_or(Phase::Checking);
         }
         job.drop_tasks();
+        job.failover.abandon();
         job.unfinished = None;
         let units = job.revoke_partitions(now);
         if touched {
-            let partitions = job.partitions.len() as u32;
+            let partitions = job.ledger_rows();
             job.ending = Some(ending);
             let drop_bookkeeping = ending != Ending::Failed;
             // After a completed base backup, the source keeps its change log for incremental
@@ -110,11 +116,15 @@ impl State {
     /// Resumes a failed job in the phase in which it failed.
     pub(crate) fn resume(&mut self, id: JobId) {
         let now = self.now;
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .expect("the caller checked that the job exists");
-        job.accept_new_target();
+        let job = self.existing_job(id);
+        if let Some(failure) = job.failure.clone() {
+            job.accept_new_target(&failure);
+            // No ledger shows which repairs a new target has.
+            if failure.code == Code::TargetOther && job.is_resyncing() && !job.awaits_source() {
+                self.begin_resync(id, None);
+            }
+        }
+        let job = self.existing_job(id);
         let phase = job.failed_in.take().unwrap_or(Phase::Checking);
         if let Some(ending) = job.unfinished.take() {
             job.failure = None;
@@ -135,16 +145,21 @@ impl State {
         for partition in &mut job.partitions {
             partition.attempts = 0;
         }
+        self.restart_phase(id, phase);
+    }
+
+    /// Drops a job's tasks and begins the work of `phase` again.
+    pub(crate) fn restart_phase(&mut self, id: JobId, phase: Phase) {
+        let job = self.existing_job(id);
         job.drop_tasks();
+        let applies_changes = !job.to_reload.is_empty() || job.is_resyncing();
         let phase = match phase {
             Phase::Planning => Phase::Checking,
             // Catch up first, so that any repairs are verified against the current source.
-            Phase::Verifying if job.can_resume_cdc() || !job.to_reload.is_empty() => {
-                Phase::Following
-            }
+            Phase::Verifying if job.can_resume_cdc() || applies_changes => Phase::Following,
             other => other,
         };
-        if phase == Phase::Following {
+        if phase == Phase::Following || job.is_resyncing() {
             job.add_trigger_removal();
         }
         self.enter_phase(id, phase);

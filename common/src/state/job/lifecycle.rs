@@ -205,6 +205,8 @@ impl State {
                     TaskKind::Join(join) => self.on_tables_swapped(lease.job, join),
                     TaskKind::Drain(drain) if drain.seal => self.on_replication_fenced(lease.job),
                     TaskKind::Objects => self.on_objects_created(lease.job),
+                    TaskKind::Follow { .. } => self.on_replayed(lease.job),
+                    kind if kind.pins_source() => self.on_source_pinned(lease.job, kind),
                     _ => {}
                 }
                 self.advance_cutover(lease.job);
@@ -261,7 +263,9 @@ impl State {
         }
         let parent = job.spec.reload.as_ref().map(|reload| reload.of);
         let main = job.spec.reverse.as_ref().map(|reverse| reverse.of);
-        self.log(Some(id), EventKind::PhaseChanged { from, to });
+        if from != to || to.is_ended() {
+            self.log(Some(id), EventKind::PhaseChanged { from, to });
+        }
         if to.is_ended() {
             self.evict_ended_jobs();
             if let Some(parent) = parent {
@@ -279,25 +283,22 @@ impl State {
     /// Advances a job if its current step is done, and continues through phases that have no work.
     pub(crate) fn advance(&mut self, id: JobId) {
         loop {
-            let job = self
-                .jobs
-                .get_mut(&id)
-                .expect("the caller checked that the job exists");
+            let job = self.existing_job(id);
             if job.phase.is_ended() || !job.step_is_done() || job.is_copying_snapshot() {
                 return;
             }
             if let Some(ending) = job.ending {
                 return self.enter_final_phase(id, ending);
             }
+            if job.batched(Job::add_resync_step) {
+                return;
+            }
             let phase = job.phase;
             if phase == Phase::Following && (self.yield_to_cutover(id) || self.advance_reloads(id))
             {
                 return;
             }
-            let job = self
-                .jobs
-                .get_mut(&id)
-                .expect("the caller checked that the job exists");
+            let job = self.existing_job(id);
             match phase {
                 Phase::Checking => return self.enter_phase(id, Phase::Planning),
                 Phase::Creating if !job.spec.purpose.is_migration() => {
@@ -370,6 +371,10 @@ impl State {
 impl Job {
     /// Adds the initial tasks of the job's phase, on first entry or on resume.
     pub(crate) fn begin_phase(&mut self) {
+        let is_reading = (Phase::Copying..=Phase::Verifying).contains(&self.phase);
+        if is_reading && self.add_source_pinning() {
+            return;
+        }
         match self.phase {
             Phase::Checking => self.add_task(TaskKind::Inspect { slots: 0 }),
             Phase::Creating => {
@@ -389,6 +394,8 @@ impl Job {
                 self.restart_snapshot();
                 self.restart_early_work();
             }
+            // Repairs could violate a unique index that is being built.
+            Phase::Indexing if self.is_resyncing() => {}
             Phase::Indexing => self.add_indexes(),
             Phase::Verifying if self.spec.purpose.is_migration() => self.add_final_verification(),
             Phase::Verifying | Phase::Repairing => self.add_range_tasks(),

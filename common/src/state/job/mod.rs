@@ -1,6 +1,7 @@
 //! The replicated state of one job: its phase, partitions, tasks and expected servers, with
 //! in-memory indexes so that a leader tick need not scan every partition.
 
+mod change_address;
 mod change_options;
 mod early_work;
 mod end_and_resume;
@@ -21,8 +22,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use self::change_address::ChangedHosts;
 use self::early_work::EarlyWork;
 use self::task_state::{OpenTasks, set_membership};
+use super::cdc::recovery_state::{Resync, SourceFailover};
 use super::copy::partition_state::PartitionSplit;
 use super::copy::snapshot_state::SnapshotState;
 use super::{CutoverAttempt, Ending, Intent, Partition, PartitionStage, Phase, Task};
@@ -128,6 +131,13 @@ pub struct Job {
     /// task resumes from the checkpoint on the target instead.
     #[serde(default)]
     pub followed: Option<Checkpoint>,
+    #[serde(default, skip_serializing_if = "SourceFailover::is_unused")]
+    pub(crate) failover: SourceFailover,
+    #[serde(default, skip_serializing_if = "ChangedHosts::is_unused")]
+    pub(crate) changed_hosts: ChangedHosts,
+    /// The running or the most recent resync.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) resync: Option<Box<Resync>>,
     /// Whether the user has requested completion of a live job.
     #[serde(default)]
     pub complete: bool,
@@ -320,6 +330,9 @@ impl Job {
             early: EarlyWork::default(),
             secured: None,
             followed: None,
+            failover: SourceFailover::default(),
+            changed_hosts: ChangedHosts::default(),
+            resync: None,
             complete: false,
             apart: UnreplicatedTables::default(),
             to_reload: BTreeSet::new(),
@@ -513,6 +526,15 @@ mod shared {
 }
 
 impl Job {
+    /// Returns the number of rows that the target's ledger must have once the copy is complete. A
+    /// resync restores lost rows without their ledger rows.
+    pub fn ledger_rows(&self) -> u32 {
+        match self.resync {
+            Some(_) => 0,
+            None => self.partitions.len() as u32,
+        }
+    }
+
     /// Returns the servers that the job's connections must reach. Returns `None` after a cutover,
     /// when only the reverse replication job moves rows.
     pub fn expected_servers(&self) -> Option<JobServers> {
@@ -521,15 +543,10 @@ impl Job {
             .filter(|_| self.phase != Phase::CutOver)
     }
 
-    /// Accepts a new target server when the job is resumed after a failover. The ledger and
-    /// checkpoint are committed with the rows, so they show what that server lacks. A source has no
-    /// such record and is never replaced.
-    fn accept_new_target(&mut self) {
-        let failed_over = self
-            .failure
-            .as_ref()
-            .is_some_and(|failure| failure.code == Code::TargetOther);
-        if failed_over
+    /// Accepts a new target server when the job continues after `failure`. The ledger and
+    /// checkpoint are committed with the rows, so they show what that server lacks.
+    pub(crate) fn accept_new_target(&mut self, failure: &Failure) {
+        if failure.code == Code::TargetOther
             && self.spec.purpose.is_migration()
             && let Some(servers) = &mut self.servers
         {

@@ -2,6 +2,7 @@
 
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::TableNo;
+use crate::protocol::recovery_task::RecoveryResult;
 use crate::protocol::task::{TargetRangeScan, TaskKind, TaskResult, WriteDetectionResult};
 use crate::row::digest::Digest;
 use crate::state::{CopyConsistency, Job, Rejected};
@@ -37,12 +38,19 @@ impl Job {
                     self.record_early_read_back(*table);
                 }
             }
+            (TaskKind::Resync(task), result) => self
+                .apply_resync_result(task, result)
+                .map_err(|result| unexpected_result(kind, &result))?,
+            (TaskKind::FailOver(_), TaskResult::Recovered(result)) => match *result {
+                RecoveryResult::FailedOver(source) => self.record_failover(source),
+                _ => return Err(unexpected_result(kind, &TaskResult::Recovered(result))),
+            },
             (kind, result) => return self.apply_phase_result(kind, result),
         }
         Ok(Ok(()))
     }
 
-    /// Applies the result of a single task that is not early work.
+    /// Applies the result of a single task that is neither early work nor part of a recovery.
     fn apply_phase_result(
         &mut self,
         kind: &TaskKind,
@@ -146,6 +154,9 @@ impl Job {
                 self.reload_outdated_tables(&outdated);
             }
             result => return Err(unexpected_result(&TaskKind::Secure, &result)),
+        }
+        if self.spec.adopt {
+            self.begin_adoption();
         }
         Ok(())
     }

@@ -43,6 +43,7 @@ pub fn render(job: &JobResource, viewer: Viewer) -> Markup {
             (bottleneck_tile(status))
             (lag_tile(job))
             (headroom_tile(job))
+            (recovery_tiles(status))
         }
         @if !status.notes.is_empty() {
             details.card {
@@ -241,6 +242,13 @@ pub fn lag_tile(job: &JobResource) -> Markup {
     let Some(replication) = &job.summary.replication else {
         return html! {};
     };
+    if replication.running_resync().is_some() {
+        return tile(
+            NAME,
+            "unknown",
+            html! { "Lag is measured after the resync." },
+        );
+    }
     if replication.lag_ms.is_none() && job.summary.status.phase < Phase::Following {
         let detail = html! {
             "Changes are applied after the copy."
@@ -257,6 +265,21 @@ pub fn lag_tile(job: &JobResource) -> Markup {
         }
     };
     tile(NAME, &duration_or_unknown(replication.lag_ms), detail)
+}
+
+/// Shows the job's last resync and its source failovers, if it had any.
+fn recovery_tiles(status: &JobStatus) -> Markup {
+    let Some(follow) = &status.follow else {
+        return html! {};
+    };
+    html! {
+        @if let Some(resync) = &follow.resync {
+            (tile("Resync", if resync.finished { "done" } else { "unfinished" }, html! { (resync.describe()) }))
+        }
+        @if follow.source_failovers > 0 {
+            (tile("Source failovers", &follow.source_failovers.to_string(), html! { "The job changed to another server." }))
+        }
+    }
 }
 
 fn headroom_tile(job: &JobResource) -> Markup {

@@ -4,8 +4,7 @@
 //! Held data is not lost. It is delivered on release, however late, as TCP does after a network
 //! partition. A connection close is held as well.
 
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -55,6 +54,8 @@ struct HeldDirections {
 /// The fault settings of a proxy. All fields may change while connections are open.
 #[derive(Default)]
 struct FaultSettings {
+    /// The local port to which new connections are forwarded.
+    server_port: AtomicU16,
     delay_ms: AtomicU64,
     /// Whether data from the server is discarded.
     drop_responses: AtomicBool,
@@ -115,11 +116,11 @@ impl Proxy {
         let own = listener.local_addr().expect("bound").port();
         ports::set_database_server(own, ports::database_server(port));
         let line = Arc::new(FaultSettings::default());
+        line.server_port.store(port, Ordering::SeqCst);
         let (cut, cuts) = watch::channel(0);
         let (held, holds) = watch::channel(HeldDirections::default());
         let mut tasks = JoinSet::new();
         let wires = ProxyContext {
-            server: SocketAddr::from(([127, 0, 0, 1], port)),
             settings: Arc::clone(&line),
             cuts,
             holds,
@@ -132,6 +133,13 @@ impl Proxy {
             held,
             tasks,
         }
+    }
+
+    /// Forwards new connections to another local port, as a virtual IP address does after a
+    /// failover. Open connections stay with their server.
+    pub fn switch_to(&self, port: u16) {
+        ports::set_database_server(self.port, ports::database_server(port));
+        self.settings.server_port.store(port, Ordering::SeqCst);
     }
 
     /// Closes all open connections.
@@ -210,7 +218,6 @@ impl Drop for Proxy {
 /// The state shared by all connections of a proxy.
 #[derive(Clone)]
 struct ProxyContext {
-    server: SocketAddr,
     settings: Arc<FaultSettings>,
     cuts: watch::Receiver<u64>,
     holds: watch::Receiver<HeldDirections>,
@@ -247,7 +254,8 @@ struct TriggeredFaults {
 }
 
 async fn serve(client: TcpStream, mut context: ProxyContext) {
-    let Ok(server) = TcpStream::connect(context.server).await else {
+    let port = context.settings.server_port.load(Ordering::SeqCst);
+    let Ok(server) = TcpStream::connect(("127.0.0.1", port)).await else {
         return;
     };
     // Disable Nagle's algorithm, which would delay small statements.

@@ -72,7 +72,7 @@ const BASE_BACKUP: &str = r#"
 set -e
 mkdir -p "$DIR"
 if [ "$(id -u)" = 0 ]; then chown postgres "$DIR"; fi
-$AS "$BIN/pg_basebackup" -D "$DIR/data" -d "$PRIMARY" -R -X stream -c fast --no-sync
+$AS "$BIN/pg_basebackup" -D "$DIR/data" -d "$PRIMARY" -R -X stream -c fast --no-sync $OPTIONS
 "#;
 
 const START: &str = r#"
@@ -188,11 +188,34 @@ impl PgServer {
 
     /// Starts a hot standby of this server and waits until it accepts connections.
     pub fn standby(&self) -> PgServer {
+        self.standby_with("", &[])
+    }
+
+    /// Starts a hot standby that streams through a new physical slot named `standby`, with
+    /// additional settings.
+    pub fn standby_with_slot(&self, settings: &[&str]) -> PgServer {
+        self.standby_with("--create-slot --slot standby", settings)
+    }
+
+    fn standby_with(&self, backup_options: &str, settings: &[&str]) -> PgServer {
         let dir = format!("sterna-pg-{}-{}", std::process::id(), free_port());
         let dir = std::env::temp_dir().join(dir);
-        let primary = format!("host=127.0.0.1 port={} user=postgres", self.port);
-        run_script(BASE_BACKUP, &dir, &[("PRIMARY", &primary)]);
-        PgServer::with_data(dir, &[])
+        if let Ok(bin) = self.dir.join("bin").read_link() {
+            std::fs::create_dir(&dir).expect("writable");
+            std::os::unix::fs::symlink(bin, dir.join("bin")).expect("writable");
+        }
+        let primary = format!(
+            "host=127.0.0.1 port={} user=postgres dbname=postgres",
+            self.port
+        );
+        let variables = [("PRIMARY", primary.as_str()), ("OPTIONS", backup_options)];
+        run_script(BASE_BACKUP, &dir, &variables);
+        PgServer::with_data(dir, settings)
+    }
+
+    /// Promotes a standby and waits until it accepts writes.
+    pub fn promote(&self) {
+        assert_eq!(self.sql("postgres", "SELECT pg_promote(true, 300)"), "t");
     }
 
     fn with_data(dir: PathBuf, settings: &[&str]) -> PgServer {

@@ -13,7 +13,7 @@ pub mod shared;
 use common::plan::TablePlan;
 use common::spec::job::{Endpoint, ReloadSpec};
 
-pub use self::api::cdc_source::{CdcSource, LookupSnapshot, SnapshotRowFetcher};
+pub use self::api::cdc_source::{CdcSource, LookupSnapshot, SnapshotRowFetcher, SourceHistory};
 pub use self::api::change_stream_and_applier::{
     ApplierRequest, CaptureSetupRequest, ChangeStream, FetchRequest, SourceTransaction,
     StreamRequest, TableSwap, TargetApplier,

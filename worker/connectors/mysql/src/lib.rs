@@ -41,9 +41,9 @@ use connector_base::shared::recovery::{resolve_and_fence_job, table_creation_loc
 use connector_base::{
     ApplierRequest, CaptureSetupRequest, CdcSource, ChangeStream, CheckRequest, Connector,
     ConnectorDescriptor, DatabaseIdentity, DdlRequest, HostInfo, IdentityMarker, Inspection,
-    LoadProbe, ReadRequest, ResolveRequest, Result, Role, SourceReader, SourceTransaction,
-    StreamRequest, TargetApplier, TargetConnector, TargetTableState, TargetWriter, WaitCondition,
-    WriteBlocker,
+    LoadProbe, ReadRequest, ResolveRequest, Result, Role, SourceHistory, SourceReader,
+    SourceTransaction, StreamRequest, TargetApplier, TargetConnector, TargetTableState,
+    TargetWriter, WaitCondition, WriteBlocker,
 };
 
 use self::apply::change_applier;
@@ -419,6 +419,10 @@ impl CdcSource for MysqlConnector {
 
     async fn check_retained(&self, start: &StartPosition) -> Result<()> {
         cdc::check_retained(&self.host, start).await
+    }
+
+    async fn continue_history(&self, _: &JobUid, history: &SourceHistory) -> Result<String> {
+        cdc::failover::continue_history(&self.host, history).await
     }
 
     async fn log_position(&self, text: &str) -> Result<StartPosition> {

@@ -42,9 +42,9 @@ use connector_base::shared::recovery::{resolve_and_fence_job, table_creation_loc
 use connector_base::{
     ApplierRequest, CaptureSetupRequest, CdcResource, CdcSource, ChangeStream, CheckRequest,
     Connector, ConnectorDescriptor, DatabaseIdentity, DdlRequest, HostInfo, IdentityMarker,
-    Inspection, LoadProbe, LookupSnapshot, ReadRequest, ResolveRequest, Result, Role, SourceReader,
-    SourceTransaction, StreamRequest, TargetApplier, TargetConnector, TargetTableState,
-    TargetWriter, WaitCondition, WriteBlocker,
+    Inspection, LoadProbe, LookupSnapshot, ReadRequest, ResolveRequest, Result, Role,
+    SourceHistory, SourceReader, SourceTransaction, StreamRequest, TargetApplier, TargetConnector,
+    TargetTableState, TargetWriter, WaitCondition, WriteBlocker,
 };
 
 use self::apply::change_applier;
@@ -411,7 +411,11 @@ impl CdcSource for Postgres {
     }
 
     async fn log_end(&self) -> Result<Position> {
-        wal_end::current_wal_end(&self.host).await
+        wal_end::followed_wal_end(&self.host).await
+    }
+
+    async fn written_end(&self) -> Result<Position> {
+        wal_end::written_wal_end(&self.host).await
     }
 
     async fn log_state(&self, job: &JobUid, position: &Position) -> Result<LogState> {
@@ -420,6 +424,10 @@ impl CdcSource for Postgres {
 
     async fn check_retained(&self, start: &StartPosition) -> Result<()> {
         source_operations::check_retained(&self.host, start).await
+    }
+
+    async fn continue_history(&self, _: &JobUid, history: &SourceHistory) -> Result<String> {
+        cdc::failover::continue_history(&self.host, history).await
     }
 
     async fn log_position(&self, text: &str) -> Result<StartPosition> {

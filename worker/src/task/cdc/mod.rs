@@ -11,8 +11,10 @@
 mod apply;
 pub(super) mod incremental_backup;
 mod progress;
+pub(super) mod resync;
 pub(super) mod row_transform;
 mod schema_change;
+pub(super) mod source_failover;
 pub(super) mod spool;
 pub(super) mod start_position;
 mod stream_reader;
@@ -37,6 +39,7 @@ use connector_base::{ChangeStream, Connector, Error, LookupSnapshot, Result, Rol
 use tokio::time::{Instant, sleep, timeout};
 
 pub use self::apply::buffer::{ApplyBuffer, take_fence, unlogged_cascades};
+pub use self::apply::unique_conflicts::DisplacingApplier;
 use self::progress::CdcProgressReporter;
 use self::schema_change::backup_history::{self, ChangedTables};
 use self::schema_change::ddl_events::{self, SchemaChangeOutcome};
@@ -128,7 +131,7 @@ pub async fn run(
     };
     let mut follow = CdcTask::new(ctx, source, from, to, unreplicated, end);
     follow.checkpoint_when_idle = checkpoint_when_idle;
-    follow.run().await
+    incremental_backup::check_incremental_result(ctx, follow.run().await)
 }
 
 /// Applies changes exactly up to position `end`, as far as the change log allows: SQLite's log

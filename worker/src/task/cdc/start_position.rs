@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
 use common::base::remedy::{Action, Remedy};
+use common::cdc::StartPosition;
 use common::plan::{TablePlan, mapping};
 use common::protocol::task::TaskResult;
 use common::schema::table_index::TableIndex;
@@ -48,20 +49,7 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         let (tables, sets) = (&ctx.plan()?.tables, ctx.job.spec.set_replica_identity);
         source.followable()?.publish(job, tables, sets).await?;
     }
-    let work = CaptureSetupRequest {
-        job: ctx.job.uid.clone(),
-        tables: ctx
-            .plan()?
-            .tables
-            .iter()
-            .map(TablePlan::source_side)
-            .collect(),
-        sets_identity: ctx.job.spec.set_replica_identity,
-        publication: ctx.job.spec.publication.clone(),
-        current: ctx.shared.lease_validity.check_for(ctx.signal.clone()),
-    };
-    let establishing = source.followable()?.secure(work);
-    let start_position = match ctx.meter.timed(WaitOn::Source, establishing).await {
+    let start_position = match secure(ctx, &*source, BTreeSet::new()).await {
         Err(error) if error.class == ErrorClass::Permanent => {
             return Err(explain_setup_error(ctx, &*source, error).await);
         }
@@ -86,6 +74,30 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         mark: marker,
         outdated,
     })
+}
+
+/// Has the source retain the changes of the plan's tables, except the `skipped` ones, from now on.
+pub async fn secure(
+    ctx: &TaskContext,
+    source: &dyn Connector,
+    skipped: BTreeSet<TableNo>,
+) -> Result<StartPosition> {
+    let work = CaptureSetupRequest {
+        job: ctx.job.uid.clone(),
+        tables: ctx
+            .plan()?
+            .tables
+            .iter()
+            .map(TablePlan::source_side)
+            .collect(),
+        skipped,
+        may_fail_over: ctx.plan()?.can_fail_over(),
+        sets_identity: ctx.job.spec.set_replica_identity,
+        publication: ctx.job.spec.publication.clone(),
+        current: ctx.lease_check(),
+    };
+    let establishing = source.followable()?.secure(work);
+    ctx.meter.timed(WaitOn::Source, establishing).await
 }
 
 /// Replaces `error` with a specific one if a planned table or column no longer exists. A retry
@@ -127,12 +139,16 @@ pub async fn find_outdated_tables(
     ctx: &TaskContext,
     source: &dyn Connector,
 ) -> Result<BTreeSet<TableNo>> {
-    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
-    if spec.reverse.is_some() {
+    if ctx.job.spec.reverse.is_some() {
         return Ok(BTreeSet::new());
     }
-    let seen = source.source_tables(spec).await?;
-    if !spec.makes_tables() || spec.target.is_archive() {
+    outdated_among(ctx, source.source_tables(&ctx.job.spec).await?)
+}
+
+/// Like [`find_outdated_tables`], for the source tables `seen`.
+pub fn outdated_among(ctx: &TaskContext, seen: Vec<TableSchema>) -> Result<BTreeSet<TableNo>> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    if !(spec.makes_tables() || spec.mirrors_schema()) || spec.target.is_archive() {
         return schema_drift::ensure_same_types(ctx, &seen).map(|()| BTreeSet::new());
     }
     let named = seen.into_iter().map(|table| (table.full_name(), table));

@@ -15,7 +15,7 @@ use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::base::id::TableNo;
 use common::base::{limits, retry};
-use common::cdc::FollowMode;
+use common::cdc::{FollowMode, Position};
 use common::plan::{LoadSummary, PartitionSpec, Plan, TablePlan};
 use common::protocol::lease::{Epoch, WorkUnit};
 use common::protocol::messages::WorkUnitOutcome;
@@ -43,8 +43,8 @@ use crate::task::inspect::schema_drift;
 enum PrepareOutcome {
     /// The ledger shows that an older epoch already committed the partition.
     Committed(Epoch),
-    /// One summary per table.
-    Prepared(Vec<LoadSummary>),
+    /// One summary per table, and the result of [`TaskContext::read_until`].
+    Prepared(Vec<LoadSummary>, Option<Position>),
     Stopped,
 }
 
@@ -61,8 +61,8 @@ pub async fn run(ctx: &TaskContext, specs: Vec<PartitionSpec>, decided: Option<E
     let mut current = 0;
     match prepare(ctx, &mut *writer, &specs, decided, &mut current).await {
         Ok(PrepareOutcome::Committed(epoch)) => TaskContext::committed(epoch),
-        Ok(PrepareOutcome::Prepared(loads)) => {
-            ctx.report_prepared(loads).await;
+        Ok(PrepareOutcome::Prepared(loads, read_until)) => {
+            ctx.report_prepared(loads, read_until).await;
             match fault_injection::point(Fault::WorkerAfterAck).await {
                 Ok(()) => await_decision(ctx, writer).await,
                 // Rollback is safe because the work unit is released at the same time.
@@ -167,7 +167,7 @@ async fn load_and_prepare(
     current: &mut usize,
 ) -> Result<PrepareOutcome> {
     let mut loads = Vec::with_capacity(tables);
-    let mut load_time = Duration::ZERO;
+    let (mut load_time, mut read_until) = (Duration::ZERO, None);
     for at in 0..tables {
         *current = at;
         let Some(end) = load_batches(ctx, writer, queue, &mut load_time).await? else {
@@ -175,6 +175,9 @@ async fn load_and_prepare(
         };
         if let Some(snapshot) = end.snapshot {
             writer.note_snapshot(snapshot);
+        }
+        if at + 1 == tables {
+            read_until = Box::pin(ctx.read_until()).await?;
         }
         let started = Instant::now();
         let ending = if at + 1 < tables {
@@ -189,7 +192,7 @@ async fn load_and_prepare(
         loads.push(end.loaded);
     }
     fault_injection::point(Fault::WorkerAfterPrepare).await?;
-    Ok(PrepareOutcome::Prepared(loads))
+    Ok(PrepareOutcome::Prepared(loads, read_until))
 }
 
 /// A read of one table that has not started.

@@ -6,6 +6,7 @@ use common::base::id::TableNo;
 use common::cutover::{
     CutoverTask, HookCall, HookKind, Side, VerificationCoverage, WriteBlockMethod,
 };
+use common::engine::server_url::is_host_list;
 use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
 use common::protocol::lease::WorkUnit;
@@ -25,6 +26,17 @@ pub(super) async fn call_hook(
     let Some(hook) = ctx.job.spec.cutover.hook(kind) else {
         return Ok(());
     };
+    let (endpoint, open): (_, fn(&TaskContext) -> _) = match authority {
+        Side::Source => (&ctx.job.spec.source, TaskContext::source),
+        Side::Target => (&ctx.job.spec.target, TaskContext::target),
+    };
+    // The hook receives the chosen host of a list, which this worker may not know yet. The hook
+    // must run even if no host responds, because it may have to release waiting clients.
+    if is_host_list(&endpoint.url)
+        && let Ok(connector) = open(ctx)
+    {
+        let _ = connector.machine().await;
+    }
     let call = hook_call(ctx, step, kind, authority);
     hooks::run(hook, &call, &ctx.shared.policy, &ctx.lease_check()).await
 }

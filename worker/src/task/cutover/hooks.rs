@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, ErrorClass};
 use common::cutover::{Hook, HookCall, HookRun, Side};
+use common::engine::server_url::split_hosts;
 use common::engine::url_encoding::decode_component;
+use connector_base::shared::connection::host_list;
 use connector_base::{Error, LeaseCheck, Result};
 use rustix::fs::Access;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -188,7 +190,7 @@ fn hook_environment(call: &HookCall) -> Vec<(&'static str, String)> {
         ("STERNA_URL", url.clone()),
     ];
     // Proxies need a host and a port, so provide them without making scripts parse the URL.
-    if let Ok(url) = Url::parse(url) {
+    if let Some(Ok(url)) = host_list::chosen_url(url).map(|url| Url::parse(&url)) {
         let host = url.host_str().unwrap_or_default();
         let host = host.trim_start_matches('[').trim_end_matches(']');
         variables.push(("STERNA_HOST", host.to_owned()));
@@ -200,7 +202,7 @@ fn hook_environment(call: &HookCall) -> Vec<(&'static str, String)> {
         ("STERNA_SOURCE_DATABASE", &call.source_url),
     ] {
         let database = |url: Url| decode_component(url.path().trim_start_matches('/'));
-        variables.extend(Url::parse(url).map(|url| (name, database(url))));
+        variables.extend(Url::parse(&split_hosts(url)[0]).map(|url| (name, database(url))));
     }
     variables
 }

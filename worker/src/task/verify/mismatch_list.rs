@@ -50,6 +50,17 @@ impl MismatchList {
         }
     }
 
+    pub async fn filter_map(
+        &self,
+        select: impl Fn(RowMismatch) -> Option<RowMismatch>,
+    ) -> Result<MismatchList> {
+        let (mut selected, mut chunks) = (MismatchList::default(), self.chunks());
+        while let Some(chunk) = chunks.next().await? {
+            selected.extend(chunk.into_iter().filter_map(&select));
+        }
+        Ok(selected)
+    }
+
     pub async fn into_sorted(self) -> Result<MismatchList> {
         Ok(MismatchList {
             spool: self.spool.into_sorted(|_| true).await?,

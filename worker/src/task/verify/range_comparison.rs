@@ -111,7 +111,7 @@ impl FirstPass {
     }
 }
 
-async fn hash_side(
+pub(super) async fn hash_side(
     range: &RangeReader<'_>,
     side: MonitoredSide,
 ) -> Result<(RangeChecksums, HashSpool)> {

@@ -33,6 +33,10 @@ pub(crate) struct RangeReader<'a> {
     key: Vec<String>,
     /// Rate limit in rows per second, for both sides combined.
     rows_per_second: Option<u64>,
+    /// Whether the source is read in a snapshot with a known log position.
+    pub pinned: bool,
+    /// Whether target rows get hashes that match no source row, so that all rows differ.
+    pub distrusts_target: bool,
 }
 
 impl<'a> RangeReader<'a> {
@@ -51,6 +55,8 @@ impl<'a> RangeReader<'a> {
             ranges,
             key,
             rows_per_second,
+            pinned: false,
+            distrusts_target: false,
         })
     }
 
@@ -104,6 +110,7 @@ impl<'a> RangeReader<'a> {
         if end == MonitoredSide::Target {
             return self.ctx.target()?.read(request).await;
         }
+        request.pinned = self.pinned;
         let transform = transforming_reader::compile_transform(self.ctx, &self.table)?;
         let (source, unit_throttle) = (self.ctx.source()?, Arc::clone(&self.ctx.throttle));
         let left_out = move |(rows, bytes)| {
@@ -149,12 +156,20 @@ impl<'a> RangeReader<'a> {
     }
 
     /// Passes the hashes and cells of every row of one side to `visit`, subject to throttling.
+    /// Returns the snapshot of a pinned read.
     pub async fn for_each_row(
         &self,
         end: MonitoredSide,
         mut visit: impl FnMut(RowHashes, &[Option<&[u8]>]),
-    ) -> Result<()> {
+    ) -> Result<Option<String>> {
         let mut hasher = self.hasher();
+        let is_distrusted = self.distrusts_target && end == MonitoredSide::Target;
+        let mut visit = |mut hashes: RowHashes, cells: &[Option<&[u8]>]| {
+            if is_distrusted {
+                (hashes.row, hashes.raw) = (!hashes.row, !hashes.raw);
+            }
+            visit(hashes, cells);
+        };
         let read = self.read(end, |batch| hasher.each(batch, &mut visit)).await;
         match end {
             MonitoredSide::Source => read,
@@ -162,7 +177,11 @@ impl<'a> RangeReader<'a> {
         }
     }
 
-    async fn read(&self, end: MonitoredSide, mut visit: impl FnMut(&RowBatch)) -> Result<()> {
+    async fn read(
+        &self,
+        end: MonitoredSide,
+        mut visit: impl FnMut(&RowBatch),
+    ) -> Result<Option<String>> {
         let reservation = MemoryReservation::for_rows_of(&self.table.source);
         let filtered = Arc::new(AtomicU64::new(0));
         let opening = Box::pin(self.open(end, &reservation, Arc::clone(&filtered)));
@@ -178,12 +197,10 @@ impl<'a> RangeReader<'a> {
             scan.throttle(rows, bytes).await;
         }
         let rows_read = scan.rows_read() + filtered.load(Ordering::Relaxed);
-        match scan.server_count() {
-            Some(counted) if counted != rows_read => {
-                Box::pin(self.reject_miscount(end, &reservation, rows_read, counted)).await
-            }
-            _ => Ok(()),
+        if let Some(counted) = scan.server_count().filter(|counted| *counted != rows_read) {
+            Box::pin(self.reject_miscount(end, &reservation, rows_read, counted)).await?;
         }
+        Ok(scan.snapshot())
     }
 
     /// Fails if a batch has a different number of columns than the plan, which would misalign all

@@ -91,6 +91,11 @@ impl<'a> RangeScan<'a> {
         self.rows_read
     }
 
+    /// See [`SourceReader::snapshot`].
+    pub fn snapshot(&self) -> Option<String> {
+        self.reader.snapshot()
+    }
+
     /// Returns the server's own row count for the range, if the reader requested one.
     pub fn server_count(&self) -> Option<u64> {
         self.reader.server_count()

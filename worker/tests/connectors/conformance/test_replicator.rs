@@ -116,6 +116,8 @@ pub async fn establish_start(case: &ConformanceFixture<'_>) -> Result<StartPosit
     let work = CaptureSetupRequest {
         job: case.job.clone(),
         tables: case.plan.tables.clone(),
+        skipped: Default::default(),
+        may_fail_over: false,
         sets_identity: false,
         publication: None,
         current: LeaseCheck::always(),

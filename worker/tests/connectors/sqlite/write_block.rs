@@ -68,6 +68,8 @@ async fn prepare_target(to: &Path, new: &WriteBlockRequest, back: &JobUid, plans
     let secure = CaptureSetupRequest {
         job: back.clone(),
         tables: plans.to_vec(),
+        skipped: Default::default(),
+        may_fail_over: false,
         sets_identity: false,
         publication: None,
         current: LeaseCheck::always(),

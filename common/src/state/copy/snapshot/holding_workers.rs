@@ -163,7 +163,8 @@ impl Job {
         for no in self.index.tasks.iter().collect::<Vec<_>>() {
             let kind = &self.tasks[no.0 as usize].kind;
             let is_take = matches!(kind.snapshot(), Some(SnapshotTask::Take(_)));
-            if is_take || kind.reads_snapshot() || !kind.takes_slot() {
+            let is_holder = !kind.takes_slot() && !kind.is_background();
+            if is_take || is_holder || kind.reads_snapshot() {
                 self.set_task_stage(no, TaskStage::Dropped);
             }
         }

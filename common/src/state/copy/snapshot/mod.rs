@@ -27,7 +27,8 @@ impl State {
     pub(crate) fn step_snapshots(&mut self) {
         let copying = self
             .jobs()
-            .filter(|(_, job)| job.is_copying_snapshot() || job.is_copying_page_tables());
+            .filter(|(_, job)| job.is_copying_snapshot() || job.is_copying_page_tables())
+            .filter(|(_, job)| !job.awaits_source());
         for id in copying.map(|(id, _)| id).collect::<Vec<_>>() {
             self.update_holders(id);
             let now = self.now;
@@ -76,10 +77,11 @@ impl Job {
             && self.source_proof == CopyConsistency::Open
     }
 
-    /// Returns whether partitions may be copied, which is false while a snapshot is being taken or
-    /// outdated rows are being replaced.
-    pub(crate) fn snapshot_allows_copying(&self) -> bool {
-        !self.needs_holders() || self.snapshot.step == SnapshotStep::Copying
+    /// Returns whether partitions may be copied, which is false while the job has no source server,
+    /// a snapshot is being taken or outdated rows are being replaced.
+    pub(crate) fn allows_copying(&self) -> bool {
+        !self.awaits_source()
+            && (!self.needs_holders() || self.snapshot.step == SnapshotStep::Copying)
     }
 
     /// Tables that snapshots do not cover and that were written to during the copy.

@@ -8,6 +8,7 @@ use common::cdc::{CdcAvailability, LogOrder, LogState, Position, StartPosition};
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use common::schema::TableSchema;
+use common::schema::server_identity::ServerInstance;
 use common::spec::job::JobSpec;
 
 use super::change_stream_and_applier::{
@@ -48,8 +49,8 @@ pub trait CdcSource: Send + Sync {
     /// Establishes the CDC start position. Creates the replication slot, publication or triggers,
     /// named after the job, then waits for all open transactions to end.
     ///
-    /// On timeout, the error names the blocking transactions. May be repeated until the copy
-    /// starts.
+    /// On timeout, the error names the blocking transactions. Repeating it, as a resync does,
+    /// discards the changes retained so far.
     async fn secure(&self, work: CaptureSetupRequest) -> Result<StartPosition>;
 
     /// Adds `tables` to the change log of a running CDC job, on engines that require this. Must be
@@ -79,6 +80,12 @@ pub trait CdcSource: Send + Sync {
     /// Returns the current end position of the change log.
     async fn log_end(&self) -> Result<Position>;
 
+    /// Returns a position after every commit that is visible now. Unlike [`CdcSource::log_end`], it
+    /// writes nothing, and a stream need not reach it promptly.
+    async fn written_end(&self) -> Result<Position> {
+        self.log_end().await
+    }
+
     /// Returns the distance of `position` from the end and from the start of the retained change
     /// log.
     async fn log_state(&self, job: &JobUid, position: &Position) -> Result<LogState>;
@@ -87,6 +94,20 @@ pub trait CdcSource: Send + Sync {
     async fn check_retained(&self, start: &StartPosition) -> Result<()> {
         let _ = start;
         Ok(())
+    }
+
+    /// Proves that this server continues `history`, which the job read from another server or
+    /// timeline, and returns the server's [`StartPosition::identity`]. With that identity, a stream
+    /// can start from `history.resume` or any later position of the job.
+    ///
+    /// The error is transient if the server may still receive what it lacks, and otherwise
+    /// permanent with the code `SourceOther`.
+    async fn continue_history(&self, job: &JobUid, history: &SourceHistory) -> Result<String> {
+        let _ = (job, history);
+        Err(Error::permanent(
+            Code::SourceOther,
+            "the source was replaced, and its change log cannot be continued",
+        ))
     }
 
     /// Parses a position given with `--from` and combines it with this server's identity.
@@ -130,6 +151,22 @@ pub trait CdcSource: Send + Sync {
     async fn kept(&self) -> Result<Vec<CdcResource>> {
         Ok(Vec::new())
     }
+}
+
+/// What a job has read from its source before a failover.
+#[derive(Clone, Debug)]
+pub struct SourceHistory {
+    /// The previous server's [`StartPosition::identity`].
+    pub identity: String,
+    /// The previous server, if the job's account could identify it.
+    pub server: Option<ServerInstance>,
+    /// The position after which the job still needs every change.
+    pub resume: Position,
+    /// The latest position whose changes may have reached the target, through CDC or in copied
+    /// rows. It is never before `resume`.
+    pub seen: Position,
+    /// The snapshots that may still be passed to [`CdcSource::is_in`].
+    pub snapshots: Vec<String>,
 }
 
 /// A source snapshot for reading values that the change log omits. The snapshot stays open until

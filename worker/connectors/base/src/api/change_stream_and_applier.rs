@@ -25,6 +25,10 @@ use crate::{Error, LeaseCheck, Result};
 pub struct CaptureSetupRequest {
     pub job: JobUid,
     pub tables: Vec<TablePlan>,
+    /// The entries of `tables` that are suspended or dropped, whose changes are not captured.
+    pub skipped: BTreeSet<TableNo>,
+    /// Whether the job can continue on a promoted replica, which should then retain its changes too.
+    pub may_fail_over: bool,
     /// Whether to set `REPLICA IDENTITY FULL`, for as long as changes are captured, on tables that
     /// log too little of their old rows.
     pub sets_identity: bool,

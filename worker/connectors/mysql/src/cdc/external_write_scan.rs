@@ -9,14 +9,14 @@ use std::time::Duration;
 use common::base::error_code::Code;
 use common::base::id::{JobUid, Millis};
 use connector_base::{Error, Result, Role};
-use mysql_common::binlog::consts::EventFlags;
-use mysql_common::binlog::events::{Event, RotateEvent};
+use mysql_common::binlog::events::Event;
 use tokio::time::Instant;
 
 use super::binlog::decompression::decompress_event;
-use super::binlog::event_receiver::BinlogReceiver;
-use super::binlog::position::{BinlogCoordinates, BinlogPosition};
+use super::binlog::gtid_event::is_gtid_event;
+use super::binlog::position::{BinlogCoordinates, BinlogPosition, FIRST_EVENT_OFFSET};
 use super::binlog::query_event::BinlogStatement;
+use super::binlog::range_scan::BinlogRangeScan;
 use super::binlog::sql_lexer::StatementTokens;
 use super::binlog::status_queries::{self, BinlogFile};
 use super::decode::transaction_decoder::{self, RowEventKind};
@@ -29,15 +29,10 @@ const MAX_SCAN_BYTES: u64 = 1 << 30;
 const SCAN_TIMEOUT: Duration = Duration::from_secs(20);
 
 const QUERY: u8 = 2;
-const ROTATE: u8 = 4;
 const FORMAT: u8 = 15;
 const XID: u8 = 16;
-const HEARTBEAT: u8 = 27;
 const XA_PREPARE: u8 = 38;
 const MARIADB_QUERY_COMPRESSED: u8 = 165;
-/// Event types that start a transaction: MySQL's regular, anonymous and tagged GTID events, and
-/// MariaDB's GTID event.
-const GTID_EVENTS: [u8; 4] = [33, 34, 42, 162];
 
 /// The tables to watch for writes, grouped by database and matched with the server's case
 /// sensitivity.
@@ -102,7 +97,7 @@ impl WatchedTables {
 /// limit.
 pub async fn scan_external_writes(
     host: &MysqlHost,
-    job: &JobUid,
+    _job: &JobUid,
     (from, identity): (&BinlogCoordinates, &str),
     tables: &WatchedTables,
 ) -> Result<WriteScanResult> {
@@ -125,23 +120,9 @@ pub async fn scan_external_writes(
         from,
     );
     let mut scan = WriteScanner::new(tables, session.info.mariadb);
-    // Use a replica ID other than the CDC stream's, or the server would terminate one of the
-    // sessions.
-    let reader = JobUid(job.0.chars().rev().collect());
-    let mut source = BinlogReceiver::open(host, session, &reader, &start).await?;
-    let (started, mut cursor, mut is_open) = (Instant::now(), start, false);
-    while cursor.order() < end.order() {
-        let event = source.next().await?;
-        let number = event.header().event_type_raw();
-        match number {
-            // A heartbeat means that the end of the binlog was reached.
-            HEARTBEAT => break,
-            // The first rotate event only repeats the requested file name.
-            ROTATE if is_open => cursor = next_file(&event, cursor),
-            ROTATE => {}
-            _ => advance_position(&mut cursor, &event),
-        }
-        is_open |= number == FORMAT;
+    let mut events = BinlogRangeScan::open(host, session, &start, &end).await?;
+    let started = Instant::now();
+    while let Some(event) = events.next().await? {
         scan.handle_event(&event);
         if started.elapsed() > SCAN_TIMEOUT {
             let what = format!("scanning the binlog from {from} to {end} timed out");
@@ -170,36 +151,9 @@ fn choose_scan_start(files: &[BinlogFile], from: &BinlogCoordinates) -> (BinlogC
         if is_first {
             break;
         }
-        // Skip the file's four-byte magic number.
-        start = Some(BinlogCoordinates::new(file.name.clone(), 4));
+        start = Some(BinlogCoordinates::new(&file.name, FIRST_EVENT_OFFSET));
     }
     (from.clone(), true)
-}
-
-fn next_file(event: &Event, cursor: BinlogCoordinates) -> BinlogCoordinates {
-    match event.read_event::<RotateEvent<'_>>() {
-        Ok(next) if next.name() != cursor.file => {
-            BinlogCoordinates::new(next.name(), next.position())
-        }
-        _ => cursor,
-    }
-}
-
-/// Advances `cursor` to the start of the next event. The header holds only the low 32 bits of the
-/// offset, and events inside a compressed transaction have no offset.
-fn advance_position(cursor: &mut BinlogCoordinates, event: &Event) {
-    let header = event.header();
-    let is_artificial = header.flags().contains(EventFlags::LOG_EVENT_ARTIFICIAL_F);
-    let end = u64::from(header.log_pos());
-    if is_artificial || end == 0 || !event.footer().get_checksum_enabled() {
-        return;
-    }
-    let offset = (cursor.offset & !0xffff_ffff) | end;
-    cursor.offset = if offset < cursor.offset && cursor.offset & 0xffff_ffff > 0xf000_0000 {
-        offset + (1 << 32)
-    } else {
-        offset.max(cursor.offset)
-    };
 }
 
 /// The state of a binlog scan: the current transaction and the external writes found so far.
@@ -258,7 +212,7 @@ impl<'a> WriteScanner<'a> {
                         self.handle_query(&plain, seconds);
                     }
                 }
-                number if GTID_EVENTS.contains(&number) => self.begin(),
+                number if is_gtid_event(number) => self.begin(),
                 _ => {}
             },
         }

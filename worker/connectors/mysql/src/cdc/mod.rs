@@ -5,8 +5,10 @@
 pub mod binlog;
 pub mod decode;
 pub mod external_write_scan;
+pub(crate) mod failover;
 mod indirect_writes;
 pub mod prerequisites;
+mod snapshot_visibility;
 pub mod start_position_and_lag;
 pub mod statement_classifier;
 pub mod stream;
@@ -19,19 +21,22 @@ use common::cdc::{CdcAvailability, LogState, Position, StartPosition};
 use common::schema::{SchemaObject, TableRef, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::{
-    CaptureSetupRequest, ChangeStream, Error, HostInfo, Result, Role, SourceTransaction,
-    StreamRequest,
+    CaptureSetupRequest, ChangeStream, Error, HostInfo, Result, Role, StreamRequest,
 };
 
 use self::binlog::event_receiver::BinlogReceiver;
-use self::binlog::position::{BinlogCoordinates, BinlogPosition};
+use self::binlog::gtid_lookup::{self, generation};
+use self::binlog::gtid_set::GtidSet;
+use self::binlog::position::BinlogPosition;
 use self::binlog::status_queries;
 use self::decode::transaction_decoder::ChangeBatchDecoder;
+use self::snapshot_visibility::TransactionIds;
+pub use self::snapshot_visibility::is_in_snapshot;
 use self::statement_classifier::TableResolver;
 use self::stream::BinlogChangeStream;
 use crate::connection::quote::{quote_ident, text_literal};
 use crate::connection::server_variables::current_account;
-use crate::connection::session::{MysqlHost, SessionUse};
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::error::NO_SUCH_TABLE;
 
 pub async fn check_cdc_support(
@@ -57,10 +62,15 @@ pub async fn release_source(host: &MysqlHost, job: &JobUid) -> Result<()> {
 
 pub async fn current_position(host: &MysqlHost) -> Result<Position> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    let status = status_queries::binlog_status(&mut session)
-        .await?
-        .ok_or_else(status_queries::binlog_disabled_error)?;
-    Ok(status_queries::coordinates_to_position(&status.end))
+    let status = status_queries::require_binlog_status(&mut session).await?;
+    // Read last, so that the set includes every commit that was visible at an earlier position.
+    let committed = gtid_lookup::committed_gtids(&mut session).await?;
+    let end = BinlogPosition {
+        generation: generation(host),
+        committed,
+        ..BinlogPosition::at(status.end)
+    };
+    Ok(end.position())
 }
 
 pub async fn read_host_info(host: &MysqlHost) -> Result<HostInfo> {
@@ -87,22 +97,49 @@ pub async fn position_state(
 }
 
 pub async fn check_retained(host: &MysqlHost, start: &StartPosition) -> Result<()> {
+    let mut position = BinlogPosition::parse(&start.position.text)?;
     // Comparing MariaDB's GTIDs would read the whole binlog file up to the position.
-    let position = BinlogPosition {
-        executed: None,
-        ..BinlogPosition::parse(&start.position.text)?
-    };
+    if position.generation == generation(host) {
+        position.executed = None;
+    }
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    status_queries::validate_position(&mut session, &position, &start.identity).await
+    let found = find_position(host, &mut session, position, &start.identity);
+    found.await.map(drop)
+}
+
+/// Returns a job's `position` in the coordinates of the connected server. Fails unless that server
+/// has the job's `identity` and retains the binlog after the position.
+async fn find_position(
+    host: &MysqlHost,
+    session: &mut MysqlSession,
+    position: BinlogPosition,
+    identity: &str,
+) -> Result<BinlogPosition> {
+    if position.generation == generation(host) {
+        status_queries::validate_position(session, &position, identity).await?;
+        return Ok(position);
+    }
+    status_queries::require_same_server(session, identity).await?;
+    if position.generation > generation(host) {
+        let what = format!("binlog position {position} belongs to a server after a later failover");
+        return Err(Error::permanent(Code::SourceOther, what));
+    }
+    gtid_lookup::locate(host, session, &position).await
 }
 
 pub async fn resolve_position(host: &MysqlHost, text: &str) -> Result<StartPosition> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    let start = status_queries::resolve_user_position(&mut session, text).await?;
-    Ok(StartPosition {
-        position: start.position(),
-        identity: status_queries::server_identity(&mut session).await?,
-    })
+    let identity = status_queries::server_identity(&mut session).await?;
+    let mut start = match GtidSet::parse_printed(text).filter(|gtids| !gtids.is_empty()) {
+        Some(gtids) => failover::resolve_user_gtids(host, gtids).await?,
+        None => status_queries::resolve_user_position(&mut session, text).await?,
+    };
+    start.generation = generation(host);
+    if start.executed.is_none() {
+        start.executed = gtid_lookup::gtids_before(host, &mut session, &start.point).await?;
+    }
+    let position = start.position();
+    Ok(StartPosition { position, identity })
 }
 
 pub async fn open_change_stream(
@@ -110,11 +147,16 @@ pub async fn open_change_stream(
     request: StreamRequest,
 ) -> Result<Box<dyn ChangeStream>> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    let mut after = BinlogPosition::parse(&request.after.text)?;
-    status_queries::validate_position(&mut session, &after, &request.identity).await?;
-    if after.executed.is_none() && session.info.mariadb {
-        after.executed = status_queries::gtids_at(&mut session, &after.point).await?;
+    let after = BinlogPosition::parse(&request.after.text)?;
+    let mut after = find_position(host, &mut session, after, &request.identity).await?;
+    after.committed = None;
+    if after.executed.is_none() {
+        after.executed = gtid_lookup::gtids_before(host, &mut session, &after.point).await?;
     }
+    let committed = match after.generation {
+        0 => None,
+        _ => gtid_lookup::committed_gtids(&mut session).await?,
+    };
     let ignores_case = session
         .query_value("SELECT @@lower_case_table_names")
         .await?;
@@ -127,19 +169,10 @@ pub async fn open_change_stream(
     let rows = ChangeBatchDecoder::new(Arc::new(request.tables), Arc::clone(&names), mariadb);
     let source = BinlogReceiver::open(host, session, &request.job, after.start()).await?;
     let identity = request.identity;
-    let stream = BinlogChangeStream::new(host, identity, names, source, rows, after, request.since);
+    let mut stream =
+        BinlogChangeStream::new(host, identity, names, source, rows, after, request.since);
+    stream.transaction_ids = committed.as_ref().map(TransactionIds::new);
     Ok(Box::new(stream))
-}
-
-/// Returns whether a transaction is visible in a snapshot, which is identified by its binlog
-/// position.
-pub fn is_in_snapshot(origin: &SourceTransaction, snapshot: &str) -> Result<bool> {
-    let first = snapshot.split(' ').next().unwrap_or_default();
-    let Some(point) = BinlogCoordinates::parse(first) else {
-        let what = format!("snapshot position {snapshot:?} is not a valid binlog position");
-        return Err(Error::permanent(Code::Internal, what));
-    };
-    Ok(origin.order <= point.order())
 }
 
 pub async fn refresh_sequences(host: &MysqlHost, objects: &mut [SchemaObject]) -> Result<()> {

@@ -44,19 +44,28 @@ pub async fn check_cdc_prerequisites(
 ) -> Result<CdcAvailability> {
     let mut session = host.open_new(Role::Source, SessionUse::Read).await?;
     cache_global_variables(&mut session).await?;
-    let mut found = match check_binlog_settings(&mut session).await? {
-        Some(failure) => Some(failure),
-        None => match check_cdc_privileges(&mut session, host, tables).await? {
-            Some(failure) => Some(failure),
-            None => check_cdc_tables(&mut session, host, tables, spec).await?,
-        },
-    };
+    let mut found = check_server(&mut session, host, tables).await?;
+    if found.is_none() {
+        found = check_cdc_tables(&mut session, host, tables, spec).await?;
+    }
     if let Some(failure) = &mut found
         && amazon_rds::is_rds(&mut session).await
     {
         amazon_rds::adapt_remedies(&mut failure.fixes);
     }
     Ok(found.map_or(CdcAvailability::Usable, CdcAvailability::Unusable))
+}
+
+/// Returns the first problem with the server's binlog settings or the account's privileges.
+pub(super) async fn check_server(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    tables: &[TableSchema],
+) -> Result<Option<Failure>> {
+    match check_binlog_settings(session).await? {
+        None => check_cdc_privileges(session, host, tables).await,
+        failure => Ok(failure),
+    }
 }
 
 async fn check_binlog_settings(session: &mut MysqlSession) -> Result<Option<Failure>> {

@@ -12,11 +12,12 @@ use std::time::{Duration, Instant};
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
 use common::base::limits;
-use common::cdc::{LogOrder, LogState, Position, StartPosition};
+use common::cdc::{LogState, Position, StartPosition};
 use connector_base::{CaptureSetupRequest, Error, Result, Role};
 use uuid::Uuid;
 
 use super::binlog::event_receiver::BinlogReceiver;
+use super::binlog::gtid_lookup;
 use super::binlog::position::{BinlogCoordinates, BinlogPosition};
 use super::binlog::status_queries::{self, replica_id};
 use crate::connection::open_transactions::{self, InnodbTransaction};
@@ -26,6 +27,9 @@ use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 /// The lowest ID that InnoDB shows for transactions that have not written anything. They have no
 /// rows in the binlog, so Sterna does not wait for them.
 const MIN_READ_ONLY_TRX_ID: u64 = 1 << 48;
+
+/// Number of attempts to find a moment without commits, before the binlog file is read instead.
+const IDLE_END_ATTEMPTS: u32 = 20;
 
 const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -37,11 +41,12 @@ pub async fn establish_start_position(
 ) -> Result<StartPosition> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let identity = status_queries::server_identity(&mut session).await?;
-    let start = if session.info.mariadb {
+    let mut start = if session.info.mariadb {
         snapshot_position(&mut session).await?
     } else {
-        status_queries::binlog_end_position(&mut session).await?
+        end_position(host, &mut session).await?
     };
+    start.generation = gtid_lookup::generation(host);
     let mut open = list_prepared(&mut session).await?;
     if !session.info.mariadb {
         open.extend(write_transactions(
@@ -52,6 +57,24 @@ pub async fn establish_start_position(
     Ok(StartPosition {
         position: start.position(),
         identity,
+    })
+}
+
+/// Returns the end of the binlog with exactly the GTIDs before it. MySQL only.
+async fn end_position(host: &MysqlHost, session: &mut MysqlSession) -> Result<BinlogPosition> {
+    let mut status = status_queries::require_binlog_status(session).await?;
+    if !gtid_lookup::has_gtids(session).await? {
+        return Ok(BinlogPosition::at(status.end));
+    }
+    for _ in 0..IDLE_END_ATTEMPTS {
+        if let Some(end) = gtid_lookup::end_if_idle_since(session, status).await? {
+            return Ok(end);
+        }
+        status = status_queries::require_binlog_status(session).await?;
+    }
+    Ok(BinlogPosition {
+        executed: gtid_lookup::gtids_before(host, session, &status.end).await?,
+        ..BinlogPosition::at(status.end)
     })
 }
 
@@ -168,9 +191,8 @@ pub async fn probe_binlog_access(host: &MysqlHost) -> Result<()> {
     // which takes 0.1 s.
     let probe_id = Uuid::now_v7().simple().to_string();
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    let end = status_queries::binlog_status(&mut session)
+    let end = status_queries::require_binlog_status(&mut session)
         .await?
-        .ok_or_else(status_queries::binlog_disabled_error)?
         .end;
     let mut source = BinlogReceiver::open(host, session, &JobUid(probe_id), &end).await?;
     source.next().await.map(drop)
@@ -191,9 +213,8 @@ pub async fn release_dump_session(host: &MysqlHost, job: &JobUid) -> Result<()> 
     if !replicas.is_ok_and(|rows| rows.iter().any(has_id)) {
         return Ok(());
     }
-    let end = status_queries::binlog_status(&mut session)
+    let end = status_queries::require_binlog_status(&mut session)
         .await?
-        .ok_or_else(status_queries::binlog_disabled_error)?
         .end;
     // The server terminates the old session before it answers, so no wait is needed.
     BinlogReceiver::open(host, session, job, &end)
@@ -204,8 +225,12 @@ pub async fn release_dump_session(host: &MysqlHost, job: &JobUid) -> Result<()> 
 /// Returns how many bytes `position` lags behind the end of the binlog, and how much time and space
 /// remain before it is purged.
 pub async fn binlog_state(host: &MysqlHost, position: &Position) -> Result<LogState> {
-    let parsed = BinlogPosition::parse(&position.text)?;
+    let mut parsed = BinlogPosition::parse(&position.text)?;
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    let generation = gtid_lookup::generation(host);
+    if parsed.generation < generation {
+        parsed = gtid_lookup::locate(host, &mut session, &parsed).await?;
+    }
     let files = status_queries::list_binlog_files(&mut session).await?;
     let order = parsed.point.order();
     let number = |file: &str| super::binlog::position::file_number(file).unwrap_or(0);
@@ -221,7 +246,8 @@ pub async fn binlog_state(host: &MysqlHost, position: &Position) -> Result<LogSt
             retained += file.bytes;
         }
         is_last &= number(&file.name) <= parsed.start().order().0;
-        state.end = state.end.max(LogOrder(number(&file.name), file.bytes));
+        let end = BinlogCoordinates::new(&file.name, file.bytes);
+        state.end = state.end.max(end.order_in(generation));
     }
     if let Some(limit) = global_variable(&mut session, "max_binlog_total_size").await?
         && let Ok(limit) = limit.parse::<u64>()

@@ -81,7 +81,7 @@ impl TextProtocolClient {
     /// Like [`TextProtocolClient::open`], but always opens a new, uncompressed connection.
     pub async fn connect(host: &MysqlHost, role: Role) -> Option<TextProtocolClient> {
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-        let opening = timeout(deadline, host.options.connect());
+        let opening = timeout(deadline, host.options.chosen()?.connect());
         let AuthenticatedConnection {
             wire,
             capabilities,

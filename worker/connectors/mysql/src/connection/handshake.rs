@@ -78,13 +78,15 @@ pub struct AuthenticatedConnection {
 }
 
 impl MysqlConnectOptions {
+    /// Returns `host:port` or the socket path.
+    pub fn address(&self) -> String {
+        let socket = self.socket.clone();
+        socket.unwrap_or_else(|| format!("{}:{}", self.host, self.port))
+    }
+
     /// Returns `user@host:port/database`, for messages.
     pub fn name(&self) -> String {
-        let address = self
-            .socket
-            .clone()
-            .unwrap_or_else(|| format!("{}:{}", self.host, self.port));
-        format!("{}@{address}/{}", self.user, self.database)
+        format!("{}@{}/{}", self.user, self.address(), self.database)
     }
 
     /// Connects the driver. The caller sets the deadline.

@@ -41,12 +41,11 @@ use self::blocked_tables::{BlockedTables, tables_to_block};
 use self::trigger_ddl::{TriggerStatement, run_with_lock_retries};
 use crate::MysqlConnector;
 use crate::connection::quote::{quote_ident, text_literal};
+use crate::connection::session::host_state::CONTROL_TABLE;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::error::{DUPLICATE_KEY, LOCK_WAIT_TIMEOUT, MysqlError, NO_SUCH_TABLE};
 use crate::load::metadata_tables;
 
-/// Name of the write block's control table, which has one row per job.
-const CONTROL_TABLE: &str = "sterna_gate";
 /// Delay between attempts to lock the write block's control row.
 const BLOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum time to wait for prepared XA transactions to commit or roll back.

@@ -13,7 +13,7 @@ use common::base::fault_injection::Fault;
 use common::plan::preflight_result::Check;
 use connector_base::shared::fault_injection;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
-use connector_base::{Error, Result, WriteBlockRequest};
+use connector_base::{Error, Probed, Result, WriteBlockRequest};
 
 use super::{
     CONTROL_TABLE, OPEN, control_table, ensure_control_row, ensure_durable, set_block_state,
@@ -21,14 +21,12 @@ use super::{
 use crate::catalog::inspection::can_bypass_read_only;
 use crate::connection::privileges::{Grants, needs_privilege};
 use crate::connection::quote::{quote_ident, text_literal};
+use crate::connection::replica_status::is_replica;
 use crate::connection::server_variables::{current_account, global_variable};
+use crate::connection::session::host_state::{OPENING, READ_ONLY};
 use crate::connection::session::{MysqlHost, MysqlSession};
 use crate::error::NO_SUCH_TABLE;
 
-/// Control row state: this job has made the server read-only, and no other job may claim it. The
-/// write-blocking triggers ignore this state.
-const READ_ONLY: u8 = 3;
-const OPENING: u8 = 4;
 /// Control row state: the job intends to make the server read-only, but has not yet changed the
 /// variable.
 const CLAIMED: u8 = 5;
@@ -185,13 +183,12 @@ async fn sync_read_only(
     }
 }
 
-/// Checks that the user can persistently enable `read_only` and still write, and reports other
-/// accounts that can bypass it.
-pub async fn check_read_only_method(
+/// Returns a failed check if `read_only` cannot serve as the write block on this server.
+async fn find_unsuitable_server(
     session: &mut MysqlSession,
     host: &MysqlHost,
     work: &WriteBlockRequest,
-) -> Result<Check> {
+) -> Result<Option<Check>> {
     let volatile = if session.info.mariadb {
         Some("MariaDB does not persist read_only across a restart")
     } else {
@@ -200,10 +197,30 @@ pub async fn check_read_only_method(
         (persists.as_deref() == Some("OFF")).then_some(why)
     };
     if let Some(why) = volatile {
-        return Ok(work.never_read_only(
+        return Ok(Some(work.never_read_only(
             why,
             "applications could write to both sides after a restart",
-        ));
+        )));
+    }
+    if host.options.all().len() > 1 && !matches!(is_replica(session).await?, Probed::Known(false)) {
+        return Ok(Some(work.never_read_only(
+            "the URL lists several hosts, and the server has a replication channel or the account \
+             cannot see its replication status",
+            "once read-only, the server could not be told from its replicas",
+        )));
+    }
+    Ok(None)
+}
+
+/// Checks that the user can persistently enable `read_only` and still write, and reports other
+/// accounts that can bypass it.
+pub async fn check_read_only_method(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+) -> Result<Check> {
+    if let Some(unsuitable) = find_unsuitable_server(session, host, work).await? {
+        return Ok(unsuitable);
     }
     if let Some(taken) = find_conflicting_claim(session, work).await? {
         return Ok(taken);

@@ -204,7 +204,7 @@ async fn check_retention(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
             .warning(name, Code::LogLost, found)
             .means(
                 "if retention is short, the binlog may be purged during the copy or a pause, \
-                 and the job must start over",
+                 and the job then needs a resync",
             )
             .fix(format!(
                 "GRANT SELECT ON mysql.rds_configuration TO {grantee}"
@@ -231,7 +231,7 @@ async fn check_retention(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
         .warning(name, Code::LogLost, found)
         .means(
             "if the copy or a pause exceeds binlog retention, required files are purged and \
-             the job must start over",
+             the job needs a resync",
         )
         .fix(rule.set(required)))
 }

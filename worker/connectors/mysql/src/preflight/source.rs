@@ -44,7 +44,7 @@ async fn check_upstream(ctx: &mut MysqlCheckContext<'_>) -> Result<Option<Check>
         "if the target is the source's primary, writes to the target also change the source";
     let spec = &ctx.request.spec;
     let may_destroy_source =
-        spec.is_destructive() && !spec.overwrite_active_target && !ctx.session.info.mariadb;
+        spec.overwrites_target() && !spec.overwrite_active_target && !ctx.session.info.mariadb;
     Ok(match is_replica(&mut ctx.session).await? {
         Probed::Known(_) => None,
         Probed::Unknown(unknown) if may_destroy_source => {

@@ -8,16 +8,16 @@
 //! uses two methods:
 //!
 //! 1. *Without locks.* The position and `gtid_executed` must be equal before and after the
-//!    snapshot, and `gtid_owned` must be empty in between. A transaction owns its GTID from before
-//!    it is logged until it has committed, when the GTID moves atomically to `gtid_executed`. A
-//!    commit that overlaps the snapshot therefore changes one of the three values and causes a
-//!    retry.
+//!    snapshot, and `gtid_owned` must be empty in between. A commit that overlaps the snapshot
+//!    changes one of the three values and causes a retry.
 //! 2. *With a table lock*, if the binlog is never idle or has no GTIDs. A second session holds
 //!    `LOCK TABLES t READ` for a few milliseconds. The lock waits for the table's writers to
 //!    commit. New writers queue behind it, so the wait is limited to one second. This requires the
 //!    `LOCK TABLES` privilege.
 //!
 //! Non-transactional tables have no snapshot and are read under such a lock.
+//!
+//! The position includes GTIDs, so that it can be compared with transactions after a failover.
 
 use std::time::Duration;
 
@@ -27,6 +27,9 @@ use common::schema::TableSchema;
 use connector_base::{Error, Result, Role};
 use tokio::time::sleep;
 
+use crate::cdc::binlog::gtid_lookup::{self, has_gtids};
+use crate::cdc::binlog::position::{BinlogCoordinates, BinlogPosition};
+use crate::cdc::binlog::status_queries::{self, binlog_disabled_error, require_binlog_status};
 use crate::connection::galera;
 use crate::connection::quote::{quote_ident, text_literal};
 use crate::connection::server_variables::current_account;
@@ -97,23 +100,31 @@ async fn lock_remedy(
     Ok(strict.map(|strict| format!("{} -- on every cluster node", strict.fix)))
 }
 
-/// Starts a snapshot in `session` for reading `table`, and returns its binlog position as
-/// `file:offset`.
+/// Starts a snapshot in `session` for reading `table`, and returns its binlog position.
 pub async fn begin_table_snapshot(
     host: &MysqlHost,
     session: &mut MysqlSession,
     table: &TableSchema,
 ) -> Result<String> {
+    let mut position = begin_snapshot(host, session, table).await?;
+    position.generation = gtid_lookup::generation(host);
+    Ok(position.to_string())
+}
+
+async fn begin_snapshot(
+    host: &MysqlHost,
+    session: &mut MysqlSession,
+    table: &TableSchema,
+) -> Result<BinlogPosition> {
     let database = table.schema.as_deref().unwrap_or(&host.database);
     let isolation = "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ";
     session.run(isolation).await?;
     if !is_transactional(session, database, &table.name).await? {
         lock_table(session, database, &table.name).await?;
-        return binlog_end(session).await;
+        return locked_table_position(session).await;
     }
     if session.info.mariadb {
-        session.run(BEGIN_SNAPSHOT).await?;
-        return mariadb_snapshot_position(session).await;
+        return begin_mariadb_snapshot(session).await;
     }
     for attempt in 0..LOCK_FREE_ATTEMPTS {
         if let Some(position) = try_lock_free_snapshot(session).await? {
@@ -125,7 +136,7 @@ pub async fn begin_table_snapshot(
     let mut locker = host.open(Role::Source, SessionUse::Read).await?;
     lock_table(&mut locker, database, &table.name).await?;
     session.run(BEGIN_SNAPSHOT).await?;
-    let position = binlog_end(session).await?;
+    let position = locked_table_position(session).await?;
     locker.run("UNLOCK TABLES").await?;
     Ok(position)
 }
@@ -140,12 +151,42 @@ async fn is_transactional(session: &mut MysqlSession, database: &str, table: &st
     Ok(session.query_value(&sql).await?.as_deref() == Some("YES"))
 }
 
+/// Starts a snapshot on MariaDB. Finding the GTIDs at given coordinates reads the binlog file up to
+/// there, so a snapshot at the end of the binlog, whose GTIDs are known, is preferred.
+async fn begin_mariadb_snapshot(session: &mut MysqlSession) -> Result<BinlogPosition> {
+    let statements = [
+        BEGIN_SNAPSHOT,
+        "SELECT @@GLOBAL.gtid_binlog_pos",
+        "SHOW MASTER STATUS",
+    ];
+    let statements = statements.map(str::to_owned);
+    let mut position = BinlogPosition::default();
+    for _ in 0..LOCK_FREE_ATTEMPTS {
+        let outputs = session
+            .run_statements(&statements, limits::STATEMENT_DEADLINE_MS)
+            .await?;
+        let cell = |statement: usize, column: usize| {
+            let row = outputs.get(statement)?.rows.first()?;
+            row.get(column)?.as_deref()
+        };
+        position.point = mariadb_snapshot_position(session).await?;
+        let offset = position.point.offset.to_string();
+        if (cell(2, 0), cell(2, 1)) == (Some(&position.point.file), Some(&offset)) {
+            let gtids = cell(1, 0).unwrap_or_default();
+            position.executed = Some(gtid_lookup::parse_server_gtids(gtids)?);
+            return Ok(position);
+        }
+    }
+    position.executed = status_queries::gtids_at(session, &position.point).await?;
+    Ok(position)
+}
+
 /// Returns the binlog position that MariaDB reports for the session's snapshot.
 ///
 /// The server passes the position through a buffer that all sessions share, so a concurrent `SHOW
 /// STATUS` can substitute another session's (MariaDB 10.11: 0.4 % of the readings of two sessions
 /// in a tight loop). Several consecutive readings must therefore agree.
-async fn mariadb_snapshot_position(session: &mut MysqlSession) -> Result<String> {
+async fn mariadb_snapshot_position(session: &mut MysqlSession) -> Result<BinlogCoordinates> {
     let queries = vec!["SHOW STATUS LIKE 'binlog_snapshot_%'".to_owned(); POSITION_READINGS];
     for _ in 0..LOCK_FREE_ATTEMPTS {
         let readings = session
@@ -161,7 +202,7 @@ async fn mariadb_snapshot_position(session: &mut MysqlSession) -> Result<String>
     Err(Error::transient(Code::SourceFailed, what))
 }
 
-fn parse_snapshot_position(rows: &[TextRow]) -> Result<String> {
+fn parse_snapshot_position(rows: &[TextRow]) -> Result<BinlogCoordinates> {
     let cell = |name: &str| {
         let mut rows = rows.iter();
         let row = rows.find(|row| {
@@ -174,49 +215,28 @@ fn parse_snapshot_position(rows: &[TextRow]) -> Result<String> {
         cell("binlog_snapshot_file"),
         cell("binlog_snapshot_position"),
     );
-    if file.is_empty() {
-        Err(binlog_disabled_error())
-    } else {
-        Ok(format!("{file}:{offset}"))
-    }
-}
-
-async fn has_gtids(session: &mut MysqlSession) -> Result<bool> {
-    let mode = session.query_value("SELECT @@GLOBAL.gtid_mode").await?;
-    Ok(mode.as_deref() == Some("ON"))
+    BinlogCoordinates::parse(&format!("{file}:{offset}")).ok_or_else(binlog_disabled_error)
 }
 
 /// Starts a snapshot without locks. Returns its binlog position, or `None` if a concurrent commit
 /// or missing GTIDs make it uncertain.
-async fn try_lock_free_snapshot(session: &mut MysqlSession) -> Result<Option<String>> {
-    let executed = "SELECT @@GLOBAL.gtid_executed";
+async fn try_lock_free_snapshot(session: &mut MysqlSession) -> Result<Option<BinlogPosition>> {
     // A transaction without a GTID shows up in neither set.
     if !has_gtids(session).await? {
         return Ok(None);
     }
-    let before = (
-        binlog_end(session).await?,
-        session.query_value(executed).await?,
-    );
+    let before = require_binlog_status(session).await?;
     session.run(BEGIN_SNAPSHOT).await?;
-    let owned = session.query_value("SELECT @@GLOBAL.gtid_owned").await?;
-    let after = (
-        binlog_end(session).await?,
-        session.query_value(executed).await?,
-    );
-    let certain = before == after && owned.is_none_or(|owned| owned.is_empty());
-    Ok(certain.then_some(after.0))
+    gtid_lookup::end_if_idle_since(session, before).await
 }
 
-/// Returns the current end of the binlog as `file:offset`.
-async fn binlog_end(session: &mut MysqlSession) -> Result<String> {
-    let mut status = session.query_row("SHOW MASTER STATUS").await;
-    if matches!(&status, Err(failed) if failed.number != 0) {
-        status = session.query_row("SHOW BINARY LOG STATUS").await;
-    }
-    let row = status?.ok_or_else(binlog_disabled_error)?;
-    let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
-    Ok(format!("{}:{}", cell(0), cell(1)))
+/// Returns the current end of the binlog. Its GTIDs are exact only for the transactions that change
+/// the locked table.
+async fn locked_table_position(session: &mut MysqlSession) -> Result<BinlogPosition> {
+    Ok(BinlogPosition {
+        executed: gtid_lookup::committed_gtids(session).await?,
+        ..BinlogPosition::at(require_binlog_status(session).await?.end)
+    })
 }
 
 /// Takes a read lock on a table in this session, retrying after lock wait timeouts.
@@ -248,11 +268,4 @@ async fn lock_table(session: &mut MysqlSession, database: &str, table: &str) -> 
         }
     }
     Ok(())
-}
-
-fn binlog_disabled_error() -> Error {
-    Error::permanent(
-        Code::LogUnusable,
-        "binary logging is disabled on the source (log_bin is OFF)",
-    )
 }

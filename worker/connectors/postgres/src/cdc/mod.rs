@@ -7,6 +7,8 @@
 pub(crate) mod catalog_lookup;
 mod decode;
 mod external_publication;
+pub(crate) mod failover;
+pub(crate) mod failover_slots;
 pub(crate) mod position;
 pub(crate) mod prerequisites;
 pub(crate) mod replica_identity;
@@ -15,6 +17,7 @@ pub(crate) mod slot_and_publication;
 mod slot_receiver;
 pub(crate) mod source_operations;
 pub(crate) mod standby;
+mod timeline;
 pub(crate) mod toast_fetch;
 pub(crate) mod wal_end;
 
@@ -61,7 +64,6 @@ pub struct PgChangeStream {
     receiver: SlotReceiver,
     catalog: StreamCatalog,
     poller: SchemaPoller,
-    default_schema: String,
     tables: Vec<TablePlan>,
     /// The index of each table in `tables`.
     table_indexes: BTreeMap<RelationName, usize>,
@@ -69,7 +71,10 @@ pub struct PgChangeStream {
     ignored_tables: BTreeSet<String>,
     /// The OIDs of the job's tables if the publication is a DBA's, whose other tables are skipped.
     job_table_oids: Option<BTreeSet<u32>>,
-    slot: String,
+    host: PgEndpoint,
+    identity: SlotIdentity,
+    /// True if the stream was opened on a standby, where it continues onto a new timeline.
+    is_standby: bool,
     /// True for an incremental backup, which must be able to restore every point in time.
     keeps_history: bool,
     money_digits: u8,
@@ -127,6 +132,7 @@ pub async fn open_stream(
     let found =
         slot_and_publication::read_identity(&mut session, host, &expected.slot, external).await?;
     expected.ensure_same_server(&found, &host.name)?;
+    failover_slots::ensure_slot_can_stream(host, &mut session, &expected.slot).await?;
     let LogOrder(_, after) = request.after.order;
     slot_and_publication::check_slot(&mut session, &expected.slot, after).await?;
     let names = followed_table_names(host, &request);
@@ -142,6 +148,7 @@ pub async fn open_stream(
         retain_from: request.kept_from.map(|LogOrder(_, lsn)| lsn),
     };
     let receiver = SlotReceiver::open(start, &mut session).await?;
+    let is_standby = session.server.in_recovery;
     let mut catalog = StreamCatalog::new(host, session);
     let money_digits = if request.tables.iter().all(native) {
         2
@@ -157,13 +164,14 @@ pub async fn open_stream(
         receiver,
         catalog,
         poller,
-        default_schema: host.schema.clone(),
         table_indexes: index_by_name(host, &request.tables),
         tables: request.tables,
         since: request.since,
         ignored_tables: request.strangers,
         job_table_oids,
-        slot: expected.slot,
+        host: host.clone(),
+        identity: expected,
+        is_standby,
         keeps_history: request.kept_from.is_some(),
         money_digits,
         relations: BTreeMap::new(),
@@ -237,6 +245,10 @@ impl ChangeStream for PgChangeStream {
             }
             if self.transaction.is_none() {
                 if self.poller.is_due() {
+                    if self.is_standby {
+                        let session = self.catalog.session().await?;
+                        timeline::ensure_unchanged(session, &self.identity).await?;
+                    }
                     self.poller.poll(&mut self.catalog, &self.tables).await?;
                 }
                 if let Some(drift) = self.poller.due_drift(self.position, self.position) {
@@ -483,7 +495,7 @@ impl PgChangeStream {
                 continue;
             };
             let root = RelationName {
-                schema: (plan.source.schema.clone()).unwrap_or(self.default_schema.clone()),
+                schema: (plan.source.schema.clone()).unwrap_or(self.host.schema.clone()),
                 name: plan.source.name.clone(),
             };
             let leaves = self.catalog.leaf_partitions(&root).await?;
@@ -568,21 +580,18 @@ impl PgChangeStream {
         planned.copied().filter(is_flattened).min()
     }
 
-    /// After a long silence, fails if the replication slot is no longer active or a transaction has
-    /// stalled.
+    /// After a long silence, fails if the replication slot is no longer active, the server waits for
+    /// an absent standby, or a transaction has stalled.
     async fn check_liveness(&mut self) -> Result<()> {
         if self.last_received.elapsed() < LIVENESS_CHECK_AFTER {
             return Ok(());
         }
-        let sql = format!(
-            "SELECT active::text FROM pg_catalog.pg_replication_slots WHERE slot_name = {}",
-            crate::connection::quote::quote_literal(&self.slot)
-        );
-        let active = self.catalog.session().await?.scalar(&sql).await?;
-        if active.as_deref() != Some("true") {
-            let what = format!("replication slot {} is no longer active", self.slot);
+        let (session, slot) = (self.catalog.session().await?, &self.identity.slot);
+        if !slot_and_publication::is_slot_active(session, slot).await? {
+            let what = format!("replication slot {slot} is no longer active");
             return Err(Error::transient(Code::Unreachable, what));
         }
+        failover_slots::ensure_slot_can_stream(&self.host, session, slot).await?;
         let within = Duration::from_millis(limits::TRANSFER_DEADLINE_MS);
         if self.transaction.is_some() && self.last_received.elapsed() > within {
             let what = "the source stopped sending replication data in the middle of a transaction";
@@ -655,7 +664,7 @@ impl PgChangeStream {
 
     /// Returns whether the table is known to be outside the job.
     fn is_outside_job(&self, name: &str) -> bool {
-        let default = format!("{}.", self.default_schema);
+        let default = format!("{}.", self.host.schema);
         let bare = name.strip_prefix(&default).unwrap_or(name);
         [name, bare]
             .iter()

@@ -13,6 +13,8 @@ use connector_base::{Error, Result, SourceTransaction};
 pub struct PolledCatalogState {
     /// The snapshot of the last poll in the server's text format, or empty before the first poll.
     pub snapshot: String,
+    /// An LSN after every transaction that had ended in the snapshot, or 0 if it is unknown.
+    pub lsn: u64,
     /// Hash of the OIDs of the job's tables.
     pub tables_hash: String,
     /// Hash of the leaf partition OIDs of each partitioned table that is copied as one table, keyed
@@ -29,7 +31,7 @@ pub fn lsn_position(lsn: u64) -> Position {
 }
 
 /// Returns the position for `lsn` with the catalog state appended after a tab: `LSN SNAPSHOT
-/// OBJECTS TABLE:PARTITIONS …`.
+/// OBJECTS TABLE:PARTITIONS … @SNAPSHOT_LSN`.
 pub fn with_catalog_state(lsn: u64, known: &PolledCatalogState) -> Position {
     let mut position = lsn_position(lsn);
     if !known.snapshot.is_empty() {
@@ -37,6 +39,9 @@ pub fn with_catalog_state(lsn: u64, known: &PolledCatalogState) -> Position {
         position.text.push_str(&format!("\t{seen} {objects}"));
         for (table, partitions) in &known.partitions {
             position.text.push_str(&format!(" {table}:{partitions}"));
+        }
+        if known.lsn > 0 {
+            position.text.push_str(&format!(" @{:X}", known.lsn));
         }
     }
     position
@@ -53,11 +58,17 @@ pub fn parse_catalog_state(text: &str) -> PolledCatalogState {
         let (table, partitions) = word.split_once(':')?;
         Some((table.parse().ok()?, partitions.to_owned()))
     });
+    let lsn = known.rsplit_once(" @");
     PolledCatalogState {
         snapshot: seen,
+        lsn: lsn.and_then(|(_, hex)| parse_hex(hex)).unwrap_or(0),
         tables_hash: objects,
         partitions: partitions.collect(),
     }
+}
+
+fn parse_hex(digits: &str) -> Option<u64> {
+    u64::from_str_radix(digits, 16).ok()
 }
 
 /// Formats an LSN as the server does, for example `16/B374D848`.
@@ -69,7 +80,7 @@ pub fn format_lsn(lsn: u64) -> String {
 pub fn parse_lsn(text: &str) -> Option<u64> {
     let (high, low) = text.split_once('/')?;
     let half = |digits: &str| match digits.len() {
-        1..=8 => u64::from_str_radix(digits, 16).ok(),
+        1..=8 => parse_hex(digits),
         _ => None,
     };
     Some(half(high)? << 32 | half(low)?)
@@ -93,7 +104,9 @@ pub fn require_lsn(cell: Option<String>) -> Result<u64> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotIdentity {
     pub system: String,
-    pub timeline: String,
+    pub timeline: u32,
+    /// The LSN at which the timeline begins, if the job has followed a failover to it.
+    pub timeline_start: Option<u64>,
     pub slot: String,
     /// The publication that a DBA created, or `None` for the one that has the slot's name.
     pub publication: Option<String>,
@@ -102,15 +115,21 @@ pub struct SlotIdentity {
 
 impl SlotIdentity {
     /// Formats the identity as `system/timeline/slot/database`. The database is last, because its
-    /// name can contain any character. A DBA's publication follows the slot after a colon.
+    /// name can contain any character. A DBA's publication follows the slot after a colon, and the
+    /// start of the timeline follows its number after `@`.
     pub fn encode(&self) -> String {
         let SlotIdentity {
             system,
             timeline,
+            timeline_start,
             slot,
             publication,
             database,
         } = self;
+        let timeline = match timeline_start {
+            Some(lsn) => format!("{timeline}@{lsn:X}"),
+            None => timeline.to_string(),
+        };
         match publication {
             Some(name) => format!("{system}/{timeline}/{slot}:{name}/{database}"),
             None => format!("{system}/{timeline}/{slot}/{database}"),
@@ -122,21 +141,23 @@ impl SlotIdentity {
     }
 
     pub fn parse(text: &str) -> Result<SlotIdentity> {
-        let mut parts = text.splitn(4, '/').map(str::to_owned);
-        let mut part = || parts.next();
-        match (part(), part(), part(), part()) {
-            (Some(system), Some(timeline), Some(slot), Some(database)) => Ok(SlotIdentity {
-                system,
-                timeline,
-                publication: slot.split_once(':').map(|(_, name)| name.to_owned()),
-                slot: slot.split(':').next().unwrap_or_default().to_owned(),
-                database,
-            }),
-            _ => {
-                let what = format!("{text:?} is not a valid PostgreSQL server identity");
-                Err(Error::permanent(Code::SourceOther, what))
-            }
-        }
+        let read = || {
+            let mut parts = text.splitn(4, '/');
+            let (system, timeline, slot) = (parts.next()?, parts.next()?, parts.next()?);
+            let (mut timeline, mut slot) = (timeline.splitn(2, '@'), slot.splitn(2, ':'));
+            Some(SlotIdentity {
+                system: system.to_owned(),
+                timeline: timeline.next()?.parse().ok()?,
+                timeline_start: timeline.next().and_then(parse_hex),
+                slot: slot.next()?.to_owned(),
+                publication: slot.next().map(str::to_owned),
+                database: parts.next()?.to_owned(),
+            })
+        };
+        read().ok_or_else(|| {
+            let what = format!("{text:?} is not a valid PostgreSQL server identity");
+            Error::permanent(Code::SourceOther, what)
+        })
     }
 
     /// Fails unless `found` has the same system identifier, timeline and database. The slot is not
@@ -237,11 +258,15 @@ mod tests {
     fn catalog_state_round_trips_in_position() {
         let known = PolledCatalogState {
             snapshot: "730:735:731,733".to_owned(),
+            lsn: 0x1_0000_0200,
             tables_hash: "c4".to_owned(),
             partitions: [(3, "9f".to_owned()), (12, "a0".to_owned())].into(),
         };
         let position = with_catalog_state(0x1_0000_00ff, &known);
-        assert_eq!(position.text, "1/FF\t730:735:731,733 c4 3:9f 12:a0");
+        assert_eq!(
+            position.text,
+            "1/FF\t730:735:731,733 c4 3:9f 12:a0 @100000200"
+        );
         assert_eq!(
             (position.shown(), super::parse_catalog_state(&position.text)),
             ("1/FF", known)
@@ -285,7 +310,8 @@ mod tests {
     fn identity_round_trips_and_detects_timeline_change() {
         let identity = SlotIdentity {
             system: "7".to_owned(),
-            timeline: "1".to_owned(),
+            timeline: 2,
+            timeline_start: Some(0xa0),
             slot: "s".to_owned(),
             publication: Some("p".to_owned()),
             database: "a/b".to_owned(),
@@ -293,7 +319,7 @@ mod tests {
         let read = SlotIdentity::parse(&identity.encode()).expect("as written");
         assert_eq!(read, identity);
         let other = SlotIdentity {
-            timeline: "2".to_owned(),
+            timeline: 3,
             ..identity.clone()
         };
         let error = identity

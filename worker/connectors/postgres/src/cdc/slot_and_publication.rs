@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use common::base::error_code::Code;
-use common::base::id::JobUid;
+use common::base::id::{JobUid, TableNo};
 use common::base::limits;
 use common::base::remedy::{Action, Remedy};
 use common::cdc::{Position, StartPosition};
@@ -19,7 +19,8 @@ use super::catalog_lookup::{self, StreamCatalog};
 pub use super::position::slot_name;
 use super::position::{self, SlotIdentity, XidSnapshot};
 use super::schema_poll::{PolledPublication, SchemaPoller};
-use super::{prerequisites, replica_identity, standby};
+use super::timeline::{PRIMARY_TIMELINE_SQL, TimelineHistory};
+use super::{failover_slots, prerequisites, replica_identity, standby};
 use crate::catalog::table_queries::partition_tree_sql;
 use crate::connection::lock_holders;
 use crate::connection::quote::{ident, qualified, quote_literal};
@@ -47,13 +48,11 @@ pub async fn set_up_replication(
 ) -> Result<StartPosition> {
     let mut session = host.open(Role::Source, PgPurpose::Ddl).await?;
     // The definitions are moved out and back, because a large job has no memory for another copy.
-    let schemas: Vec<TableSchema> = work
-        .tables
-        .iter_mut()
+    let schemas: Vec<TableSchema> = captured(&mut work.tables, &work.skipped)
         .map(|plan| std::mem::take(&mut plan.source))
         .collect();
     let (name, current) = (slot_name(&work.job), &work.current);
-    // Drop the leftovers of an earlier attempt, which is safe because nothing has been copied yet.
+    // Drop the leftovers of an earlier attempt, or what the job used before a resync.
     drop_slot_and_publication(&mut session, &name, current).await?;
     let options = prerequisites::CaptureOptions {
         sets_identity: work.sets_identity,
@@ -68,12 +67,12 @@ pub async fn set_up_replication(
             failure,
         });
     }
-    for (plan, source) in work.tables.iter_mut().zip(schemas) {
+    for (plan, source) in captured(&mut work.tables, &work.skipped).zip(schemas) {
         plan.source = source;
     }
     // A transformation rule can remove the key that the source table has.
     let is_keyless = |plan: &&TablePlan| session.server.in_recovery && plan.change_key().is_empty();
-    if let Some(plan) = work.tables.iter().find(is_keyless) {
+    if let Some(plan) = captured(&work.tables, &work.skipped).find(is_keyless) {
         let what = standby::keyless_table_problem(&plan.source.full_name());
         return Err(Error::permanent(Code::LogUnusable, what));
     }
@@ -87,6 +86,15 @@ pub async fn set_up_replication(
             Err(error)
         }
     }
+}
+
+/// Returns the `tables` whose numbers are not `skipped`.
+fn captured<T>(
+    tables: impl IntoIterator<Item = T>,
+    skipped: &BTreeSet<TableNo>,
+) -> impl Iterator<Item = T> {
+    let numbered = (0u32..).map(TableNo).zip(tables);
+    numbered.filter_map(|(no, table)| (!skipped.contains(&no)).then_some(table))
 }
 
 async fn create_publication_and_slot(
@@ -108,12 +116,14 @@ async fn create_publication_and_slot(
         PolledPublication::Own(name.to_owned())
     };
     // Poll the catalog before the start position, so that every later schema change is detected.
-    let mut poller = SchemaPoller::new(host, publication, &Position::default());
+    let mut poller =
+        SchemaPoller::new(host, publication, &Position::default()).skip(work.skipped.clone());
     let mut catalog = StreamCatalog::new(host, catalog_lookup::open_catalog_session(host).await?);
     poller.poll(&mut catalog, &work.tables).await?;
     drop(catalog);
     work.current.still_ours().await?;
-    let lsn = create_slot(host, session, name, deadline).await?;
+    let is_failover = work.may_fail_over && failover_slots::supports_failover_slots(session);
+    let lsn = create_slot(host, session, name, is_failover, deadline).await?;
     // A standby has replayed, and so made visible, every commit before the slot's position.
     if !session.server.in_recovery {
         wait_for_open_transactions(session, deadline).await?;
@@ -130,14 +140,11 @@ async fn create_publication(
     name: &str,
     work: &CaptureSetupRequest,
 ) -> Result<()> {
-    let known: BTreeSet<String> = work
-        .tables
-        .iter()
-        .map(|plan| source_name(host, plan))
-        .collect();
+    let plans: Vec<&TablePlan> = captured(&work.tables, &work.skipped).collect();
+    let known: BTreeSet<String> = plans.iter().map(|plan| source_name(host, plan)).collect();
     let mut statements = vec![create_publication_sql(session, name)];
-    let no_tables = work.tables.is_empty().then_some(&work.tables[..]);
-    for batch in work.tables.chunks(TABLES_PER_TRANSACTION).chain(no_tables) {
+    let no_tables = plans.is_empty().then_some(&plans[..]);
+    for batch in plans.chunks(TABLES_PER_TRANSACTION).chain(no_tables) {
         let published = published_tables(host, session, batch, &known)
             .await?
             .join(", ");
@@ -179,7 +186,7 @@ fn source_name(host: &PgEndpoint, plan: &TablePlan) -> String {
 async fn published_tables(
     host: &PgEndpoint,
     session: &mut PgSession,
-    tables: &[TablePlan],
+    tables: &[&TablePlan],
     known: &BTreeSet<String>,
 ) -> Result<Vec<String>> {
     let mut published = Vec::with_capacity(tables.len());
@@ -229,12 +236,18 @@ async fn create_slot(
     host: &PgEndpoint,
     session: &mut PgSession,
     name: &str,
+    is_failover: bool,
     deadline: Instant,
 ) -> Result<u64> {
     // Slot creation waits on transaction locks, which `lock_timeout` would interrupt.
     session.run("SET lock_timeout = 0").await?;
+    let failover = if is_failover {
+        ", failover => true"
+    } else {
+        ""
+    };
     let sql = format!(
-        "SELECT lsn::text FROM pg_catalog.pg_create_logical_replication_slot({}, 'pgoutput')",
+        "SELECT lsn::text FROM pg_catalog.pg_create_logical_replication_slot({}, 'pgoutput'{failover})",
         quote_literal(name)
     );
     let pid = session.server.pid;
@@ -339,7 +352,21 @@ async fn open_transactions_error(session: &mut PgSession, xids: Option<&[u64]>) 
 /// Drops the job's replication slot and publication. Implements `CdcSource::release`.
 pub async fn tear_down_replication(host: &PgEndpoint, job: &JobUid) -> Result<()> {
     let mut session = host.open(Role::Source, PgPurpose::Ddl).await?;
-    drop_slot_and_publication(&mut session, &slot_name(job), &LeaseCheck::always()).await
+    let name = slot_name(job);
+    let is_copy = format!(
+        "SELECT 1::text FROM pg_catalog.pg_replication_slots s WHERE slot_name = {} AND {}",
+        quote_literal(&name),
+        failover_slots::IS_SYNCHRONIZED_COPY
+    );
+    if session.scalar(&is_copy).await?.is_some() {
+        let what = format!(
+            "{} is a standby with a copy of replication slot {name}, which can be dropped only on \
+             the primary",
+            host.name
+        );
+        return Err(Error::transient(Code::SourceFailed, what));
+    }
+    drop_slot_and_publication(&mut session, &name, &LeaseCheck::always()).await
 }
 
 /// Holds a shared advisory lock derived from the slot name, which shows that the job is running
@@ -507,26 +534,22 @@ pub async fn read_identity(
     slot: &str,
     external: Option<&str>,
 ) -> Result<SlotIdentity> {
-    // Take the timeline from the current WAL file name, because the last checkpoint may be on an
-    // older timeline.
-    let sql = "SELECT system_identifier::text, CASE WHEN NOT pg_catalog.pg_is_in_recovery() THEN ('x' \
-         || substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 1, \
-         8))::bit(32)::int8::text END FROM pg_catalog.pg_control_system()";
     if session.server.in_recovery && (external.is_none() || !standby::can_decode(session)) {
-        let what = format!(
-            "{} has become a standby, and CDC requires a primary",
-            host.name
-        );
-        return Err(Error::permanent(Code::SourceOther, what));
+        return Err(failover_slots::demoted_error(host));
     }
-    let row = session.row(sql).await?.unwrap_or_default();
+    let sql = format!(
+        "SELECT system_identifier::text, ({PRIMARY_TIMELINE_SQL})::text FROM \
+         pg_catalog.pg_control_system()"
+    );
+    let row = session.row(&sql).await?.unwrap_or_default();
     let mut cells = row.into_iter();
     Ok(SlotIdentity {
         system: cells.next().flatten().unwrap_or_default(),
-        timeline: match cells.next().flatten() {
+        timeline: match cells.next().flatten().and_then(|text| text.parse().ok()) {
             Some(timeline) => timeline,
-            None => standby::replay_timeline(host).await?,
+            None => TimelineHistory::read(host).await?.current,
         },
+        timeline_start: None,
         slot: slot.to_owned(),
         publication: external.map(str::to_owned),
         database: host.database.clone(),
@@ -587,7 +610,7 @@ pub async fn check_slot(session: &mut PgSession, slot: &str, from: u64) -> Resul
             Error::permanent(Code::LogLost, format!("replication slot {slot} {problem}"));
         error.failure = error
             .failure
-            .remedy(Remedy::step(step).then(Action::Recreate));
+            .remedy(Remedy::step(step).then(Action::Resync));
         error
     };
     let check_source = "check whether the source failed over or another tool dropped the slot";

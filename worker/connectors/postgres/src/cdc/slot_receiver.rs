@@ -158,7 +158,7 @@ async fn try_open(
     let system = client.identify_system().await.map_err(named)?;
     let found = SlotIdentity {
         system: system.system_id,
-        timeline: system.timeline.to_string(),
+        timeline: system.timeline,
         database: system.dbname.unwrap_or_default(),
         ..start.identity.clone()
     };

@@ -15,7 +15,10 @@ use connector_base::{
     StreamRequest,
 };
 
-use super::{catalog_lookup, position, prerequisites, slot_and_publication, standby};
+use super::{
+    catalog_lookup, failover_slots, position, prerequisites, slot_and_publication, standby,
+    timeline,
+};
 use crate::catalog::{objects, sequence_privileges, tables};
 use crate::connection::quote::{qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose};
@@ -140,10 +143,14 @@ pub async fn resolve_start_position(host: &PgEndpoint, requested: &str) -> Resul
 }
 
 pub async fn check_retained(host: &PgEndpoint, start: &StartPosition) -> Result<()> {
-    let slot = position::SlotIdentity::parse(&start.identity)?.slot;
+    let identity = position::SlotIdentity::parse(&start.identity)?;
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
+    timeline::ensure_unchanged(&mut session, &identity).await?;
+    if session.server.in_recovery && identity.publication.is_none() {
+        return Err(failover_slots::demoted_error(host));
+    }
     // A reader of the slot may have confirmed any later position.
-    slot_and_publication::check_slot(&mut session, &slot, u64::MAX).await
+    slot_and_publication::check_slot(&mut session, &identity.slot, u64::MAX).await
 }
 
 pub async fn open_change_stream(

@@ -11,12 +11,11 @@ use common::base::error_code::Code;
 use common::base::limits;
 use connector_base::shared::preflight::cdc_problem_collector::CdcBlockers;
 use connector_base::{Error, Result};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::position;
 use crate::connection::quote::quote_literal;
-use crate::connection::replication;
-use crate::connection::session::{PgEndpoint, PgSession};
+use crate::connection::session::PgSession;
 
 /// The first server version that decodes WAL during recovery.
 const DECODING_VERSION: u32 = 160_000;
@@ -35,6 +34,12 @@ pub fn wal_lsn_sql(on_primary: &str) -> String {
         "(CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_last_wal_replay_lsn() ELSE \
          pg_catalog.{on_primary}() END)"
     )
+}
+
+/// Returns the end of the WAL that the server has written or, as a standby, replayed.
+pub async fn wal_end_lsn(session: &mut PgSession) -> Result<u64> {
+    let sql = format!("SELECT {}::text", wal_lsn_sql("pg_current_wal_insert_lsn"));
+    position::require_lsn(session.scalar(&sql).await?)
 }
 
 /// Returns whether the server's version allows CDC while it is a standby.
@@ -71,23 +76,6 @@ pub fn slot_timeout_error() -> Error {
     let mut error = Error::permanent(Code::OpenTransaction, what);
     error.failure.fixes.push(IDLE_PRIMARY_REMEDY.to_owned());
     error
-}
-
-/// Returns the timeline that the standby is replaying, which no SQL function reports to an
-/// unprivileged role.
-pub async fn replay_timeline(host: &PgEndpoint) -> Result<String> {
-    let config = replication::replication_config(host, "none", "none");
-    let (mut client, _relay) = replication::connect_replication(host, config).await?;
-    let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-    let response = timeout(deadline, client.identify_system()).await;
-    client.abort();
-    let why = match response {
-        Ok(Ok(system)) => return Ok(system.timeline.to_string()),
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => "timed out".to_owned(),
-    };
-    let what = format!("{}: IDENTIFY_SYSTEM failed: {why}", host.name);
-    Err(Error::transient(Code::Unreachable, what))
 }
 
 /// Returns an LSN after every visible commit. A commit becomes visible just before the replay LSN

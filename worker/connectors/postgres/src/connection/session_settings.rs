@@ -33,11 +33,19 @@ pub const RESTORE_SEARCH_PATH: &str = "SELECT pg_catalog.set_config('search_path
 pub const HAS_SQL_FUNCTIONS: &str = "EXISTS (SELECT FROM pg_catalog.pg_proc WHERE prolang = 14 AND oid >= \
     16384 AND proconfig IS NULL)::text";
 
-/// Statement that makes the session writable if a Sterna cutover made the database read-only. A
-/// read-only default set by an administrator is respected.
-pub const BYPASS_CUTOVER_READ_ONLY: &str = "SELECT pg_catalog.set_config('default_transaction_read_only', 'off', false) WHERE \
-    current_setting('default_transaction_read_only') = 'on' AND EXISTS (SELECT FROM pg_catalog.pg_proc WHERE \
-    proname LIKE 'sterna!_gate!_%' ESCAPE '!' AND prosrc LIKE '-- read-only%')";
+/// SQL expression that tests whether a Sterna cutover has made the database read-only. It also holds
+/// while the block is being removed, because a session keeps the default with which it started.
+pub const IS_CUTOVER_READ_ONLY: &str = "EXISTS (SELECT FROM pg_catalog.pg_proc WHERE \
+    proname LIKE 'sterna!_gate!_%' ESCAPE '!' AND prosrc ~ '^-- (read-only|writable)')";
+
+/// Returns the statement that makes the session writable if a Sterna cutover made the database
+/// read-only. A read-only default set by an administrator is respected.
+pub fn bypass_cutover_read_only() -> String {
+    format!(
+        "SELECT pg_catalog.set_config('default_transaction_read_only', 'off', false) WHERE \
+         current_setting('default_transaction_read_only') = 'on' AND {IS_CUTOVER_READ_ONLY}"
+    )
+}
 
 /// Returns the statements that fix every setting that could change the meaning of a statement.
 pub fn session_settings(purpose: PgPurpose, role: Role) -> String {

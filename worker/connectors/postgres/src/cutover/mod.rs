@@ -35,6 +35,7 @@ use connector_base::{
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
+use self::BlockFunction::{MayCreate, MustExist};
 use crate::Postgres;
 use crate::catalog::table_queries::{partition_tree_sql, query_as};
 use crate::connection::lock_holders;
@@ -158,32 +159,48 @@ fn function_body_parts(work: &WriteBlockRequest, closed: bool) -> (&'static str,
     }
 }
 
+/// The qualified name of the write block function, and whether a step may create it. Other steps
+/// fail if the function is gone, because nothing would undo their work after a newer step's cleanup.
+#[derive(Clone, Copy)]
+enum BlockFunction<'a> {
+    MayCreate(&'a str),
+    MustExist(&'a str),
+}
+
+/// Returns a select list that takes the locks for rewriting the write block function: against other
+/// workers, and against DROP SCHEMA by any job's cleanup. CREATE OR REPLACE FUNCTION does not lock
+/// the schema itself, and a concurrent drop would leave a function that no statement can name.
+fn function_locks_sql(function: &str, work: &WriteBlockRequest) -> String {
+    format!(
+        "pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended({}, 0)), \
+         pg_catalog.pg_get_object_address('schema', (pg_catalog.parse_ident({}))[1:1], '{{}}')",
+        quote_literal(&block_function_name(work)),
+        quote_literal(function)
+    )
+}
+
 /// Returns a DO block that checks the fencing token and replaces the write block function. Both
-/// happen in one statement, so that a worker cannot stall between them.
-///
-/// `extra_sql` runs in the same transaction, and only if the function still exists: after a newer
-/// attempt has removed it, nothing would undo that statement.
+/// happen in one statement, so that a worker cannot stall between them. `extra_sql` runs in the same
+/// transaction.
 fn replace_function_sql(
-    function: &str,
+    function: BlockFunction<'_>,
     work: &WriteBlockRequest,
     (state, refuse): (&str, &str),
     extra_sql: &str,
 ) -> String {
-    let token = work.turn;
+    let (function, or_missing) = match function {
+        MayCreate(function) => (function, ""),
+        MustExist(function) => (function, " OR held IS NULL"),
+    };
+    let (token, locks) = (work.turn, function_locks_sql(function, work));
     let body = format!("-- {state} by turn {token}\nBEGIN {refuse}RETURN NULL; END");
     let create = format!(
         "CREATE OR REPLACE FUNCTION {function}() RETURNS trigger LANGUAGE plpgsql AS {}",
         quote_literal(&body)
     );
     let name = quote_literal(&block_function_name(work));
-    let or_missing = if extra_sql.is_empty() {
-        ""
-    } else {
-        " OR held IS NULL"
-    };
     let block = format!(
-        "DECLARE held numeric; BEGIN PERFORM pg_catalog.pg_advisory_xact_lock(\
-         pg_catalog.hashtextextended({name}, 0)); SELECT max(substring(prosrc, 'by turn \
+        "DECLARE held numeric; BEGIN PERFORM {locks}; SELECT max(substring(prosrc, 'by turn \
          ([0-9]+)')::numeric) INTO held FROM pg_catalog.pg_proc WHERE proname = {name}; IF held > {token}{or_missing} \
          THEN RAISE EXCEPTION USING ERRCODE = '{STALE_TOKEN}', MESSAGE = coalesce(held::text, '?'); END IF; EXECUTE \
          {}; {extra_sql} END",
@@ -194,7 +211,7 @@ fn replace_function_sql(
 
 async fn set_blocked(
     session: &mut PgSession,
-    function: &str,
+    function: BlockFunction<'_>,
     work: &WriteBlockRequest,
     closed: bool,
 ) -> Result<()> {
@@ -206,7 +223,7 @@ async fn set_blocked(
 /// transaction. Fails if the function already has a newer fencing token.
 async fn replace_function(
     session: &mut PgSession,
-    function: &str,
+    function: BlockFunction<'_>,
     work: &WriteBlockRequest,
     state: (&str, &str),
     extra_sql: &str,
@@ -344,7 +361,7 @@ async fn install_write_block(
 ) -> Result<Duration> {
     let mut session = open_session(host, work).await?;
     let function = function_location(&mut session, host, work).await?;
-    set_blocked(&mut session, &function, work, blocked).await?;
+    set_blocked(&mut session, MayCreate(&function), work, blocked).await?;
     let tables = tables_to_block(&mut session, host, work).await?;
     let name = ident(&block_trigger_name(work));
     let missing = tables.iter().filter(|table| !table.has_guard);
@@ -388,10 +405,10 @@ async fn read_token(
 
 async fn raise_token(host: &PgEndpoint, work: &WriteBlockRequest) -> Result<()> {
     let mut session = open_session(host, work).await?;
-    let lock = format!(
-        "BEGIN; SELECT pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended({}, 0))",
-        quote_literal(&block_function_name(work))
-    );
+    let Some(function) = find_function(&mut session, work).await? else {
+        return Ok(());
+    };
+    let lock = format!("BEGIN; SELECT {}", function_locks_sql(&function, work));
     session.run(&lock).await?;
     match read_token(&mut session, work).await? {
         Some((held, _)) if held > work.turn => Err(work.passed(&held.to_string())),
@@ -436,7 +453,7 @@ async fn activate_triggers(
         );
         return Err(error);
     }
-    set_blocked(session, &function, work, true).await?;
+    set_blocked(session, MustExist(&function), work, true).await?;
     fault_injection::point(Fault::CutoverCloseMidway).await?;
     Ok(())
 }
@@ -450,7 +467,7 @@ async fn unblock_writes(
     if let Some(function) = &function
         && !read_only_mode::disable_read_only(session, host, work, function).await?
     {
-        set_blocked(session, function, work, false).await?;
+        set_blocked(session, MustExist(function), work, false).await?;
     }
     Ok(function)
 }

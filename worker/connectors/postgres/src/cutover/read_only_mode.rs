@@ -17,6 +17,7 @@ use connector_base::shared::preflight::check_result_builders::{format_name_list,
 use connector_base::{Error, Result, WriteBlockRequest};
 use tokio::time::{Instant, sleep};
 
+use super::BlockFunction::{MayCreate, MustExist};
 use super::{block_function_name, function_location, replace_function};
 use crate::connection::lock_holders::DESCRIBE_SESSION;
 use crate::connection::quote::{ident, quote_literal};
@@ -69,18 +70,18 @@ pub async fn enable_read_only(
             claim(session, &function, work).await?;
         }
         let closed = alter_database_sql(host, "SET default_transaction_read_only = on");
-        replace_function(session, &function, work, (CLOSING, ""), &closed).await?;
+        replace_function(session, MustExist(&function), work, (CLOSING, ""), &closed).await?;
         fault_injection::point(Fault::CutoverCloseMidway).await?;
         terminate_sessions(session, work).await?;
     }
-    replace_function(session, &function, work, (CLOSED, ""), "").await
+    replace_function(session, MustExist(&function), work, (CLOSED, ""), "").await
 }
 
 /// Claims the database-wide read-only setting, which only one job can control at a time. Each job
 /// records its claim before it checks for others, so at least one of two concurrent jobs detects
 /// the conflict.
 async fn claim(session: &mut PgSession, function: &str, work: &WriteBlockRequest) -> Result<()> {
-    replace_function(session, function, work, (CLAIMED, ""), "").await?;
+    replace_function(session, MayCreate(function), work, (CLAIMED, ""), "").await?;
     let sql = format!(
         "SELECT oid::regproc::text FROM pg_catalog.pg_proc WHERE proname LIKE 'sterna\\_gate\\_%' AND proname <> {} \
          AND prosrc ~ '^-- (about to be |)(read-only|writable)' LIMIT 1",
@@ -110,9 +111,9 @@ pub async fn disable_read_only(
         return Ok(false);
     }
     let open = alter_database_sql(host, "RESET default_transaction_read_only");
-    replace_function(session, function, work, (OPENING, ""), &open).await?;
+    replace_function(session, MustExist(function), work, (OPENING, ""), &open).await?;
     terminate_sessions(session, work).await?;
-    replace_function(session, function, work, (OPEN, ""), "").await?;
+    replace_function(session, MustExist(function), work, (OPEN, ""), "").await?;
     Ok(true)
 }
 

@@ -7,6 +7,7 @@ use connector_base::Result;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 
 use super::check_context::PostgresChecker;
+use crate::cdc::failover_slots::IS_SYNCHRONIZED_COPY;
 use crate::cdc::slot_and_publication::has_running_job_sql;
 use crate::cdc::{replica_identity, standby};
 use crate::connection::quote::{ident, quote_literal};
@@ -25,15 +26,15 @@ pub async fn check_leftovers(checker: &mut PostgresChecker<'_>) -> Result<Check>
     }
     let slots = format!(
         "SELECT slot_name::text, pg_size_pretty(pg_wal_lsn_diff({}, restart_lsn)) FROM \
-         pg_catalog.pg_replication_slots WHERE NOT active AND slot_name ~ '^sterna_[0-9a-f]{{32}}' AND \
-         database = current_database() AND NOT {} ORDER BY 1",
+         pg_catalog.pg_replication_slots s WHERE NOT active AND slot_name ~ '^sterna_[0-9a-f]{{32}}' AND \
+         database = current_database() AND NOT {IS_SYNCHRONIZED_COPY} AND NOT {} ORDER BY 1",
         standby::wal_lsn_sql("pg_current_wal_lsn"),
         has_running_job_sql("slot_name::text")
     );
     let publications = format!(
         "SELECT pubname::text FROM pg_catalog.pg_publication WHERE pubname ~ '^sterna_[0-9a-f]{{32}}' AND \
          NOT EXISTS (SELECT FROM pg_catalog.pg_replication_slots WHERE slot_name = pubname AND active) \
-         AND NOT {} ORDER BY 1",
+         AND NOT pg_catalog.pg_is_in_recovery() AND NOT {} ORDER BY 1",
         has_running_job_sql("pubname::text")
     );
     let (mut found, mut fixes) = (Vec::new(), Vec::new());

@@ -9,6 +9,8 @@ use connector_base::shared::preflight::cdc_problem_collector::CdcBlockers;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 
 use super::check_context::{PostgresChecker, WalRequirement};
+use super::failover::{self, check_failover};
+use crate::cdc::failover_slots::IS_SYNCHRONIZED_COPY;
 use crate::cdc::prerequisites::{self, CaptureOptions};
 use crate::cdc::slot_and_publication::has_running_job_sql;
 use crate::cdc::standby;
@@ -47,6 +49,8 @@ pub async fn run_cdc_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
     checks.push(checker.finish_check("storage", result).await);
     let result = check_replica_identities(checker).await;
     checks.push(checker.finish_check("keyless-tables", result).await);
+    let result = check_failover(checker).await;
+    checks.push(checker.finish_check(failover::CHECK_NAME, result).await);
     checks
 }
 
@@ -121,8 +125,8 @@ async fn inactive_slots(checker: &mut PostgresChecker<'_>) -> Result<Vec<Vec<Str
     };
     let sql = format!(
         "SELECT slot_name::text, pg_size_pretty(pg_wal_lsn_diff({}, restart_lsn)) FROM \
-         pg_catalog.pg_replication_slots WHERE NOT active AND NOT temporary AND restart_lsn IS NOT NULL \
-         AND NOT {}{others} ORDER BY 1",
+         pg_catalog.pg_replication_slots s WHERE NOT active AND NOT temporary AND restart_lsn IS NOT NULL \
+         AND NOT {IS_SYNCHRONIZED_COPY} AND NOT {}{others} ORDER BY 1",
         standby::wal_lsn_sql("pg_current_wal_lsn"),
         has_running_job_sql("slot_name::text")
     );
@@ -167,7 +171,7 @@ async fn check_retention(checker: &mut PostgresChecker<'_>) -> Result<Check> {
         found.push(format!("max_slot_wal_keep_size is {keep_mb} MB"));
         impacts.push(
             "if the source writes more WAL than this limit during the copy, the server \
-             removes WAL that the job still needs, and all tables must be copied again",
+             removes WAL that the job still needs, and the job needs a resync",
         );
         fixes.push(format!(
             "ALTER SYSTEM SET max_slot_wal_keep_size = '{needed_mb}MB'"
@@ -180,7 +184,7 @@ async fn check_retention(checker: &mut PostgresChecker<'_>) -> Result<Check> {
         found.push(format!("idle_replication_slot_timeout is {timeout} s"));
         impacts.push(
             "if the copy or a pause lasts longer than this timeout, the job loses its \
-             replication slot, and all tables must be copied again",
+             replication slot and needs a resync",
         );
         fixes.push("ALTER SYSTEM SET idle_replication_slot_timeout = 0".to_owned());
         fixes.push("SELECT pg_reload_conf()".to_owned());

@@ -6,6 +6,7 @@
 
 mod check_context;
 pub(crate) mod constraint_violations;
+mod failover;
 mod leftover_slots;
 mod logical_replication;
 pub(crate) mod same_database;

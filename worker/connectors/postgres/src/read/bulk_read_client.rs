@@ -61,9 +61,10 @@ impl PgBulkConnection {
     /// Takes a pooled connection or opens a new one, with the session settings of
     /// [`PgPurpose::Read`]. Returns `None` if the caller must use the SQL driver instead.
     pub async fn open(host: &PgEndpoint, role: Role) -> Option<PgBulkConnection> {
+        let options = host.options.chosen()?;
         // Settings must not leak to other clients of a transaction pooler, so the driver must first
         // rule out such a pooler.
-        if !pooler_detection::has_dedicated_sessions(&host.name) {
+        if !pooler_detection::has_dedicated_sessions(&options.name()) {
             return None;
         }
         if let Some((mut rows, ticket)) = host.pool.take::<PgBulkConnection>(None).await {
@@ -77,7 +78,7 @@ impl PgBulkConnection {
             host.pool.close_idle();
         }
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-        let connecting = Box::pin(host.options.connect(Protocol::Sql));
+        let connecting = Box::pin(options.connect(Protocol::Sql));
         let established = timeout(deadline, connecting).await.ok()?.ok()?;
         // The server counts session startup as a transaction.
         own_statement_counts::record_statement(&host.name);

@@ -132,7 +132,11 @@ async fn install_capture(
     session: &mut SqliteSession,
     work: &CaptureSetupRequest,
 ) -> Result<StartPosition> {
-    let captures = table_captures(&work.tables)?;
+    let numbered = (0u32..).zip(&work.tables);
+    let captures = numbered
+        .filter(|(table, _)| !work.skipped.contains(&TableNo(*table)))
+        .map(|(table, plan)| Ok((table, table_capture(plan)?)))
+        .collect::<Result<Vec<_>>>()?;
     let current = &work.current;
     current.still_ours().await?;
     for sql in [
@@ -147,7 +151,7 @@ async fn install_capture(
     session.run_timed(&sql, args([])).await?;
     let needed = captures
         .iter()
-        .map(|capture| capture.logged_columns().len())
+        .map(|(_, capture)| capture.logged_columns().len())
         .max();
     let sql = "SELECT count(*) FROM pragma_table_info('sterna_changes')";
     let existing = session.query_i64(sql, args([])).await?.unwrap_or(0) - 5;
@@ -156,9 +160,9 @@ async fn install_capture(
         session.run_timed(&sql, args([])).await?;
     }
     let (no, identity) = register_job(session, &work.job).await?;
-    // Remove the triggers of an earlier attempt, which copied nothing.
+    // Remove the triggers of an earlier attempt, or those that a resync replaces.
     drop_triggers(session, &work.job, &[]).await?;
-    for (table, capture) in (0u32..).zip(&captures) {
+    for (table, capture) in captures {
         for sql in capture.trigger_sql(session, &work.job.0, no, table).await? {
             current.still_ours().await?;
             session.run(&sql, args([])).await?;
@@ -184,11 +188,6 @@ async fn install_capture(
         position: position.to_position(),
         identity,
     })
-}
-
-/// Returns the capture settings of each table, indexed by table number.
-fn table_captures(tables: &[TablePlan]) -> Result<Vec<TableCapture>> {
-    tables.iter().map(table_capture).collect()
 }
 
 fn table_capture(plan: &TablePlan) -> Result<TableCapture> {

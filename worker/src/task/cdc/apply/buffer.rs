@@ -16,6 +16,7 @@ use common::cdc::{ChangeBatch, ChangeOp, Checkpoint, Position, StartPosition, Un
 use common::plan::TablePlan;
 use common::schema::TableSchema;
 use common::spec::job::JobSpec;
+use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::change_stream_and_applier::{
     BatchResult, SPOOL_HEAD_LANE, SourceTransaction,
 };
@@ -34,6 +35,7 @@ use super::keyless_snapshot_filter::KeylessSnapshots;
 use super::target_session::{self, ApplySession, RowKey};
 pub use super::target_session::{spool_session, take_fence};
 use super::toast_reread::Rereader;
+use super::unique_conflicts::DisplacingApplier;
 use super::{cascade_recopy, deferrable_keys, orphan_row_cleanup, table_errors};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -93,6 +95,8 @@ pub struct ApplyBuffer<'a> {
     order_conflict: Option<TableNo>,
     /// False during catch-up after the initial copy, when target rows may be newer than the changes.
     strict: bool,
+    /// True if rows may be missing because [`DisplacingApplier`] has deleted them.
+    displaces: bool,
     /// True for an incremental backup, which stores each source transaction separately.
     keeps_transactions: bool,
 }
@@ -105,8 +109,13 @@ impl<'a> ApplyBuffer<'a> {
         from: &StartPosition,
         suspended: &UnreplicatedTables,
     ) -> Result<Self> {
-        let (applier, stored, committed, plan) =
+        let (mut applier, stored, committed, plan) =
             target_session::connect_at_checkpoint(ctx, from).await?;
+        let displaces = !strict && committed.resynced.iter().any(|it| it.has_unique_indexes);
+        if displaces {
+            let tables = ApplierTables::Shared(Arc::clone(&plan));
+            applier = Box::new(DisplacingApplier::new(applier, tables));
+        }
         let baseline = Box::pin(target_session::start_write_detection(
             ctx,
             strict,
@@ -116,11 +125,15 @@ impl<'a> ApplyBuffer<'a> {
         .await;
         let foreign_keys = Box::pin(unlogged_cascades(ctx, &plan.tables)).await?;
         let mut session = ApplySession::new(ctx, applier, plan)?;
-        let keyless = KeylessSnapshots::new(ctx, stored.snapshots, &committed.truncated)?;
+        let keyless = KeylessSnapshots::new(ctx, stored.snapshots, &committed)?;
         let mut checkpoints = Box::pin(Checkpointer::resume(
             ctx, committed, from, suspended, baseline,
         ))
         .await?;
+        if let Some(resynced) = checkpoints.pending.resynced.as_mut().filter(|_| strict) {
+            // The replay has passed these snapshots, and every commit rewrites the checkpoint.
+            resynced.snapshots.values_mut().for_each(String::clear);
+        }
         // Verification waits for a stored checkpoint, and an idle SQLite source never advances.
         let is_missing = strict && !stored.lanes.contains_key(&0) && !checkpoints.is_for_archive();
         if is_missing || checkpoints.pending != *checkpoints.committed() {
@@ -143,6 +156,7 @@ impl<'a> ApplyBuffer<'a> {
             ordered_tables: BTreeSet::new(),
             order_conflict: None,
             strict,
+            displaces,
             keeps_transactions: ctx.job.spec.since().is_some(),
         })
     }
@@ -473,6 +487,7 @@ impl<'a> ApplyBuffer<'a> {
             && !self.strict
             && !changes.strict
             && !self.checkpoints.is_for_archive()
+            && !self.displaces
             && self.plan(changes.table).is_some_and(lacks_index)
     }
 
@@ -499,10 +514,10 @@ impl<'a> ApplyBuffer<'a> {
                 summary.reordered.insert(no);
             }
             // A copy by page ranges can miss any updated row, even if its key did not change.
-            let may_be_missed = !changes.strict
-                && self
-                    .plan(no)
-                    .is_some_and(|plan| plan.split.reads_live_pages());
+            let by_pages = self
+                .plan(no)
+                .is_some_and(|plan| plan.split.reads_live_pages());
+            let may_be_missed = !changes.strict && (by_pages || self.displaces);
             let patches = changes.patches.iter();
             for patch in patches.filter(|patch| patch.came || may_be_missed) {
                 let keys = summary.required.entry(no).or_default();

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::base::error_code::Code;
 use common::base::id::{PartitionNo, TableNo};
 use common::cdc::net_changes::{OwnedRow, iter_changes};
-use common::cdc::{ChangeBatch, ChangeOp};
+use common::cdc::{ChangeBatch, ChangeOp, Checkpoint};
 use common::plan::TablePlan;
 use common::plan::partitioner::TableSplit;
 use common::row::batch::RowBatch;
@@ -34,13 +34,26 @@ struct CopiedTable {
 }
 
 impl KeylessSnapshots {
-    /// Groups the ledger's snapshots by table. `truncated` comes from the checkpoint.
+    /// Groups the ledger's snapshots by table, unless a resync has replaced them in the checkpoint.
     pub fn new(
         ctx: &TaskContext,
-        snapshots: BTreeMap<PartitionNo, String>,
-        truncated: &BTreeSet<TableNo>,
+        mut snapshots: BTreeMap<PartitionNo, String>,
+        checkpoint: &Checkpoint,
     ) -> Result<Self> {
         let (plan, mut tables) = (ctx.plan()?, BTreeMap::new());
+        if let Some(resynced) = &checkpoint.resynced {
+            snapshots.clear();
+            tables.extend(resynced.snapshots.iter().map(|(no, snapshot)| {
+                let snapshots = Vec::from_iter((!snapshot.is_empty()).then(|| snapshot.clone()));
+                (
+                    *no,
+                    CopiedTable {
+                        hash: None,
+                        snapshots,
+                    },
+                )
+            }));
+        }
         // A table's classes are consecutive partitions.
         for (partition, snapshot) in snapshots {
             let Some(no) = ctx.job.table_of(partition) else {
@@ -55,7 +68,7 @@ impl KeylessSnapshots {
             });
             // All page ranges of a table share one snapshot.
             let is_repeated = plan.table(no).split.needs_snapshot() && !table.snapshots.is_empty();
-            if !is_repeated && !truncated.contains(&no) {
+            if !is_repeated && !checkpoint.truncated.contains(&no) {
                 table.snapshots.push(snapshot);
             }
         }

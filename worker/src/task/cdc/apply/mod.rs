@@ -13,5 +13,6 @@ mod keyless_snapshot_filter;
 mod orphan_row_cleanup;
 mod source_clock;
 mod table_errors;
-mod target_session;
+pub(super) mod target_session;
 mod toast_reread;
+pub(super) mod unique_conflicts;

@@ -23,6 +23,9 @@ use crate::runtime::progress_meter::{ProgressMeter, WaitOn};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables, TablePlanRef};
 
+/// The stored value that makes write detection start again.
+pub const NO_BASELINE: &str = "-";
+
 /// The values of a row's key columns.
 pub type RowKey = Vec<Vec<u8>>;
 
@@ -112,19 +115,36 @@ impl<'a> ApplySession<'a> {
 
 /// Takes the CDC fence and returns the target's checkpoint, or `None` if nothing was applied yet.
 pub async fn take_fence(ctx: &TaskContext) -> Result<Option<Checkpoint>> {
-    // Pass no tables: nothing is written, and inspecting many would prolong cutover downtime.
-    let (_, stored) = connect(ctx, ApplierTables::Owned(Vec::new())).await?;
-    stored
+    hold_fence(ctx).await.map(|(_, _, checkpoint)| checkpoint)
+}
+
+/// Like [`take_fence`], but also returns the session and all stored metadata.
+pub async fn hold_fence(
+    ctx: &TaskContext,
+) -> Result<(
+    Box<dyn TargetApplier>,
+    StoredCheckpoints,
+    Option<Checkpoint>,
+)> {
+    // Pass no tables: no row is written, and inspecting many would prolong cutover downtime.
+    let (session, stored) = connect(ctx, ApplierTables::Owned(Vec::new())).await?;
+    let checkpoint = stored
         .lanes
         .get(&0)
         .map(|text| parse_checkpoint(text))
-        .transpose()
+        .transpose()?;
+    Ok((session, stored, checkpoint))
 }
 
 /// Returns a session for the spool, which has its own fence. It does not take that fence yet.
 pub async fn spool_session(ctx: &TaskContext) -> Result<Box<dyn TargetApplier>> {
+    lane_session(ctx, 1).await
+}
+
+/// Returns a session that writes no table. Its `begin` takes the fence of `lane`.
+pub async fn lane_session(ctx: &TaskContext, lane: u32) -> Result<Box<dyn TargetApplier>> {
     let work = ApplierRequest {
-        lane: 1,
+        lane,
         ..apply_work(ctx)?
     };
     let (target, tables) = (ctx.target()?, ApplierTables::Owned(Vec::new()));
@@ -201,7 +221,8 @@ pub async fn start_write_detection(
     let stored = checkpoints
         .lanes
         .get(&WRITE_BASELINE_LANE)
-        .map(String::as_str);
+        .map(String::as_str)
+        .filter(|baseline| *baseline != NO_BASELINE);
     let baseline: Result<Option<String>> = async {
         let target = ctx.target()?;
         let Ok(blocker) = target.guardable() else {

@@ -17,7 +17,9 @@ use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use common::cdc::{LogOrder, Position};
-use connector_base::api::change_stream_and_applier::ChangeEvent;
+use connector_base::api::change_stream_and_applier::{
+    ChangeEvent, SPOOL_HEAD_LANE, StoredCheckpoints,
+};
 use connector_base::{ChangeStream, Connector, Result, StreamRequest};
 use tokio::task::JoinSet;
 
@@ -54,7 +56,8 @@ pub async fn replay(
     }
     let mut writer = SpoolWriter::claim(ctx, &request.after).await?;
     if writer.end().order <= request.after.order {
-        return writer.close().await.map(|()| None);
+        let end = writer.end().clone();
+        return writer.close_at(&end).await.map(|()| None);
     }
     let changes = writer.open_source(&*ctx.source()?, request).await?;
     let (mut appending, lease) = (JoinSet::new(), ctx.lease);
@@ -71,6 +74,30 @@ pub async fn replay(
         end: Arc::clone(&end),
     };
     Ok(Some((Box::new(stream), end)))
+}
+
+/// Takes the spool's fence and returns its end, if it is open. `stored` was read under the CDC fence.
+pub async fn final_end(ctx: &TaskContext, stored: &StoredCheckpoints) -> Result<Option<Position>> {
+    if !SpoolHead::parse(stored.lanes.get(&SPOOL_HEAD_LANE))?.is_some_and(|head| head.is_open) {
+        return Ok(None);
+    }
+    let writer = SpoolWriter::claim(ctx, &Position::default()).await?;
+    Ok(Some(writer.end().clone()))
+}
+
+/// Discards the spool, if there is one, because the job continues at `position` instead.
+pub async fn restart_at(
+    ctx: &TaskContext,
+    stored: &StoredCheckpoints,
+    position: &Position,
+) -> Result<()> {
+    if !stored.lanes.contains_key(&SPOOL_HEAD_LANE) {
+        return Ok(());
+    }
+    SpoolWriter::claim(ctx, position)
+        .await?
+        .close_at(position)
+        .await
 }
 
 struct Replay {

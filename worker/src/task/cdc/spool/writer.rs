@@ -105,9 +105,10 @@ impl SpoolWriter {
         self.head.commit(cdc_session).await
     }
 
-    /// Deletes all rows, which the checkpoint must cover.
-    pub async fn close(&mut self) -> Result<()> {
+    /// Deletes all rows, which a checkpoint at `end` does not need.
+    pub async fn close_at(&mut self, end: &Position) -> Result<()> {
         self.session.trim_spool(self.head.next_row).await?;
+        self.head.end.clone_from(end);
         self.head.is_open = false;
         self.head.commit(&mut *self.session).await
     }

@@ -5,6 +5,7 @@
 //! CDC applier, which is fenced and checks every row count. An interrupted repair can be repeated
 //! safely.
 
+pub mod resync_part;
 mod row_writer;
 mod staged_rows;
 
@@ -12,7 +13,6 @@ use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::protocol::task::TaskResult;
 use common::spec::job::JobPurpose;
-use common::throttle::MonitoredSide;
 use common::verify::row_diff::RowMismatch;
 use common::verify::{DifferenceKind, RepairOptions, RepairResult, TableRange};
 use connector_base::{Error, Result};
@@ -36,11 +36,8 @@ pub async fn run(
     let no = find_table_number(ctx, &spec.table)?;
     let range = RangeReader::new(ctx, ctx.table(no)?, spec.columns, spec.ranges, None)?;
     let (mut left, mismatches) = compare_range(&range).await?;
-    let (mut selected, mut chunks) = (MismatchList::default(), mismatches.chunks());
-    while let Some(mut chunk) = chunks.next().await? {
-        chunk.retain(|mismatch| should_repair(mismatch, options, &spec.keys));
-        selected.extend(chunk);
-    }
+    let select = |mismatch| should_repair(&mismatch, options, &spec.keys).then_some(mismatch);
+    let selected = mismatches.filter_map(select).await?;
     if !options.dry_run && selected.counts.differing() > 0 {
         let writer = RepairWriter::open(&range, no, number).await?;
         repair_rows(&range, writer, &selected).await?;
@@ -74,26 +71,20 @@ fn should_repair(mismatch: &RowMismatch, options: &RepairOptions, keys: &[String
     by_class && (keys.is_empty() || keys.contains(&format!("{:032x}", mismatch.key)))
 }
 
-/// Both reads finish before any write, because an SQLite reader would block the commit.
 async fn repair_rows(
     range: &RangeReader<'_>,
     mut writer: RepairWriter<'_, '_>,
     mismatches: &MismatchList,
 ) -> Result<()> {
-    let (filter, counts) = (mismatches.key_filter().await?, mismatches.counts);
-    let filter_for = |rows: u64| (rows + counts.different > 0).then_some(&filter);
-    let ((mut old_rows, old_index), (mut new_rows, new_index)) = tokio::try_join!(
-        StagedRows::read(range, MonitoredSide::Target, filter_for(counts.extra)),
-        StagedRows::read(range, MonitoredSide::Source, filter_for(counts.missing))
-    )?;
-    let (mut old_index, mut new_index) = (old_index.cursor(), new_index.cursor());
+    let (mut old, mut new) = StagedRows::read_both(range, mismatches).await?;
+    let (mut old_index, mut new_index) = (old.index.cursor(), new.index.cursor());
     let mut chunks = mismatches.chunks();
     while let Some(chunk) = chunks.next().await? {
         writer
             .run(
                 RepairOperation::Delete,
                 &chunk,
-                &mut old_rows,
+                &mut old.file,
                 &mut old_index,
             )
             .await?;
@@ -101,7 +92,7 @@ async fn repair_rows(
             .run(
                 RepairOperation::Insert,
                 &chunk,
-                &mut new_rows,
+                &mut new.file,
                 &mut new_index,
             )
             .await?;

@@ -11,10 +11,13 @@ use common::row::batch::RowBatch;
 use common::throttle::MonitoredSide;
 use common::verify::DifferenceKind;
 use common::verify::row_diff::RowMismatch;
+use connector_base::api::applier_tables::ApplierTables;
+use connector_base::shared::recovery::change_pipeline::statement::split_rows;
 use connector_base::{ApplierRequest, Error, Result, TargetApplier};
 use tokio::time::Instant;
 
-use super::staged_rows::StagedRows;
+use super::staged_rows::RowFile;
+use crate::task::cdc::DisplacingApplier;
 use crate::task::verify::hash_spool::{HashSpool, SpoolCursor};
 use crate::task::verify::range_hashing::RangeReader;
 
@@ -32,6 +35,8 @@ pub struct RepairWriter<'a, 'b> {
     range: &'a RangeReader<'b>,
     table: TableNo,
     applier: Box<dyn TargetApplier>,
+    /// Whether the target's rows must still be as they were compared.
+    strict: bool,
     rows: u64,
     /// Time spent writing since the last throttle wait. `written` holds the rows and bytes of the
     /// same period.
@@ -68,10 +73,22 @@ impl<'a, 'b> RepairWriter<'a, 'b> {
             // The applier knows only this table.
             table: TableNo(0),
             applier,
+            strict: true,
             rows: 0,
             work_time: Duration::ZERO,
             written: (0, 0),
         })
+    }
+
+    /// Tolerates what the repairs of other parts do to this one, if they read the source at other
+    /// times: a row may be gone, and its key or unique values taken. The table must have a key.
+    pub fn for_changing_source(mut self, has_unique_indexes: bool) -> Self {
+        if has_unique_indexes {
+            let tables = ApplierTables::Owned(vec![self.range.table.clone()]);
+            self.applier = Box::new(DisplacingApplier::new(self.applier, tables));
+        }
+        self.strict = false;
+        self
     }
 
     /// Deletes or inserts the staged rows that `mismatches` call for, in the order in which they were
@@ -80,7 +97,7 @@ impl<'a, 'b> RepairWriter<'a, 'b> {
         &mut self,
         kind: RepairOperation,
         mismatches: &[RowMismatch],
-        rows: &mut StagedRows,
+        rows: &mut RowFile,
         index: &mut SpoolCursor<'_>,
     ) -> Result<()> {
         let unaffected = match kind {
@@ -123,7 +140,8 @@ impl<'a, 'b> RepairWriter<'a, 'b> {
         self.written = (self.written.0 + rows, self.written.1 + bytes);
         let (deletes, inserts) = match kind {
             RepairOperation::Delete => (batch, RowBatch::new(width)),
-            RepairOperation::Insert => (RowBatch::new(keys), batch),
+            RepairOperation::Insert if self.strict => (RowBatch::new(keys), batch),
+            RepairOperation::Insert => (self.keys_of(&batch), batch),
         };
         let changes = NetChanges {
             table: self.table,
@@ -131,7 +149,7 @@ impl<'a, 'b> RepairWriter<'a, 'b> {
             deletes,
             inserts,
             patches: Vec::new(),
-            strict: true,
+            strict: self.strict,
         };
         let started = Instant::now();
         self.applier.apply(changes).await?;
@@ -140,6 +158,20 @@ impl<'a, 'b> RepairWriter<'a, 'b> {
             self.commit().await?;
         }
         Ok(())
+    }
+
+    fn keys_of(&self, batch: &RowBatch) -> RowBatch {
+        let hasher = self.range.hasher();
+        let mut keys = RowBatch::new(hasher.key_places().len());
+        for row in split_rows(batch) {
+            for at in hasher.key_places() {
+                match row[*at] {
+                    Some(cell) => keys.push(cell),
+                    None => keys.push_null(),
+                }
+            }
+        }
+        keys
     }
 
     pub async fn commit(&mut self) -> Result<()> {

@@ -9,26 +9,67 @@ use common::verify::checksum::RowHashes;
 use connector_base::Result;
 use tempfile::SpooledTempFile;
 
-use crate::task::verify::hash_spool::{HashSpool, KeyFilter, temporary_file_error};
+use crate::task::verify::hash_spool::{HashSpool, temporary_file_error};
+use crate::task::verify::mismatch_list::MismatchList;
 use crate::task::verify::range_hashing::RangeReader;
 
 /// The encoded length of a NULL cell. `limits::CELL_BYTES_MAX` keeps real lengths below it.
 const NULL: u32 = u32::MAX;
 
-/// Rows whose cells are each preceded by their length.
+/// Some rows of one side. Target rows are reduced to their key.
 pub struct StagedRows {
+    pub file: RowFile,
+    /// The key hash, offset and length of each row, sorted.
+    pub index: HashSpool,
+    /// See [`RangeReader::for_each_row`].
+    pub snapshot: Option<String>,
+}
+
+/// Rows whose cells are each preceded by their length.
+pub struct RowFile {
     file: SpooledTempFile,
     pub columns: usize,
 }
 
 impl StagedRows {
-    /// Stages the rows of one side that pass `filter`; none without a filter. Target rows are
-    /// reduced to their key. Also returns a sorted index of key hash, offset and length.
+    /// Stages the target's and the source's rows of `mismatches`. Both reads finish before any
+    /// write, because an SQLite reader would block the commit.
+    pub async fn read_both(
+        range: &RangeReader<'_>,
+        mismatches: &MismatchList,
+    ) -> Result<(StagedRows, StagedRows)> {
+        tokio::try_join!(
+            Self::read_differing(range, MonitoredSide::Target, mismatches),
+            Self::read_differing(range, MonitoredSide::Source, mismatches)
+        )
+    }
+
+    /// Stages one side's rows of `mismatches`, and reads nothing if that side has none.
+    pub async fn read_differing(
+        range: &RangeReader<'_>,
+        side: MonitoredSide,
+        mismatches: &MismatchList,
+    ) -> Result<StagedRows> {
+        let (filter, counts) = (mismatches.key_filter().await?, mismatches.counts);
+        let own = match side {
+            MonitoredSide::Source => counts.missing,
+            MonitoredSide::Target => counts.extra,
+        };
+        let is_wanted = |row: RowHashes| filter.may_contain(row.key);
+        Self::read(
+            range,
+            side,
+            (own + counts.different > 0).then_some(is_wanted),
+        )
+        .await
+    }
+
+    /// Stages the rows of one side that pass `filter`; none without a filter.
     pub async fn read(
         range: &RangeReader<'_>,
         side: MonitoredSide,
-        filter: Option<&KeyFilter>,
-    ) -> Result<(StagedRows, HashSpool)> {
+        filter: Option<impl FnMut(RowHashes) -> bool>,
+    ) -> Result<StagedRows> {
         let hasher = range.hasher();
         let columns: Vec<usize> = match (side, hasher.key_places()) {
             (MonitoredSide::Source, _) | (_, []) => (0..hasher.width()).collect(),
@@ -36,10 +77,11 @@ impl StagedRows {
         };
         let mut file = BufWriter::new(SpooledTempFile::new(REPAIR_BYTES / 2));
         let (mut index, mut end): (_, io::Result<u128>) = (HashSpool::default(), Ok(0));
-        if let Some(filter) = filter {
+        let mut snapshot = None;
+        if let Some(mut filter) = filter {
             let stage = |row: RowHashes, cells: &[Option<&[u8]>]| {
                 if let Ok(offset) = end
-                    && filter.may_contain(row.key)
+                    && filter(row)
                 {
                     end = write_row(&mut file, columns.iter().map(|at| cells[*at])).map(|length| {
                         index.push([row.key, offset, length]);
@@ -47,16 +89,23 @@ impl StagedRows {
                     });
                 }
             };
-            Box::pin(range.for_each_row(side, stage)).await?;
+            snapshot = Box::pin(range.for_each_row(side, stage)).await?;
         }
         end.map_err(temporary_file_error)?;
-        let rows = StagedRows {
+        let file = RowFile {
             file: file.into_inner().map_err(temporary_file_error)?,
             columns: columns.len(),
         };
-        Ok((rows, index.into_sorted(|_| true).await?))
+        let index = index.into_sorted(|_| true).await?;
+        Ok(StagedRows {
+            file,
+            index,
+            snapshot,
+        })
     }
+}
 
+impl RowFile {
     /// Appends a row that the index refers to.
     pub fn append_to(&mut self, batch: &mut RowBatch, offset: u128, length: u128) -> Result<()> {
         let mut row = vec![0; length as usize];

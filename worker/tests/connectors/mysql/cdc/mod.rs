@@ -74,6 +74,8 @@ impl BinlogFixture {
         let work = CaptureSetupRequest {
             job: self.job.clone(),
             tables: self.tables.clone(),
+            skipped: Default::default(),
+            may_fail_over: false,
             sets_identity: false,
             publication: None,
             current: LeaseCheck::always(),

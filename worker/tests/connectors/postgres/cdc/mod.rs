@@ -79,6 +79,8 @@ pub fn start_request(job: &JobUid, plans: &[TablePlan]) -> CaptureSetupRequest {
     CaptureSetupRequest {
         job: job.clone(),
         tables: plans.to_vec(),
+        skipped: Default::default(),
+        may_fail_over: false,
         sets_identity: false,
         publication: None,
         current: LeaseCheck::always(),

@@ -351,3 +351,28 @@ async fn sequences_advance_past_all_issued_values() {
     let next = "INSERT INTO t DEFAULT VALUES RETURNING id";
     assert_eq!(server.sql("numbers_b", next), "71");
 }
+
+/// Any job's cleanup tries to drop the schema `sterna`. If that succeeded during a replacement of the
+/// function, the function could no longer be changed or dropped.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_write_block_keeps_its_schema_during_another_jobs_cleanup() {
+    let server = cdc::cdc_server();
+    server.create("swept");
+    server.sql("swept", "CREATE TABLE a (id int PRIMARY KEY)");
+    let url = server.url("swept");
+    let source = connector(&url);
+    let work = write_block_work(&new_job_id(), 1, &tables(&url).await);
+    source.arm(&work, true).await.expect("installed");
+    let mut cleanup = PgConnection::connect(&url).await.expect("connected");
+    let sweep = "DO $$ BEGIN FOR i IN 1..500 LOOP BEGIN DROP SCHEMA sterna; RETURN; EXCEPTION WHEN \
+        dependent_objects_still_exist THEN END; END LOOP; END $$";
+    for _ in 0..100 {
+        let sweeping = sqlx::raw_sql(sweep).execute(&mut cleanup);
+        let (opened, swept) = tokio::join!(source.open(&work), sweeping);
+        opened.expect("opened");
+        swept.expect("the schema exists");
+    }
+    source.disarm(&work).await.expect("removed");
+    let left = "SELECT count(*) FROM pg_proc WHERE proname LIKE 'sterna%'";
+    assert_eq!(server.sql("swept", left), "0");
+}

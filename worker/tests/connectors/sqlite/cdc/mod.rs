@@ -217,6 +217,8 @@ async fn log_positions_increase_across_jobs() {
         let work = CaptureSetupRequest {
             job: job.clone(),
             tables: pair.case.plan.tables.clone(),
+            skipped: Default::default(),
+            may_fail_over: false,
             sets_identity: false,
             publication: None,
             current: LeaseCheck::always(),

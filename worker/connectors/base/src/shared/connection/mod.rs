@@ -1,8 +1,9 @@
-//! Building blocks for database connections: sockets, pooling, passwords, timeouts, server pinning and
-//! statement counts.
+//! Building blocks for database connections: sockets, pooling, passwords, timeouts, host lists,
+//! server pinning and statement counts.
 
 pub mod buffered_socket;
 pub mod connection_limit;
+pub mod host_list;
 pub mod lazy_timeout;
 pub mod own_statement_counts;
 pub mod percent_decoding;

@@ -13,6 +13,7 @@ use super::secret_command;
 use crate::{Error, Result};
 
 type SecretLookup = Arc<dyn Fn() -> SecretString + Send + Sync + RefUnwindSafe>;
+type HostLookup = Arc<dyn Fn(&str) -> Option<SecretString> + Send + Sync + RefUnwindSafe>;
 type EndpointGuard = Arc<dyn Fn(&Endpoint) -> Result<()> + Send + Sync + RefUnwindSafe>;
 
 /// Resolves secret references, and holds the passwords that `sterna clone` passes to its embedded
@@ -20,6 +21,7 @@ type EndpointGuard = Arc<dyn Fn(&Endpoint) -> Result<()> + Send + Sync + RefUnwi
 #[derive(Clone, Default)]
 pub struct Secrets {
     session: BTreeMap<String, SecretLookup>,
+    by_host: BTreeMap<String, HostLookup>,
     guard: Option<EndpointGuard>,
 }
 
@@ -54,6 +56,16 @@ impl Secrets {
         self.session.insert(name.to_owned(), Arc::new(lookup));
     }
 
+    /// Gives each host of a list its own password under `name`. `lookup` receives a URL with a
+    /// single host, and is called for each new connection.
+    pub fn insert_by_host(
+        &mut self,
+        name: &str,
+        lookup: impl Fn(&str) -> Option<SecretString> + Send + Sync + RefUnwindSafe + 'static,
+    ) {
+        self.by_host.insert(name.to_owned(), Arc::new(lookup));
+    }
+
     /// Returns a handle that reads the endpoint's password on demand. Fails if the password cannot
     /// be read now.
     pub fn password(&self, endpoint: &Endpoint) -> Result<Password> {
@@ -61,6 +73,7 @@ impl Secrets {
         Ok(Password {
             secrets: self.clone(),
             reference: endpoint.password.clone(),
+            host_url: None,
         })
     }
 
@@ -103,12 +116,27 @@ impl Secrets {
 pub struct Password {
     secrets: Secrets,
     reference: Option<SecretRef>,
+    /// The URL of one host of a list.
+    host_url: Option<String>,
 }
 
 impl Password {
+    /// Returns the password for one host of a list, which `url` names.
+    pub fn for_host(&self, url: &str) -> Password {
+        Password {
+            host_url: Some(url.to_owned()),
+            ..self.clone()
+        }
+    }
+
     /// Returns the current password, or `None` if the endpoint has none. Errors are transient,
     /// because a file may be missing briefly while it is replaced.
     pub fn current(&self) -> Result<Option<SecretString>> {
+        if let (Some(SecretRef::Session(name)), Some(url)) = (&self.reference, &self.host_url)
+            && let Some(lookup) = self.secrets.by_host.get(name)
+        {
+            return Ok(lookup(url));
+        }
         let value = self
             .reference
             .as_ref()

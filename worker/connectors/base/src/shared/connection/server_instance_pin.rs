@@ -19,6 +19,7 @@ pub struct InstancePin {
     role: Role,
     expected: Arc<Mutex<Option<ServerInstance>>>,
     unidentified: Arc<AtomicBool>,
+    generation: u32,
 }
 
 impl InstancePin {
@@ -30,7 +31,19 @@ impl InstancePin {
             role,
             expected,
             unidentified: Arc::default(),
+            generation: 0,
         }
+    }
+
+    /// Sets the value of [`InstancePin::generation`].
+    pub fn with_generation(self, generation: u32) -> InstancePin {
+        InstancePin { generation, ..self }
+    }
+
+    /// Returns the number of servers that the job has followed before this one. Log positions of
+    /// this server must sort after those of earlier generations.
+    pub fn generation(&self) -> u32 {
+        self.generation
     }
 
     /// Returns the pinned server as it was last seen.
@@ -82,7 +95,7 @@ impl InstancePin {
         let (code, after_failover) = match self.role {
             Role::Source => (
                 Code::SourceOther,
-                Remedy::step("after a failover, cancel the job").then(Action::Recreate),
+                Remedy::step("after a failover, wait for the new primary").then(Action::Resync),
             ),
             Role::Target => (
                 Code::TargetOther,

@@ -66,10 +66,15 @@ pub fn metadata_missing_error() -> Error {
          sterna_fence and sterna_ledger) is missing or inaccessible: the job has ended, the \
          tables were dropped, or a privilege was revoked";
     let mut error = Error::permanent(Code::TargetRejected, what);
-    let restart = Remedy::step("if the tables were dropped, cancel the job").then(Action::Recreate);
+    let restart =
+        Remedy::step("if the tables were dropped earlier, cancel the job").then(Action::Recreate);
     error.failure = error
         .failure
         .fix("if a privilege was revoked, grant it again and run the same command")
+        .fix(
+            "if the tables were dropped during CDC, cancel the job and start it again with --resync \
+             (`follow.adopt` in the job file), which keeps the rows",
+        )
         .remedy(restart);
     error
 }

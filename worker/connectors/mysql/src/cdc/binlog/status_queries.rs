@@ -23,13 +23,13 @@ pub struct BinlogFile {
 }
 
 /// The current binlog end position, whether databases are filtered, and the executed GTIDs.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BinlogStatus {
     pub end: BinlogCoordinates,
     pub filtered: bool,
     /// MySQL's executed GTID set. It is sampled just before `end`, so it may lack the latest
     /// transactions.
-    gtids: String,
+    pub(super) gtids: String,
 }
 
 /// Runs `SHOW MASTER STATUS`. Returns `None` if binary logging is disabled.
@@ -66,11 +66,17 @@ pub fn binlog_disabled_error() -> Error {
     )
 }
 
-/// Returns the current end position of the binlog, with the executed GTID set.
-pub async fn binlog_end_position(session: &mut MysqlSession) -> Result<BinlogPosition> {
-    let status = binlog_status(session)
+/// Runs `SHOW MASTER STATUS`, and fails if binary logging is disabled.
+pub async fn require_binlog_status(session: &mut MysqlSession) -> Result<BinlogStatus> {
+    binlog_status(session)
         .await?
-        .ok_or_else(binlog_disabled_error)?;
+        .ok_or_else(binlog_disabled_error)
+}
+
+/// Returns the current end position of the binlog, with the executed GTID set.
+#[deprecated = "on MySQL, the GTID set may lack transactions before the position"]
+pub async fn binlog_end_position(session: &mut MysqlSession) -> Result<BinlogPosition> {
+    let status = require_binlog_status(session).await?;
     let mut position = BinlogPosition::at(status.end);
     position.executed = if session.info.mariadb {
         gtids_at(session, &position.point).await?
@@ -128,7 +134,8 @@ fn different_source_error(what: String) -> Error {
     Error::permanent(Code::SourceOther, what)
 }
 
-async fn require_same_server(session: &mut MysqlSession, expected: &str) -> Result<()> {
+/// Fails unless the server has the `expected` identity. An empty identity matches every server.
+pub async fn require_same_server(session: &mut MysqlSession, expected: &str) -> Result<()> {
     let identity = server_identity(session).await?;
     if expected.is_empty() || identity == expected {
         return Ok(());
@@ -153,10 +160,7 @@ pub async fn require_binlog_reaches(
     expected: &str,
 ) -> Result<()> {
     require_same_server(session, expected).await?;
-    let end = binlog_status(session)
-        .await?
-        .ok_or_else(binlog_disabled_error)?
-        .end;
+    let end = require_binlog_status(session).await?.end;
     if end.order() < point.order() {
         Err(truncated_binlog_error(&end.file, end.offset, point))
     } else {
@@ -188,7 +192,9 @@ pub async fn validate_position(
         }
     }
     match &position.executed {
-        Some(executed @ GtidSet::Mariadb(_)) => {
+        // The stream compares the GTIDs that it skips.
+        Some(_) if session.info.mariadb && !position.skip.is_empty() => {}
+        Some(executed) if session.info.mariadb => {
             let now = gtids_at(session, &position.point).await?;
             if now.as_ref().is_none_or(|now| now != executed) {
                 let now = now.map_or_else(
@@ -203,7 +209,7 @@ pub async fn validate_position(
                 return Err(different_source_error(what));
             }
         }
-        Some(executed @ GtidSet::Mysql(_)) => {
+        Some(executed) => {
             let sql = format!(
                 "SELECT GTID_SUBSET({}, @@GLOBAL.gtid_executed)",
                 text_literal(&executed.to_string())
@@ -244,7 +250,7 @@ pub fn replica_uuid(job: &JobUid) -> String {
     )
 }
 
-/// Parses the value of `--from` and validates it against the server's binlog.
+/// Parses a value of `--from` that has binlog coordinates, and validates it against the server's binlog.
 pub async fn resolve_user_position(
     session: &mut MysqlSession,
     text: &str,
@@ -255,11 +261,11 @@ pub async fn resolve_user_position(
     let Ok(mut position) = BinlogPosition::parse(text.trim()) else {
         let what = format!(
             "invalid --from value {text:?}: expected file:position as shown by SHOW MASTER \
-             STATUS, or a position reported by a Sterna job"
+             STATUS, a GTID set, or a position reported by a Sterna job"
         );
         return Err(usage(what));
     };
-    position.given = true;
+    (position.given, position.committed) = (true, None);
     validate_position(session, &position, "").await?;
     if session.info.mariadb && position.executed.is_none() {
         position.executed = gtids_at(session, &position.point).await?;

@@ -3,19 +3,18 @@
 use common::base::error_code::Code;
 use connector_base::{Error, Result};
 use mysql_common::binlog::consts::{EventFlags, EventType};
-use mysql_common::binlog::events::{Event as Raw, FormatDescriptionEvent, GtidEvent, RotateEvent};
+use mysql_common::binlog::events::{Event as Raw, FormatDescriptionEvent, RotateEvent};
 
-use super::transaction_buffer::{DriftNotice, EventGroup, Gtid};
+use super::transaction_buffer::DriftNotice;
 use super::{BinlogChangeStream, GroupOutcome};
 use crate::cdc::binlog::decompression::decompress_event;
+use crate::cdc::binlog::gtid_event::{MARIADB_GTID, is_gtid_event, parse_gtid_event};
 use crate::cdc::binlog::position::BinlogCoordinates;
 use crate::cdc::binlog::query_event::BinlogStatement;
 use crate::cdc::decode::transaction_decoder::{self, RowEventKind};
 use crate::cdc::prerequisites::binlog_unusable_error;
 use crate::cdc::statement_classifier::{StatementClass, Xid, classify_statement};
 
-/// Type code of MariaDB's GTID event.
-const MARIADB_GTID: u8 = 162;
 const MARIADB_QUERY_COMPRESSED: u8 = 165;
 /// Flag of a [`MARIADB_GTID`] event: the group is a single statement without `BEGIN` and `COMMIT`.
 const STANDALONE: u8 = 0x01;
@@ -80,9 +79,7 @@ impl BinlogChangeStream {
             RowEventKind::Other => {}
         }
         match number {
-            MARIADB_GTID => self.handle_mariadb_gtid(before, data, header.server_id()),
-            33 | 34 => self.handle_mysql_gtid(before, data),
-            42 => self.handle_tagged_gtid(before, event),
+            _ if is_gtid_event(number) => self.handle_gtid(before, event),
             16 => {
                 self.end_group(GroupOutcome::Commit, header.timestamp())
                     .await
@@ -119,80 +116,20 @@ impl BinlogChangeStream {
         self.cursor.offset = self.cursor.offset.max(offset);
     }
 
-    fn begin_group(&mut self, start: BinlogCoordinates) -> Result<&mut EventGroup> {
-        if self.group.is_some() {
-            let what = format!(
-                "a transaction begins at binlog position {start}, but the previous \
-                     transaction has not ended"
-            );
-            return Err(Error::permanent(Code::SourceFailed, what));
+    fn handle_gtid(&mut self, start: BinlogCoordinates, event: &Raw) -> Result<()> {
+        let transaction = parse_gtid_event(event)?;
+        let group = self.begin_group(start, transaction.gtid)?;
+        group.at_ms = transaction.at_ms;
+        if event.header().event_type_raw() == MARIADB_GTID {
+            let data = event.data();
+            let flags = data
+                .get(12)
+                .ok_or_else(|| malformed_event("a GTID event"))?;
+            group.begun = flags & STANDALONE == 0;
+            group.prepared = flags & PREPARED_XA != 0;
+            group.is_attempt =
+                extra_gtid_flags(data).is_some_and(|flags| flags & ALTER_START_OR_ROLLBACK != 0);
         }
-        self.report_idle(&start, false);
-        Ok(self.group.insert(EventGroup::new(start)))
-    }
-
-    fn handle_mariadb_gtid(
-        &mut self,
-        start: BinlogCoordinates,
-        data: &[u8],
-        server: u32,
-    ) -> Result<()> {
-        let number = data.get(..8).and_then(|n| n.try_into().ok());
-        let domain = data.get(8..12).and_then(|n| n.try_into().ok());
-        let (Some(number), Some(domain), Some(flags)) = (number, domain, data.get(12)) else {
-            return Err(malformed_event("a GTID event"));
-        };
-        let gtid = Gtid::Mariadb(
-            u32::from_le_bytes(domain),
-            server,
-            u64::from_le_bytes(number),
-        );
-        let group = self.begin_group(start)?;
-        group.gtid = Some(gtid);
-        group.begun = flags & STANDALONE == 0;
-        group.prepared = flags & PREPARED_XA != 0;
-        group.is_attempt =
-            extra_gtid_flags(data).is_some_and(|flags| flags & ALTER_START_OR_ROLLBACK != 0);
-        Ok(())
-    }
-
-    fn handle_mysql_gtid(&mut self, start: BinlogCoordinates, data: &[u8]) -> Result<()> {
-        let (Some(sid), Some(number)) = (data.get(1..17), data.get(17..25)) else {
-            return Err(malformed_event("a GTID event"));
-        };
-        let number = u64::from_le_bytes(
-            number
-                .try_into()
-                .map_err(|_| malformed_event("a GTID event"))?,
-        );
-        let gtid = (number > 0).then(|| Gtid::Mysql(format_server_uuid(sid), number));
-        // A type byte and two 8-byte logical timestamps precede the 55-bit commit time in
-        // microseconds.
-        let micros = data.get(42..49).map(|bytes| {
-            let mut padded = [0; 8];
-            padded[..7].copy_from_slice(bytes);
-            u64::from_le_bytes(padded) & ((1 << 55) - 1)
-        });
-        let group = self.begin_group(start)?;
-        group.gtid = gtid;
-        group.at_ms = micros
-            .filter(|micros| *micros > 0)
-            .map(|micros| micros / 1_000);
-        Ok(())
-    }
-
-    fn handle_tagged_gtid(&mut self, start: BinlogCoordinates, event: &Raw) -> Result<()> {
-        let parsed: GtidEvent = event
-            .read_event()
-            .map_err(|_| malformed_event("a GTID event"))?;
-        let mut source = format_server_uuid(&parsed.sid());
-        if let Some(tag) = parsed.tag() {
-            source = format!("{source}:{tag}");
-        }
-        let micros = parsed.immediate_commit_timestamp();
-        let group = self.begin_group(start)?;
-        group.gtid = (parsed.gno() > 0).then(|| Gtid::Mysql(source, parsed.gno()));
-        group.at_ms = (micros > 0).then_some(micros / 1_000);
         Ok(())
     }
 
@@ -271,7 +208,7 @@ impl BinlogChangeStream {
         }
         // Without GTID events, BEGIN starts the group.
         let cursor = self.cursor.clone();
-        self.begin_group(cursor)?.begun = true;
+        self.begin_group(cursor, None)?.begun = true;
         Ok(())
     }
 
@@ -289,7 +226,7 @@ impl BinlogChangeStream {
     async fn end_xa(&mut self, outcome: GroupOutcome, seconds: u32) -> Result<()> {
         if self.group.is_none() {
             let cursor = self.cursor.clone();
-            self.begin_group(cursor)?;
+            self.begin_group(cursor, None)?;
         }
         self.end_group(outcome, seconds).await
     }
@@ -371,16 +308,4 @@ fn parse_xa_prepare(data: &[u8]) -> Option<(bool, Xid)> {
         bqual: data.get(13 + gtrid..13 + gtrid + bqual)?.to_vec(),
     };
     Some((*data.first()? != 0, xid))
-}
-
-fn format_server_uuid(sid: &[u8]) -> String {
-    use std::fmt::Write;
-    let mut text = String::with_capacity(36);
-    for (at, byte) in sid.iter().enumerate() {
-        if [4, 6, 8, 10].contains(&at) {
-            text.push('-');
-        }
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
 }

@@ -1,13 +1,14 @@
 //! Assembles binlog events into a stream of committed transactions.
 //!
 //! Transactions up to the resume position are skipped. Prepared XA transactions are buffered until
-//! they commit or roll back, so reading may have to start before the resume position.
+//! they commit or roll back, so reading may have to start before the resume position. After a
+//! failover, reading starts at the beginning of a file, and transactions are skipped by GTID.
 
 pub mod event_handlers;
 pub mod schema_drift;
 pub mod transaction_buffer;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,10 +25,13 @@ use mysql_common::binlog::events::{Event as Raw, FormatDescriptionEvent};
 
 use self::transaction_buffer::{BufferedEvents, EventGroup, Gtid};
 use super::binlog::event_receiver::BinlogReceiver;
+use super::binlog::gtid_lookup::pass_transaction;
+use super::binlog::gtid_set::GtidSet;
 use super::binlog::position::{BinlogCoordinates, BinlogPosition};
 use super::binlog::status_queries;
 use super::decode::transaction_decoder::{ChangeBatchDecoder, TableIdCache};
 use super::indirect_writes::StoredPrograms;
+use super::snapshot_visibility::{TransactionIds, UNKNOWN_ID};
 use super::statement_classifier::{TableResolver, Xid};
 use crate::connection::session::{MysqlHost, SessionUse};
 
@@ -52,6 +56,10 @@ pub struct BinlogChangeStream {
     resume_after: BinlogPosition,
     /// The position after the last transaction that was read.
     pub(super) progress: BinlogPosition,
+    /// The value of `progress.skip` after the current transaction, if that one is skipped.
+    skip_after: Option<GtidSet>,
+    /// Set after a failover, when snapshots can be compared with transactions only by GTID.
+    pub(super) transaction_ids: Option<TransactionIds>,
     /// For each reloaded table, the position up to which its changes are skipped.
     pub(super) since: BTreeMap<TableNo, LogOrder>,
     /// The server's triggers and routines, loaded when statement-based DML is first seen.
@@ -98,6 +106,8 @@ impl BinlogChangeStream {
             cursor: after.start().clone(),
             progress: after.clone(),
             resume_after: after,
+            skip_after: None,
+            transaction_ids: None,
             since,
             programs: None,
             drift: None,
@@ -114,9 +124,51 @@ impl BinlogChangeStream {
         }
     }
 
-    /// Returns whether the current event is at or before the resume position.
-    pub(super) fn is_already_applied(&self) -> bool {
+    /// Returns the sort key of the position just after the current event.
+    pub(super) fn order(&self) -> LogOrder {
+        self.cursor.order_in(self.progress.generation)
+    }
+
+    fn is_rereading(&self) -> bool {
         self.cursor.order() <= self.resume_after.point.order()
+    }
+
+    /// Returns whether the resume position includes the current event.
+    pub(super) fn is_already_applied(&self) -> bool {
+        self.skip_after.is_some() || self.is_rereading()
+    }
+
+    /// Starts the event group at `start`, and determines whether it is skipped by GTID.
+    pub(super) fn begin_group(
+        &mut self,
+        start: BinlogCoordinates,
+        gtid: Option<Gtid>,
+    ) -> Result<&mut EventGroup> {
+        if self.group.is_some() {
+            let what = format!(
+                "a transaction begins at binlog position {start}, but the previous \
+                     transaction has not ended"
+            );
+            return Err(Error::permanent(Code::SourceFailed, what));
+        }
+        self.report_idle(&start, false);
+        self.skip_after = None;
+        if !self.progress.skip.is_empty() && !self.is_rereading() {
+            let mut skip = self.progress.skip.clone();
+            self.skip_after = pass_transaction(&mut skip, gtid.as_ref())?.then_some(skip);
+        }
+        let group = self.group.insert(EventGroup::new(start));
+        group.gtid = gtid;
+        Ok(group)
+    }
+
+    /// Returns the event that starts the delivery of the transaction that has just ended.
+    fn begin_event(&self, gtid: Option<&Gtid>) -> ChangeEvent {
+        let encodable = self.transaction_ids.as_ref().zip(gtid);
+        ChangeEvent::Begin(SourceTransaction {
+            xid: encodable.map_or(UNKNOWN_ID, |(ids, gtid)| ids.encode(gtid)),
+            order: self.order(),
+        })
     }
 
     /// Ends the current event group with the outcome `outcome`. `seconds` is the event's Unix
@@ -145,7 +197,7 @@ impl BinlogChangeStream {
             }
             GroupOutcome::XaCommit(xid) => match self.prepared_xa.remove(&xid) {
                 Some(mut prepared) => {
-                    prepared.at_ms = group.at_ms;
+                    (prepared.at_ms, prepared.gtid) = (group.at_ms, group.gtid);
                     self.update_restart_point();
                     self.commit(prepared, before, seconds).await
                 }
@@ -161,26 +213,28 @@ impl BinlogChangeStream {
 
     /// Advances the stream's position and GTID set past a transaction.
     pub(super) fn record_transaction(&mut self, gtid: Option<&Gtid>, seconds: u32) {
-        if self.is_already_applied() {
+        if self.is_rereading() {
             return;
         }
         self.progress.point = self.cursor.clone();
+        if let Some(skip) = &self.skip_after {
+            self.progress.skip.clone_from(skip);
+            if skip.is_empty() {
+                self.update_restart_point();
+            }
+            return;
+        }
         if seconds > 0 {
             self.progress.at = u64::from(seconds);
         }
         match (gtid, &mut self.progress.executed) {
-            (Some(Gtid::Mariadb(domain, server, number)), Some(executed)) => {
-                executed.add_mariadb(*domain, *server, *number);
-            }
-            (Some(Gtid::Mysql(source, number)), Some(executed)) => {
-                executed.add_mysql(source, *number);
-            }
-            _ => {}
+            (Some(gtid), Some(executed)) => executed.add(gtid),
+            // No GTID set describes a position after an anonymous transaction.
+            _ => self.progress.executed = None,
         }
     }
 
-    /// Sets the restart coordinates to the start of the oldest prepared XA transaction that is
-    /// relevant to the job.
+    /// Records the prepared XA transactions that are relevant to the job in the stream's position.
     fn update_restart_point(&mut self) {
         let affects_job = |group: &EventGroup| {
             group
@@ -190,12 +244,15 @@ impl BinlogChangeStream {
         };
         let matters =
             |group: &&EventGroup| !group.is_empty() || affects_job(group) || self.progress.given;
-        let starts = self
-            .prepared_xa
-            .values()
-            .filter(matters)
-            .map(|group| &group.start);
+        let groups = self.prepared_xa.values().filter(matters);
+        let starts = groups.clone().map(|group| &group.start);
+        let mut gtids = BTreeSet::from_iter(groups.filter_map(|group| group.gtid.clone()));
+        if !self.progress.skip.is_empty() {
+            // This server may log them after transactions that the previous server logged later.
+            gtids.extend(self.resume_after.prepared.iter().cloned());
+        }
         self.progress.from = starts.min_by_key(|start| start.order()).cloned();
+        self.progress.prepared = gtids;
     }
 
     /// Handles an `XA COMMIT` whose prepare was not read. The copy already contains its rows,
@@ -228,15 +285,12 @@ impl BinlogChangeStream {
         let passed = self.skipped_tables();
         self.decoder.begin(passed);
         let at = Millis(group.at_ms.unwrap_or_else(|| estimate_commit_ms(seconds)));
-        self.out.push_back(ChangeEvent::Begin(SourceTransaction {
-            xid: 0,
-            order: self.cursor.order(),
-        }));
+        self.out.push_back(self.begin_event(group.gtid.as_ref()));
         let commit = ChangeEvent::Commit {
             position: self.progress.position(),
             at,
         };
-        self.reported_order = self.cursor.order();
+        self.reported_order = self.order();
         self.reported_at = Instant::now();
         let frames = group.into_frames().await?;
         self.replay = Some(PendingDelivery { frames, commit });
@@ -272,9 +326,7 @@ impl BinlogChangeStream {
             return;
         }
         let at = Millis(at_ms.unwrap_or_else(|| estimate_commit_ms(seconds)));
-        let order = self.cursor.order();
-        self.out
-            .push_back(ChangeEvent::Begin(SourceTransaction { xid: 0, order }));
+        self.out.push_back(self.begin_event(gtid.as_ref()));
         let mut batch = self.decoder.empty(table);
         batch.ops.push(ChangeOp::Truncate);
         self.out.push_back(ChangeEvent::Rows(batch));
@@ -291,8 +343,8 @@ impl BinlogChangeStream {
     /// Reports that the binlog was read up to the transaction boundary `at`, if a periodic report
     /// is due, the consumer awaits that position, or the binlog ends there.
     pub(super) fn report_idle(&mut self, at: &BinlogCoordinates, is_end: bool) {
-        let order = at.order();
-        if self.group.is_some() || order < self.resume_after.point.order() {
+        let order = at.order_in(self.progress.generation);
+        if self.group.is_some() || order < self.resume_after.order() {
             return;
         }
         let moved = order > self.reported_order;
@@ -314,7 +366,7 @@ impl BinlogChangeStream {
     fn reached_awaited_position(&self) -> bool {
         let may_be =
             self.reported_order < self.awaited && self.fde.is_some() && self.group.is_none();
-        may_be && self.cursor.order() >= self.awaited.max(self.resume_after.point.order())
+        may_be && self.order() >= self.awaited.max(self.resume_after.order())
     }
 
     /// Handles a heartbeat by reporting the position. Periodically checks for a binlog reset, after
@@ -328,6 +380,16 @@ impl BinlogChangeStream {
         self.reset_checked_at = Instant::now();
         let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
         status_queries::require_binlog_reaches(&mut session, &cursor, &self.identity).await
+    }
+
+    /// Fails if the list of hosts now leads to another server. A demoted primary that replicates
+    /// from its successor may never be idle long enough for the check in [`Self::handle_heartbeat`].
+    async fn check_chosen_host(&mut self) -> Result<()> {
+        if self.group.is_none() && self.reset_checked_at.elapsed() > 2 * RESET_CHECK_INTERVAL {
+            self.reset_checked_at = Instant::now();
+            self.host.open(Role::Source, SessionUse::Read).await?;
+        }
+        Ok(())
     }
 
     /// Spills the current transaction to disk if buffered events exceed the memory limit.
@@ -386,6 +448,9 @@ impl ChangeStream for BinlogChangeStream {
                 let cursor = self.cursor.clone();
                 self.report_idle(&cursor, false);
                 continue;
+            }
+            if self.host.options.requirement().is_some() {
+                self.check_chosen_host().await?;
             }
             let event: Raw = self.receiver.next().await?;
             self.handle_event(&event).await?;

@@ -25,7 +25,7 @@ impl BinlogChangeStream {
     /// Returns whether changes to `table` at the current position are skipped because a later
     /// reload already contains them.
     pub(super) fn is_skipped(&self, table: TableNo) -> bool {
-        is_change_skipped(&self.since, table, self.cursor.order())
+        is_change_skipped(&self.since, table, self.order())
     }
 
     pub(super) fn skipped_tables(&self) -> BTreeSet<TableNo> {

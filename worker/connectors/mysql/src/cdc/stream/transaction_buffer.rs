@@ -13,6 +13,7 @@ use connector_base::{Error, Result};
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt, BufReader};
 
+pub use crate::cdc::binlog::gtid_set::Gtid;
 use crate::cdc::binlog::position::BinlogCoordinates;
 use crate::cdc::statement_classifier::AffectedTables;
 
@@ -42,14 +43,6 @@ pub struct EventGroup {
     frames: Vec<u8>,
     spool: Option<EventSpillFile>,
     savepoints: Vec<(String, u64)>,
-}
-
-/// A global transaction identifier: (domain, server ID, sequence number) in MariaDB, or (source
-/// UUID, transaction number) in MySQL.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Gtid {
-    Mariadb(u32, u32, u64),
-    Mysql(String, u64),
 }
 
 struct EventSpillFile {

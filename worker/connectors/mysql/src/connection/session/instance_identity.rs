@@ -12,6 +12,12 @@ pub const INSTANCE_QUERY: &str = "SELECT CONCAT_WS(' ', @@hostname, 'port', @@po
     /*!50700 , @@server_uuid */), UNIX_TIMESTAMP() * 1000";
 pub const GALERA_INSTANCE_QUERY: &str = "SELECT CONCAT_WS(' ', 'cluster', @@wsrep_cluster_name, 'wsrep_on', @@wsrep_on), UNIX_TIMESTAMP() * 1000";
 
+/// Returns the parts of the result of [`INSTANCE_QUERY`] before and after the port.
+fn without_port(runtime_id: &str) -> Option<(&str, &str)> {
+    let (host_name, rest) = runtime_id.split_once(" port ")?;
+    Some((host_name, rest.split_once(' ')?.1))
+}
+
 /// Fails if the session reached a different server instance than the job expects.
 pub async fn verify_instance(
     host: &MysqlHost,
@@ -37,10 +43,19 @@ pub async fn verify_instance(
     // Both times are whole seconds. A server that started in the second of the last observation may
     // already have been running then.
     let started_at_ms = sighting.seen_at_ms.saturating_sub(uptime_ms + 1);
-    let persistent_id = session
-        .query_value(persistent_sql)
-        .await?
-        .unwrap_or_default();
+    // A change of address removes MariaDB's persistent id from the pin. The host name and the data
+    // directory then identify a server that was restarted on another port.
+    let has_only_moved = pin.instance().is_some_and(|pinned| {
+        pinned.persistent_id.is_empty()
+            && without_port(&pinned.runtime_id) == without_port(&sighting.runtime_id)
+    });
+    let mut persistent_id = String::new();
+    if !has_only_moved {
+        persistent_id = session
+            .query_value(persistent_sql)
+            .await?
+            .unwrap_or_default();
+    }
     let found = sighting.into_instance(persistent_id, started_at_ms);
     pin.confirm(&host.name, found)
         .map_err(|error| MysqlError { number: 0, error })

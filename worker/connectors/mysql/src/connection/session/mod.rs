@@ -5,6 +5,7 @@
 //! nodes' commits before reading. A session returns to the pool unless it had an error, took a lock
 //! or is in a transaction. An interrupted session is closed immediately.
 
+pub(crate) mod host_state;
 pub(super) mod instance_identity;
 mod setup;
 mod url_parser;
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::limits;
+use connector_base::shared::connection::host_list::HostList;
 use connector_base::shared::connection::lazy_timeout::with_lazy_timeout;
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::connection::pool::{self, ConnectionPool, PoolTicket, RecentSetup};
@@ -57,10 +59,10 @@ fn value_to_text(value: Option<Value>) -> Option<String> {
 /// `Debug`.
 #[derive(Clone)]
 pub struct MysqlHost {
-    pub options: MysqlConnectOptions,
+    pub options: HostList<MysqlConnectOptions>,
     /// The database named in the URL.
     pub database: String,
-    /// `user@host:port/database`, for messages.
+    /// `user@host:port/database` with every listed host, for messages.
     pub name: String,
     /// Whether the URL has `local-infile=off`, which forces loading with literal `INSERT`
     /// statements.

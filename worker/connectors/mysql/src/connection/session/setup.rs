@@ -9,22 +9,24 @@ use std::time::{Duration, Instant};
 
 use common::base::id::JobUid;
 use common::base::limits;
-use connector_base::Role;
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::connection::pool::{self, RecentSetup, Reservation};
 use connector_base::shared::connection::server_instance_pin::{
     InstanceObservation, number_column, text_column,
 };
+use connector_base::{Error, Role};
 use futures::FutureExt;
 use mysql_async::Conn;
 use mysql_async::consts::StatusFlags;
 use tokio::time::timeout;
 
+use super::host_state::check_host;
 use super::instance_identity::{self, GALERA_INSTANCE_QUERY, INSTANCE_QUERY};
 use super::{
     GALERA_SYNC_WAIT, MysqlHost, MysqlServerInfo, MysqlSession, SessionUse, TextRow, may_be_galera,
     optional_settings, session_setup_sql,
 };
+use crate::connection::handshake::MysqlConnectOptions;
 use crate::connection::quote::quote_ident;
 use crate::error::{MysqlError, NO_SUCH_VARIABLE, TOO_MANY_CONNECTIONS, classify};
 
@@ -116,7 +118,13 @@ impl MysqlHost {
         let mut pooled = self.pool.take::<MysqlSession>(reservation.as_ref()).await;
         if let Some((session, _)) = &mut pooled {
             session.role = role;
-            let setup = timeout(pool::REUSE_TIMEOUT, session.set_up(self, purpose)).await;
+            let setup = timeout(pool::REUSE_TIMEOUT, async {
+                if let Some(requirement) = self.options.requirement() {
+                    check_host(session, &self.name, &self.database, requirement).await?;
+                }
+                Ok::<_, Error>(session.set_up(self, purpose).await?)
+            });
+            let setup = setup.await;
             if !matches!(setup, Ok(Ok(()))) {
                 // If one pooled connection is dead, the others probably are too.
                 self.pool.close_idle();
@@ -140,12 +148,33 @@ impl MysqlHost {
         role: Role,
         purpose: SessionUse,
     ) -> Result<MysqlSession, MysqlError> {
+        if let [only] = self.options.all() {
+            let mut session = self.connect_host(only, role).await?;
+            session.set_up(self, purpose).await?;
+            return Ok(session);
+        }
+        let chosen = self.options.choose(|host, requirement| async move {
+            let mut session = self.connect_host(host, role).await?;
+            check_host(&mut session, &host.name(), &self.database, requirement).await?;
+            session.set_up(self, purpose).await?;
+            Ok(session)
+        });
+        let chosen = Box::pin(chosen).await;
+        chosen.map_err(|error| MysqlError { number: 0, error })
+    }
+
+    /// Opens a session that has no settings yet.
+    async fn connect_host(
+        &self,
+        host: &MysqlConnectOptions,
+        role: Role,
+    ) -> Result<MysqlSession, MysqlError> {
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-        let started = Instant::now();
+        let (name, started) = (host.name(), Instant::now());
         let conn = loop {
-            let failed = match timeout(deadline, self.options.connect_driver()).await {
-                Err(_) => return Err(MysqlError::timed_out(&self.name, "connecting")),
-                Ok(Err(error)) => classify(&error, &self.name, role),
+            let failed = match timeout(deadline, host.connect_driver()).await {
+                Err(_) => return Err(MysqlError::timed_out(&name, "connecting")),
+                Ok(Err(error)) => classify(&error, &name, role),
                 Ok(Ok(conn)) => break conn,
             };
             let is_full = TOO_MANY_CONNECTIONS.contains(&failed.number);
@@ -154,9 +183,7 @@ impl MysqlHost {
                 return Err(MysqlError { error, ..failed });
             }
         };
-        let mut session = MysqlSession::new(conn, self.name.clone(), role);
-        session.set_up(self, purpose).await?;
-        Ok(session)
+        Ok(MysqlSession::new(conn, self.name.clone(), role))
     }
 }
 

@@ -3,8 +3,10 @@
 use std::path::PathBuf;
 
 use common::base::error_code::Code;
+use common::engine::server_url::SESSION_ATTRS_OPTION;
 use common::spec::job::Endpoint;
 use connector_base::Error;
+use connector_base::shared::connection::host_list::HostList;
 use connector_base::shared::connection::percent_decoding::decode;
 use connector_base::shared::connection::pool::ConnectionPool;
 use connector_base::shared::connection::secrets::Password;
@@ -17,73 +19,89 @@ use crate::connection::tls_options::MysqlSslMode;
 
 impl MysqlHost {
     /// Parses a URL of the form
-    /// `mysql://user@host:port/database?ssl-mode=…&socket=…&local-infile=off`.
+    /// `mysql://user@host:port,…/database?ssl-mode=…&socket=…&local-infile=off`.
     pub fn new(endpoint: &Endpoint, password: Password) -> Result<MysqlHost, Error> {
-        let usage =
-            |what: &str| Error::permanent(Code::Usage, format!("invalid MySQL URL: {what}"));
-        let url = Url::parse(&endpoint.url).map_err(|error| usage(&error.to_string()))?;
-        let text = |part: &str| {
-            decode(part).ok_or_else(|| usage("a percent-encoded component is not valid UTF-8"))
-        };
-        let user = match url.username() {
-            "" => return Err(usage("the user name is missing")),
-            user => text(user)?,
-        };
-        let host = match url.host() {
-            None => "localhost".to_owned(),
-            Some(url::Host::Ipv6(address)) => address.to_string(),
-            Some(host) => text(&host.to_string())?,
-        };
-        let port = url.port().unwrap_or(3306);
-        let database = text(url.path().trim_start_matches('/'))?;
-        if database.is_empty() {
-            return Err(usage("the database name is missing"));
-        }
-        let (mut no_infile, mut compress, mut socket) = (false, false, None);
-        let (mut mode, mut roots) = (MysqlSslMode::Unspecified, Vec::new());
-        let (mut certificate, mut secret) = (None, None);
-        for (key, value) in url.query_pairs() {
-            match (key.as_ref(), value.as_ref()) {
-                ("socket", path) => socket = Some(path.to_owned()),
-                ("local-infile", "off") => no_infile = true,
-                ("local-infile", "on") => {}
-                ("compress", "on" | "off") => compress = value == "on",
-                ("ssl-mode", text) => mode = MysqlSslMode::parse(text).map_err(usage)?,
-                ("ssl-ca", path) => roots.push(PathBuf::from(path)),
-                ("ssl-cert", path) => certificate = Some(PathBuf::from(path)),
-                ("ssl-key", path) => secret = Some(PathBuf::from(path)),
-                (other, _) => {
-                    return Err(usage(&format!(
-                        "option {other:?} is unknown or has an invalid value; supported options \
-                     are socket, local-infile and compress (on or off), ssl-mode, ssl-ca, \
-                     ssl-cert and ssl-key"
-                    )));
-                }
-            }
-        }
-        let own = ClientCertificate::of(certificate, secret).map_err(|why| usage(&why))?;
-        let (mode, tls) = mode.resolve(roots, own, socket.is_some());
-        let link = MysqlConnectOptions {
-            host,
-            port,
-            socket,
-            user,
-            database: database.clone(),
-            password,
-            mode,
-            tls,
-            compress,
-        };
-        let name = link.name();
+        let mut no_infile = false;
+        let options = HostList::parse(&endpoint.url, &password, |url, password| {
+            let options;
+            (options, no_infile) = parse_single_host(url, password)?;
+            Ok(options)
+        })?;
+        let addresses = Vec::from_iter(options.all().iter().map(MysqlConnectOptions::address));
         Ok(MysqlHost {
-            pool: ConnectionPool::new(endpoint, link.password.current()?.as_ref()),
-            options: link,
-            database,
-            name,
+            pool: ConnectionPool::new(endpoint, password.current()?.as_ref()),
+            name: format!(
+                "{}@{}/{}",
+                options.user,
+                addresses.join(","),
+                options.database
+            ),
+            database: options.database.clone(),
+            options,
             no_infile,
             instance: None,
         })
     }
+}
+
+/// Returns the connection settings of a URL with one host, and whether it has `local-infile=off`.
+fn parse_single_host(url: &str, password: Password) -> Result<(MysqlConnectOptions, bool), Error> {
+    let usage = |what: &str| Error::permanent(Code::Usage, format!("invalid MySQL URL: {what}"));
+    let url = Url::parse(url).map_err(|error| usage(&error.to_string()))?;
+    let text = |part: &str| {
+        decode(part).ok_or_else(|| usage("a percent-encoded component is not valid UTF-8"))
+    };
+    let user = match url.username() {
+        "" => return Err(usage("the user name is missing")),
+        user => text(user)?,
+    };
+    let host = match url.host() {
+        None => "localhost".to_owned(),
+        Some(url::Host::Ipv6(address)) => address.to_string(),
+        Some(host) => text(&host.to_string())?,
+    };
+    let port = url.port().unwrap_or(3306);
+    let database = text(url.path().trim_start_matches('/'))?;
+    if database.is_empty() {
+        return Err(usage("the database name is missing"));
+    }
+    let (mut no_infile, mut compress, mut socket) = (false, false, None);
+    let (mut mode, mut roots) = (MysqlSslMode::Unspecified, Vec::new());
+    let (mut certificate, mut secret) = (None, None);
+    for (key, value) in url.query_pairs() {
+        match (key.as_ref(), value.as_ref()) {
+            ("socket", path) => socket = Some(path.to_owned()),
+            ("local-infile", "off") => no_infile = true,
+            ("local-infile", "on") => {}
+            ("compress", "on" | "off") => compress = value == "on",
+            ("ssl-mode", text) => mode = MysqlSslMode::parse(text).map_err(usage)?,
+            ("ssl-ca", path) => roots.push(PathBuf::from(path)),
+            ("ssl-cert", path) => certificate = Some(PathBuf::from(path)),
+            ("ssl-key", path) => secret = Some(PathBuf::from(path)),
+            (SESSION_ATTRS_OPTION, _) => {}
+            (other, _) => {
+                return Err(usage(&format!(
+                    "option {other:?} is unknown or has an invalid value; supported options \
+                     are socket, local-infile and compress (on or off), ssl-mode, ssl-ca, \
+                     ssl-cert and ssl-key"
+                )));
+            }
+        }
+    }
+    let own = ClientCertificate::of(certificate, secret).map_err(|why| usage(&why))?;
+    let (mode, tls) = mode.resolve(roots, own, socket.is_some());
+    let options = MysqlConnectOptions {
+        host,
+        port,
+        socket,
+        user,
+        database,
+        password,
+        mode,
+        tls,
+        compress,
+    };
+    Ok((options, no_infile))
 }
 
 #[cfg(test)]

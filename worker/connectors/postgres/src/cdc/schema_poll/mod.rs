@@ -144,10 +144,13 @@ impl SchemaPoller {
         }
     }
 
-    pub fn skip_suspended(mut self, since: &BTreeMap<TableNo, LogOrder>) -> SchemaPoller {
+    pub fn skip(self, suspended: BTreeSet<TableNo>) -> SchemaPoller {
+        SchemaPoller { suspended, ..self }
+    }
+
+    pub fn skip_suspended(self, since: &BTreeMap<TableNo, LogOrder>) -> SchemaPoller {
         let always = since.iter().filter(|(_, order)| order.0 == u64::MAX);
-        self.suspended = always.map(|(no, _)| *no).collect();
-        self
+        self.skip(always.map(|(no, _)| *no).collect())
     }
 
     /// Returns the position for `lsn`, including the catalog state of the last poll.
@@ -234,6 +237,11 @@ impl SchemaPoller {
                 known.partitions.extend(seen.now.map(|now| (seen.no, now)));
             }
         }
+        known.lsn = if known.snapshot == self.state.snapshot {
+            self.state.lsn
+        } else {
+            standby::wal_end_lsn(catalog.session().await?).await?
+        };
         detected.sort_by_key(|detected| detected.no);
         if detected.is_empty() {
             self.state = known;

@@ -6,19 +6,23 @@ use std::time::{Duration, Instant};
 use common::base::error_code::Code;
 use common::base::id::JobUid;
 use common::base::limits;
+use common::engine::server_url::SESSION_ATTRS_OPTION;
 use common::spec::job::Endpoint;
 use connector_base::shared::connection::buffered_socket::Keepalive;
+use connector_base::shared::connection::host_list::{HostList, HostRequirement, HostState};
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::connection::percent_decoding::decode;
 use connector_base::shared::connection::pool::{self, ConnectionPool, Reservation};
 use connector_base::shared::connection::secrets::Password;
+use connector_base::shared::connection::server_instance_pin::text_column;
 use connector_base::{Error, Role};
 use tokio::time::timeout;
 use url::Url;
 
 use super::{PgPurpose, PgSession, pooler_detection};
 use crate::connection::quote::ident;
-use crate::connection::startup::{DriverConnection, PostgresConnectOptions};
+use crate::connection::session_settings::IS_CUTOVER_READ_ONLY;
+use crate::connection::startup::PostgresConnectOptions;
 use crate::connection::tls_options::TlsOptions;
 use crate::error::{PgError, TOO_MANY_CONNECTIONS};
 
@@ -26,11 +30,11 @@ use crate::error::{PgError, TOO_MANY_CONNECTIONS};
 /// because it holds the password.
 #[derive(Clone)]
 pub struct PgEndpoint {
-    pub options: PostgresConnectOptions,
+    pub options: HostList<PostgresConnectOptions>,
     pub database: String,
     /// The default schema: the URL's `?schema=` parameter, or `public`.
     pub schema: String,
-    /// The endpoint as `user@host:port/database`, for messages.
+    /// The endpoint as `user@host:port/database` with every listed host, for messages.
     pub name: String,
     pub pool: ConnectionPool,
     /// The server instance that every connection must reach, or `None` outside a job.
@@ -62,74 +66,107 @@ fn set_keepalive(keepalive: &mut Keepalive, name: &str, value: &str) -> Result<(
     Ok(())
 }
 
-impl PgEndpoint {
-    /// Parses
-    /// `postgres://user@host:port/database?schema=…&sslmode=…&sslrootcert=…&host=/socket/dir`.
-    pub fn new(endpoint: &Endpoint, password: Password) -> Result<PgEndpoint, Error> {
-        let url = Url::parse(&endpoint.url).map_err(|error| invalid_url(&error.to_string()))?;
-        let text = |part: &str| {
-            decode(part)
-                .ok_or_else(|| invalid_url("a percent-encoded component is not valid UTF-8"))
-        };
-        let user = match url.username() {
-            "" => {
-                return Err(invalid_url(
-                    "the user name is missing (expected postgres://USER@HOST/DATABASE)",
-                ));
-            }
-            user => text(user)?,
-        };
-        let mut host = match url.host() {
-            None => "localhost".to_owned(),
-            Some(url::Host::Ipv6(address)) => address.to_string(),
-            Some(host) => text(&host.to_string())?,
-        };
-        let port = url.port().unwrap_or(5432);
-        let database = text(url.path().trim_start_matches('/'))?;
-        if database.is_empty() {
+/// Parses a URL with a single host into its connection settings and default schema.
+fn parse_host(url: &str, password: Password) -> Result<(PostgresConnectOptions, String), Error> {
+    let url = Url::parse(url).map_err(|error| invalid_url(&error.to_string()))?;
+    let text = |part: &str| {
+        decode(part).ok_or_else(|| invalid_url("a percent-encoded component is not valid UTF-8"))
+    };
+    let user = match url.username() {
+        "" => {
             return Err(invalid_url(
-                "the database name is missing (expected postgres://USER@HOST/DATABASE)",
+                "the user name is missing (expected postgres://USER@HOST/DATABASE)",
             ));
         }
-        let (mut schema, mut keepalive) = ("public".to_owned(), Keepalive::default());
-        let (mut tls, mut address) = (TlsOptions::default(), None);
-        for (key, value) in url.query_pairs() {
-            match (key.as_ref(), value.as_ref()) {
-                ("schema", "") => return Err(invalid_url("the schema parameter is empty")),
-                ("schema", name) => schema = name.to_owned(),
-                ("host", directory) if directory.starts_with('/') => host = directory.to_owned(),
-                ("hostaddr", text) => {
-                    let invalid = |_| invalid_url("hostaddr is not an IP address");
-                    address = Some(text.parse().map_err(invalid)?);
-                }
-                ("sslrootcert", path) => tls.root_certificate = Some(path.into()),
-                ("sslcert", path) => tls.certificate = Some(path.into()),
-                ("sslkey", path) => tls.key = Some(path.into()),
-                ("sslmode", mode) => tls.mode = Some(mode.to_owned()),
-                ("channel_binding", policy) => tls.channel_binding = Some(policy.to_owned()),
-                (other, value) => set_keepalive(&mut keepalive, other, value)?,
+        user => text(user)?,
+    };
+    let mut host = match url.host() {
+        None => "localhost".to_owned(),
+        Some(url::Host::Ipv6(address)) => address.to_string(),
+        Some(host) => text(&host.to_string())?,
+    };
+    let port = url.port().unwrap_or(5432);
+    let database = text(url.path().trim_start_matches('/'))?;
+    if database.is_empty() {
+        return Err(invalid_url(
+            "the database name is missing (expected postgres://USER@HOST/DATABASE)",
+        ));
+    }
+    let (mut schema, mut keepalive) = ("public".to_owned(), Keepalive::default());
+    let (mut tls, mut address) = (TlsOptions::default(), None);
+    for (key, value) in url.query_pairs() {
+        match (key.as_ref(), value.as_ref()) {
+            ("schema", "") => return Err(invalid_url("the schema parameter is empty")),
+            ("schema", name) => schema = name.to_owned(),
+            ("host", directory) if directory.starts_with('/') => host = directory.to_owned(),
+            ("hostaddr", text) => {
+                let invalid = |_| invalid_url("hostaddr is not an IP address");
+                address = Some(text.parse().map_err(invalid)?);
             }
+            ("sslrootcert", path) => tls.root_certificate = Some(path.into()),
+            ("sslcert", path) => tls.certificate = Some(path.into()),
+            ("sslkey", path) => tls.key = Some(path.into()),
+            ("sslmode", mode) => tls.mode = Some(mode.to_owned()),
+            ("channel_binding", policy) => tls.channel_binding = Some(policy.to_owned()),
+            (SESSION_ATTRS_OPTION, _) => {}
+            (other, value) => set_keepalive(&mut keepalive, other, value)?,
         }
-        let pool = ConnectionPool::new(endpoint, password.current()?.as_ref());
-        let options = PostgresConnectOptions {
-            host,
-            address,
-            port,
-            keepalive,
-            user,
-            database: database.clone(),
-            password,
-            tls: tls.resolve().map_err(|why| invalid_url(&why))?,
-            options: std::env::var("PGOPTIONS").unwrap_or_default(),
-        };
-        let destination = options.destination();
-        let name = format!("{}@{destination}:{port}/{database}", options.user);
+    }
+    let options = PostgresConnectOptions {
+        host,
+        address,
+        port,
+        keepalive,
+        user,
+        database,
+        password,
+        tls: tls.resolve().map_err(|why| invalid_url(&why))?,
+        options: std::env::var("PGOPTIONS").unwrap_or_default(),
+    };
+    Ok((options, schema))
+}
+
+/// Fails if the server does not meet `requirement`. The result does not depend on session settings.
+async fn check_host(
+    session: &mut PgSession,
+    name: &str,
+    requirement: HostRequirement,
+) -> Result<(), Error> {
+    let sql = format!(
+        "SELECT pg_catalog.pg_is_in_recovery()::text, (reset_val = 'on' AND NOT {IS_CUTOVER_READ_ONLY})::text \
+         FROM pg_catalog.pg_settings WHERE name = 'default_transaction_read_only'"
+    );
+    let row = session.row(&sql).await?.unwrap_or_default();
+    let is_standby = text_column(&row, 0) == "true";
+    let state = HostState {
+        is_standby,
+        is_read_only: is_standby || text_column(&row, 1) == "true",
+    };
+    requirement.check(name, state)
+}
+
+impl PgEndpoint {
+    /// Parses
+    /// `postgres://user@host:port,…/database?schema=…&sslmode=…&sslrootcert=…&host=/socket/dir`.
+    pub fn new(endpoint: &Endpoint, password: Password) -> Result<PgEndpoint, Error> {
+        let mut schema = String::new();
+        let options = HostList::parse(&endpoint.url, &password, |url, password| {
+            let options;
+            (options, schema) = parse_host(url, password)?;
+            Ok(options)
+        })?;
+        let addresses = Vec::from_iter(options.all().iter().map(|host| host.host_and_port()));
         Ok(PgEndpoint {
+            name: format!(
+                "{}@{}/{}",
+                options.user,
+                addresses.join(","),
+                options.database
+            ),
+            database: options.database.clone(),
             options,
-            database,
             schema,
-            name,
-            pool,
+            pool: ConnectionPool::new(endpoint, password.current()?.as_ref()),
             instance: None,
         })
     }
@@ -137,14 +174,6 @@ impl PgEndpoint {
     /// Returns `schema`, or the endpoint's default schema for `None`.
     pub fn schema_of<'a>(&'a self, schema: Option<&'a str>) -> &'a str {
         schema.unwrap_or(&self.schema)
-    }
-
-    /// Opens a driver connection without applying any session settings.
-    async fn connect(&self, role: Role) -> Result<DriverConnection, PgError> {
-        // The server counts session startup as a transaction.
-        own_statement_counts::record_statement(&self.name);
-        let connected = Box::pin(self.options.connect_driver()).await;
-        connected.map_err(|error| error.classify(&self.name, role))
     }
 
     /// Returns a session configured for `purpose`, from the pool or newly connected.
@@ -184,7 +213,13 @@ impl PgEndpoint {
     ) -> Option<PgSession> {
         let (mut session, ticket) = self.pool.take::<PgSession>(job).await?;
         session.role = role;
-        let setup = timeout(pool::REUSE_TIMEOUT, session.set_up(self, purpose, true)).await;
+        let setup = timeout(pool::REUSE_TIMEOUT, async {
+            if let Some(requirement) = self.options.requirement() {
+                check_host(&mut session, &self.name, requirement).await?;
+            }
+            Ok::<_, Error>(session.set_up(self, purpose, true).await?)
+        });
+        let setup = setup.await;
         if !matches!(setup, Ok(Ok(true))) {
             // If one pooled connection is dead, the others probably are too.
             self.pool.close_idle();
@@ -202,11 +237,38 @@ impl PgEndpoint {
     }
 
     async fn connect_session(&self, role: Role, purpose: PgPurpose) -> Result<PgSession, PgError> {
+        if let [only] = self.options.all() {
+            let session = self.connect_host(only, role).await?;
+            return self.set_up_new(session, only, purpose).await;
+        }
+        let chosen = self.options.choose(|host, requirement| async move {
+            let mut session = self.connect_host(host, role).await?;
+            check_host(&mut session, &host.name(), requirement).await?;
+            Ok(self.set_up_new(session, host, purpose).await?)
+        });
+        Box::pin(chosen).await.map_err(|error| PgError {
+            sqlstate: String::new(),
+            error,
+        })
+    }
+
+    /// Opens a session that has no settings yet.
+    async fn connect_host(
+        &self,
+        host: &PostgresConnectOptions,
+        role: Role,
+    ) -> Result<PgSession, PgError> {
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-        let started = Instant::now();
+        let (name, started) = (host.name(), Instant::now());
+        let attempt = || async {
+            // The server counts session startup as a transaction.
+            own_statement_counts::record_statement(&self.name);
+            let connected = Box::pin(host.connect_driver()).await;
+            connected.map_err(|error| error.classify(&name, role))
+        };
         let mut conn = loop {
-            let failed = match timeout(deadline, self.connect(role)).await {
-                Err(_) => return Err(PgError::timed_out(&self.name, "the connection attempt")),
+            let failed = match timeout(deadline, attempt()).await {
+                Err(_) => return Err(PgError::timed_out(&name, "the connection attempt")),
                 Ok(Err(failed)) => failed,
                 Ok(Ok(conn)) => break conn,
             };
@@ -217,11 +279,18 @@ impl PgEndpoint {
                 return Err(PgError { error, ..failed });
             }
         };
-        pooler_detection::reject_transaction_pooler(&self.name, &mut conn, self.connect(role))
-            .await?;
-        let mut session = PgSession::new(conn, self.name.clone(), role);
+        pooler_detection::reject_transaction_pooler(&name, &mut conn, attempt()).await?;
+        Ok(PgSession::new(conn, self.name.clone(), role))
+    }
+
+    async fn set_up_new(
+        &self,
+        mut session: PgSession,
+        host: &PostgresConnectOptions,
+        purpose: PgPurpose,
+    ) -> Result<PgSession, PgError> {
         let is_reusable = Box::pin(session.set_up(self, purpose, false)).await?;
-        if is_reusable && pooler_detection::has_dedicated_sessions(&self.name) {
+        if is_reusable && pooler_detection::has_dedicated_sessions(&host.name()) {
             session.ticket = Some(self.pool.new_ticket());
         }
         Ok(session)
@@ -253,6 +322,9 @@ mod tests {
         for url in [
             "postgres://h/db",
             "postgres://u@h",
+            "postgres://u@a,/db",
+            "postgres://u@a,b/db?hostaddr=127.0.0.1",
+            "postgres://u@a,b/db?target_session_attrs=leader",
             "postgres://u@h/db?colour=red",
             "postgres://u@h/db?keepalives_idle=soon",
             "postgres://u@h/db?sslmode=maybe",

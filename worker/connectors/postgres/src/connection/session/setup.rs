@@ -10,7 +10,7 @@ use super::instance_identity::{self, RUNTIME_ID_QUERY};
 use super::{PgEndpoint, PgPurpose, PgServerInfo, PgSession, TextRow};
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session_settings::{
-    BYPASS_CUTOVER_READ_ONLY, HAS_SQL_FUNCTIONS, RESET_SESSION, RESTORE_SEARCH_PATH,
+    HAS_SQL_FUNCTIONS, RESET_SESSION, RESTORE_SEARCH_PATH, bypass_cutover_read_only,
     session_settings,
 };
 use crate::error::PgError;
@@ -88,7 +88,7 @@ impl PgSession {
             path = format!("{path} || {EXTENSION_SCHEMAS}");
         }
         if purpose != PgPurpose::Read {
-            statements.push(BYPASS_CUTOVER_READ_ONLY.to_owned());
+            statements.push(bypass_cutover_read_only());
             statements.push(format!("SELECT set_config('search_path', {path}, false)"));
         } else if is_reused {
             statements.push(RESTORE_SEARCH_PATH.to_owned());

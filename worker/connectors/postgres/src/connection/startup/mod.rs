@@ -119,6 +119,15 @@ impl PostgresConnectOptions {
             .map_or_else(|| self.host.clone(), |address| address.to_string())
     }
 
+    pub fn host_and_port(&self) -> String {
+        format!("{}:{}", self.destination(), self.port)
+    }
+
+    /// Returns `user@host:port/database`, for messages.
+    pub fn name(&self) -> String {
+        format!("{}@{}/{}", self.user, self.host_and_port(), self.database)
+    }
+
     /// Connects and authenticates with the current password. The caller sets the deadline.
     pub async fn connect(
         &self,

@@ -1,0 +1,5 @@
+//! Source failover: a job continues on a promoted replica if that server provably has the history
+//! that the job has read, and stops otherwise.
+
+mod mysql;
+mod postgres;

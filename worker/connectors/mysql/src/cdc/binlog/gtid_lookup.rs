@@ -1,0 +1,214 @@
+//! Converts between GTIDs and the binlog coordinates of the connected server.
+//!
+//! Coordinates mean nothing on another server, and servers may log the same transactions in
+//! different orders. A GTID set therefore maps to the start of a binlog file, together with the
+//! transactions that a reader must skip from there.
+
+use common::base::error_code::Code;
+use connector_base::{Error, InstancePin, Result, Role};
+
+use super::gtid_event::{is_gtid_event, parse_gtid_event};
+use super::gtid_set::{Gtid, GtidSet};
+use super::position::{BinlogCoordinates, BinlogPosition, FIRST_EVENT_OFFSET};
+use super::range_scan::BinlogRangeScan;
+use super::status_queries::{self, BinlogStatus};
+use crate::connection::quote::quote_string;
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+
+/// Returns the generation of the positions that the job takes on `host`.
+pub fn generation(host: &MysqlHost) -> u32 {
+    host.instance.as_ref().map_or(0, InstancePin::generation)
+}
+
+/// Returns whether every new transaction gets a GTID.
+pub async fn has_gtids(session: &mut MysqlSession) -> Result<bool> {
+    if session.info.mariadb {
+        return Ok(true);
+    }
+    let mode = session.query_value("SELECT @@GLOBAL.gtid_mode").await?;
+    Ok(mode.as_deref() == Some("ON"))
+}
+
+/// Parses a GTID set that the server has printed.
+pub fn parse_server_gtids(text: &str) -> Result<GtidSet> {
+    GtidSet::parse_printed(text).ok_or_else(|| {
+        let what = format!("cannot parse the server's GTID set {text:?}");
+        Error::permanent(Code::SourceFailed, what)
+    })
+}
+
+pub async fn gtid_variable(session: &mut MysqlSession, name: &str) -> Result<GtidSet> {
+    let sql = format!("SELECT @@GLOBAL.{name}");
+    parse_server_gtids(&session.query_value(&sql).await?.unwrap_or_default())
+}
+
+/// Returns the transactions that the server has committed, or `None` if it does not use GTIDs.
+pub async fn committed_gtids(session: &mut MysqlSession) -> Result<Option<GtidSet>> {
+    let sql = if session.info.mariadb {
+        "SELECT @@GLOBAL.gtid_binlog_pos"
+    } else {
+        "SELECT IF(@@GLOBAL.gtid_mode = 'ON', @@GLOBAL.gtid_executed, NULL)"
+    };
+    let text = session.query_value(sql).await?;
+    text.as_deref().map(parse_server_gtids).transpose()
+}
+
+/// Returns the end of a MySQL binlog with exactly the GTIDs before it, or `None` if a commit has
+/// been in progress since `before` was read.
+///
+/// A transaction owns its GTID from before it is logged until it has committed, when the GTID moves
+/// atomically to `gtid_executed`.
+pub async fn end_if_idle_since(
+    session: &mut MysqlSession,
+    before: BinlogStatus,
+) -> Result<Option<BinlogPosition>> {
+    let owned = session.query_value("SELECT @@GLOBAL.gtid_owned").await?;
+    let after = status_queries::require_binlog_status(session).await?;
+    if before != after || owned.is_some_and(|owned| !owned.is_empty()) {
+        return Ok(None);
+    }
+    Ok(Some(BinlogPosition {
+        executed: Some(parse_server_gtids(&after.gtids)?),
+        ..BinlogPosition::at(after.end)
+    }))
+}
+
+/// Returns exactly the GTIDs before `point`, or `None` if the server does not use GTIDs. This may
+/// read the binlog file up to `point`.
+pub async fn gtids_before(
+    host: &MysqlHost,
+    session: &mut MysqlSession,
+    point: &BinlogCoordinates,
+) -> Result<Option<GtidSet>> {
+    if session.info.mariadb {
+        return status_queries::gtids_at(session, point).await;
+    }
+    if !has_gtids(session).await? {
+        return Ok(None);
+    }
+    let status = status_queries::require_binlog_status(session).await?;
+    if status.end == *point
+        && let Some(end) = end_if_idle_since(session, status).await?
+    {
+        return Ok(end.executed);
+    }
+    let Some(mut gtids) = gtids_before_file(session, &point.file).await? else {
+        return Ok(None);
+    };
+    let start = BinlogCoordinates::new(&point.file, FIRST_EVENT_OFFSET);
+    let reader = host.open(Role::Source, SessionUse::Read).await?;
+    let mut events = BinlogRangeScan::open(host, reader, &start, point).await?;
+    while let Some(event) = events.next().await? {
+        if is_gtid_event(event.header().event_type_raw())
+            && let Some(gtid) = parse_gtid_event(&event)?.gtid
+        {
+            gtids.add(&gtid);
+        }
+    }
+    Ok(Some(gtids))
+}
+
+/// Returns the GTIDs that cannot be read from `file` or a later file, if its header lists them.
+pub async fn gtids_before_file(session: &mut MysqlSession, file: &str) -> Result<Option<GtidSet>> {
+    if session.info.mariadb {
+        let start = BinlogCoordinates::new(file, FIRST_EVENT_OFFSET);
+        return status_queries::gtids_at(session, &start).await;
+    }
+    let sql = format!("SHOW BINLOG EVENTS IN {} LIMIT 3", quote_string(file));
+    let events = session.query_rows(&sql).await?;
+    let previous = events.iter().find_map(|event| match event.as_slice() {
+        [_, _, Some(kind), .., Some(gtids)] if kind == "Previous_gtids" => Some(gtids),
+        _ => None,
+    });
+    let Some(previous) = previous else {
+        return Ok(None);
+    };
+    let mut gtids = parse_server_gtids(previous)?;
+    // The header omits transactions that the server executed without logging them.
+    gtids.extend(&gtid_variable(session, "gtid_purged").await?);
+    Ok(Some(gtids))
+}
+
+/// Returns the GTIDs before `position`, or fails if they do not suffice to find it on another
+/// server.
+pub fn require_gtids(position: &BinlogPosition) -> Result<&GtidSet> {
+    let why = match &position.executed {
+        None => "has no GTID set, because the previous server did not have gtid_mode = ON",
+        Some(_) if position.from.is_some() && position.prepared.is_empty() => {
+            "lacks the GTIDs of its prepared XA transactions"
+        }
+        Some(executed) => return Ok(executed),
+    };
+    let what = format!("the job's binlog position {} {why}", position.point);
+    Err(Error::permanent(Code::SourceOther, what))
+}
+
+/// Returns the position on this server that has the GTIDs of `position`.
+///
+/// Fails with `SourceOther` if the server lacks some of these transactions, and with `LogLost` if
+/// its binlog lacks later ones.
+pub async fn locate(
+    host: &MysqlHost,
+    session: &mut MysqlSession,
+    position: &BinlogPosition,
+) -> Result<BinlogPosition> {
+    let executed = require_gtids(position)?;
+    let missing = missing_gtids(session, executed).await?;
+    if !missing.is_empty() {
+        let what = format!("the server has not executed {missing}");
+        return Err(Error::permanent(Code::SourceOther, what));
+    }
+    let mut unavailable = GtidSet::default();
+    let files = status_queries::list_binlog_files(session).await?;
+    for file in files.into_iter().rev() {
+        let Some(before) = gtids_before_file(session, &file.name).await? else {
+            break;
+        };
+        unavailable = before.without(executed);
+        let prepared = position.prepared.iter();
+        prepared
+            .filter(|gtid| before.contains(gtid))
+            .for_each(|gtid| unavailable.add(gtid));
+        if unavailable.is_empty() {
+            return Ok(BinlogPosition {
+                point: BinlogCoordinates::new(file.name, FIRST_EVENT_OFFSET),
+                from: None,
+                generation: generation(host),
+                skip: executed.without(&before),
+                ..position.clone()
+            });
+        }
+    }
+    let what = format!(
+        "the server's binlog does not contain every transaction after the GTID set '{executed}': \
+         '{unavailable}' was purged or never logged"
+    );
+    Err(Error::permanent(Code::LogLost, what))
+}
+
+/// Returns the transactions of `needed` that the server has not committed. Fails if the server does
+/// not use GTIDs.
+pub async fn missing_gtids(session: &mut MysqlSession, needed: &GtidSet) -> Result<GtidSet> {
+    let what = "the server does not have gtid_mode = ON";
+    let committed = committed_gtids(session).await?;
+    let committed = committed.ok_or_else(|| Error::permanent(Code::SourceOther, what))?;
+    Ok(needed.without(&committed))
+}
+
+/// Passes `gtid` in `expected` as [`GtidSet::pass`] does, and fails if the binlog has a different
+/// history.
+pub fn pass_transaction(expected: &mut GtidSet, gtid: Option<&Gtid>) -> Result<bool> {
+    let what = match gtid {
+        _ if expected.is_empty() => return Ok(false),
+        None => format!("the server logged a transaction without a GTID before {expected}"),
+        Some(gtid) => match expected.pass(gtid) {
+            Ok(was_expected) => return Ok(was_expected),
+            Err(replaced) => {
+                format!(
+                    "the server has a different history: it logged {gtid} instead of {replaced}"
+                )
+            }
+        },
+    };
+    Err(Error::permanent(Code::SourceOther, what))
+}

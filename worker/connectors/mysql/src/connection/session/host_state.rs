@@ -1,0 +1,51 @@
+//! Determines whether a server in a list of hosts accepts writes. A read-only server counts as a
+//! standby, because most accounts cannot see the replication status.
+
+use connector_base::shared::connection::host_list::{HostRequirement, HostState};
+use connector_base::shared::connection::server_instance_pin::text_column;
+use connector_base::{Probed, Result};
+
+use super::MysqlSession;
+use crate::connection::quote::quote_ident;
+use crate::connection::replica_status::is_replica;
+
+/// Name of the write block's control table, which has one row per job.
+pub const CONTROL_TABLE: &str = "sterna_gate";
+/// Control row state: this job has made the server read-only, and no other job may claim it. The
+/// write-blocking triggers ignore this state.
+pub const READ_ONLY: u8 = 3;
+/// Control row state: the job is making the server writable again.
+pub const OPENING: u8 = 4;
+
+/// Fails if the server `name` does not meet `requirement`. The session needs no settings.
+pub async fn check_host(
+    session: &mut MysqlSession,
+    name: &str,
+    database: &str,
+    requirement: HostRequirement,
+) -> Result<()> {
+    // Aurora readers set only `innodb_read_only`. MariaDB 12 has named values for `read_only`.
+    let sql = "SELECT @@GLOBAL.read_only, @@GLOBAL.innodb_read_only LIMIT 1";
+    let row = session.query_row(sql).await?.unwrap_or_default();
+    let is_on = |column| !["0", "OFF"].contains(&text_column(&row, column).as_str());
+    let is_read_only = is_on(1) || (is_on(0) && !is_blocked_by_cutover(session, database).await?);
+    let state = HostState {
+        is_standby: is_read_only,
+        is_read_only,
+    };
+    requirement.check(name, state)
+}
+
+/// Returns whether a cutover turned `read_only` on. Replicas have a copy of the control row.
+async fn is_blocked_by_cutover(session: &mut MysqlSession, database: &str) -> Result<bool> {
+    let sql = format!(
+        "SELECT 1 FROM {}.{CONTROL_TABLE} WHERE closed IN ({READ_ONLY}, {OPENING}) LIMIT 1",
+        quote_ident(database)
+    );
+    match session.query_row(&sql).await {
+        Ok(Some(_)) => Ok(matches!(is_replica(session).await?, Probed::Known(false))),
+        Err(failed) if !session.is_alive() => Err(failed.error),
+        // The table exists only around a cutover.
+        Ok(None) | Err(_) => Ok(false),
+    }
+}

@@ -1,0 +1,199 @@
+//! Resolves unique conflicts during a resync, whose target keeps its unique indexes although its
+//! rows are from different times.
+//!
+//! If a row to be written has the unique value of another target row, the two never coexisted on the
+//! source. That other row therefore changes in a part that is still to be repaired, or in the log that
+//! is still to be replayed, and is written again then. It can be deleted now.
+//!
+//! This holds only for byte-equal values of an index that the source enforces too. Any other conflict
+//! remains an error, because deleting the row could hide a difference between the two schemas.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use async_trait::async_trait;
+use common::base::id::TableNo;
+use common::cdc::foreign_key_cascade::project_row;
+use common::cdc::net_changes::{NetChanges, OwnedRow};
+use common::plan::TablePlan;
+use common::row::batch::RowBatch;
+use connector_base::api::applier_tables::ApplierTables;
+use connector_base::api::change_stream_and_applier::{
+    BatchError, BatchResult, MissingRows, StoredCheckpoints,
+};
+use connector_base::api::foreign_key_row_search::{RowSearch, SearchCondition, find_table_plan};
+use connector_base::{Result, TableSwap, TargetApplier};
+
+use super::cascade_writer::{SEARCH_VALUES_MAX, to_batch, to_rows};
+
+/// An applier that first deletes the rows whose unique values non-strict changes need.
+pub struct DisplacingApplier {
+    inner: Box<dyn TargetApplier>,
+    tables: ApplierTables,
+}
+
+/// The positions of a table's key and of its other unique indexes among the written columns.
+struct UniqueColumns {
+    key: Vec<usize>,
+    indexes: Vec<Vec<usize>>,
+}
+
+impl UniqueColumns {
+    /// Returns `None` if the table has no key, or if a rule could make distinct values equal.
+    fn new(plan: &TablePlan) -> Option<UniqueColumns> {
+        let position = |name: &String| plan.source.copied_columns().position(|it| it.name == *name);
+        let key: Vec<usize> = plan
+            .change_key()
+            .iter()
+            .map(position)
+            .collect::<Option<_>>()?;
+        let unique = plan
+            .source
+            .indexes
+            .iter()
+            .filter(|index| index.names_rows());
+        let indexes = unique.filter_map(|index| {
+            let columns = index.columns.iter().map(|column| position(&column.name));
+            columns.collect::<Option<Vec<usize>>>()
+        });
+        let indexes = indexes.filter(|columns| *columns != key).collect();
+        (plan.rule.is_none() && !key.is_empty()).then_some(UniqueColumns { key, indexes })
+    }
+}
+
+/// Returns the non-NULL values that `changes` write to `columns`, each with the key of its row.
+fn written_values(
+    changes: &NetChanges,
+    key: &[usize],
+    columns: &[usize],
+) -> BTreeMap<OwnedRow, OwnedRow> {
+    let inserts =
+        to_rows(&changes.inserts).map(|row| (project_row(&row, columns), project_row(&row, key)));
+    let patches = changes.patches.iter().map(|patch| {
+        let cell = |column: &usize| {
+            let (_, cell) = patch.cells.iter().find(|(at, _)| *at as usize == *column)?;
+            cell.as_deref().map(Box::from)
+        };
+        let key = patch.key.iter().map(|cell| Some(Box::from(&cell[..])));
+        (columns.iter().map(cell).collect(), key.collect())
+    });
+    let is_complete = |(values, _): &(OwnedRow, OwnedRow)| values.iter().all(Option::is_some);
+    inserts.chain(patches).filter(is_complete).collect()
+}
+
+impl DisplacingApplier {
+    pub fn new(inner: Box<dyn TargetApplier>, tables: ApplierTables) -> DisplacingApplier {
+        DisplacingApplier { inner, tables }
+    }
+
+    async fn displace(&mut self, changes: &NetChanges) -> Result<()> {
+        let plan = find_table_plan(&self.tables, changes.table)?;
+        let unique = UniqueColumns::new(plan).filter(|_| !changes.strict && !changes.truncate);
+        let Some(UniqueColumns { key, indexes }) = unique else {
+            return Ok(());
+        };
+        let mut displaced = BTreeSet::new();
+        for columns in &indexes {
+            let written = written_values(changes, &key, columns);
+            for values in Vec::from_iter(written.keys()).chunks(SEARCH_VALUES_MAX) {
+                let holders = self
+                    .find_holders(changes.table, &key, columns, values)
+                    .await?;
+                displaced.extend(holders.into_iter().filter_map(|(values, holder)| {
+                    (*written.get(&values)? != holder).then_some(holder)
+                }));
+            }
+        }
+        for deleted in to_rows(&changes.deletes) {
+            displaced.remove(&deleted);
+        }
+        if !displaced.is_empty() {
+            let deletion = NetChanges {
+                table: changes.table,
+                truncate: false,
+                deletes: to_batch(key.len(), &displaced),
+                inserts: RowBatch::new(changes.inserts.columns()),
+                patches: Vec::new(),
+                strict: false,
+            };
+            self.inner.apply(deletion).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the stored values and the key of each target row that has one of `values` in `columns`.
+    async fn find_holders(
+        &mut self,
+        table: TableNo,
+        key: &[usize],
+        columns: &[usize],
+        values: &[&OwnedRow],
+    ) -> Result<Vec<(OwnedRow, OwnedRow)>> {
+        let wanted: BTreeSet<usize> = key.iter().chain(columns).copied().collect();
+        let among_wanted = |columns: &[usize]| -> Vec<usize> {
+            columns
+                .iter()
+                .map(|column| wanted.range(..column).count())
+                .collect()
+        };
+        let search = RowSearch {
+            table,
+            wanted: wanted.iter().copied().collect(),
+            by: columns.to_vec(),
+            among: SearchCondition::Values(to_batch(columns.len(), values.iter().copied())),
+            limit: values.len(),
+        };
+        let (columns, key) = (among_wanted(columns), among_wanted(key));
+        let found = self.inner.search(&search).await?;
+        Ok(to_rows(&found)
+            .map(|row| (project_row(&row, &columns), project_row(&row, &key)))
+            .collect())
+    }
+}
+
+#[async_trait]
+impl TargetApplier for DisplacingApplier {
+    async fn apply(&mut self, changes: NetChanges) -> Result<Vec<Vec<Vec<u8>>>> {
+        self.displace(&changes).await?;
+        self.inner.apply(changes).await
+    }
+
+    async fn apply_batch(
+        &mut self,
+        batch: Vec<NetChanges>,
+        checkpoints: Option<&[(u32, String)]>,
+    ) -> BatchResult<MissingRows> {
+        for changes in &batch {
+            let displaced = self.displace(changes).await;
+            displaced.map_err(|error| BatchError::in_table(changes.table, error))?;
+        }
+        self.inner.apply_batch(batch, checkpoints).await
+    }
+
+    async fn begin(&mut self) -> Result<StoredCheckpoints> {
+        self.inner.begin().await
+    }
+
+    async fn search(&mut self, search: &RowSearch) -> Result<RowBatch> {
+        self.inner.search(search).await
+    }
+
+    async fn commit(&mut self, checkpoints: &[(u32, String)]) -> Result<()> {
+        self.inner.commit(checkpoints).await
+    }
+
+    async fn rollback(&mut self) -> Result<()> {
+        self.inner.rollback().await
+    }
+
+    async fn alter(&mut self, before: Option<&TablePlan>, table: &TablePlan) -> Result<()> {
+        self.inner.alter(before, table).await
+    }
+
+    async fn exchange(&mut self, tables: &[TableSwap]) -> Result<()> {
+        self.inner.exchange(tables).await
+    }
+
+    async fn detach(&mut self, partition: &TablePlan) -> Result<()> {
+        self.inner.detach(partition).await
+    }
+}

@@ -1,0 +1,89 @@
+//! The task that lets CDC continue on a new source server. It fences every reader of the previous
+//! server, so that the job's position is final, and has the connector prove continuity from there.
+
+use common::base::error_code::{Code, ErrorClass};
+use common::base::remedy::Action;
+use common::cdc::{Checkpoint, Position};
+use common::protocol::recovery_task::{FailoverTask, NewSource, RecoveryResult};
+use common::protocol::task::TaskResult;
+use common::schema::server_identity::ServerInstance;
+use connector_base::{Error, Result, Role, SourceHistory};
+
+use super::apply::target_session::hold_fence;
+use super::spool;
+use crate::runtime::progress_meter::WaitOn;
+use crate::runtime::work_unit_context::TaskContext;
+
+pub async fn run(ctx: &TaskContext, task: FailoverTask) -> Result<TaskResult> {
+    let identity = prove(ctx, &task)
+        .await
+        .map_err(|error| with_cause(error, &task.cause))?;
+    let server = ctx.pins.servers().source;
+    let mut spec = ctx.job.spec.clone();
+    let both = server.as_ref().zip(previous_server(ctx));
+    let is_back = identity == task.from.identity
+        && both.is_some_and(|(now, before)| now.is_same_server(before));
+    spec.source_failovers += u32::from(!is_back);
+    // Positions on this server outrank all earlier ones, even those that are further in the history.
+    let source = ctx.pins.open(Role::Source, &spec, &ctx.shared.secrets)?;
+    let read_until = source.followable()?.written_end().await?;
+    Ok(TaskResult::Recovered(Box::new(RecoveryResult::FailedOver(
+        NewSource {
+            identity,
+            server,
+            failovers: spec.source_failovers,
+            read_until,
+        },
+    ))))
+}
+
+fn previous_server(ctx: &TaskContext) -> Option<&ServerInstance> {
+    ctx.job.servers.as_ref()?.source.as_ref()
+}
+
+async fn prove(ctx: &TaskContext, task: &FailoverTask) -> Result<String> {
+    let (_, stored, checkpoint) = hold_fence(ctx).await?;
+    let checkpoint = checkpoint.unwrap_or_else(|| Checkpoint {
+        position: task.from.position.clone(),
+        ..Checkpoint::default()
+    });
+    let resume = later(checkpoint.position, spool::final_end(ctx, &stored).await?);
+    if checkpoint.since.values().any(|since| *since > resume.order) {
+        let what = "a reloaded table is ahead of the job's position";
+        return Err(Error::permanent(Code::SourceOther, what));
+    }
+    let mut snapshots: Vec<String> = match checkpoint.resynced {
+        Some(resynced) => resynced.snapshots.into_values().collect(),
+        None => stored.snapshots.into_values().collect(),
+    };
+    snapshots.retain(|snapshot| !snapshot.is_empty());
+    let history = SourceHistory {
+        identity: task.from.identity.clone(),
+        server: previous_server(ctx).cloned(),
+        seen: later(resume.clone(), task.read_until.clone()),
+        resume,
+        snapshots,
+    };
+    let source = ctx.source()?;
+    let proving = source
+        .followable()?
+        .continue_history(&ctx.job.uid, &history);
+    ctx.meter.timed(WaitOn::Source, proving).await
+}
+
+fn later(position: Position, other: Option<Position>) -> Position {
+    other
+        .filter(|other| other.order > position.order)
+        .unwrap_or(position)
+}
+
+/// Adds to the reason why CDC cannot continue how the job came to another server.
+fn with_cause(mut error: Error, cause: &str) -> Error {
+    if matches!(error.failure.code, Code::SourceOther | Code::LogLost) {
+        error.failure.what = format!("{cause}; CDC cannot continue there: {}", error.failure.what);
+        if error.class == ErrorClass::Permanent && error.failure.fixes.is_empty() {
+            error.failure = error.failure.remedy(Action::Resync);
+        }
+    }
+    error
+}
