@@ -21,6 +21,7 @@ use crate::faults::{self, Fault};
 use crate::injected_bugs::BugSet;
 use crate::job_stages::JobStage;
 use crate::rng::Rng;
+use crate::source_incidents::{Incident, IncidentPlan};
 use crate::workers::process::WorkerProcess;
 use crate::{invariants, job_fixture};
 
@@ -66,6 +67,7 @@ pub enum SimEvent {
         fault: usize,
         hit: usize,
     },
+    Incident(Incident),
     Heal,
 }
 
@@ -151,6 +153,7 @@ pub struct Simulation {
     pub events: BinaryHeap<Reverse<(u64, u64, SimEvent)>>,
     pub event_seq: u64,
     planned: Vec<PlannedFault>,
+    pub incidents: IncidentPlan,
     pub reports: Vec<WorkerReport>,
     pub directives: Vec<(StreamId, Directives)>,
     pub deferred: Vec<(usize, SimEvent)>,
@@ -183,6 +186,7 @@ impl Simulation {
             .expect("the list is not empty");
         let workers = rng.between(1, 4) as usize;
         let planned = plan_faults(seed, &mut rng);
+        let incidents = IncidentPlan::new(seed, &mut rng);
         let processes = (0..workers)
             .map(|at| WorkerProcess::new(format!("w{at}"), at as u64 + 1, at % NODES, 0, bugs))
             .collect();
@@ -204,6 +208,7 @@ impl Simulation {
             events: BinaryHeap::new(),
             event_seq: 0,
             planned,
+            incidents,
             reports: Vec::new(),
             directives: Vec::new(),
             deferred: Vec::new(),
@@ -326,6 +331,7 @@ impl Simulation {
                     self.quiet_since = self.now;
                 }
             }
+            SimEvent::Incident(incident) => self.start_incident(incident),
             SimEvent::Heal => self.clear_all_faults(),
         }
         Vec::new()
@@ -339,15 +345,16 @@ impl Simulation {
             broken.extend(self.on_state_change());
         }
         if self.cluster.log.is_empty() && self.cluster.leader.is_some() {
+            let auto_resync = self.log.has_incidents && self.rng.chance(500);
             let command = Command::SubmitJob {
                 uid: job_fixture::uid(),
-                spec: Box::new(job_fixture::spec(self.cdc_mode)),
+                spec: Box::new(job_fixture::spec(self.cdc_mode, auto_resync)),
             };
             broken.extend(self.append(vec![command]));
         }
         // Resume a job that failed because of a fault, as an operator would.
         let phase = self.cluster.state.jobs().next().map(|(_, job)| job.phase);
-        if phase == Some(Phase::Failed) && self.rng.chance(30) {
+        if phase == Some(Phase::Failed) && self.rng.chance(30) && !self.resync_failed_job() {
             self.repair_differences();
             self.set_intent(self.final_intent());
         }
@@ -358,7 +365,7 @@ impl Simulation {
         broken
     }
 
-    fn append(&mut self, commands: Vec<Command>) -> Vec<String> {
+    pub fn append(&mut self, commands: Vec<Command>) -> Vec<String> {
         let at = self.cluster.leader.map_or(0, |leader| leader);
         let at = self.cluster.nodes[at].clock(self.now);
         let mut broken = self.cluster.append(Entry { at, commands });
@@ -433,8 +440,21 @@ impl Simulation {
             self.planned[at].triggered = true;
             self.schedule_in(self.planned[at].after_ms, SimEvent::Begin(at));
         }
+        self.trigger_incidents(&moments);
         self.history.record(&self.cluster.state);
         invariants::check_after_entry(self)
+    }
+
+    /// Starts a fault that outlasts a worker's leases.
+    pub fn start_unplanned_fault(&mut self, fault: Fault) {
+        self.planned.push(PlannedFault {
+            fault,
+            stage: JobStage::Following,
+            after_ms: 0,
+            duration_ms: self.rng.between(6_000, 25_000),
+            triggered: true,
+        });
+        self.start_fault(self.planned.len() - 1);
     }
 
     fn start_fault(&mut self, at: usize) {

@@ -4,8 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use common::state::State;
+
 use crate::faults::Fault;
 use crate::job_stages::JobStage;
+use crate::source_incidents::Incident;
 
 #[derive(Clone, Debug, Default)]
 pub struct FaultCoverage {
@@ -13,6 +16,10 @@ pub struct FaultCoverage {
     cells: BTreeMap<(Fault, JobStage), u64>,
     /// Pairs of faults that were active at the same time.
     pairs: BTreeSet<(Fault, Fault)>,
+    incidents: BTreeMap<Incident, u64>,
+    /// The numbers of runs whose job continued on another server, and whose job finished a resync.
+    pub failed_over: u64,
+    pub resynced: u64,
 }
 
 impl FaultCoverage {
@@ -26,12 +33,36 @@ impl FaultCoverage {
             .extend(different.map(|other| (fault.min(*other), fault.max(*other))));
     }
 
+    pub fn record_incident(&mut self, incident: Incident) {
+        *self.incidents.entry(incident).or_default() += 1;
+    }
+
+    /// Records how the job of a finished run has recovered from incidents.
+    pub fn record_recoveries(&mut self, state: &State) {
+        for (_, job) in state.jobs() {
+            self.failed_over += u64::from(job.spec.source_failovers > 0);
+            self.resynced += u64::from(job.resync_status().is_some_and(|it| it.is_finished));
+        }
+    }
+
+    pub fn describe_incidents(&self) -> String {
+        format!(
+            "{:?} in {} seeds; {} jobs continued on another server, {} finished a resync",
+            self.incidents, self.seeds, self.failed_over, self.resynced
+        )
+    }
+
     pub fn merge(&mut self, other: &FaultCoverage) {
         self.seeds += 1;
         for (cell, count) in &other.cells {
             *self.cells.entry(*cell).or_default() += count;
         }
         self.pairs.extend(&other.pairs);
+        for (incident, count) in &other.incidents {
+            *self.incidents.entry(*incident).or_default() += count;
+        }
+        self.failed_over += other.failed_over;
+        self.resynced += other.resynced;
     }
 
     pub fn uncovered(&self) -> Vec<String> {

@@ -97,6 +97,18 @@ pub enum Bug {
     BelievesLog,
     /// A comparison reports a match without reading the source.
     BlindCompare,
+    /// The proof of a failover ignores the commits that copied or repaired rows reflect.
+    IgnoresCopied,
+    /// The proof of a failover ignores the commits that CDC has applied.
+    IgnoresApplied,
+    /// CDC continues at the oldest retained position instead of failing.
+    SkipsGap,
+    /// A resync takes its position after the comparison.
+    PositionAfterRepair,
+    /// A resync does not fence the old CDC task.
+    NoResyncFence,
+    /// A resync does not fence the repairs that an earlier resync abandoned.
+    NoLaneFence,
 }
 
 /// The set of bugs injected into one run.
@@ -253,12 +265,18 @@ pub const BUG_CASES: &[BugCase] = bug_cases! {
     [SnapshotLosesEpochs] => "state" 0 "replay" 0;
     [SnapshotLosesTotals] => "state" 0 "replay" 0;
     [SnapshotSkipsPhase] => "state" 3 "replay" 3;
-    [NoMarkFence NoKill] => "changes_once" 5119;
+    [NoMarkFence NoKill] => "changes_once" 794;
     [MarkApart] => "changes_once" 18 "position_monotonic" 19;
     [FollowsFromNow] => "changes_once" 16;
     [KeepsLog] => "no_orphans" 16;
     [BelievesLog] => "unlogged_changes_detected" 17;
     [BlindCompare] => "unlogged_changes_detected" 17;
+    [IgnoresCopied] => "no_lost_commit" 1_000_000_063;
+    [IgnoresApplied] => "no_lost_commit" 1_000_000_011;
+    [SkipsGap] => "changes_once" 1_000_000_012 "rows_match_source" 1_000_000_012;
+    [PositionAfterRepair] => "rows_match_source" 1_000_000_002;
+    [NoResyncFence] => "changes_once" 1_000_000_077;
+    [NoLaneFence] => "rows_match_source" 1_000_000_150;
 };
 
 pub const REDUNDANT_SAFEGUARDS: &[SafeguardCase] = safeguard_cases! {

@@ -3,12 +3,13 @@
 
 use common::base::id::{JobUid, PartitionNo};
 use common::cdc::{CdcAvailability, FollowMode};
+use common::schema::server_identity::JobServers;
 use common::schema::{
-    Catalog, Index, IndexColumn, InspectedTable, KeyBound, KeySample, TableSchema,
+    Catalog, Engine, Index, IndexColumn, InspectedTable, KeyBound, KeySample, TableSchema,
 };
 use common::spec::job::{Endpoint, JobSpec};
 
-use crate::databases::source_change_log::CdcMode;
+use crate::databases::source_change_log::{CdcMode, SourceLog};
 use crate::databases::target_dialects::TargetDialect;
 use crate::fixtures::{self, endpoint_facts, table_schema};
 
@@ -21,13 +22,14 @@ pub fn uid() -> JobUid {
     JobUid::parse("00000000000000000000000000000001").expect("32 hex digits")
 }
 
-pub fn spec(following: CdcMode) -> JobSpec {
+pub fn spec(following: CdcMode, auto_resync: bool) -> JobSpec {
     let endpoint = |url: &str| Endpoint {
         url: url.to_owned(),
         password: None,
     };
     let mut spec = JobSpec::new("sim", endpoint("sqlite:a"), endpoint("sqlite:b"));
     spec.partition_bytes = 32 << 20;
+    spec.auto_resync = auto_resync;
     spec.follow = match following {
         CdcMode::Off => FollowMode::Off,
         CdcMode::PointInTime => FollowMode::Auto,
@@ -36,7 +38,7 @@ pub fn spec(following: CdcMode) -> JobSpec {
     spec
 }
 
-pub fn catalog(dialect: TargetDialect) -> Catalog {
+pub fn catalog(dialect: TargetDialect, log: &SourceLog) -> Catalog {
     let bounds = (1..12)
         .map(|bound: u32| KeyBound(vec![(bound * 10).to_string()]))
         .collect();
@@ -55,10 +57,19 @@ pub fn catalog(dialect: TargetDialect) -> Catalog {
         },
     ];
     let target = endpoint_facts(dialect.is_durable(), dialect.writers_max());
-    Catalog {
+    let mut catalog = Catalog {
         log: Some(CdcAvailability::Usable),
         ..fixtures::catalog(endpoint_facts(false, 64), target, tables)
+    };
+    // A database file has no failover.
+    if log.has_incidents {
+        (catalog.source.engine, catalog.target.engine) = (Engine::Mysql, Engine::Mysql);
+        catalog.servers = Some(JobServers {
+            source: Some(log.servers.instance()),
+            target: None,
+        });
     }
+    catalog
 }
 
 /// Adds an index, which is built while other tables are being copied.

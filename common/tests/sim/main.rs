@@ -18,11 +18,15 @@
 //! in which the job must finish. Invariant checkers observe the system after every step and every
 //! Raft log entry. Injected bugs test the checkers themselves.
 //!
+//! Runs from seed [`FIRST_SEED`] on also have one to four source incidents: a switchover, a failover
+//! that loses commits, a lost change log, or a requested resync. These runs model the rows that CDC,
+//! the copy and repairs write.
+//!
 //! **Not modeled**: Raft, its log files and lagging followers (tested with the real openraft); SQL,
 //! types and values (tested on real servers); a worker that pauses between checking its lease and
 //! sending a statement; worker clock drift above 10% in lease timing; a target that loses committed
 //! data; concurrent jobs. For CDC, the change log, start position, checkpoints and fence are
-//! modeled, but rows and keys are not.
+//! modeled, but the spool, tables without a key and unique indexes are not.
 
 mod coordinators;
 mod databases;
@@ -38,6 +42,7 @@ mod job_fixture;
 mod job_stages;
 mod message_delivery;
 mod rng;
+mod source_incidents;
 mod workers;
 
 use std::sync::Mutex;
@@ -46,6 +51,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use self::event_loop::Simulation;
 use self::fault_coverage::FaultCoverage;
 use self::injected_bugs::{BUG_CASES, BugSet, REDUNDANT_SAFEGUARDS};
+use self::source_incidents::FIRST_SEED;
 
 /// Default number of seeds, as run by CI. Debug builds run fewer.
 const SEEDS: u64 = if cfg!(debug_assertions) { 500 } else { 3_000 };
@@ -70,6 +76,7 @@ fn run_seed(
 ) -> (Result<(), event_loop::RunFailure>, FaultCoverage) {
     let mut world = Simulation::new(seed, bugs, only);
     let verdict = world.run();
+    world.coverage.record_recoveries(&world.cluster.state);
     (verdict, world.coverage)
 }
 
@@ -154,8 +161,22 @@ fn seeds() {
 }
 
 #[test]
+fn seeds_with_source_incidents() {
+    if env_number("SEED").is_some() {
+        return;
+    }
+    let count = env_number("SEEDS").unwrap_or(SEEDS).div_ceil(4);
+    let (coverage, wrong) = run_seeds(FIRST_SEED..FIRST_SEED + count, BugSet::default(), None);
+    println!("{}", coverage.describe_incidents());
+    if let Some((seed, wrong)) = wrong {
+        panic!("{}", describe_failure(seed, &wrong));
+    }
+    assert!(count < 100 || (coverage.failed_over > 0 && coverage.resynced > 0));
+}
+
+#[test]
 fn same_seed_reproduces_the_same_run() {
-    for seed in 0..5 {
+    for seed in (0..5).chain(FIRST_SEED..FIRST_SEED + 5) {
         let (mut first, mut second) = (
             Simulation::new(seed, BugSet::default(), None),
             Simulation::new(seed, BugSet::default(), None),
@@ -181,7 +202,8 @@ fn every_injected_bug_is_detected() {
         for (checker, known) in case.detected_by {
             let noticed = |seeds| run_seeds(seeds, BugSet::from_slice(case.bugs), Some(checker)).1;
             // Search other seeds only if a model change has made the recorded seed pass.
-            match noticed(*known..known + 1).or_else(|| noticed(0..SEEDS_PER_BUG)) {
+            let first = if *known < FIRST_SEED { 0 } else { FIRST_SEED };
+            match noticed(*known..known + 1).or_else(|| noticed(first..first + SEEDS_PER_BUG)) {
                 Some((seed, wrong)) => {
                     let what = wrong.violations.first().map_or("", |what| what.as_str());
                     let what: String = what.chars().take(100).collect();

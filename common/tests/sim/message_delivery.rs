@@ -5,6 +5,7 @@ use common::state::{Entry, State};
 
 use crate::event_loop::{SimEvent, Simulation};
 use crate::injected_bugs::Bug;
+use crate::workers::process::SourcePin;
 
 impl Simulation {
     pub fn tick_leader(&mut self, node: usize) {
@@ -187,7 +188,11 @@ impl Simulation {
         }
         let work = self.rng.between(50, 600);
         let (_, directives) = &self.directives[message as usize];
-        process.apply_directives(directives, self.now, |_| work);
+        let job = self.cluster.state.jobs().next();
+        let pin = job
+            .map(|(_, job)| SourcePin::from_job(job))
+            .unwrap_or_default();
+        process.apply_directives(directives, pin, self.now, |_| work);
         self.schedule_units(worker);
     }
 }

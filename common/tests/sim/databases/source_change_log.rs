@@ -9,6 +9,9 @@ use std::collections::BTreeMap;
 use common::protocol::lease::Lease;
 use common::schema::WriteCounters;
 
+use super::source_servers::SourceServers;
+use crate::source_incidents::FIRST_SEED;
+
 /// Time of the last source transaction.
 const LAST_WRITE_MS: u64 = 110_000;
 const WRITE_INTERVAL_MS: u64 = 700;
@@ -18,6 +21,9 @@ const WRITE_INTERVAL_MS: u64 = 700;
 pub struct SourceLog {
     /// Whether the source retains its change log for the job.
     pub retained: bool,
+    /// Whether servers fail over and lose their log. Only such runs model rows, in all tables.
+    pub has_incidents: bool,
+    pub servers: SourceServers,
     /// Time at which a row of the first partition changes without a change log entry.
     pub unlogged_write_at: Option<u64>,
     /// Whether the user has manually repaired the row on the target.
@@ -30,8 +36,10 @@ pub struct SourceLog {
 impl SourceLog {
     pub fn from_seed(seed: u64, following: CdcMode) -> SourceLog {
         let hash = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20;
-        let happens = following != CdcMode::Off && hash & 1 == 1;
+        let has_incidents = seed >= FIRST_SEED;
+        let happens = following != CdcMode::Off && hash & 1 == 1 && !has_incidents;
         SourceLog {
+            has_incidents,
             unlogged_write_at: happens.then_some(hash / 2 % 30_000),
             ..SourceLog::default()
         }
@@ -65,11 +73,12 @@ pub enum CdcMode {
 }
 
 impl CdcMode {
-    /// Derives the mode from the seed. Half of the seeds run without CDC.
+    /// Derives the mode from the seed. Half of the seeds without incidents run without CDC.
     pub fn from_seed(seed: u64) -> CdcMode {
         match seed >> 3 & 3 {
             2 => CdcMode::PointInTime,
             3 => CdcMode::Live,
+            _ if seed >= FIRST_SEED => CdcMode::Live,
             _ => CdcMode::Off,
         }
     }

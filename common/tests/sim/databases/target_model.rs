@@ -6,9 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use common::base::error_code::Code;
 use common::base::id::PartitionNo;
 use common::protocol::lease::{Epoch, WorkUnit};
 
+use super::source_servers::Rows;
 pub use super::target_dialects::TargetDialect;
 use crate::injected_bugs::{Bug, BugSet};
 
@@ -29,6 +31,8 @@ pub enum TargetError {
     Gone,
     /// The fence holds a different epoch.
     Fenced(Epoch),
+    /// The work unit met a permanent error on the source instead.
+    Source(Code),
 }
 
 pub type TargetResult<T> = Result<T, TargetError>;
@@ -106,6 +110,12 @@ pub struct ModelTarget {
     pub checkpoint: Option<u64>,
     /// Uncommitted changes of each session, as (exclusive start, inclusive end) positions.
     pub applied: BTreeMap<SessionId, (u64, u64)>,
+    /// The position of the last resync, at which `changes` begin again.
+    pub resynced_at: Option<u64>,
+    /// The committed rows that source transactions wrote.
+    pub rows: Rows,
+    /// Those that each partition transaction has loaded.
+    pub loaded_rows: BTreeMap<Txn, Rows>,
 }
 
 impl ModelTarget {
@@ -132,6 +142,9 @@ impl ModelTarget {
             changes: Vec::new(),
             checkpoint: None,
             applied: BTreeMap::new(),
+            resynced_at: None,
+            rows: Rows::new(),
+            loaded_rows: BTreeMap::new(),
         }
     }
 
@@ -465,6 +478,8 @@ impl ModelTarget {
         if branch.wrote_ledger {
             self.ledger.insert(txn.0, txn.1);
         }
+        self.rows
+            .extend(self.loaded_rows.remove(&txn).unwrap_or_default());
         self.commits.push(txn);
         Ok(())
     }

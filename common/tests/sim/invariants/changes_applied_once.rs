@@ -11,6 +11,13 @@ pub fn check(world: &Simulation) -> Option<String> {
     if let Some(pair) = broken {
         return Some(format!("changes_once: {} came after {}", pair[1], pair[0]));
     }
+    if let (Some(start), Some(first)) = (world.target.resynced_at, changes.first())
+        && *first != start + 1
+    {
+        return Some(format!(
+            "changes_once: {first} came first after a resync at {start}"
+        ));
+    }
     if let (Some(checkpoint), Some(last)) = (world.target.checkpoint, changes.last())
         && checkpoint != *last
     {

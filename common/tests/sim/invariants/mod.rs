@@ -10,6 +10,7 @@ mod liveness;
 mod no_commit_without_decision;
 mod no_leftovers;
 mod one_commit_per_partition;
+mod one_source_history;
 mod partitions_cover_keys;
 mod rows_copied_once;
 mod schedule_stable;
@@ -40,6 +41,7 @@ pub fn check_after_step(world: &mut Simulation) -> Vec<String> {
 pub fn check_after_entry(world: &Simulation) -> Vec<String> {
     let mut broken = Vec::new();
     broken.extend(unlogged_changes_detected::check(world));
+    broken.extend(one_source_history::check(world));
     broken.extend(completed_has_all_rows::check(world));
     broken.extend(commit_decision_stable::check(world));
     broken.extend(ledger_matches::check(world));

@@ -7,7 +7,9 @@ use common::base::limits;
 use common::protocol::lease::{Epoch, WorkUnit as UnitId};
 use common::protocol::messages::WorkUnitOutcome;
 
+use super::task_unit::SourceContext;
 use crate::databases::faulty_connection::TargetConnection;
+use crate::databases::source_rows::partition_of;
 use crate::databases::target_model::{SessionId, TargetError, TargetResult, Txn};
 use crate::injected_bugs::Bug;
 
@@ -65,6 +67,8 @@ pub struct CopyUnit {
     fence_session: Option<(SessionId, u64)>,
     deadline: u64,
     not_found_count: u32,
+    /// The end of the change log after the rows were read, in runs with source incidents.
+    pub read_until: Option<u64>,
     /// The outcome to report once the transaction is rolled back.
     outcome_after_rollback: Option<WorkUnitOutcome>,
 }
@@ -89,6 +93,7 @@ impl CopyUnit {
             fence_session: None,
             deadline: now + limits::BEGIN_DEADLINE_MS,
             not_found_count: 0,
+            read_until: None,
             outcome_after_rollback: None,
         }
     }
@@ -116,7 +121,12 @@ impl CopyUnit {
     }
 
     /// Executes one statement or checks the runner's signal.
-    pub fn step(&mut self, wire: &mut TargetConnection, word: UnitSignal) -> StepResult {
+    pub fn step(
+        &mut self,
+        wire: &mut TargetConnection,
+        word: UnitSignal,
+        source: &SourceContext,
+    ) -> StepResult {
         let answer = match self.pc {
             ProgramCounter::Await => return self.await_decision(wire, word),
             ProgramCounter::Commit | ProgramCounter::Finish => return self.commit_step(wire, word),
@@ -129,16 +139,35 @@ impl CopyUnit {
             | ProgramCounter::EndOlder
             | ProgramCounter::Raise
             | ProgramCounter::Reread => self.begin_step(wire),
-            ProgramCounter::Start
-            | ProgramCounter::Load
-            | ProgramCounter::Seal
-            | ProgramCounter::Prepare => self.load_step(wire),
+            ProgramCounter::Load => self
+                .read_source(wire, source)
+                .and_then(|()| self.load_step(wire)),
+            ProgramCounter::Start | ProgramCounter::Seal | ProgramCounter::Prepare => {
+                self.load_step(wire)
+            }
         };
         match answer {
             Ok(step) => step,
             Err(TargetError::Fenced(_)) => self.begin_rollback(failed(ErrorClass::Fenced)),
+            Err(TargetError::Source(code)) => self.begin_rollback(source_failed(code)),
             Err(_) => self.begin_rollback(failed(ErrorClass::Transient)),
         }
+    }
+
+    /// Reads the partition's rows. The read before the last batch is the one that is committed.
+    fn read_source(
+        &mut self,
+        wire: &mut TargetConnection,
+        source: &SourceContext,
+    ) -> TargetResult<()> {
+        if source.log.has_incidents {
+            let (servers, no) = (&source.log.servers, self.txn.0.0 as usize);
+            servers.confirm(source.pin.server)?;
+            let rows = servers.read(wire.now, |key| partition_of(key, source.tables.len()) == no);
+            wire.target.loaded_rows.insert(self.txn, rows);
+            self.read_until = Some(servers.end(wire.now));
+        }
+        Ok(())
     }
 
     fn begin_step(&mut self, wire: &mut TargetConnection) -> TargetResult<StepResult> {
@@ -440,6 +469,14 @@ impl CopyUnit {
 
 fn released() -> WorkUnitOutcome {
     WorkUnitOutcome::Released
+}
+
+pub fn source_failed(code: Code) -> WorkUnitOutcome {
+    let (class, failure) = (
+        ErrorClass::Permanent,
+        Failure::new(code, "a source incident"),
+    );
+    WorkUnitOutcome::Failed { class, failure }
 }
 
 pub fn failed(class: ErrorClass) -> WorkUnitOutcome {

@@ -2,6 +2,7 @@
 //! join.
 
 use common::protocol::lease::Lease;
+use common::protocol::messages::WorkUnitOutcome;
 
 use super::copy_unit::{StepResult, failed};
 use super::process::{UnitWork, WorkerProcess};
@@ -67,6 +68,12 @@ impl Simulation {
         let overdue = unit
             .stop_since
             .is_some_and(|since| self.now > since + common::base::limits::UNIT_STOP_MS);
+        let source = SourceContext {
+            tables: &self.tables,
+            source_up: self.source_up,
+            pin: unit.pin,
+            log: &mut self.log,
+        };
         let step = match &mut unit.work {
             _ if overdue => StepResult::Ended(super::copy_unit::UnitEnd::Said(failed(
                 common::base::error_code::ErrorClass::Transient,
@@ -74,19 +81,12 @@ impl Simulation {
             UnitWork::Copy(copy) => {
                 let reading = self.source_up || !wire.rng.chance(200);
                 if reading {
-                    copy.step(&mut wire, unit.signal)
+                    copy.step(&mut wire, unit.signal, &source)
                 } else {
                     StepResult::In(200)
                 }
             }
-            UnitWork::Errand(task) => {
-                let source = SourceContext {
-                    tables: &self.tables,
-                    source_up: self.source_up,
-                    log: &mut self.log,
-                };
-                task.step(&mut wire, unit.signal.stop, lease_valid, source)
-            }
+            UnitWork::Errand(task) => task.step(&mut wire, unit.signal.stop, lease_valid, source),
         };
         self.after_step(worker, incarnation, lease, step);
     }
@@ -119,9 +119,12 @@ impl Simulation {
                     return;
                 };
                 if let Some(unit) = self.processes[worker].units.get_mut(&lease) {
-                    unit.outcome = Some(common::protocol::messages::WorkUnitOutcome::Prepared(
-                        super::task_unit::load_result(no),
-                    ));
+                    let UnitWork::Copy(copy) = &unit.work else {
+                        unreachable!("only partitions are prepared");
+                    };
+                    let loads = vec![super::task_unit::load_result(no)];
+                    let read_until = copy.read_until.map(super::cdc_task::position);
+                    unit.outcome = Some(WorkUnitOutcome::prepared(loads, read_until));
                     unit.scheduled = true;
                 }
                 self.schedule_in(

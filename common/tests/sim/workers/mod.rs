@@ -4,4 +4,5 @@ pub(crate) mod cdc_task;
 mod copy_unit;
 mod lifecycle;
 pub(crate) mod process;
+mod recovery_task;
 mod task_unit;

@@ -8,10 +8,11 @@ use common::protocol::lease::{Epoch, Lease, WorkUnit as UnitId};
 use common::protocol::messages::{
     Ack, Directive, Directives, WorkOrder, WorkUnitOutcome, WorkerReport, reconcile,
 };
-use common::state::WorkerHello;
+use common::state::{Job, WorkerHello};
 
 use super::copy_unit::{CopyUnit, UnitEnd, UnitSignal};
 use super::task_unit::TaskUnit;
+use crate::databases::source_servers::{ServerNo, server_of};
 use crate::injected_bugs::{Bug, BugSet};
 use crate::job_fixture;
 
@@ -22,9 +23,31 @@ pub enum UnitWork {
     Errand(TaskUnit),
 }
 
+/// The part of a job's context that identifies its source server.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SourcePin {
+    revision: u32,
+    is_planned: bool,
+    pub server: Option<ServerNo>,
+    pub failovers: u32,
+}
+
+impl SourcePin {
+    pub fn from_job(job: &Job) -> SourcePin {
+        let server = job.expected_servers().and_then(|servers| servers.source);
+        SourcePin {
+            revision: job.revision,
+            is_planned: job.plan.is_some(),
+            server: server.map(|server| server_of(&server.runtime_id)),
+            failovers: job.spec.source_failovers,
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct UnitEntry {
     pub work: UnitWork,
+    pub pin: SourcePin,
     pub signal: UnitSignal,
     pub running: bool,
     pub wanted: bool,
@@ -60,6 +83,9 @@ pub struct WorkerProcess {
     /// The newest revoked epoch of each work unit. A revoked lease is never restarted, because an
     /// earlier acknowledgement for it may still lead to a decision.
     revoked: BTreeMap<(JobId, UnitId), Epoch>,
+    /// The cached job context, which is fetched again if it lacks the plan or a directive has a later
+    /// revision.
+    pin: Option<SourcePin>,
     bugs: BugSet,
 }
 
@@ -95,6 +121,7 @@ impl WorkerProcess {
             clock_rate: 1_000,
             units: BTreeMap::new(),
             revoked: BTreeMap::new(),
+            pin: None,
         }
     }
 
@@ -135,10 +162,12 @@ impl WorkerProcess {
         report
     }
 
-    /// Applies a set of directives, unless it is from an older term.
+    /// Applies a set of directives, unless it is from an older term. `latest_pin` is what fetching
+    /// the job's context would return.
     pub fn apply_directives(
         &mut self,
         directives: &Directives,
+        latest_pin: SourcePin,
         now: u64,
         work_ms: impl Fn(&Lease) -> u64,
     ) {
@@ -155,7 +184,7 @@ impl WorkerProcess {
             .map(|directive| directive.lease)
             .collect();
         let known = self.units.iter().filter(|(lease, unit)| {
-            let left = matches!(unit.outcome, Some(WorkUnitOutcome::Prepared(_))) || unit.refused;
+            let left = unit.outcome.iter().any(WorkUnitOutcome::is_prepared) || unit.refused;
             !(left && !unit.running && commits.contains(lease))
         });
         let known: BTreeMap<Lease, ()> = known.map(|(lease, _)| (*lease, ())).collect();
@@ -179,8 +208,11 @@ impl WorkerProcess {
                 && !self.bugs.has(Bug::BeginsAgain);
             let again = (over || self.stopping.is_some()) && directive.order != WorkOrder::Commit;
             let work = start_work(&directive, now, &work_ms);
+            self.pin
+                .take_if(|cached| !cached.is_planned || cached.revision < directive.revision);
             let unit = UnitEntry {
                 work,
+                pin: *self.pin.get_or_insert(latest_pin),
                 signal: UnitSignal::default(),
                 running: !again,
                 wanted: true,

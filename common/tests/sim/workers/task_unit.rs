@@ -15,7 +15,9 @@ use common::row::digest::Digest;
 use common::schema::WriteCounters;
 
 use super::cdc_task::{self, CdcTask};
-use super::copy_unit::{StepResult, UnitEnd, failed};
+use super::copy_unit::{StepResult, UnitEnd, failed, source_failed};
+use super::process::SourcePin;
+use super::recovery_task::{self, RecoveryTask};
 use crate::databases::faulty_connection::TargetConnection;
 use crate::databases::source_change_log::SourceLog;
 use crate::databases::target_model::{SessionId, TargetError, TargetResult, Txn};
@@ -28,6 +30,7 @@ pub struct TaskUnit {
     lease: Lease,
     kind: TaskKind,
     cdc: CdcTask,
+    recovery: RecoveryTask,
     session: Option<SessionId>,
     /// Number of partitions that a resolve task has finished.
     resolved: usize,
@@ -35,15 +38,19 @@ pub struct TaskUnit {
     deadline: u64,
     /// Time since which the task has been waiting for a leader to confirm its lease.
     unconfirmed_since: Option<u64>,
+    /// Time at which the write that the task has sent reaches the target.
+    write_arrives_at: Option<u64>,
 }
 
 const STEP_MS: u64 = 60;
+const WRITE_DELAY_MS_MAX: u64 = 8_000;
 
 /// The source-side environment of a task.
 pub struct SourceContext<'a> {
     /// The table of each partition.
     pub tables: &'a [u32],
     pub source_up: bool,
+    pub pin: SourcePin,
     pub log: &'a mut SourceLog,
 }
 
@@ -53,16 +60,22 @@ impl TaskUnit {
             lease,
             kind,
             cdc: CdcTask::default(),
+            recovery: RecoveryTask::default(),
             session: None,
             resolved: 0,
             remaining_ms: work_ms,
             deadline: now + 60_000,
             unconfirmed_since: None,
+            write_arrives_at: None,
         }
     }
 
     pub fn session(&self) -> Option<SessionId> {
         self.session
+    }
+
+    pub fn takes_slot(&self) -> bool {
+        !self.kind.is_background()
     }
 
     /// Runs one step. `stop` requests a stop, and `lease_valid` is true if no leader can have reassigned
@@ -74,7 +87,15 @@ impl TaskUnit {
         lease_valid: bool,
         source: SourceContext<'_>,
     ) -> StepResult {
-        if stop {
+        if source.log.has_incidents && (self.cdc.is_writing() || self.recovery.is_writing()) {
+            // A write that was sent may be delayed, and stopping the task does not recall it.
+            let delay_ms = wire.rng.below(WRITE_DELAY_MS_MAX) * u64::from(wire.rng.chance(250));
+            let arrives_at = *self.write_arrives_at.get_or_insert(wire.now + delay_ms);
+            if wire.now < arrives_at {
+                return StepResult::In(arrives_at - wire.now);
+            }
+            self.write_arrives_at = None;
+        } else if stop {
             self.disconnect(wire);
             return StepResult::Ended(UnitEnd::Said(WorkUnitOutcome::Released));
         }
@@ -100,6 +121,10 @@ impl TaskUnit {
                 self.disconnect(wire);
                 StepResult::Ended(UnitEnd::Said(failed(ErrorClass::Fenced)))
             }
+            Err(TargetError::Source(code)) => {
+                self.disconnect(wire);
+                StepResult::Ended(UnitEnd::Said(source_failed(code)))
+            }
             Err(_) => {
                 self.disconnect(wire);
                 StepResult::Ended(UnitEnd::Said(failed(ErrorClass::Transient)))
@@ -108,18 +133,21 @@ impl TaskUnit {
     }
 
     fn changes_target(&self) -> bool {
-        !matches!(
-            self.kind.first_member(),
-            TaskKind::Inspect { .. }
+        self.kind.resync_part().is_none()
+            && !matches!(
+                self.kind.first_member(),
+                TaskKind::Inspect { .. }
                 | TaskKind::ProbeWrites { .. }
                 | TaskKind::Settle { .. }
                 | TaskKind::Verify { .. }
                 | TaskKind::Catalogue { .. }
                 | TaskKind::Compare { .. }
                 | TaskKind::Release
+                | TaskKind::RetainLog(_)
+                | TaskKind::FailOver(_)
                 // CDC checks the fence in every commit.
                 | TaskKind::Follow { .. }
-        )
+            )
     }
 
     fn reads_source(&self) -> bool {
@@ -127,6 +155,7 @@ impl TaskUnit {
             TaskKind::Inspect { .. } | TaskKind::Settle { .. } | TaskKind::Catalogue { .. } => true,
             TaskKind::Compare { .. } | TaskKind::ProbeWrites { .. } => true,
             TaskKind::Secure | TaskKind::Release | TaskKind::Follow { .. } => true,
+            TaskKind::FailOver(_) | TaskKind::Resync(_) => true,
             TaskKind::Verify { at_source, .. } => *at_source,
             _ => false,
         }
@@ -156,6 +185,18 @@ impl TaskUnit {
         if self.reads_source() && !source.source_up {
             return Err(TargetError::Connection);
         }
+        // The other tasks that read the source accept any server, or check it only while they read.
+        if self.reads_source()
+            && !matches!(
+                self.kind,
+                TaskKind::Release
+                    | TaskKind::Follow { .. }
+                    | TaskKind::FailOver(_)
+                    | TaskKind::Resync(_)
+            )
+        {
+            source.log.servers.confirm(source.pin.server)?;
+        }
         let TaskKind::Batch(members) = self.kind.clone() else {
             return self.run_task(self.kind.clone(), wire, session, &mut source);
         };
@@ -174,18 +215,38 @@ impl TaskUnit {
         session: SessionId,
         source: &mut SourceContext<'_>,
     ) -> TargetResult<Option<TaskResult>> {
+        let (lease, checkpoint) = (self.lease, wire.target.checkpoint);
+        match &kind {
+            TaskKind::Follow { from, to, .. } => {
+                self.cdc.step(wire, session, lease, (from, *to), source)
+            }
+            TaskKind::FailOver(task) => {
+                self.recovery
+                    .fail_over((wire, session, lease), task, source)
+            }
+            TaskKind::Resync(task) => self.recovery.resync((wire, session, lease), task, source),
+            TaskKind::RetainLog(task) => recovery_task::watch_log(task, checkpoint, source),
+            _ => self.run_simple_task(kind, wire, session, source),
+        }
+    }
+
+    /// Performs a task that does not read the change log.
+    fn run_simple_task(
+        &mut self,
+        kind: TaskKind,
+        wire: &mut TargetConnection,
+        session: SessionId,
+        source: &mut SourceContext<'_>,
+    ) -> TargetResult<Option<TaskResult>> {
         let SourceContext { tables, log, .. } = source;
         Ok(Some(match kind {
             TaskKind::Secure => {
                 log.retained = true;
                 let start = StartPosition {
-                    position: cdc_task::position(SourceLog::end_position(wire.now)),
-                    identity: "sim".to_owned(),
+                    position: cdc_task::position(log.servers.end(wire.now)),
+                    identity: log.servers.identity(),
                 };
                 TaskResult::SecuredAt(start, Some(log.write_counter(wire.now)))
-            }
-            TaskKind::Follow { from, to, .. } => {
-                return self.cdc.step(wire, session, self.lease, (&from, to));
             }
             TaskKind::Join(_) | TaskKind::Drop { .. } => {
                 unreachable!("this simulation does not alter tables")
@@ -203,7 +264,7 @@ impl TaskUnit {
                 unreachable!("{kind:?}")
             }
             TaskKind::Inspect { .. } => {
-                TaskResult::Inspected(Box::new(job_fixture::catalog(wire.target.dialect)))
+                TaskResult::Inspected(Box::new(job_fixture::catalog(wire.target.dialect, log)))
             }
             TaskKind::Create => wire
                 .execute(session, |t| t.create_metadata(session))
