@@ -105,6 +105,10 @@ async fn documented_clone_commands_work() {
         let has = |flag: &str| args.iter().any(|arg| arg == flag);
         let left_out: &[&str] = if has("-t") { &["customer"] } else { &[] };
         let (command, databases) = hosts.with_test_databases(args.clone()).await;
+        if has("--resync") {
+            let outdated = [&SHOP[..3], &["DELETE FROM customer WHERE id = 2"]].concat();
+            databases[1].exec(&outdated).await;
+        }
         if has("--follow") {
             let mut clone = command.args(&["--progress", "plain"]).spawn();
             clone.wait_output("in sync:", secs(60)).await;

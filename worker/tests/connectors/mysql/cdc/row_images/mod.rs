@@ -139,7 +139,6 @@ async fn replay_binlog(
         Some(until) => until,
         None => binlog_end(port).await,
     };
-    assert_eq!(from.0, until.0, "one file");
     let mut conn = connect_at(port, "").await;
     let mariadb = is_mariadb(&mut conn).await;
     let mut nets = empty_tables(tables, mariadb);
@@ -155,14 +154,19 @@ async fn replay_binlog(
         .with_pos(from.1);
     let mut stream = conn.get_binlog_stream(request).await.expect("a stream");
     let mut maps: BTreeMap<u64, TableMapEvent<'static>> = BTreeMap::new();
+    // Other tests on the shared server rotate its binlog.
+    let mut file = from.0.clone();
     while let Some(event) = stream.next().await {
         let event = event.expect("an event");
-        if u64::from(event.header().log_pos()) > until.1 {
+        let offset = u64::from(event.header().log_pos());
+        if file == until.0 && offset > until.1 {
             break;
         }
-        let last = u64::from(event.header().log_pos()) == until.1;
+        let last = file == until.0 && offset == until.1;
         // Event types unknown to the library have no data.
         match event.read_data().expect("known") {
+            // The artificial event at the start of a file has no offset.
+            Some(EventData::RotateEvent(next)) if offset > 0 => file = next.name_raw().to_vec(),
             Some(EventData::TableMapEvent(map)) => {
                 maps.insert(map.table_id(), map.into_owned());
             }

@@ -121,7 +121,8 @@ async fn check_read_positions(port: u16, engine: &str, pause: Duration) {
         reads.iter().map(|(position, _)| position).collect();
     assert!(positions.len() > 1, "nothing was written between the reads");
     for (position, rows) in reads {
-        let (file, offset) = position.rsplit_once(':').expect("file and offset");
+        let coordinates = position.split(' ').next().unwrap_or_default();
+        let (file, offset) = coordinates.rsplit_once(':').expect("file and offset");
         let until = (file.as_bytes().to_vec(), offset.parse().expect("a number"));
         let nets = replay_binlog(port, &database, &inspection.tables, &from, Some(until)).await;
         let logged = &nets["t"][0];
