@@ -65,14 +65,7 @@ impl LiveJob {
     pub async fn finish(mut self, cluster: &Cluster) {
         self.stop_writes().await;
         cut_over(cluster).await;
-        cluster
-            .sterna(&["complete", "-j", "shop", "--yes", "--lift"])
-            .ok()
-            .await;
-        cluster
-            .wait_completed("shop", short_wait())
-            .await
-            .expect_ok();
+        cluster.complete("shop").await;
         row_diff::assert_same(&self.source, &self.target, &[]).await;
         self.lab.no_leftovers(&self.target).await;
     }

@@ -145,14 +145,7 @@ async fn each_condition_is_sent_once_across_a_leader_change() {
     events.push("caught-up");
     receiver.expect(&events).await;
 
-    cluster
-        .sterna(&["complete", "-j", "shop", "--yes"])
-        .ok()
-        .await;
-    cluster
-        .wait_completed("shop", short_wait())
-        .await
-        .expect_ok();
+    cluster.complete("shop").await;
     dataset::sqlite_exec(
         &cluster.dir.file("shop-copy.db"),
         "DELETE FROM t WHERE id = 3",

@@ -276,14 +276,7 @@ async fn the_commands_that_the_api_shows_work() {
     run(&cluster, &begin().await["next_command"]).await;
     let job = http.until(JOB, "the cutover", has_step("done")).await;
     assert_eq!(job["status"]["authority"], "target");
-    cluster
-        .sterna(&["complete", "-j", "shop", "--yes", "--lift"])
-        .ok()
-        .await;
-    cluster
-        .wait_completed("shop", short_wait())
-        .await
-        .expect_ok();
+    cluster.complete("shop").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

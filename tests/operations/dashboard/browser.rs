@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 use sqlx::Executor;
 use test_support::oracle::row_diff;
 use test_support::processes::cluster::Cluster;
-use test_support::processes::sterna_command::short_wait;
 use test_support::skip::report_skip;
 use test_support::test_env::{Database, Kind, TestEnv};
 use test_support::wait::pause;
@@ -97,14 +96,7 @@ async fn a_migration_is_watched_and_cut_over_in_a_browser() {
         String::from_utf8_lossy(&output.stderr)
     );
 
-    cluster
-        .sterna(&["complete", "-j", "shop", "--yes", "--lift"])
-        .ok()
-        .await;
-    cluster
-        .wait_completed("shop", short_wait())
-        .await
-        .expect_ok();
+    cluster.complete("shop").await;
     row_diff::assert_same(&source, &target, &[]).await;
     assert_audited(&cluster).await;
 }

@@ -369,6 +369,14 @@ impl Cluster {
         self.sterna(&args).run().await
     }
 
+    /// Completes a job, lifts its write blocks, and asserts that it ends successfully.
+    pub async fn complete(&self, job: &str) {
+        self.sterna(&["complete", "-j", job, "--yes", "--lift"])
+            .ok()
+            .await;
+        self.wait_completed(job, MIN_TIMEOUT).await.expect_ok();
+    }
+
     /// Returns the events of a job, oldest first.
     pub async fn events(&self, job: &str) -> Vec<Value> {
         let finished = self.sterna(&["events", "-j", job, "-o", "json"]).ok().await;
