@@ -328,6 +328,7 @@ async fn watch_job(
 ) -> Result<JobStatus> {
     let (started, mut in_sync) = (Instant::now(), false);
     let mut warned_at: Option<Instant> = None;
+    let mut known_notes: Option<Vec<String>> = None;
     loop {
         let polled_at = Instant::now();
         let mut status = client.job_status(&spec.name).await?;
@@ -345,6 +346,15 @@ async fn watch_job(
         if let (Some(follow), false) = (live, in_sync) {
             in_sync = true;
             progress.print_message(&cdc_status::in_sync_line(follow));
+        }
+        // A live job may run for days before its final report, so show what happens to its tables.
+        if status.phase == Phase::Following
+            && let Some(known) = known_notes.replace(status.notes.clone())
+            && known != status.notes
+        {
+            for note in status.notes.iter().filter(|note| !known.contains(note)) {
+                progress.print_message(&format!("note: {note}"));
+            }
         }
         let problems = cdc_status::failback_problems(&status);
         if problems.is_empty() || status.follow.iter().any(|follow| follow.completing) {

@@ -100,3 +100,21 @@ async fn follow_starts_from_a_given_position() {
     row_diff::assert_same(&fixture.source, &fixture.target, &[]).await;
     fixture.discard().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_clone_reports_a_table_that_it_cannot_copy() {
+    let fixture = CdcSetup::new(Engine::Sqlite, Engine::Sqlite).build().await;
+    let fixture = fixture.expect("SQLite is always available");
+    let clone = command(&fixture, "clone", "live").args(&["--follow", "--drift", "apply"]);
+    let mut running = clone.spawn();
+    running.wait_output("in sync", short_wait()).await;
+    let create = "CREATE TABLE memo (id int PRIMARY KEY)";
+    fixture
+        .target
+        .exec(&[create, "INSERT INTO memo VALUES (7)"])
+        .await;
+    fixture.source.exec(&[create]).await;
+    running
+        .wait_output("already has its own table memo", short_wait())
+        .await;
+}

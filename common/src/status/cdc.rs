@@ -308,10 +308,12 @@ fn new_table_note(job: &Job, table: &str) -> String {
         Some(failure) => format!("could not be copied: {}", failure.what),
         None => "is not copied".to_owned(),
     };
+    let command = job.retry_reload_action(table).render(RunMode::Cluster);
     let remedy = if job.spec.shares_tables() {
         "copy it with a separate job".to_owned()
+    } else if job.not_reloaded.contains_key(table) {
+        format!("fix the cause, then run `{command}`")
     } else {
-        let command = job.retry_reload_action(table).render(RunMode::Cluster);
         format!("to copy it, use `--drift apply`, or run `{command}` while CDC is running")
     };
     format!("{table} was created on the source after the job was planned and {state}; {remedy}")

@@ -62,7 +62,11 @@ pub async fn ensure_absent_from_target(
     if existing.is_empty() {
         return Ok(());
     }
-    let mut error = Error::permanent(Code::TargetNotEmpty, format_name_list(&existing));
+    let what = format!(
+        "the target already has its own table {}, which was left unchanged",
+        format_name_list(&existing)
+    );
+    let mut error = Error::permanent(Code::TargetNotEmpty, what);
     let fix = "drop or rename these tables on the target, and then reload them";
     error.failure.fixes.push(fix.to_owned());
     Err(error)
