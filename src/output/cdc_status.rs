@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 pub use common::base::count_formatting::format_seconds;
+use common::base::error_code::Code;
 use common::control::cluster_observations::ChangeRates;
 use common::schema::Engine;
 use common::spec::job::JobSpec;
@@ -41,6 +42,13 @@ pub fn retained_resources_hint(status: &JobStatus, spec: &JobSpec) -> Option<Str
     let what = Engine::of_url(&status.source)?.facts().kept?;
     let what = what.replace("UID", &status.uid);
     let give_up = "to cancel the job, add --cancel";
+    if status
+        .failure
+        .iter()
+        .any(|failure| failure.code == Code::LogLost)
+    {
+        return Some(give_up.to_owned());
+    }
     Some(format!("{give_up}; until then, the source {what}"))
 }
 

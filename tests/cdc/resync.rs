@@ -189,6 +189,33 @@ async fn keeps_the_copied_partitions(from: Engine, to: Engine) {
     fixture.complete().await;
 }
 
+async fn finishes_the_indexes_afterwards(from: Engine, to: Engine) {
+    let keys = FaultHold::new();
+    let tables = |source: &Database| {
+        let node =
+            "CREATE TABLE node (id INT PRIMARY KEY, up INT, FOREIGN KEY (up) REFERENCES node (id))";
+        [stock_table(source), vec![node]].concat()
+    };
+    let setup = CdcSetup::new(from, to).workers(1).setup_sql(tables);
+    let setup = setup.options("follow.spool = false\nfollow.auto_resync = true");
+    let setup = setup.worker_fault("w1", &keys.at("foreign-keys-midway"));
+    let Some(mut fixture) = setup.start().await else {
+        return;
+    };
+    fixture.mark_servers_dirty();
+    fixture.until_logged("foreign-keys-midway").await;
+    fixture.source.exec(&ONE_PERCENT).await;
+    lose_log(&fixture.source).await;
+    fixture
+        .until("a resync", |status| resync_of(status).is_object())
+        .await;
+    keys.release();
+    until_resynced(&fixture).await;
+    fixture.drain_and_compare().await;
+    // The final verification fails if a key is missing.
+    fixture.complete().await;
+}
+
 async fn reloads_tables_altered_meanwhile(from: Engine, to: Engine) {
     let setup = CdcSetup::new(from, to)
         .drift("apply")
@@ -354,6 +381,8 @@ pairs! {
     unique_values_mariadb: replays_over_newer_unique_values, Mariadb, Mariadb;
     during_the_copy_postgres: keeps_the_copied_partitions, PostgresPrepared, PostgresPrepared;
     during_the_copy_mariadb_to_sqlite: keeps_the_copied_partitions, Mariadb, Sqlite;
+    during_the_index_builds_postgres: finishes_the_indexes_afterwards, PostgresPrepared, PostgresPrepared;
+    during_the_index_builds_mariadb: finishes_the_indexes_afterwards, Mariadb, Mariadb;
     schema_changes_postgres: reloads_tables_altered_meanwhile, PostgresPrepared, PostgresPrepared;
     schema_changes_mariadb: reloads_tables_altered_meanwhile, Mariadb, Mariadb;
     rewound_target: restores_what_the_target_lost, PostgresPrepared, PostgresPrepared;

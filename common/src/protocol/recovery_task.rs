@@ -59,8 +59,12 @@ pub struct ResyncPart {
     pub lane: u32,
     /// The columns and bounds of the part; `None` for a whole table, which the worker may split.
     pub range: Option<(Vec<String>, KeyRange)>,
-    /// Whether the target already enforces the table's secondary unique indexes.
-    pub has_unique_indexes: bool,
+    /// The number of times that the target has rejected the part's rows.
+    pub rejections: u32,
+    /// Whether the part may delete rows of other parts that hold its unique values.
+    pub displaces: bool,
+    /// Whether this is the lane's first task, whose first owner has no predecessor to fence.
+    pub is_new: bool,
 }
 
 /// The numbers of target rows that a resync has written.

@@ -343,6 +343,16 @@ impl TaskKind {
         }
     }
 
+    /// Returns the task that replaces this one after it has had an owner.
+    pub(crate) fn into_retry(mut self) -> TaskKind {
+        if let TaskKind::Resync(task) = &mut self
+            && let ResyncTask::Repair(part) = &mut **task
+        {
+            part.is_new = false;
+        }
+        self
+    }
+
     /// Returns whether the task accepts a new source server, which the job is pinned to afterwards.
     pub fn pins_source(&self) -> bool {
         match self {

@@ -97,6 +97,11 @@ impl JobSpec {
                 Remedy::from(Action::Recreate).effect("restarts from a backup that still exists");
             failure = failure.remedy(restart);
         }
+        if can_resync && failure.code == Code::RowCountMismatch && failure.fixes.is_empty() {
+            let step = "check for a corrupt index and for a proxy or setting that limits results, \
+                 and fix the cause";
+            failure = failure.remedy(Remedy::step(step).then(Action::Resync));
+        }
         let mut remedies = self.remedies_or_default(&failure);
         if remedies.iter().any(Remedy::resyncs) && !self.is_lost_backup(&failure) {
             for remedy in remedies.iter_mut().filter(|remedy| remedy.resyncs()) {

@@ -70,8 +70,6 @@ pub(crate) struct Resync {
     pub(super) pending: BTreeMap<u32, ResyncPart>,
     /// The number of lanes that all resyncs of the job have used.
     pub(super) lanes: u32,
-    /// The number of times that tasks were added for all pending parts.
-    pub(super) rounds: u32,
     /// The number of unfinished resyncs that preceded this one.
     pub(super) restarts: u32,
     pub(super) parts_done: u32,

@@ -7,6 +7,8 @@
 //! Invariant: no worker can still write a part when the replay starts. Each part has its own fence
 //! row, which its next owner raises or, if it has none, the next `Start` or `Seal` task.
 
+use std::collections::BTreeSet;
+
 use super::recovery_state::{Resync, ResyncStatus, ResyncStep};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, TableNo};
@@ -205,7 +207,7 @@ impl Job {
         self.add_task(TaskKind::Resync(Box::new(task)));
     }
 
-    /// Returns the lanes of the parts that were assigned to a worker but never finished.
+    /// Returns the lanes of the parts that were assigned to a worker but never finished, in order.
     fn abandoned_lanes(&self) -> Vec<u32> {
         let is_pending = |lane: &u32| self.resync.iter().any(|it| it.pending.contains_key(lane));
         let assigned = self.tasks.iter().filter(|task| task.epoch > Epoch(0));
@@ -269,13 +271,14 @@ impl Job {
         table: TableNo,
         range: Option<(Vec<String>, KeyRange)>,
     ) -> ResyncPart {
-        let has_unique_indexes = self.has_unique_indexes();
         let resync = self.resync_mut();
         let part = ResyncPart {
             table,
             lane: FIRST_LANE + resync.lanes,
             range,
-            has_unique_indexes,
+            rejections: 0,
+            displaces: false,
+            is_new: false,
         };
         resync.lanes += 1;
         resync.pending.insert(part.lane, part.clone());
@@ -299,18 +302,36 @@ impl Job {
             };
             return self.add_resync_task(seal);
         }
-        self.resync_mut().rounds += 1;
-        for part in parts {
+        // A part that has not run may hold stale rows. The replay would not restore their repaired
+        // versions if a slow worker displaced those instead.
+        let unrepaired = parts.iter().filter(|part| part.rejections == 0);
+        let unrepaired: BTreeSet<TableNo> = unrepaired.map(|part| part.table).collect();
+        let assigned = self.abandoned_lanes();
+        for mut part in parts {
+            part.displaces = self.has_unique_indexes() && !unrepaired.contains(&part.table);
+            part.is_new = assigned.binary_search(&part.lane).is_err();
             self.add_resync_task(ResyncTask::Repair(part));
         }
     }
 
-    /// Returns whether a failed task is left to the next round. A part is rejected if a stale row of
-    /// another part still holds one of its unique values.
-    pub(crate) fn defers_to_next_round(&self, kind: &TaskKind, failure: &Failure) -> bool {
-        kind.resync_part().is_some()
-            && matches!(failure.code, Code::TargetRejected | Code::ReplayMismatch)
-            && self.resync.iter().any(|resync| resync.rounds < ROUNDS_MAX)
+    /// Leaves a rejected part to the next round, and returns whether it did. Another part may still
+    /// hold one of its unique values.
+    pub(crate) fn defer_rejected_part(&mut self, kind: &TaskKind, failure: &Failure) -> bool {
+        let is_rejection = matches!(failure.code, Code::TargetRejected | Code::ReplayMismatch);
+        let Some(lane) = kind
+            .resync_part()
+            .filter(|_| is_rejection)
+            .map(|part| part.lane)
+        else {
+            return false;
+        };
+        self.resync_mut()
+            .pending
+            .get_mut(&lane)
+            .is_some_and(|part| {
+                part.rejections += 1;
+                part.rejections < ROUNDS_MAX
+            })
     }
 
     /// Applies the result of a resync task. Returns it if it does not belong to that task.

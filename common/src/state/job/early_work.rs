@@ -75,8 +75,11 @@ impl State {
             return false;
         }
         match job.tasks[no.0 as usize].kind.clone() {
-            TaskKind::Batch(members) => members.into_iter().for_each(|kind| job.add_task(kind)),
-            kind if job.is_optional(&kind) || job.defers_to_next_round(&kind, failure) => {}
+            TaskKind::Batch(members) => {
+                let retries = members.into_iter().map(TaskKind::into_retry);
+                retries.for_each(|kind| job.add_task(kind))
+            }
+            kind if job.is_optional(&kind) || job.defer_rejected_part(&kind, failure) => {}
             _ => return false,
         }
         job.set_task_stage(no, TaskStage::Dropped);

@@ -1,9 +1,9 @@
 //! Resolves unique conflicts during a resync, whose target keeps its unique indexes although its
 //! rows are from different times.
 //!
-//! If a row to be written has the unique value of another target row, the two never coexisted on the
-//! source. That other row therefore changes in a part that is still to be repaired, or in the log that
-//! is still to be replayed, and is written again then. It can be deleted now.
+//! The table must have no row from before the resync's position. If a row to be written has the unique
+//! value of another target row, the two never coexisted on the source. That other row therefore
+//! changes in the log that is still to be replayed, and is written again then. It can be deleted now.
 //!
 //! This holds only for byte-equal values of an index that the source enforces too. Any other conflict
 //! remains an error, because deleting the row could hide a difference between the two schemas.

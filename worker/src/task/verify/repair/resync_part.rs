@@ -6,13 +6,14 @@
 //! rewritten.
 
 use common::base::error_code::Code;
+use common::protocol::lease::Epoch;
 use common::protocol::recovery_task::{RecoveryResult, ResyncPart, RewrittenRows};
 use common::protocol::task::TaskResult;
 use common::schema::CellForm;
 use common::throttle::MonitoredSide;
+use common::verify::DifferenceKind;
 use common::verify::checksum::RowHashes;
 use common::verify::row_diff::RowMismatch;
-use common::verify::{DifferenceCounts, DifferenceKind};
 use connector_base::Result;
 
 use super::row_writer::{RepairOperation, RepairWriter};
@@ -44,19 +45,36 @@ pub async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResult> {
 
 async fn repair(range: &RangeReader<'_>, part: &ResyncPart) -> Result<TaskResult> {
     let ctx = range.ctx;
-    // Take the fence first, even if nothing differs: an earlier owner may still be writing.
-    let mut writer = RepairWriter::open(range, part.table, part.lane).await?;
-    let (counts, snapshot) = if range.pinned {
-        Box::pin(repair_from_snapshot(range, writer)).await?
-    } else {
-        if part.range.is_none()
-            && let Some(split) = table_split::split_large_table(ctx, &range.table).await?
-        {
-            return Ok(TaskResult::Cut(split));
-        }
-        writer = writer.for_changing_source(part.has_unique_indexes);
-        (Box::pin(repair_by_key(range, writer)).await?, None)
+    let open = || Box::pin(RepairWriter::open(range, part.table, part.lane));
+    // An earlier owner may still be writing, so it is fenced even if nothing differs.
+    let fenced = match part.is_new && ctx.lease.epoch == Epoch(1) {
+        true => None,
+        false => Some(open().await?),
     };
+    if !range.pinned
+        && part.range.is_none()
+        && let Some(split) = table_split::split_large_table(ctx, &range.table).await?
+    {
+        return Ok(TaskResult::Cut(split));
+    }
+    let (mismatches, old_rows, mut new_rows) = match range.pinned {
+        true => Box::pin(compare_in_snapshot(range)).await?,
+        false => Box::pin(compare_by_key(range)).await?,
+    };
+    let (counts, snapshot) = (
+        mismatches.counts,
+        new_rows.snapshot.take().filter(|_| range.pinned),
+    );
+    if counts.differing() > 0 {
+        let mut writer = match fenced {
+            Some(writer) => writer,
+            None => open().await?,
+        };
+        if !range.pinned {
+            writer = writer.for_changing_source(part.displaces);
+        }
+        Box::pin(rewrite(writer, &mismatches, old_rows, new_rows)).await?;
+    }
     let rows = RewrittenRows {
         inserted: counts.missing,
         updated: counts.different,
@@ -70,29 +88,25 @@ async fn repair(range: &RangeReader<'_>, part: &ResyncPart) -> Result<TaskResult
     })))
 }
 
-async fn repair_by_key(
-    range: &RangeReader<'_>,
-    writer: RepairWriter<'_, '_>,
-) -> Result<DifferenceCounts> {
+/// Returns the differences, with the target's and the source's rows of them.
+async fn compare_by_key(range: &RangeReader<'_>) -> Result<(MismatchList, StagedRows, StagedRows)> {
     // Server-side checksums would cost an extra scan of every part that has changed.
     let found = FirstPass::read_rows(range).await?.mismatches;
     let mismatches = stale_rows(range, &found).await?;
     let (old_rows, new_rows) = StagedRows::read_both(range, &mismatches).await?;
-    rewrite(writer, &mismatches, old_rows, new_rows).await?;
-    Ok(mismatches.counts)
+    Ok((mismatches, old_rows, new_rows))
 }
 
-/// Returns the differences, and the source snapshot that the target now equals.
-async fn repair_from_snapshot(
+/// Like [`compare_by_key`], but stages all source rows, in the read that compares them.
+async fn compare_in_snapshot(
     range: &RangeReader<'_>,
-    writer: RepairWriter<'_, '_>,
-) -> Result<(DifferenceCounts, Option<String>)> {
+) -> Result<(MismatchList, StagedRows, StagedRows)> {
     let mut source_hashes = HashSpool::default();
     let hash = |row: RowHashes| {
         source_hashes.push([row.key, row.row, row.raw]);
         true
     };
-    let (mut new_rows, (_, target_hashes)) = tokio::try_join!(
+    let (new_rows, (_, target_hashes)) = tokio::try_join!(
         Box::pin(StagedRows::read(range, MonitoredSide::Source, Some(hash))),
         Box::pin(hash_side(range, MonitoredSide::Target))
     )?;
@@ -101,9 +115,7 @@ async fn repair_from_snapshot(
     let found = MismatchList::from_row_hashes(&source_hashes, &target_hashes).await?;
     let mismatches = stale_rows(range, &found).await?;
     let old_rows = StagedRows::read_differing(range, MonitoredSide::Target, &mismatches).await?;
-    let snapshot = new_rows.snapshot.take();
-    rewrite(writer, &mismatches, old_rows, new_rows).await?;
-    Ok((mismatches.counts, snapshot))
+    Ok((mismatches, old_rows, new_rows))
 }
 
 /// Returns the mismatches to repair. Another representation of a value counts only if values are

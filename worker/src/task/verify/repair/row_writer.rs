@@ -82,8 +82,8 @@ impl<'a, 'b> RepairWriter<'a, 'b> {
 
     /// Tolerates what the repairs of other parts do to this one, if they read the source at other
     /// times: a row may be gone, and its key or unique values taken. The table must have a key.
-    pub fn for_changing_source(mut self, has_unique_indexes: bool) -> Self {
-        if has_unique_indexes {
+    pub fn for_changing_source(mut self, displaces: bool) -> Self {
+        if displaces {
             let tables = ApplierTables::Owned(vec![self.range.table.clone()]);
             self.applier = Box::new(DisplacingApplier::new(self.applier, tables));
         }
