@@ -160,7 +160,9 @@ async fn replays_over_newer_unique_values(from: Engine, to: Engine) {
     // The repairs must not count as writes by another client. MariaDB's test account cannot cut over.
     if to.kind() == Kind::Postgres {
         let dry_run = ["cutover", "-j", JOB, "--dry-run", "--no-reverse"];
-        fixture.cluster.sterna(&dry_run).ok().await;
+        let checks = fixture.cluster.sterna(&dry_run).ok().await.stdout;
+        let is_passed = |line: &str| line.starts_with(" ok") && line.contains("others-wrote");
+        assert!(checks.lines().any(is_passed), "{checks}");
     }
     fixture.complete().await;
 }
