@@ -16,6 +16,7 @@ use common::cdc::foreign_key_cascade::project_row;
 use common::cdc::net_changes::{NetChanges, OwnedRow};
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
+use common::schema::{Index, IndexColumn, TableSchema};
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::change_stream_and_applier::{
     BatchError, BatchResult, MissingRows, StoredCheckpoints,
@@ -46,18 +47,30 @@ impl UniqueColumns {
             .iter()
             .map(position)
             .collect::<Option<_>>()?;
-        let unique = plan
-            .source
-            .indexes
-            .iter()
-            .filter(|index| index.names_rows());
-        let indexes = unique.filter_map(|index| {
+        let indexes = displacing_indexes(&plan.source).filter_map(|index| {
             let columns = index.columns.iter().map(|column| position(&column.name));
             columns.collect::<Option<Vec<usize>>>()
         });
         let indexes = indexes.filter(|columns| *columns != key).collect();
         (plan.rule.is_none() && !key.is_empty()).then_some(UniqueColumns { key, indexes })
     }
+}
+
+/// Returns the unique indexes whose conflicts can be resolved. A foreign key's `SET NULL` frees a value
+/// without logging the row on InnoDB, so the replay could not write that row again.
+fn displacing_indexes(table: &TableSchema) -> impl Iterator<Item = &Index> {
+    let is_cleared = |column: &IndexColumn| {
+        table.foreign_keys.iter().any(|key| {
+            let mut actions = [&key.on_delete, &key.on_update].into_iter();
+            actions.any(|action| action.starts_with("SET "))
+                && key
+                    .columns
+                    .iter()
+                    .any(|name| name.eq_ignore_ascii_case(&column.name))
+        })
+    };
+    let unique = table.indexes.iter().filter(|index| index.names_rows());
+    unique.filter(move |index| !index.columns.iter().any(is_cleared))
 }
 
 /// Returns the non-NULL values that `changes` write to `columns`, each with the key of its row.
@@ -195,5 +208,45 @@ impl TargetApplier for DisplacingApplier {
 
     async fn detach(&mut self, partition: &TablePlan) -> Result<()> {
         self.inner.detach(partition).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use common::schema::ForeignKey;
+
+    use super::*;
+
+    #[test]
+    fn a_value_that_a_cascade_clears_displaces_no_row() {
+        let index = |name: &str| Index {
+            name: name.to_owned(),
+            unique: true,
+            columns: vec![IndexColumn {
+                name: name.to_owned(),
+                prefix: None,
+                descending: false,
+            }],
+            native: None,
+            partial: None,
+        };
+        let key = |column: &str, on_delete: &str| ForeignKey {
+            name: column.to_owned(),
+            columns: vec![column.to_uppercase()],
+            references_schema: None,
+            references_table: "parent".to_owned(),
+            references_columns: vec!["id".to_owned()],
+            on_delete: on_delete.to_owned(),
+            on_update: "CASCADE".to_owned(),
+            deferred: false,
+            native: None,
+        };
+        let table = TableSchema {
+            indexes: ["plain", "deleted", "cleared"].map(index).to_vec(),
+            foreign_keys: vec![key("deleted", "CASCADE"), key("cleared", "SET NULL")],
+            ..TableSchema::default()
+        };
+        let names = Vec::from_iter(displacing_indexes(&table).map(|index| &index.name));
+        assert_eq!(names, ["plain", "deleted"]);
     }
 }
