@@ -12,7 +12,7 @@ use crate::base::error_code::Failure;
 use crate::plan::data_loss::Loss;
 use crate::schema::server_identity::ServerInstance;
 use crate::schema::{
-    CanonicalType, Column, EndpointFacts, Engine, Index, SchemaObject, TableSchema,
+    CanonicalType, Column, EndpointFacts, Engine, Index, Omission, SchemaObject, TableSchema,
 };
 
 /// Engine-specific knowledge of types, identifiers and DDL, as needed for planning.
@@ -428,9 +428,16 @@ pub struct MappingDiagnostics {
     pub spec: Vec<String>,
     pub fixes: std::collections::BTreeSet<String>,
     pub notes: Vec<String>,
+    pub omissions: Vec<Omission>,
 }
 
 impl MappingDiagnostics {
+    /// Records a definition that is not migrated, and adds its reason to the notes.
+    pub fn omit(&mut self, omission: Omission) {
+        self.notes.push(omission.reason.clone());
+        self.omissions.push(omission);
+    }
+
     /// Records that the table cannot be created on the target and suggests excluding it. `why`
     /// completes a sentence that starts with the table name.
     pub fn refuse_table(&mut self, table: &str, why: &str) {

@@ -3,6 +3,7 @@
 
 pub mod access_control;
 pub mod object_dependencies;
+mod omission;
 mod schema_object;
 pub mod server_identity;
 pub mod table_hierarchy;
@@ -10,6 +11,7 @@ pub mod table_index;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::omission::Omission;
 pub use self::schema_object::{ObjectStage, SchemaObject};
 use crate::base::error_code::Failure;
 #[doc(hidden)]

@@ -1,0 +1,99 @@
+//! The record of a source definition that a job does not create on the target.
+
+use serde::{Deserialize, Serialize};
+
+use super::{CheckConstraint, ForeignKey, Index, IndexColumn, TableSchema};
+
+/// A definition that is not migrated, for the user to port manually.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Omission {
+    /// The kind of definition in lower case, such as `view`, `index` or `default`.
+    pub kind: String,
+    /// The display name, qualified by its table if it has one.
+    pub name: String,
+    /// The statement or clause in the source's dialect.
+    pub definition: String,
+    /// The note that reports the omission. It names the definition and gives the reason.
+    pub reason: String,
+}
+
+impl Omission {
+    pub fn new(kind: &str, name: &str, definition: &str, reason: String) -> Omission {
+        Omission {
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+            definition: definition.to_owned(),
+            reason,
+        }
+    }
+
+    /// Records a clause of a column, such as `DEFAULT f()`. `table` is the table's full name.
+    pub fn column_clause(
+        kind: &str,
+        table: &str,
+        column: &str,
+        clause: &str,
+        reason: String,
+    ) -> Omission {
+        Omission::new(kind, &format!("{table}.{column}"), clause, reason)
+    }
+
+    pub fn check(table: &TableSchema, check: &CheckConstraint, reason: String) -> Omission {
+        let name = name_on_table(&check.name, table);
+        Omission::new(
+            "check constraint",
+            &name,
+            &check.clause(str::to_owned),
+            reason,
+        )
+    }
+
+    pub fn index(table: &TableSchema, index: &Index, reason: String) -> Omission {
+        let definition = index.native.clone().unwrap_or_else(|| {
+            let unique = if index.unique { "UNIQUE " } else { "" };
+            let (columns, predicate) = match &index.partial {
+                Some(partial) => (&partial.columns, format!(" WHERE {}", partial.condition)),
+                None => (&index.columns, String::new()),
+            };
+            let columns = Vec::from_iter(columns.iter().map(index_key)).join(", ");
+            format!("{unique}INDEX {} ({columns}){predicate}", index.name)
+        });
+        Omission::new(
+            "index",
+            &name_on_table(&index.name, table),
+            &definition,
+            reason,
+        )
+    }
+
+    pub fn foreign_key(table: &TableSchema, key: &ForeignKey, reason: String) -> Omission {
+        let definition = key.native.clone().unwrap_or_else(|| {
+            format!(
+                "FOREIGN KEY ({}) REFERENCES {} ({}) ON DELETE {} ON UPDATE {}",
+                key.columns.join(", "),
+                key.references_table,
+                key.references_columns.join(", "),
+                key.on_delete,
+                key.on_update
+            )
+        });
+        Omission::new(
+            "foreign key",
+            &name_on_table(&key.name, table),
+            &definition,
+            reason,
+        )
+    }
+}
+
+fn name_on_table(name: &str, table: &TableSchema) -> String {
+    format!("{name} on {}", table.full_name())
+        .trim_start()
+        .to_owned()
+}
+
+fn index_key(column: &IndexColumn) -> String {
+    let prefix = column.prefix.map(|length| format!("({length})"));
+    let order = if column.descending { " DESC" } else { "" };
+    format!("{}{}{order}", column.name, prefix.unwrap_or_default())
+}
