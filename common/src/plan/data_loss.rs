@@ -140,7 +140,21 @@ impl FromStr for Loss {
     }
 }
 
+/// The pattern of an implied acceptance. Like `*`, it matches every column.
+const IMPLIED_PATTERN: &str = "**";
+
 impl LossAcceptance {
+    /// Accepts a loss in every column on Sterna's behalf, as a comparison does. Unlike a user's
+    /// acceptance, it does not affect how values are converted.
+    pub fn implied(loss: Loss) -> LossAcceptance {
+        let column = IMPLIED_PATTERN.to_owned();
+        LossAcceptance { loss, column }
+    }
+
+    pub fn is_implied(&self) -> bool {
+        self.column == IMPLIED_PATTERN
+    }
+
     /// Returns whether `loss` is accepted for the column. `table` is the full source table name.
     pub fn covers(&self, loss: Loss, table: &str, column: &str) -> bool {
         let name = format!("{table}.{column}");

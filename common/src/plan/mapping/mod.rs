@@ -20,16 +20,18 @@ use std::collections::BTreeSet;
 
 pub use self::casts::{TableOrigin, find_cast, find_origin};
 pub use self::column_fidelity::refresh_accepted_losses;
-use super::data_loss::ColumnVerdict;
+use super::data_loss::{ColumnVerdict, LossAcceptance};
 use super::naming;
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::Pattern;
 pub use crate::engine::flavors_differ;
-use crate::engine::mapping::column_defaults;
+
 use crate::engine::mapping::indexes_and_keys::ReferencingTables;
 use crate::engine::{MappingContext, MappingDiagnostics, type_name_parser};
 use crate::schema::table_index::TableIndex;
-use crate::schema::{CanonicalType, Column, EndpointFacts, Engine, ExistingObjects, TableSchema};
+use crate::schema::{
+    CanonicalType, Column, EndpointFacts, Engine, ExistingObjects, Omission, TableSchema,
+};
 use crate::spec::job::JobSpec;
 
 /// The result of [`map_tables`].
@@ -42,6 +44,8 @@ pub struct MappedTables {
     pub notes: Vec<String>,
     /// Full names of the target tables that already exist and keep their own column types.
     pub taken: BTreeSet<String>,
+    /// The definitions that are omitted.
+    pub omissions: Vec<Omission>,
 }
 
 /// Computes the target definition of each source table, to which [`prepare_canonical_read`] and the
@@ -94,6 +98,7 @@ pub fn map_tables_onto_existing(
     let existing = &TableIndex::new(&existing.tables);
     let (mut verdicts, mut taken) = (Vec::new(), BTreeSet::new());
     let mut matcher = accepted_losses::AcceptanceMatcher::new(spec);
+    let has_implied_losses = spec.accept.iter().any(LossAcceptance::is_implied);
     for (from, to) in sources.iter().zip(&mut tables) {
         // Within one engine, the existing definition is adopted only if a rule changed the table,
         // or if the application defined it differently for another flavor.
@@ -107,7 +112,10 @@ pub fn map_tables_onto_existing(
         let context = MappingContext { onto, ..context };
         let mut columns =
             column_fidelity::table_verdicts(&context, spec, from, to, &mut matcher, &mut mapping);
-        allow_nulls_for_losses(to, &columns, &context, &mut mapping);
+        // An implied loss may affect no value, so it cannot conflict with an existing column.
+        if !(onto && has_implied_losses) {
+            allow_nulls_for_losses(to, &columns, &context, &mut mapping);
+        }
         columns.shrink_to_fit();
         verdicts.push(columns);
     }
@@ -117,10 +125,11 @@ pub fn map_tables_onto_existing(
             .for_each(|table| context.to.dialect().rename_schemas(table, &renames));
     }
     // Reverse and reload jobs inherit accepted losses, whose columns may be dropped or renamed.
-    if spec.reverse.is_none() && spec.reload.is_none() {
+    if spec.reverse.is_none() && spec.reload.is_none() && !has_implied_losses {
         mapping.spec.extend(matcher.unused());
     }
     Ok(MappedTables {
+        omissions: std::mem::take(&mut mapping.omissions),
         notes: notes_or_failure(mapping)?,
         tables: tables.into_iter().zip(verdicts).collect(),
         taken,
@@ -139,15 +148,6 @@ pub fn prepare_canonical_read(
     let mut notes = Vec::new();
     let name = table.full_name();
     let rule = spec.rule_of(table);
-    if from != to {
-        let mut expanded = table.clone();
-        from.dialect().spell_out(&mut expanded);
-        let updating = expanded
-            .columns
-            .iter()
-            .filter(|column| column.updates_itself);
-        notes.extend(updating.map(|column| column_defaults::on_update_note(&name, &column.name)));
-    }
     for column in &mut table.columns {
         if from != to && column.generated.take().is_some() {
             column.default = None;

@@ -567,12 +567,11 @@ impl JobSpec {
 
     /// Returns a copy that accepts every loss, so that planning reveals any other errors.
     pub fn accepting_all(&self) -> JobSpec {
-        let everywhere = |loss: &Loss| LossAcceptance {
-            loss: *loss,
-            column: "*".to_owned(),
-        };
+        let implied = Loss::ALL.iter().copied().map(LossAcceptance::implied);
+        // An accepted cast decides whether Sterna or the target converts a column.
+        let casts = self.accept.iter().filter(|it| it.loss == Loss::TypeCast);
         JobSpec {
-            accept: Loss::ALL.iter().map(everywhere).collect(),
+            accept: implied.chain(casts.cloned()).collect(),
             ..self.clone()
         }
     }
