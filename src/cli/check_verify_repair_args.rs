@@ -39,9 +39,8 @@ pub struct CheckArgs {
 // Hide the copy options, which `sterna verify` rejects.
 #[command(mut_args(|arg| match arg.get_id().as_str() {
     "snapshot" | "snapshot_lock" | "auto_resync" => arg.hide(true),
-    "follow" | "no_replay" | "drift" | "dropped" | "target_mode" | "verify" | "allow_changing_source" => {
-        arg.hide(true)
-    }
+    "follow" | "no_replay" | "drift" | "dropped" | "verify" | "allow_changing_source" => arg.hide(true),
+    "target_mode" => arg.help("Name the target mode of the copy; truncate and append imply --rows-only"),
     _ => arg,
 }))]
 #[command(
@@ -64,6 +63,9 @@ pub struct VerifyArgs {
     #[arg(long = "columns", value_name = "TABLE.COLUMN", value_parser = parse_column)]
     #[arg(help_heading = heading::SELECTION)]
     pub columns: Vec<String>,
+    /// Compare only the rows, as the column types of the existing target tables store them
+    #[arg(long, help_heading = heading::SELECTION)]
+    pub rows_only: bool,
     /// Compare only this percentage of each table's key ranges, such as 5%
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
     #[arg(help_heading = heading::SELECTION)]

@@ -58,6 +58,7 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, signals: Signals) -> Res
 fn repair_spec(plan: RepairPlan, args: &RepairArgs) -> JobSpec {
     let named = |class: &&DifferenceKind| args.only.iter().any(|name| name == class.name());
     let options = RepairOptions {
+        rows_only: matches!(&plan.spec.purpose, JobPurpose::Verify(options) if options.rows_only),
         dry_run: args.dry_run,
         only: DifferenceKind::ALL.iter().filter(named).copied().collect(),
         ranges: plan.ranges.into_iter().map(|range| range.range).collect(),

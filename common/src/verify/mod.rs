@@ -47,6 +47,10 @@ pub struct VerifyOptions {
     /// in reverse replication.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rows_alone: bool,
+    /// Whether to adopt the target's definitions, as a copy into existing tables does, and to report
+    /// only those schema differences that leave values uncompared.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rows_only: bool,
 }
 
 /// The options of a repair job.
@@ -59,6 +63,9 @@ pub struct RepairOptions {
     pub only: Vec<DifferenceKind>,
     /// The key ranges in which verification found differences.
     pub ranges: Vec<TableRange>,
+    /// Whether that verification used [`VerifyOptions::rows_only`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rows_only: bool,
 }
 
 /// Key ranges of one table that select the same rows on source and target.
@@ -240,6 +247,11 @@ pub struct SchemaDifference {
 }
 
 impl SchemaDifference {
+    /// Returns whether the target lacks a table or column.
+    pub fn leaves_values_uncompared(&self) -> bool {
+        self.found.is_none() && ["table", "column"].contains(&self.kind.as_str())
+    }
+
     /// Returns whether both differences concern the same item.
     pub fn is_about(&self, other: &SchemaDifference) -> bool {
         (&self.object, &self.kind, &self.name) == (&other.object, &other.kind, &other.name)

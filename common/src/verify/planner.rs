@@ -15,7 +15,7 @@ use crate::schema::{
     CanonicalType, Catalog, CellForm, Column, Engine, ExistingObjects, ObjectStage, TableSchema,
     table_hierarchy,
 };
-use crate::spec::job::{FollowMode, JobPurpose, JobSpec, VerifyMode};
+use crate::spec::job::{FollowMode, JobPurpose, JobSpec, TargetMode, VerifyMode};
 use crate::spec::transform_rules::ColumnRule;
 
 /// Builds the plan of a verification or repair job. It fails only if a comparison would be
@@ -34,7 +34,16 @@ pub fn plan_verification(
     let engines = (catalog.source.engine, catalog.target.engine);
     let spec = &spec.reading(&catalog.source);
     let spec = &naming::add_case_renames(spec, &sources, &existing.tables, engines);
-    let mut plan = plan::build_plan(catalog, &equivalent_migration(spec), seed, slots)?;
+    let options = verify_options(spec);
+    let mut migration = equivalent_migration(spec);
+    let is_same_flavor =
+        engines.0 == engines.1 && !mapping::flavors_differ(&catalog.source, &catalog.target);
+    if options.rows_only && !is_same_flavor && archive.is_none() {
+        migration.accept = applicable_acceptances(spec, &sources);
+        migration.target_mode = TargetMode::Truncate;
+        catalog.there = Some(existing.clone());
+    }
+    let mut plan = plan::build_plan(catalog, &migration, seed, slots)?;
     // An archive is planned like a database, so that it is compared as stored rather than as it
     // would be written.
     plan.target.archive = archive;
@@ -42,28 +51,10 @@ pub fn plan_verification(
         table.binary &= plan.target.archive.is_none();
     }
     let sides = ComparedEndpoints::from_plan(&plan);
-    let same_flavor = sides.same_flavor;
-    plan.schema_differences = schema_diff::diff_schemas(
-        &plan.target,
-        same_flavor,
-        &plan.tables,
-        &plan.objects,
-        &existing,
-    );
-    ignore_expected_missing_objects(&mut plan, spec);
     // The other notes describe what a copy omits, which is irrelevant here.
     plan.notes
         .retain(|note| crate::plan::preflight_result::is_visibility_note(note));
-    let options = match &spec.purpose {
-        JobPurpose::Verify(options) => options.clone(),
-        _ => VerifyOptions::default(),
-    };
-    if options.rows_alone {
-        plan.schema_differences
-            .retain(|difference| difference.kind == "table" && difference.found.is_none());
-    }
-    let surplus = extra_child_tables(&plan, spec, &existing);
-    plan.schema_differences.extend(surplus);
+    compare_schemas(&mut plan, spec, &existing);
     let filter = ColumnFilter::new(&options);
     filter.check(&options, &plan.tables)?;
     let mut tables = Vec::new();
@@ -89,6 +80,60 @@ pub fn plan_verification(
     }
     plan.tables = tables;
     Ok(plan)
+}
+
+/// Returns the options with which a verification or repair job compares rows.
+fn verify_options(spec: &JobSpec) -> VerifyOptions {
+    match &spec.purpose {
+        JobPurpose::Verify(options) => options.clone(),
+        purpose => VerifyOptions {
+            rows_only: matches!(purpose, JobPurpose::Repair(options) if options.rows_only),
+            ..VerifyOptions::default()
+        },
+    }
+}
+
+/// Returns the job's accepted losses, except those for tables outside the comparison. Accepting
+/// other losses would hide values that a narrower target column has changed.
+fn applicable_acceptances(spec: &JobSpec, tables: &[&TableSchema]) -> Vec<LossAcceptance> {
+    let mut names = BTreeSet::new();
+    for table in tables {
+        names.extend([table.name.clone(), table.full_name()]);
+        names.extend(spec.rule_of(table).and_then(|rule| rule.rename.clone()));
+    }
+    let applies = |acceptance: &&LossAcceptance| {
+        acceptance.column.rsplit_once('.').is_none_or(|(table, _)| {
+            let pattern = Pattern::stored(table);
+            names.contains(table) || names.iter().any(|name| pattern.is_match(name))
+        })
+    };
+    spec.accept.iter().filter(applies).cloned().collect()
+}
+
+/// Records the schema differences that the job reports.
+fn compare_schemas(plan: &mut Plan, spec: &JobSpec, existing: &ExistingObjects) {
+    let same_flavor = ComparedEndpoints::from_plan(plan).same_flavor;
+    plan.schema_differences = schema_diff::diff_schemas(
+        &plan.target,
+        same_flavor,
+        &plan.tables,
+        &plan.objects,
+        existing,
+    );
+    ignore_expected_missing_objects(plan, spec);
+    let options = verify_options(spec);
+    if options.rows_alone || options.rows_only {
+        plan.schema_differences.retain(|difference| {
+            difference.leaves_values_uncompared()
+                && (options.rows_only || difference.kind == "table")
+        });
+    }
+    if options.rows_only {
+        plan.notes
+            .push("only rows were compared, not the schemas".to_owned());
+    }
+    let surplus = extra_child_tables(plan, spec, existing);
+    plan.schema_differences.extend(surplus);
 }
 
 /// Leaves the split of a large table with a UUID key to a worker, which can ask the server whether
@@ -160,7 +205,9 @@ fn extra_child_tables(
         };
         // A table's pattern selects its table partitions, but not its inheritance children.
         let (kind, found) = match part.member {
-            Some(_) if parent.target.member.is_some() => ("partition", "a partition"),
+            Some(_) if plan.source.engine == engine && parent.source.member.is_some() => {
+                ("partition", "a partition")
+            }
             None if plan.source.engine == engine && spec.chooses(&at_source.full_name()) => {
                 ("inheritance", "a child table")
             }

@@ -66,12 +66,16 @@ fn verify_options(args: &VerifyArgs) -> VerifyOptions {
         rows_per_second: args.rate,
         following: None,
         rows_alone: false,
+        rows_only: args.rows_only,
     }
 }
 
 /// Converts a job into the verification job for the same tables, resetting the options that apply
-/// only to copying.
-fn to_verify_spec(spec: JobSpec, options: VerifyOptions) -> JobSpec {
+/// only to copying. A job that loads into existing tables is not responsible for their schema.
+fn to_verify_spec(spec: JobSpec, mut options: VerifyOptions) -> JobSpec {
+    let loads_existing_tables =
+        spec.purpose.is_migration() && !spec.makes_tables() && !spec.has_rows();
+    options.rows_only |= loads_existing_tables && !options.rows_alone;
     JobSpec {
         purpose: JobPurpose::Verify(options),
         target_mode: TargetMode::default(),
@@ -119,7 +123,6 @@ fn reject_copy_options(args: &VerifyArgs) -> Result<()> {
         (job.drift.is_some(), "--drift"),
         (job.dropped.is_some(), "--dropped"),
         (job.auto_resync, "--auto-resync"),
-        (job.target_mode.is_some(), "--target-mode"),
         (job.verify.is_some(), "--verify"),
         (job.allow_changing_source, "--allow-changing-source"),
     ];
@@ -192,6 +195,7 @@ mod tests {
             rows_per_second: Some(200_000),
             following: None,
             rows_alone: false,
+            rows_only: false,
         };
         assert_eq!(spec.purpose, JobPurpose::Verify(expected));
         assert_eq!(spec.include, ["x*"]);

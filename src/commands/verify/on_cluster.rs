@@ -105,7 +105,7 @@ async fn reverse_replication_job(
 /// its replication is paused.
 fn derive_verify_spec(
     job: &JobStatus,
-    spec: JobSpec,
+    mut spec: JobSpec,
     args: &VerifyArgs,
     is_cut_over: bool,
 ) -> Result<JobSpec> {
@@ -129,8 +129,8 @@ fn derive_verify_spec(
     let mut options = verify_options(args);
     options.rows_alone = is_cut_over;
     options.following = following.then(|| JobUid(job.uid.clone()));
-    let mut spec = to_verify_spec(spec, options);
     job_builder::apply_options(&args.job, &mut spec);
+    let spec = to_verify_spec(spec, options);
     validate_spec(&spec)?;
     Ok(spec)
 }

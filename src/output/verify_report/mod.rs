@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::status::{DifferingRangeStatus, JobStatus, VerifyStatus};
+use common::verify::SchemaDifference;
 use common::verify::{DifferenceCounts, RowDifference};
 
 pub use self::html_page::render_html;
@@ -186,6 +187,16 @@ impl<'a> VerifyReport<'a> {
             let what = "fix the listed schema differences on the target (`sterna plan --ddl \
                  --target-mode recreate` prints the expected DDL without running it)";
             steps.push(what.to_owned());
+            if !self
+                .verify
+                .schema
+                .iter()
+                .all(SchemaDifference::leaves_values_uncompared)
+            {
+                let what =
+                    "or, if the application created the target's tables, compare with --rows-only";
+                steps.push(what.to_owned());
+            }
         }
         match (outcome, self.plan) {
             (VerifyOutcome::RowsDiffer, Some(plan)) => {
