@@ -7,6 +7,7 @@ mod incompatible_keys;
 mod mysql_non_ascii;
 mod object_kinds;
 mod partitioned_tables;
+mod partitioned_targets;
 mod quoting;
 mod sequences;
 mod table_definitions;

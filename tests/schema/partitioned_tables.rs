@@ -110,3 +110,35 @@ async fn partition_requires_its_parent_on_the_target() {
     lab.copy(&source, &target, &["-t", "early"]).await;
     assert_holds(&target, "count(*) = 2 FROM visit").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_of_partitions_are_created_or_reported_on_another_engine() {
+    let (lab, source, _) = create_databases().await;
+    let target = lab.database(Kind::Sqlite, "merged").await;
+    let keys = "(PRIMARY KEY (id), FOREIGN KEY (payer) REFERENCES other, UNIQUE (receipt))";
+    source
+        .exec(&[
+            "CREATE TABLE bill (id int, payer int, payee int, receipt int) PARTITION BY RANGE (id)",
+            &format!("CREATE TABLE paid PARTITION OF bill {keys} FOR VALUES FROM (0) TO (10)"),
+            &format!("CREATE TABLE due PARTITION OF bill {keys} DEFAULT"),
+            "ALTER TABLE paid ADD CONSTRAINT known_payee FOREIGN KEY (payee) REFERENCES other",
+            "CREATE INDEX ON due (payee)",
+            "INSERT INTO other VALUES (1)",
+            "INSERT INTO bill VALUES (1, 1, 1, 5), (11, 1, 99, 5)",
+        ])
+        .await;
+    lab.follow_until_synced(&source, &target, &[]).await;
+    source.exec(&["UPDATE bill SET id = id + 1"]).await;
+    let report = lab.follow(&source, &target, &["--complete"]).ok().await;
+    for omitted in ["known_payee", "paid_receipt_key"] {
+        assert!(report.stdout.contains(omitted), "{report}");
+    }
+    for condition in [
+        "sum(id) = 14 FROM bill",
+        "group_concat(name) = 'id' FROM pragma_table_info('bill') WHERE pk",
+        "group_concat(\"from\") = 'payer' FROM pragma_foreign_key_list('bill')",
+        "group_concat(name) = 'bill_payee_idx' FROM pragma_index_list('bill') WHERE origin <> 'pk'",
+    ] {
+        assert_holds(&target, condition).await;
+    }
+}

@@ -52,9 +52,15 @@ async fn existing_sequences_advance_past_the_copied_rows() {
             ])
             .await;
     }
-    lab.clone(&source, &target, &["--target-mode", "truncate"])
+    target.exec(&["CREATE SEQUENCE ticket_numbers"]).await;
+    let report = lab
+        .clone(&source, &target, &["--target-mode", "truncate"])
         .ok()
         .await;
+    assert!(
+        report.stdout.contains("ticket_numbers") && !report.stdout.contains("unowned"),
+        "{report}"
+    );
     for (no, (sequence, .., next)) in cases.iter().enumerate() {
         let insert = format!("INSERT INTO t{no} DEFAULT VALUES RETURNING id::text");
         assert_eq!(query_strings(&target, &insert).await, [*next], "{sequence}");

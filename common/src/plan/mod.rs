@@ -9,6 +9,7 @@ pub mod naming;
 pub mod page_ranges;
 mod page_split_selection;
 pub mod pagination;
+mod partitioned_targets;
 pub mod partitioner;
 pub mod preflight_result;
 pub mod split_and_loss_summary;
@@ -393,6 +394,7 @@ pub fn build_plan_among(
             }
         })
         .collect();
+    partitioned_targets::mark(&mut tables, catalog.there.as_deref(), others, spec);
     let copied = tables.iter_mut().zip(&generated);
     copied.for_each(|(table, generated)| table.mark_generated(generated));
     let plan = adapt_to_target_version(Plan {

@@ -4,6 +4,7 @@
 pub mod access_control;
 pub mod object_dependencies;
 mod omission;
+pub mod partition_definitions;
 mod schema_object;
 pub mod server_identity;
 pub mod table_hierarchy;

@@ -45,6 +45,25 @@ async fn a_late_write_behind_a_symbolic_link_replaces_one_partition_on_every_tar
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_write_is_copied_again_into_a_partitioned_table() {
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let bank = Bank::open(&lab, Kind::Sqlite).await.expect("available");
+    let copy = lab.database(Kind::Postgres, "partitioned").await;
+    lab.copy(&bank.db, &copy, &[]).await;
+    copy.exec(&[
+        "ALTER TABLE account RENAME TO template",
+        "CREATE TABLE account (LIKE template, PRIMARY KEY (id)) PARTITION BY RANGE (id)",
+        "CREATE TABLE accounts PARTITION OF account DEFAULT",
+        "DROP TABLE template CASCADE",
+    ])
+    .await;
+    let clone = bank.command(&lab, &["clone", "--target-mode", "truncate"], &copy.url);
+    change_midway(&bank, clone, &["UPDATE account SET balance = 1"]).await;
+    let is_current = "SELECT count(*) = 4000 AND max(balance) = 1 FROM accounts";
+    assert_eq!(copy.query_bool(is_current).await, Ok(true));
+}
+
 /// Each owner moves to another partition, so old and new rows cannot be in the target together.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_to_a_file_without_a_wal_is_not_blocked_and_may_move_unique_values() {

@@ -1,11 +1,11 @@
 //! Protects existing target tables from tables that are new to a running job, because the source
 //! created them or the user added them. A reload replaces any target table of the same name, which
-//! is right only for a table that the job already replicates.
+//! is right only for a table that the job already replicates and that the user has not partitioned.
 
 use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
-use common::plan::naming;
+use common::plan::{Plan, naming};
 use common::schema::{TableRef, TableSchema};
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, Error, Result, TargetTableState};
@@ -41,6 +41,7 @@ pub async fn ensure_absent_from_target(
             "the parent job has no plan",
         ));
     };
+    ensure_partitions_survive(target, &plan, tables).await?;
     let known: BTreeSet<String> = plan.tables.iter().map(|it| it.source.full_name()).collect();
     let added = tables.iter().filter(|it| !known.contains(&it.full_name()));
     let (from, to) = (plan.source.engine, plan.target.engine);
@@ -69,5 +70,42 @@ pub async fn ensure_absent_from_target(
     let mut error = Error::permanent(Code::TargetNotEmpty, what);
     let fix = "drop or rename these tables on the target, and then reload them";
     error.failure.fixes.push(fix.to_owned());
+    Err(error)
+}
+
+/// Fails if reloading `tables` would replace a table that is partitioned only on the target.
+async fn ensure_partitions_survive(
+    target: &dyn Connector,
+    plan: &Plan,
+    tables: &[TableSchema],
+) -> Result<()> {
+    let reloaded: BTreeSet<TableRef> = tables.iter().map(TableSchema::place).collect();
+    let names: Vec<TableRef> = plan
+        .tables
+        .iter()
+        .filter(|table| table.has_partitioned_target() && reloaded.contains(&table.source.place()))
+        .map(|table| table.target.place())
+        .collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let states = target.writable()?.occupied(&names).await?;
+    let existing: Vec<String> = names
+        .iter()
+        .zip(states)
+        .filter(|(_, state)| *state != TargetTableState::Absent)
+        .map(|(name, _)| name.to_string())
+        .collect();
+    if existing.is_empty() {
+        return Ok(());
+    }
+    let what = format!(
+        "a reload would replace the partitioned target table {} with an unpartitioned one",
+        format_name_list(&existing)
+    );
+    let mut error = Error::permanent(Code::UnsupportedTable, what);
+    error.failure = error.failure
+.fix("to keep the partitions, alter the table as needed and start a new job with --target-mode truncate")
+.fix("or drop the table on the target, and then reload it");
     Err(error)
 }

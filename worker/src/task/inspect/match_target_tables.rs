@@ -1,8 +1,10 @@
 //! Matches the job's tables with tables that already exist on the target.
 
+use std::collections::BTreeSet;
+
 use common::base::error_code::{Code, Failure};
 use common::plan::naming;
-use common::schema::{Engine, TableRef, TableSchema};
+use common::schema::{Engine, PartitionRole, TableRef, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
 use connector_base::TargetTableState;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
@@ -46,4 +48,26 @@ pub fn missing_tables_failure(names: &[String], occupied: &[TargetTableState]) -
         .map(|(name, _)| name.clone())
         .collect();
     (!absent.is_empty()).then(|| Failure::new(Code::TargetMissing, format_name_list(&absent)))
+}
+
+/// Returns the `existing` partitioned tables into which the job loads unpartitioned tables of the
+/// same engine, or `None` if there are none.
+pub fn newly_partitioned_tables(
+    spec: &JobSpec,
+    tables: &[TableSchema],
+    mut existing: Vec<TableSchema>,
+    engine: Engine,
+) -> Option<Vec<TableSchema>> {
+    if spec.makes_tables() {
+        return None;
+    }
+    let loaded: BTreeSet<TableRef> = tables
+        .iter()
+        .filter(|table| table.member.is_none())
+        .map(|table| naming::target_table_ref(spec, table, engine, engine))
+        .collect();
+    existing.retain(|table| {
+        table.member == Some(PartitionRole::Root) && loaded.contains(&table.place())
+    });
+    (!existing.is_empty()).then_some(existing)
 }

@@ -21,7 +21,9 @@ use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, Error, Inspection, Result, Role, TargetTableState};
 
 use super::key_sampling::{sample_tables, try_join_prioritized};
-use super::match_target_tables::{map_to_existing_names, missing_tables_failure};
+use super::match_target_tables::{
+    map_to_existing_names, missing_tables_failure, newly_partitioned_tables,
+};
 use super::table_selection::{self, remove_dangling_keys};
 use super::{added_tables, backup_base};
 use crate::preflight::{self, ddl_dry_run, same_database, table_limit};
@@ -150,7 +152,10 @@ pub async fn inspect_both(
     let spec = &map_to_existing_names(spec, &tables, &at_target.tables, from, to, &mut notes);
     let target_tables = at_target.tables.iter().map(TableSchema::place).collect();
     let existing = match (spec.purpose.is_migration(), is_read_only(spec)) {
-        (true, _) if from == to && !other_flavour && !is_reverse_with_rules(spec) => None,
+        (true, _) if from == to && !other_flavour && !is_reverse_with_rules(spec) => {
+            newly_partitioned_tables(spec, &tables, at_target.tables, to)
+                .map(|tables| (tables, Vec::new()))
+        }
         (true, _) => {
             existing_target_tables(target, spec, &tables, from, to, at_target.tables).await?
         }

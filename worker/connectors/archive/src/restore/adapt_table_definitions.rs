@@ -3,7 +3,7 @@
 
 use common::row::batch::RowBatch;
 use common::schema::table_hierarchy::TableHierarchy;
-use common::schema::{CellForm, Column, Engine, PartitionRole, TableSchema};
+use common::schema::{CellForm, Column, Engine, PartitionRole, TableSchema, partition_definitions};
 use common::spec::job::{JobSpec, TargetMode};
 use connector_base::{Connector, Result};
 
@@ -27,15 +27,17 @@ pub async fn adapt_tables(
     spec: &JobSpec,
 ) -> Result<Vec<String>> {
     let abroad = is_cross_engine(engine, spec);
+    let mut notes = Vec::new();
     if abroad {
         sum_partition_estimates(tables, engine);
+        notes = partition_definitions::merge_into_roots(engine, tables.iter_mut().collect());
     }
     let Some(dynamic) = &engine_formats(engine).dynamic_typing else {
-        return Ok(Vec::new());
+        return Ok(notes);
     };
     let rules = spec.rules_by_table();
     let hidden = |column: &Column| engine.dialect().is_hidden(column);
-    let (mut notes, mut renumbered) = (Vec::new(), Vec::new());
+    let mut renumbered = Vec::new();
     for table in tables {
         let name = table.full_name();
         if spec.select(&[&name]).0.is_empty() {

@@ -9,7 +9,7 @@ use common::base::limits;
 use common::plan::TablePlan;
 use common::plan::data_loss::PossibleLoss;
 use common::row::batch::RowBatch;
-use common::schema::{CellForm, KeyRange, TableSchema};
+use common::schema::{CellForm, KeyRange, PartitionRole, TableSchema};
 
 use super::error::Result;
 use crate::shared::read::large_row_memory_budget::MemoryReservation;
@@ -94,6 +94,13 @@ pub struct ReadRequest {
 }
 
 impl ReadRequest {
+    /// Returns whether the table is partitioned and its table partitions are read through it, because
+    /// they are not separate tables of the job.
+    pub fn includes_partitions(&self) -> bool {
+        self.table.member == Some(PartitionRole::Root)
+            && (self.form == CellForm::Canonical || self.canonical.member.is_none())
+    }
+
     /// Creates a request for the untransformed source rows in the given key ranges.
     pub fn source(table: &TablePlan, key: Vec<String>, ranges: Vec<KeyRange>) -> ReadRequest {
         ReadRequest {

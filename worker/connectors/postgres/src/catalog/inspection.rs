@@ -13,7 +13,7 @@ use connector_base::{Error, Inspection, Result, Role};
 use super::objects;
 use super::objects::missing_deps::{self, MissingDependencies};
 use super::tables::{self, CatalogTable};
-use super::{sequence_privileges, standby_unlogged_tables};
+use super::{sequence_links, sequence_privileges, standby_unlogged_tables};
 use crate::connection::capacity;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
@@ -42,7 +42,7 @@ pub async fn inspect(host: &PgEndpoint, role: Role, spec: &JobSpec) -> Result<In
     }
     match role {
         Role::Source => inspect_source(&mut session, host, spec).await,
-        Role::Target => inspect_target(&mut session, host).await,
+        Role::Target => inspect_target(&mut session, host, spec).await,
     }
 }
 
@@ -192,7 +192,11 @@ fn excluded_table_oids(spec: &JobSpec, found: &[CatalogTable]) -> Vec<u32> {
     left.map(|found| found.oid).collect()
 }
 
-async fn inspect_target(session: &mut PgSession, host: &PgEndpoint) -> Result<Inspection> {
+async fn inspect_target(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    spec: &JobSpec,
+) -> Result<Inspection> {
     let mut notes = Vec::new();
     check_writable(session, host).await?;
     let max_prepared = session.server.max_prepared_transactions;
@@ -207,6 +211,15 @@ async fn inspect_target(session: &mut PgSession, host: &PgEndpoint) -> Result<In
         some => {
             writers_max = writers_max.min(some.saturating_sub(RESERVED_FOR_OTHERS).max(some / 2))
         }
+    }
+    // Another PostgreSQL server supplies sequence values by name.
+    if !spec.makes_tables()
+        && spec.reverse.is_none()
+        && spec.source.engine() != Some(Engine::Postgres)
+    {
+        let mut schemas = vec![host.schema.clone()];
+        schemas.extend(spec.schema_map.iter().map(|(_, target)| target.clone()));
+        notes.extend(sequence_links::unlinked_sequence_notes(session, &schemas).await?);
     }
     Ok(Inspection {
         facts: endpoint_facts(session, writers_max.max(1)),

@@ -4,6 +4,7 @@ pub(crate) mod inspection;
 pub(crate) mod objects;
 pub(crate) mod occupancy;
 pub(crate) mod roles_and_grants;
+pub(crate) mod sequence_links;
 pub(crate) mod sequence_privileges;
 pub(crate) mod standby_unlogged_tables;
 pub(crate) mod table_queries;

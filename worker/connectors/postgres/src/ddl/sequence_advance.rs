@@ -6,13 +6,11 @@
 use connector_base::Result;
 use serde::Deserialize;
 
+use crate::catalog::sequence_links::default_sequence_sql;
 use crate::catalog::table_queries::query_as;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::PgSession;
 
-/// Matches a default that is a `nextval` call and casts only, and captures the sequence's name. `pg_depend` is not
-/// enough: it has no entry for `nextval('name'::text)`, which schemas from before PostgreSQL 8.1 still use.
-const NEXTVAL_DEFAULT: &str = "^[(]*nextval[(]+'((?:[^']|'')+)'[:a-z )]+$";
 /// First key of the advisory lock that serializes tasks whose tables share a sequence.
 const ADVISORY_LOCK_CLASS: i32 = 0x5354_5351;
 
@@ -44,8 +42,7 @@ pub async fn sequence_columns(
          u(name, no)), link AS MATERIALIZED (\
          SELECT t.oid, t.no, o.refobjsubid AS attnum, o.objid AS sequence FROM t JOIN pg_depend o ON o.refobjid = t.oid \
          AND o.refclassid = 'pg_class'::regclass AND o.classid = 'pg_class'::regclass AND o.deptype IN ('a', 'i') \
-         UNION SELECT t.oid, t.no, d.adnum, to_regclass(replace(substring(pg_get_expr(d.adbin, d.adrelid) FROM {}), \
-         '''''', ''''))::oid FROM t JOIN pg_attrdef d ON d.adrelid = t.oid) \
+         UNION SELECT t.oid, t.no, d.adnum, {} FROM t JOIN pg_attrdef d ON d.adrelid = t.oid) \
          SELECT q.seqrelid::regclass::text AS sequence, link.no - 1 AS table_index, a.attname AS column, \
          link.oid::regclass::text AS table, q.seqincrement AS increment, q.seqcycle AS cycles, \
          y.typcategory = 'N' AS is_numeric, EXISTS (SELECT FROM pg_index i WHERE i.indrelid = link.oid \
@@ -55,7 +52,7 @@ pub async fn sequence_columns(
          JOIN pg_attribute a ON a.attrelid = link.oid AND a.attnum = link.attnum JOIN pg_type y ON y.oid = a.atttypid \
          LEFT JOIN (VALUES (2, 32767), (4, 2147483647)) w(bytes, max) ON w.bytes = y.typlen \
          ORDER BY link.no, a.attnum, q.seqrelid",
-        quote_literal(NEXTVAL_DEFAULT)
+        default_sequence_sql()
     );
     query_as(session, &sql).await
 }

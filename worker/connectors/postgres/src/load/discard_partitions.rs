@@ -8,6 +8,7 @@ use connector_base::shared::recovery::{self, discard_partitions};
 use connector_base::{DdlRequest, ReadRequest, Result, Role};
 
 use super::metadata_tables;
+use crate::catalog::table_queries::partition_tree_sql;
 use crate::connection::quote::{qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::read::range_condition::range_condition;
@@ -41,7 +42,9 @@ pub async fn delete_partitions(
         quote_literal(&name)
     );
     let is_partitioned = session.scalar(&sql).await?.as_deref() == Some("p");
-    let only = if is_partitioned && rows.form == common::schema::CellForm::Canonical {
+    let only = if is_partitioned
+        && (rows.form == common::schema::CellForm::Canonical || rows.includes_partitions())
+    {
         ""
     } else {
         "ONLY "
@@ -64,13 +67,14 @@ pub async fn delete_partitions(
     Ok(())
 }
 
-/// Returns whether the table has enabled DELETE triggers, including those of foreign keys that
-/// reference it.
+/// Returns whether the table or one of its table partitions has enabled DELETE triggers, including
+/// those of foreign keys that reference it.
 async fn has_delete_triggers(session: &mut PgSession, table: &str) -> Result<bool> {
+    let oid = format!("{}::regclass", quote_literal(table));
     let sql = format!(
-        "SELECT '1' FROM pg_catalog.pg_trigger WHERE tgrelid = {}::regclass AND tgtype & 8 <> 0 AND tgenabled IN ('O', \
-         'A') LIMIT 1",
-        quote_literal(table)
+        "SELECT '1' FROM pg_catalog.pg_trigger WHERE (tgrelid = {oid} OR tgrelid IN (SELECT relid \
+         FROM {} p)) AND tgtype & 8 <> 0 AND tgenabled IN ('O', 'A') LIMIT 1",
+        partition_tree_sql(&oid)
     );
     Ok(session.row(&sql).await?.is_some())
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use common::protocol::snapshot_task::TableCount;
-use common::schema::{CellForm, PartitionRole, TableRef, TableSchema};
+use common::schema::{TableRef, TableSchema};
 use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
 use connector_base::api::snapshot::{
     Snapshot, SnapshotRequest, snapshot_lost_error, table_invalidated_error,
@@ -104,7 +104,7 @@ impl ExportedSnapshot {
             quote_literal(&table.name),
         );
         let same_file = "c.relfilenode = coalesce(pg_catalog.pg_relation_filenode(c.oid), 0)";
-        if request.form == CellForm::Native || table.member != Some(PartitionRole::Root) {
+        if !request.includes_partitions() {
             return format!(
                 "SELECT (c.relname = {relname} AND {same_file})::text, (c.relkind <> 'f')::text, (SELECT 1 FROM ONLY \
                  {name} LIMIT 0) FROM pg_catalog.pg_class c WHERE c.oid = {oid}"

@@ -7,8 +7,8 @@ mod native_ddl;
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::schema::{
-    CanonicalType, CheckConstraint, Column, ForeignKey, GeneratedExpression, Index, IndexColumn,
-    PartialIndex, PartitionRole, TableSchema,
+    CanonicalType, CheckConstraint, Column, Engine, ForeignKey, GeneratedExpression, Index,
+    IndexColumn, PartialIndex, PartitionRole, TableSchema, partition_definitions,
 };
 use connector_base::Result;
 use serde::Deserialize;
@@ -137,6 +137,13 @@ pub async fn read_tables(
             });
         }
         columns.retain(|oid, _| parents.contains(oid));
+    }
+    if flatten {
+        let tables = found.iter_mut().map(|found| &mut found.table).collect();
+        notes.extend(partition_definitions::merge_into_roots(
+            Engine::Postgres,
+            tables,
+        ));
     }
     Ok(found)
 }

@@ -108,19 +108,31 @@ fn planned_row(host: &PgEndpoint, no: u32, plan: &TablePlan) -> String {
 }
 
 /// Returns an SQL condition that holds if table `t` still enforces its planned change key, if any.
+/// A partitioned table that is copied as one table may do so through all its leaf partitions.
+fn key_condition() -> String {
+    format!(
+        "(cardinality(t.key) = 0 OR {} OR (t.whole AND NOT EXISTS (SELECT FROM h WHERE h.no = t.no AND \
+         h.relkind = 'r' AND NOT {})))",
+        has_key_sql("t.oid", "false"),
+        has_key_sql("h.oid", "h.came")
+    )
+}
+
+/// Returns an SQL condition that holds if `relation` has a unique index on the key of table `t`.
+/// `is_new` is the condition that the relation was attached since the previous poll.
 ///
 /// A constraint created since the previous poll does not count, because rows may have shared a key
 /// before that. Its age is that of its column dependencies, which REINDEX and renaming preserve.
-fn key_condition() -> String {
+fn has_key_sql(relation: &str, is_new: &str) -> String {
     format!(
-        "(cardinality(t.key) = 0 OR (SELECT count(*) > 0 FROM pg_index i WHERE i.indrelid = t.oid AND \
+        "(SELECT count(*) > 0 FROM pg_index i WHERE i.indrelid = {relation} AND \
          (i.indisprimary OR NOT t.is_primary) AND (i.indisunique OR i.indisexclusion) AND \
          (i.indisvalid OR t.relkind = 'p') AND i.indpred IS NULL AND t.key = ARRAY(SELECT (SELECT \
          b.attname FROM pg_attribute b WHERE b.attrelid = i.indrelid AND b.attnum = k AND b.attnotnull) \
          FROM unnest(i.indkey[0:i.indnkeyatts - 1]) k) AND (SELECT count(*) = 0 FROM w, pg_depend x \
          JOIN pg_depend d ON d.classid = x.refclassid AND d.objid = x.refobjid WHERE x.classid = \
          'pg_class'::regclass AND x.objid = i.indexrelid AND x.deptype = 'i' AND d.refobjsubid > 0 \
-         AND {})))",
+         AND NOT {is_new} AND {}))",
         new("d.xmin")
     )
 }

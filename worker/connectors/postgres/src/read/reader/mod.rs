@@ -14,7 +14,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use common::base::limits;
 use common::row::batch::RowBatch;
-use common::schema::{CellForm, Column, PartitionRole};
+use common::schema::{CellForm, Column};
 use common::verify::split::CONDITION_KEY;
 use connector_base::shared::read::row_count::{deadline_ms, parse as parse_count};
 use connector_base::{BatchSize, Error, ReadRequest, Result, Role, SourceReader};
@@ -209,7 +209,7 @@ fn read_deadline_ms(request: &ReadRequest) -> u64 {
 pub(super) fn relation(host: &PgEndpoint, request: &ReadRequest) -> String {
     let table = &request.table;
     let name = qualified(host.schema_of(table.schema.as_deref()), &table.name);
-    if request.form == CellForm::Canonical && table.member == Some(PartitionRole::Root) {
+    if request.includes_partitions() {
         name
     } else {
         format!("ONLY {name}")
