@@ -7,7 +7,7 @@ use super::{SchemaDifference, VerifyOptions, schema_diff};
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::Pattern;
 use crate::base::limits::VERIFY_PARTS_MAX;
-use crate::plan::data_loss::{Loss, LossAcceptance};
+use crate::plan::data_loss::LossAcceptance;
 use crate::plan::partitioner::TableSplit;
 use crate::plan::{self, Plan, TablePlan, mapping, naming};
 use crate::schema::table_index::TableIndex;
@@ -228,13 +228,9 @@ fn extra_child_tables(
 /// Returns the migration job whose result is being verified. It accepts every loss, because the row
 /// comparison reveals any that occurred.
 pub(super) fn equivalent_migration(spec: &JobSpec) -> JobSpec {
-    let all = Loss::ALL.iter().map(|loss| LossAcceptance {
-        loss: *loss,
-        column: "*".to_owned(),
-    });
     JobSpec {
         purpose: JobPurpose::Migrate,
-        accept: all.collect(),
+        accept: spec.accepting_all().accept,
         follow: FollowMode::Off,
         verify: VerifyMode::None,
         from: None,
