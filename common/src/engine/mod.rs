@@ -14,6 +14,7 @@ mod mysql;
 mod postgres;
 pub mod server_url;
 pub mod split_syntax;
+pub(crate) mod sql_dialect;
 mod sqlite;
 pub mod type_name_parser;
 pub mod url_encoding;
@@ -40,6 +41,15 @@ impl Engine {
             Engine::Sqlite => &sqlite::SqliteDialect,
             Engine::Mysql => &mysql::MysqlDialect,
             Engine::Postgres => &postgres::PostgresDialect,
+        }
+    }
+
+    /// Returns the engine's expression language, for the SQL translator.
+    pub(crate) fn sql_dialect(self) -> &'static dyn sql_dialect::SqlDialect {
+        match self {
+            Engine::Sqlite => &sqlite::sql_dialect::SqliteSql,
+            Engine::Mysql => &mysql::sql_dialect::MysqlSql,
+            Engine::Postgres => &postgres::sql_dialect::PostgresSql,
         }
     }
 

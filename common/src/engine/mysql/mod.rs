@@ -3,6 +3,7 @@
 mod flavor;
 mod innodb_key_restrictions;
 mod split_syntax;
+pub mod sql_dialect;
 mod target_table_mapping;
 mod types;
 mod url_option_translation;

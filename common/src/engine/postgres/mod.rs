@@ -5,6 +5,7 @@ mod ddl_tokens;
 mod normalize_expressions;
 mod schema_rename;
 mod split_syntax;
+pub mod sql_dialect;
 mod table_hierarchy;
 mod target_table_mapping;
 mod types;

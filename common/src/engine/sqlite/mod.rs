@@ -1,7 +1,9 @@
 //! The SQLite dialect. A database is a file with a single writer, and columns are dynamically
 //! typed.
 
+mod random_defaults;
 mod split_syntax;
+pub mod sql_dialect;
 mod target_table_mapping;
 mod types;
 

@@ -1,0 +1,198 @@
+//! Completes a scalar expression for its purpose: a condition, an index key, or a value that is
+//! stored in a column.
+
+use sqlparser::ast::Expr;
+
+use super::columns::fraction;
+use super::comparison::Usage;
+use super::context::Context;
+use super::conversion::no_conversion;
+use super::value::{Clock, Kind, Value};
+use super::{Purpose, Result, TranslatedExpression, refuse};
+use crate::engine::sql_dialect::{Operation, Storage, Zone};
+use crate::schema::{CanonicalType, Column};
+
+/// The longest text that fits in an index key on every engine, next to other keys.
+const KEY_CHARS_MAX: u32 = 600;
+
+impl<'a> Context<'a> {
+    pub fn table_expression(
+        mut self,
+        expr: &'a Expr,
+        purpose: Purpose,
+    ) -> Result<TranslatedExpression> {
+        let value = match purpose {
+            Purpose::Check | Purpose::IndexPredicate => self.condition(expr)?,
+            Purpose::IndexKey | Purpose::UniqueKey => {
+                self.index_key(expr, purpose == Purpose::UniqueKey)?
+            }
+            Purpose::Default(position) | Purpose::Generated(position) => {
+                self.column_value(expr, position)?
+            }
+        };
+        let caveats = self.all_caveats();
+        let intolerable = match purpose {
+            Purpose::IndexKey => None,
+            // Folding more letters than the source could make existing rows duplicates.
+            Purpose::UniqueKey if !self.source.ascii_case_only => self.caveats.first(),
+            _ => caveats.first(),
+        };
+        if let Some(caveat) = intolerable {
+            return refuse(caveat);
+        }
+        let is_plain = |clock: &Clock| {
+            clock.shifts.is_empty() && (clock.zone != Zone::Utc || self.target_is_dynamic())
+        };
+        let is_current_timestamp =
+            value.kind.has_date() && value.clock.as_ref().is_some_and(is_plain);
+        if matches!(purpose, Purpose::Default(_))
+            && !is_current_timestamp
+            && !self
+                .to
+                .engine
+                .sql_dialect()
+                .has_expression_defaults(self.to.version)
+        {
+            return refuse("the target's version has no expression defaults");
+        }
+        Ok(TranslatedExpression {
+            sql: value.sql,
+            columns: self.columns_read,
+            caveats,
+            is_current_timestamp,
+        })
+    }
+
+    fn index_key(&mut self, expr: &'a Expr, is_unique: bool) -> Result<Value> {
+        let value = self.expr(expr)?;
+        if self.columns_read.is_empty() {
+            return refuse("a key is a constant");
+        }
+        let chars = |name: &String| match self.table?.1.column(name)?.canonical {
+            CanonicalType::Text { max_chars: length }
+            | CanonicalType::Bytes { max_len: length } => length.map(u64::from),
+            _ => Some(0),
+        };
+        let chars: Option<u64> = self.columns_read.iter().map(chars).sum();
+        let is_string = value.kind.is_text() || value.kind == Kind::Bytes;
+        let is_long = is_string && chars.is_none_or(|chars| chars > KEY_CHARS_MAX.into());
+        if !self
+            .to
+            .engine
+            .sql_dialect()
+            .has_expression_indexes(self.to.version, is_long)
+        {
+            return refuse("the target cannot index such an expression");
+        }
+        if value.kind == Kind::Opaque || (is_unique && !value.kind.is_text()) {
+            return self.key(&value, Usage::Identity);
+        }
+        // As in any unique key, text takes the collation of the target's columns.
+        Ok(value)
+    }
+
+    fn column_value(&mut self, expr: &'a Expr, position: usize) -> Result<Value> {
+        let columns = self.table.and_then(|(source, target)| {
+            source
+                .columns
+                .get(position)
+                .zip(target.columns.get(position))
+        });
+        let Some((source, target)) = columns else {
+            return refuse("its column is not migrated");
+        };
+        let value = match self.from.engine.sql_dialect().random_value(expr) {
+            Some(random) => self.random(random)?,
+            None => self.expr(expr)?,
+        };
+        match (&value.clock, Kind::from_canonical(&target.canonical)) {
+            (Some(clock), Kind::DateTime | Kind::Timestamp) => {
+                self.assign_clock(clock, source, target)
+            }
+            _ => self.assign(&value, source, target),
+        }
+    }
+
+    /// Reads the clock in the time zone of the rows that are copied into the column.
+    fn assign_clock(&mut self, clock: &Clock, source: &Column, target: &Column) -> Result<Value> {
+        let is_aware =
+            |column: &Column| matches!(column.canonical, CanonicalType::Timestamp { .. });
+        let zone = if is_aware(target) {
+            Zone::Aware
+        } else if clock.zone == Zone::Utc || (is_aware(source) && !self.source_is_dynamic()) {
+            Zone::Utc
+        } else {
+            Zone::Session
+        };
+        let clock = Clock {
+            zone,
+            fraction: fraction(&target.canonical),
+            shifts: clock.shifts.clone(),
+        };
+        let sql = self.clock_sql(&clock, zone)?;
+        Ok(Value {
+            clock: Some(clock),
+            ..Value::new(sql, Kind::DateTime)
+        })
+    }
+
+    /// Converts a value as the source does when it stores it, and then as the copy does.
+    fn assign(&mut self, value: &Value, source: &Column, target: &Column) -> Result<Value> {
+        use Kind as K;
+        let (from, to) = (
+            K::from_canonical(&source.canonical),
+            K::from_canonical(&target.canonical),
+        );
+        let storage = self.from.engine.sql_dialect().storage(source);
+        let is_exact_number = |kind| matches!(kind, K::Boolean | K::Integer | K::Decimal(_));
+        let keeps_fraction = fraction(&source.canonical) == 6
+            || value.kind == K::Date
+            || value.literal.is_some()
+            || self.volatile;
+        let assigned = match (value.kind, from, to) {
+            (K::Null, ..) => Value::null(),
+            (K::Opaque | K::Text, ..)
+                if value.literal.is_some()
+                    && (source.canonical == CanonicalType::Json
+                        || (from, to) == (K::Text, K::Text)) =>
+            {
+                value.clone()
+            }
+            (K::Uuid, K::Uuid | K::Text, K::Uuid | K::Text) => self.convert(value, to)?,
+            (_, K::Text, _) if matches!(storage, Storage::Padded | Storage::Special) => {
+                return no_conversion(value, K::Opaque);
+            }
+            (K::Text, K::Integer, K::Integer) if value.is_digits => self.cast_to_integer(value)?,
+            (K::Boolean, K::Boolean | K::Integer, K::Boolean) => value.clone(),
+            (K::Integer, K::Boolean, K::Boolean) => self.convert(value, to)?,
+            (kind, _, K::Integer | K::Decimal(_))
+                if is_exact_number(kind) && is_exact_number(from) =>
+            {
+                match (kind, from.scale()) {
+                    (K::Decimal(_), Some(scale)) if !self.source_is_dynamic() => {
+                        self.round(value, scale)?
+                    }
+                    (K::Decimal(_), _) => value.clone(),
+                    _ => self.convert(value, K::Integer)?,
+                }
+            }
+            (_, K::Text | K::Float | K::Bytes | K::Date, _) if from == to => {
+                self.convert(value, to)?
+            }
+            (_, K::Time | K::DateTime, _) if from == to && keeps_fraction => {
+                self.convert(value, to)?
+            }
+            (K::Timestamp, K::Timestamp, K::DateTime) if keeps_fraction => {
+                self.apply(Operation::ToUtc, &[value], to)?
+            }
+            _ => {
+                return refuse(format!(
+                    "it stores {value} in a column of type {}, which the engines convert differently",
+                    target.native_type
+                ));
+            }
+        };
+        self.require_exact(&assigned);
+        Ok(assigned)
+    }
+}
