@@ -68,12 +68,43 @@ pub mod code {
 }
 
 pub mod condition {
+    use crate::schema::{Column, Engine, TableSchema};
     pub use crate::sql::condition::{
-        TranslationContext as Between, deferred_foreign_keys as deferred, extract_checks as checks,
+        deferred_foreign_keys as deferred, extract_checks as checks,
         extract_generated_expressions as generated, has_check_keyword as is_of_check,
-        references_column as reads, retarget_index as index_on, translate_condition as translate,
-        where_clause,
+        references_column as reads, retarget_index as index_on, where_clause,
     };
+    use crate::sql::translate::{Purpose, Server, Translator};
+
+    #[derive(Clone, Copy, Debug)]
+    pub struct Between<'a> {
+        pub from: Engine,
+        pub to: Engine,
+        pub source: &'a [Column],
+        pub target: &'a [Column],
+        pub exact_texts: bool,
+    }
+
+    pub fn translate(sql: &str, between: &Between<'_>) -> Option<(String, Vec<String>)> {
+        let server = |engine: Engine| Server {
+            engine,
+            version: engine.facts().flavours[0].version,
+        };
+        let [mut source, target] = [between.source, between.target].map(|columns| TableSchema {
+            columns: columns.to_vec(),
+            ..TableSchema::default()
+        });
+        if !between.exact_texts && between.from != between.to {
+            for column in &mut source.columns {
+                column.collation.get_or_insert_with(|| "unknown".to_owned());
+            }
+        }
+        let translator = Translator::new(server(between.from), server(between.to));
+        let translated = translator
+            .expression(sql, Purpose::Check, &source, &target)
+            .ok()?;
+        Some((translated.sql, translated.columns))
+    }
 }
 
 pub mod cut {
@@ -513,4 +544,51 @@ pub mod view {
     pub use crate::control::cluster_observations::{
         CdcProgressHistory as FollowSeen, ChangeRates, ClusterView, WorkerView,
     };
+}
+
+/// Implements `Dialect::default_function`. The signature needs static strings, so each of the few
+/// distinct translations is kept once.
+pub(crate) fn default_function(
+    title: &str,
+    name: &str,
+    canonical: &crate::schema::CanonicalType,
+    version: &str,
+) -> Option<&'static str> {
+    use std::collections::BTreeSet;
+    use std::sync::Mutex;
+
+    use crate::schema::{Column, Engine, TableSchema};
+    use crate::sql::translate::{Purpose, Server, Translator};
+    static KEPT: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
+
+    let to = Engine::ALL
+        .into_iter()
+        .find(|engine| engine.title() == title)?;
+    let table = TableSchema {
+        columns: vec![Column::new("", "", canonical.clone())],
+        ..TableSchema::default()
+    };
+    let call = format!("{name}()");
+    let translated = Engine::ALL.into_iter().find_map(|engine| {
+        let translator = Translator::new(
+            Server {
+                engine,
+                version: "",
+            },
+            Server {
+                engine: to,
+                version,
+            },
+        );
+        translator
+            .expression(&call, Purpose::Default(0), &table, &table)
+            .ok()
+    })?;
+    let mut kept = KEPT.lock().ok()?;
+    let sql = kept
+        .get(translated.sql.as_str())
+        .copied()
+        .unwrap_or_else(|| translated.sql.leak());
+    kept.insert(sql);
+    Some(sql)
 }

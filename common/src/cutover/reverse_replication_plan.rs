@@ -484,6 +484,7 @@ pub(super) mod tests {
 
     fn column(name: &str, native: &str, canonical: CanonicalType) -> Column {
         Column {
+            always_has_fraction: false,
             name: name.to_owned(),
             native_type: native.to_owned(),
             canonical,

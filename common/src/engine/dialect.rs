@@ -14,6 +14,7 @@ use crate::schema::server_identity::ServerInstance;
 use crate::schema::{
     CanonicalType, Column, EndpointFacts, Engine, Index, Omission, SchemaObject, TableSchema,
 };
+use crate::sql::translate::{Server, Translator};
 
 /// Engine-specific knowledge of types, identifiers and DDL, as needed for planning.
 pub trait Dialect: Sync {
@@ -225,13 +226,16 @@ pub trait Dialect: Sync {
         true
     }
 
-    /// Returns this engine's equivalent of another engine's default function `name`.
+    /// Superseded by [`crate::sql::translate`], and kept for released callers.
+    #[doc(hidden)]
     fn default_function(
         &self,
         name: &str,
         canonical: &CanonicalType,
         version: &str,
-    ) -> Option<&'static str>;
+    ) -> Option<&'static str> {
+        crate::compat::default_function(self.facts().title, name, canonical, version)
+    }
 
     /// Returns the (kind, name) of each index or constraint of the table whose name must be unique
     /// in the schema on this server `version`.
@@ -411,6 +415,22 @@ pub struct MappingContext<'a> {
     pub folds_names: bool,
     /// Whether the target table already exists and keeps its own column types.
     pub onto: bool,
+}
+
+impl<'a> MappingContext<'a> {
+    /// Returns the translator for table definitions, which does not need the source's version.
+    pub fn translator(&self) -> Translator<'a> {
+        Translator::new(
+            Server {
+                engine: self.from,
+                version: "",
+            },
+            Server {
+                engine: self.to,
+                version: self.version,
+            },
+        )
+    }
 }
 
 /// The errors, remedies and notes collected while tables are mapped.

@@ -47,7 +47,7 @@ pub trait SqlDialect: Sync {
         true
     }
 
-    /// Whether an index key can be an expression. `is_long` means text or binary data.
+    /// Whether an index key can be an expression. `is_long` means that it reads long strings.
     fn has_expression_indexes(&self, _version: &str, _is_long: bool) -> bool {
         true
     }

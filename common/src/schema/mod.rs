@@ -145,6 +145,10 @@ pub struct Column {
     /// only for tables created from column metadata; otherwise the native DDL has the clause.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub updates_itself: bool,
+    /// SQLite: every sampled timestamp is written with a fraction, even `.000`. SQLite compares
+    /// timestamps as text, so this decides whether a bound in a view is inclusive.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub always_has_fraction: bool,
     /// MySQL: character set and collation of a text column.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub charset: Option<String>,
@@ -162,6 +166,7 @@ impl Column {
     /// Creates a nullable column without a default or any other attribute.
     pub fn new(name: &str, native_type: &str, canonical: CanonicalType) -> Column {
         Column {
+            always_has_fraction: false,
             name: name.to_owned(),
             native_type: native_type.to_owned(),
             canonical,
@@ -209,7 +214,7 @@ pub struct Index {
     /// expression indexes. `None` if the column list suffices.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub native: Option<String>,
-    /// The columns and predicate of a partial index. If this is set, `columns` is empty.
+    /// The keys and predicate of a partial or expression index. If this is set, `columns` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partial: Option<PartialIndex>,
 }
@@ -220,13 +225,34 @@ impl Index {
     pub fn names_rows(&self) -> bool {
         self.unique && !self.columns.is_empty()
     }
+
+    /// Formats the parenthesized keys and the WHERE clause. Returns `None` if only `native` describes
+    /// the index.
+    pub fn key_clause(&self, column_sql: impl Fn(&IndexColumn) -> String) -> Option<String> {
+        let partial = self.partial.as_ref();
+        let columns = partial.map_or(&self.columns, |partial| &partial.columns);
+        let key = |column: &IndexColumn| {
+            column_sql(column) + if column.descending { " DESC" } else { "" }
+        };
+        let expressions = partial.into_iter().flat_map(|partial| partial.keys.clone());
+        let keys: Vec<String> = columns.iter().map(key).chain(expressions).collect();
+        let predicate = partial.filter(|partial| !partial.condition.is_empty());
+        let predicate = predicate.map(|partial| format!(" WHERE {}", partial.condition));
+        (!keys.is_empty())
+            .then(|| format!("({}){}", keys.join(", "), predicate.unwrap_or_default()))
+    }
 }
 
-/// The columns and predicate of a partial index, in the engine's dialect.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The keys and predicate of a partial or translated expression index, in the engine's dialect.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartialIndex {
     pub columns: Vec<IndexColumn>,
+    /// Empty for an expression index on all rows.
     pub condition: String,
+    /// The SQL of each key of an expression index that was translated from another engine. If there
+    /// are any, `columns` is empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<String>,
 }
 
 /// A CHECK constraint of a table. It also appears in the table's `native_ddl`.

@@ -51,12 +51,8 @@ impl Omission {
     pub fn index(table: &TableSchema, index: &Index, reason: String) -> Omission {
         let definition = index.native.clone().unwrap_or_else(|| {
             let unique = if index.unique { "UNIQUE " } else { "" };
-            let (columns, predicate) = match &index.partial {
-                Some(partial) => (&partial.columns, format!(" WHERE {}", partial.condition)),
-                None => (&index.columns, String::new()),
-            };
-            let columns = Vec::from_iter(columns.iter().map(index_key)).join(", ");
-            format!("{unique}INDEX {} ({columns}){predicate}", index.name)
+            let keys = index.key_clause(index_key).unwrap_or_default();
+            format!("{unique}INDEX {} {keys}", index.name)
         });
         Omission::new(
             "index",
@@ -94,6 +90,5 @@ fn name_on_table(name: &str, table: &TableSchema) -> String {
 
 fn index_key(column: &IndexColumn) -> String {
     let prefix = column.prefix.map(|length| format!("({length})"));
-    let order = if column.descending { " DESC" } else { "" };
-    format!("{}{}{order}", column.name, prefix.unwrap_or_default())
+    format!("{}{}", column.name, prefix.unwrap_or_default())
 }

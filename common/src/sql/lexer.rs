@@ -9,7 +9,6 @@
 //! - It accepts only UTF-8, but `SHOW CREATE TABLE` can print raw bytes in literals.
 //! - It ignores the content of `/*M! … */`, which MariaDB executes.
 //! - Its MySQL dialect has no options for `ANSI_QUOTES` and `NO_BACKSLASH_ESCAPES`.
-//! - It cannot be built without the parser: 77,000 lines that compile before this crate can start.
 
 use std::ops::Range;
 

@@ -8,106 +8,136 @@ use crate::row::canonical_text::{
     canonical_uuid, decimal_digit_counts, expand_exponent, int_range, is_date, trim_fraction_zeros,
 };
 use crate::row::json_normalization;
-use crate::schema::{CanonicalType, Column, ColumnDefault};
+use crate::schema::{CanonicalType, Column, ColumnDefault, Omission, TableSchema};
+use crate::sql::translate::Purpose;
 
-pub fn map_default(
-    table: &str,
-    column: &mut Column,
+/// Maps the defaults of a table whose columns have their target types.
+pub fn map_defaults(
+    source: &TableSchema,
+    table: &mut TableSchema,
     context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
-    let to = context.to.facts();
-    let auto = column.auto_increment;
-    let canonical = column.canonical.clone();
-    let Some(default) = &mut column.default else {
-        return;
-    };
-    if matches!(default, ColumnDefault::Expression(text) if is_null(text)) {
-        column.default = None;
-        return;
-    }
-    coerce_default(default, &canonical, context);
-    let supported = match default {
-        ColumnDefault::Literal(_) | ColumnDefault::Bytes(_) if auto => false,
-        ColumnDefault::Literal(text) => {
-            let value = convert_literal(text, &canonical, to);
-            value.map(|value| *text = value).is_some()
-        }
-        ColumnDefault::Bytes(digits) => match canonical {
-            CanonicalType::Bytes { max_len } => {
-                max_len.is_none_or(|max| digits.len() / 2 <= max as usize)
-            }
-            _ => false,
-        },
-        ColumnDefault::CurrentTimestamp {
-            fraction,
-            on_update,
-        } => {
-            if *on_update && !to.updates_timestamps {
-                *on_update = false;
-                mapping.notes.push(on_update_note(table, &column.name));
-            }
-            match &canonical {
-                CanonicalType::DateTime { fraction: digits }
-                | CanonicalType::Timestamp { fraction: digits } => {
-                    *fraction = *digits;
-                    true
-                }
-                _ => to.takes_any_value,
-            }
-        }
-        ColumnDefault::Expression(text) => match equivalent_function(text, &canonical, context) {
-            Some(like) => {
-                like.clone_into(text);
-                true
-            }
-            None => false,
-        },
-    };
-    if !supported {
-        let shown = match &column.default {
-            Some(ColumnDefault::Expression(text) | ColumnDefault::Literal(text)) => text.as_str(),
-            Some(ColumnDefault::Bytes(_)) => "(a binary value)",
-            _ => "CURRENT_TIMESTAMP",
+    for position in 0..table.columns.len() {
+        let Some(default) = table.columns[position].default.take() else {
+            continue;
         };
-        let what = format!(
-            "{table}.{}: the default {shown} is not migrated",
-            column.name
-        );
-        mapping.notes.push(what);
-        column.default = None;
+        let column = &table.columns[position];
+        let translate = |sql| translate_default(sql, position, source, table, context);
+        let (shown, mapped) = match &default {
+            ColumnDefault::Expression(text) if is_null(text) => continue,
+            ColumnDefault::Expression(text) => (text.clone(), translate(text)),
+            ColumnDefault::CurrentTimestamp { .. } => (
+                "CURRENT_TIMESTAMP".to_owned(),
+                translate("CURRENT_TIMESTAMP"),
+            ),
+            ColumnDefault::Literal(text) => (
+                format!("'{}'", text.replace('\'', "''")),
+                convert_constant(&default, column, context),
+            ),
+            ColumnDefault::Bytes(digits) => (
+                format!("x'{digits}'"),
+                convert_constant(&default, column, context),
+            ),
+        };
+        match mapped {
+            Ok(mapped) => table.columns[position].default = Some(mapped),
+            Err(reason) => {
+                let note = format!(
+                    "{}.{}: the default {shown} is not migrated, because {reason}",
+                    source.name, column.name
+                );
+                mapping.omit(Omission::column_clause(
+                    "default",
+                    &source.full_name(),
+                    &column.name,
+                    &format!("DEFAULT {shown}"),
+                    note,
+                ));
+            }
+        }
+    }
+}
+
+fn translate_default(
+    sql: &str,
+    position: usize,
+    source: &TableSchema,
+    table: &TableSchema,
+    context: &MappingContext<'_>,
+) -> Result<ColumnDefault, String> {
+    let translated =
+        context
+            .translator()
+            .expression(sql, Purpose::Default(position), source, table);
+    let translated = translated.map_err(|reason| reason.to_string())?;
+    Ok(match table.columns[position].canonical {
+        // ON UPDATE becomes a trigger, which is planned with the other schema objects.
+        CanonicalType::DateTime { fraction } | CanonicalType::Timestamp { fraction }
+            if translated.is_current_timestamp =>
+        {
+            ColumnDefault::CurrentTimestamp {
+                fraction,
+                on_update: false,
+            }
+        }
+        _ => ColumnDefault::Expression(translated.sql),
+    })
+}
+
+fn convert_constant(
+    default: &ColumnDefault,
+    column: &Column,
+    context: &MappingContext<'_>,
+) -> Result<ColumnDefault, String> {
+    let bytes = |digits: String, max_len: &Option<u32>| {
+        max_len
+            .is_none_or(|max| digits.len() / 2 <= max as usize)
+            .then_some(ColumnDefault::Bytes(digits))
+    };
+    let converted = match (default, &column.canonical) {
+        _ if column.auto_increment => return Err("the column auto-increments".to_owned()),
+        (ColumnDefault::Bytes(digits), CanonicalType::Bytes { max_len }) => {
+            bytes(digits.clone(), max_len)
+        }
+        (ColumnDefault::Literal(text), CanonicalType::Bytes { max_len }) => bytes(
+            text.bytes().map(|byte| format!("{byte:02x}")).collect(),
+            max_len,
+        ),
+        (ColumnDefault::Literal(text), canonical) => {
+            convert_literal(text, canonical, context.to.facts()).map(ColumnDefault::Literal)
+        }
+        _ => None,
+    };
+    converted.ok_or_else(|| format!("it is not a value of type {}", column.native_type))
+}
+
+/// Makes an integer primary key auto-increment if its default reads a sequence that it does not own.
+pub fn replace_sequence_default(
+    table: &mut TableSchema,
+    context: &MappingContext<'_>,
+    mapping: &mut MappingDiagnostics,
+) {
+    for column in &mut table.columns {
+        if let (Some(ColumnDefault::Expression(call)), CanonicalType::Int { .. }) =
+            (&column.default, &column.canonical)
+            && !column.auto_increment
+            && table.primary_key == [column.name.as_str()]
+            && context.from.sql_dialect().is_sequence_call(call)
+        {
+            mapping.notes.push(format!(
+                "{}.{}: {call} becomes an auto-increment counter for this table alone, which \
+                 continues after the largest copied value",
+                table.name, column.name
+            ));
+            column.auto_increment = true;
+        }
     }
 }
 
 /// Returns the note that a column's ON UPDATE CURRENT_TIMESTAMP clause is not migrated.
 pub fn on_update_note(table: &str, column: &str) -> String {
     format!("{table}.{column}: ON UPDATE CURRENT_TIMESTAMP is not migrated")
-}
-
-/// Converts a default to the type of its column where the two differ.
-fn coerce_default(
-    default: &mut ColumnDefault,
-    canonical: &CanonicalType,
-    context: &MappingContext<'_>,
-) {
-    use CanonicalType as T;
-    use ColumnDefault as D;
-    let is_now = match &*default {
-        D::CurrentTimestamp { on_update, .. } => !on_update,
-        D::Expression(text) => ["now()", "CURRENT_TIMESTAMP"].contains(&text.as_str()),
-        _ => false,
-    };
-    *default = match (&*default, canonical) {
-        (_, T::Date) if is_now => D::Expression("CURRENT_DATE".to_owned()),
-        // A dynamically typed engine stores the current time as UTC text in a fixed format.
-        (_, T::Text { .. }) if is_now && context.from.facts().takes_any_value => {
-            D::Expression("CURRENT_TIMESTAMP".to_owned())
-        }
-        (D::Literal(text), T::Bytes { .. }) => {
-            D::Bytes(text.bytes().map(|byte| format!("{byte:02x}")).collect())
-        }
-        _ => return,
-    };
 }
 
 /// Returns whether the expression is NULL, possibly with a cast such as `NULL::character varying`.
@@ -121,20 +151,6 @@ fn is_null(text: &str) -> bool {
         || cast
             .strip_prefix("::")
             .is_some_and(|name| name.chars().all(of_type))
-}
-
-/// Returns the target's equivalent of a default function on the source.
-fn equivalent_function(
-    text: &str,
-    canonical: &CanonicalType,
-    context: &MappingContext<'_>,
-) -> Option<&'static str> {
-    let lower = text.to_ascii_lowercase();
-    let name = lower.trim_matches(['(', ')']);
-    // An extension's function may be schema-qualified.
-    let name = name.rsplit('.').next().unwrap_or_default();
-    let to = context.to.dialect();
-    to.default_function(name, canonical, context.version)
 }
 
 /// Returns the literal in a form that the target accepts, or `None` if it is not a valid value of

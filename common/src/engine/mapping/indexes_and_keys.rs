@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::engine::{Dialect, MappingContext, MappingDiagnostics, identifiers};
-use crate::schema::{Column, Engine, ForeignKey, TableSchema};
+use crate::schema::{Column, Engine, ForeignKey, Omission, TableSchema};
 
 /// An index from each table name to the tables that reference it through a foreign key.
 pub struct ReferencingTables<'a>(BTreeMap<String, Vec<&'a TableSchema>>);
@@ -89,8 +89,7 @@ pub fn note_collations(
     }
 }
 
-/// Omits, with a note, expression indexes and other indexes that their column list does not fully
-/// describe.
+/// Omits the indexes that only native DDL describes.
 pub fn drop_special_indexes(
     source: &TableSchema,
     table: &mut TableSchema,
@@ -104,13 +103,13 @@ pub fn drop_special_indexes(
         let special = from.is_special_index(native);
         let supported = index.partial.is_some() || (!index.columns.is_empty() && !special);
         if !supported {
-            mapping.notes.push(format!(
-                "index {} of {} is not created: it is an expression index or of a kind that \
-                 {} does not support",
+            let note = format!(
+                "index {} of {} is not created: {} has no equivalent of its kind or options",
                 index.name,
                 source.name,
                 context.to.title()
-            ));
+            );
+            mapping.omit(Omission::index(source, index, note));
         }
         supported
     });
@@ -184,10 +183,10 @@ pub fn map_foreign_keys(tables: &mut [TableSchema], to: Engine, mapping: &mut Ma
             };
             normalize_referenced_names(key, parent);
             let why = unsupported_foreign_key_reason(key, table, parent, to);
-            let note = why
-                .as_ref()
-                .map(|why| omitted_foreign_key_note(key, table, why));
-            mapping.notes.extend(note);
+            if let Some(why) = &why {
+                let note = omitted_foreign_key_note(key, table, why);
+                mapping.omit(Omission::foreign_key(table, key, note));
+            }
             why.is_none()
         });
         table.foreign_keys = keys;

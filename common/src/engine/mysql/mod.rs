@@ -362,31 +362,6 @@ impl Dialect for MysqlDialect {
         kind(one) == kind(two)
     }
 
-    fn default_function(
-        &self,
-        name: &str,
-        canonical: &CanonicalType,
-        version: &str,
-    ) -> Option<&'static str> {
-        // MySQL 5 does not allow function calls as defaults.
-        if version.starts_with("5.") {
-            return None;
-        }
-        match (name, canonical) {
-            (
-                "gen_random_uuid" | "uuid_generate_v4" | "uuid_generate_v1" | "uuid_generate_v1mc"
-                | "uuid",
-                CanonicalType::Uuid | CanonicalType::Text { .. },
-            ) => Some("uuid()"),
-            ("current_date" | "curdate", CanonicalType::Date | CanonicalType::Text { .. }) => {
-                Some("curdate()")
-            }
-            ("current_timestamp", CanonicalType::Text { .. }) => Some("utc_timestamp()"),
-            ("unixepoch", CanonicalType::Int { .. }) => Some("unix_timestamp()"),
-            _ => None,
-        }
-    }
-
     /// Write detection covers only InnoDB tables.
     fn marks(&self, table: &TableSchema) -> bool {
         !table.non_transactional

@@ -327,32 +327,6 @@ impl Dialect for PostgresDialect {
         name == other || texts == [true; 2] || (number(one) && number(two))
     }
 
-    fn default_function(
-        &self,
-        name: &str,
-        canonical: &CanonicalType,
-        _: &str,
-    ) -> Option<&'static str> {
-        match (name, canonical) {
-            (
-                "gen_random_uuid" | "uuid_generate_v4" | "uuid_generate_v1" | "uuid_generate_v1mc"
-                | "uuid",
-                CanonicalType::Uuid | CanonicalType::Text { .. },
-            ) => Some("gen_random_uuid()"),
-            ("current_date" | "curdate", CanonicalType::Date) => Some("CURRENT_DATE"),
-            ("current_date" | "curdate", CanonicalType::Text { .. }) => {
-                Some("to_char(now(), 'YYYY-MM-DD')")
-            }
-            ("current_timestamp", CanonicalType::Text { .. }) => {
-                Some("to_char(now() AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS')")
-            }
-            ("unixepoch" | "unix_timestamp", CanonicalType::Int { .. }) => {
-                Some("floor(extract(epoch FROM now()))")
-            }
-            _ => None,
-        }
-    }
-
     /// The connector lists an index's columns only if they describe it fully.
     fn is_plain_index(&self, index: &Index) -> bool {
         !index.columns.is_empty()

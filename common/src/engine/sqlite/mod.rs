@@ -259,19 +259,6 @@ impl Dialect for SqliteDialect {
         column.native_type.to_uppercase().contains("INT")
     }
 
-    fn default_function(
-        &self,
-        name: &str,
-        canonical: &CanonicalType,
-        _: &str,
-    ) -> Option<&'static str> {
-        match (name, canonical) {
-            ("current_date" | "curdate", CanonicalType::Date) => Some("CURRENT_DATE"),
-            ("unix_timestamp", CanonicalType::Int { .. }) => Some("strftime('%s', 'now')"),
-            _ => None,
-        }
-    }
-
     /// True if the index has no expression, predicate or collation. A name that contains
     /// parentheses counts as an expression.
     fn is_plain_index(&self, index: &Index) -> bool {

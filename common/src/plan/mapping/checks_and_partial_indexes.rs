@@ -1,25 +1,15 @@
-//! Maps CHECK constraints and partial indexes to the target. Conditions with the same meaning on
-//! both engines are translated; the others are omitted and quoted in a note.
+//! Maps CHECK constraints, partial indexes and expression indexes to the target. Those that cannot be
+//! translated are omitted with the reason.
 
 use std::collections::BTreeSet;
 
 use crate::engine::{MappingContext, MappingDiagnostics, identifiers};
-use crate::schema::{CheckConstraint, Engine, TableSchema};
-use crate::sql::condition::{self, TranslationContext};
+use crate::schema::{CanonicalType, CheckConstraint, Index, Omission, PartialIndex, TableSchema};
+use crate::sql::condition::index_keys;
+use crate::sql::translate::{Purpose, TranslatedExpression};
 
-fn translation_context<'a>(
-    source: &'a TableSchema,
-    target: &'a TableSchema,
-    context: &MappingContext<'_>,
-) -> TranslationContext<'a> {
-    TranslationContext {
-        from: context.from,
-        to: context.to,
-        source: &source.columns,
-        target: &target.columns,
-        exact_texts: context.from.dialect().compares_bytes(source),
-    }
-}
+/// The total length of strings that fits in an index entry on every engine, next to other keys.
+const KEY_CHARS_MAX: u64 = 600;
 
 /// Translates the CHECK constraints of each table. Columns must already have their target types.
 pub fn map_check_constraints(
@@ -34,16 +24,20 @@ pub fn map_check_constraints(
     let is_rebuilt = |(_, table): &(&&TableSchema, &mut TableSchema)| table.native_ddl.is_none();
     for (source, table) in sources.iter().zip(tables).filter(is_rebuilt) {
         let mut checks = Vec::new();
-        let mut lost = Vec::new();
         for check in std::mem::take(&mut table.checks) {
-            let translation = translation_context(source, table, context);
-            let translated = condition::translate_condition(&check.expression, &translation);
-            let Some((expression, _)) =
-                translated.filter(|(_, columns)| allows_check_on(table, columns, context.to))
-            else {
-                lost.push(describe_check(&check));
-                continue;
-            };
+            let expression =
+                match translate(&check.expression, Purpose::Check, source, table, context) {
+                    Ok(translated) => translated.sql,
+                    Err(reason) => {
+                        let note = format!(
+                            "{}: the CHECK constraint {} is not migrated, because {reason}",
+                            source.full_name(),
+                            describe_check(&check)
+                        );
+                        mapping.omit(Omission::check(source, &check, note));
+                        continue;
+                    }
+                };
             let mut name = check.name;
             identifiers::shorten_identifier(
                 &mut name,
@@ -58,32 +52,34 @@ pub fn map_check_constraints(
             checks.push(CheckConstraint { name, expression });
         }
         table.checks = checks;
-        if !lost.is_empty() {
-            mapping.notes.push(format!(
-                "{}: these CHECK constraints are not migrated, because they cannot be \
-                 translated reliably: {}",
-                source.full_name(),
-                lost.join("; ")
-            ));
-        }
     }
 }
 
-/// Returns whether the target allows a CHECK on these columns. MySQL forbids AUTO_INCREMENT columns
-/// and columns that a foreign key action modifies.
-fn allows_check_on(table: &TableSchema, columns: &[String], to: Engine) -> bool {
+/// Translates an expression of a constraint or index. MySQL forbids both on AUTO_INCREMENT columns
+/// and on columns that a foreign key action modifies.
+fn translate(
+    sql: &str,
+    purpose: Purpose,
+    source: &TableSchema,
+    table: &TableSchema,
+    context: &MappingContext<'_>,
+) -> Result<TranslatedExpression, String> {
+    let translated = context.translator().expression(sql, purpose, source, table);
+    let translated = translated.map_err(|reason| reason.to_string())?;
     let acts = |action: &str| !matches!(action, "" | "NO ACTION" | "RESTRICT");
-    let is_changed = |name: &String| {
-        let counts = table
-            .column(name)
-            .is_some_and(|column| column.auto_increment);
+    let is_changed = |name: &&String| {
         let mut keys = table.foreign_keys.iter();
-        counts
-            || keys.any(|key| {
-                key.columns.contains(name) && (acts(&key.on_update) || acts(&key.on_delete))
-            })
+        table.column(name).is_some_and(|column| column.auto_increment)
+            // Indexes are mapped before a key becomes auto-incrementing.
+            || (purpose != Purpose::Check && table.primary_key == [name.as_str()])
+            || keys.any(|key| key.columns.contains(name) && (acts(&key.on_update) || acts(&key.on_delete)))
     };
-    to.facts().keys.check_changing_columns || !columns.iter().any(is_changed)
+    match translated.columns.iter().find(is_changed) {
+        Some(name) if !context.to.facts().keys.check_changing_columns => Err(format!(
+            "the target does not allow it on {name}, whose value the server may set"
+        )),
+        _ => Ok(translated),
+    }
 }
 
 fn describe_check(check: &CheckConstraint) -> String {
@@ -93,45 +89,142 @@ fn describe_check(check: &CheckConstraint) -> String {
     }
 }
 
-/// Translates the predicates of partial indexes. On a target without partial indexes, a non-unique
-/// one becomes a full index and a unique one is omitted.
+/// Translates the predicates and key expressions of indexes.
 pub fn map_partial_indexes(
     source: &TableSchema,
     table: &mut TableSchema,
     context: &MappingContext<'_>,
     mapping: &mut MappingDiagnostics,
 ) {
-    let has_partial = context.to.facts().keys.partial;
-    let mut indexes = std::mem::take(&mut table.indexes);
-    indexes.retain_mut(|index| {
-        let Some(partial) = &mut index.partial else {
-            return true;
+    for index in std::mem::take(&mut table.indexes) {
+        let title = format!("index {} of {}", index.name, source.full_name());
+        match map_index(&index, source, table, context) {
+            Ok((mapped, caveats)) => {
+                let caveats = caveats.iter().filter(|_| index.unique);
+                mapping
+                    .notes
+                    .extend(caveats.map(|caveat| format!("unique {title}: {caveat}")));
+                table.indexes.push(mapped);
+            }
+            Err(reason) => mapping.omit(Omission::index(
+                source,
+                &index,
+                format!("{title} is not created: {reason}"),
+            )),
+        }
+    }
+}
+
+/// Returns the target's index and the caveats of its keys.
+fn map_index(
+    index: &Index,
+    source: &TableSchema,
+    table: &TableSchema,
+    context: &MappingContext<'_>,
+) -> Result<(Index, BTreeSet<String>), String> {
+    let (mut mapped, mut caveats) = (index.clone(), BTreeSet::new());
+    if !index.columns.is_empty() {
+        return Ok((mapped, caveats));
+    }
+    let mut partial = mapped.partial.take().unwrap_or_default();
+    if partial.columns.is_empty() {
+        (partial.keys, caveats) = translate_keys(index, source, table, context)?;
+    }
+    let condition = match &index.partial {
+        Some(PartialIndex { condition, .. }) if context.to.facts().keys.partial => {
+            let translated = translate(condition, Purpose::IndexPredicate, source, table, context);
+            translated
+                .map_err(|reason| format!("in the condition {condition}, {reason}"))?
+                .sql
+        }
+        Some(PartialIndex { condition, .. }) if index.unique => {
+            return Err(format!(
+                "{} has no equivalent of a partial index with the condition {condition}",
+                context.to.title()
+            ));
+        }
+        // A full index serves the same queries.
+        _ => String::new(),
+    };
+    if condition.is_empty() && partial.keys.is_empty() {
+        mapped.columns = partial.columns;
+    } else {
+        mapped.partial = Some(PartialIndex {
+            condition,
+            ..partial
+        });
+    }
+    Ok((mapped, caveats))
+}
+
+fn translate_keys(
+    index: &Index,
+    source: &TableSchema,
+    table: &TableSchema,
+    context: &MappingContext<'_>,
+) -> Result<(Vec<String>, BTreeSet<String>), String> {
+    let column = |key: &str| {
+        let name = context.from.syntax().unquote(key);
+        table
+            .columns
+            .iter()
+            .find(|column| context.from.facts().names.alike(&column.name, &name))
+    };
+    let found = index
+        .native
+        .as_deref()
+        .and_then(|native| index_keys(native, context.from));
+    let Some(found) = found else {
+        return Err(format!(
+            "{} has no equivalent of its kind or options",
+            context.to.title()
+        ));
+    };
+    let purpose = if index.unique {
+        Purpose::UniqueKey
+    } else {
+        Purpose::IndexKey
+    };
+    let (mut keys, mut caveats, mut read) = (Vec::new(), BTreeSet::new(), Vec::new());
+    for (key, descending) in found {
+        let sql = if let Some(column) =
+            column(key).filter(|column| column.canonical != CanonicalType::Json)
+        {
+            read.push(column.name.clone());
+            context.to.facts().lexis.quoted(&column.name)
+        } else {
+            let translated = translate(key, purpose, source, table, context)
+                .map_err(|reason| format!("in the key {key}, {reason}"))?;
+            caveats.extend(translated.caveats);
+            read.extend(translated.columns);
+            translated.sql
         };
-        if !has_partial && !index.unique && !partial.columns.is_empty() {
-            // A full index serves the same queries.
-            index.columns = std::mem::take(&mut partial.columns);
-            index.partial = None;
-            return true;
+        keys.push(sql + if descending { " DESC" } else { "" });
+    }
+    let chars = |name: &String| match table.column(name)?.canonical {
+        CanonicalType::Text { max_chars: length } | CanonicalType::Bytes { max_len: length } => {
+            length.map(u64::from)
         }
-        let translation = translation_context(source, table, context);
-        let translated = condition::translate_condition(&partial.condition, &translation);
-        match translated.filter(|_| has_partial && !partial.columns.is_empty()) {
-            Some((condition, _)) => {
-                partial.condition = condition;
-                true
-            }
-            None => {
-                mapping.notes.push(format!(
-                    "index {} of {} is not created: {} has no equivalent of a partial index \
-                     with the condition {}",
-                    index.name,
-                    source.full_name(),
-                    context.to.title(),
-                    partial.condition
-                ));
-                false
-            }
-        }
-    });
-    table.indexes = indexes;
+        _ => Some(0),
+    };
+    let is_long = read
+        .iter()
+        .map(chars)
+        .sum::<Option<u64>>()
+        .is_none_or(|chars| chars > KEY_CHARS_MAX);
+    let supports = |is_long| {
+        context
+            .to
+            .sql_dialect()
+            .has_expression_indexes(context.version, is_long)
+    };
+    if !supports(is_long) {
+        let which = if supports(false) {
+            " on long strings"
+        } else {
+            ""
+        };
+        return Err(format!("the target has no expression indexes{which}"));
+    }
+    Ok((keys, caveats))
 }

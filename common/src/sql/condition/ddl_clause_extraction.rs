@@ -97,6 +97,45 @@ pub fn where_clause(create: &str, engine: Engine) -> Option<String> {
     Some(create[keyword.end()..].trim().to_owned())
 }
 
+/// Returns the text of each key of an index definition, and whether it is descending. Returns `None`
+/// unless the index is a B-tree with no clause after its keys but WHERE.
+pub fn index_keys(create: &str, engine: Engine) -> Option<Vec<(&str, bool)>> {
+    let create = *engine.syntax().split(create, ";").first()?;
+    let words = tokenize_condition(create, engine);
+    let open = words
+        .iter()
+        .position(|token| token.word == ConditionToken::Mark("("))?;
+    let close = closing_paren(&words, open)?;
+    let is_special = |at| {
+        is_keyword_at(&words, at, "constraint")
+            || (is_keyword_at(&words, at, "using") && !is_keyword_at(&words, at + 1, "btree"))
+    };
+    if (0..open).any(is_special)
+        || (close + 1 < words.len() && !is_keyword_at(&words, close + 1, "where"))
+    {
+        return None;
+    }
+    let list = &create[words[open].end..words[close].start];
+    let keys = engine
+        .syntax()
+        .split_top_level(list, &[','])
+        .into_iter()
+        .map(|range| {
+            let key = &list[range];
+            let words = tokenize_condition(key, engine);
+            let mut last = words.len().checked_sub(1)?;
+            if last >= 2 && is_keyword_at(&words, last - 1, "nulls") {
+                last -= 2;
+            }
+            let descending = is_keyword_at(&words, last, "desc");
+            last = last.checked_sub(usize::from(
+                descending || is_keyword_at(&words, last, "asc"),
+            ))?;
+            Some((&key[words[0].start..words[last].end], descending))
+        });
+    keys.collect()
+}
+
 /// Rewrites a CREATE INDEX statement, or an ALTER TABLE that adds a key, to apply to `table`.
 /// Returns `None` if the statement also uses the old table name as a qualifier.
 pub fn retarget_index(create: &str, engine: Engine, table: &str) -> Option<String> {

@@ -1,4 +1,4 @@
-//! Groups SQL tokens into the numbers, operators and literals that the condition parser reads.
+//! Groups SQL tokens into the numbers, operators and literals by which clauses are found.
 
 use crate::schema::Engine;
 use crate::sql::lexer::{Syntax, Token, TokenKind};
@@ -13,7 +13,7 @@ pub enum ConditionToken {
     Number(String),
     /// Operators and parentheses.
     Mark(&'static str),
-    /// An unsupported token, which makes parsing fail.
+    /// Any other token.
     Other,
 }
 

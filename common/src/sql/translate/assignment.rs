@@ -12,9 +12,6 @@ use super::{Purpose, Result, TranslatedExpression, refuse};
 use crate::engine::sql_dialect::{Operation, Storage, Zone};
 use crate::schema::{CanonicalType, Column};
 
-/// The longest text that fits in an index key on every engine, next to other keys.
-const KEY_CHARS_MAX: u32 = 600;
-
 impl<'a> Context<'a> {
     pub fn table_expression(
         mut self,
@@ -64,31 +61,19 @@ impl<'a> Context<'a> {
     }
 
     fn index_key(&mut self, expr: &'a Expr, is_unique: bool) -> Result<Value> {
-        let value = self.expr(expr)?;
+        let mut value = self.expr(expr)?;
         if self.columns_read.is_empty() {
             return refuse("a key is a constant");
         }
-        let chars = |name: &String| match self.table?.1.column(name)?.canonical {
-            CanonicalType::Text { max_chars: length }
-            | CanonicalType::Bytes { max_len: length } => length.map(u64::from),
-            _ => Some(0),
-        };
-        let chars: Option<u64> = self.columns_read.iter().map(chars).sum();
-        let is_string = value.kind.is_text() || value.kind == Kind::Bytes;
-        let is_long = is_string && chars.is_none_or(|chars| chars > KEY_CHARS_MAX.into());
-        if !self
-            .to
-            .engine
-            .sql_dialect()
-            .has_expression_indexes(self.to.version, is_long)
-        {
-            return refuse("the target cannot index such an expression");
-        }
-        if value.kind == Kind::Opaque || (is_unique && !value.kind.is_text()) {
-            return self.key(&value, Usage::Identity);
-        }
         // As in any unique key, text takes the collation of the target's columns.
-        Ok(value)
+        if value.kind == Kind::Opaque || (is_unique && !value.kind.is_text()) {
+            value = self.key(&value, Usage::Identity)?;
+        }
+        // MySQL rejects a plain column in parentheses, which a cast that is not needed leaves behind.
+        if value.sql == self.quote(&self.columns_read[0]) {
+            return Ok(value);
+        }
+        self.build("({0})", &[&value], value.kind)
     }
 
     fn column_value(&mut self, expr: &'a Expr, position: usize) -> Result<Value> {

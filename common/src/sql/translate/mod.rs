@@ -25,8 +25,6 @@ mod relations;
 mod scope;
 mod select;
 mod temporal;
-#[cfg(test)]
-mod tests;
 mod text;
 mod value;
 

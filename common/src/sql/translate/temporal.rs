@@ -172,16 +172,20 @@ impl<'a> Context<'a> {
                     self.convert(&bound, left.kind)?,
                 ));
             }
-            (_, Kind::DateTime) => {
-                let is_uncertain =
-                    |text: &String| text.len() > SECONDS_LENGTH || matches!(symbol, ">" | "<=");
-                if left.literal.is_some()
-                    || (left.kind == Kind::DateTime
-                        && bound.literal.as_ref().is_some_and(is_uncertain))
-                {
+            (_, Kind::DateTime) if left.literal.is_some() => self.text_date_caveat(),
+            (Kind::DateTime, Kind::DateTime) => match bound.literal.as_ref().map(String::len) {
+                Some(SECONDS_LENGTH) if matches!(symbol, ">" | "<=") => {
                     self.text_date_caveat();
+                    if left
+                        .pair()
+                        .is_some_and(|pair| pair.source.always_has_fraction)
+                    {
+                        return Ok((if is_lower_bound { ">=" } else { "<" }, bound));
+                    }
                 }
-            }
+                Some(SECONDS_LENGTH) | None => {}
+                Some(_) => self.text_date_caveat(),
+            },
             _ => {}
         }
         Ok((symbol, bound))
@@ -264,7 +268,11 @@ impl<'a> Context<'a> {
             }
             (F::DateTime, _) => {
                 let value = self.time_argument(arguments)?;
-                if value.kind == Kind::Date || value.clock.is_some() {
+                let is_whole = value
+                    .literal
+                    .as_ref()
+                    .is_some_and(|text| text.len() == SECONDS_LENGTH);
+                if value.kind == Kind::Date || value.clock.is_some() || is_whole {
                     return self.convert(&value, Kind::DateTime);
                 }
                 self.format_fields(&value, &ISO_FORMAT, "")

@@ -43,6 +43,11 @@ fn has_equivalent_index(measure: TableDiffContext<'_>, table: &TableSchema, inde
             .any(|known| same_index(measure.engine, known, index));
     }
     if let Some(partial) = &index.partial {
+        if !partial.keys.is_empty() {
+            // The server prints expressions in its own way, so the name identifies the index.
+            let mut known = table.indexes.iter();
+            return known.any(|known| known.name == index.name && known.unique == index.unique);
+        }
         let over = |partial: &PartialIndex| -> Vec<String> {
             let columns = partial.columns.iter();
             columns.map(|column| column.name.clone()).collect()

@@ -293,20 +293,15 @@ pub fn index_sql(index: &Index) -> String {
     if let Some(native) = &index.native {
         return native.clone();
     }
-    let columns: Vec<String> = index
-        .columns
-        .iter()
-        .map(|column| {
-            let prefix = column.prefix.map(|n| format!("({n})")).unwrap_or_default();
-            let order = if column.descending { " DESC" } else { "" };
-            format!("{}{prefix}{order}", quote_ident(&column.name))
-        })
-        .collect();
+    let keys = index.key_clause(|column| {
+        let prefix = column.prefix.map(|n| format!("({n})")).unwrap_or_default();
+        quote_ident(&column.name) + &prefix
+    });
     let unique = if index.unique { "UNIQUE " } else { "" };
     format!(
-        "{unique}KEY {} ({})",
+        "{unique}KEY {} {}",
         quote_ident(&index.name),
-        columns.join(", ")
+        keys.unwrap_or_default()
     )
 }
 

@@ -298,24 +298,12 @@ pub fn index_statements(
 /// Builds CREATE INDEX from the index's column list. Returns `None` if the index cannot be
 /// described by columns alone.
 fn column_index_sql(index: &Index, table: &TableSchema, default_schema: &str) -> Option<String> {
-    let (columns, rows) = match &index.partial {
-        Some(partial) => (&partial.columns, format!(" WHERE {}", partial.condition)),
-        None => (&index.columns, String::new()),
-    };
-    if columns.is_empty() {
-        return None;
-    }
-    let part = |part: &common::schema::IndexColumn| {
-        let order = if part.descending { " DESC" } else { "" };
-        format!("{}{order}", ident(&part.name))
-    };
-    let columns: Vec<String> = columns.iter().map(part).collect();
+    let keys = index.key_clause(|column| ident(&column.name))?;
     let unique = if index.unique { "UNIQUE " } else { "" };
     Some(format!(
-        "CREATE {unique}INDEX {} ON {} ({}){rows}",
+        "CREATE {unique}INDEX {} ON {} {keys}",
         ident(&index.name),
-        qualified_table_name(table, default_schema),
-        columns.join(", ")
+        qualified_table_name(table, default_schema)
     ))
 }
 
@@ -393,6 +381,7 @@ mod tests {
 
     fn column(name: &str, native: &str) -> Column {
         Column {
+            always_has_fraction: false,
             name: name.into(),
             native_type: native.into(),
             canonical: CanonicalType::Text { max_chars: None },

@@ -139,6 +139,7 @@ fn has_implicit_rowid(table: &TableSchema) -> bool {
 
 fn rowid_column(name: String) -> Column {
     Column {
+        always_has_fraction: false,
         name,
         native_type: "INTEGER".to_owned(),
         canonical: CanonicalType::Int {

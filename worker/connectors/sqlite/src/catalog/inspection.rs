@@ -142,6 +142,7 @@ async fn read_columns(
             None => declared,
         };
         columns.push(Column {
+            always_has_fraction: false,
             canonical: canonical_type(&declared),
             native_type: declared,
             nullable: !not_null,
@@ -233,6 +234,7 @@ pub async fn read_indexes(
         let rows = native.as_deref().filter(|_| partial);
         let partial = rows.map(|create| PartialIndex {
             columns: std::mem::take(&mut columns),
+            keys: Vec::new(),
             condition: condition::where_clause(create, Engine::Sqlite).unwrap_or_default(),
         });
         indexes.push(Index {

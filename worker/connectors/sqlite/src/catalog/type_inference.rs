@@ -62,6 +62,7 @@ fn new_column_stats(table: &TableSchema) -> Vec<ColumnValueStats> {
 fn assign_types(table: &mut TableSchema, found: Vec<ColumnValueStats>) -> Vec<String> {
     let mut notes = Vec::new();
     for (column, found) in table.columns.iter_mut().zip(found) {
+        column.always_has_fraction = found.values > 0 && found.fractions == found.values;
         let (canonical, note) = found.infer_type();
         column.canonical = canonical;
         if let Some(note) = note {
@@ -159,6 +160,8 @@ struct ColumnValueStats {
     reals: u64,
     texts: u64,
     blobs: u64,
+    /// Number of timestamps with fractional seconds.
+    fractions: u64,
     /// Number of values that match the declared type, ignoring its size limits.
     matching_type: u64,
     within_limits: u64,
@@ -178,6 +181,7 @@ impl ColumnValueStats {
             reals: 0,
             texts: 0,
             blobs: 0,
+            fractions: 0,
             matching_type: 0,
             within_limits: 0,
             exceeds_f64: false,
@@ -201,6 +205,7 @@ impl ColumnValueStats {
             }
             SqliteValueRef::Text(text) => {
                 self.texts += 1;
+                self.fractions += u64::from(self.declared.is_dated() && text.contains(&b'.'));
                 text.len()
             }
             SqliteValueRef::Blob(blob) => {

@@ -523,33 +523,21 @@ async fn has_matching_index(
 }
 
 fn create_index_sql(table: &TableSchema, index: &Index) -> String {
-    let (columns, rows) = match &index.partial {
-        Some(partial) => (&partial.columns, format!(" WHERE {}", partial.condition)),
-        None => (&index.columns, String::new()),
-    };
-    let columns: Vec<String> = columns
-        .iter()
-        .map(|column| {
-            let name = quote(&column.name);
-            // SQLite has no prefix indexes. Use `substr` in a unique index, where the prefix
-            // defines uniqueness.
-            let term = match (index.unique, column.prefix) {
-                (true, Some(prefix)) => format!("substr({name}, 1, {prefix})"),
-                _ => name,
-            };
-            if column.descending {
-                format!("{term} DESC")
-            } else {
-                term
-            }
-        })
-        .collect();
+    let keys = index.key_clause(|column| {
+        let name = quote(&column.name);
+        // SQLite has no prefix indexes. Use `substr` in a unique index, where the prefix defines
+        // uniqueness.
+        match (index.unique, column.prefix) {
+            (true, Some(prefix)) => format!("substr({name}, 1, {prefix})"),
+            _ => name,
+        }
+    });
     format!(
-        "CREATE {}INDEX {} ON {} ({}){rows}",
+        "CREATE {}INDEX {} ON {} {}",
         if index.unique { "UNIQUE " } else { "" },
         quote(&index.name),
         quote(&table.name),
-        columns.join(", ")
+        keys.unwrap_or_default()
     )
 }
 

@@ -17,6 +17,7 @@ use crate::sqlite::support::*;
 
 fn column(name: &str, native: &str, canonical: CanonicalType) -> Column {
     Column {
+        always_has_fraction: false,
         name: name.into(),
         native_type: native.into(),
         canonical,

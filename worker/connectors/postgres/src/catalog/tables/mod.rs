@@ -453,6 +453,7 @@ fn build_column(row: &ColumnRow, labels: &EnumValuesByType) -> Column {
     let generated = row.expression.clone().filter(|_| !row.generated.is_empty());
     let default = row.expression.as_deref().filter(|_| generated.is_none());
     Column {
+        always_has_fraction: false,
         updates_itself: false,
         name: row.name.clone(),
         native_type: row.r#type.clone(),
@@ -531,7 +532,14 @@ fn build_index(row: IndexRow) -> Index {
     let (columns, partial) = match row.condition {
         Some(condition) => {
             let columns = parts;
-            (Vec::new(), Some(PartialIndex { columns, condition }))
+            (
+                Vec::new(),
+                Some(PartialIndex {
+                    columns,
+                    condition,
+                    keys: Vec::new(),
+                }),
+            )
         }
         None => (parts, None),
     };

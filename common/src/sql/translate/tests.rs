@@ -1,1 +1,0 @@
-//! Tests of the limits and of the rules that need no server.
