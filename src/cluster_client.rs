@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::base::limits::{CONNECT_DEADLINE_MS, MESSAGE_BYTES_MAX};
+use common::plan::objects::omission_script::OmissionScript;
 use common::spec::job::JobSpec;
 use common::status::{JobStatus, JobsStatus, SpecStatus};
 use proto::tls::ClusterTls;
@@ -204,6 +205,21 @@ impl ClusterClient {
             admin.get_spec(v1::GetJobRequest { job }).await
         })
         .await
+    }
+
+    /// Returns the definitions that the job has not migrated so far.
+    pub async fn omissions(&self, name: &str) -> Result<OmissionScript> {
+        let job = name.to_owned();
+        let request = async |mut admin: AdminStub| {
+            let job = job.clone();
+            admin.get_omissions(v1::GetJobRequest { job }).await
+        };
+        let script: Option<OmissionScript> = self.call(request).await?;
+        script.ok_or_else(|| {
+            let what =
+                format!("job {name} has not been planned, or its plan is no longer retained");
+            Failure::new(Code::WrongState, what).fix("use `sterna plan --not-migrated FILE`")
+        })
     }
 
     pub async fn jobs(&self) -> Result<JobsStatus> {

@@ -163,6 +163,10 @@ pub struct CloneArgs {
     #[arg(long, value_name = "DIR")]
     #[arg(help_heading = heading::CONTROL)]
     pub state_dir: Option<PathBuf>,
+    /// Write the definitions that are not migrated, each with the reason, to this SQL file [default:
+    /// not-migrated.sql in the state directory]
+    #[arg(long, value_name = "FILE", help_heading = heading::TARGET)]
+    pub not_migrated: Option<PathBuf>,
     /// Finish a --follow job: apply the changes logged so far and verify the target
     #[arg(long, help_heading = heading::CDC)]
     pub complete: bool,
@@ -263,6 +267,9 @@ pub struct PlanArgs {
     /// List all columns, including those with an exact type mapping
     #[arg(long)]
     pub all_columns: bool,
+    /// Write the definitions that are not migrated, each with the reason, to this SQL file
+    #[arg(long, value_name = "FILE")]
+    pub not_migrated: Option<PathBuf>,
 }
 
 /// Values of `--target-mode`, which controls the handling of existing target tables.

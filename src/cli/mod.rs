@@ -398,6 +398,9 @@ pub struct StatusArgs {
     /// Print the status every two seconds until the job ends
     #[arg(short, long)]
     pub watch: bool,
+    /// Write the definitions that are not migrated, each with the reason, to this SQL file
+    #[arg(long, value_name = "FILE", conflicts_with = "watch")]
+    pub not_migrated: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, Args)]

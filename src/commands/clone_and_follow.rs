@@ -6,16 +6,16 @@ use common::base::error_code::{Code, Failure};
 use common::base::remedy::RunMode;
 use common::cdc::FollowMode;
 use common::spec::job::{JobSpec, TargetMode, VerifyMode};
-use common::status::{JobStatus, TableStatus};
+use common::status::TableStatus;
 use connector_base::shared::connection::secrets::Secrets;
 
 use super::backup::find_job_backup;
 use super::backup::incremental::{self, IncrementalReport};
 use crate::cli::{CloneArgs, GlobalArgs, OutputFormat};
 use crate::config::job_builder;
-use crate::embedded::{self, RunOptions, RunOutcome};
+use crate::embedded::{self, FinishedJob, RunOptions, RunOutcome};
 use crate::output::error::Result;
-use crate::output::{self, cdc_status, migration_report};
+use crate::output::{self, cdc_status, migration_report, omission_file};
 use crate::signals::Signals;
 
 pub async fn run(
@@ -71,6 +71,7 @@ pub fn run_options<'a>(
         yes: args.yes,
         reload: &args.reload,
         resync: args.resync,
+        not_migrated: args.not_migrated.as_deref(),
         dashboard_port: (!args.no_dashboard).then_some(args.dashboard_port),
     }
 }
@@ -96,7 +97,7 @@ pub async fn report_outcome(
                 Some(backup) => incremental::incremental_report(spec, secrets, backup).await,
                 None => None,
             };
-            let exit = report_result(&ended.status, spec, (backup.as_deref(), since), global)?;
+            let exit = report_result(&ended, spec, (backup.as_deref(), since), global)?;
             ended.mark_reported();
             Ok(exit)
         }
@@ -106,11 +107,12 @@ pub async fn report_outcome(
 /// Prints the final report and returns the exit status. For a copy into an archive, the tuple holds
 /// the backup's name and, if it is incremental, its summary.
 fn report_result(
-    status: &JobStatus,
+    ended: &FinishedJob,
     spec: &JobSpec,
     (backup_name, since): (Option<&str>, Option<IncrementalReport>),
     global: &GlobalArgs,
 ) -> Result<u8> {
+    let (status, file) = (&ended.status, ended.omission_file.as_deref());
     embedded::require_completed(status).map_err(|mut failure| {
         failure.set_remedies(failure.remedies(), RunMode::Embedded);
         if let Some(hint) = cdc_status::retained_resources_hint(status, spec) {
@@ -142,6 +144,9 @@ fn report_result(
             if let Some(since) = since {
                 report["report"]["changes"] = since.json;
             }
+            if let Some(path) = file {
+                report["report"]["not_migrated_file"] = path.display().to_string().into();
+            }
             output::print_json(&report)?;
         }
         OutputFormat::Table => {
@@ -151,6 +156,9 @@ fn report_result(
                 None => migration_report::render_text(status, spec.verify),
             };
             output::print_line(&format!("{report}{}", backup.unwrap_or_default()))?;
+            if let Some(path) = file {
+                output::print_line(&format!("file      {}", omission_file::describe(path)))?;
+            }
         }
     }
     Ok(status.exit_code)

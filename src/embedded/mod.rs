@@ -8,7 +8,7 @@ pub(crate) mod cluster;
 mod resume;
 pub(crate) mod state_dir;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
@@ -26,7 +26,7 @@ use crate::cluster_client::{ClusterClient, poll_interval};
 use crate::config::endpoint_url;
 use crate::output::error::{self, Result};
 use crate::output::progress::ProgressDisplay;
-use crate::output::{self, cdc_status, cluster_address_in_hints, confirmation};
+use crate::output::{self, cdc_status, cluster_address_in_hints, confirmation, omission_file};
 use crate::signals::{Signals, StopSignal};
 
 /// Initial interval between status polls. Polling slows down if computing the status is slow.
@@ -63,6 +63,8 @@ pub struct RunOptions<'a> {
     pub reload: &'a [String],
     /// Resync the previous run's job, or adopt the target if there is no such job (`--resync`).
     pub resync: bool,
+    /// The path of the file of omitted definitions (`--not-migrated`).
+    pub not_migrated: Option<&'a Path>,
     /// The loopback port of the dashboard. 0 selects a free port, and `None` serves no dashboard.
     pub dashboard_port: Option<u16>,
 }
@@ -81,6 +83,8 @@ pub struct FinishedJob {
     pub status: JobStatus,
     /// Whether an earlier run had already read the source, so the result lacks the writes since then.
     pub is_stale: bool,
+    /// The file of the definitions that the job left behind, if one was written.
+    pub omission_file: Option<PathBuf>,
     dir: StateDir,
 }
 
@@ -100,6 +104,9 @@ pub async fn run_job(
     global: &GlobalArgs,
     mut signals: Signals,
 ) -> Result<RunOutcome> {
+    options
+        .not_migrated
+        .map_or(Ok(()), omission_file::ensure_writable)?;
     let mut dir = StateDir::open(options.state_dir, options.spec, options.is_named)?;
     let mut progress = ProgressDisplay::new(options.progress, global);
     let embedded = EmbeddedCluster::start(
@@ -142,9 +149,14 @@ pub async fn run_job(
     }
     Ok(match end? {
         WatchOutcome::Stopped(stop, hint) => RunOutcome::Stopped(stop, hint),
-        WatchOutcome::Done { status, is_stale } => RunOutcome::Done(Box::new(FinishedJob {
+        WatchOutcome::Done {
+            status,
+            is_stale,
+            omission_file,
+        } => RunOutcome::Done(Box::new(FinishedJob {
             status: *status,
             is_stale,
+            omission_file,
             dir,
         })),
     })
@@ -168,6 +180,7 @@ enum WatchOutcome {
     Done {
         status: Box<JobStatus>,
         is_stale: bool,
+        omission_file: Option<PathBuf>,
     },
 }
 
@@ -224,8 +237,10 @@ async fn start_and_watch(
     let hint = control_hint(embedded, "status|set|pause|resume", spec);
     let hint = (spec.follow != FollowMode::Live).then_some(hint);
     let stop = tokio::select! {
-        status = watch_job((embedded, &client), spec, hint, progress) => {
-            return Ok(WatchOutcome::Done { status: Box::new(status?), is_stale });
+        status = watch_job((embedded, &client), (options, dir), hint, progress) => {
+            let status = Box::new(status?);
+            let omission_file = write_omissions(&client, options, dir, &status).await;
+            return Ok(WatchOutcome::Done { status, is_stale, omission_file });
         }
         stop = signals.wait_for_stop() => stop,
     };
@@ -240,6 +255,28 @@ async fn start_and_watch(
     };
     let retained = timeout(Duration::from_secs(3), pausing).await;
     Ok(WatchOutcome::Stopped(stop, retained.ok().flatten()))
+}
+
+/// Writes the file of the definitions that a migration has left behind, and returns its path. A
+/// failure is only logged, because the report also names those definitions.
+async fn write_omissions(
+    client: &ClusterClient,
+    options: &RunOptions<'_>,
+    dir: &StateDir,
+    status: &JobStatus,
+) -> Option<PathBuf> {
+    if !options.spec.purpose.is_migration()
+        || matches!(status.phase, Phase::Failed | Phase::Cancelled)
+    {
+        return None;
+    }
+    let script = client.omissions(&status.job).await;
+    let written = script
+        .and_then(|script| omission_file::write_for_job(options.not_migrated, dir.path(), &script));
+    written.unwrap_or_else(|failure| {
+        tracing::warn!(%failure, "could not write the definitions that are not migrated");
+        None
+    })
 }
 
 /// Aborts a running cutover or, after its commit point, waits for it to finish, so that exiting
@@ -322,10 +359,12 @@ fn control_hint(embedded: &EmbeddedCluster, verbs: &str, spec: &JobSpec) -> Stri
 /// long.
 async fn watch_job(
     (embedded, client): (&EmbeddedCluster, &ClusterClient),
-    spec: &JobSpec,
+    (options, dir): (&RunOptions<'_>, &StateDir),
     mut hint: Option<String>,
     progress: &mut ProgressDisplay,
 ) -> Result<JobStatus> {
+    let spec = options.spec;
+    let mut written_for = None;
     let (started, mut in_sync) = (Instant::now(), false);
     let mut warned_at: Option<Instant> = None;
     let mut known_notes: Option<Vec<String>> = None;
@@ -354,6 +393,13 @@ async fn watch_job(
         {
             for note in status.notes.iter().filter(|note| !known.contains(note)) {
                 progress.print_message(&format!("note: {note}"));
+            }
+        }
+        // The user needs the file before the cutover, and again with its results.
+        if in_sync && written_for.as_ref() != Some(&status.objects) {
+            let path = write_omissions(client, options, dir, &status).await;
+            if let (Some(path), None) = (path, written_for.replace(status.objects.clone())) {
+                progress.print_message(&omission_file::describe(&path));
             }
         }
         let problems = cdc_status::failback_problems(&status);

@@ -392,6 +392,7 @@ mod tests {
             throttle: None,
             waits_for: None,
             stalled: None,
+            objects: Vec::new(),
             notes: Vec::new(),
             failure: None,
             exit_code: 0,

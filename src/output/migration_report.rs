@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::plan::split_and_loss_summary::{AcceptedLoss, SplitSummary};
+use common::schema::ported_object::PortState;
 use common::spec::job::VerifyMode;
 use common::state::CopyConsistency;
 use common::status::{JobStatus, TableStatus, VerificationBasis};
@@ -42,6 +43,7 @@ pub fn render_text(status: &JobStatus, verify: VerifyMode) -> String {
         "source    {}",
         describe_source_consistency(status.source_proof)
     ));
+    lines.extend(objects_summary(status).map(|summary| format!("objects   {summary}")));
     let recoveries = cdc_status::recovery_fields(status).into_iter();
     lines.extend(recoveries.map(|(label, text)| format!("{label:<10}{text}")));
     if status.partitions.redone > 0 {
@@ -57,6 +59,28 @@ pub fn render_text(status: &JobStatus, verify: VerifyMode) -> String {
         lines.push(format!("note      {note}"));
     }
     lines.join("\n")
+}
+
+/// Counts the ported objects in each state. Returns `None` if the job has none.
+pub fn objects_summary(status: &JobStatus) -> Option<String> {
+    let labels = [
+        (PortState::Planned, "planned"),
+        (PortState::Verified, "verified by comparing rows"),
+        (PortState::Created, "created"),
+        (PortState::Kept, "kept as the target had them"),
+        (PortState::Unverified, "NOT verified"),
+        (PortState::Different, "with DIFFERENT rows"),
+        (PortState::Omitted, "NOT migrated"),
+    ];
+    let counts = labels.into_iter().filter_map(|(state, label)| {
+        let count = status
+            .objects
+            .iter()
+            .filter(|object| object.state == state)
+            .count();
+        (count > 0).then(|| format!("{count} {label}"))
+    });
+    (!status.objects.is_empty()).then(|| Vec::from_iter(counts).join(", "))
 }
 
 fn render_tables(status: &JobStatus) -> String {

@@ -8,6 +8,7 @@ pub(crate) mod error;
 pub(crate) mod html;
 pub(crate) mod migration_report;
 pub(crate) mod note_merging;
+pub(crate) mod omission_file;
 pub(crate) mod progress;
 pub(crate) mod verify_report;
 

@@ -8,6 +8,7 @@ mod mysql_non_ascii;
 mod object_kinds;
 mod partitioned_tables;
 mod partitioned_targets;
+mod ported_objects;
 mod quoting;
 mod sequences;
 mod table_definitions;

@@ -44,6 +44,8 @@ pub const PERMISSIONS: &[(&str, Option<Role>)] = &[
     ("/sterna.v1.Transfer/GetJobStatus", Some(Role::Read)),
     ("/api/v1/jobs/{job}/actions", Some(Role::Operate)),
     ("/api/v1/workers/{worker}/actions", Some(Role::Operate)),
+    // The bodies of routines may contain secrets.
+    ("/sterna.v1.Admin/GetOmissions", Some(Role::Operate)),
     ("/sterna.v1.Admin/SubmitJob", Some(Role::Operate)),
     ("/sterna.v1.Admin/AmendJob", Some(Role::Operate)),
     ("/sterna.v1.Admin/SetIntent", Some(Role::Operate)),

@@ -168,6 +168,15 @@ pub const FINAL_SCHEMA_CHECKS_MAX: usize = 3;
 /// work. The next constant limits the number of tables.
 pub const CUTOVER_VERIFY_BYTES: u64 = 64 << 20;
 pub const CUTOVER_VERIFY_TABLES: usize = 8;
+/// Maximum time for comparing one translated view. Unlike a table, a view cannot be split, and its
+/// cost is unknown: it may be a cross join that applications only query with a condition.
+pub const SINGLE_VIEW_COMPARISON_MS: u64 = 300_000;
+/// Maximum time for comparing all of a job's views.
+pub const VIEW_COMPARISON_MS: u64 = 3 * SINGLE_VIEW_COMPARISON_MS;
+/// The same during a cutover, which an operator waits for and which is not throttled.
+pub const CUTOVER_VIEW_COMPARISON_MS: u64 = 60_000;
+/// The same while writes are blocked: as long as the tables' verification, which runs beside it.
+pub const BLOCKED_VIEW_COMPARISON_MS: u64 = 1_000;
 /// Time for which the new side must have been caught up before writes are blocked.
 pub const CUTOVER_STEADY_MS: u64 = 1_000;
 /// A cutover is rejected if the lag exceeds `max_lag` by more than this. Otherwise it waits for

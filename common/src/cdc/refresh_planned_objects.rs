@@ -81,6 +81,9 @@ fn is_same(left: &SchemaObject, right: &SchemaObject) -> bool {
 
 /// Replaces the plan's objects with a revised list and records the former ones.
 pub fn apply_revision(plan: &mut Plan, objects: Vec<SchemaObject>) {
+    if plan.strategy.ports_objects {
+        return crate::plan::objects::revise(plan, objects);
+    }
     let before = std::mem::replace(&mut plan.objects, objects);
     let Some(former) = &mut plan.former else {
         plan.former = Some(before);

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::TableNo;
 use crate::cdc::{DriftMode, refresh_planned_objects};
-use crate::plan::Plan;
 use crate::plan::preflight_result::{Check, CheckScope};
+use crate::plan::{Plan, objects};
 use crate::schema::SchemaObject;
 use crate::spec::job::{JobSpec, TargetMode};
 use crate::verify::{SchemaDifference, schema_drift_and_failures};
@@ -119,5 +119,8 @@ pub fn is_unchanged(check: &Check) -> bool {
 pub fn writing_objects(plan: &Plan) -> impl Iterator<Item = &SchemaObject> {
     let fire = plan.target.engine.facts().objects.triggers_see_applied;
     let acts = move |one: &&SchemaObject| one.kind == "event" || (fire && one.kind == "trigger");
-    plan.objects.iter().filter(acts)
+    plan.objects
+        .iter()
+        .chain(objects::carried_objects(plan))
+        .filter(acts)
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use super::capabilities::EngineFacts;
 use super::driver_url_conversion::{OptionTranslation, RawUrlOption};
 use super::mapping::documented_type_list::TypeEntries;
+use super::object_syntax::{ObjectSyntax, StandardObjectSyntax};
 use super::split_syntax::SplitSyntax;
 use super::type_name_parser::{ParsedTypeName, is_text_type_name};
 use crate::base::error_code::Failure;
@@ -210,6 +211,11 @@ pub trait Dialect: Sync {
     fn compares_bytes(&self, table: &TableSchema) -> bool {
         let _ = table;
         true
+    }
+
+    /// Returns the SQL of the views and triggers that come from another engine.
+    fn object_syntax(&self) -> &dyn ObjectSyntax {
+        &StandardObjectSyntax
     }
 
     /// Returns the SQL with which a comparison selects a part of a table.

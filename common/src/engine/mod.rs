@@ -11,6 +11,7 @@ pub mod driver_url_conversion;
 pub mod identifiers;
 pub mod mapping;
 mod mysql;
+pub mod object_syntax;
 mod postgres;
 pub mod server_url;
 pub mod split_syntax;

@@ -6,6 +6,7 @@ mod generated_columns;
 pub mod hash_split;
 pub mod mapping;
 pub mod naming;
+pub mod objects;
 pub mod page_ranges;
 mod page_split_selection;
 pub mod pagination;
@@ -35,9 +36,11 @@ use crate::base::object_note::Note;
 #[doc(hidden)]
 pub use crate::compat::plan::*;
 use crate::row::batch::StoredAs;
+use crate::schema::ported_object::PortedObject;
 use crate::schema::{
     CanonicalType, Catalog, CdcAvailability, CellForm, Column, EndpointFacts, Engine,
-    ExistingObjects, InspectedTable, KeyRange, KeySample, ObjectStage, SchemaObject, TableSchema,
+    ExistingObjects, InspectedTable, KeyRange, KeySample, ObjectStage, Omission, SchemaObject,
+    TableSchema,
 };
 use crate::spec::job::{FollowMode, JobSpec, TargetMode};
 use crate::spec::transform_rules::TableRule;
@@ -57,6 +60,12 @@ pub struct Plan {
     /// The objects before the plan was revised, starting with those of the original plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<Vec<SchemaObject>>,
+    /// The source's objects, if the target is another engine or flavor.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ported: Vec<PortedObject>,
+    /// The parts of table definitions that are not migrated.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub omissions: Vec<Omission>,
     pub notes: Vec<String>,
     /// The effective follow mode. Planning has resolved [`FollowMode::Auto`] to one of the others.
     #[serde(default = "not_followed")]
@@ -116,6 +125,20 @@ impl TablePlan {
     pub fn written(&self) -> impl Iterator<Item = &Column> {
         let all = self.rows().copied_columns().count() == self.target.columns.len();
         { self.target.columns.iter() }.filter(move |column| all || column.generated.is_none())
+    }
+
+    /// Returns the target's column for a source column, unless a rule drops it.
+    pub fn target_column(&self, source_name: &str) -> Option<&Column> {
+        let rule = self.rule.as_ref().and_then(|rule| rule.of(source_name));
+        if rule.is_some_and(|rule| rule.drop) {
+            return None;
+        }
+        let name = rule.map_or(source_name, |rule| rule.name());
+        let mut pairs = self.rows().copied_columns().zip(self.written());
+        let written = pairs.find(|(row, _)| row.name == name);
+        written
+            .map(|(_, target)| target)
+            .or_else(|| self.target.column(name))
     }
 
     /// Returns the indexes of the copied columns whose values the target stores differently, each
@@ -229,6 +252,7 @@ impl Plan {
             tables: self.tables.iter().map(TablePlan::without_bounds).collect(),
             objects: self.objects.clone(),
             former: self.former.clone(),
+            ported: self.ported.clone(),
             notes: self.notes.clone(),
             schema_differences: self.schema_differences.clone(),
             ..self.header()
@@ -397,12 +421,14 @@ pub fn build_plan_among(
     partitioned_targets::mark(&mut tables, catalog.there.as_deref(), others, spec);
     let copied = tables.iter_mut().zip(&generated);
     copied.for_each(|(table, generated)| table.mark_generated(generated));
-    let plan = adapt_to_target_version(Plan {
+    let mut plan = adapt_to_target_version(Plan {
         source: catalog.source,
         target: catalog.target,
         tables,
         objects,
         former: None,
+        ported: Vec::new(),
+        omissions: mapped.omissions,
         notes,
         follow,
         schema_differences: Vec::new(),
@@ -410,6 +436,7 @@ pub fn build_plan_among(
         snapshot,
         strategy,
     });
+    objects::plan_objects(&mut plan, spec, &catalog.objects, &mapped.taken);
     finish_partitioning(plan, heaps, spec, writers)
 }
 
@@ -495,20 +522,17 @@ fn apply_rules(
     table_schema::transform_tables_among(catalog, &with_applicable_rules(spec, catalog), &others)
 }
 
-/// Selects the non-table objects to migrate, and adds notes for the others.
+/// Takes the non-table objects to copy within one product, and adds notes for the others.
 fn objects_to_migrate(
     catalog: &mut Catalog,
     spec: &JobSpec,
     notes: &mut Vec<String>,
 ) -> Vec<SchemaObject> {
     let (from, to) = (&catalog.source, &catalog.target);
-    let is_own = from.engine == to.engine && !mapping::flavors_differ(from, to);
-    let objects = std::mem::take(&mut catalog.objects);
-    if !is_own {
-        let named = objects.iter().filter(|one| !one.is_value());
-        notes.extend(named.map(not_migrated_note));
+    if objects::is_other_product(from, to) {
         return Vec::new();
     }
+    let objects = std::mem::take(&mut catalog.objects);
     let tables = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
     let mut objects = table_schema::transform_objects(objects, &tables, spec, notes);
     if spec.has_fixed_tables() {

@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use super::{Plan, TablePlan};
 use crate::base::id::TableNo;
 use crate::base::limits::PAGE_BYTES;
-use crate::schema::{Catalog, InspectedTable, SchemaObject, TableSchema};
+use crate::schema::ported_object::PortedObject;
+use crate::schema::{Catalog, InspectedTable, Omission, SchemaObject, TableSchema};
 use crate::verify::SchemaDifference;
 
 /// Consecutive items of one list of a [`Catalog`].
@@ -36,6 +37,8 @@ pub enum PlanPage {
     FormerObjects(Vec<SchemaObject>),
     Notes(Vec<String>),
     SchemaDifferences(Vec<SchemaDifference>),
+    Ported(Vec<PortedObject>),
+    Omissions(Vec<Omission>),
 }
 
 impl Catalog {
@@ -80,6 +83,8 @@ impl Plan {
             tables: Vec::new(),
             objects: Vec::new(),
             former: self.former.as_ref().map(|_| Vec::new()),
+            ported: Vec::new(),
+            omissions: Vec::new(),
             notes: Vec::new(),
             follow: self.follow,
             schema_differences: Vec::new(),
@@ -98,6 +103,8 @@ impl Plan {
             .chain(paginate(former).map(PlanPage::FormerObjects))
             .chain(paginate(take(&mut self.notes)).map(PlanPage::Notes))
             .chain(paginate(take(&mut self.schema_differences)).map(PlanPage::SchemaDifferences))
+            .chain(paginate(take(&mut self.ported)).map(PlanPage::Ported))
+            .chain(paginate(take(&mut self.omissions)).map(PlanPage::Omissions))
             .collect()
     }
 
@@ -106,6 +113,8 @@ impl Plan {
             PlanPage::Tables(tables) => self.tables.extend(tables),
             PlanPage::Objects(objects) => self.objects.extend(objects),
             PlanPage::FormerObjects(objects) => self.former.get_or_insert_default().extend(objects),
+            PlanPage::Ported(objects) => self.ported.extend(objects),
+            PlanPage::Omissions(omissions) => self.omissions.extend(omissions),
             PlanPage::Notes(notes) => self.notes.extend(notes),
             PlanPage::SchemaDifferences(found) => self.schema_differences.extend(found),
         }
@@ -123,7 +132,7 @@ pub fn table_pages(plan: Arc<Plan>, tables: Vec<TableNo>) -> impl Iterator<Item 
     paginate(tables.into_iter().map_while(copy)).map(PlanPage::Tables)
 }
 
-/// Copies a whole plan for a worker, one page at a time and without key bounds.
+/// Copies a whole plan for a worker, one page at a time and without key bounds and omissions.
 pub fn all_pages(plan: Arc<Plan>) -> impl Iterator<Item = PlanPage> {
     let tables = (0..plan.tables.len() as u32).map(TableNo).collect();
     table_pages(plan.clone(), tables)
@@ -134,6 +143,7 @@ pub fn all_pages(plan: Arc<Plan>) -> impl Iterator<Item = PlanPage> {
             })
             .map(PlanPage::FormerObjects),
         )
+        .chain(copy_list(plan.clone(), |plan| &plan.ported[..]).map(PlanPage::Ported))
         .chain(copy_list(plan.clone(), |plan| &plan.notes[..]).map(PlanPage::Notes))
         .chain(
             copy_list(plan, |plan| &plan.schema_differences[..]).map(PlanPage::SchemaDifferences),

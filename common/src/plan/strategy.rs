@@ -31,6 +31,9 @@ pub struct PlanStrategy {
     /// Whether a task watches the source's change log during the copy and the index builds.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub retains_log: bool,
+    /// Whether the job creates the plan's ported objects, and updates their list during CDC.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ports_objects: bool,
 }
 
 impl PlanStrategy {
@@ -41,6 +44,7 @@ impl PlanStrategy {
             overlaps_phases: true,
             snapshot_sessions_max: None,
             retains_log: false,
+            ports_objects: false,
             table_groups: Vec::new(),
         }
     }

@@ -15,6 +15,7 @@ use crate::cutover::CutoverTask;
 use crate::plan::PartitionSpec;
 use crate::plan::preflight_result::Check;
 use crate::row::digest::Digest;
+use crate::schema::ported_object::{ObjectStatus, PortState};
 use crate::schema::{Catalog, KeyRange, KeySample, WriteCounters};
 use crate::verify::{
     DifferenceCounts, RangeResult, RepairResult, RowDifference, SchemaDifference, TableRange,
@@ -88,6 +89,12 @@ pub enum TaskKind {
     Drop { table: TableNo },
     /// Create the objects that come after the data, such as views, triggers and sequence values.
     Objects,
+    /// Compare the rows of the translated views that are in one of `states`, for at most `limit_ms`.
+    /// A migration drops those that are wrong.
+    CompareViews {
+        states: Vec<PortState>,
+        limit_ms: u64,
+    },
     /// Drop the migrated triggers and events before replication resumes, because they would act on
     /// replicated changes.
     TakeBack,
@@ -302,6 +309,7 @@ impl TaskKind {
             TaskKind::ForeignKeys { .. } => "foreign_keys",
             TaskKind::Drop { .. } => "drop",
             TaskKind::Objects => "objects",
+            TaskKind::CompareViews { .. } => "compare_views",
             TaskKind::TakeBack => "take_back",
             TaskKind::LargeObjects { .. } => "large_objects",
             TaskKind::Verify {
@@ -414,6 +422,7 @@ impl TaskKind {
             | TaskKind::Cutover(_)
             | TaskKind::Follow { .. }
             | TaskKind::Drop { .. }
+            | TaskKind::CompareViews { .. }
             | TaskKind::LargeObjects { .. }
             | TaskKind::Catalogue { .. }
             | TaskKind::Compare { .. }
@@ -436,6 +445,7 @@ impl TaskKind {
                 // These run during replication and acquire the target's write lock themselves.
                 | TaskKind::Cutover(_)
                 | TaskKind::Drain(_)
+                | TaskKind::CompareViews { .. }
         );
         reads || self.is_at_source() || self.is_background()
     }
@@ -524,6 +534,8 @@ pub enum TaskResult {
     /// [`TargetRangeScan::Wanted`]. From the comparison of a whole table, the parts to compare instead.
     Cut(KeySample),
     Surveyed(SchemaCheckResult),
+    /// The new states of the ported objects that the task has created or compared.
+    Ported(Vec<ObjectStatus>),
     /// The results of a cutover's preflight checks.
     Checked(Vec<Check>),
     /// The new side's change log position during a cutover. All later changes there are application

@@ -5,6 +5,7 @@ pub mod access_control;
 pub mod object_dependencies;
 mod omission;
 pub mod partition_definitions;
+pub mod ported_object;
 mod schema_object;
 pub mod server_identity;
 pub mod table_hierarchy;
@@ -452,8 +453,7 @@ pub struct Catalog {
     pub source: EndpointFacts,
     pub target: EndpointFacts,
     pub tables: Vec<InspectedTable>,
-    /// The source's non-table objects in dependency order. They are migrated only within one
-    /// engine, and otherwise listed in notes.
+    /// The source's non-table objects in dependency order.
     #[serde(default)]
     pub objects: Vec<SchemaObject>,
     /// The source's write counters before any row was read; `None` if it has no usable ones.

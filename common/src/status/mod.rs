@@ -38,6 +38,7 @@ use crate::control::failure_detector::WorkerHealth;
 use crate::cutover::Side;
 use crate::plan::split_and_loss_summary::{AcceptedLoss, SplitSummary, accepted_losses};
 use crate::protocol::lease::{Epoch, TxnId, WorkUnit};
+use crate::schema::ported_object::{ObjectStatus, PortedObject};
 use crate::spec::job::JobSpec;
 use crate::state::{
     CopyConsistency, Intent, Job, PartitionStage, Phase, RetiredJob, State, TaskStage,
@@ -100,6 +101,9 @@ pub struct JobStatus {
     /// Set while the job has work but has made no progress for its `stall_after` time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stalled: Option<Stall>,
+    /// The state of each view, trigger and routine of a job between two engines or flavors.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub objects: Vec<ObjectStatus>,
     pub notes: Vec<String>,
     pub failure: Option<Failure>,
     /// Exit status of `sterna clone` and `sterna wait` for this job.
@@ -437,6 +441,7 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
         throttle,
         waits_for: bottleneck::describe_blockers(id, job, view),
         stalled: view.and_then(|view| stall(state, id, job, view)),
+        objects: job.ported_objects().map(PortedObject::status).collect(),
         notes: verification_method_and_notes::job_notes(job),
         authority: follow.as_ref().map(|_| job.authority),
         cutover: cutover_status(state, id, job, view).map(Box::new),

@@ -82,6 +82,7 @@ pub(super) fn job_notes(job: &Job) -> Vec<String> {
             table.source.full_name()
         )
     }));
+    notes.extend(job.ported_objects().filter_map(|object| object.note()));
     notes.extend(job.noted.values().flatten().cloned());
     notes.extend(job.dropped_foreign_keys.iter().map(|key| {
         format!("a reload dropped the target's foreign key {key}: add it again if it is needed")

@@ -62,6 +62,7 @@ pub fn throttle_class(kind: &TaskKind) -> ThrottleClass {
         | TaskKind::Batch(_)
         | TaskKind::ForeignKeys { .. }
         | TaskKind::Objects
+        | TaskKind::CompareViews { .. }
         | TaskKind::TakeBack
         | TaskKind::LargeObjects { .. }
         | TaskKind::Verify { .. }

@@ -12,6 +12,7 @@ pub mod row_diff;
 pub mod schema_diff;
 pub mod schema_drift_and_failures;
 pub mod split;
+pub mod view_digest;
 
 use serde::{Deserialize, Serialize};
 

@@ -79,6 +79,7 @@ pub fn plan_verification(
         }
     }
     plan.tables = tables;
+    plan::objects::select_views_to_verify(&mut plan, spec, &existing);
     Ok(plan)
 }
 

@@ -107,5 +107,6 @@ pub fn copy_task_result(task: &TaskKind) -> TaskResult {
         | TaskKind::TakeBack
         | TaskKind::Snapshot(_)
         | TaskKind::Objects => TaskResult::Done,
+        TaskKind::CompareViews { .. } => TaskResult::Ported(Vec::new()),
     }
 }

@@ -10,6 +10,7 @@ use common::base::error_code::{Code, Failure};
 use common::base::fault_injection::Fault;
 use common::base::id::{JobId, JobUid, WorkerId};
 use common::base::limits::MESSAGE_BYTES_MAX;
+use common::plan::objects::omission_script::OmissionScript;
 use common::spec::job::JobSpec;
 use common::state::{Applied, Command, Intent, State, SwitchRequest};
 use common::status::{self, API_VERSION, PeerListEntry, PeersStatus};
@@ -88,6 +89,10 @@ impl v1::admin_server::Admin for AdminService {
 
     async fn get_spec(&self, request: Request<v1::GetJobRequest>) -> Reply {
         routed!(self, request, show_spec, get_spec)
+    }
+
+    async fn get_omissions(&self, request: Request<v1::GetJobRequest>) -> Reply {
+        routed!(self, request, show_omissions, get_omissions)
     }
 
     async fn list_jobs(&self, request: Request<v1::Empty>) -> Reply {
@@ -295,6 +300,17 @@ impl AdminService {
         };
         let spec = self.shared.consensus.with_state(read);
         spec.ok_or_else(|| no_such_job(&request.job))
+    }
+
+    async fn show_omissions(&self, request: v1::GetJobRequest) -> Reply {
+        self.shared.confirm_leadership().await?;
+        let read = |state: &State| match state.retired_job(&request.job) {
+            Some(_) => Some(None),
+            None => Some(state.job(find_job_id(state, &request.job)?)?.plan.clone()),
+        };
+        let plan = self.shared.consensus.with_state(read);
+        let plan = plan.ok_or_else(|| no_such_job(&request.job))?;
+        Ok(json_reply(&plan.as_deref().map(OmissionScript::from_plan)))
     }
 
     async fn show_jobs(&self, _: v1::Empty) -> Reply {

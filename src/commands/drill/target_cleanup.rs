@@ -10,9 +10,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use common::base::id::{JobUid, TableNo, TaskNo};
+use common::plan::objects::port_objects;
 use common::plan::{Plan, TablePlan};
 use common::protocol::lease::{Epoch, TxnId};
 use common::protocol::task::{ResolveUnit, TaskKind};
+use common::schema::ported_object::TargetObject;
 use common::schema::{ObjectStage, SchemaObject};
 use common::spec::job::JobSpec;
 use connector_base::{Connector, DdlRequest, LeaseCheck, ResolveRequest, Result, Role};
@@ -36,6 +38,8 @@ pub struct TargetCleanup {
     spec: JobSpec,
     tables: Vec<TablePlan>,
     objects: Vec<SchemaObject>,
+    /// The objects that the job ports from another engine or flavor.
+    ported: Vec<TargetObject>,
     durable_prepare: bool,
     /// The target's file, if it did not exist before the job.
     new_file: Option<PathBuf>,
@@ -56,6 +60,7 @@ impl TargetCleanup {
     ) -> Result<TargetCleanup> {
         let endpoint = &databases.spec.target;
         let new_file = file_path(endpoint).filter(|file| file.symlink_metadata().is_err());
+        let ported = port_objects(plan, &databases.spec).steps;
         let mut cleanup = TargetCleanup {
             job,
             drops_schema: true,
@@ -63,6 +68,7 @@ impl TargetCleanup {
             spec: JobSpec::new("drill", endpoint.clone(), endpoint.clone()),
             tables: Vec::from_iter(plan.tables.iter().map(TablePlan::definitions)),
             objects: plan.objects.clone(),
+            ported: Vec::from_iter(ported.into_iter().map(|step| step.target)),
             durable_prepare: plan.target.durable_prepare,
             new_file: new_file.map(PathBuf::from),
             last_task: BEYOND_JOB,
@@ -71,12 +77,15 @@ impl TargetCleanup {
             let existing = cleanup.existing_objects().await?;
             let is_new = |object: &SchemaObject| !existing.contains(&object.title());
             cleanup.objects.retain(is_new);
+            cleanup
+                .ported
+                .retain(|object| !existing.contains(&format!("{} {}", object.kind, object.name)));
         }
         Ok(cleanup)
     }
 
     async fn existing_objects(&self) -> Result<BTreeSet<String>> {
-        if self.objects.is_empty() {
+        if self.objects.is_empty() && self.ported.is_empty() {
             return Ok(BTreeSet::new());
         }
         let objects = self.target.inspect(Role::Source, &self.spec).await?.objects;
@@ -152,6 +161,13 @@ impl TargetCleanup {
     /// Drops tables and objects in the reverse order of their creation. Those on which others still
     /// depend are retried for as long as any drop succeeds.
     async fn drop_schema(&mut self) -> Result<()> {
+        if !self.ported.is_empty() {
+            let request = self.ddl_request(TaskKind::Objects);
+            let mut editor = self.target.writable()?.object_editor(request).await?;
+            editor
+                .remove_own(&Vec::from_iter(self.ported.iter().rev()))
+                .await?;
+        }
         let existing = self.existing_objects().await?;
         let objects = |stage| {
             let created = self
@@ -220,16 +236,24 @@ impl TargetCleanup {
         objects: Vec<SchemaObject>,
     ) -> Result<()> {
         let request = DdlRequest {
+            tables,
+            objects,
+            ..self.ddl_request(kind)
+        };
+        self.target.writable()?.define(request).await
+    }
+
+    fn ddl_request(&mut self, kind: TaskKind) -> DdlRequest {
+        DdlRequest {
             job: self.job.clone(),
             task: self.next_task(),
             epoch: Epoch(1),
             kind,
             spec: self.spec.clone(),
-            tables,
-            objects,
+            tables: Vec::new(),
+            objects: Vec::new(),
             current: LeaseCheck::always(),
-        };
-        self.target.writable()?.define(request).await
+        }
     }
 
     fn next_task(&mut self) -> TaskNo {

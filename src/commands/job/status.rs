@@ -11,7 +11,7 @@ use common::status::JobStatus;
 use crate::cli::{GlobalArgs, OutputFormat, StatusArgs};
 use crate::cluster_client::{ClusterClient, poll_interval};
 use crate::output::error::{self, Result};
-use crate::output::{self, cdc_status, note_merging, verify_report};
+use crate::output::{self, cdc_status, note_merging, omission_file, verify_report};
 use crate::signals::Signals;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
@@ -22,6 +22,10 @@ pub async fn run(
     global: &GlobalArgs,
     mut signals: Signals,
 ) -> Result<u8> {
+    if let Some(path) = &args.not_migrated {
+        omission_file::write(path, &client.omissions(&args.job.job).await?)?;
+        output::print_note(global.quiet, &omission_file::describe(path));
+    }
     loop {
         let status = client.job_status(&args.job.job).await?;
         match global.output {
@@ -61,6 +65,8 @@ fn render_text(status: &JobStatus) -> String {
     if let Some(blocker) = &status.waits_for {
         lines.push(format!("waiting for {blocker}"));
     }
+    let objects = crate::output::migration_report::objects_summary(status);
+    lines.extend(objects.map(|summary| format!("objects     {summary}")));
     for loss in crate::output::migration_report::accepted_loss_lines(status) {
         lines.push(format!("accepted    {loss}"));
     }

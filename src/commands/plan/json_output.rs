@@ -19,6 +19,7 @@ pub fn render_json(outcome: &PlanReport, spec: &JobSpec) -> Value {
     let tables: Vec<Value> = tables
         .map(|(no, table)| table_json(no, table, spec))
         .collect();
+    let ported = plan.iter().flat_map(|plan| &plan.ported);
     let mut value = json!({
         "api_version": API_VERSION,
         "job": spec.name,
@@ -27,6 +28,7 @@ pub fn render_json(outcome: &PlanReport, spec: &JobSpec) -> Value {
         "tables": tables,
         "snapshot": plan.and_then(common::plan::Plan::snapshot_cost),
         "unplanned": outcome.unplanned,
+        "objects": Vec::from_iter(ported.map(|object| object.status())),
         "not_carried": outcome.not_migrated,
         "notes": outcome.notes(),
         "warnings": outcome.warnings,

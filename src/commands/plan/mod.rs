@@ -6,6 +6,7 @@ mod json_output;
 mod plan_and_blockers;
 mod text_output;
 
+use common::plan::objects::omission_script::OmissionScript;
 use common::spec::job::JobSpec;
 use worker::preflight::plan_preview;
 
@@ -13,8 +14,8 @@ use self::plan_and_blockers::PlanReport;
 use crate::cli::{GlobalArgs, OutputFormat, PlanArgs};
 use crate::config::job_builder;
 use crate::logging;
-use crate::output;
 use crate::output::error::{self, Result};
+use crate::output::{self, omission_file};
 use crate::signals::Signals;
 
 pub async fn run(args: PlanArgs, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
@@ -29,6 +30,10 @@ pub async fn run(args: PlanArgs, global: &GlobalArgs, mut signals: Signals) -> R
     if let Some(plan) = &outcome.plan {
         let ddl = plan_preview::ddl(&spec, &secrets, plan).map_err(|error| error.failure)?;
         outcome.ddl = ddl;
+        if let Some(path) = &args.not_migrated {
+            omission_file::write(path, &OmissionScript::from_plan(plan))?;
+            output::print_note(global.quiet, &omission_file::describe(path));
+        }
     }
     print_plan(&outcome, &spec, &args, global)?;
     Ok(report_problems(&outcome, global))

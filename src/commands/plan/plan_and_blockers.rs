@@ -10,7 +10,7 @@ use common::cdc::FollowMode;
 use common::cutover::reverse_replication_plan;
 use common::plan::data_loss::LossAcceptance;
 use common::plan::preflight_result::Check;
-use common::plan::{Plan, TablePlan, build_plan, not_migrated_note};
+use common::plan::{Plan, TablePlan, build_plan};
 use common::schema::{Catalog, InspectedTable};
 use common::spec::job::JobSpec;
 use worker::preflight::plan_preview::Preview;
@@ -46,9 +46,6 @@ impl PlanReport {
         } = seen;
         let mut left = catalog.notes.clone();
         left.retain(|note| !target_notes.contains(note));
-        if catalog.source.engine != catalog.target.engine {
-            left.extend(catalog.objects.iter().map(not_migrated_note));
-        }
         let names: Vec<String> = { catalog.tables.iter() }
             .map(|table| table.schema.full_name())
             .collect();
@@ -59,6 +56,8 @@ impl PlanReport {
                 best_effort_plan(catalog, spec, slots)
             }
         };
+        let ported = planned.iter().flat_map(|plan| &plan.ported);
+        left.extend(ported.filter_map(|object| object.note()));
         let tables = planned.iter().flat_map(|plan| &plan.tables);
         let planned_names: BTreeSet<String> =
             tables.map(|table| table.source.full_name()).collect();

@@ -7,6 +7,7 @@ use common::plan::preflight_result::Check;
 use common::plan::split_and_loss_summary::SplitSummary;
 use common::plan::{Plan, TablePlan};
 use common::schema::EndpointFacts;
+use common::schema::ported_object::PortState;
 use common::spec::job::{Endpoint, JobSpec};
 
 use super::estimate::JobEstimate;
@@ -39,6 +40,13 @@ pub fn render_text(outcome: &PlanReport, spec: &JobSpec, all_columns: bool) -> S
     if !outcome.unplanned.is_empty() {
         page.heading("NOT PLANNED: see the error");
         page.list(outcome.unplanned.iter().map(String::as_str));
+    }
+    let ported = outcome.plan.iter().flat_map(|plan| &plan.ported);
+    let planned = ported.filter(|object| object.state == PortState::Planned);
+    let titles = Vec::from_iter(planned.map(|object| object.source.title()));
+    if !titles.is_empty() {
+        page.heading("OBJECTS: created after the data if the target accepts them");
+        page.list([titles.join(", ").as_str()].into_iter());
     }
     if !outcome.not_migrated.is_empty() {
         page.heading("NOT MIGRATED");

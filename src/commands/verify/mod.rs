@@ -41,6 +41,7 @@ pub async fn run(args: VerifyArgs, global: &GlobalArgs, signals: Signals) -> Res
         yes: true,
         reload: &[],
         resync: false,
+        not_migrated: None,
         dashboard_port: None,
     };
     match embedded::run_job(options, global, signals).await? {

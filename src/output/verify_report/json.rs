@@ -41,6 +41,7 @@ pub fn render_json(report: &VerifyReport<'_>) -> Value {
         "schema_differences": verify.schema,
         "differences": listed.collect::<Vec<Value>>(),
         "differences_untold": verify.untold,
+        "objects": status.objects,
         "notes": status.notes,
         "plan": report.plan,
         "error": error,

@@ -371,6 +371,7 @@ mod tests {
             throttle: None,
             waits_for: None,
             stalled: None,
+            objects: Vec::new(),
             notes: Vec::new(),
             failure: None,
             exit_code: 0,

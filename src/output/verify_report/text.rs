@@ -50,6 +50,8 @@ pub fn render_text(report: &VerifyReport<'_>) -> String {
             plural(counts.representation, "row")
         ));
     }
+    let views = crate::output::migration_report::objects_summary(report.status);
+    lines.extend(views.map(|summary| format!("views     {summary}")));
     for note in note_merging::merge_similar(report.status.notes.iter().map(String::as_str)) {
         lines.push(format!("note      {note}"));
     }

@@ -97,7 +97,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
         "CREATE TABLE k_moments (id INT PRIMARY KEY, k_moment DATETIME DEFAULT CURRENT_TIMESTAMP ON UPDATE \
          CURRENT_TIMESTAMP)",
         "k_moment",
-        SAME_ENGINE,
+        ALL_TARGETS,
     ),
     (
         "PARTITIONS",
@@ -115,24 +115,25 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "VIEWS, VIEW_TABLE_USAGE, VIEW_ROUTINE_USAGE",
-        "view",
+        "portable view",
         "CREATE VIEW k_view AS SELECT 1 AS a",
         "k_view",
-        SAME_FLAVOR,
+        ALL_TARGETS,
     ),
     (
         "ROUTINES, PARAMETERS",
-        "function, procedure or MariaDB package",
+        "function or procedure",
         "CREATE PROCEDURE k_procedure() SELECT 1",
         "k_procedure",
-        SAME_FLAVOR,
+        SAME_ENGINE,
     ),
+    ("ROUTINES", "package (MariaDB)", "", "", SAME_FLAVOR),
     (
         "TRIGGERS, TRIGGERED_UPDATE_COLUMNS",
         "trigger",
         "CREATE TRIGGER k_trigger BEFORE INSERT ON k_table FOR EACH ROW SET NEW.a = NEW.a",
         "k_trigger",
-        SAME_FLAVOR,
+        SAME_ENGINE,
     ),
     (
         "EVENTS",

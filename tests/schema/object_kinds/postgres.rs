@@ -142,10 +142,10 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "pg_class v, pg_rewrite",
-        "view",
+        "portable view",
         "CREATE VIEW k_view AS SELECT 1 AS a",
         "k_view",
-        SAME_ENGINE,
+        ALL_TARGETS,
     ),
     (
         "pg_class m",

@@ -80,10 +80,10 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "view",
-        "view",
+        "portable view",
         "CREATE VIEW k_view AS SELECT 1 AS a",
         "k_view",
-        SAME_ENGINE,
+        ALL_TARGETS,
     ),
     (
         "trigger",

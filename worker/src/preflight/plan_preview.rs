@@ -3,8 +3,10 @@
 
 use common::base::error_code::Failure;
 use common::plan::Plan;
+use common::plan::objects::port_objects;
 use common::plan::preflight_result::{Check, CheckOutcome};
 use common::schema::Catalog;
+use common::schema::ported_object::PortState;
 use common::spec::job::JobSpec;
 use connector_base::Result;
 use connector_base::shared::connection::secrets::Secrets;
@@ -53,5 +55,9 @@ pub async fn preview(spec: &JobSpec, secrets: &Secrets, slots: u32) -> Result<Pr
 /// connection.
 pub fn ddl(spec: &JobSpec, secrets: &Secrets, plan: &Plan) -> Result<Vec<String>> {
     let target = connector::open(&spec.target, secrets)?;
-    Ok(target.writable()?.ddl(plan))
+    let mut statements = target.writable()?.ddl(plan);
+    let steps = port_objects(plan, spec).steps.into_iter();
+    let planned = steps.filter(|step| step.object.state == PortState::Planned);
+    statements.extend(planned.flat_map(|step| step.target.statements));
+    Ok(statements)
 }

@@ -257,6 +257,11 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
         | TaskKind::Batch(_) => run_members(ctx, kind).await,
         TaskKind::Drop { table } => replicate_drop_table::run(ctx, table).await,
         TaskKind::Objects => create_objects::run(ctx).boxed().await,
+        TaskKind::CompareViews { states, limit_ms } => {
+            verify::compare_views::run(ctx, &states, limit_ms)
+                .boxed()
+                .await
+        }
         TaskKind::TakeBack => create_objects::drop_active_objects(ctx).boxed().await,
         TaskKind::LargeObjects { last } => large_objects::run(ctx, last).boxed().await,
         TaskKind::Verify {
@@ -367,6 +372,7 @@ fn runs_after_cdc(kind: &TaskKind) -> bool {
             | TaskKind::ForeignKeys { .. }
             | TaskKind::Drop { .. }
             | TaskKind::Objects
+            | TaskKind::CompareViews { .. }
             | TaskKind::Verify { .. }
             | TaskKind::Catalogue { .. }
             | TaskKind::Resync(_)

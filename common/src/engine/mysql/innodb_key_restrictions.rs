@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::engine::MappingDiagnostics;
 use crate::engine::mapping::indexes_and_keys::{omitted_foreign_key_note, type_name};
-use crate::schema::{CanonicalType, Column, ForeignKey, Index, IndexColumn, TableSchema};
+use crate::schema::{CanonicalType, Column, ForeignKey, Index, IndexColumn, Omission, TableSchema};
 
 /// Maximum number of indexes per table, including the primary key and the implicit indexes of
 /// foreign keys.
@@ -26,7 +26,8 @@ pub fn limit_index_columns(
     mapping: &mut MappingDiagnostics,
 ) {
     let (name, max) = (table.full_name(), index_columns_max(is_mariadb));
-    table.indexes.retain_mut(|index| {
+    let mut indexes = std::mem::take(&mut table.indexes);
+    indexes.retain_mut(|index| {
         let mut seen = BTreeSet::new();
         index.columns.retain(|part| seen.insert(part.name.clone()));
         if index.columns.len() <= max {
@@ -38,13 +39,15 @@ pub fn limit_index_columns(
         } else {
             "is not created"
         };
-        mapping.notes.push(format!(
+        let note = format!(
             "index {} of {name} {what}: the target allows at most {max} columns per index",
             index.name
-        ));
+        );
+        mapping.omit(Omission::index(table, index, note));
         index.columns.truncate(max);
         keep
     });
+    table.indexes = indexes;
 }
 
 /// Adds an index that starts with the AUTO_INCREMENT column, if there is none. InnoDB requires one;
@@ -130,10 +133,10 @@ fn retain_foreign_keys(
             let is_own = std::ptr::eq(table, parent);
             let why =
                 invalid_columns_reason(key, is_own, is_mariadb).or_else(|| fit(key, table, parent));
-            let note = why
-                .as_ref()
-                .map(|why| omitted_foreign_key_note(key, table, why));
-            mapping.notes.extend(note);
+            if let Some(why) = &why {
+                let note = omitted_foreign_key_note(key, table, why);
+                mapping.omit(Omission::foreign_key(table, key, note));
+            }
             why.is_none()
         });
         retained.push(keys);
@@ -245,12 +248,14 @@ fn limit_indexes(table: &mut TableSchema, mapping: &mut MappingDiagnostics) {
         let Some(at) = table.indexes.iter().rposition(is_optional) else {
             return;
         };
-        mapping.notes.push(format!(
+        let index = table.indexes.remove(at);
+        let note = format!(
             "index {} of {} is not created: the target allows at most {INDEXES_MAX} indexes \
              per table",
-            table.indexes.remove(at).name,
+            index.name,
             table.full_name()
-        ));
+        );
+        mapping.omit(Omission::index(table, &index, note));
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod flavor;
 mod innodb_key_restrictions;
+mod object_syntax;
 mod split_syntax;
 pub mod sql_dialect;
 mod target_table_mapping;
@@ -12,6 +13,7 @@ use self::flavor::{is_mariadb, show_create_table_properties};
 use super::driver_url_conversion::{OptionTranslation, RawUrlOption};
 use super::mapping::documented_type_list::TypeEntries;
 use super::mapping::indexes_and_keys::type_name;
+use super::object_syntax::ObjectSyntax;
 use super::split_syntax::SplitSyntax;
 use super::type_name_parser::{ParsedTypeName, is_text_type_name};
 use super::url_encoding::decode_component;
@@ -22,7 +24,7 @@ use super::{
 use crate::plan::data_loss::Loss;
 use crate::row::cell_encoding::CellEncoding;
 use crate::schema::server_identity::ServerInstance;
-use crate::schema::{CanonicalType, Column, EndpointFacts, TableSchema};
+use crate::schema::{CanonicalType, Column, EndpointFacts, SchemaObject, TableSchema};
 
 pub struct MysqlDialect;
 
@@ -106,6 +108,16 @@ const FACTS: EngineFacts = EngineFacts {
 };
 
 impl Dialect for MysqlDialect {
+    fn respell(&self, version: &str, _: Vec<&mut TableSchema>, objects: &mut [SchemaObject]) {
+        for object in objects {
+            flavor::stored_programs::adapt_to_version(object, version);
+        }
+    }
+
+    fn object_syntax(&self) -> &dyn ObjectSyntax {
+        &object_syntax::MysqlObjectSyntax
+    }
+
     fn split_syntax(&self) -> Option<&dyn SplitSyntax> {
         Some(self)
     }

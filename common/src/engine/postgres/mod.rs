@@ -3,6 +3,7 @@
 mod alter_routines_and_sequences;
 mod ddl_tokens;
 mod normalize_expressions;
+mod object_syntax;
 mod schema_rename;
 mod split_syntax;
 pub mod sql_dialect;
@@ -16,6 +17,7 @@ use std::collections::BTreeMap;
 use super::driver_url_conversion::{OptionTranslation, RawUrlOption};
 use super::mapping::documented_type_list::TypeEntries;
 use super::mapping::indexes_and_keys::type_name;
+use super::object_syntax::ObjectSyntax;
 use super::split_syntax::SplitSyntax;
 use super::type_name_parser::ParsedTypeName;
 use super::url_encoding::decode_component;
@@ -128,6 +130,10 @@ const BINARY_COPY_TYPES: [&str; 18] = [
 ];
 
 impl Dialect for PostgresDialect {
+    fn object_syntax(&self) -> &dyn ObjectSyntax {
+        &object_syntax::PostgresObjectSyntax
+    }
+
     fn split_syntax(&self) -> Option<&dyn SplitSyntax> {
         Some(self)
     }

@@ -1,6 +1,7 @@
 //! The SQLite dialect. A database is a file with a single writer, and columns are dynamically
 //! typed.
 
+mod object_syntax;
 mod random_defaults;
 mod split_syntax;
 pub mod sql_dialect;
@@ -8,6 +9,7 @@ mod target_table_mapping;
 mod types;
 
 use super::mapping::documented_type_list::TypeEntries;
+use super::object_syntax::ObjectSyntax;
 use super::split_syntax::SplitSyntax;
 use super::type_name_parser::{ParsedTypeName, contains_word};
 use super::{
@@ -96,6 +98,10 @@ const FACTS: EngineFacts = EngineFacts {
 };
 
 impl Dialect for SqliteDialect {
+    fn object_syntax(&self) -> &dyn ObjectSyntax {
+        &object_syntax::SqliteObjectSyntax
+    }
+
     fn split_syntax(&self) -> Option<&dyn SplitSyntax> {
         Some(self)
     }

@@ -318,6 +318,7 @@ impl State {
             stream.add_task(TaskKind::LargeObjects { last: true });
         }
         stream.add_cutover_verification(were_compared);
+        stream.add_blocked_view_comparison();
     }
 }
 

@@ -9,6 +9,7 @@ pub(super) mod ended_job_retention;
 mod lifecycle;
 pub(super) mod outage;
 pub(super) mod phase;
+mod ported_objects;
 mod sent_notifications;
 mod task_batches;
 mod task_creation;

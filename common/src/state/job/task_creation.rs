@@ -215,6 +215,7 @@ impl Job {
         let plan = self.plan.as_ref().expect("indexing follows planning");
         let none = !self.spec.grants
             && !self.spec.mirrors_schema()
+            && !crate::plan::objects::has_pending_objects(plan)
             && !{ plan.objects.iter() }.any(|object| object.stage == ObjectStage::AfterData);
         // In snapshot mode the large objects were copied with the rows.
         let large_objects = self.spec.large_objects && !plan.snapshot;

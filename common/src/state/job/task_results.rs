@@ -45,6 +45,9 @@ impl Job {
                 RecoveryResult::FailedOver(source) => self.record_failover(source),
                 _ => return Err(unexpected_result(kind, &TaskResult::Recovered(result))),
             },
+            (TaskKind::Objects | TaskKind::CompareViews { .. }, TaskResult::Ported(statuses)) => {
+                self.record_ported_objects(kind, statuses)
+            }
             (kind, result) => return self.apply_phase_result(kind, result),
         }
         Ok(Ok(()))
@@ -134,6 +137,7 @@ impl Job {
 
     fn record_table_swap(&mut self, checkpoint: &crate::cdc::Checkpoint) {
         self.reloads_failed = 0;
+        self.reset_ported_objects();
         let dropped = checkpoint
             .joining
             .iter()

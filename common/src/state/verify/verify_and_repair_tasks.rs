@@ -149,6 +149,7 @@ impl Job {
                 }
             });
         }
+        self.add_view_comparison();
     }
 
     /// Records that one part of a table was read again and matched the copy.

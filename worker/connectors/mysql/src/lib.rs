@@ -33,6 +33,7 @@ use common::spec::job::{Endpoint, JobSpec};
 use connector_base::api::access_control::{AccessGap, AccessRequest};
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::native_value_conversion::ArchiveSupport;
+use connector_base::api::object_editor::ObjectEditor;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::privileged_query_result::NotVisible;
@@ -173,6 +174,22 @@ impl Connector for MysqlConnector {
             .map(Some)
     }
 
+    async fn read_view(
+        &self,
+        request: ReadRequest,
+        limit: std::time::Duration,
+    ) -> Result<Box<dyn SourceReader>> {
+        let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
+        session.read_deadline_ms = limit.as_millis() as u64;
+        connection::server_variables::limit_query_time(&mut session, limit).await?;
+        Ok(Box::new(reader::MysqlReader::with_condition(
+            session,
+            &self.host.database,
+            &request,
+            "TRUE",
+        )?))
+    }
+
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         Ok(Box::new(
             reader::MysqlReader::open(&self.host, &request).await?,
@@ -294,6 +311,12 @@ impl TargetConnector for MysqlConnector {
 
     async fn sync_access(&self, request: AccessRequest) -> Result<Vec<AccessGap>> {
         ddl::sync_access::sync_access(&self.host, request).await
+    }
+
+    async fn object_editor(&self, work: DdlRequest) -> Result<Box<dyn ObjectEditor>> {
+        Ok(Box::new(
+            ddl::object_editor::MysqlObjectEditor::open(&self.host, &work).await?,
+        ))
     }
 
     async fn define(&self, work: DdlRequest) -> Result<()> {

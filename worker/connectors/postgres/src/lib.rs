@@ -34,6 +34,7 @@ use connector_base::api::access_control::{AccessGap, AccessRequest};
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
 use connector_base::api::native_value_conversion::ArchiveSupport;
+use connector_base::api::object_editor::ObjectEditor;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::privileged_query_result::NotVisible;
@@ -165,6 +166,25 @@ impl Connector for Postgres {
             .map(Some)
     }
 
+    async fn read_view(
+        &self,
+        request: ReadRequest,
+        limit: std::time::Duration,
+    ) -> Result<Box<dyn SourceReader>> {
+        let mut session = Box::new(self.host.open(Role::Source, PgPurpose::Read).await?);
+        session.read_deadline_ms = limit.as_millis() as u64;
+        session.run(reader::BEGIN_SNAPSHOT).await?;
+        session
+            .run(&format!(
+                "SET LOCAL statement_timeout = {}",
+                limit.as_millis()
+            ))
+            .await?;
+        Ok(Box::new(
+            reader::PostgresReader::on_session(session, &self.host, &request, true).await?,
+        ))
+    }
+
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         Ok(Box::new(
             reader::PostgresReader::open(&self.host, &request).await?,
@@ -292,6 +312,10 @@ impl TargetConnector for Postgres {
 
     async fn sync_access(&self, request: AccessRequest) -> Result<Vec<AccessGap>> {
         ddl::sync_access::sync_access(&self.host, request).await
+    }
+
+    async fn object_editor(&self, work: DdlRequest) -> Result<Box<dyn ObjectEditor>> {
+        Ok(Box::new(ddl::open_session(&self.host, &work).await?))
     }
 
     async fn define(&self, work: DdlRequest) -> Result<()> {

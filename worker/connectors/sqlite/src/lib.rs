@@ -35,6 +35,7 @@ use common::schema::{
 };
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::api::native_value_conversion::{ArchiveSupport, DynamicTyping};
+use connector_base::api::object_editor::ObjectEditor;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::shared::fault_injection;
 use connector_base::{
@@ -333,6 +334,16 @@ impl Connector for SqliteConnector {
         row_count::count_coverage(session, &request).await.map(Some)
     }
 
+    async fn read_view(
+        &self,
+        mut request: ReadRequest,
+        _: std::time::Duration,
+    ) -> Result<Box<dyn SourceReader>> {
+        // A view has no rowid by which an error could name a row.
+        request.table.native_options = "WITHOUT ROWID".to_owned();
+        self.read(request).await
+    }
+
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         let mut session = self.open_reader(Role::Source).await?;
         let wide = session.is_utf16().await?;
@@ -417,6 +428,14 @@ impl TargetConnector for SqliteConnector {
 
     fn ddl(&self, plan: &Plan) -> Vec<String> {
         schema_tasks::plan_statements(plan)
+    }
+
+    async fn object_editor(&self, work: DdlRequest) -> Result<Box<dyn ObjectEditor>> {
+        let session = self.open(Role::Target, OpenMode::Write).await?;
+        Ok(Box::new(ddl::object_editor::SqliteObjectEditor {
+            session,
+            work,
+        }))
     }
 
     async fn define(&self, work: DdlRequest) -> Result<()> {

@@ -31,6 +31,7 @@ use common::cdc::{
     Checkpoint, DriftMode, Position, StartPosition, UnreplicatedTables, refresh_planned_objects,
 };
 use common::cutover::schema_changes;
+use common::plan::objects::changed_objects;
 use common::protocol::task::{CdcStopPoint, TaskResult};
 use common::schema::SchemaObject;
 use common::throttle::MonitoredSide;
@@ -378,6 +379,10 @@ impl<'a> CdcTask<'a> {
             {
                 self.revised_objects = refresh_planned_objects::revised_objects(plan, now.objects);
             }
+        }
+        if self.to != CdcStopPoint::Open && plan.strategy.ports_objects {
+            self.revised_objects =
+                changed_objects(plan, &ctx.job.spec, &seen.tables, &seen.objects);
         }
         let tables = seen.tables;
         if ctx.job.spec.since().is_some() {

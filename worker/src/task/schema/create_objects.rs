@@ -12,7 +12,7 @@ use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::SchemaObject;
 use connector_base::Result;
 
-use super::mirror_objects;
+use super::{mirror_objects, port_objects};
 use crate::preflight::access_control::AccessMigration;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -34,16 +34,19 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         // Policies and definers refer to accounts. A MySQL view also needs its definer's privileges.
         access.apply(rules.clone(), ctx.lease_check()).await?;
     }
-    if spec.mirrors_schema() {
+    let result = if spec.mirrors_schema() {
         Box::pin(mirror_objects::sync_for_cutover(ctx)).await?;
+        TaskResult::Done
+    } else if plan.strategy.ports_objects {
+        Box::pin(port_objects::run(ctx)).await?
     } else {
-        create_planned_objects(ctx).await?;
-    }
+        create_planned_objects(ctx).await?
+    };
     if !rules.is_empty() {
         access.apply(rules, ctx.lease_check()).await?;
     }
     if plan.former.is_none() {
-        return Ok(TaskResult::Done);
+        return Ok(result);
     }
     // The target may have rejected revised objects, and a cutover does not verify the schema after
     // this step.

@@ -5,5 +5,6 @@ pub(super) mod create_indexes;
 pub(super) mod create_objects;
 pub(super) mod create_tables;
 pub(super) mod mirror_objects;
+pub(super) mod port_objects;
 pub(super) mod replicate_drop_table;
 mod table_ddl;

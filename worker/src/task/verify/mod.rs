@@ -2,6 +2,7 @@
 //! ledger) and repair differences.
 
 pub(super) mod compare_after_cdc;
+pub(super) mod compare_views;
 mod hash_spool;
 mod in_flight_changes;
 pub(super) mod lost_commits;

@@ -3,7 +3,7 @@
 
 use super::show_create_table_properties::strip_quoted;
 use crate::engine::MappingDiagnostics;
-use crate::schema::{Column, ColumnDefault};
+use crate::schema::{Column, ColumnDefault, Omission};
 
 /// Functions and keywords that may precede a parenthesis in both flavors.
 const PORTABLE_FUNCTIONS: &str = "ABS AND BIT_LENGTH CASE CAST CEIL CEILING CHAR_LENGTH CHARACTER_LENGTH COALESCE CONCAT \
@@ -27,8 +27,10 @@ pub fn translate_default(table: &str, column: &mut Column, mapping: &mut Mapping
     }
     if !is_portable(text) {
         let name = &column.name;
-        mapping.notes.push(format!(
-            "{table}.{name}: the default {text} is not migrated"
+        let note = format!("{table}.{name}: the default {text} is not migrated");
+        let clause = format!("DEFAULT {text}");
+        mapping.omit(Omission::column_clause(
+            "default", table, name, &clause, note,
         ));
         column.default = None;
     }

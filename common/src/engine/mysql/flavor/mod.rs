@@ -5,6 +5,7 @@
 mod charset_introducers;
 mod default_expressions;
 pub(super) mod show_create_table_properties;
+pub(super) mod stored_programs;
 
 use self::show_create_table_properties::{
     PREFIXED_KEY, extract_ddl_properties, note_omitted_clauses,
@@ -12,7 +13,7 @@ use self::show_create_table_properties::{
 use super::innodb_key_restrictions;
 use crate::engine::MappingDiagnostics;
 use crate::schema::{
-    CanonicalType, Column, EndpointFacts, Engine, Index, IndexColumn, TableSchema,
+    CanonicalType, Column, EndpointFacts, Engine, Index, IndexColumn, Omission, TableSchema,
 };
 
 /// The maximum DECIMAL scale in MySQL. MariaDB allows 38.
@@ -53,7 +54,7 @@ pub fn translate_flavor(
         extract_ddl_properties(table);
         table.native_ddl = None;
         rebuild_keys(table, mapping);
-        table.native_options = translate_options(table, to_mariadb, target);
+        table.native_options = translate_options(table, target);
         let name = table.full_name();
         if !to_mariadb && table.columns.iter().any(is_versioning_column) {
             mapping.tables.push(format!(
@@ -66,11 +67,12 @@ pub fn translate_flavor(
         }
         let is_supported = |index: &Index| is_supported_index(index, to_mariadb);
         for index in table.indexes.iter().filter(|index| !is_supported(index)) {
-            mapping.notes.push(format!(
+            let note = format!(
                 "{name}: index {} is not created, because the target does not support this \
                  kind of index",
                 index.name
-            ));
+            );
+            mapping.omit(Omission::index(table, index, note));
         }
         table.indexes.retain(is_supported);
         for index in &mut table.indexes {
@@ -114,7 +116,7 @@ fn translate_column(
         ));
     }
     if let Some(collation) = &column.collation {
-        let other = closest_collation(collation, to_mariadb, target);
+        let other = closest_collation(collation, &target.version);
         if other != *collation {
             mapping.notes.push(format!(
                 "{name}.{}: collation {collation} becomes {other}, which may sort or compare \
@@ -232,7 +234,7 @@ fn is_versioning_column(column: &Column) -> bool {
 
 /// Returns the target's table options. Only character set, collation and comment are migrated;
 /// other options are flavor-specific.
-fn translate_options(table: &TableSchema, to_mariadb: bool, target: &EndpointFacts) -> String {
+fn translate_options(table: &TableSchema, target: &EndpointFacts) -> String {
     let own = table.native_options.as_str();
     let comment_at = own.find(" COMMENT=").unwrap_or(own.len());
     let word = |key: &str| {
@@ -243,7 +245,7 @@ fn translate_options(table: &TableSchema, to_mariadb: bool, target: &EndpointFac
     if let Some(charset) = word("DEFAULT CHARSET=").filter(|charset| *charset != "gb18030") {
         options.push_str(&format!(" DEFAULT CHARSET={charset}"));
         if let Some(collation) = word("COLLATE=") {
-            let collation = closest_collation(collation, to_mariadb, target);
+            let collation = closest_collation(collation, &target.version);
             options.push_str(&format!(" COLLATE={collation}"));
         }
     }
@@ -306,7 +308,7 @@ pub fn parse_version(text: &str) -> (u32, u32) {
 }
 
 /// Returns the closest collation that the target supports.
-fn closest_collation(collation: &str, to_mariadb: bool, target: &EndpointFacts) -> String {
+fn closest_collation(collation: &str, version: &str) -> String {
     let Some((charset, rest)) = collation.split_once('_') else {
         return collation.to_owned();
     };
@@ -316,10 +318,10 @@ fn closest_collation(collation: &str, to_mariadb: bool, target: &EndpointFacts) 
         found.copied().unwrap_or("ai_ci")
     };
     let wide = charset == "utf8mb4";
-    match to_mariadb {
+    match is_mariadb(version) {
         true if rest == "0900_bin" => "utf8mb4_nopad_bin".to_owned(),
         true if rest.contains("0900_") => {
-            if version_at_least(target, 10, 10) {
+            if parse_version(version) >= (10, 10) {
                 format!("utf8mb4_uca1400_nopad_{}", sensitivity())
             } else {
                 "utf8mb4_unicode_520_nopad_ci".to_owned()
@@ -384,7 +386,7 @@ mod tests {
             ("utf8mb3_uca1400_ai_ci", "utf8mb3_unicode_520_ci"),
             ("binary", "binary"),
         ] {
-            assert_eq!(closest_collation(from, false, &mysql), to, "{from}");
+            assert_eq!(closest_collation(from, &mysql.version), to, "{from}");
         }
         for (from, to) in [
             ("utf8mb4_0900_bin", "utf8mb4_nopad_bin"),
@@ -392,11 +394,11 @@ mod tests {
             ("utf8mb4_de_pb_0900_as_cs", "utf8mb4_uca1400_nopad_as_cs"),
             ("latin1_bin", "latin1_bin"),
         ] {
-            assert_eq!(closest_collation(from, true, &mariadb), to, "{from}");
+            assert_eq!(closest_collation(from, &mariadb.version), to, "{from}");
         }
         let old = facts("10.6.1-MariaDB");
         assert_eq!(
-            closest_collation("utf8mb4_0900_ai_ci", true, &old),
+            closest_collation("utf8mb4_0900_ai_ci", &old.version),
             "utf8mb4_unicode_520_nopad_ci"
         );
     }

@@ -2,7 +2,7 @@
 //! not in the column and index metadata.
 
 use crate::engine::MappingDiagnostics;
-use crate::schema::{ColumnDefault, Engine, Index, IndexColumn, TableSchema};
+use crate::schema::{ColumnDefault, Engine, Index, IndexColumn, Omission, TableSchema};
 
 /// Name of the unique index that replaces a primary key on column prefixes.
 pub const PREFIXED_KEY: &str = "primary_prefix";
@@ -84,10 +84,22 @@ pub fn note_omitted_clauses(table: &TableSchema, mapping: &mut MappingDiagnostic
         lost.push("system versioning".to_owned());
     }
     if !lost.is_empty() {
-        mapping.notes.push(format!(
+        let note = format!(
             "{}: not migrated to a different database product: {}",
             table.full_name(),
             lost.join(", ")
+        );
+        let definition = format!("{body} {}", table.native_options);
+        let definition = if body.contains(&table.native_options) {
+            body
+        } else {
+            &definition
+        };
+        mapping.omit(Omission::new(
+            "clauses of table",
+            &table.full_name(),
+            definition,
+            note,
         ));
     }
 }

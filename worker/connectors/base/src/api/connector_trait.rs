@@ -1,5 +1,7 @@
 //! The [`Connector`] trait, which every engine implements to inspect, check and read a database.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::plan::Plan;
@@ -142,6 +144,17 @@ pub trait Connector: Send + Sync {
 
     /// Opens a reader that returns each row of `request` once, in no particular order.
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>>;
+
+    /// Like [`Connector::read`], for all rows of a view or table. The query may return nothing for as
+    /// long as `limit`, and does not outlive both that time and the reader.
+    async fn read_view(
+        &self,
+        request: ReadRequest,
+        limit: Duration,
+    ) -> Result<Box<dyn SourceReader>> {
+        let _ = limit;
+        self.read(request).await
+    }
 
     /// Opens a consistent snapshot, which needs no privilege beyond reading the tables.
     async fn snapshot(&self, _: &SnapshotRequest) -> Result<Box<dyn Snapshot>> {

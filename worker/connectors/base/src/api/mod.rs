@@ -13,6 +13,7 @@ pub mod foreign_key_row_search;
 pub mod large_objects;
 pub mod load_probe;
 pub mod native_value_conversion;
+pub mod object_editor;
 pub(crate) mod row_reader;
 pub mod snapshot;
 pub(crate) mod target;

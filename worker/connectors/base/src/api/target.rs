@@ -19,6 +19,7 @@ use super::applier_tables::ApplierTables;
 use super::change_stream_and_applier::{ApplierRequest, TargetApplier};
 use super::error::{Error, Result};
 use super::large_objects::LargeObjectChunk;
+use super::object_editor::ObjectEditor;
 use super::row_reader::{BatchSize, ReadRequest};
 use crate::shared::lease_validity::LeaseCheck;
 
@@ -43,6 +44,13 @@ pub trait TargetConnector: Send + Sync {
     /// First registers its session in the fence and terminates sessions of older epochs, so that a
     /// stale worker cannot run DDL later.
     async fn define(&self, work: DdlRequest) -> Result<()>;
+
+    /// Opens a session for the objects that come from another engine or flavor. It is fenced like
+    /// [`Self::define`].
+    async fn object_editor(&self, _: DdlRequest) -> Result<Box<dyn ObjectEditor>> {
+        let what = "this target cannot store the objects of another engine";
+        Err(Error::permanent(Code::NotBuilt, what))
+    }
 
     /// Compares the target's accounts, owners and privileges with the request's, and by its mode
     /// applies the difference. Idempotent. An engine without accounts has no gaps.

@@ -10,6 +10,6 @@ pub(crate) mod object_visibility;
 pub(crate) mod occupancy;
 pub(crate) mod roles_and_grants;
 pub(crate) mod schema_objects;
-mod show_create_object;
+pub(crate) mod show_create_object;
 pub(crate) mod type_mapping;
 pub(crate) mod value_format;

@@ -42,12 +42,13 @@ pub async fn read_objects(
     tables: &[TableSchema],
 ) -> Result<CollectedObjects> {
     let mut found = CollectedObjects::default();
-    // These objects are not migrated to other engines.
+    // Other engines never run these statements.
     let is_migrated = { spec.target.engine() }.is_none_or(|engine| engine == Engine::Mysql);
     let target_name = archive::url_database_name(&spec.target.url)
         .filter(|target_name| is_migrated && target_name != database);
     found.renamed = target_name.map(|_| database.to_owned());
-    let missing = excluded_or_transformed(spec, tables);
+    // For another engine, planning resolves the tables of a view under the job's rules.
+    let missing = excluded_or_transformed(spec, if is_migrated { tables } else { &[] });
     let listings = &mut listing_queries(database);
     collect_sequences(session, listings, database, &mut found).await?;
     collect_libraries(session, database, &mut found).await?;

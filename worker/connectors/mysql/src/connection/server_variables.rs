@@ -45,3 +45,20 @@ pub async fn current_account(session: &mut MysqlSession) -> Result<String, Mysql
 fn quote_account_part(words: &str) -> String {
     format!("'{}'", words.replace('\'', "''"))
 }
+
+/// Makes the server abort each later query of the session after `limit`.
+pub async fn limit_query_time(
+    session: &mut MysqlSession,
+    limit: std::time::Duration,
+) -> Result<(), MysqlError> {
+    let sql = if session.info.mariadb {
+        format!(
+            "SET SESSION max_statement_time = {:.3}",
+            limit.as_secs_f64()
+        )
+    } else {
+        format!("SET SESSION max_execution_time = {}", limit.as_millis())
+    };
+    session.run(&sql).await?;
+    Ok(())
+}

@@ -60,9 +60,12 @@ pub async fn create_objects(
         for object in &waiting {
             let created = match object_state(object, &existing, work, ddl.is_retry)? {
                 TargetObjectState::Done => Ok(()),
-                TargetObjectState::Absent => create_object(ddl, database, object, 0).await,
+                TargetObjectState::Absent => {
+                    run_definition(ddl, database, &object.statements).await
+                }
                 TargetObjectState::Defined => {
-                    create_object(ddl, database, object, definition_statement_count(object)).await
+                    let state = object.statements.get(definition_statement_count(object)..);
+                    run_definition(ddl, database, state.unwrap_or_default()).await
                 }
                 TargetObjectState::Replaceable => replace_object(ddl, database, object).await,
             };
@@ -262,7 +265,7 @@ fn definition_statement_count(object: &SchemaObject) -> usize {
 }
 
 /// Restores Sterna's session settings after an object's statements have changed them.
-async fn restore_session_settings(session: &mut MysqlSession) -> Result<()> {
+pub(super) async fn restore_session_settings(session: &mut MysqlSession) -> Result<()> {
     if !session.is_alive() {
         return Ok(());
     }
@@ -282,17 +285,16 @@ async fn replace_object(
     for statement in &object.undo {
         at.run_ddl(statement).await?;
     }
-    create_object(at, database, object, 0).await
+    run_definition(at, database, &object.statements).await
 }
 
-/// Runs the statements of an object, skipping the first `done`.
-async fn create_object(
+/// Runs the statements of an object in `database`, with a definer that the target accepts.
+pub(super) async fn run_definition(
     ddl: &mut MysqlDdlSession,
     database: &str,
-    object: &SchemaObject,
-    done: usize,
+    statements: &[String],
 ) -> std::result::Result<(), MysqlError> {
-    for statement in object.statements.iter().skip(done) {
+    for statement in statements {
         let statement = database_name_rewrite::fill_placeholder(statement, database);
         let statement = with_known_definer(&mut ddl.session, &statement).await?;
         match (ddl.run_ddl(&statement).await, parse_definer(&statement)) {

@@ -183,7 +183,7 @@ fn additional_databases<'a>(default: &'a str, tables: &'a [TablePlan]) -> BTreeS
 /// Registers the task's session in the fence. A create task creates the fence and ledger tables if
 /// needed. Other tasks fail if those tables or the job's rows are missing, which means that the job
 /// has ended.
-async fn register_session(
+pub(super) async fn register_session(
     ddl: &mut MysqlDdlSession,
     host: &MysqlHost,
     work: &DdlRequest,

@@ -13,6 +13,7 @@ use connector_base::shared::preflight::{constraint_violations, long_index_keys};
 
 use super::check_context::open_check_session;
 use crate::connection::quote::{quote_ident, table_name};
+use crate::connection::server_variables::limit_query_time;
 use crate::connection::session::{MysqlHost, MysqlSession};
 
 /// Counts source rows that violate constraints or exceed the index key limit of the engine `to`.
@@ -58,12 +59,7 @@ impl RowCounter for MysqlViolationCounter<'_> {
     }
 
     async fn count(&mut self, sql: &str, time: Duration) -> Option<u64> {
-        let limit = if self.session.info.mariadb {
-            format!("SET SESSION max_statement_time = {:.3}", time.as_secs_f64())
-        } else {
-            format!("SET SESSION max_execution_time = {}", time.as_millis())
-        };
-        self.session.run(&limit).await.ok()?;
+        limit_query_time(&mut self.session, time).await.ok()?;
         self.session.query_value(sql).await.ok()??.parse().ok()
     }
 }

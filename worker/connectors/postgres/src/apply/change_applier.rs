@@ -12,6 +12,7 @@ use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
+use common::schema::ported_object::ON_UPDATE_TRIGGER_PREFIX;
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::foreign_key_row_search::{RowSearch, find_table_plan};
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
@@ -88,7 +89,7 @@ async fn ensure_no_triggers(
     let sql = format!(
         "SELECT g.tgrelid::regclass::text FROM pg_catalog.pg_trigger g JOIN pg_catalog.pg_proc p \
          ON p.oid = g.tgfoid WHERE g.tgenabled IN ('O', 'R') AND p.proname <> 'unique_key_recheck' \
-         AND g.tgname !~ '^{BLOCK_TRIGGER_PREFIX}' AND g.tgrelid = ANY (ARRAY(SELECT to_regclass(n) FROM unnest(ARRAY[{names}]::text[]) n)) \
+         AND g.tgname !~ '^({BLOCK_TRIGGER_PREFIX}|{ON_UPDATE_TRIGGER_PREFIX})' AND g.tgrelid = ANY (ARRAY(SELECT to_regclass(n) FROM unnest(ARRAY[{names}]::text[]) n)) \
          LIMIT 1"
     );
     let Some(table) = session.scalar(&sql).await? else {

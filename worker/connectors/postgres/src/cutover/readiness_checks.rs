@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use common::base::error_code::Code;
 use common::cutover::WriteBlockMethod;
 use common::plan::preflight_result::Check;
+use common::schema::ported_object::ON_UPDATE_TRIGGER_PREFIX;
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
 use connector_base::shared::preflight::check_result_builders::{
     check_not_run, format_name_list, with_fixes,
@@ -310,8 +311,7 @@ impl PgCutoverChecker<'_> {
             "SELECT format('%I of %s', g.tgname, g.tgrelid::regclass), CASE WHEN g.tgisinternal THEN '' \
              ELSE format('ALTER TABLE %s ENABLE TRIGGER %I', g.tgrelid::regclass, g.tgname) END FROM \
              pg_catalog.pg_trigger g JOIN pg_catalog.pg_proc p ON p.oid = g.tgfoid WHERE {firing} AND \
-             g.tgname NOT LIKE {} AND g.tgrelid = ANY ({}) ORDER BY 1",
-            quote_literal(&format!("{}%", BLOCK_TRIGGER_PREFIX.replace('_', "\\_"))),
+             g.tgname !~ '^({BLOCK_TRIGGER_PREFIX}|{ON_UPDATE_TRIGGER_PREFIX})' AND g.tgrelid = ANY ({}) ORDER BY 1",
             self.oids
         );
         let (triggers, mut fixes) = self.query_pairs(&sql).await?;

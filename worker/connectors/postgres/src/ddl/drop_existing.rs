@@ -15,7 +15,7 @@ use connector_base::{DdlRequest, Error, Result};
 use serde::Deserialize;
 
 use super::create_objects::{is_same_definition, object_key};
-use super::{DdlSession, query_first_column, sql_builder};
+use super::{DdlSession, object_editor, query_first_column, sql_builder};
 use crate::catalog::objects::{self, CatalogObject};
 use crate::catalog::table_queries::query_as;
 use crate::connection::session::PgSession;
@@ -27,6 +27,12 @@ const TO_OWNER: &str = "d.deptype = 'i'";
 /// table or from a view to the tables that it reads.
 const TO_TABLES: &str = "(d.deptype IN ('i', 'a') OR d.classid = 'pg_rewrite'::regclass AND d.refclassid = \
                       'pg_class'::regclass)";
+
+/// Condition that the view `g` reads, at any depth, a table that is not dropped.
+const READS_OTHER_TABLES: &str = "EXISTS (WITH RECURSIVE below(id) AS (SELECT g.id UNION SELECT d.refobjid FROM below b \
+    JOIN pg_rewrite r ON r.ev_class = b.id JOIN pg_depend d ON d.classid = 'pg_rewrite'::regclass AND d.objid = r.oid \
+    AND d.refclassid = 'pg_class'::regclass) SELECT FROM below b JOIN pg_class c ON c.oid = b.id WHERE c.relkind <> 'v' \
+    AND b.id NOT IN (SELECT id FROM goes))";
 
 /// An object that `DROP … CASCADE` would remove and that is not a component of another dropped
 /// object.
@@ -130,7 +136,8 @@ fn dependency_closure_cte(roots: &str, up: &str) -> String {
     )
 }
 
-/// Returns the query that lists each [`CascadedObject`] for the OID array `roots`.
+/// Returns the query that lists each [`CascadedObject`] for the OID array `roots`. It omits the
+/// views that an earlier job translated from just these tables.
 fn cascaded_objects_query(roots: &str) -> String {
     let removal = "CASE g.class WHEN 'pg_constraint'::regclass THEN (SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', \
          conrelid::regclass, conname) FROM pg_constraint WHERE oid = g.id AND conrelid <> 0) ELSE (SELECT format('DROP \
@@ -141,8 +148,9 @@ fn cascaded_objects_query(roots: &str) -> String {
          d.refobjid = g.id AND g.sub IN (0, d.refobjsubid) AND d.deptype <> 'n' UNION SELECT class, id, sub FROM goes \
          WHERE id = ANY ({roots}) OR sub <> 0 AND id IN (SELECT id FROM goes WHERE sub = 0)) SELECT g.id::int8, \
          pg_describe_object(g.class, g.id, g.sub) AS title, {removal} AS removal FROM (TABLE goes EXCEPT TABLE parts) g \
-         ORDER BY 2",
-        dependency_closure_cte(roots, TO_OWNER)
+         WHERE NOT (g.class = 'pg_class'::regclass AND {} AND NOT {READS_OTHER_TABLES}) ORDER BY 2",
+        dependency_closure_cte(roots, TO_OWNER),
+        object_editor::is_translated_view_sql("g.id")
     )
 }
 

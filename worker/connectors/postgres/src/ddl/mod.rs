@@ -12,6 +12,7 @@ pub(crate) mod dry_run;
 pub(crate) mod foreign_keys;
 pub(crate) mod indexes;
 mod moved_rows;
+mod object_editor;
 pub(crate) mod reload_staging_tables;
 pub(crate) mod rename_replaced_types;
 pub(crate) mod sequence_advance;
@@ -48,17 +49,22 @@ use crate::load::metadata_tables;
 /// created later and the catalog does not record those dependencies.
 const DDL_SETTINGS: &str = "SET check_function_bodies = off; SET client_min_messages = error";
 
-/// Runs one DDL task on the target. Implements `TargetConnector::define`.
-pub async fn run_ddl_task(host: &PgEndpoint, work: DdlRequest) -> Result<()> {
+/// Opens the session of a DDL task and registers it in the fence.
+pub async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result<DdlSession> {
     let mut session = host.open_for_job(&work.job, PgPurpose::Ddl).await?;
-    register_in_fence(&mut session, host, &work).await?;
+    register_in_fence(&mut session, host, work).await?;
     session.run(DDL_SETTINGS).await?;
-    let mut ddl = DdlSession {
+    Ok(DdlSession {
         session,
         lease: work.current.clone(),
         schema: host.schema.clone(),
         same_engine: work.spec.source.engine() == Some(Engine::Postgres),
-    };
+    })
+}
+
+/// Runs one DDL task on the target. Implements `TargetConnector::define`.
+pub async fn run_ddl_task(host: &PgEndpoint, work: DdlRequest) -> Result<()> {
+    let mut ddl = open_session(host, &work).await?;
     let tables = work.task_tables()?;
     match work.kind.first_member() {
         TaskKind::Create => run_create_task(&mut ddl, &work).await,

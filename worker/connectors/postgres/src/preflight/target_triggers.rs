@@ -4,6 +4,7 @@
 
 use common::base::error_code::Code;
 use common::plan::preflight_result::Check;
+use common::schema::ported_object::ON_UPDATE_TRIGGER_PREFIX;
 use connector_base::Result;
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
@@ -155,7 +156,7 @@ async fn find_triggers(
          'O' THEN format('ALTER TABLE %s DISABLE TRIGGER %I; -- enable the trigger again after the job', \
          g.tgrelid::regclass, g.tgname) ELSE \
          format('ALTER TABLE %s ENABLE TRIGGER %I', g.tgrelid::regclass, g.tgname) END FROM \
-         pg_catalog.pg_trigger g WHERE ({condition}) AND g.tgname !~ '^{BLOCK_TRIGGER_PREFIX}' AND g.tgparentid = 0 AND g.tgrelid IN (SELECT \
+         pg_catalog.pg_trigger g WHERE ({condition}) AND g.tgname !~ '^({BLOCK_TRIGGER_PREFIX}|{ON_UPDATE_TRIGGER_PREFIX})' AND g.tgparentid = 0 AND g.tgrelid IN (SELECT \
          to_regclass(n) FROM unnest({list}) n UNION SELECT p.relid::regclass FROM unnest({list}) n, \
          {tree} p) ORDER BY 1"
     );

@@ -3,6 +3,7 @@
 //! once.
 
 use common::base::error_code::Code;
+use common::schema::ported_object::ON_UPDATE_TRIGGER_PREFIX;
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
 use connector_base::{Error, Result};
 
@@ -22,7 +23,8 @@ pub async fn suppress_triggers(session: &mut SqliteSession, tables: &[&str]) -> 
         if !tables.iter().any(|one| one.eq_ignore_ascii_case(&table)) {
             continue;
         }
-        if name.starts_with(BLOCK_TRIGGER_PREFIX) {
+        // An ON UPDATE trigger may stay enabled: a changed row of MySQL is deleted and inserted.
+        if name.starts_with(BLOCK_TRIGGER_PREFIX) || name.starts_with(ON_UPDATE_TRIGGER_PREFIX) {
             guarded = true;
         } else if name.starts_with(CDC_TRIGGER_PREFIX) {
             followed = true;

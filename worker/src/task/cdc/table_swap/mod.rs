@@ -29,7 +29,7 @@ use crate::runtime::progress_meter::ProgressMeter;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc;
 use crate::task::cutover::endpoint::block_reloaded_tables;
-use crate::task::schema::mirror_objects;
+use crate::task::schema::{mirror_objects, port_objects};
 
 pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
     let contexts = &ctx.shared.contexts;
@@ -73,6 +73,7 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
     if !joining.tables.is_empty() {
         fault_injection::point(Fault::JoinBeforeExchange).await?;
         let swaps = build_swaps(ctx, &job, &joining, &buffer.suspended_targets())?;
+        Box::pin(port_objects::drop_before_swap(ctx, buffer.plans(), &swaps)).await?;
         if let Err(error) = buffer.table_editor().swap(&swaps).await {
             // After a permanent error no table was changed, so cancel the swap.
             if error.class == ErrorClass::Permanent {

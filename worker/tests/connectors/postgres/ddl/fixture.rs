@@ -69,6 +69,8 @@ impl SchemaOnlyJob {
             tables: tables.map(identity_plan).collect(),
             objects: inspection.objects.clone(),
             former: None,
+            ported: Vec::new(),
+            omissions: Vec::new(),
             notes: Vec::new(),
             schema_differences: Vec::new(),
             surveyed: true,

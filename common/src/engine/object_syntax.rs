@@ -1,0 +1,60 @@
+//! The SQL with which an engine defines the objects that come from another engine.
+
+use super::{MappingDiagnostics, identifiers};
+use crate::schema::ported_object::{ON_UPDATE_TRIGGER_PREFIX, TargetObject};
+use crate::schema::{Engine, TableRef, TableSchema};
+
+/// A column with `ON UPDATE CURRENT_TIMESTAMP`, under its name on the target.
+pub struct OnUpdateColumn<'a> {
+    pub name: &'a str,
+    /// Number of fractional digits of a second.
+    pub fraction: u8,
+}
+
+/// The engine-specific parts of ported views and triggers.
+pub trait ObjectSyntax {
+    /// Parses the display name that this engine's connector gives a view.
+    fn view_name(&self, display_name: &str) -> TableRef {
+        TableRef {
+            schema: None,
+            name: display_name.to_owned(),
+        }
+    }
+
+    /// Returns the words before the name of a new view.
+    fn create_view_keywords(&self) -> &'static str {
+        "CREATE VIEW"
+    }
+
+    /// Returns a trigger that sets each of `columns` to the current time when an update changes the
+    /// row but not that column.
+    fn on_update_trigger(
+        &self,
+        table: &TableSchema,
+        columns: &[OnUpdateColumn<'_>],
+    ) -> Option<TargetObject> {
+        let _ = (table, columns);
+        None
+    }
+}
+
+/// The syntax of an engine that needs only the defaults.
+pub(super) struct StandardObjectSyntax;
+
+impl ObjectSyntax for StandardObjectSyntax {}
+
+/// Quotes a name, with its schema unless that is the default.
+pub fn qualified_name(engine: Engine, name: &TableRef) -> String {
+    let parts = name.schema.iter().chain([&name.name]);
+    Vec::from_iter(parts.map(|part| engine.facts().lexis.quoted(part))).join(".")
+}
+
+pub(super) fn on_update_trigger_name(engine: Engine, table: &TableSchema) -> TableRef {
+    let mut name = format!("{ON_UPDATE_TRIGGER_PREFIX}{}", table.name);
+    let unreported = &mut MappingDiagnostics::default();
+    identifiers::shorten_identifier(&mut name, engine, "trigger", &table.name, unreported);
+    TableRef {
+        schema: table.schema.clone(),
+        name,
+    }
+}

@@ -1,0 +1,56 @@
+//! The interface for creating and dropping the objects that are ported from another product.
+
+use async_trait::async_trait;
+use common::base::error_code::ErrorClass;
+use common::schema::ported_object::TargetObject;
+
+use super::error::Result;
+
+/// What a target has under the name of a ported object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    Absent,
+    /// An object with the planned definition.
+    Current,
+    /// An unmodified object of an earlier job or attempt, which may have another definition.
+    Outdated,
+    /// Anything else. Sterna never changes or drops it.
+    Foreign,
+}
+
+/// A fenced DDL session on the target. It remains usable after a permanent error.
+#[async_trait]
+pub trait ObjectEditor: Send {
+    async fn presence(&mut self, object: &TargetObject) -> Result<Presence>;
+
+    /// Creates an absent object atomically, in a way that [`Self::presence`] recognizes.
+    async fn create(&mut self, object: &TargetObject) -> Result<()>;
+
+    /// Drops an object without cascading.
+    async fn remove(&mut self, object: &TargetObject) -> Result<()>;
+
+    /// Drops those of `objects` that Sterna has created, in an order that the target accepts.
+    /// Returns the positions of the objects that remain.
+    async fn remove_own(&mut self, objects: &[&TargetObject]) -> Result<Vec<usize>> {
+        let mut remaining = Vec::from_iter(0..objects.len());
+        loop {
+            let tried = std::mem::take(&mut remaining);
+            for &position in &tried {
+                let removed = match self.presence(objects[position]).await {
+                    Ok(Presence::Current | Presence::Outdated) => {
+                        self.remove(objects[position]).await.map(|()| true)
+                    }
+                    presence => presence.map(|presence| presence == Presence::Absent),
+                };
+                match removed {
+                    Ok(true) => {}
+                    Err(error) if error.class != ErrorClass::Permanent => return Err(error),
+                    Ok(false) | Err(_) => remaining.push(position),
+                }
+            }
+            if remaining.len() == tried.len() {
+                return Ok(remaining);
+            }
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Creates and drops the views, triggers and routines that come from another engine or flavor.
+//!
+//! Views and triggers have no comment that could mark them, so an object counts as Sterna's only if
+//! it has the planned definition.
+
+use async_trait::async_trait;
+use common::base::error_code::ErrorClass;
+use common::schema::Engine;
+use common::schema::ported_object::TargetObject;
+use connector_base::api::object_editor::{ObjectEditor, Presence};
+use connector_base::{DdlRequest, Result};
+
+use super::create_objects::{restore_session_settings, run_definition};
+use super::leased_session::MysqlDdlSession;
+use super::schema_tasks;
+use crate::catalog::show_create_object::show_create;
+use crate::connection::quote::{quote_ident, text_literal};
+use crate::connection::session::{MysqlHost, SessionUse};
+use crate::preflight::object_privileges::TRUST_FUNCTION_CREATORS;
+
+/// The errors for a function or trigger that binary logging forbids the account to create.
+const REFUSED_FOR_BINLOG: [u16; 2] = [1418, 1419];
+
+pub struct MysqlObjectEditor {
+    ddl: MysqlDdlSession,
+    default_database: String,
+    /// Whether definitions come from the other flavor, and so are relative to their own database.
+    same_engine: bool,
+    /// The name of the view that briefly shows how this server prints a planned definition.
+    scratch_view: String,
+}
+
+impl MysqlObjectEditor {
+    pub async fn open(host: &MysqlHost, work: &DdlRequest) -> Result<MysqlObjectEditor> {
+        let mut ddl = MysqlDdlSession {
+            session: host.open_for_job(&work.job, SessionUse::Ddl).await?,
+            lease: work.current.clone(),
+            is_retry: false,
+        };
+        schema_tasks::register_session(&mut ddl, host, work).await?;
+        Ok(MysqlObjectEditor {
+            ddl,
+            default_database: host.database.clone(),
+            same_engine: work.spec.source.engine() == Some(Engine::Mysql),
+            scratch_view: format!("sterna_view_{}", work.job),
+        })
+    }
+
+    fn database(&self, object: &TargetObject) -> String {
+        object
+            .name
+            .schema
+            .as_ref()
+            .unwrap_or(&self.default_database)
+            .clone()
+    }
+
+    async fn run(&mut self, object: &TargetObject, statements: &[String]) -> Result<()> {
+        let database = if self.same_engine {
+            self.database(object)
+        } else {
+            self.default_database.clone()
+        };
+        self.ddl
+            .session
+            .run(&format!("USE {}", quote_ident(&database)))
+            .await?;
+        let result = run_definition(&mut self.ddl, &database, statements).await;
+        restore_session_settings(&mut self.ddl.session).await?;
+        result.map_err(|mut failed| {
+            if REFUSED_FOR_BINLOG.contains(&failed.number) {
+                failed
+                    .error
+                    .failure
+                    .fixes
+                    .push(TRUST_FUNCTION_CREATORS.to_owned());
+            }
+            failed.error
+        })
+    }
+
+    async fn has_planned_query(&mut self, view: &TargetObject) -> Result<bool> {
+        let Some((create, settings)) = view.statements.split_last() else {
+            return Ok(false);
+        };
+        let database = self.database(view);
+        let scratch = format!(
+            "{}.{}",
+            quote_ident(&database),
+            quote_ident(&self.scratch_view)
+        );
+        let create = format!(
+            "CREATE OR REPLACE SQL SECURITY INVOKER VIEW {scratch} {}",
+            after_view_name(create)
+        );
+        self.run(view, &[settings, &[create]].concat()).await?;
+        let mut queries = Vec::new();
+        for name in [&view.name.name, &self.scratch_view] {
+            let shown = show_create(&mut self.ddl.session, "VIEW", &database, name).await;
+            queries.push(shown.map(|row| Some(after_view_name(row?.cell(1)?).to_owned())));
+        }
+        self.ddl.run_ddl(&format!("DROP VIEW {scratch}")).await?;
+        let queries = queries.into_iter().collect::<Result<Vec<_>>>()?;
+        Ok(queries[0] == queries[1])
+    }
+}
+
+/// Returns the column list and query of a CREATE VIEW statement.
+fn after_view_name(create: &str) -> &str {
+    let mut tokens = Engine::Mysql.syntax().tokens(create);
+    let start = tokens.find(|token| token.is_keyword("AS") || token.is_symbol('('));
+    &create[start.map_or(0, |token| token.start)..]
+}
+
+#[async_trait]
+impl ObjectEditor for MysqlObjectEditor {
+    async fn presence(&mut self, object: &TargetObject) -> Result<Presence> {
+        let (catalog, body, condition) = match object.kind.as_str() {
+            "view" => ("table", "''", String::new()),
+            "trigger" => ("trigger", "action_statement", String::new()),
+            kind => (
+                "routine",
+                "routine_definition",
+                format!(" AND routine_type = {}", text_literal(&kind.to_uppercase())),
+            ),
+        };
+        let sql = format!(
+            "SELECT {body} FROM information_schema.{catalog}s WHERE {catalog}_schema = {} AND \
+             {catalog}_name = {}{condition}",
+            text_literal(&self.database(object)),
+            text_literal(&object.name.name)
+        );
+        let Some(mut row) = self.ddl.session.query_row(&sql).await? else {
+            return Ok(Presence::Absent);
+        };
+        let is_planned = if object.is_view() {
+            match self.has_planned_query(object).await {
+                Err(error) if error.class == ErrorClass::Permanent => false,
+                compared => compared?,
+            }
+        } else {
+            let body = row.pop().flatten().filter(|body| !body.is_empty());
+            body.is_some_and(|body| object.statements.concat().ends_with(&body))
+        };
+        Ok(if is_planned {
+            Presence::Current
+        } else {
+            Presence::Foreign
+        })
+    }
+
+    async fn create(&mut self, object: &TargetObject) -> Result<()> {
+        self.run(object, &object.statements).await
+    }
+
+    async fn remove(&mut self, object: &TargetObject) -> Result<()> {
+        self.run(object, &object.undo).await
+    }
+}

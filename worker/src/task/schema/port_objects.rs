@@ -1,0 +1,126 @@
+//! Creates the views, triggers and routines that come from another engine or flavor. An object that
+//! the target rejects is reported with the reason, and never fails the job.
+
+use std::collections::BTreeSet;
+
+use common::base::error_code::ErrorClass;
+use common::base::fault_injection::Fault;
+use common::plan::TablePlan;
+use common::plan::objects::{self, PortStep};
+use common::protocol::task::{TaskKind, TaskResult};
+use common::schema::ported_object::{ObjectStatus, PortState};
+use common::spec::job::VerifyMode;
+use connector_base::api::object_editor::{ObjectEditor, Presence};
+use connector_base::shared::fault_injection;
+use connector_base::{Error, RejectedDefinition, Result, TableSwap};
+
+use crate::runtime::progress_meter::WaitOn;
+use crate::runtime::work_unit_context::TaskContext;
+
+/// The start of the report on an object that the target already had.
+pub const KEPT: &str = "the target's own definition is kept";
+
+pub async fn open_editor(ctx: &TaskContext) -> Result<Box<dyn ObjectEditor>> {
+    let mut work = ctx.ddl_request(TaskKind::Objects, Vec::new(), Vec::new())?;
+    work.spec = work.spec.reading(&ctx.plan()?.source);
+    ctx.target()?.writable()?.object_editor(work).await
+}
+
+/// Describes a server's error in one line that starts with `context`.
+pub fn describe_error(context: &str, error: Error) -> String {
+    let rejected = RejectedDefinition::new(String::new(), context, error);
+    match rejected.fixes.first() {
+        Some(fix) => format!("{}; remedy: {fix}", rejected.what),
+        None => rejected.what,
+    }
+}
+
+pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
+    let porting = objects::port_objects(ctx.plan()?, &ctx.job.spec);
+    let steps = &porting.steps;
+    let editor = &mut *open_editor(ctx).await?;
+    let mut statuses: Vec<ObjectStatus> = Vec::new();
+    for (position, step) in steps.iter().enumerate() {
+        let source = &step.object.source;
+        let missing = step
+            .needs
+            .iter()
+            .find(|needed| statuses[**needed].state == PortState::Omitted);
+        let missing =
+            missing.map(|needed| objects::dependency_reason(&steps[*needed].object.source));
+        let creating = async {
+            match (
+                editor.presence(&step.target).await?,
+                step.withheld.or(missing.as_deref()),
+            ) {
+                (Presence::Foreign, _) => {
+                    return Ok(ObjectStatus::new(source, PortState::Kept, KEPT.to_owned()));
+                }
+                (Presence::Absent, Some(reason)) => {
+                    return Ok(ObjectStatus::omitted(source, reason));
+                }
+                (Presence::Absent, None) => editor.create(&step.target).await?,
+                (Presence::Outdated, None) => {
+                    // Later steps create the dependents again.
+                    let outdated = porting.with_dependents(BTreeSet::from([position]));
+                    editor
+                        .remove_own(&Vec::from_iter(
+                            outdated.iter().map(|at| &steps[*at].target),
+                        ))
+                        .await?;
+                    editor.create(&step.target).await?;
+                }
+                (Presence::Current | Presence::Outdated, _) => {}
+            }
+            created_status(ctx, step)
+        };
+        statuses.push(match ctx.meter.timed(WaitOn::Target, creating).await {
+            Err(error) if error.class == ErrorClass::Permanent => {
+                ObjectStatus::omitted(source, &describe_error("the target rejected it", error))
+            }
+            status => status?,
+        });
+        fault_injection::point(Fault::ObjectsMidway).await?;
+    }
+    statuses.extend(porting.omitted);
+    Ok(TaskResult::Ported(statuses))
+}
+
+fn created_status(ctx: &TaskContext, step: &PortStep<'_>) -> Result<ObjectStatus> {
+    let source = &step.object.source;
+    let reason = if step.comparison.is_none() {
+        return Ok(ObjectStatus::new(source, PortState::Created, String::new()));
+    } else if ctx.plan()?.source.archive.is_some() {
+        "a backup does not contain the rows of views"
+    } else if ctx.job.spec.verify == VerifyMode::None {
+        "verification is disabled"
+    } else {
+        "its rows have not been compared yet"
+    };
+    Ok(ObjectStatus::unverified(source, reason))
+}
+
+/// Drops the translated views and triggers of tables that are about to be replaced by reloaded
+/// ones, whose columns they may not fit. The job creates them again at its end or cutover.
+pub async fn drop_before_swap(
+    ctx: &TaskContext,
+    current: &[TablePlan],
+    swaps: &[TableSwap],
+) -> Result<()> {
+    let plan = ctx.plan()?;
+    if !plan.strategy.ports_objects || plan.source.engine == plan.target.engine {
+        return Ok(());
+    }
+    let mut before = plan.header();
+    (before.tables, before.ported) = (current.to_vec(), plan.ported.clone());
+    let tables = Vec::from_iter(swaps.iter().map(|swap| swap.table.source.place()));
+    let dependents = objects::objects_on_tables(&before, &ctx.job.spec, &tables);
+    if !dependents.is_empty() {
+        // The swap transfers whatever remains, or reports why it cannot.
+        open_editor(ctx)
+            .await?
+            .remove_own(&Vec::from_iter(&dependents))
+            .await?;
+    }
+    Ok(())
+}
