@@ -1,9 +1,10 @@
 //! Loading into a PostgreSQL table that the application has created, with its own column types and
 //! table partitions.
 
-use test_support::processes::sterna_command::Sterna;
+use test_support::processes::sterna_command::{Sterna, TestDir};
 use test_support::test_env::{Database, Kind, TestEnv};
 
+use crate::cutover::fixture::CutoverFixture;
 use crate::faults::fixture::server_control::query_strings;
 
 const TRUNCATE: [&str; 2] = ["--target-mode", "truncate"];
@@ -112,4 +113,49 @@ async fn a_reload_does_not_discard_the_table_partitions() {
         .await;
     assert!(reload.to_string().contains("unpartitioned"), "{reload}");
     assert_eq!(rows(&target).await, ["low(1,1)", "rest(200,2)"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_column_leaves_the_other_definitions_unchanged() {
+    let (lab, source, target) = create_databases(Kind::Mariadb).await;
+    target
+        .exec(&[
+            "ALTER TABLE sale ALTER amount TYPE numeric(20, 1); CREATE INDEX own ON sale (amount)",
+        ])
+        .await;
+    let options = ["--target-mode", "truncate", "--drift", "apply"];
+    lab.follow_until_synced(&source, &target, &options).await;
+    source
+        .exec(&["ALTER TABLE sale ADD tax int", "UPDATE sale SET tax = 5"])
+        .await;
+    lab.follow(&source, &target, &options)
+        .args(&["--complete"])
+        .ok()
+        .await;
+    target
+        .exec(&["INSERT INTO sale DEFAULT VALUES; DROP INDEX own"])
+        .await;
+    assert_eq!(
+        rows(&target).await,
+        ["low(1,1.0,5)", "rest(200,2.0,5)", "rest(201,,)"]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reverse_replication_within_postgres_is_refused_before_the_cutover() {
+    let (_lab, source, target) = create_databases(Kind::Postgres).await;
+    let job = CutoverFixture::start_with(
+        TestDir::new(),
+        (&source.url, &target.url),
+        "",
+        &[],
+        &TRUNCATE,
+    )
+    .await;
+    let refused = job.run(&["cutover", "--dry-run"]).await;
+    assert!(
+        refused.code != 0 && refused.to_string().contains("partitioned only"),
+        "{refused}"
+    );
+    job.complete().await;
 }

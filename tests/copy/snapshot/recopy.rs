@@ -49,6 +49,7 @@ async fn a_late_write_behind_a_symbolic_link_replaces_one_partition_on_every_tar
 async fn a_late_write_is_copied_again_into_a_partitioned_table() {
     let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let bank = Bank::open(&lab, Kind::Sqlite).await.expect("available");
+    bank.db.exec(&["PRAGMA journal_mode = DELETE"]).await;
     let copy = lab.database(Kind::Postgres, "partitioned").await;
     lab.copy(&bank.db, &copy, &[]).await;
     copy.exec(&[

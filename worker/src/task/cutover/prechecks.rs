@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use common::base::error_code::{Code, ErrorClass};
+use common::base::error_code::{Code, ErrorClass, Failure};
 use common::cutover::{
     CutoverTask, HookKind, ReverseReplication, Side, WriteBlockMethod, reverse_replication_plan,
 };
@@ -124,6 +124,22 @@ async fn check_reverse_replication(
         step.to == Side::Target && reverse_replication_plan::check_irreversible(plan).is_some();
     if !needs_reverse(ctx, step) || closed {
         return Ok(Vec::new());
+    }
+    // Within one engine, table partitions are replicated one by one, and the source has none.
+    if plan.source.engine == plan.target.engine
+        && let Some(table) = plan
+            .tables
+            .iter()
+            .find(|table| table.has_partitioned_target())
+    {
+        let what = format!(
+            "table {} is partitioned only on the target",
+            table.target.full_name()
+        );
+        let failure = Failure::new(Code::CutoverRefused, what);
+        return Ok(vec![reverse_replication_plan::check_reverse_plan(Err(
+            failure,
+        ))]);
     }
     let reverse = ReverseReplication {
         mirrors_schema: reverse_replication_plan::can_mirror_schema(job, plan),

@@ -13,8 +13,8 @@ use common::cdc::{CdcAvailability, DriftMode, TableSuspension, UnreplicatedTable
 use common::cutover::schema_changes;
 use common::plan::{self, Plan, TablePlan};
 use common::schema::{
-    CanonicalType, Catalog, Column, InspectedTable, KeySample, PartitionRole, TableSchema,
-    table_hierarchy,
+    CanonicalType, Catalog, CellForm, Column, ExistingObjects, InspectedTable, KeySample,
+    PartitionRole, TableSchema, table_hierarchy,
 };
 use connector_base::Result;
 
@@ -260,8 +260,34 @@ pub fn replan_table(
         notes: Vec::new(),
         servers: None,
     };
-    let plan = plan::build_plan_among(catalog, &ctx.job.spec, 0, 1, others)?;
-    let table = plan.tables.into_iter().next().ok_or_else(missing)?;
+    let plan_onto = |existing: Option<TableSchema>| {
+        let there = existing.map(|table| {
+            Box::new(ExistingObjects {
+                tables: vec![table],
+                objects: Vec::new(),
+            })
+        });
+        let plan = plan::build_plan_among(
+            Catalog {
+                there,
+                ..catalog.clone()
+            },
+            &ctx.job.spec,
+            0,
+            1,
+            others,
+        )?;
+        plan.tables.into_iter().next().ok_or_else(missing)
+    };
+    let mut table = plan_onto(None)?;
+    if !ctx.job.spec.makes_tables()
+        && let Some(target) = with_added_columns(before, &table)
+    {
+        table = TablePlan {
+            target: target.clone(),
+            ..plan_onto(Some(target))?
+        };
+    }
     // Keep the partitions of the initial copy.
     Ok(TablePlan {
         split: before.split.without_bounds(),
@@ -356,4 +382,33 @@ fn unique_keys(table: &TableSchema) -> BTreeSet<Vec<&str>> {
     let keys = table.indexes.iter().filter(|index| index.unique);
     let columns = keys.map(|index| index.columns.iter().map(|column| column.name.as_str()));
     columns.map(Iterator::collect).collect()
+}
+
+/// Returns the earlier target definition with the new columns of `now`, if the source only gained
+/// columns. A table that the application created thus keeps its own types, defaults and indexes.
+fn with_added_columns(before: &TablePlan, now: &TablePlan) -> Option<TableSchema> {
+    let is_kept = |column: &Column| {
+        let current = now.source.column(&column.name);
+        current.is_some_and(|current| {
+            (&current.native_type, current.nullable) == (&column.native_type, column.nullable)
+        })
+    };
+    let only_gained_columns = now.source.columns.len() > before.source.columns.len()
+        && before.source.columns.iter().all(is_kept)
+        && before.change_key() == now.change_key();
+    let earlier = |column: &Column| {
+        let mut columns = before.target.columns.iter();
+        let folded = columns.find(|earlier| earlier.name.eq_ignore_ascii_case(&column.name));
+        before
+            .target
+            .column(&column.name)
+            .or(folded)
+            .unwrap_or(column)
+            .clone()
+    };
+    (only_gained_columns && before.form == CellForm::Canonical).then(|| TableSchema {
+        columns: now.target.columns.iter().map(earlier).collect(),
+        native_ddl: None,
+        ..before.target.clone()
+    })
 }
