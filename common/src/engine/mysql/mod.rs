@@ -2,6 +2,7 @@
 
 mod flavor;
 mod innodb_key_restrictions;
+mod normalize_definitions;
 mod object_syntax;
 mod split_syntax;
 pub mod sql_dialect;
@@ -301,24 +302,12 @@ impl Dialect for MysqlDialect {
         }
     }
 
-    /// MySQL prints or omits a character set's default collation depending on how the column or
-    /// table was created.
-    fn settled(&self, mut text: String) -> String {
-        for (charset, usual) in [
-            ("utf8mb3", "general_ci"),
-            ("latin1", "swedish_ci"),
-            ("ascii", "general_ci"),
-        ] {
-            if text.contains(charset) {
-                text = text
-                    .replace(&format!(" COLLATE={charset}_{usual}"), "")
-                    .replace(
-                        &format!(" COLLATE {charset}_{usual}"),
-                        &format!(" CHARACTER SET {charset}"),
-                    );
-            }
-        }
-        text
+    fn settled(&self, text: String) -> String {
+        normalize_definitions::normalize_ddl(&text)
+    }
+
+    fn is_respelled(&self, left: &str, right: &str) -> bool {
+        normalize_definitions::is_same_object(left, right)
     }
 
     /// True for native ENUM and SET types, whatever words their value lists contain.

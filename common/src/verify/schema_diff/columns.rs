@@ -90,7 +90,8 @@ fn compare_column(
             describe_default(actual),
         );
     }
-    if context.alike && column.collation != actual.collation {
+    let collation = |column: &Column| column.collation.as_deref().map(normalize_sql);
+    if context.alike && collation(column) != collation(actual) {
         let describe = |column: &Column| column.collation.clone().unwrap_or_default();
         differs("collation", describe(column), describe(actual));
     }

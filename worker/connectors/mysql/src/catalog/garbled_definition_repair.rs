@@ -1,5 +1,5 @@
 //! Recovers `ENUM` and `SET` labels, defaults and expressions that the catalog displays with
-//! corrupted characters.
+//! corrupted characters, and the collations that MySQL 5.7 omits.
 //!
 //! The catalog uses utf8mb3, so an emoji appears as `?` there and in `SHOW CREATE TABLE`. MySQL
 //! also shows each byte of an expression as a character (observed on MariaDB 10.11 and MySQL 9.7).
@@ -25,8 +25,12 @@ pub async fn repair_definition(
     columns: &mut [Column],
     create: &str,
 ) -> Result<String, MysqlError> {
+    let is_57 = session.info.is_mysql_57();
     let mut lines = Vec::from_iter(definition_lines(create).into_iter().map(str::to_owned));
-    for column in columns.iter_mut().filter(|column| may_be_garbled(column)) {
+    for column in columns
+        .iter_mut()
+        .filter(|column| may_be_garbled(column) || (is_57 && has_binary_default(column)))
+    {
         let start =
             |column: &Column| format!("  {} {}", quote_ident(&column.name), column.native_type);
         let shown = start(column);
@@ -39,7 +43,43 @@ pub async fn repair_definition(
             *line = start(column) + &clauses;
         }
     }
+    if is_57 {
+        state_default_collation(&mut lines, columns);
+    }
     Ok(lines.join("\n"))
+}
+
+/// MySQL 5.7 omits the default collation of utf8mb4, and later servers have another default.
+fn state_default_collation(lines: &mut [String], columns: &[Column]) {
+    const COLLATION: &str = "utf8mb4_general_ci";
+    let syntax = Engine::Mysql.syntax();
+    let insert = |line: &mut String, at: usize, separator: char| {
+        if !line[at..].starts_with(" COLLATE") {
+            line.insert_str(at, &format!(" COLLATE{separator}{COLLATION}"));
+        }
+    };
+    for column in columns
+        .iter()
+        .filter(|column| column.collation.as_deref() == Some(COLLATION))
+    {
+        let start = format!("  {} {}", quote_ident(&column.name), column.native_type);
+        if let Some(line) = lines.iter_mut().find(|line| line.starts_with(&start)) {
+            let clauses = line[start.len()..].trim_start_matches(" CHARACTER SET utf8mb4");
+            let at = line.len() - clauses.len();
+            insert(line, at, ' ');
+        }
+    }
+    let option = " DEFAULT CHARSET=utf8mb4";
+    if let Some(line) = lines.iter_mut().find(|line| line.starts_with(')'))
+        && let Some(at) = syntax.find(line, option)
+    {
+        insert(line, at + option.len(), '=');
+    }
+}
+
+/// MySQL 5.7 shows such a default as text, and truncates it at the first invalid character.
+fn has_binary_default(column: &Column) -> bool {
+    matches!(column.canonical, CanonicalType::Bytes { .. }) && column.default.is_some()
 }
 
 fn may_be_garbled(column: &Column) -> bool {
@@ -281,27 +321,63 @@ async fn repair_default(
     } else if let Some(charset) = column.charset.as_ref().filter(|_| shown.starts_with("0x")) {
         let sql = format!("SELECT CONVERT(_{charset} {shown} USING utf8mb4)");
         column.default = session.query_value(&sql).await?.map(ColumnDefault::Literal);
+    } else if session.info.is_mysql_57() && has_binary_default(column) {
+        if shown != "''"
+            && let Some(digits) = read_default(session, table, column).await?
+        {
+            if shown.contains('?') || !shown.is_ascii() {
+                clauses.replace_range(at, &format!("0x{digits}"));
+            }
+            column.default = Some(ColumnDefault::Bytes(digits.to_ascii_lowercase()));
+        }
     } else if is_text && shown.starts_with('\'') {
         let mut value = String::from_utf8_lossy(&parse_quoted(shown.as_bytes()).0).into_owned();
         // The default of a TEXT column is stored as an expression and needs no repair.
         let is_unbounded = matches!(column.canonical, CanonicalType::Text { max_chars: None });
-        if is_mariadb && !is_unbounded && value.contains('?') && exceeds_utf8mb3(column) {
-            // Use a derived table. On the base table, DEFAULT() of a NOT NULL column yields no
-            // value for an unmatched outer join row.
-            let sql = format!(
-                "SELECT CONVERT(DEFAULT(t.{0}) USING utf8mb4) FROM (SELECT 1) one LEFT JOIN (SELECT {0} FROM {table} \
-                 LIMIT 0) t ON TRUE",
-                quote_ident(&column.name)
-            );
-            let real = session.query_value(&sql).await?;
+        if (is_mariadb || session.info.is_mysql_57())
+            && !is_unbounded
+            && value.contains('?')
+            && exceeds_utf8mb3(column)
+        {
+            let real = read_default(session, table, column).await?;
             if let Some(real) = real.filter(|real| !real.is_ascii() && *real != value) {
-                clauses.replace_range(at, &quote_string(&real));
+                let literal = match column.charset.as_deref() {
+                    // As MySQL 8.0 prints it.
+                    Some("utf8mb4") if !is_mariadb => real
+                        .bytes()
+                        .fold("0x".to_owned(), |hex, byte| format!("{hex}{byte:02X}")),
+                    _ => quote_string(&real),
+                };
+                clauses.replace_range(at, &literal);
                 value = real;
             }
         }
         column.default = Some(ColumnDefault::Literal(value));
     }
     Ok(())
+}
+
+/// Reads a column's actual default, as hexadecimal digits if the column is binary.
+async fn read_default(
+    session: &mut MysqlSession,
+    table: &str,
+    column: &Column,
+) -> Result<Option<String>, MysqlError> {
+    let name = quote_ident(&column.name);
+    let value = match column.charset {
+        Some(_) => format!("CONVERT(DEFAULT(t.{name}) USING utf8mb4)"),
+        None => format!("HEX(DEFAULT(t.{name}))"),
+    };
+    // DEFAULT() of a NOT NULL column yields no value for an unmatched outer join row of the base
+    // table. The servers differ in the derived tables that keep the default.
+    let row = if session.info.mariadb {
+        format!("(SELECT 1) one LEFT JOIN (SELECT {name} FROM {table} LIMIT 0) t ON TRUE")
+    } else {
+        format!("(SELECT b.{name} FROM (SELECT 1) one LEFT JOIN {table} b ON FALSE LIMIT 1) t")
+    };
+    session
+        .query_value(&format!("SELECT {value} FROM {row}"))
+        .await
 }
 
 fn strip_parentheses(term: &str) -> Option<&str> {

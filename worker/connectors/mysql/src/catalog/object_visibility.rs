@@ -68,7 +68,7 @@ pub async fn probe_routine_access(
     grants: &Grants,
 ) -> Result<Probed<()>> {
     let subject = "stored routines";
-    if session.info.mariadb || session.info.version.starts_with("5.") {
+    if session.info.mariadb || session.info.is_mysql_57() {
         let result = session.query_rows("SELECT 1 FROM mysql.proc LIMIT 0").await;
         return classify_probe(session, result.map(drop), subject, "SELECT ON mysql.proc").await;
     }

@@ -12,7 +12,7 @@ use crate::connection::quote::{quote_ident, text_literal};
 
 /// The oldest MariaDB version that Sterna is tested with, as (major, minor).
 const OLDEST_MARIADB: (u32, u32) = (10, 6);
-const OLDEST_MYSQL: (u32, u32) = (8, 0);
+const OLDEST_MYSQL: (u32, u32) = (5, 7);
 /// The number of free connections that a few workers need.
 const MIN_FREE_CONNECTIONS: i64 = 20;
 const LONG_TRANSACTION_SECONDS: u32 = 300;

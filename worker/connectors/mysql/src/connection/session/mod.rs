@@ -113,6 +113,13 @@ pub struct MysqlServerInfo {
     pub galera: bool,
 }
 
+impl MysqlServerInfo {
+    /// Returns whether the server predates the data dictionary and dynamic privileges of MySQL 8.0.
+    pub fn is_mysql_57(&self) -> bool {
+        !self.mariadb && self.version.starts_with("5.")
+    }
+}
+
 /// A driver connection with fixed session settings and a timeout on every statement.
 pub struct MysqlSession {
     /// The driver connection, or `None` after a timeout or fatal error.
